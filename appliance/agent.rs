@@ -290,8 +290,9 @@ impl<'a> Agent<'a> {
         self.write_state();
     }
 
-    /// Applies an announcement. An owner that the agent `was_following` announces itself again when
-    /// the service addresses change.
+    /// Configures this backend server to exchange traffic with the owner (active node) named in
+    /// `notice`. `was_following` means that this owner is not new, so no change is logged: an owner
+    /// repeats its announcement when the service addresses change.
     fn follow(&mut self, notice: &Notice, was_following: bool) {
         // Switch the key first, because packets from the new owner are already in flight.
         if let Some(gue) = &mut self.gue {
@@ -348,8 +349,9 @@ impl<'a> Agent<'a> {
         self.repair_host();
     }
 
-    /// Restores the host's return routes and its nftables filter if needed, and reports to the
-    /// cluster members at once when that starts or stops failing.
+    /// Restores the backend server's routes for replies and its nftables filter if they are
+    /// missing. Sends a health report to the cluster members at once when restoring starts or stops
+    /// failing.
     fn repair_host(&mut self) {
         let followed = self.owner_tracker.latest().filter(|_| self.announcement_error.is_none());
         let kept = self.host.repair(followed).and_then(|()| {

@@ -205,7 +205,8 @@ fn calls_that_enforce_a_safety_invariant_appear_in_only_one_source_module() {
     }
 }
 
-/// The fields of `Context` and `Member` that every component may use.
+/// The fields of the `Context` and `Member` structs that every module of the `member` crate may
+/// use.
 const CORE: &[&str] = &["config", "replica", "propose_retry", "out", "cx", "ike", "tables"];
 
 /// The components of `Member`: the field, its struct, and the only module that may access the
@@ -333,8 +334,8 @@ fn no_source_file_exceeds_the_line_limit() {
     }
 }
 
-/// The macros of `tracing` would name a log line after its module, and that name changes when the
-/// module moves.
+/// Tests that the daemon and the agent do not call the `tracing` macros directly. Those macros name
+/// a log line after its module, and that name changes when the module moves.
 #[test]
 fn daemon_and_agent_log_through_the_projects_own_macros_and_not_tracing_directly() {
     let mut files = Vec::new();

@@ -48,8 +48,8 @@ pub(super) struct GueReceiver {
     /// The service IP addresses in this backend server's configuration, for which GUE packets are
     /// accepted.
     service: Vec<IpAddr>,
-    /// Whether the member on this host is the owner (active node). If so, any GUE packet comes from
-    /// another sender and is refused.
+    /// Whether this backend server also runs a cluster member that is now the owner (active node).
+    /// That owner delivers packets without GUE, so every GUE packet is refused.
     local: bool,
     pub(super) counts: GueCounters,
     buffer: Vec<u8>,

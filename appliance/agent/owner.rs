@@ -90,7 +90,8 @@ pub struct OwnerTracker {
 }
 
 impl OwnerTracker {
-    /// Evaluates an announcement, and stores it if it is the latest.
+    /// Decides whether a member's announcement that it is the owner (active node) is new, repeated
+    /// or outdated, and stores it if it is new.
     ///
     /// An epoch never has more than one owner. A second owner with the same epoch comes from a
     /// recreated cluster or from an impostor, and is rejected as stale.

@@ -76,9 +76,9 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// Adds the missing return routes, and returns whether any were missing. The operator's own
-    /// routes may use any device, but on a member's host they must use `device`, which leads to the
-    /// owner.
+    /// Adds the backend server's missing routes to the VPN peers' networks, and returns whether any
+    /// were missing. An existing route may use any device, unless this host also runs a cluster
+    /// member: then it must use `device`, which leads to the owner.
     fn add_missing_routes(&mut self, device: Option<&str>) -> io::Result<bool> {
         let network = &self.config.network;
         let routes = kernel::routes()?;
@@ -100,8 +100,8 @@ impl<'a> Host<'a> {
         Ok(is_incomplete)
     }
 
-    /// Sets up the devices other than the network interface on which packets from protected
-    /// networks arrive.
+    /// Prepares the GUE TUN device and the link to a cluster member on this host, where configured,
+    /// to receive packets from the VPN peers' networks.
     fn set_up_devices(&self) -> io::Result<()> {
         if let Some(gue) = &self.config.gue {
             ip(&["link", "set", &gue.device, "up"])?;
@@ -113,8 +113,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Installs the filter that drops packets from protected networks unless they arrived in GUE,
-    /// if GUE is required.
+    /// Installs the nftables filter that drops packets from the VPN peers' networks unless they
+    /// arrived in GUE. Does nothing if this backend server does not require GUE.
     pub(super) fn install_filter(&self) -> io::Result<()> {
         match &self.config.gue {
             Some(gue) => nft(&self.filter(&gue.device)).map(drop),
@@ -122,17 +122,18 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Returns the device that leads to the owner (active node): the local device if the owner is
-    /// on this host, and otherwise the network interface.
+    /// Returns the network device through which this backend server reaches the owner (active
+    /// node): the link to the member on this host if that member is the owner, and otherwise the
+    /// configured network interface.
     fn device_towards(&self, notice: &Notice) -> &str {
         let local = self.config.local.as_ref().filter(|l| l.member == notice.owner.member.0);
         local.map_or(&self.config.network.interface, |local| &local.device)
     }
 
-    /// Lets packets from protected networks in through `device`, although replies leave through
-    /// another device. This needs loose reverse path filtering, which still rejects everything on a
-    /// device without an address. The device therefore gets the service addresses, which the host
-    /// already has.
+    /// Lets packets from the VPN peers' networks in through `device`, although replies leave
+    /// through another device. This needs loose reverse path filtering, which still rejects
+    /// everything on a device without an address. The device therefore gets the service addresses,
+    /// which the host already has.
     fn allow_ingress(&self, device: &str) -> io::Result<()> {
         for address in self.config.network.service.iter().filter(|address| address.is_ipv4()) {
             ip(&["address", "replace", &format!("{address}/32"), "dev", device])?;
@@ -205,9 +206,9 @@ impl<'a> Host<'a> {
         ip(&["route", "replace", &to, "via", &via, "dev", device, "onlink"]).map(drop)
     }
 
-    /// Routes the IPv6 next hop through the local device while the member on this host is the
-    /// owner, and through the network otherwise. Older kernels refuse a route whose device differs
-    /// from that of its next hop.
+    /// Points the host route to the cluster's IPv6 inside address (the next hop for replies) at the
+    /// link to the member on this host while that member is the owner, and removes that route
+    /// otherwise. Older kernels refuse a route whose device differs from that of its next hop.
     fn place_next_hop(&self, inside: &str, device: &str) -> io::Result<()> {
         let Some(local) = &self.config.local else { return Ok(()) };
         let host = format!("{inside}/128");
@@ -269,8 +270,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Returns the nftables script that lets protected networks reach the services only through the
-    /// TUN device, the local member's device and loopback.
+    /// Returns the nftables script that lets the VPN peers' networks reach the service addresses
+    /// only through the GUE TUN device, the link to a cluster member on this host, and loopback.
     fn filter(&self, tun: &str) -> String {
         let network = &self.config.network;
         let trusted = match &self.config.local {

@@ -36,8 +36,8 @@ use zeroize::Zeroizing;
 /// members' directories. They cannot be used as member names.
 pub const RESERVED: [&str; 3] = ["authority", "peers", "targets.sh"];
 
-/// The length of a generated pre-shared key. With 32 unambiguous characters that is 260 bits, more
-/// than any algorithm uses.
+/// The number of characters in a generated pre-shared key. Each comes from an alphabet of 32
+/// unambiguous characters, which gives 260 bits, more than any algorithm uses.
 const KEY_LETTERS: usize = 52;
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 

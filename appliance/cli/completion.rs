@@ -13,8 +13,8 @@ use std::time::Duration;
 /// The timeout for fetching names from the daemon after the user presses Tab.
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The arguments that the shell completes with configured names: the subcommand path, the argument,
-/// and the prefix of the settings that hold the names.
+/// The CLI arguments that tab completion fills with names from the configuration. Each row has the
+/// subcommand, the argument, and the prefix of the settings that hold the names, such as `target.`.
 const NAMES: &[(&[&str], &str, &str)] = &[
     (&["target", "drain"], "name", "target."),
     (&["target", "undrain"], "name", "target."),

@@ -105,7 +105,8 @@ impl Step {
         Self::Write { file: file.into(), text: text.to_string() }
     }
 
-    /// Executes the step on the machine whose root directory is `root`.
+    /// Makes this change for DPDK, such as loading a kernel module or writing to sysfs, on the
+    /// machine whose root directory is `root`.
     ///
     /// # Errors
     /// Returns [`HostError::Refused`] if the step fails.
@@ -149,7 +150,8 @@ impl fmt::Display for Step {
     }
 }
 
-/// Returns the steps that the machine whose root directory is `root` still needs.
+/// Returns the changes, such as reserving hugepages and binding NICs, that the machine whose root
+/// directory is `root` still needs before DPDK can run.
 ///
 /// # Errors
 /// Returns [`HostError::NoSuchNic`], [`HostError::InUse`] or [`HostError::Shared`] if a NIC cannot
@@ -187,7 +189,8 @@ fn nics_of(traffic: &Traffic) -> impl Iterator<Item = String> {
     outside.into_iter().chain(inside.into_iter().flatten())
 }
 
-/// Returns the MiB of hugepages that the member wants on each NUMA node, or on the whole machine.
+/// Returns the MiB of hugepages to reserve for DPDK on each NUMA node, or on the whole machine if
+/// the node is `None`.
 fn reservations(traffic: &Traffic, root: &Path) -> Vec<(Option<u16>, u32)> {
     Demand::of(traffic).map_or_else(Vec::new, |demand| demand.reservations(root))
 }

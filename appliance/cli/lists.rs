@@ -143,8 +143,9 @@ impl ListOptions {
         (fitting, FilterResult { no_match: no_match_message(all, fitting, noun), notes })
     }
 
-    /// Filters IKE SAs and their Child SAs together. Each condition applies to the SA types that
-    /// have its column, and an SA is shown only if its parent or child also matches.
+    /// Applies the `--where` filters of `holdfast sa list` to IKE SAs and their Child SAs together.
+    /// Each condition applies to the SA types that have its column, and an SA is shown only if its
+    /// parent or child also matches.
     pub(super) fn pick_sas(&self, list: &mut SaList) -> FilterResult {
         let mut picked = FilterResult::default();
         if !self.is_plain() {
@@ -255,8 +256,9 @@ impl Screen<'_> {
     }
 }
 
-/// Redraws the result of `ask` until the output is closed. Errors after the first call are
-/// displayed and do not end the loop, because the daemon may be restarting.
+/// Implements `--watch`: calls `ask` and redraws its result after each `pause`, until the output is
+/// closed. Errors after the first call are displayed and do not end the loop, because the daemon
+/// may be restarting.
 pub(super) fn repeat(
     pause: Duration,
     screen: &mut Screen<'_>,

@@ -51,8 +51,8 @@ impl Width {
     }
 }
 
-/// Returns the word that text output uses for the value of a JSON field. The JSON keeps its
-/// released values.
+/// Translates a value in the CLI's JSON output to the word shown in text output, such as `fit` to
+/// `healthy`. The JSON keeps the values of earlier releases.
 pub(super) fn shown_value<'a>(field: &str, value: &'a str) -> &'a str {
     match (field, value) {
         ("fitness", "fit") => "healthy",
@@ -62,8 +62,8 @@ pub(super) fn shown_value<'a>(field: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// Describes a cluster member's health, with the number of Child SAs left to load or the checks
-/// that are not verified.
+/// Describes a cluster member's health, with the number of Child SAs that it has yet to load, or
+/// the networks and hosts that have never answered its probes.
 pub(super) fn fitness(member: &MemberInfo) -> String {
     let health = shown_value("fitness", &member.fitness);
     match member.unready_sas {

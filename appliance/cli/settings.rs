@@ -106,7 +106,8 @@ pub(super) fn put(
     change(socket, request, trial, &name)
 }
 
-/// Returns whether the running configuration already contains exactly this entry.
+/// Returns whether the running configuration already has a section of the kind `list`, such as
+/// `target`, with this `name` and exactly the options in `entry`.
 pub(super) fn is_applied(
     socket: &Path,
     list: &str,
@@ -204,8 +205,8 @@ pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
     }
 }
 
-/// Fetches at least the settings with these names (see [`FindSettings`]). A daemon of an earlier
-/// release sends all settings.
+/// Fetches the configuration settings with these names from the daemon (see [`FindSettings`]). If
+/// the daemon is too old to support that request, all settings are fetched instead.
 pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
     let request = RequestKind::FindSettings(FindSettings { names: names.to_vec() });
     match DaemonClient::connect(socket)?.ask(request) {
@@ -214,8 +215,8 @@ pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
     }
 }
 
-/// Fetches one entry of a list. If there is no such entry, it fetches the whole list, so that the
-/// error can suggest other names.
+/// Fetches one named configuration section, such as one `[[target]]`, from the daemon. If it does
+/// not exist, fetches all sections of that kind, so that the error can suggest other names.
 pub(super) fn fetch_entry(socket: &Path, list: &str, name: &str) -> Result<Settings, Fault> {
     let found = find(socket, &[format!("{list}.{name}")])?;
     if found.settings.is_empty() { find(socket, &[format!("{list}.")]) } else { Ok(found) }

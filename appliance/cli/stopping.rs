@@ -8,8 +8,8 @@ use super::answer::Fault;
 use crate::common::plural::counted;
 use serde_json::Value;
 
-/// The faults in a cluster member's `fitness` that keep it from storing or replicating log entries
-/// in time.
+/// The texts in a cluster member's health status (`fitness`) that mean that it cannot store or
+/// replicate Raft log entries in time.
 ///
 /// Members of every release use these exact texts.
 const REPLICATION_FAULTS: [&str; 3] = [
@@ -19,7 +19,7 @@ const REPLICATION_FAULTS: [&str; 3] = [
 ];
 
 /// The number of committed Raft log entries that a voter may lack and still count towards the
-/// majority. A switchover allows the same lag.
+/// majority that must remain while another member is stopped. A switchover allows the same lag.
 const LAG_MAX: u64 = 256;
 
 /// Checks that the cluster keeps its majority and a member that can serve while member `id` is

@@ -63,7 +63,8 @@ pub(crate) enum SystemError {
     /// The other system partition holds no installed system to roll back to.
     #[error("there is no previous system to roll back to")]
     NoOtherSystem,
-    /// The system in the other partition was rolled back, or has not passed its trial boot.
+    /// The system image in the inactive A/B partition cannot be rolled back to, because it was
+    /// never confirmed as working or was itself rolled back.
     #[error(
         "cannot roll back to the inactive system image ({0}), because it has not passed its trial boot or \
          was itself rolled back"
@@ -138,9 +139,9 @@ pub(crate) fn may_install(boot: &Boot) -> Result<(), SystemError> {
     if boot.is_on_trial()? { Err(SystemError::OnTrial) } else { Ok(()) }
 }
 
-/// Installs the system in `file` beside the running one, for one trial boot. Nothing is restarted.
-/// `running_level` is the highest cluster feature level that the running system supports, which a
-/// later rollback needs to know.
+/// Installs the system image in `file` in the appliance's inactive A/B partition, with one boot
+/// attempt. Nothing is restarted. `running_level` is the highest cluster feature level that the
+/// running system supports, which is recorded for a later rollback.
 pub(crate) fn install(
     boot: &Boot,
     file: &Path,
@@ -179,8 +180,8 @@ pub(crate) fn install(
     Ok(entry)
 }
 
-/// Returns the system that a rollback would boot, if that system has passed its trial boot and
-/// supports the cluster's feature level.
+/// Returns the boot entry of the system image in the inactive A/B partition, for a rollback. Fails
+/// unless that image was confirmed as working and supports the cluster's feature level.
 pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let entries = boot.entries()?;
     let other = entries.into_iter().find(|entry| entry.slot != boot.running);

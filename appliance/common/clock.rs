@@ -64,7 +64,8 @@ pub struct UnixTimeConverter {
 }
 
 impl UnixTimeConverter {
-    /// Creates a converter in which `anchor` corresponds to `unix_ms`.
+    /// Creates a converter from boot-time clock readings to Unix time, in which the reading
+    /// `anchor` corresponds to `unix_ms`.
     #[must_use]
     pub const fn new(anchor: Nanos, unix_ms: u64) -> Self {
         Self { anchor, anchor_unix_ms: unix_ms }

@@ -23,8 +23,8 @@ use crate::common::clock;
 /// The number of log events that can be queued until the controller drains the queue, which it does
 /// several times a second.
 const QUEUE_LEN: usize = 2_048;
-/// The number of slots in the event queue that stay free, because a push to a full queue may spin.
-/// It exceeds the number of threads.
+/// The number of slots that are kept free in the queue of logged events, because a push to a full
+/// queue may spin. It exceeds the number of threads that may push at once.
 const SPARE_SLOTS: usize = 64;
 /// The number of events that are kept in memory for `holdfast events`: enough for days of a quiet
 /// cluster, or for a burst from start to end.
@@ -105,7 +105,8 @@ pub struct EventHistory {
 }
 
 impl EventHistory {
-    /// Creates an event log that stores the events queued by `recorder`.
+    /// Creates the in-memory log for `holdfast events`, which takes its events from the `tracing`
+    /// layer `recorder`.
     #[must_use]
     pub const fn new(recorder: Recorder) -> Self {
         Self { recorder, kept: VecDeque::new(), last: 0 }

@@ -21,19 +21,21 @@ const TURN_US: u64 = 500;
 /// event loop.
 pub(crate) const TURN_STEPS_MAX: usize = 16;
 
-/// The minimum CPU time that serving one socket is charged to a queue's share. This covers the
-/// overhead of the surrounding event loop iteration.
+/// The minimum CPU time that is deducted from a socket queue's time allowance for serving one
+/// socket. This covers the overhead of the surrounding event loop iteration.
 const STEP_COST_MIN_NS: u64 = 25_000;
 
 /// The period for which an idle socket queue saves up its share of CPU time, so that occasional
 /// work is not delayed.
 const SAVINGS_MS: u64 = 500;
 
-/// The longest time for which a queue is paused after serving one socket. Serving only seems to
-/// cost more if the whole process was suspended meanwhile.
+/// The longest time for which a CPU-limited socket queue is paused to make up for the time spent on
+/// one socket. A longer pause would only result from the whole process being suspended during the
+/// measurement.
 const PAUSE_MS_MAX: u64 = 1_000;
 
-/// The time and step budget of one listener in one iteration of the controller's event loop.
+/// The limit on the time and the number of sockets that one listener may use and serve in one
+/// iteration of the controller's event loop.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     started_at: Option<Nanos>,
@@ -54,8 +56,8 @@ impl Turn {
 #[derive(Debug)]
 pub(crate) struct FairQueue<S> {
     percent: u64,
-    /// The time at which this queue's share of CPU time has paid off all the work done so far, so
-    /// that the next socket may be served.
+    /// The time at which the socket queue's CPU time allowance, which accrues steadily, covers all
+    /// work done so far, so that the next socket may be served.
     paid_at: Nanos,
     /// The sources (such as client addresses) in round-robin order. Each source has at least one
     /// socket.
@@ -100,8 +102,8 @@ impl<S: PartialEq> FairQueue<S> {
         (!self.sources.is_empty()).then(|| self.paid_at.minus_ms(SAVINGS_MS))
     }
 
-    /// Takes the next socket, if the queue's share of CPU time allows another step of work. The
-    /// caller must [`charge`](Self::charge) that step.
+    /// Takes the next ready socket in round-robin order, unless the queue has used up its share of
+    /// CPU time. The caller must [`charge`](Self::charge) the time that it spends on the socket.
     pub(crate) fn pop(&mut self, now: Nanos) -> Option<Token> {
         if self.due()? > now {
             return None;

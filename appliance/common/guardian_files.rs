@@ -30,8 +30,8 @@ pub(crate) struct WatchInfo {
     /// The random number that identifies this run of the daemon, in hexadecimal because not every
     /// JSON parser supports 64-bit integers.
     pub(crate) process: String,
-    /// The number of daemon threads that hold a lock, whose release proves to the crash monitor
-    /// that the thread is dead.
+    /// The number of daemon threads that each hold a robust mutex until they die. The crash monitor
+    /// waits on these mutexes to detect a crash.
     pub(crate) locks: u32,
     /// The files with which the guardian (crash monitor) authenticates to the other members.
     pub(crate) proof: CredentialPaths,
@@ -81,14 +81,14 @@ pub(super) fn sibling_path(socket: &Path, kind: &str) -> PathBuf {
     path.into()
 }
 
-/// The daemon's side of crash monitoring: its locks, and the information last written for the
-/// guardian.
+/// The daemon's side of crash monitoring: the mutexes whose release shows the crash monitor process
+/// that the daemon's threads have died, and the information last written for that monitor.
 #[derive(Debug)]
 pub struct GuardianHandle {
     locks: &'static LifeLocks,
     socket: PathBuf,
-    /// The number of threads that must hold a lock before the guardian (crash monitor) is told to
-    /// watch the process.
+    /// The number of daemon threads that must each hold their crash detection mutex before the
+    /// guardian (crash monitor) is told to watch the process.
     threads: u32,
     written: WatchInfo,
 }
@@ -116,15 +116,16 @@ impl GuardianHandle {
         Ok(Self { locks, socket: socket.to_owned(), threads: 1, written: info })
     }
 
-    /// Returns the locks whose release proves a crash, so that each other thread can take its own
-    /// lock.
+    /// Returns the set of robust mutexes of which each daemon thread that sends packets must lock
+    /// one for life. When the kernel has released them all, the crash monitor knows that the daemon
+    /// is dead.
     #[must_use]
     pub const fn locks(&self) -> &'static LifeLocks {
         self.locks
     }
 
-    /// Sets the number of threads, other than the first, that can send packets and so must hold a
-    /// lock whose release proves their death to the crash monitor.
+    /// Sets the number of daemon threads, besides the main thread, that can send packets. Each must
+    /// hold a robust mutex for life, so that the crash monitor can tell when all of them are dead.
     pub const fn expect_threads(&mut self, others: u32) {
         self.threads = others.saturating_add(1);
     }

@@ -92,8 +92,8 @@ impl LifeLocks {
         Ok(Box::leak(Box::new(Self { mapped, next: AtomicU32::new(0), held: AtomicU32::new(0) })))
     }
 
-    /// Takes a lock that the calling thread holds until it dies. Call this before the thread sends
-    /// anything.
+    /// Locks a robust mutex that the calling thread holds until it dies, so that the crash monitor
+    /// can detect its death. Call this before the thread sends anything.
     ///
     /// # Errors
     /// Fails if no lock is left or a pthread call fails. The guardian then cannot prove a crash:

@@ -73,8 +73,8 @@ pub fn init(dir: &Path, cluster: &str, members: &[u64]) -> Result<Vec<PathBuf>, 
     create_ca_and_certificates(dir, cluster, members, "")
 }
 
-/// Creates a CA and member certificates like [`init`]. The new CA is to replace the CA in `before`
-/// in a running cluster.
+/// Creates a CA and member certificates like [`init`], to replace the CA of a running cluster.
+/// `before` is the directory of the current CA.
 ///
 /// # Errors
 /// Fails like [`init`], and if there is no `ca.pem` in `before`.

@@ -3,7 +3,7 @@
 
 use holdfast_dpdk_types::PortStatistics;
 
-/// The ports in the order of
+/// The names of the network ports that have frame loss counters, in the order of
 /// [`WorkerSet::port_losses`](crate::daemon::worker::WorkerSet::port_losses).
 const PORTS: [&str; 3] = ["outside", "inside", "local"];
 

@@ -36,7 +36,8 @@ pub struct Checked<T> {
     pub unchecked: Vec<String>,
 }
 
-/// Reads a member's file and loads everything that a start loads, without changing anything.
+/// Checks a cluster member's configuration file by loading it and the files that the daemon would
+/// load at startup, without changing anything.
 ///
 /// # Errors
 /// Returns the errors of [`Config::load`].
@@ -64,7 +65,8 @@ pub fn check_member(path: &Path) -> Result<Checked<Config>, ConfigError> {
     Ok(checks.finish(config.warnings.clone(), config))
 }
 
-/// Reads an agent's file and loads everything that a start loads, without changing anything.
+/// Checks a backend agent's configuration file by loading it and the files that the agent would
+/// load at startup, without changing anything.
 ///
 /// # Errors
 /// Returns the errors of [`AgentConfig::load`].
@@ -91,7 +93,8 @@ struct Preflight<'t> {
     table: DeTable<'t>,
     problems: Problems<'t>,
     unchecked: Vec<String>,
-    /// Whether the check certainly runs on the machine that the configuration file is meant for.
+    /// Whether the configuration file is certainly being checked on the machine that it is meant
+    /// for, because this machine has the file's own IP address.
     is_intended_host: bool,
 }
 
@@ -169,8 +172,8 @@ impl<'t> Preflight<'t> {
         }
     }
 
-    /// Checks the cluster-wide sections of a configuration file in the form in which the members
-    /// store and read them.
+    /// Checks that the cluster-wide sections of a configuration file can be converted to the form
+    /// that the members replicate, and parsed again from that form.
     fn shared_settings(&self, text: &str) {
         let errors = match Document::parse(text, self.dir) {
             Err(error) => vec![error],

@@ -101,7 +101,8 @@ pub(crate) struct Sampler {
     /// The names of the configured connections, cached until the configuration changes. With a
     /// thousand connections, this request takes the controller longer than all the others.
     configured: Option<BTreeSet<String>>,
-    /// The start time of the daemon from which `configured` was read.
+    /// The start time of the daemon process that supplied the cached connection names, in Unix
+    /// milliseconds.
     started_unix_ms: u64,
     /// The last [`EVENTS_KEPT`] events about changes of the owner (active node).
     events: Vec<Event>,

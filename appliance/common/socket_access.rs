@@ -165,8 +165,8 @@ pub(crate) fn group_id(group: &str, known: &str) -> Option<u32> {
     named.or_else(|| group.parse().ok())
 }
 
-/// Allows the Unix group `group` to enter the control socket's directory. Fails if a closed
-/// directory contains unrelated files.
+/// Allows the Unix group `group` to enter the control socket's directory. Fails instead of opening
+/// up a private directory that also contains unrelated files.
 pub(crate) fn allow_group_in_dir(dir: &Path, socket: &Path, group: u32) -> io::Result<()> {
     let found = fs::metadata(dir)?;
     let passes = found.mode() & 0o001 != 0 || (found.gid() == group && found.mode() & 0o010 != 0);

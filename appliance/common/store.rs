@@ -48,9 +48,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The fix for a damaged data directory. Emptying it and keeping the member ID is not an option:
-/// the member could vote twice and let sequence numbers be reused, so the others detect this and it
-/// exits.
+/// The advice shown for a damaged data directory: replace the member under a new ID. With an
+/// emptied directory and the same ID, the member could vote twice in Raft and let ESP sequence
+/// numbers be reused, so the other members detect that case and the member exits.
 const REPLACE_MEMBER_HINT: &str = "replace this member with a new member that has a new ID (`holdfast cluster replace`); the \
     other members keep running meanwhile";
 
@@ -239,7 +239,8 @@ pub fn check(dir: &Path) -> Result<CheckReport, StoreError> {
 pub struct ForcedQuorum {
     /// The Raft log index from which the surviving member is the only member.
     pub index: u64,
-    /// The number of times that a quorum has been forced, including this time.
+    /// The number of times that the cluster has been reduced to one surviving member after a loss
+    /// of quorum, including this time.
     pub generation: u64,
     /// The member IDs that can never be used again.
     pub retired: Vec<u64>,
@@ -318,8 +319,8 @@ fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Refuses another member's data directory, claims an unclaimed directory for `member`, and writes
-/// the cache tag.
+/// Records `member` as the user of a new data directory, and writes the tag file that makes backup
+/// programs skip the directory. Fails if the directory belongs to another member.
 fn claim_directory(dir: &Path, member: &str) -> Result<(), StoreError> {
     match read_optional(dir, MEMBER)? {
         Some(found) if found.trim_end() == member => {}

@@ -79,8 +79,9 @@ const REFUSED_RECONNECT_DELAY_MS: u64 = 1_000;
 /// a new attempt finds a restarted member sooner.
 const CONNECT_TIMEOUT_MS: u64 = 300;
 
-/// The time for which a replaced connection stays open. The peer must see the replacement first, or
-/// it would take the close for a failure of this member.
+/// The time for which a connection to another member stays open after a new one has replaced it.
+/// That member must see the new connection first, or it would take the close for a failure of this
+/// member.
 const REPLACED_LINGER_MS: u64 = 1_000;
 
 /// The time allowed for the TLS handshake and the greeting after the TCP connection is established.
@@ -131,7 +132,8 @@ pub struct Transport {
     /// The IDs of members that were removed from the cluster.
     retired: BTreeSet<u64>,
     outgoing: BTreeMap<Token, Outgoing>,
-    /// The connections with unsent data that no poll event will signal.
+    /// The connections to other members that still have data to send and must be written to again
+    /// without waiting for a poll event.
     unsent: BTreeSet<Token>,
     /// The incoming connections from other members, by member and class of messages (lane).
     incoming: IncomingConnections<(u64, Purpose)>,
@@ -162,8 +164,9 @@ impl Outgoing {
         Self { member, lane, state, backoff_ms: RECONNECT_DELAY_MS.0, snapshots: 0, replaces }
     }
 
-    /// Returns whether this connection, established or not, is the current one for its member and
-    /// class of messages (lane).
+    /// Returns whether this is the connection to use for its member and class of messages (lane):
+    /// it has not been replaced, and is not a replacement that is still being set up. It need not
+    /// be established.
     const fn is_current(&self) -> bool {
         self.replaces.is_none() && !matches!(self.state, OutgoingState::Replaced { .. })
     }
@@ -379,8 +382,9 @@ impl Transport {
         self.events.pop_front()
     }
 
-    /// Returns the next transport event like [`Self::poll_event`], but drops a duplicate that
-    /// directly follows a message, because each copy would again be answered on two lanes.
+    /// Returns the next event like [`Self::poll_event`], but drops an identical copy that directly
+    /// follows a message. Heartbeats are sent on two connections, and each copy would again be
+    /// answered on both.
     fn poll_event_once(&mut self) -> Option<TransportEvent> {
         let event = self.poll_event()?;
         if matches!(event, TransportEvent::Message { .. }) && self.events.front() == Some(&event) {
@@ -693,8 +697,9 @@ impl Transport {
     }
 }
 
-/// Returns the first message of a guardian's connection. Each later message begins with the number
-/// of a dead process, as 8 big-endian bytes. Every message has a 4-byte big-endian length prefix.
+/// Returns the first message that a guardian (crash monitor) sends on its connection to a member.
+/// Each later message reports a crash, and begins with the random number that identifies the dead
+/// daemon process, as 8 big-endian bytes. Every message has a 4-byte big-endian length prefix.
 pub(crate) fn guardians_greeting(from: u64, to: u64) -> Vec<u8> {
     Greeting { from, to, purpose: Purpose::Guardian }.encode()
 }

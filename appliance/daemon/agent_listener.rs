@@ -53,11 +53,11 @@ pub struct AgentListener {
     events: VecDeque<(TargetId, TargetEvent)>,
     /// The queue of ready sockets of authenticated backend agents, by address.
     target_queue: FairQueue<Option<IpAddr>>,
-    /// The readable connections that have not identified themselves yet, and the TLS handshake
-    /// thread's wake-ups, which have no address.
+    /// The queue of readable connections whose backend agent has not identified itself yet, by
+    /// source address. Wake-ups from the TLS handshake thread are queued here too, under `None`.
     unidentified_queue: FairQueue<Option<IpAddr>>,
-    /// Connections that are out of the poll until they have been drained, because they kept waking
-    /// the controller.
+    /// The backend agents' connections that are deregistered from the poll until their data has
+    /// been read, because they kept waking the controller thread.
     muted: BTreeSet<Token>,
     registry: Registry,
 }
@@ -144,7 +144,8 @@ impl AgentListener {
         }
     }
 
-    /// Queues a socket that the poll has reported as ready. [`Self::handle_unread`] does the work.
+    /// Queues a backend agent's socket that the poll has reported as ready, for
+    /// [`Self::handle_unread`] to read later.
     pub fn handle_event(&mut self, _now: Nanos, token: Token) {
         let is_queued =
             self.target_queue.contains(token) || self.unidentified_queue.contains(token);
@@ -158,7 +159,8 @@ impl AgentListener {
         }
     }
 
-    /// Returns whether [`Self::handle_unread`] has work that the budget allows now.
+    /// Returns whether a backend agent's socket waits for [`Self::handle_unread`], and the agents'
+    /// share of CPU time allows serving it now.
     #[must_use]
     pub fn has_unread(&self) -> bool {
         self.work_due().is_some_and(|due| due <= clock::now())

@@ -93,13 +93,14 @@ pub struct Server {
     full_queue: FairQueue<Option<u32>>,
     reading_queue: FairQueue<Option<u32>>,
     turn: Turn,
-    /// The access level and start time of the client work whose CPU time has not been charged to a
-    /// queue yet. That time includes the controller's work on the client's request.
+    /// The access level of the control socket client being served and the time at which serving
+    /// began, kept until that time is charged to the level's share of CPU time. The charge includes
+    /// the controller's work on the client's request.
     step: Option<(Access, Nanos)>,
     accept_again: Option<Nanos>,
     reserve: Reserve,
-    /// Counts failures of `accept`, and clients that were closed to make room. They are logged at a
-    /// decreasing rate.
+    /// The number of failed `accept` calls on the control sockets. Like the count of clients closed
+    /// to make room, it is used to log at a decreasing rate.
     accept_failures: u64,
     evictions: u64,
     next_request: u64,
@@ -177,7 +178,8 @@ impl Server {
     /// for each client.
     pub const TOKENS: usize = SOCKETS + SOCKETS * CLIENTS_MAX;
 
-    /// Queues a socket that the poll has reported as ready. [`Server::poll_request`] does the work.
+    /// Queues a control socket or client connection that the poll has reported as ready, for
+    /// [`Server::poll_request`] to serve later.
     pub fn handle_event(&mut self, _now: Nanos, token: Token) {
         // Deregistering fails only for a socket that is not registered, which is the aim.
         if let Some(client) = self.clients.get_mut(&token) {
@@ -189,12 +191,13 @@ impl Server {
         }
     }
 
-    /// Serves the sockets that are ready until one has a request, and returns that request with its
-    /// id.
+    /// Serves the control socket clients that are ready until one has a complete request, and
+    /// returns that request with its ID.
     ///
-    /// Call this until it returns `None`, once in each turn. The time between two calls is charged
-    /// to the client whose request the first call returned. `None` also means that the budget is
-    /// spent: [`Server::poll_timeout`] then says when to go on.
+    /// Call this until it returns `None` in each iteration of the event loop. The time between two
+    /// calls is charged to the client whose request the first call returned. `None` can also mean
+    /// that the clients' share of CPU time is used up: [`Server::poll_timeout`] then says when to
+    /// go on.
     pub fn poll_request(&mut self) -> Option<(u64, RequestKind)> {
         loop {
             let now = (self.clock)();
@@ -348,9 +351,9 @@ impl Server {
         self.proceed(token, Ok(Progress::More));
     }
 
-    /// Returns whether a socket has room for another client of `newcomer`. If the socket is full,
-    /// the user with the most clients loses the one that has been idle longest. A client that waits
-    /// for the result of a command is not closed.
+    /// Makes room on a control socket for a new client of the Unix user `newcomer`, and returns
+    /// whether there is room. If the socket is full, the longest-idle client of the user with the
+    /// most clients is closed. A full-access client that waits for a result is never closed.
     fn make_room(&mut self, access: Access, newcomer: u32) -> bool {
         let clients = || self.clients.iter().filter(|(_, client)| client.access == access);
         if clients().count() < CLIENTS_MAX {

@@ -87,7 +87,8 @@ const SIGNALS: Token = Token(2);
 const KERNEL_FIRST: usize = 8;
 const SERVER_FIRST: usize = 16;
 const TRANSPORT_FIRST: usize = 1_024;
-/// The first poll token for target agents, far above any token of the transport.
+/// The first poll token for the sockets of target agents, far above the tokens of the connections
+/// between members.
 const AGENTS_FIRST: usize = 1 << 40;
 /// The first poll token for RADIUS, far above any token for target agents.
 const RADIUS_FIRST: usize = 1 << 41;
@@ -99,8 +100,8 @@ const EVENTS_MAX: usize = 256;
 /// loop. Each takes about 100 µs.
 const PUBLIC_KEY_RESULTS_MAX: usize = 8;
 
-/// The number of Disconnect-Requests, and of resolved names, that are handled in one iteration of
-/// the event loop. Each only joins a queue.
+/// The maximum number of RADIUS Disconnect-Requests, and of DNS lookup results, that the controller
+/// handles in one iteration of its event loop. Each is cheap, because it is only queued.
 const REMOTE_INPUTS_MAX: usize = 32;
 
 /// The interval of the controller's periodic tasks, such as copying the statistics.
@@ -110,11 +111,13 @@ const HOUSEKEEPING_MS: u64 = 100;
 /// logged. Two more ticks may let the lease expire.
 const LONG_TURN_TICKS: u64 = 2;
 
-/// The maximum number of heartbeat ticks between two checks for stalled worker threads. A longer
-/// gap would not count fully towards detecting a stalled worker.
+/// The maximum interval, in Raft heartbeat ticks, between two checks for stalled worker threads.
+/// The time in a longer gap would not all be counted as stall time, which would delay the
+/// detection.
 const WORKER_CHECK_TICKS_MAX: u64 = 2;
 
-/// The delay before retrying a worker's full command ring.
+/// The delay before the controller tries again to pass commands to a worker thread whose command
+/// ring was full.
 const BACKLOG_RETRY_MS: u64 = 1;
 
 /// The time after which a member that knows no leader reports readiness to the service manager
@@ -226,7 +229,8 @@ pub struct Controller {
     certificates: CertificateReader,
     commits: CommitLatency,
     resources: ResourceWatch,
-    /// Whether work remains that no poll event will signal.
+    /// Whether the controller has work left, so that its event loop must run again without waiting
+    /// for a poll event.
     has_pending_work: bool,
 }
 
@@ -736,9 +740,10 @@ impl Controller {
         self.flush_backlog()
     }
 
-    /// Sets the ownership lease, which allows the workers to forward traffic. A new lease is queued
-    /// behind earlier commands, so that no worker uses state from an earlier ownership under it.
-    /// Extending or ending a lease takes effect at once.
+    /// Sets the expiry time of the ownership lease, until which the worker threads may forward
+    /// traffic. A new lease is queued behind earlier commands to the workers, so that none forwards
+    /// with state left from an earlier period as the active node. Extending or ending a lease takes
+    /// effect at once.
     fn set_lease(&mut self, end: Nanos) {
         // After a VM rollback, this member's sequence numbers may already have been used.
         let end = if self.rollback.is_detected() { Nanos::ZERO } else { end };

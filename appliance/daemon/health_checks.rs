@@ -36,26 +36,29 @@ use std::sync::Arc;
 use std::time::Instant;
 use std::{fmt, thread};
 
-/// The maximum number of results that the controller gets in one iteration of its event loop, so
-/// that an outage of thousands of backends does not delay a heartbeat.
+/// The maximum number of health check results that the controller handles in one iteration of its
+/// event loop, so that an outage of thousands of backends does not delay a heartbeat.
 const RESULTS_PER_TURN: usize = 32;
 
-/// The ID of a target or of a backend in a service whose health has changed, and whether its health
-/// check now passes.
+/// A change in a target's health, overall or within one load-balanced service: the ID that is
+/// affected, and whether its health check now passes.
 type HealthChange = (TargetId, bool);
 
 /// A callback that wakes the thread that calls [`Checker::poll`].
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// The controller's side of the health checks.
+/// The controller thread's handle for configuring the targets' health checks and fetching their
+/// results.
 pub struct Checker {
     own: Option<Ipv4Addr>,
     checks: BTreeMap<CheckId, SharedCheck>,
-    /// The ID of the next new check. IDs are not reused, so a late report cannot be mistaken.
+    /// The ID of the next new health check. IDs are not reused, so a late result of a removed check
+    /// cannot be attributed to another check.
     next_id: CheckId,
     /// The reason for each health check that cannot be run at present.
     faults: BTreeMap<CheckId, String>,
-    /// The results that the controller has yet to fetch, with the index of the subscriber.
+    /// The health check results that the controller has yet to fetch, each with the index of the
+    /// affected target among those that share the check.
     results: VecDeque<(CheckId, usize, Verdict)>,
     results_this_turn: usize,
     thread: CheckThread,
@@ -66,7 +69,7 @@ pub struct Checker {
 /// A health check's debounced result, with the reason if the check fails.
 type Verdict = Result<(), String>;
 
-/// A running health check and everyone who gets its result.
+/// A running health check, and the targets and services that share its result.
 #[derive(Debug)]
 struct SharedCheck {
     check: TargetCheck,
@@ -74,22 +77,24 @@ struct SharedCheck {
     verdict: Option<Verdict>,
 }
 
-/// A target, or a target in a service, that has a health check.
+/// A recipient of a health check's results: a target as a whole, or a target within one
+/// load-balanced service.
 #[derive(Debug)]
 struct Subscriber {
     id: TargetId,
     target: String,
     service: Option<String>,
-    /// Whether the last result that the controller got was a pass; `None` before the first result.
+    /// Whether the last health check result that was reported to the controller was a pass; `None`
+    /// before the first result.
     reported: Option<bool>,
 }
 
 /// The state of the thread that runs all health checks.
 enum CheckThread {
-    /// There are no checks, or no address to send them from.
+    /// No thread runs, because there are no health checks or no source address for them.
     Unneeded,
     Running(RunnerHandle),
-    /// The thread has ended or did not start, and is started again at this time.
+    /// The health check thread has ended or did not start, and is started again at this time.
     Failed(Instant),
 }
 
@@ -151,9 +156,9 @@ impl Checker {
         self.update_thread();
     }
 
-    /// Returns the next change in the health of a target or a backend. Call this in every iteration
-    /// of the event loop until it returns `None`: it also updates [`Self::local_fault`] and
-    /// restarts the thread.
+    /// Returns the next change in a target's health, overall or within one service. Call this in
+    /// every iteration of the event loop until it returns `None`: it also updates
+    /// [`Self::local_fault`] and restarts the health check thread after a failure.
     pub fn poll(&mut self) -> Option<HealthChange> {
         if self.results_this_turn == RESULTS_PER_TURN {
             self.results_this_turn = 0;
@@ -205,7 +210,8 @@ impl Checker {
         }
     }
 
-    /// Passes the checks to the thread, and starts or ends the thread as needed.
+    /// Passes the configured health checks to the thread that runs them, and starts or ends that
+    /// thread as needed.
     fn update_thread(&mut self) {
         if self.checks.is_empty() {
             self.thread = CheckThread::Unneeded;
@@ -250,8 +256,8 @@ impl Checker {
         self.log_fault(had_fault);
     }
 
-    /// Logs the start and the end of a local fault. A shortage hits the checks of all targets at
-    /// once, and is logged once.
+    /// Logs when this member becomes unable to run health checks, and when it recovers. A shortage
+    /// of local resources hits the checks of all targets at once, and is logged once.
     fn log_fault(&self, had_fault: bool) {
         match self.local_fault() {
             Some(fault) if !had_fault => log::warn!(event = "check", "{fault}"),
@@ -264,7 +270,8 @@ impl Checker {
 }
 
 impl SharedCheck {
-    /// Returns the check's result once for each subscriber that does not have it yet.
+    /// Returns a shared health check's result once for each target for which that result has not
+    /// been reported yet.
     fn results(&self, id: CheckId) -> impl Iterator<Item = (CheckId, usize, Verdict)> {
         self.subscribers.iter().enumerate().filter_map(move |(index, subscriber)| {
             let verdict = self.verdict.as_ref()?;
@@ -274,7 +281,8 @@ impl SharedCheck {
 }
 
 impl Subscriber {
-    /// Logs a changed result and returns it for the member.
+    /// Logs that a target's health check result has changed, and returns the change for the
+    /// member's state machine.
     fn report(&mut self, verdict: &Verdict) -> HealthChange {
         let (name, service) = (self.target.as_str(), self.service.as_deref());
         let check = match service {
@@ -304,7 +312,8 @@ impl Subscriber {
     }
 }
 
-/// Returns the distinct health checks of a configuration, each with its subscribers.
+/// Returns the distinct health checks of a configuration, each with the targets and services that
+/// share it.
 fn wanted_checks(
     targets: &[TargetConfig],
     services: &[ServiceConfig],

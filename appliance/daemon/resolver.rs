@@ -16,10 +16,11 @@ use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::thread::Builder;
 
-/// The maximum number of concurrent lookups. Each needs a thread and a socket.
+/// The maximum number of concurrent DNS lookups. Each needs a thread and a socket.
 const THREADS_MAX: usize = 32;
-/// The maximum number of lookups that wait for a thread, for failing names and for the others. It
-/// is more than the member starts in ten seconds.
+/// The capacity of each of the two queues of DNS lookups that wait for a thread: one for names
+/// whose last lookup failed, and one for the rest. It is more than the member starts in ten
+/// seconds.
 const WAITING_MAX: usize = 4_096;
 const BUSY: &str = "too many names are waiting to be resolved";
 
@@ -30,7 +31,7 @@ type Outcome = Result<Vec<IpAddr>, String>;
 struct Lookup {
     name: String,
     has_failed: bool,
-    /// The time at which the member stops waiting for the answer.
+    /// The time at which the member stops waiting for the answer to a DNS lookup.
     until: Nanos,
 }
 
@@ -38,7 +39,7 @@ struct Lookup {
 #[derive(Debug)]
 pub struct Resolver {
     lookups: Sender<Lookup>,
-    /// The answers, of which there is at most one for each lookup.
+    /// The results of finished DNS lookups, at most one for each lookup.
     results: (Sender<Input>, Receiver<Input>),
 }
 
@@ -79,7 +80,7 @@ impl Resolver {
         }
     }
 
-    /// Returns the next answer, if there is one.
+    /// Returns the result of the next finished DNS lookup, if there is one.
     #[must_use]
     pub fn poll(&self) -> Option<Input> {
         self.results.1.try_recv().ok()

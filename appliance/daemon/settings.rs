@@ -40,12 +40,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
 pub use translator::{Job, SecretRedactor, Translated};
 
-/// The number of tasks that may wait for the settings thread: one for each possible dry run (plan)
-/// of a configuration change, and as many again for real changes and file reads.
+/// The number of tasks that may wait for the thread that parses the configuration: one for each dry
+/// run of a change that can be pending, and as many again for real changes and file reads.
 const TASKS_MAX: usize = 2 * holdfast_member::limits::PLANS_MAX;
 
-/// The number of waiting tasks from which the member's file is not compared with every revision.
-/// Revisions then follow each other faster than the file can be read.
+/// The task queue length from which the member's configuration file is no longer compared with each
+/// new revision of the cluster-wide configuration. Revisions then arrive faster than the file can
+/// be read.
 const FILE_BACKLOG: usize = 4;
 
 /// The maximum number of configuration problems listed in one error message.
@@ -62,7 +63,8 @@ pub type Names = BTreeSet<String>;
 pub enum Task {
     /// Parse and validate a set of cluster-wide configuration settings.
     Read(ReadingPurpose, SettingMap, Box<Basis>),
-    /// Compute the automatic rollback of the active revision in advance.
+    /// Compute in advance the configuration that is restored if the operator does not confirm the
+    /// active revision.
     PrepareRollback(Arc<Settings>),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
@@ -71,15 +73,15 @@ pub enum Task {
     FileApplied(Version),
 }
 
-/// The settings that may be removed, or lose options, because the member's configuration file lacks
-/// them.
+/// The settings that a reload of the member's configuration file may delete from the cluster-wide
+/// configuration, wholly or in part, if the file no longer has them.
 #[derive(Debug, Clone)]
 pub enum Removals {
-    /// Every setting that the configuration file lacks may be removed, because an operator has
-    /// asked for a reload.
+    /// Every setting that the member's configuration file no longer has may be deleted from the
+    /// cluster-wide configuration, because an operator has asked for a reload.
     All,
-    /// Only these settings may be removed. An earlier reload found them missing from the
-    /// configuration file.
+    /// Only these settings may be deleted from the cluster-wide configuration. An earlier reload
+    /// found them missing from the member's configuration file.
     Only(Names),
 }
 
@@ -102,9 +104,11 @@ pub enum TaskResult {
 pub struct Findings {
     /// The edits of the configuration file's cluster-wide sections that are to be applied.
     pub edits: Edits,
-    /// The settings among `edits` that are removed or lose options.
+    /// The names of the settings that the configuration file's `edits` delete, or from which they
+    /// delete options.
     pub removals: Names,
-    /// A short list of the settings whose removal waits for an operator, if there are any.
+    /// A short list of the settings, if any, that are missing from the configuration file but stay
+    /// in the cluster-wide configuration until an operator asks for a reload.
     pub held: Option<String>,
     /// The version of the configuration file in which the edits were found.
     pub version: Version,
@@ -116,8 +120,8 @@ pub struct Findings {
 #[derive(Debug, Default)]
 pub struct Version {
     settings: SettingMap,
-    /// The settings that the configuration file lacks, wholly or in part, and whose removal waits
-    /// for an operator.
+    /// The settings that are missing from the configuration file, wholly or in part, but stay in
+    /// the cluster-wide configuration until an operator asks for a reload.
     held: Names,
 }
 
@@ -128,7 +132,8 @@ pub struct SettingsReader {
     results: Receiver<TaskResult>,
     /// The error results of configuration tasks that did not fit into the parser thread's queue.
     overruns: VecDeque<TaskResult>,
-    /// The last revision whose automatic rollback the thread was asked to prepare.
+    /// The last unconfirmed configuration revision for which the parser thread was asked to compute
+    /// the automatic rollback in advance.
     prepared_rollback: u64,
     /// The thread that hides secrets in the configuration that operators see, and restores the
     /// secrets in their changes.
@@ -144,7 +149,7 @@ pub struct StartupState {
     pub document: Document,
     /// The configuration with which this process started.
     pub started: Config,
-    /// The cluster-wide settings in `started`.
+    /// The cluster-wide settings of the configuration with which this process started.
     pub started_settings: SettingMap,
     /// The active cluster-wide settings, or `None` while the replicated log has none.
     pub in_force: Option<SettingMap>,
@@ -157,8 +162,8 @@ pub struct StartupState {
 }
 
 /// Returns the configuration with which a member starts. If its file is truncated or only the
-/// cluster-wide sections are invalid, the revision in the replicated log replaces those sections.
-/// The running member reports the fault in its status.
+/// cluster-wide sections are invalid, the configuration in the replicated log replaces those
+/// sections. The running member reports the fault in its status.
 ///
 /// # Errors
 /// The problems of the file, if its own sections have a fault or the log has no revision that fits
@@ -180,7 +185,8 @@ pub fn config_at_start(path: &Path) -> Result<Config, ConfigError> {
 }
 
 impl SettingsReader {
-    /// Starts the threads, which call `wake` whenever they have a result.
+    /// Starts the background threads that process the configuration. They call `wake` whenever they
+    /// have a result.
     ///
     /// # Errors
     /// Fails if a thread cannot be started or the system provides no random numbers.
@@ -222,7 +228,8 @@ impl SettingsReader {
         });
     }
 
-    /// Has the rollback of each unconfirmed revision computed in advance, on a witness too.
+    /// Asks the parser thread to compute in advance the automatic rollback of a configuration
+    /// revision that awaits the operator's confirmation. A witness does this too.
     pub fn prepare_rollback(&mut self, settings: &Arc<Settings>) {
         if self.prepared_rollback != settings.generation() && settings.on_trial_s().is_some() {
             self.prepared_rollback = settings.generation();
@@ -243,13 +250,15 @@ struct Parser {
     started: Arc<Config>,
     started_settings: SettingMap,
     connection_seeds: [u64; 2],
-    /// The problem that keeps the member's file from becoming the cluster-wide configuration.
+    /// The size limit violation, if any, that keeps the member's configuration file from being
+    /// replicated as the cluster-wide configuration.
     unshared: Option<Problem>,
-    /// The revision with which the member started, if it came from the log.
+    /// The cluster-wide configuration with which the member started, if it came from the replicated
+    /// log.
     in_force: Option<SettingMap>,
 }
 
-/// The state of the thread that reads the member's own file.
+/// The state of the thread that looks for edits in the member's configuration file.
 struct FileWatcher {
     reader: Arc<Mutex<Reader>>,
     started: Arc<Config>,
@@ -258,8 +267,8 @@ struct FileWatcher {
     in_force: Option<SettingMap>,
 }
 
-/// A task for the thread that reads the member's own file. The parser passes these on, which keeps
-/// them in order with the revisions.
+/// A task for the thread that looks for edits in the member's configuration file. These tasks pass
+/// through the parser thread, which keeps them in order with the configuration revisions.
 enum FileTask {
     Follow(SettingMap),
     FindEdits(Removals),
@@ -341,8 +350,9 @@ impl Parser {
         }
     }
 
-    /// Returns the digests of the connections. `before` is the configuration in use, with the names
-    /// of the settings that have changed since, if the other connections are the same.
+    /// Returns a digest of each IKE connection's settings. `before` is the configuration in use and
+    /// the names of the settings changed since; if it is given, the digests of unchanged
+    /// connections are reused.
     fn digests(
         &self,
         shared: &SharedConfig,

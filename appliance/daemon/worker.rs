@@ -81,8 +81,8 @@ pub struct WorkerOptions {
     pub dpdk: config::Dpdk,
     /// The ownership lease, which shows whether this member is the owner.
     pub lease: LeaseCell,
-    /// The locks that prove to the crash monitor that the workers are dead, or `None` without a
-    /// crash monitor.
+    /// The locks that the workers hold while they live, so that their release proves to the crash
+    /// monitor that the workers are dead. `None` without a crash monitor.
     pub locks: Option<&'static LifeLocks>,
     /// The cluster's timers, so that a stuck worker is detected as quickly as a dead member.
     pub timing: Timing,
@@ -317,7 +317,8 @@ impl WorkerSet {
         self.workers.iter().map(|controls| &controls.rings.counters)
     }
 
-    /// Returns whether a worker had waited long for its CPU at the last call of [`Self::is_stuck`].
+    /// Returns whether any worker thread was long overdue for CPU time at the last call of
+    /// [`Self::is_stuck`].
     pub fn any_is_late(&self, now: Nanos) -> bool {
         let mut workers = self.workers.iter().zip(&self.threads);
         workers.any(|(controls, thread)| controls.watch.is_late() && !thread.is_sleeping(now))

@@ -11,7 +11,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The file that a process locks from counting the free hugepages until it has taken its own.
+/// The lock file that serializes hugepage allocation between processes. A process holds the lock
+/// from counting the free hugepages until it has allocated its share.
 const HUGEPAGES_LOCK: &str = "/run/lock/holdfast-hugepages";
 
 /// The number of attempts to take the hugepages lock, and the pause between them. The wait is
@@ -177,8 +178,9 @@ impl Eal {
         )
     }
 
-    /// Starts the EAL for a caller that sized its memory while it held the hugepages lock (`turn`).
-    /// Without the lock, the EAL uses no hugepages.
+    /// Starts DPDK's EAL for a caller that has already taken the cross-process lock on hugepage
+    /// allocation (`turn`) to decide how much memory to use. If `turn` is `None`, the EAL uses no
+    /// hugepages.
     ///
     /// # Errors
     /// The same as [`Self::start`].

@@ -46,9 +46,9 @@ struct Socket {
 }
 
 impl SocketDrops {
-    /// Starts counting for a port and for the `links` that it bonds. Counts nothing for other
-    /// drivers. Call this before [`packet_sockets`], whose duplicates would look like further
-    /// queues.
+    /// Starts counting the kernel's packet socket drops for a `net_af_packet` port and, if it is a
+    /// bond, for its `links`. Counts nothing for other drivers. Call this before
+    /// [`packet_sockets`], whose duplicate descriptors would be mistaken for further queues.
     pub fn of(port: &Port<Started>, links: &[String]) -> Self {
         let names = links.iter().map(String::as_str).chain([port.name()]);
         // SAFETY: a C string; a port is started, so the environment is up.

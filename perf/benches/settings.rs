@@ -19,16 +19,19 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const MEMBERS: [u64; 3] = [1, 2, 3];
-/// The number of times that each change is measured.
+/// The number of times that the benchmark measures each kind of configuration change.
 const RUNS: usize = 5;
-/// The time limit for the start and for each change, which also suffices for an unoptimized build.
+/// The timeout for the cluster's start and for each configuration change. It is long enough for an
+/// unoptimized build.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The pause before each change, in which the members finish comparing their files with the
-/// previous revision.
+/// The pause before each configuration change. It lets the members finish comparing their
+/// configuration files with the cluster-wide configuration that the previous change produced.
 const PAUSE: Duration = Duration::from_secs(3);
-/// The text before the CPU time in the controller's debug message about a busy turn.
+/// The text that precedes the CPU time in the debug message that the controller thread logs about a
+/// long iteration of its event loop.
 const BUSY: &str = "the controller was busy for ";
-/// The shortest turn that the controller logs, in milliseconds.
+/// The CPU time, in milliseconds, below which the controller thread does not log an iteration of
+/// its event loop.
 const LOGGED_MS: f64 = 0.2;
 
 struct Cluster {
@@ -80,8 +83,9 @@ impl Cluster {
         }
     }
 
-    /// Runs a command that makes a revision. Returns the duration of the change and the CPU time of
-    /// the longest turn of any controller, in milliseconds.
+    /// Runs a CLI command that changes the cluster-wide configuration. Returns the duration of the
+    /// change and the CPU time of the longest event loop iteration of any member's controller
+    /// thread, in milliseconds.
     fn change(&mut self, member: u64, arguments: &str) -> [f64; 2] {
         std::thread::sleep(PAUSE);
         let (logged, start) = (self.logs().map(|log| log.len()), Instant::now());
@@ -138,8 +142,9 @@ fn configuration(member: u64, connections: u32, users: u32) -> String {
     text
 }
 
-/// Returns the median duration and the longest turn for adding a user, then the same for adding a
-/// connection. The commands go to each member in turn.
+/// Returns the median time to add a user to the configuration and the longest controller loop
+/// iteration meanwhile, then the same two values for adding a connection. The commands go to each
+/// member in turn.
 fn measure(connections: u32, users: u32) -> Vec<f64> {
     let mut cluster = Cluster::start(connections, users);
     let commands: [fn(usize) -> String; 2] = [

@@ -121,8 +121,8 @@ fn parse_sa(line: &str) -> Result<ChildSaParameters> {
     })
 }
 
-/// Returns the commands that install a pair of SAs. Like a member, it halves the keys once there
-/// are many.
+/// Returns the worker commands that install an inbound and an outbound SA. Once there are many SAs,
+/// their expanded keys are compacted to half the size, as on a real cluster member.
 fn installation((index, sa): (usize, &ChildSaParameters)) -> [WorkerCommand; 2] {
     let mut inbound = Box::new(InboundSa::new(sa, 0, LAST_NUMBER));
     let mut outbound = Box::new(OutboundSa::new(sa, SequenceRange::new(1, LAST_NUMBER)));

@@ -3,7 +3,8 @@
 use crate::Result;
 use std::fmt;
 
-/// The kind of measurement.
+/// The quantity that a cluster benchmark case measures: the highest rate without packet loss, or
+/// the loss at a start from idle, a rekey, a switchover or a kill of the owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Rate,
@@ -28,7 +29,8 @@ impl Kind {
     }
 }
 
-/// The direction of the traffic. Its number is that of the port at which it arrives.
+/// The direction of the benchmark traffic through the gateway. The discriminant is the number of
+/// the DPDK port at which the traffic arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Decrypt = 0,
@@ -61,7 +63,8 @@ impl Size {
         }
     }
 
-    /// Returns each length in bytes, with the number of packets out of twelve that have it.
+    /// Returns the mix of packet sizes, as pairs of a length in bytes and the number of packets out
+    /// of every twelve that have this length.
     pub(crate) const fn mix(self) -> &'static [(usize, usize)] {
         match self {
             Self::Small => &[(64, 12)],
@@ -77,7 +80,7 @@ impl Size {
     }
 }
 
-/// The traffic of a case.
+/// The traffic of a cluster benchmark case: its direction, packet size and number of tunnels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Load {
     pub(crate) direction: Direction,
@@ -91,21 +94,24 @@ impl Load {
     }
 }
 
-/// One measurement.
+/// One case of the cluster benchmark: the kind of measurement, the traffic and the disk latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) kind: Kind,
     pub(crate) load: Load,
-    /// The least time that a flush of the log takes.
+    /// The simulated disk latency: the minimum time that a flush of the Raft log takes, in
+    /// microseconds.
     pub(crate) commit_us: u64,
 }
 
 impl Case {
-    /// The commit time at which the rates have targets.
+    /// The default simulated time for a flush of the Raft log, in microseconds. The benchmark's
+    /// throughput goals apply only to cases with this value.
     pub(crate) const USUAL_COMMIT_US: u64 = 2_000;
 
-    /// Returns the cases that the words select, with rising numbers of tunnels. Each word belongs
-    /// to one property of a case. A property that no word names has its default values.
+    /// Returns the benchmark cases that the words of `--only` select, in ascending order of tunnel
+    /// count. Each word names a value of one property, such as the packet size. A property that no
+    /// word names has its default values.
     pub(crate) fn select(words: &[String]) -> Result<Vec<Self>> {
         let events = Kind::ALL[1..].iter().map(|kind| kind.name());
         let events = events.filter(|_| words.iter().any(|word| word == "events"));
@@ -154,9 +160,10 @@ impl Case {
         [kind, direction, size, tunnels.to_string(), self.commit()]
     }
 
-    /// Returns for each of [`Self::words`] whether a complete run includes it. Small packets need
-    /// the most sequence numbers per commit, so they stand for all sizes in the events and at the
-    /// unusual commit times.
+    /// Returns, for each of this case's properties in [`Self::words`], whether a benchmark run
+    /// without a filter includes its value. Small packets use the most sequence numbers per Raft
+    /// commit, so only they are measured for events such as a rekey and with non-default commit
+    /// times.
     fn defaults(&self) -> [bool; 5] {
         let (is_rate, is_small) = (self.kind == Kind::Rate, self.load.size == Size::Small);
         let commit = match self.kind {
@@ -177,7 +184,7 @@ impl Case {
     }
 }
 
-/// Writes the case as `--only` accepts it.
+/// Formats the benchmark case as the comma-separated words that select it in `--only`.
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.words().join(","))

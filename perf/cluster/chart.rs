@@ -13,14 +13,16 @@ const LEFT: f64 = 56.0;
 const GAP: f64 = 20.0;
 const TOP: f64 = 124.0;
 const BOTTOM: f64 = 306.0;
-/// Each panel shows this much time before and after its event.
+/// The time that each panel of the throughput chart shows before and after its event, such as a
+/// rekey or a switchover.
 const BEFORE_MS: i64 = 150;
 const AFTER_MS: i64 = 450;
 const BIN_MS: i64 = 5;
 const TICK_MS: usize = 100;
 
-/// Draws the events of the first load that has some, with a preference for decryption. Returns
-/// `None` without events.
+/// Draws an SVG chart of the throughput around each measured event, such as a rekey or a
+/// switchover. It shows the first traffic profile that has events, preferring decryption. Returns
+/// `None` if no event was measured.
 pub(crate) fn svg(findings: &[(Case, Finding)]) -> Option<String> {
     let events = || findings.iter().filter(|(case, _)| case.kind != Kind::Rate);
     let (first, _) = events().min_by_key(|(case, _)| case.load.direction != Direction::Decrypt)?;
@@ -104,7 +106,8 @@ pub(crate) fn svg(findings: &[(Case, Finding)]) -> Option<String> {
     Some(out + "</svg>\n")
 }
 
-/// Returns the start of each bin relative to the event, and its throughput in Mpps.
+/// Returns the chart's throughput in Mpps for each short interval around an event such as a
+/// switchover, with the interval's start in milliseconds relative to the event.
 fn bins(trial: &Outcome, event_ms: i64) -> impl Iterator<Item = (i64, f64)> {
     let packets =
         move |ms: i64| usize::try_from(event_ms + ms).ok().and_then(|at| trial.timeline.get(at));

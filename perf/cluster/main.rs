@@ -44,7 +44,8 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 const SECONDS: f64 = 1.0;
 const ROUNDS: u8 = 3;
 const KILLS: u8 = 3;
-/// `perf/cluster/run` reserves four times as much.
+/// The default DPDK memory of each process under test, in MiB. `perf/cluster/run` reserves four
+/// times as much, for three members and the standalone baseline worker.
 const MEMORY_MB: u32 = 1_536;
 
 /// Measure the zero-loss rate of a three-member cluster, and its losses at a start from idle, a
@@ -129,7 +130,7 @@ fn perform(arguments: &Arguments) -> Result {
     measured
 }
 
-/// Measures cases on a new cluster, and adds them to `findings`.
+/// Starts a new cluster, measures the benchmark `cases` on it, and adds the results to `findings`.
 fn measure_all(
     arguments: &Arguments,
     profile: Profile,

@@ -10,64 +10,79 @@ use holdfast_testbed::member::Profile;
 use holdfast_testbed::wait::sleep_for;
 use std::time::Duration;
 
-/// The shares of the zero-loss rate at which the events happen.
+/// The traffic rate during a start from idle, a rekey or a switchover, and the rate during a kill
+/// of the owner, as fractions of a standalone worker's highest rate without packet loss.
 pub(crate) const EVENT_LOAD: f64 = 0.7;
 pub(crate) const KILL_LOAD: f64 = 0.5;
 /// The rate of the probes through one tunnel of an idle cluster, as in the failover benchmark.
 const IDLE_PPS: f64 = 1_000.0;
-/// The time for which the worker is saturated to find the start of a search.
+/// The time for which a standalone worker runs at full load to measure its peak packet rate. The
+/// search for the highest rate without packet loss starts from that rate.
 const SATURATION_NS: u64 = 150_000_000;
-/// A search starts this far above the saturation rate, because the speed of the machine varies.
+/// The factor by which the search for the highest loss-free packet rate starts above the worker's
+/// measured peak rate, because the speed of the machine varies.
 const HEADROOM: f64 = 1.05;
-/// A search lowers the rate by this share after each failed trial.
+/// The fraction by which the search for the highest loss-free packet rate lowers the rate after
+/// each run that loses packets.
 const STEP: f64 = 0.025;
-/// After this many trials, the steps of a search grow.
+/// The number of runs with packet loss after which the search for the highest loss-free rate lowers
+/// the rate in growing steps.
 const FINE_STEPS: u32 = 14;
-/// A search that falls below this share of its start reports a rate of 0.
+/// The fraction of its starting rate below which the search for the highest loss-free packet rate
+/// gives up and reports a rate of 0.
 const FLOOR: f64 = 0.01;
-/// The most attempts at a trial that the machine disturbs, and at a search that starts too low.
+/// The maximum number of attempts at a traffic run that a stall of the machine disturbs, at a
+/// search for the highest loss-free rate that starts too low, and at a switchover.
 const ATTEMPTS: u32 = 4;
-/// Trials with very many tunnels are this much longer, so that every SA needs new grants.
+/// The factor by which traffic runs with very many tunnels are longer, so that every SA needs the
+/// cluster to commit a new range of sequence numbers during the run.
 const MANY_TUNNELS_FACTOR: f64 = 3.0;
-/// A member forgets the rate of an SA after one second.
+/// The pause after which the SAs count as idle. A member forgets an SA's packet rate after one
+/// second.
 const IDLE_TIME: Duration = Duration::from_millis(1_200);
-/// The traffic before and after an event, in seconds.
+/// The time for which traffic runs before and after a measured event, such as a rekey, in seconds.
 const LEAD_S: f64 = 0.3;
 const TAIL_S: f64 = 0.5;
-/// A cluster has recovered from a kill when it loses less than a thousandth for this long.
+/// The time for which the cluster must lose less than 0.1% of the packets to count as recovered
+/// from a kill of the owner, in seconds.
 const RECOVERED_S: f64 = 0.25;
-/// The longest time that a recovery or the rekey of all tunnels may take. The peers share their
-/// CPUs with three real-time controllers.
+/// The timeout for recovering from a kill of the owner, and for rekeying all tunnels. It is long
+/// because the emulated peers share their CPUs with three members' real-time controller threads.
 const EVENT_LIMIT_S: f64 = 90.0;
 
-/// The result of a case.
+/// The measurements of one case of the cluster benchmark.
 #[derive(Debug, Default)]
 pub(crate) struct Finding {
-    /// The zero-loss rates of the cluster and the bare worker in each round of a search.
+    /// The highest loss-free packet rates of the cluster and of a standalone worker, for each round
+    /// of the benchmark.
     pub(crate) rates: Vec<[f64; 2]>,
-    /// The failed trials that ended the cluster's searches, or the trials of an event.
+    /// The results of the cluster's traffic runs: the last run with packet loss in each search for
+    /// the highest loss-free rate, or the runs during an event such as a rekey.
     pub(crate) trials: Vec<Outcome>,
-    /// The kills of an idle cluster.
+    /// The results of the runs in which the owner was killed while the cluster carried only probes.
     pub(crate) idle_kills: Vec<Outcome>,
-    /// The mean time from proposal to commit at the owner, unless the owner changed.
+    /// The mean time that the owner took to commit a proposed Raft entry, unless the owner changed.
     pub(crate) commit_ms: Option<f64>,
-    /// The time in the first trial at which the event began.
+    /// The time from the start of the first traffic run until the measured event, such as a rekey,
+    /// began.
     pub(crate) event_ms: f64,
-    /// The trials that were repeated because the machine may have caused their loss.
+    /// The number of traffic runs that were repeated because a stall of the machine may have caused
+    /// their packet loss.
     pub(crate) discarded: u32,
     pub(crate) failed_switchovers: u32,
     /// The number of times that the machine stalled the worker.
     pub(crate) stalls: u64,
-    /// The duration of all trials.
+    /// The total duration of the benchmark case's traffic runs.
     pub(crate) seconds: f64,
 }
 
-/// Measures cases on one rig.
+/// A runner that measures benchmark cases on one running test cluster.
 #[derive(Debug)]
 pub(crate) struct Bench<'a> {
     pub(crate) rig: Rig,
     arguments: &'a Arguments,
-    /// The bare worker's zero-loss rates, which set the load of the events.
+    /// The highest loss-free packet rates of a standalone worker, by traffic profile. Events such
+    /// as a rekey are measured at a fraction of these rates.
     baselines: Vec<(Load, f64)>,
     finding: Finding,
 }
@@ -114,7 +129,8 @@ impl<'a> Bench<'a> {
         Ok(())
     }
 
-    /// Returns the bare worker's zero-loss rate, and measures it if no earlier case has.
+    /// Returns the highest loss-free packet rate of a standalone worker (one without a cluster) for
+    /// `load`. Measures the rate if no earlier benchmark case has done so.
     fn baseline(&mut self, load: Load) -> Result<f64> {
         if let Some(mpps) = self.arguments.mpps {
             return Ok(mpps * 1e6);
@@ -134,8 +150,9 @@ impl<'a> Bench<'a> {
         Ok(median)
     }
 
-    /// Returns the zero-loss rate of each system. The systems take turns on a descending staircase,
-    /// which is quicker than a bisection because a trial ends at its first loss.
+    /// Returns each system's highest packet rate without loss. The systems are measured
+    /// alternately, at a rate that drops after each run with loss. This is quicker than a
+    /// bisection, because a run ends at its first lost packet.
     fn search<const N: usize>(&mut self, load: Load, systems: [System; N]) -> Result<[f64; N]> {
         let seconds = self.arguments.seconds
             * if load.has_many_tunnels() { MANY_TUNNELS_FACTOR } else { 1.0 };
@@ -164,8 +181,8 @@ impl<'a> Bench<'a> {
         }
     }
 
-    /// Returns the packets per second of its own time that the bare worker handles with full
-    /// bursts.
+    /// Returns the peak packet rate of a standalone worker that always receives full bursts. Time
+    /// in which the machine did not run the worker is not counted.
     fn saturation(&mut self) -> Result<f64> {
         let trial = Trial::start(&mut self.rig, System::Bare, 0.0)?;
         // The first packets of each tunnel create its flow.
@@ -250,7 +267,8 @@ impl<'a> Bench<'a> {
         Ok(outcome)
     }
 
-    /// Requests a switchover until the traffic has moved. The losses of failed attempts count too.
+    /// Requests a switchover, and retries a few times until the traffic has moved to another
+    /// member. Packets lost during failed attempts count in the benchmark's result too.
     fn switch_over(&mut self, trial: &Trial, owner: u8) -> Result {
         for _ in 0..ATTEMPTS {
             let Err(error) = self.rig.cluster.run_cli(owner, &["handover"]) else { break };
@@ -287,7 +305,8 @@ impl<'a> Bench<'a> {
         Ok(outcome)
     }
 
-    /// Repeats a trial whose loss the machine may have caused. The last attempt counts in any case.
+    /// Runs the traffic measurement `trial`, and repeats it if a stall of the machine may have
+    /// caused its packet loss. The result of the last allowed attempt counts in any case.
     fn undisturbed(&mut self, trial: impl Fn(&mut Self) -> Result<Outcome>) -> Result<Outcome> {
         for _ in 1..ATTEMPTS {
             let outcome = trial(self)?;
@@ -303,15 +322,16 @@ impl<'a> Bench<'a> {
     }
 }
 
-/// One system's descent to its zero-loss rate.
+/// The state of the search for one system's highest loss-free packet rate, which lowers the rate
+/// step by step until no packet is lost.
 #[derive(Debug)]
 struct Staircase {
     system: System,
     pps: f64,
     is_over: bool,
     failures: u32,
-    /// The failures in which a member dropped packets. They take a whole trial, so each one makes
-    /// the steps larger.
+    /// The number of runs that lost packets inside a member rather than in a full receive ring.
+    /// Such a run does not end early, so each one makes the search lower the rate in larger steps.
     drops: u32,
     last_failure: Option<Outcome>,
 }

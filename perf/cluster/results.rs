@@ -13,17 +13,20 @@ const RATIO_MIN_MANY_TUNNELS: f64 = 0.8;
 const OUTAGE_RATIO_MAX: f64 = 1.5;
 
 impl Finding {
-    /// Returns the median zero-loss rates of the cluster and the bare worker.
+    /// Returns the median of the highest loss-free packet rates, for the cluster and for a
+    /// standalone worker.
     fn median_rates(&self) -> [f64; 2] {
         [0, 1].map(|at| spread(self.rates.iter().map(|pair| pair[at]).collect())[1])
     }
 
-    /// Returns the least, median and greatest ratio of the two rates within one round.
+    /// Returns the minimum, median and maximum, over the benchmark's rounds, of the cluster's
+    /// loss-free packet rate divided by that of a standalone worker.
     fn ratios(&self) -> [f64; 3] {
         spread(self.rates.iter().map(|[cluster, bare]| cluster / bare).collect())
     }
 
-    /// Returns the median outage under load and of the idle cluster.
+    /// Returns the median outage after a kill of the owner, first under load and then for an idle
+    /// cluster.
     fn outages_ms(&self) -> [f64; 2] {
         [&self.trials, &self.idle_kills]
             .map(|kills| spread(kills.iter().map(Outcome::outage_ms).collect())[1])
@@ -33,7 +36,7 @@ impl Finding {
         self.trials.first().map_or(f64::NAN, |trial| trial.pps)
     }
 
-    /// Returns the mean loss of a trial by reason.
+    /// Returns the mean number of packets lost per traffic run, by drop reason.
     fn losses(&self) -> BTreeMap<&str, f64> {
         let mut losses = BTreeMap::new();
         for (reason, packets) in self.trials.iter().flat_map(|trial| &trial.losses) {
@@ -60,7 +63,8 @@ impl Finding {
     }
 }
 
-/// Returns the headings of the columns that follow those of the case.
+/// Returns the headings of the result columns in the benchmark's table for this kind of
+/// measurement. They follow the columns that identify the case.
 const fn headings(kind: Kind) -> &'static str {
     match kind {
         Kind::Rate => {
@@ -110,7 +114,7 @@ pub(crate) fn line(case: &Case, finding: &Finding) -> String {
     format!("{case:34} {}", named.collect::<Vec<_>>().join("; ").replace('`', ""))
 }
 
-/// Returns the text for `results/README.md`.
+/// Formats the cluster benchmark's results as Markdown tables for `results/README.md`.
 pub(crate) fn tables(findings: &[(Case, Finding)]) -> String {
     let total =
         |of: fn(&Finding) -> f64| findings.iter().map(|(_, finding)| of(finding)).sum::<f64>();
@@ -161,7 +165,7 @@ pub(crate) fn tables(findings: &[(Case, Finding)]) -> String {
     text
 }
 
-/// Returns the rows for CSV and JSON.
+/// Returns the results of one benchmark case as rows for the CSV and JSON output.
 pub(crate) fn rows((case, finding): &(Case, Finding)) -> Vec<Row> {
     let mut figures = Vec::new();
     let mut add = |what: &str, value: f64, unit| figures.push((what.to_owned(), value, unit));
@@ -210,7 +214,8 @@ pub(crate) fn rows((case, finding): &(Case, Finding)) -> Vec<Row> {
     figures.into_iter().map(named).collect()
 }
 
-/// Returns a line for each target that has a measured case, with the worst case.
+/// Returns one line for each performance goal that a measured benchmark case covers. The line says
+/// how many cases met the goal, and names the worst case.
 pub(crate) fn verdicts(findings: &[(Case, Finding)]) -> String {
     let mut text = String::new();
     let mut judge = |what: &str,

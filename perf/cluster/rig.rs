@@ -20,36 +20,41 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The time in which a cluster with the most tunnels must be ready for a failover.
+/// The timeout for the cluster to become ready for a failover, long enough for the benchmark's
+/// largest number of tunnels.
 const SETTLE_LIMIT: Duration = Duration::from_secs(180);
-/// With more negotiations at once, the gateway would demand cookies.
+/// The number of concurrent IKE negotiations. With more, the gateway would demand cookies.
 const AT_ONCE: usize = 24;
-/// Each trial moves a worker to another CPU, whose caches are then cold until every SA has had a
-/// packet.
+/// The minimum time at the start of a traffic run in which a full receive ring does not count as
+/// packet loss, and the time per tunnel. Each run moves a worker to another CPU, whose caches are
+/// cold until every SA has had a packet.
 const WARM_UP_NS: u64 = 10_000_000;
 const WARM_UP_NS_PER_TUNNEL: u64 = 1_000;
-/// Inbound SAs also start from idle in each trial, which is measured as a case of its own.
+/// The minimum warm-up time of a traffic run that decrypts. It is longer because inbound SAs start
+/// from idle in each run, and a separate benchmark case measures the loss that this causes.
 const INBOUND_WARM_UP_NS: u64 = 100_000_000;
-/// The time for which an idle worker sleeps. Wake-ups are costly in a virtual machine, so only
-/// events have short naps.
+/// The time for which an idle worker sleeps. Wake-ups are costly in a virtual machine, so the
+/// shorter sleep is used only while an event such as a switchover is measured.
 pub(crate) const NAP_NS: u64 = 1_000_000;
 pub(crate) const EVENT_NAP_NS: u64 = 300_000;
 
-/// The bare worker, and the value of [`Traffic::negotiated`] when it got its SAs.
+/// The process of the standalone worker that is the benchmark's baseline. The value of
+/// [`Traffic::negotiated`] at its start shows whether its SAs are still current.
 #[derive(Debug)]
 struct Bare {
     _process: Process,
     negotiated: u64,
 }
 
-/// Everything that runs. The fields are dropped in order, so the processes end before their
-/// namespaces.
+/// The cluster benchmark's running setup: the members, the emulated peers, the traffic generator
+/// and a standalone worker as the baseline. The fields are dropped in order, so the processes end
+/// before their namespaces are removed.
 #[derive(Debug)]
 pub(crate) struct Rig {
     pub(crate) switch: Arc<Switch>,
     pub(crate) swarm: Swarm,
     pub(crate) cluster: Cluster,
-    /// The number of the last trial.
+    /// The number of traffic runs started so far, which also identifies the latest run.
     pub(crate) trials: u64,
     traffic: Arc<Mutex<Traffic>>,
     bare: Option<Bare>,
@@ -135,7 +140,8 @@ impl Rig {
         lock(&self.traffic)
     }
 
-    /// Negotiates the tunnels that are missing, writes the templates and sets the commit time.
+    /// Prepares a benchmark case: negotiates the missing tunnels, writes the traffic generator's
+    /// prebuilt frames and sets the simulated time for a flush of the Raft log.
     pub(crate) fn prepare(&mut self, load: Load, commit_us: u64) -> Result {
         self.switch.set(Setting::NapNs, NAP_NS)?;
         if self.swarm.established() < load.tunnels {
@@ -172,8 +178,8 @@ impl Rig {
         Ok(owner)
     }
 
-    /// Makes sure that the bare worker runs with the current SAs and with a pool as large as a
-    /// member's.
+    /// Starts or restarts the standalone baseline worker, unless it already runs with the current
+    /// SAs. Its packet buffer pool is as large as a cluster member's.
     pub(crate) fn prepare_bare(&mut self) -> Result {
         let negotiated = self.traffic().negotiated;
         if self.bare.as_ref().is_none_or(|bare| bare.negotiated != negotiated) {
@@ -228,8 +234,8 @@ impl Rig {
         Ok(drops)
     }
 
-    /// Returns the number of entries that a member has seen committed, and their total latency in
-    /// microseconds.
+    /// Returns the number of Raft log entries that a member has seen committed, and the sum of
+    /// their commit latencies in microseconds.
     pub(crate) fn commits(&self, member: u8) -> Result<[u64; 2]> {
         let status = self.cluster.status(member)?.0;
         Ok(["commits", "commits_us"]
@@ -246,7 +252,8 @@ fn lock(traffic: &Mutex<Traffic>) -> MutexGuard<'_, Traffic> {
     traffic.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Creates two ports like a member's, which lead nowhere.
+/// Creates the network namespace of the standalone baseline worker, with an outside and an inside
+/// port that are connected to no testbed network.
 fn bare_namespace(testbed: &Testbed) -> std::result::Result<Namespace, TestbedError> {
     let namespace = Namespace::create(&format!("{}-bare", testbed.topology.bridges.name()))?;
     let [outside, inside] = [member_outside_mac(BARE_WORKER), member_inside_mac(BARE_WORKER)]

@@ -5,11 +5,12 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The number under which the bare worker is attached to the switch.
+/// The member number by which the benchmark's simulated switch identifies the standalone baseline
+/// worker. The real members are 1 to 3.
 pub(crate) const BARE_WORKER: u8 = 4;
 /// The size of a worker's receive ring.
 pub(crate) const RX_DESCRIPTORS: u64 = 4_096;
-/// The packets after which the order of sizes repeats.
+/// The number of generated packets after which the sequence of packet sizes repeats.
 pub(crate) const SIZE_PATTERN: usize = 240;
 
 const COUNTS: u64 = 256;
@@ -25,13 +26,16 @@ const SAMPLE_BYTES: usize = 1_600;
 const TUNNEL: u64 = 1 << 23;
 const TUNNEL_BYTES: u64 = 32;
 const TEMPLATES: u64 = 12 << 20;
-/// Two banks of IMIX templates for the most tunnels fit. Only the pages in use take memory.
+/// The size of the file that is shared with the traffic generator. It fits two sets of prebuilt
+/// IMIX frames for the largest number of tunnels. Only the pages in use take memory.
 const FILE_BYTES: u64 = 1 << 30;
 
-/// The offset of a template within a tunnel's templates, and the length of its frame.
+/// The offset of one prebuilt frame within the traffic generator's data for a tunnel, and the
+/// length of that frame.
 pub(crate) type Place = (usize, usize);
 
-/// The words that the harness writes, in their order in the file.
+/// The 64-bit settings through which the benchmark controls its traffic generator, in their order
+/// in the shared file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Setting {
     Trial,
@@ -48,14 +52,14 @@ pub(crate) enum Setting {
     WarmUpNs,
 }
 
-/// The switch's counters for the current trial.
+/// The counters of the benchmark's traffic generator and sink for the current traffic run.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) sent: u64,
     pub(crate) received: u64,
-    /// Packets that found the receive ring full.
+    /// The number of generated packets that were lost because the worker's receive ring was full.
     pub(crate) missed: u64,
-    /// Packets that the switch sent to a killed member.
+    /// The number of generated packets that were lost because they were sent to a killed member.
     pub(crate) unreachable: u64,
     /// ESP packets that directly follow a packet of the same SA and do not have a higher sequence
     /// number.
@@ -67,18 +71,21 @@ pub(crate) struct Counts {
     pub(crate) longest_poll_ns: u64,
     pub(crate) slowest_sync_ns: u64,
     samples: u64,
-    /// The time from the start of the trial to the last packet received.
+    /// The time from the start of the traffic run until the last packet came out of the gateway.
     pub(crate) elapsed_ns: u64,
     /// The page faults of the worker.
     pub(crate) page_faults: u64,
-    /// The time in the trial at which the receive ring first overflowed, or 0.
+    /// The time from the start of the traffic run until the worker's receive ring first overflowed,
+    /// or 0 if it never did.
     pub(crate) first_miss_ns: u64,
-    /// The time in the trial at which another member announced the address, or 0.
+    /// The time from the start of the traffic run until a new owner announced the cluster VIP, or 0
+    /// if the owner did not change.
     pub(crate) moved_ns: u64,
 }
 
 impl Counts {
-    /// Returns the packets that are lost or still inside a member.
+    /// Returns the number of generated packets that have not come out of the gateway, because they
+    /// are lost or still inside a member.
     pub(crate) const fn outstanding(&self) -> u64 {
         self.sent.saturating_sub(self.received)
     }
@@ -89,7 +96,8 @@ impl Counts {
     }
 }
 
-/// The shared file.
+/// The memory-mapped file through which the benchmark controls the traffic generator, simulated
+/// switch and sink that are preloaded into each process under test.
 #[derive(Debug)]
 pub(crate) struct Switch {
     file: File,
@@ -103,7 +111,8 @@ impl Switch {
         Ok(Self { file, path })
     }
 
-    /// Returns the words that start a program attached to the switch as `member`.
+    /// Returns the command prefix that starts a program with the benchmark's simulated switch
+    /// preloaded and attached as member number `member`.
     pub(crate) fn launcher(&self, library: &Path, member: u8) -> [String; 4] {
         [
             "env".to_owned(),
@@ -144,12 +153,14 @@ impl Switch {
         })
     }
 
-    /// Returns the size of the packet pool of the process that started last.
+    /// Returns the number of packet buffers in the pool of the process under test that started
+    /// last.
     pub(crate) fn buffers(&self) -> Result<u64> {
         self.read_words(BUFFERS).map(|[buffers]| buffers)
     }
 
-    /// Returns whether a member has mapped all templates.
+    /// Returns whether a member's process has mapped all of the traffic generator's prebuilt frames
+    /// into its memory.
     pub(crate) fn is_mapped_by(&self, member: u8) -> Result<bool> {
         let [tunnels, stride] = self.read_words(Setting::Tunnels as u64 * 8)?;
         let [mapped] = self.read_words(MAPPED + u64::from(member) * 8)?;
@@ -164,8 +175,9 @@ impl Switch {
         Ok(self.file.write_all_at(&bytes, PATTERN)?)
     }
 
-    /// Writes the templates of the tunnel at `position`. Those of a new SA replace the old ones at
-    /// once, also while a trial runs, and start at sequence number 1.
+    /// Writes the traffic generator's prebuilt frames for the tunnel at `position`. The frames of a
+    /// new SA replace the old frames at once, even while traffic runs, and start at sequence
+    /// number 1.
     pub(crate) fn set_templates(&self, position: usize, bytes: &[u8], is_new_sa: bool) -> Result {
         let tunnel = TUNNEL + position as u64 * TUNNEL_BYTES;
         let [tunnels, stride] = self.read_words(Setting::Tunnels as u64 * 8)?;
@@ -179,14 +191,16 @@ impl Switch {
         Ok(())
     }
 
-    /// Returns the packets received in each millisecond of the trial.
+    /// Returns the number of packets that came out of the gateway in each millisecond of a traffic
+    /// run.
     pub(crate) fn timeline(&self, counts: &Counts) -> Result<Vec<u32>> {
         let mut bytes = vec![0; TIMELINE_MS.min((counts.elapsed_ns / 1_000_000) as usize) * 4];
         self.file.read_exact_at(&mut bytes, TIMELINE)?;
         Ok(bytes.as_chunks().0.iter().copied().map(u32::from_ne_bytes).collect())
     }
 
-    /// Returns the last frames that the sink has sampled, oldest first.
+    /// Returns the latest frames that the benchmark has sampled from the gateway's output, oldest
+    /// first.
     pub(crate) fn samples(&self, counts: &Counts) -> Result<Vec<Vec<u8>>> {
         let read = |number: u64| {
             let at = SAMPLE + number % SAMPLES * SAMPLE_BYTES as u64;

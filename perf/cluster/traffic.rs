@@ -19,12 +19,12 @@ const UDP_HEADERS_LEN: usize = ipv4::HEADER_LEN + udp::HEADER_LEN;
 const KEY_LEN: usize = 16;
 const TAG_LEN: usize = 16;
 const NEXT_HEADER_IPV4: u8 = 4;
-/// The receiver of an extended sequence number infers its upper half. No SA of a run gets further
-/// than this.
+/// The highest value to try for the upper 32 bits of an extended sequence number, which ESP does
+/// not transmit. No SA gets further than this in a benchmark run.
 const UPPER_HALF_MAX: u32 = 3;
 const CACHE_LINE: usize = 64;
 
-/// One direction of a Child SA.
+/// The SPI, key and salt for one direction of a Child SA.
 #[derive(Debug, Clone, Copy)]
 struct Half {
     spi: u32,
@@ -51,20 +51,22 @@ struct Tunnel {
     from_gateway: Half,
 }
 
-/// The peers' tunnels and their templates in the switch.
+/// The emulated peers' Child SAs, from which the benchmark builds the traffic generator's frames
+/// and checks the gateway's output.
 #[derive(Debug)]
 pub(crate) struct Traffic {
     switch: Arc<Switch>,
     tunnels: HashMap<usize, Tunnel>,
-    /// The peers' keys by their inbound SPI and their number, including those that a rekey has
-    /// replaced.
+    /// The keys with which the emulated peers decrypt, by SPI, each with its peer's index. Keys
+    /// that a rekey has replaced are included.
     from_gateway: HashMap<u32, Vec<(usize, Half)>>,
-    /// The place of each peer in the order of sending.
+    /// The position of each emulated peer in the order in which the traffic generator sends
+    /// packets.
     positions: Vec<usize>,
     load: Option<Load>,
     /// The number of Child SAs negotiated so far.
     pub(crate) negotiated: u64,
-    /// The first error in the swarm's thread, which [`Self::check`] reports.
+    /// The first error in the thread that emulates the IPsec peers, which [`Self::check`] reports.
     fault: Option<String>,
 }
 
@@ -82,7 +84,8 @@ impl Traffic {
         }
     }
 
-    /// Makes a peer send with a new Child SA, which is given from the peer's side.
+    /// Switches an emulated peer's generated traffic to a new Child SA. `sa` describes the SA from
+    /// the peer's point of view.
     pub(crate) fn use_sa(&mut self, peer: usize, sa: &ChildSaParameters) {
         if let Err(error) = self.try_to_use_sa(peer, sa) {
             self.fault.get_or_insert_with(|| error.to_string());
@@ -107,7 +110,8 @@ impl Traffic {
         }
     }
 
-    /// Writes the templates of a load. No trial may be running.
+    /// Gives the traffic generator the prebuilt frames for the traffic profile `load`. The
+    /// generator must not be sending.
     pub(crate) fn load(&mut self, load: Load) -> Result {
         if self.load == Some(load) {
             return Ok(());
@@ -129,7 +133,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// Returns a peer's templates, and the place of each.
+    /// Builds the frames that the traffic generator sends for a peer, one for each packet size.
+    /// Returns their bytes, and the offset and length of each frame.
     fn templates(&self, load: Load, peer: usize) -> Result<(Vec<u8>, Vec<Place>)> {
         let (mut bytes, mut places) = (Vec::new(), Vec::new());
         for &(length, _) in load.size.mix() {
@@ -153,7 +158,8 @@ impl Traffic {
         Ok(self.tunnels.get(&peer).ok_or_else(|| format!("peer {peer} has no Child SA"))?)
     }
 
-    /// Returns the SAs in the form that the bare worker reads.
+    /// Returns the Child SAs as the text file that the benchmark's standalone baseline worker
+    /// reads, one line per peer.
     pub(crate) fn sa_list(&self) -> Result<String> {
         let mut text = String::new();
         for peer in 0..self.tunnels.len() {
@@ -166,8 +172,9 @@ impl Traffic {
         Ok(text)
     }
 
-    /// Fails unless every sampled frame carries a packet that the source sent. ESP must pass
-    /// OpenSSL's check under the key of the right peer, with sequence numbers that rise.
+    /// Checks that every frame sampled from the gateway's output carries a packet that the traffic
+    /// generator sent. OpenSSL must authenticate each ESP packet with the right peer's key, and the
+    /// sequence numbers must increase.
     pub(crate) fn check(&self, samples: &[Vec<u8>]) -> Result {
         let load = self.load.ok_or("no traffic is loaded")?;
         if let Some(fault) = &self.fault {
@@ -208,7 +215,8 @@ impl Traffic {
         Ok(())
     }
 
-    /// Returns the peer and SPI, the sequence number and the inner packet of ESP in UDP.
+    /// Decrypts a UDP-encapsulated ESP packet from the gateway. Returns the peer's index with the
+    /// SPI, the sequence number and the inner packet.
     fn open(&self, outer: &[u8]) -> Option<((usize, u32), u64, Vec<u8>)> {
         let (spi, rest) = outer.get(UDP_HEADERS_LEN..)?.split_first_chunk()?;
         let (lower, rest) = rest.split_first_chunk()?;
@@ -238,16 +246,18 @@ fn inner_packet(direction: Direction, peer: usize, length: usize) -> Vec<u8> {
     udp_packet((from, to), PORT, &vec![peer as u8 | 1; length - UDP_HEADERS_LEN])
 }
 
-/// Returns a UDP packet without a checksum, which would have to follow the sequence number.
+/// Builds a UDP packet without a checksum. The traffic generator would otherwise have to update the
+/// checksum whenever it changes the ESP sequence number in the payload.
 fn udp_packet((from, to): (Ipv4Addr, Ipv4Addr), port: u16, payload: &[u8]) -> Vec<u8> {
     let ports = udp::Repr { source_port: port, destination_port: port };
     let datagram = [&ports.bytes_without_checksum(payload.len())[..], payload].concat();
     frame::ipv4_packet(&ipv4::Repr::new(from, to, ipv4::PROTOCOL_UDP, 0), &datagram)
 }
 
-/// Returns the change of the tag that bit 63 of the sequence number causes, and the frame for
-/// sequence number 0. All frames of an SA share one IV, which is acceptable only because these keys
-/// protect nothing.
+/// Builds the ESP frame with sequence number 0 from which the traffic generator derives an SA's
+/// other frames. Also returns the XOR difference that bit 63 of the sequence number makes to the
+/// GCM tag. All frames of an SA share one IV, which is acceptable only because these keys protect
+/// nothing.
 fn esp_template(sa: &Half, mut clear: Vec<u8>) -> Result<([u8; TAG_LEN], Vec<u8>)> {
     let padding = ((clear.len() + 2).next_multiple_of(4) - clear.len() - 2) as u8;
     clear.extend((1..=padding).chain([padding, NEXT_HEADER_IPV4]));

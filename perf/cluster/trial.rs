@@ -13,22 +13,26 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 const LOOK: Duration = Duration::from_millis(5);
-/// A packet is lost if nothing has come out for this long after the source has stopped.
+/// The time without output from the gateway, after the traffic generator has stopped, at which the
+/// outstanding packets count as lost.
 const DRAIN: Duration = Duration::from_millis(300);
-/// A trial has failed if the source does not advance for this long, because no member receives.
+/// The time by which a traffic run may exceed its planned duration before it fails. The traffic
+/// generator stalls if no member polls for its packets.
 const STUCK: Duration = Duration::from_secs(20);
-/// A longer stall of the controllers' CPU can cost the owner its lease, whatever the traffic is.
+/// The longest tolerated stall of the CPU that runs the members' controller threads. A longer stall
+/// can cost the owner its lease regardless of the traffic, so the benchmark repeats the run.
 const CONTROL_STALL_MAX: Duration = Duration::from_millis(10);
 const WATCH_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The receiver of a trial's traffic.
+/// The system that a benchmark run sends its traffic through: the cluster, or a standalone worker
+/// as the baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum System {
     Cluster = 0,
     Bare = 1,
 }
 
-/// The result of a trial.
+/// The result of one benchmark run that sends traffic at a fixed rate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcome {
     pub(crate) pps: f64,
@@ -36,10 +40,10 @@ pub(crate) struct Outcome {
     /// The lost packets by drop reason, with `ring_full`, `dead_member` and `unexplained` beside
     /// Holdfast's reasons.
     pub(crate) losses: BTreeMap<String, u64>,
-    /// The longest time for which the machine kept the controllers' CPU from even the most urgent
-    /// thread.
+    /// The longest time for which the machine did not run even a thread of the highest priority on
+    /// the CPU of the members' controller threads.
     pub(crate) control_stall: Duration,
-    /// The packets received in each millisecond.
+    /// The number of packets that came out of the gateway in each millisecond of the traffic run.
     pub(crate) timeline: Vec<u32>,
 }
 
@@ -48,9 +52,10 @@ impl Outcome {
         self.counts.outstanding()
     }
 
-    /// Returns whether the machine may have caused the loss. The kernel does not learn of every
-    /// interruption by the hypervisor, so some stalls look like one long poll. A long poll of
-    /// Holdfast's own recurs when the trial is repeated.
+    /// Returns whether a stall of the test machine, rather than Holdfast, may have caused this
+    /// run's packet loss. A long worker poll counts as a stall, because the kernel does not learn
+    /// of every interruption by the hypervisor. If Holdfast caused the long poll, it recurs in the
+    /// repeated run.
     pub(crate) fn is_disturbed(&self) -> bool {
         let Counts { missed, longest_poll_ns, .. } = self.counts;
         if missed < self.lost() {
@@ -59,8 +64,8 @@ impl Outcome {
         missed > 0 && longest_poll_ns as f64 * 1e-9 * self.pps > RX_DESCRIPTORS as f64
     }
 
-    /// Returns the longest gap in the output, or the time that the lost packets stand for if that
-    /// is longer.
+    /// Returns the outage in milliseconds: the longest gap in the gateway's output or, if that is
+    /// longer, the time that it took to send as many packets as were lost.
     pub(crate) fn outage_ms(&self) -> f64 {
         (self.counts.longest_gap_ns as f64 / 1e6).max(self.lost() as f64 / self.pps * 1e3)
     }
@@ -70,7 +75,7 @@ impl Outcome {
         reasons.collect::<Vec<_>>().join(", ")
     }
 
-    /// Returns a line for `--verbose`.
+    /// Formats the result of one traffic run as a line for the benchmark's `--verbose` output.
     pub(crate) fn details(&self) -> String {
         let (counts, ms) = (&self.counts, |ns: u64| ns as f64 / 1e6);
         let at = |what: &str, ns: u64| {
@@ -96,7 +101,7 @@ impl Outcome {
     }
 }
 
-/// A running trial.
+/// A benchmark run in progress, which sends traffic at a fixed rate and accounts for every packet.
 #[derive(Debug)]
 pub(crate) struct Trial {
     pps: f64,
@@ -105,7 +110,8 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    /// Starts the source. With a rate of 0, it gives the worker as much as the worker takes.
+    /// Starts the traffic generator at `pps` packets per second. With a rate of 0, the generator
+    /// supplies packets as fast as the worker takes them.
     pub(crate) fn start(rig: &mut Rig, system: System, pps: f64) -> Result<Self> {
         if system == System::Bare {
             rig.prepare_bare()?;
@@ -122,8 +128,8 @@ impl Trial {
         Ok(Self { pps, drops_before, watch })
     }
 
-    /// Lets the source send for `seconds` more, or until `is_over` says so. Returns the counters at
-    /// that moment.
+    /// Lets the traffic generator send for another `seconds`, or until `is_over` returns `true`.
+    /// Returns the packet counters at that moment.
     pub(crate) fn run(
         &self,
         rig: &Rig,
@@ -147,8 +153,8 @@ impl Trial {
         }
     }
 
-    /// Stops the source, waits for the packets that members still hold, and checks the sampled
-    /// output.
+    /// Stops the traffic generator, waits for the packets that are still queued in members, and
+    /// checks the frames sampled from the gateway's output.
     pub(crate) fn finish(self, rig: &Rig) -> Result<Outcome> {
         rig.switch.set(Setting::Packets, 0)?;
         let (mut received, mut since) = (0, Instant::now());
@@ -204,8 +210,9 @@ impl Trial {
     }
 }
 
-/// A thread on the controllers' CPU that measures how late it wakes. It outranks every thread of
-/// Holdfast, so only the machine can delay it.
+/// A thread that detects stalls of the test machine by measuring how late it wakes, on the CPU of
+/// the members' controller threads. Its priority is above that of every Holdfast thread, so only
+/// the machine can delay it.
 #[derive(Debug)]
 struct StallWatch {
     longest_ns: Arc<AtomicU64>,

@@ -29,7 +29,8 @@ const GROUP_US: u64 = 2_000;
 /// no peer can still retransmit its IKE_SA_INIT request.
 const SETTLED_MS: u64 = 35_000;
 
-/// A member, with the SAs and tables that it has given to its workers.
+/// A simulated cluster member, with the SAs and the lookup tables for packet processing that it has
+/// given to its workers.
 struct Node {
     id: MemberId,
     member: Member,
@@ -42,7 +43,8 @@ struct Node {
 struct Cluster {
     now: Nanos,
     nodes: Vec<Node>,
-    /// The messages in flight, as (sender, recipient, lane, bytes).
+    /// The messages in flight between the simulated members, as (sender, recipient, channel of the
+    /// replication link, bytes).
     messages: VecDeque<(MemberId, MemberId, Lane, Vec<u8>)>,
     /// The datagrams that the members have sent to peers.
     sent: Vec<Datagram>,

@@ -261,7 +261,8 @@ impl Load {
     }
 }
 
-/// Returns the address `base + n`. For 10.a.b.5, the caller shifts `n` past the last byte.
+/// Returns the IPv4 address `base + n`. To get addresses such as 10.a.b.5, which share their last
+/// byte, the caller shifts `n` left by 8 bits.
 fn address(base: Ipv4Addr, n: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(base.to_bits() + n)
 }

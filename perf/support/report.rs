@@ -9,7 +9,8 @@ use std::fmt;
 use std::fs;
 use std::path::Path;
 
-/// One result, with the parameters that identify it. Fields that do not apply are `None`.
+/// One row of benchmark results, with the parameters that identify it. Fields that do not apply are
+/// `None`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
     pub(crate) direction: Option<&'static str>,
@@ -27,19 +28,20 @@ pub(crate) struct Row {
     pub(crate) cycles: Option<[f64; 3]>,
     /// The median rate of all workers together, in millions of packets per second.
     pub(crate) mpps_p50: Option<f64>,
-    /// The name of a result that is not in cycles per packet.
+    /// The name of the measured quantity, for a benchmark result that is not in cycles per packet.
     pub(crate) what: Option<String>,
     pub(crate) value: Option<f64>,
     pub(crate) unit: Option<&'static str>,
-    /// Holdfast's cycles divided by this row's, as [`paired`] returns them.
+    /// Holdfast's cycles per packet divided by those of the implementation in this result row: the
+    /// first quartile, the median and the third quartile, as [`paired`] returns them.
     pub(crate) ratio: Option<[f64; 3]>,
-    /// The version of another project's implementation.
+    /// The version of the third-party implementation that this benchmark result measures.
     pub(crate) version: Option<String>,
 }
 
-/// The number of fields in a row.
+/// The number of fields in a row of benchmark results.
 const FIELDS: usize = 19;
-/// The description of a ratio's cell, for the caption of a table.
+/// The caption text that explains the cells of a results table that compares two implementations.
 pub(crate) const PAIRED: &str = "the median (and quartiles) of the ratios within each round";
 
 impl Row {
@@ -100,17 +102,19 @@ impl Row {
         both.map(|cycles| format!("{cycles:.0}")).collect::<Vec<_>>().join(" / ")
     }
 
-    /// Returns whether this row belongs to `implementation`.
+    /// Returns whether this benchmark result was measured for `implementation`.
     pub(crate) fn is_of(&self, implementation: &str) -> bool {
         self.implementation.as_deref() == Some(implementation)
     }
 
-    /// Returns Holdfast's cycles divided by this row's, for a cell of a table.
+    /// Formats the ratio of Holdfast's cycles per packet to those of this result's implementation,
+    /// for a cell of a results table.
     pub(crate) fn cycles_ratio(&self) -> String {
         ratio_cell(self.ratio)
     }
 
-    /// Returns Holdfast's speed divided by this row's, for a cell of a table.
+    /// Formats the ratio of Holdfast's packet rate to that of this result's implementation, for a
+    /// cell of a results table.
     pub(crate) fn speed_ratio(&self) -> String {
         ratio_cell(self.ratio.map(|[low, median, high]| [high, median, low].map(f64::recip)))
     }
@@ -160,8 +164,8 @@ pub(crate) fn fastest(implementations: &[Vec<f64>]) -> usize {
     medians.min_by(|a, b| a.1.total_cmp(&b.1)).expect("there is an implementation").0
 }
 
-/// Divides `ours` by `theirs` round by round, and returns the first quartile, the median and the
-/// third quartile of the ratios.
+/// Divides each benchmark round's result in `ours` (Holdfast) by the same round's result in
+/// `theirs`. Returns the first quartile, the median and the third quartile of these ratios.
 pub(crate) fn paired(ours: &[f64], theirs: &[f64]) -> [f64; 3] {
     assert_eq!(ours.len(), theirs.len(), "every round has a figure of both");
     let mut ratios: Vec<f64> =

@@ -49,7 +49,8 @@ impl Direction {
         }
     }
 
-    /// Returns the row for `load`, without results.
+    /// Returns a row for the benchmark's results table that describes `load` but has no
+    /// measurements yet.
     pub(crate) fn row(self, load: &Load) -> Row {
         Row {
             direction: Some(load.way(self)),
@@ -88,7 +89,8 @@ impl Direction {
     }
 }
 
-/// Returns the parts of a worker configured for `load`, with an ownership lease that never expires.
+/// Returns the components for building a data plane worker for the benchmark traffic `load`, and
+/// the handles that control the worker. Its ownership lease never expires.
 pub(crate) fn parts<P: Port>(
     outside: P,
     inside: P,

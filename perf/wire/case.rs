@@ -8,8 +8,8 @@ use holdfast_crypto::AeadAlgorithm;
 use holdfast_packet::ethernet;
 use std::fmt;
 
-/// The minimum number of packets in a replay. It is a multiple of the IMIX sequence's length, and
-/// this many small packets fit in the L2 cache.
+/// The minimum number of packets in the pcap file that the benchmarked programs replay. It is a
+/// multiple of the IMIX sequence's length, and this many small packets fit in the L2 cache.
 const PACKETS: usize = 1920;
 
 /// The parameters of one line of the results table.
@@ -42,12 +42,14 @@ impl Case {
         Self::all().into_iter().find(|case| case.to_string() == name)
     }
 
-    /// Returns the number of packets in the replay. Every SA has the same number of packets.
+    /// Returns the number of packets in the pcap file that is replayed for this benchmark case.
+    /// Every SA has the same number of packets.
     pub(crate) const fn packets(&self) -> usize {
         PACKETS.next_multiple_of(self.load.sas as usize)
     }
 
-    /// Returns the row for `implementation`, without results.
+    /// Returns a row for the results table that describes this benchmark case and `implementation`
+    /// but has no measurements yet.
     pub(crate) fn row(&self, implementation: &str) -> Row {
         let row = self.direction.row(&self.load);
         let checks_replays = self.direction == Direction::Decrypt && implementation == WORKER;

@@ -21,7 +21,7 @@ const PAYLOAD_AT: usize = IV_AT + 8;
 #[repr(align(64))]
 struct Buffer([u8; 37 * 64]);
 
-/// The keys and the encrypted frames of a case.
+/// The keys and encrypted frames with which a benchmark case times AES-GCM alone.
 pub(crate) struct Cipher {
     direction: Direction,
     /// The key and the salt of each SA.
@@ -47,7 +47,8 @@ impl Cipher {
         }
     }
 
-    /// Returns the cycles per packet of the median pass in a slice, with the data in the cache.
+    /// Times the cipher alone in several passes over all frames, with the data in the CPU cache.
+    /// Returns the cycles per packet of the median pass.
     pub(crate) fn cycles(&mut self, cpu: usize, tsc: Tsc) -> f64 {
         let packets = self.frames.len();
         let slice = || {

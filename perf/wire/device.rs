@@ -16,9 +16,11 @@ use holdfast_dpdk_wrap::{
 use holdfast_packet::{ArrayVec, Port as _};
 use std::process::Command;
 
-/// The first command-line argument of the child process.
+/// The first command-line argument that makes the benchmark's executable run as a child process
+/// under test.
 pub(crate) const COMMAND: &str = "device";
-/// The names of the two implementations.
+/// The names, in the benchmark's results, of Holdfast's worker and of the baseline that only
+/// forwards frames between the ports.
 pub(crate) const WORKER: &str = "holdfast";
 pub(crate) const PORTS_ALONE: &str = "ports alone";
 /// Packet memory for the replayed frames, those being processed and the drivers' rings.

@@ -35,17 +35,19 @@ use support::clock::{self, Tsc};
 use support::frames::Size;
 use support::report::{self, Row};
 
-/// The default number of time slices that each program runs for one row.
+/// The default number of timed runs, each a few milliseconds long, that each benchmarked program
+/// performs for one row of results.
 const ROUNDS: usize = 21;
 
-/// One of the benchmark's tables.
+/// The results table that the comparison with `ipsec-secgw` produces, such as throughput or
+/// latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Table {
     Wire,
     Bursts,
     Latency,
-    /// The few rows of `Wire` and `Bursts` that matter most for tuning. These results are never
-    /// stored.
+    /// A short results table with the few cases of the `Wire` and `Bursts` tables that matter most
+    /// for performance tuning. These results are never stored.
     Targets,
 }
 
@@ -68,7 +70,8 @@ impl Table {
         }
     }
 
-    /// Returns the frame delivery modes that this table measures for a case.
+    /// Returns the ways of delivering frames (cached, uncached or in short bursts) that this
+    /// results table measures for a benchmark case.
     fn feeds(self, Case { load, .. }: &Case) -> &'static [Feed] {
         match (self, load.sas, load.size) {
             (Self::Wire, ..) => &[Feed::Warm, Feed::Cold],

@@ -12,22 +12,22 @@ use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-/// The number of untimed passes over the replay at the start of a slice. They refill the caches,
-/// which the other programs have used in the meantime.
+/// The number of untimed passes over the input frames before each timed run of a benchmarked
+/// program. They refill the CPU caches, which the other programs have used in the meantime.
 const WARM_UP_PASSES: usize = 2;
-/// The number of timed passes over the replay in a slice.
+/// The number of passes over the input frames in one timed run of a benchmarked program.
 pub(crate) const PASSES: usize = 16;
-/// The DPDK device that every program transmits to.
+/// The DPDK null device to which every benchmarked program transmits.
 pub(crate) const SINK: &str = "net_null1,no-rx=1";
 
 /// A mode of delivering frames as fast as a program accepts them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Feed {
-    /// Full bursts that are still in the cache.
+    /// The benchmarked program receives full bursts of frames that are still in the CPU cache.
     Warm,
-    /// Full bursts that are not in any cache.
+    /// The benchmarked program receives full bursts of frames that are not in any CPU cache.
     Cold,
-    /// Cached frames, at most this many per poll.
+    /// The benchmarked program receives at most this many frames per poll, all in the CPU cache.
     Bursts(usize),
 }
 
@@ -41,7 +41,7 @@ impl fmt::Display for Feed {
     }
 }
 
-/// The input files that the programs replay for one case.
+/// The input files with the frames that every benchmarked program receives in one benchmark case.
 pub(crate) struct Replay<'a> {
     pub(crate) case: Case,
     pub(crate) directory: &'a Path,
@@ -60,7 +60,7 @@ impl<'a> Replay<'a> {
         Self { case, directory, built, cpu }
     }
 
-    /// Returns the DPDK device that every program receives from.
+    /// Returns the DPDK pcap device from which every benchmarked program receives its input frames.
     pub(crate) fn source(&self) -> String {
         format!("net_pcap0,rx_pcap={},infinite_rx=1", self.directory.join("replay.pcap").display())
     }
@@ -98,14 +98,15 @@ impl Program {
         Self { name, case, child, output, log }
     }
 
-    /// Returns the frames that the program sends for one pass over the replay. This must be the
-    /// program's first slice.
+    /// Returns the frames that the benchmarked program sends for one pass over its input frames.
+    /// Call this before any other run of the program.
     pub(crate) fn capture(&mut self, replay: &Replay<'_>) -> Vec<Vec<u8>> {
         self.slice(&format!("0 {} {BURST} 0 0", self.case.packets()));
         pcap::read(&replay.directory.join("sent.pcap"))
     }
 
-    /// Runs a slice at the highest rate and returns the cycles per packet.
+    /// Performs one timed run in which the benchmarked program gets frames as fast as it accepts
+    /// them, and returns the cycles per packet.
     pub(crate) fn cycles(&mut self, feed: Feed) -> f64 {
         let [warm_up, packets] =
             [WARM_UP_PASSES, PASSES].map(|passes| passes * self.case.packets());

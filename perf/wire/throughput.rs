@@ -8,12 +8,12 @@ use crate::support::clock::Tsc;
 use crate::support::report::{self, Row};
 
 const CIPHER_ALONE: &str = "cipher alone";
-/// The name of the row that adds the cycles of the cipher alone and of the ports alone in each
-/// round.
+/// The name of the result row that is a lower bound for a gateway: the cycles for the cipher alone
+/// plus the cycles for only forwarding between the ports, added in each round.
 const FLOOR: &str = "cipher + ports";
 
-/// Returns a row for each program, one for the cipher alone and one for the sum of cipher and
-/// ports.
+/// Measures the cycles per packet. Returns a result row for each benchmarked program, one for the
+/// cipher alone, and one for the sum of the cipher and plain forwarding between the ports.
 pub(crate) fn measure(
     replay: &Replay<'_>,
     programs: &mut [Program],

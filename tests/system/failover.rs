@@ -314,8 +314,8 @@ fn crash_monitor_reports_a_crashed_active_node_but_not_a_frozen_one() {
     setup.expect_traffic();
 }
 
-/// The delays from the switchover request until the successor is stopped: before its reply, during
-/// the transfer and after it.
+/// The delays from a switchover request until the test suspends the process of the designated new
+/// owner: before that member replies, while ownership is transferred, and afterwards.
 const STOPPED_AFTER_MS: [u64; 5] = [0, 5, 10, 20, 40];
 
 /// Makes `before` hand over to `to`, and stops the process of `to` after `after_ms`. Returns the

@@ -340,8 +340,9 @@ fn members_see_acknowledgements(setup: &TestSetup, owner: u8, epoch: u64) {
     });
 }
 
-/// Prints when the new owner (active node) took the address and when each target acknowledged it.
-/// The times are not asserted, because the machine may be busy.
+/// Prints the log lines that show when the new owner (active node) took over the cluster VIP and
+/// when each target acknowledged the new owner. The times are not asserted, because the machine may
+/// be busy.
 fn print_failover_times(setup: &TestSetup, owner: u8) {
     let log = fs::read_to_string(setup.cluster.log(owner)).expect("a log");
     let output = ["ownership_taken", "target_acknowledged"];

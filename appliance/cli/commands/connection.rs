@@ -143,13 +143,14 @@ pub(in crate::cli) struct ConnectionRow {
     /// The connection's `start` option, which says when the cluster initiates the tunnel. It is
     /// empty on a member that is not the owner (active node), and if no peer address is configured.
     pub(in crate::cli) start: String,
-    /// The time at which the current initiation started, or 0 if none is in progress.
+    /// The time at which the gateway began its current attempt to initiate this connection's
+    /// tunnel, in Unix milliseconds, or 0 if no attempt is in progress.
     pub(in crate::cli) dialling_since_unix_ms: u64,
-    /// The time of the next attempt to initiate, or 0 if the tunnel is up or no attempt is
-    /// scheduled.
+    /// The time of the gateway's next attempt to initiate this connection's tunnel, in Unix
+    /// milliseconds, or 0 if the tunnel is up or no attempt is scheduled.
     pub(in crate::cli) next_attempt_unix_ms: u64,
-    /// The latest reason why a peer was refused or refused us. Only the owner (active node) knows
-    /// it.
+    /// The latest reason why the gateway refused a peer of this IKE connection, or the peer refused
+    /// the gateway. Only the owner (active node) knows it.
     pub(in crate::cli) last_refusal: String,
     #[serde(flatten)]
     pub(in crate::cli) access: Access,

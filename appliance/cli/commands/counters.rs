@@ -54,8 +54,8 @@ pub(super) fn drop_reasons(socket: &Path, arguments: &CounterArguments, width: W
     Ok(answer)
 }
 
-/// Shows the workers' counters other than drops. They are only in the statistics file, which stays
-/// current even while the daemon is busy.
+/// Shows the worker threads' packet counters, except for drop counters. They are read from the
+/// daemon's memory-mapped statistics file, which stays current even while the daemon is busy.
 pub(super) fn counters(socket: &Path, arguments: &CounterArguments, width: Width) -> Outcome {
     let path = arguments.statistics_file()?.unwrap_or_else(|| stats::path_beside(socket));
     let segment = Segment::read(&path).map_err(unreadable)?;

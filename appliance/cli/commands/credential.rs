@@ -87,7 +87,8 @@ pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
     Ok(answer)
 }
 
-/// Returns a configuration file that has only the new `[[credential]]`.
+/// Returns the TOML text of one `[[credential]]` section that names the gateway's new certificate
+/// and key files, as given on the command line.
 fn as_file(arguments: &ReplaceArguments) -> String {
     let mut entry = Table::from_iter([("name".to_owned(), Value::from(arguments.name.as_str()))]);
     for (option, path) in [
@@ -100,7 +101,8 @@ fn as_file(arguments: &ReplaceArguments) -> String {
     format!("[[{LIST}]]\n{}", to_toml(&entry))
 }
 
-/// Returns whether the certificate of a credential has an RSA key, and the size of an ECDSA key.
+/// Returns whether the gateway certificate in a `[[credential]]` section has an RSA key and, if it
+/// has an ECDSA key, the curve size in bits.
 fn key_type(entry: &Table) -> Option<(bool, Option<u16>)> {
     let info = CertificateInfo::new(entry.get("certificate")?.as_str()?.as_bytes(), &[]).ok()?;
     Some((info.is_rsa(), info.curve_bits()))

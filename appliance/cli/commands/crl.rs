@@ -10,9 +10,10 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-/// The pause between two looks at the downloads in progress.
+/// The interval at which the CLI asks the daemon whether its CRL downloads have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The number of looks for each URL: twice the time limit of a download.
+/// The maximum number of times per CRL URL that the CLI asks the daemon whether the downloads have
+/// finished. This covers twice the time limit of a download.
 const POLLS_PER_URL: usize = 600;
 
 #[derive(Debug, Subcommand)]

@@ -142,7 +142,8 @@ fn tables(services: &[BalancedService], width: Width) -> String {
     format!("{}\n\n{targets}", overview.trim_end())
 }
 
-/// Returns the PORTS cell, such as `tcp:443->8443`.
+/// Formats a service's protocols, ports and backend port for `holdfast service list`, such as
+/// `tcp:443->8443`.
 fn ports(service: &BalancedService) -> String {
     let mut text = service.protocols.join(",");
     if text.is_empty() {

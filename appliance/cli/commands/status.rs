@@ -28,8 +28,8 @@ const OWNER_LINES: usize = 2;
 const THIS_LINES: usize = 1;
 const CLUSTER_LINES: usize = 1;
 const MEMBER_LINES: usize = 3;
-/// The number of lines for the Upgrade field of `holdfast status`, which are taken from
-/// `MEMBER_LINES` while an upgrade waits to be finalized.
+/// The maximum number of output lines for the Upgrade field of `holdfast status`. While an upgrade
+/// waits to be finalized, the Members field gets that many fewer lines.
 const UPGRADE_LINES: usize = 2;
 const LOG_LINES: usize = 1;
 const SA_LINES: usize = 3;
@@ -289,8 +289,8 @@ fn drops(status: &Status) -> String {
     if reasons.is_empty() { "none".to_owned() } else { abbreviated_list(&reasons, VALUE_COLUMNS) }
 }
 
-/// Summarizes the failover policies of the Child SAs. Counts are included if the policies differ
-/// and all SAs are listed.
+/// Lists, for `holdfast status`, the policies that say how the Child SAs continue after a failover.
+/// The number of SAs per policy is included if the policies differ and `status` contains every SA.
 fn policies(status: &Status) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for sa in status.child_sas.iter().filter(|sa| !sa.policy.is_empty()) {

@@ -69,7 +69,8 @@ fn list(socket: &Path, arguments: &StoreListArguments, width: Width) -> Outcome 
     Ok(picked.complete(Answer::new(store_list(&list, width), &list)?).degraded_unless(is_healthy))
 }
 
-/// Renders the replicated records of one common address (cluster VIP).
+/// Renders the output of `holdfast store list`: the replicated IKE SA and Child SA records of one
+/// common address (cluster VIP).
 fn store_list(list: &StoreList, width: Width) -> String {
     let mut text = head(list);
     if !list.records.is_empty() {

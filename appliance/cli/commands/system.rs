@@ -21,8 +21,8 @@ use std::time::{Duration, Instant};
 
 /// The interval for polling the daemon's status.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The number of times that the daemon is asked again, after an installation, whether the cluster
-/// member may stop.
+/// The maximum number of retries of the check, after a system image is installed, that the cluster
+/// can do without this member while it reboots.
 const RETRIES_MAX: u32 = 15;
 
 #[derive(Debug, Subcommand)]
@@ -150,8 +150,9 @@ fn this_member_may_stop(status: &Status) -> Result<(), Fault> {
     may_stop(&json!(status), id)
 }
 
-/// Checks that an appliance upgrade may begin, and returns whether a switchover must come first:
-/// writing a disk leaves an owner (active node) less time for packets.
+/// Checks that this appliance is ready and that the cluster can do without it during an upgrade.
+/// Returns `true` if it is the owner (active node), which must switch over first, because writing
+/// the image would leave it less time for packets.
 fn may_restart(status: &Status) -> Result<bool, Fault> {
     if !serves(status) {
         let what = "this member is not ready to take over, so an upgrade would fail its trial boot and be rolled back";
@@ -176,8 +177,9 @@ fn may_still_stop(socket: &Path) -> Result<(), Fault> {
     ask().map_err(|fault| Fault::failure(fault.message, next_action))
 }
 
-/// Checks that a rollback of the system image may restart the machine. A cluster member that
-/// reaches no other member is not part of any majority.
+/// Checks that the cluster can do without this member while it reboots into the previous system
+/// image. A member that reaches no other member always passes, because it is not part of any
+/// majority.
 fn may_roll_back(status: &Status) -> Result<(), Fault> {
     let is_isolated = status.cluster.as_ref().is_some_and(|cluster| {
         cluster.leader.is_none() && cluster.members.iter().all(|it| it.this || !it.connected)
@@ -239,8 +241,9 @@ fn release(entry: &Entry) -> String {
     }
 }
 
-/// Returns the state of a boot entry. Scripts and `holdfast cluster upgrade` depend on these
-/// strings.
+/// Returns the state of an installed system image: `kept` (known to work), `trial` (running but not
+/// yet confirmed), `given_up` (rolled back) or `untried`. Scripts and `holdfast cluster upgrade`
+/// depend on these strings.
 fn boot_state(entry: &Entry, runs: bool) -> &'static str {
     match entry.tries {
         None => "kept",

@@ -165,16 +165,16 @@ fn names(settings: &Settings) -> impl Iterator<Item = &str> {
     settings.settings.iter().filter_map(|it| it.name.strip_prefix("user."))
 }
 
-/// Returns the configured spelling of the VPN user that `name` means. As in a login, an exact
-/// spelling wins.
+/// Returns the configured VPN user name that matches `name`, ignoring case and any Windows domain.
+/// As in a login, an exact match is preferred.
 fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<String> {
     let normal = normal_name(name);
     let similar = names.filter(|known| normal_name(known) == normal);
     similar.max_by_key(|known| (*known == name, *known)).map(str::to_owned)
 }
 
-/// Replaces the groups in a user's entry. An empty list is left out, because members of an older
-/// release do not know the option.
+/// Replaces the `groups` option in a VPN user's configuration. An empty list is left out, because
+/// cluster members that run an older release do not know the option.
 fn with_groups(mut entry: Table, groups: Vec<String>) -> Table {
     entry.remove("groups");
     entry.extend((!groups.is_empty()).then(|| ("groups".to_owned(), Value::from(groups))));

@@ -15,10 +15,11 @@ use std::path::Path;
 
 /// The number of days before a certificate's expiry from which `holdfast doctor` warns about it.
 const EXPIRY_WARNING_DAYS: i64 = 30;
-/// The share of each period that real-time threads need, in percent. Under a flood the controller
-/// keeps below it.
+/// The minimum percentage of CPU time that the kernel's real-time throttling must allow. The
+/// daemon's controller thread stays below it even under a packet flood.
 const REAL_TIME_PERCENT_MIN: i64 = 90;
-/// The systemd drop-in for the daemon's unit that NICs without an IOMMU need.
+/// The path of the systemd drop-in that gives the daemon the privileges that DPDK needs for NICs
+/// without an IOMMU.
 const UNIT_ADDITIONS: &str = "etc/systemd/system/holdfastd.service.d/cards.conf";
 const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/holdfastd.service";
 /// Paths of which at least one exists while a time synchronization service is running.
@@ -127,8 +128,8 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
     }
 }
 
-/// Returns the command that copies the certificates again, assuming that the cluster was created as
-/// in the manual.
+/// Returns the `scp` command that `holdfast doctor` suggests for copying this member's certificates
+/// to its host again. It assumes the directory names of the manual's example cluster.
 fn copy_certificates_command(config: &Config) -> String {
     let (cluster, id) = (&config.cluster, config.member.id);
     let own = cluster.members.iter().find(|member| member.id == id);

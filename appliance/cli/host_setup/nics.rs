@@ -29,7 +29,8 @@ pub(super) fn addresses_of(device: &str) -> Vec<String> {
     device.parse().map_or_else(|_| Vec::new(), |device: Device| device.nics().collect())
 }
 
-/// Returns the steps that make the NICs usable by DPDK. NICs that are already usable need none.
+/// Returns the host changes, such as loading and binding a driver, that make the NICs at these PCI
+/// addresses usable by DPDK. NICs that are already usable need none.
 pub(super) fn binding_steps(root: &Path, addresses: &[String]) -> Result<Vec<Step>, HostError> {
     let mut steps = Vec::new();
     let mut nics = addresses.to_vec();
@@ -115,8 +116,8 @@ fn neighbours(root: &Path, address: &str) -> Result<Vec<String>, HostError> {
     Ok(neighbours)
 }
 
-/// Returns the steps that stop the kernel from configuring a NIC with a bifurcated driver, whose
-/// traffic goes to DPDK.
+/// Returns the host changes that stop the kernel and systemd-networkd from configuring a NIC that
+/// keeps its kernel driver while DPDK uses it (a bifurcated driver).
 fn disable_kernel_networking(root: &Path, address: &str) -> Vec<Step> {
     let mut interfaces = Vec::new();
     find_interfaces(&root.join(DEVICES).join(address), 0, &mut interfaces);
@@ -137,8 +138,8 @@ fn disable_kernel_networking(root: &Path, address: &str) -> Vec<Step> {
     steps
 }
 
-/// Returns whether systemd-networkd has any `.network` file. A file that matches all NICs would
-/// also match DPDK's.
+/// Returns whether systemd-networkd has any `.network` file. Such a file may match all NICs,
+/// including those that DPDK uses.
 fn has_networkd(root: &Path) -> bool {
     let files = NETWORKD_FOLDERS.iter().flat_map(|directory| fs::read_dir(root.join(directory)));
     files

@@ -17,14 +17,15 @@ const RINGS_ADVISED: [u16; 2] = [2_048, 1_024];
 /// The PCI vendor and device IDs of Amazon's Elastic Network Adapter.
 const ENA: (&str, [&str; 2]) = ("0x1d0f", ["0xec20", "0xec21"]);
 
-/// The inputs of the throughput checks: a node's data plane configuration, and the machine whose
-/// root directory is `root`.
+/// The inputs of the `holdfast doctor` checks for throughput problems: a member's DPDK
+/// configuration, and the machine whose root directory is `root`.
 #[derive(Debug)]
 pub(super) struct Tuning<'a> {
     traffic: &'a Traffic,
     demand: Demand<'a>,
     nics: Vec<String>,
-    /// The NICs' NUMA nodes, with the node of the packet buffers first.
+    /// The NUMA nodes to which the NICs are attached, starting with the node on which packet
+    /// buffers are allocated.
     nodes: Vec<u16>,
     root: &'a Path,
     /// The path of the node's configuration file, which the suggested fixes name.
@@ -43,8 +44,8 @@ impl<'a> Tuning<'a> {
         Some(Self { traffic, demand, nics, nodes, root, file })
     }
 
-    /// Checks that the host has the hugepages that DPDK needs. Those of a running daemon count,
-    /// because its next start gets them again.
+    /// Checks that the host has the hugepages that DPDK needs. Pages that a running daemon uses
+    /// count as available, because the daemon gets them again when it restarts.
     pub(super) fn hugepages(&self, prepare: &str) -> Finding {
         const CHECK: &str = "memory";
         let usable_mb = |node| {
@@ -87,8 +88,8 @@ impl<'a> Tuning<'a> {
         findings.into_iter().flatten().collect()
     }
 
-    /// Advises to pin the workers of PCI NICs, if the machine has a core for each of them and
-    /// another CPU for the rest.
+    /// Returns the advice to pin the worker threads to CPUs, if they serve PCI NICs and the machine
+    /// has a core for each worker and one more CPU for other threads.
     pub(super) fn unpinned(&self) -> Option<Finding> {
         let cpus = self.best_cpus();
         if self.nics.is_empty()
@@ -102,8 +103,8 @@ impl<'a> Tuning<'a> {
         advice("processors", what.to_owned(), self.edit(&format!("set cpus = {cpus:?}")))
     }
 
-    /// Returns a command that moves the workers to the best CPUs, or unpins them if the machine has
-    /// too few.
+    /// Returns a `sed` command that sets `cpus` in the configuration file to the CPUs recommended
+    /// for the worker threads, or to an empty list (no pinning) if the machine has too few cores.
     pub(super) fn move_workers(&self) -> String {
         format!("sed -i 's/^cpus = .*/cpus = {:?}/' {}", self.best_cpus(), self.file.display())
     }
@@ -115,9 +116,9 @@ impl<'a> Tuning<'a> {
         )
     }
 
-    /// Chooses a core for each worker: on the NIC's node if that has enough, and under as few L3
-    /// caches as possible. Low CPU numbers are left to the system. Returns nothing if the machine
-    /// has too few cores.
+    /// Chooses a CPU core for each worker thread: on the NIC's NUMA node if that has enough cores,
+    /// and under as few L3 caches as possible. Low CPU numbers are left to the system. Returns an
+    /// empty list if the machine has too few cores.
     fn best_cpus(&self) -> Vec<usize> {
         let workers = usize::from(self.traffic.outside.queues);
         let online = cpus_in(self.root, "cpu/online");
@@ -136,8 +137,9 @@ impl<'a> Tuning<'a> {
         near.into_iter().chain([online]).find_map(choose).unwrap_or_default()
     }
 
-    /// Returns the command that moves the workers to the best CPUs if `is_better` accepts those
-    /// CPUs, or else the advice to use fewer workers.
+    /// Returns the fix that `holdfast doctor` suggests for badly pinned worker threads: a command
+    /// that pins them to the recommended CPUs if `is_better` accepts those, or else the advice to
+    /// use fewer workers.
     fn move_or_reduce(&self, is_better: impl Fn(&[usize]) -> bool) -> String {
         let best = self.best_cpus();
         if !best.is_empty() && is_better(&best) {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// The directory of systemd-boot's entry files, relative to the boot partition.
 const ENTRIES: &str = "loader/entries";
-/// The content of `loader.conf`. The pattern makes the entries of both slots candidates for the
-/// default.
+/// The content of systemd-boot's `loader.conf`. Its `default` pattern matches the boot entries of
+/// both A/B system partitions.
 const SETTINGS: &str = "default holdfast*\ntimeout 3\n";
 
 /// The boot loader's files, and the A/B system partition (slot) that is running.
@@ -31,8 +31,8 @@ impl Boot {
         Ok(boot)
     }
 
-    /// Returns the loader's files of this machine, mounted or not, or `None` if the machine is not
-    /// an appliance.
+    /// Returns a handle to this appliance's boot loader files without mounting the boot partition,
+    /// or `None` if the machine is not an appliance.
     pub(super) fn without_mounting() -> Option<Self> {
         let options = fs::read_to_string("/proc/cmdline").ok()?;
         Some(Self::new(Path::new("/boot"), Slot::from_kernel_options(&options)?))
@@ -89,9 +89,9 @@ impl Boot {
         read_text(&path, STATE_BYTES_MAX).ok()?.strip_prefix(&name)?.trim().parse().ok()
     }
 
-    /// Returns the file with a system's cluster feature level, and the text before the number. The
-    /// text names the system, because older releases leave the file in place when they overwrite a
-    /// partition.
+    /// Returns the path of the file that records the highest cluster feature level that an
+    /// installed system image supports, and the prefix of its content. The prefix names the image,
+    /// because older releases leave the file in place when they overwrite a partition.
     fn level_file(&self, entry: &Entry) -> (PathBuf, String) {
         (self.kernel(entry.slot).join("level"), format!("{} {} ", entry.version, entry.release))
     }
@@ -105,7 +105,8 @@ impl Boot {
         write_synced(&self.path(entry), entry.text().as_bytes())
     }
 
-    /// Removes the boot entries of `slot`, before its partition is overwritten.
+    /// Removes the systemd-boot entries of the A/B system partition `slot`, before an upgrade
+    /// overwrites that partition.
     pub(crate) fn remove_entries(&self, slot: Slot) -> Result<(), SystemError> {
         for entry in self.entries()?.iter().filter(|entry| entry.slot == slot) {
             let path = self.path(entry);

@@ -5,7 +5,8 @@ use super::entries::Slot;
 /// The number of 512-byte sectors in a MiB, to which partitions are aligned.
 const MIB: u64 = 2_048;
 
-/// A new partition table, and the changes that the kernel must be informed of.
+/// The partition table after an appliance's system partition is split into two A/B partitions, and
+/// the new sizes that the kernel must be informed of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PartitionSplit {
     /// The new partition table, as input for sfdisk.

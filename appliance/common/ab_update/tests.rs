@@ -157,8 +157,8 @@ fn system_image_trailer_identifies_the_release_and_detects_truncation() {
     assert!(read(&later).unwrap_err().contains("does not support"));
 }
 
-/// Returns the time and the verdict of a trial boot in which the member is ready during the seconds
-/// `ready`.
+/// Simulates the first boot of a new system image, in which the member is ready during the seconds
+/// `ready`. Returns the second at which the image is kept or rolled back, and that decision.
 fn run_trial(ready: std::ops::Range<u64>) -> (u64, Verdict) {
     let mut trial = Trial::new(Duration::from_secs(600));
     (0..)

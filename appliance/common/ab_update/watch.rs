@@ -17,8 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct TrialWatch(Weak<()>);
 
 impl TrialWatch {
-    /// Starts watching if this machine is an appliance whose system is in its trial boot after an
-    /// upgrade.
+    /// Starts a thread that polls the boot entries until the appliance's newly installed system
+    /// image is confirmed as working. Starts no thread unless such an unconfirmed image is running.
     pub(crate) fn start() -> io::Result<Self> {
         let on_trial = Boot::without_mounting().filter(|boot| boot.is_on_trial().unwrap_or(false));
         let Some(boot) = on_trial else { return Ok(Self::default()) };

@@ -3,7 +3,8 @@
 //! `tracing` names a log line after the Rust module that wrote it. Users' log filters match these
 //! names, and JSON log lines show them as `target`, so they must not change when a module moves.
 
-/// The path of each module that logs, without the crate's name, and its name in the log.
+/// Maps the path of each Rust module that logs, without the crate's name, to the name that log
+/// lines and log filters use for that module.
 const NAMES: &[(&str, &str)] = &[
     ("agent", "holdfast::target"),
     ("agent::links", "holdfast::target::links"),

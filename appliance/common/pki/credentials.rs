@@ -41,7 +41,8 @@ const HINT_BYTES: usize = 16;
 struct CaSet {
     /// The trusted CAs; at least one.
     trusted: Vec<CertificateDer<'static>>,
-    /// The CA certificate from which all members derive their common hash seeds.
+    /// The cluster's original CA certificate, from which all members derive the same seeds for
+    /// hashing, such as for load balancing. It stays the same when the CA is replaced.
     origin: CertificateDer<'static>,
 }
 
@@ -61,8 +62,8 @@ impl CaSet {
         Ok(Self { trusted, origin })
     }
 
-    /// Returns the CA hints for the TLS handshake. They are digests, because a client sends its
-    /// hints unencrypted.
+    /// Returns the names by which the trusted CAs are advertised in the TLS handshake, so that the
+    /// peer can choose its certificate. They are digests, because a client sends them unencrypted.
     fn hints(&self) -> Vec<DistinguishedName> {
         self.trusted.iter().map(hint).collect()
     }
@@ -127,8 +128,9 @@ impl OwnCertificates {
         if own_certificates.is_empty() { Err(fault) } else { Ok(Self(own_certificates)) }
     }
 
-    /// Returns the newest certificate whose CA the peer trusts. If no hint matches, as with a
-    /// release that sends none, returns the oldest, which the peer has trusted longest.
+    /// Returns our newest TLS certificate whose CA is among those that the peer has advertised
+    /// (`hints`). If none matches, as with an older release that advertises no CAs, returns our
+    /// oldest certificate, which the peer has trusted longest.
     fn choose(&self, hints: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
         let fits = |own: &&OwnCertificate| {
             own.ca_hint.as_ref().is_some_and(|name| hints.contains(&name.as_ref()))
@@ -363,15 +365,17 @@ impl Credentials {
         self.cas == other.cas && own(self) == own(other)
     }
 
-    /// Returns whether `certificate` is from a trusted CA other than that of our newest
-    /// certificate. Its holder will be locked out when the rotation is finished.
+    /// Returns whether `certificate` was issued by a CA that is being replaced: a trusted CA other
+    /// than the issuer of our newest certificate. Its holder will be locked out when the CA
+    /// rotation is finished.
     #[must_use]
     pub fn is_from_previous_ca(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut others = self.cas.trusted.iter().filter(|one| self.is_previous_ca(one));
         others.any(|ca| is_signed_by(certificate, ca))
     }
 
-    /// Returns whether `ca` is not the CA of our newest certificate.
+    /// Returns whether `ca` is being replaced in a CA rotation, which means that it did not issue
+    /// our newest certificate.
     pub(super) fn is_previous_ca(&self, ca: &CertificateDer<'_>) -> bool {
         let newest = self.own_certificates.0.first().and_then(|own| own.ca_hint.as_ref());
         newest.is_some_and(|newest| newest.as_ref() != hint(ca).as_ref())
@@ -389,9 +393,10 @@ impl Credentials {
         self.cas.trusted.iter().filter_map(|one| days_left(one, now_unix_ms)).min()
     }
 
-    /// Returns a number that all members of this cluster derive alike and that peers cannot know:
-    /// TLS 1.3 shows the CA certificate to members and targets only. Whoever has `ca.pem` can
-    /// compute it, so it must not protect a secret.
+    /// Derives a hash seed for `purpose` from the cluster's original CA certificate. All members
+    /// get the same seed, and VPN peers cannot know it: TLS 1.3 shows that certificate to members
+    /// and targets only. Whoever has `ca.pem` can compute the seed, so it must not protect a
+    /// secret.
     #[must_use]
     pub fn cluster_seed(&self, purpose: &str) -> u64 {
         let digest = holdfast_crypto::PrfAlgorithm::HmacSha256

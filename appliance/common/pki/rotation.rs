@@ -52,8 +52,9 @@ impl CredentialFiles {
         Credentials::from_pem(paths, contents.each_ref().map(|text| text.as_bytes()))
     }
 
-    /// Installs the CA and the certificate and key named `stem` from `dir`, in addition to those
-    /// in use. Returns `false` if all were already installed.
+    /// Begins a certificate rotation by adding the CA, certificate and key from `dir` to the
+    /// credential files in use. `stem` is the new certificate's and key's file name without its
+    /// extension. Returns `false` if all were already installed.
     ///
     /// # Errors
     /// Fails if a file cannot be read, used or written. The credentials in use then remain usable.
@@ -89,8 +90,8 @@ impl CredentialFiles {
         Ok(is_new)
     }
 
-    /// Finishes a rotation by keeping only the newest certificate and its CA. Returns `false` if
-    /// there was nothing to remove.
+    /// Finishes a certificate rotation by keeping only the newest certificate and trusting only its
+    /// CA. Returns `false` if there was nothing to remove.
     ///
     /// # Errors
     /// Fails if a file cannot be read, used or written.
@@ -127,8 +128,9 @@ impl CredentialFiles {
     }
 }
 
-/// Returns the certificate from which all members derive their common hash seeds, labelled for the
-/// `ca.pem` of a successor CA.
+/// Returns the cluster's original CA certificate as PEM, labelled as no longer trusted, to append
+/// to a new CA's `ca.pem`. The members derive their hash seeds from it, so the seeds survive the
+/// change of CA.
 pub(super) fn seed_certificate(dir: &Path) -> Result<String, PkiError> {
     let path = dir.join("ca.pem");
     let text = read(&path, ItemKind::Certificates)?;

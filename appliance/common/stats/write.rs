@@ -16,8 +16,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-/// The number of values in a worker's row of the statistics file. Only the first row holds the
-/// ports' losses.
+/// The number of counters per worker thread in the statistics file. It includes the NIC ports'
+/// frame loss counters, which are filled in only for the first worker.
 const ROW_LEN: usize = COUNTERS_LEN + PORT_LOSSES_LEN;
 
 /// The permissions of the statistics file. The file is world-readable because the exporter and both

@@ -190,7 +190,8 @@ impl StorageThread {
         }
     }
 
-    /// Frees a large value on the snapshot thread, after any pending snapshots.
+    /// Hands a large value to the background thread that writes Raft snapshots, to be dropped there
+    /// after any pending snapshots, so that freeing it does not delay the caller.
     pub fn discard(&self, discarded: Discarded) {
         // If that thread has failed, the value is dropped here. The member is exiting anyway.
         let _sent = self.encode.send(Task::Discard(discarded));
@@ -311,11 +312,12 @@ struct Storage<W> {
     writer: WalWriter,
     channels: Channels,
     wake: W,
-    /// The checkpoint (a new start of the log at a snapshot) that waits for its snapshot to be
-    /// stored. Later batches are added to it.
+    /// The checkpoint (a restart of the write-ahead log at a Raft snapshot) that cannot be written
+    /// until its snapshot file is on disk. Log writes that arrive meanwhile are added to it.
     checkpoint: Option<Checkpoint>,
-    /// The last batch that exists only in `checkpoint`, if its snapshot came from the leader. The
-    /// log on disk ends before that snapshot.
+    /// The number of the last batch of log writes that cannot be acknowledged until a Raft snapshot
+    /// received from the leader is stored. The log on disk ends before that snapshot, so such
+    /// batches exist only in memory, in `checkpoint`.
     waiting: Option<u64>,
     /// The reason why writing a local Raft snapshot to disk was postponed.
     postponed: Option<String>,
@@ -406,9 +408,9 @@ impl<W: Fn()> Storage<W> {
         Ok(())
     }
 
-    /// Moves a log checkpoint out of its batch of writes if its snapshot must still be encoded or
-    /// decoded. The log already holds the content of a local snapshot, but a snapshot from the
-    /// leader is not stored anywhere yet.
+    /// Postpones a batch's checkpoint (a restart of the write-ahead log at a Raft snapshot) if the
+    /// snapshot thread must first encode or decode that snapshot. The log on disk already holds the
+    /// content of a local snapshot, but a snapshot from the leader is not stored anywhere yet.
     fn defer_checkpoint(&mut self, batch: &mut WriteBatch) -> io::Result<()> {
         let takes_time = |checkpoint: &mut Checkpoint| {
             let data = &checkpoint.snapshot.data;
@@ -491,7 +493,8 @@ impl<W: Fn()> Storage<W> {
         }
     }
 
-    /// Stores the checkpoint that was waiting for the snapshot at `index`, which is now on disk.
+    /// Restarts the write-ahead log at the Raft snapshot with this `index`, now that the snapshot
+    /// file is on disk, unless a newer snapshot has superseded it.
     fn store_checkpoint(&mut self, index: u64) -> io::Result<()> {
         let waits = |checkpoint: &mut Checkpoint| checkpoint.snapshot.index == index;
         let Some(checkpoint) = self.checkpoint.take_if(waits) else {

@@ -34,8 +34,9 @@ pub fn wait_for_previous_promise(
     write_durably(dir, PROMISE_FILE, format!("{}\n", timing.promise_ns()).as_bytes())
 }
 
-/// Returns how long to wait for the previous process's promise not to vote. The period without
-/// voting after each start already covers promises that are no longer than those of `timing`.
+/// Returns how long a restarted daemon must wait because its previous process may have promised the
+/// Raft leader not to vote for another member. Returns 0 if that promise was no longer than under
+/// the current `timing`, because a member never votes for that long after a start.
 fn remaining_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
     // Earlier releases did not record the duration.
     let unknown = if incarnation > 1 { Timing::RELAXED.promise_ns() } else { 0 };

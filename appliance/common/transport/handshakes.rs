@@ -69,8 +69,8 @@ struct Shared {
     /// Incoming connections whose TLS handshake is complete, at most
     /// [`IncomingLimits::unidentified`].
     authenticated: ArrayQueue<Incoming>,
-    /// An eventfd in the controller's poll. That poll is edge-triggered, so the counter need not be
-    /// read.
+    /// The eventfd with which the TLS handshake thread wakes the controller thread. The
+    /// controller's poll is edge-triggered, so the eventfd's counter need not be read.
     wake: OwnedFd,
     /// The latest TLS configuration and member addresses, held here until the handshake thread
     /// takes them.
@@ -168,7 +168,8 @@ struct Acceptor {
     last_token: usize,
     member_queue: FairQueue<IpAddr>,
     other_queue: FairQueue<IpAddr>,
-    /// The time of the next `accept`, while connections may be waiting.
+    /// The time at which the TLS handshake thread next calls `accept`, or `None` if no connection
+    /// is known to be waiting.
     accept_at: Option<Nanos>,
     accept_failures: u64,
 }

@@ -54,7 +54,8 @@ pub(crate) struct IncomingConnections<W> {
     first_token: usize,
     next_token: usize,
     connections: BTreeMap<Token, IncomingConnection<W>>,
-    /// The connections with unread data that no poll event will signal.
+    /// The incoming TLS connections that still have unread data and must be read again without
+    /// waiting for a poll event.
     pub(super) unread: BTreeSet<Token>,
 }
 

@@ -116,8 +116,8 @@ let registry = registry.try_clone().ok()?;
         self.all().flat_map(Transport::guardians).collect()
     }
 
-    /// Returns the failed cluster networks (links), numbered from 1, to each member that has two
-    /// links.
+    /// Returns, for each member that is configured on both redundant cluster networks, the networks
+    /// (numbered from 1) on which it is not connected.
     #[must_use]
     pub fn failed_links(&self) -> BTreeMap<u64, Vec<u32>> {
         let mut missing: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
@@ -229,7 +229,8 @@ let registry = registry.try_clone().ok()?;
         *connected = now;
     }
 
-    /// Returns whether [`Self::handle_unfinished`] has work that no poll event will signal.
+    /// Returns whether a socket to another member has data left to read or write, so that
+    /// [`Self::handle_unfinished`] must be called without waiting for a poll event.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
         self.all().any(Transport::has_unfinished)

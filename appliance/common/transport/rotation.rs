@@ -35,7 +35,8 @@ impl Transport {
         previous.map(|((member, _), _)| member).collect::<BTreeSet<_>>().into_iter()
     }
 
-    /// Opens a replacement for each established connection to `member`.
+    /// Opens a new TLS connection for each established outgoing connection to `member`, to replace
+    /// it after a certificate change.
     pub(super) fn replace_lanes(&mut self, member: u64) {
         let replaced: BTreeSet<Token> = self.outgoing.values().filter_map(|d| d.replaces).collect();
         let established = self.outgoing.iter().filter(|(token, outgoing)| {
@@ -51,8 +52,8 @@ impl Transport {
         }
     }
 
-    /// Retires a connection to a member whose replacement is established. Its unsent messages are
-    /// lost.
+    /// Stops using an old connection to a member once the connection that replaces it is
+    /// established, and closes it after a short delay. Its unsent messages are lost.
     pub(super) fn end_replaced(&mut self, now: Nanos, previous: Token) {
         self.unsent.remove(&previous);
         let Some(outgoing) = self.outgoing.get_mut(&previous) else { return };
@@ -70,8 +71,9 @@ impl Transport {
         }
     }
 
-    /// Returns whether `member` presented a different certificate on our outgoing connections. If
-    /// so, its trusted CAs may have changed too, and those connections must be replaced.
+    /// Returns whether `member` presented a certificate other than `certificate` on one of our
+    /// established connections to it. If so, its trusted CAs may have changed too, and those
+    /// connections must be replaced.
     pub(super) fn has_changed_certificate(
         &self,
         member: u64,

@@ -29,8 +29,8 @@ pub(super) struct Connection {
     reader: FrameReader,
 }
 
-/// The stage of a control socket client's current request. The socket is read in the first stage
-/// only.
+/// The stage of a control socket client's current request: being received, being handled, or being
+/// answered. The client's socket is read only while a request is being received.
 #[derive(Debug)]
 pub(super) enum State {
     Receiving,

@@ -12,8 +12,8 @@ use holdfast_eap::normal_name;
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The line prefixes of secret options, each with the prefix of the line that shows its digest
-/// instead.
+/// The beginnings of configuration lines that hold a secret, such as `psk = `, each with the
+/// beginning of the line that is shown instead, such as `psk_digest = `.
 const KEYS: [(&str, &str); 5] = [
     ("psk = ", "psk_digest = "),
     ("psk_octets = ", "psk_digest = "),
@@ -30,25 +30,28 @@ const DIGEST_BYTES: usize = 12;
 /// The HMAC keys for the digests that are shown in place of secrets in the configuration.
 #[derive(Debug)]
 pub struct DigestKeys {
-    /// The cluster's random HMAC key from the replicated log. An owner of an earlier release may
-    /// not have written one.
+    /// The cluster-wide random HMAC key for the digests that are shown in place of configured
+    /// secrets. It is in the replicated log, unless only owners of an earlier release have run.
     pub cluster: Option<SecretBytes>,
-    /// A random HMAC key of this process, which is used while the replicated log has no key.
+    /// This process's random HMAC key for the digests that are shown in place of configured
+    /// secrets, used while the replicated log has no cluster-wide key.
     pub own: SecretBytes,
-    /// The key of the digests that earlier releases showed. It follows from `ca.pem`, so these
-    /// digests are only read.
+    /// The HMAC key with which earlier releases computed the digests shown in place of configured
+    /// secrets. It can be derived from `ca.pem`, so such digests are accepted as input but never
+    /// shown.
     pub legacy_seed: u64,
 }
 
 impl DigestKeys {
-    /// Returns the digest line that operators see in place of a configuration line with a secret in
-    /// the setting `name`.
+    /// Converts a configuration line that holds a secret, such as `psk = ...`, to the line with its
+    /// digest that operators see instead. `name` is the setting that contains the line.
     fn hide(&self, name: &str, line: &str) -> String {
         hidden_by(self.cluster.as_ref().unwrap_or(&self.own), name, line)
     }
 
-    /// Returns a map from every digest line that may have been shown to an operator to the
-    /// configuration line with the real secret in `settings`.
+    /// Returns a lookup table for restoring secrets in a configuration that an operator submits. It
+    /// maps every digest line that may have been shown, such as `psk_digest = ...`, to the line
+    /// with the real secret in `settings`.
     fn lines<'a>(
         &self,
         settings: impl IntoIterator<Item = (&'a String, &'a Setting)>,
@@ -128,8 +131,9 @@ fn is_hidden(line: &str) -> bool {
     KEYS.iter().any(|(_, digest)| split_prefix(line).1.starts_with(digest))
 }
 
-/// Returns the digest line that replaces a configuration line with a secret and without a `former_`
-/// prefix.
+/// Returns the line, such as `psk_digest = "..."`, that is shown in place of a configuration line
+/// with a secret. The digest is an HMAC of `covered` under `secret`. `line` must not have the
+/// `former_` prefix that marks a previous key.
 fn hidden(line: &str, secret: &[u8], covered: &[&[u8]]) -> String {
     let known = KEYS.iter().find(|(key, _)| line.starts_with(key));
     let shown = known.map_or("", |(_, shown)| shown);

@@ -47,11 +47,13 @@ pub struct Context<'a> {
     pub using_previous_ca: Vec<String>,
     /// The IDs of the other members to which this member is connected.
     pub connected: BTreeSet<u64>,
-    /// The failed links, numbered from 1, to each member that has two links.
+    /// For each member that is configured on both redundant cluster networks, the networks
+    /// (numbered from 1) on which it is not connected.
     pub failed_links: BTreeMap<u64, Vec<u32>>,
     /// The other members whose guardian is connected to this member.
     pub guardians: BTreeSet<u64>,
-    /// The problems of this member's guardian; `None` when no guardian reports.
+    /// The problems that this member's guardian (crash monitor) has reported, or `None` if no
+    /// guardian reports to the daemon.
     pub own_guardian: Option<&'a [Problem]>,
     /// The reported failures of the operator's hook scripts, which run when the owner (active
     /// member) changes.
@@ -380,7 +382,8 @@ fn member(
     }
 }
 
-/// Names the networks, or else the hosts on them, that have never answered a member's probes.
+/// Returns the names of what has never answered a member's health probes, for its status: a whole
+/// network (outside or inside), or only the `gateway` or the `targets` on that network.
 fn unverified(fitness: &Fitness) -> Vec<String> {
     let sides = Side::ALL.into_iter().zip(["gateway", "targets"]).zip(fitness.hosts_unverified);
     let name = |((side, hosts), is_unverified): ((Side, &str), bool)| {

@@ -41,8 +41,9 @@ pub struct CrlThreads {
 }
 
 impl CrlThreads {
-    /// Starts both threads, which call `wake` after each result. This must be called before the
-    /// controller switches to real-time scheduling, which the threads would inherit.
+    /// Starts the threads that download and parse CRLs, which call `wake` after each result. This
+    /// must be called before the controller switches to real-time scheduling, which the threads
+    /// would inherit.
     ///
     /// # Errors
     /// Fails if the system cannot create a thread.
@@ -65,21 +66,21 @@ impl CrlThreads {
         Ok(Self { downloads: start("holdfast-fetch")?, parsing: start("holdfast-crls")?, results })
     }
 
-    /// Queues a job. Never blocks.
+    /// Queues the download or the parsing of a CRL for a background thread. Never blocks.
     pub fn run(&self, job: CrlJob) {
         let queue = if job.is_download() { &self.downloads } else { &self.parsing };
         // A send fails only after the thread has panicked, which ends the process.
         let _sent = queue.send(job);
     }
 
-    /// Returns the result of a job, if there is one.
+    /// Returns the next result of downloading or parsing a CRL, if there is one.
     #[must_use]
     pub fn poll(&self) -> Option<CrlJobResult> {
         self.results.try_recv().ok()
     }
 }
 
-/// Returns the body of the response to a request, or the reason why there is none.
+/// Downloads a CRL over HTTP or HTTPS, and returns the response body or the reason for the failure.
 fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String> {
     let config = Agent::config_builder()
         .tls_config(tls_config(request))

@@ -54,13 +54,14 @@ pub struct TlsServer {
     /// The gateway's IKE identities (`local_id`), by which its EAP-TLS certificate is chosen.
     identities: Vec<Identity>,
     handshakes: BTreeMap<IkeSpi, Handshake>,
-    /// The source addresses of the handshakes in progress, including handshakes whose first request
-    /// is in `runnable`.
+    /// The admitted EAP-TLS handshakes by source address, which limits their number in total and
+    /// per address. It includes handshakes whose first request has not been processed yet.
     sources: FairTable<IkeSpi>,
-    /// The first requests of new EAP-TLS handshakes, which wait for room in `sources`.
+    /// The first requests of new EAP-TLS handshakes, which wait because the limit on concurrent
+    /// handshakes, in total or for their source address, is reached.
     waiting: FairQueue<IkeSpi, PendingRequest>,
-    /// The admitted EAP-TLS requests that wait only to be processed. Each request has an entry in
-    /// `sources`, which bounds the queue.
+    /// The EAP-TLS requests that are ready to be processed. Each belongs to an admitted handshake,
+    /// so the limit on concurrent handshakes bounds this queue.
     runnable: FairQueue<IkeSpi, PendingRequest>,
     answers: VecDeque<(IkeSpi, Answer)>,
     /// The current time, as most recently passed in by the caller.

@@ -25,9 +25,9 @@ use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
 
-/// The number of messages that the TLS thread may leave unread. Each login has at most one, and the
-/// thread reads them all between two handshake steps, so the limit is reached only if the thread
-/// gets no processor time.
+/// The maximum number of messages queued for the EAP-TLS handshake thread. Each login has at most
+/// one, and the thread reads them all between two handshake steps, so the limit is reached only if
+/// the thread gets no processor time.
 const UNREAD_MAX: usize = 4_096;
 /// The interval at which the TLS thread looks for expired handshakes while it has any.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,9 +50,9 @@ pub struct PublicKeyThreads {
 }
 
 impl PublicKeyThreads {
-    /// Starts both threads, which call `wake` after each result. A thread inherits its creator's
-    /// scheduling policy, so this must be called before the controller switches to real-time
-    /// scheduling.
+    /// Starts the two threads that do public-key work for IKE and for EAP-TLS, which call `wake`
+    /// after each result. A thread inherits its creator's scheduling policy, so this must be called
+    /// before the controller switches to real-time scheduling.
     ///
     /// # Errors
     /// Fails if the system cannot create a thread.

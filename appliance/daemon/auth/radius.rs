@@ -30,9 +30,9 @@ const PACKET_BYTES_MAX: usize = 4_096;
 /// The maximum number of datagrams read from one RADIUS socket per iteration of the event loop.
 const DATAGRAMS_PER_TURN: usize = 64;
 
-/// The limit on outstanding Access-Requests, of which one source gets half. It is more than IKE has
-/// half-open SAs, because each of them may wait for a second factor. Accounting uses the other 256
-/// identifiers.
+/// The maximum number of unanswered RADIUS Access-Requests, of which the logins from one source
+/// address may use half. It exceeds IKE's limit on half-open SAs, because each of those may wait
+/// for a user's second factor. Accounting uses the remaining 256 RADIUS identifiers.
 const OUTSTANDING_MAX: usize = 2_048;
 /// The number of requests that may wait for a free RADIUS identifier: more than IKE has half-open
 /// SAs.
@@ -44,7 +44,8 @@ const WAITING_MS: u64 = 30_000;
 /// The maximum number of RADIUS accounting messages sent at a time.
 const ACCOUNTING_PER_TURN: usize = 64;
 
-/// The number of a RADIUS client socket, and whether the socket is for IPv6 servers.
+/// The key of one of the RADIUS client's UDP sockets: its index, and whether it is for IPv6
+/// servers.
 type SocketKey = (u8, bool);
 
 /// The RADIUS client with its sockets and queues.
@@ -62,7 +63,8 @@ pub struct RadiusSockets {
     unanswerable: VecDeque<u64>,
     /// The source addresses of the logins behind the outstanding Access-Requests.
     outstanding: FairTable<IkeSpi>,
-    /// RADIUS Access-Requests that wait for room in `outstanding`, each with its deadline.
+    /// The RADIUS Access-Requests that are not sent yet because too many are unanswered, each with
+    /// its deadline.
     waiting: FairQueue<IkeSpi, (Nanos, SocketAddr, Question)>,
     accounting: AccountingQueue,
     unread: bool,
@@ -175,7 +177,8 @@ impl RadiusSockets {
         self.read(key);
     }
 
-    /// Returns whether [`Self::handle_unread`] has work that no poll event will signal.
+    /// Returns whether a RADIUS socket may still have unread responses, so that
+    /// [`Self::handle_unread`] must be called without waiting for a poll event.
     #[must_use]
     pub const fn has_unread(&self) -> bool {
         self.unread

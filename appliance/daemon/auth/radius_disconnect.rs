@@ -29,7 +29,8 @@ use std::time::Duration;
 
 /// The maximum length of a RADIUS packet in bytes (RFC 2865 section 3).
 const PACKET_BYTES_MAX: usize = 4_096;
-/// The maximum number of datagrams read from one socket before the answers get their turn.
+/// The maximum number of datagrams that the thread for RADIUS Disconnect-Requests reads from one
+/// socket before it sends pending responses.
 const DATAGRAMS_PER_TURN: usize = 64;
 /// The interval between attempts to open a port that is in use, in milliseconds.
 const BIND_RETRY_MS: u64 = 1_000;
@@ -37,21 +38,24 @@ const BIND_RETRY_MS: u64 = 1_000;
 /// reason, in milliseconds. Anyone who can reach the port can cause them.
 const DROP_LOG_PAUSE_MS: u64 = 60_000;
 
-/// A message from the controller to the thread.
+/// A message from the controller to the thread that receives RADIUS Disconnect-Requests: a new list
+/// of servers, or the result of a request.
 #[derive(Debug)]
 enum Command {
     Configure(Vec<Server>),
     Conclude(u64, Result<(), ErrorCause>),
 }
 
-/// A message from the thread to the controller.
+/// A message to the controller from the thread that receives RADIUS Disconnect-Requests: a request
+/// to carry out, or the problems with opening ports.
 #[derive(Debug)]
 enum Report {
     Request(u64, SessionFilter),
     Problems(Vec<Problem>),
 }
 
-/// The numbers of requests by result. A retransmission is not counted again.
+/// The numbers of acknowledged, refused and dropped RADIUS Disconnect-Requests. A retransmission is
+/// not counted again.
 #[derive(Debug, Default)]
 struct Counters {
     acknowledged: AtomicU64,
@@ -112,7 +116,7 @@ impl DisconnectListener {
         self.send(Command::Configure(servers));
     }
 
-    /// Answers a request that [`Self::poll`] returned.
+    /// Answers a RADIUS Disconnect-Request that [`Self::poll`] returned, with an ACK or a NAK.
     pub fn conclude(&self, ticket: u64, outcome: Result<(), ErrorCause>) {
         self.send(Command::Conclude(ticket, outcome));
     }
@@ -124,7 +128,7 @@ impl DisconnectListener {
         }
     }
 
-    /// Returns the next authenticated request, if there is one.
+    /// Returns the next authenticated RADIUS Disconnect-Request, if there is one.
     pub fn poll(&mut self) -> Option<Input> {
         loop {
             match self.reports.try_recv().ok()? {
@@ -136,13 +140,13 @@ impl DisconnectListener {
         }
     }
 
-    /// Returns a problem for each port that cannot be opened.
+    /// Returns a problem for each UDP port for RADIUS Disconnect-Requests that cannot be opened.
     #[must_use]
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }
 
-    /// Returns the numbers of acknowledged, refused and dropped requests.
+    /// Returns the numbers of acknowledged, refused and dropped RADIUS Disconnect-Requests.
     #[must_use]
     pub fn counts(&self) -> [u64; 3] {
         let Counters { acknowledged, refused, dropped } = &*self.counters;
@@ -150,16 +154,18 @@ impl DisconnectListener {
     }
 }
 
-/// The state of the thread.
+/// The state of the thread that receives and answers RADIUS Disconnect-Requests.
 struct Listening {
     poll: Poll,
     server: DisconnectServer,
-    /// The local addresses that the configuration asks for.
+    /// The local addresses on which RADIUS Disconnect-Requests should be received, according to the
+    /// configuration.
     wanted: BTreeSet<SocketAddr>,
     sockets: BTreeMap<SocketAddr, UdpSocket>,
     next_bind: Nanos,
     problems: Vec<Problem>,
-    /// The sender and the selection of each request that the member handles, for the log.
+    /// The sender of each RADIUS Disconnect-Request in progress, and a description of the sessions
+    /// that it asks to close, for the log.
     pending: BTreeMap<u64, (IpAddr, String)>,
     next_drop_log: BTreeMap<Dropped, Nanos>,
     counters: Arc<Counters>,
@@ -283,7 +289,8 @@ impl Listening {
         }
     }
 
-    /// Sends a response from the address of its request, because a server ignores any other.
+    /// Sends the response to a RADIUS Disconnect-Request from the local address at which the
+    /// request arrived, because the server ignores responses from any other address.
     fn send(&self, Response { local, to, payload }: &Response) {
         if let Some(socket) = self.sockets.get(&wildcard(to.ip(), local.port())) {
             // The server retransmits its request if the response is lost.

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The maximum number of commands that may wait for the worker threads, not counting frames to
-/// transmit. A takeover with every SA of the cluster makes three commands per SA pair, so a worker
-/// that leaves more waiting is broken.
+/// transmit. Even a failover of all SAs needs only three commands per SA pair, so a longer queue
+/// means that a worker is broken.
 const WAITING_MAX: usize = 1 << 20;
 
 /// The number of IKE frames waiting to be sent at which the controller stops taking unauthenticated
@@ -32,11 +32,12 @@ const KERNEL_SENDER: u32 = 0;
 pub(super) enum PendingCommand {
     /// A command for one worker thread's command ring, with that worker's index.
     Command(u32, WorkerCommand),
-    /// New forwarding tables for all workers. The tables refer to SAs, which must have been sent
-    /// first.
+    /// New forwarding tables for all worker threads. They refer to SAs, so the commands that
+    /// install those SAs must reach the workers first.
     Tables(Arc<Tables>),
-    /// The expiry time of a new ownership lease, for all workers. State from an earlier ownership
-    /// must have been removed from the workers first.
+    /// The expiry time of a new ownership lease, which lets all worker threads forward traffic. The
+    /// commands that remove state left from an earlier period as the active node must reach the
+    /// workers first.
     Lease(Nanos),
 }
 
@@ -46,7 +47,8 @@ pub(super) struct Backlog {
     commands: VecDeque<PendingCommand>,
     /// The number of frames to transmit among the queued commands, by kind of frame.
     queued_frames: [usize; 3],
-    /// For each worker, the outgoing control frames that no longer wait for an earlier command.
+    /// For each worker thread, the outgoing control frames, such as IKE and ARP, that wait only for
+    /// room in its command ring. All commands queued before them have been passed on.
     frames: BTreeMap<u32, FrameQueues>,
     /// The number of outgoing control frames that were dropped since the start because too many
     /// waited for a worker.
@@ -95,8 +97,9 @@ impl Backlog {
         self.commands.retain(|command| !matches!(command, PendingCommand::Lease(_)));
     }
 
-    /// Passes queued commands to the worker threads until one is rejected. `untaken` returns the
-    /// number of commands in a worker's ring.
+    /// Passes queued commands to the worker threads through `give`, until one is rejected because a
+    /// ring is full. `untaken` returns the number of commands that a worker has not yet read from
+    /// its ring.
     pub(super) fn flush(
         &mut self,
         untaken: impl Fn(u32) -> usize,

@@ -25,8 +25,9 @@ use holdfast_packet::Nanos;
 /// from the workers. Work in progress is finished, so an iteration can overrun by one event and one
 /// frame.
 const TURN_US: u64 = 1_000;
-/// The part of an iteration's time budget that worker events may use. The rest keeps ARP and IKE
-/// going while the workers request many sequence numbers.
+/// The time in microseconds that events from worker threads may use in one iteration of the
+/// controller's event loop. The rest of the iteration's budget keeps ARP and IKE going while the
+/// workers send many requests to reserve ESP sequence numbers.
 const EVENTS_US: u64 = 750;
 /// The number of events that the controller takes from one worker thread before the next worker is
 /// served.
@@ -35,9 +36,9 @@ const EVENTS_PER_VISIT: usize = 8;
 /// events arrive less than two intervals apart.
 const EVENT_POLL_US: u64 = 250;
 
-/// The granularity at which the CPU time used by each class of punted frames (frames that workers
-/// pass to the controller) is compared. A class that needs little therefore always ties with a
-/// flooded class at worst, and wins the tie if it comes earlier in [`PuntClass::ALL`].
+/// The unit to which CPU time is rounded down when the controller picks the least-served class of
+/// frames passed up by workers. With rounding, a class that needs little time at worst ties with a
+/// flooded class, and wins the tie if it comes earlier in [`PuntClass::ALL`].
 const QUANTUM_NS: u64 = 100_000;
 
 /// The bounds on the percentage of the controller's time that goes to frames that workers pass up
@@ -110,7 +111,8 @@ pub(super) struct Intake {
 #[derive(Debug, Clone, Copy, Default)]
 struct Queue {
     next_worker: u32,
-    /// The CPU time that this input queue has used beyond that of the least-served queue.
+    /// The CPU time that the controller has spent on this class of incoming frames beyond that
+    /// spent on the least-served class. The class with the lowest value is served next.
     lead_ns: u64,
 }
 
@@ -224,8 +226,9 @@ impl Intake {
 }
 
 impl Queue {
-    /// Handles one frame of `class`, or kernel frames if there is no class. Returns whether there
-    /// was any work.
+    /// Handles one frame of `class` that a worker thread has passed to the controller or, if
+    /// `class` is `None`, a few frames from the kernel's TAP interfaces. Returns whether there was
+    /// any work.
     fn serve<W: Work>(&mut self, work: &mut W, class: Option<PuntClass>) -> Result<bool, W::Error> {
         let Some(class) = class else { return Ok(work.kernel_frames()) };
         let workers = work.workers();
@@ -243,8 +246,9 @@ impl Allowance {
         self.paused_until.is_some()
     }
 
-    /// Adds CPU time credit for the time that has passed, and adapts the share for punted frames to
-    /// the controller's load at the end of each measurement window.
+    /// Tops up the CPU time that the controller may spend on frames passed up by workers. At the
+    /// end of each measurement window, halves the refill rate if the controller was overloaded, and
+    /// raises it otherwise.
     fn refresh(&mut self, now: Nanos, cpu_time: impl FnOnce() -> Nanos) {
         self.credit(now);
         self.paused_until = self.paused_until.filter(|until| now < *until);

@@ -38,13 +38,15 @@ const FAULTS_SHOWN: usize = 5;
 /// variants before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Find out whether a new revision of the cluster-wide configuration has resolved a problem
-    /// with the file, and change nothing.
+    /// The member's configuration file is read only to see whether a new revision of the
+    /// cluster-wide configuration has resolved a problem with that file. Nothing is changed.
     Review,
-    /// Apply the configuration file's edits, but remove no further settings. This is used at
-    /// startup and after the cluster has refused the edits.
+    /// The edits in the member's configuration file are applied to the cluster, but a setting that
+    /// is missing from the file is deleted only if an earlier reload asked for that. This is used
+    /// at startup and to retry edits that the cluster has refused.
     Submit,
-    /// Apply all edits of the configuration file, including removed settings.
+    /// All edits in the member's configuration file are applied to the cluster, and settings that
+    /// were deleted from the file are deleted from the cluster-wide configuration.
     Reload,
 }
 
@@ -78,16 +80,16 @@ pub(super) struct FileEdits {
     retry_at: Option<Nanos>,
     /// The most recent delay before refused edits of the configuration file are submitted again.
     retry_delay_ms: u64,
-    /// The settings that the last reload found removed from the configuration file, until the
-    /// cluster has applied their removal. `None` if no reload is unfinished.
+    /// The names of the settings that the last reload found deleted from the member's configuration
+    /// file, kept until the cluster has deleted them too. `None` if no reload is unfinished.
     reloaded: Option<Names>,
     /// The operators who wait for the result of a configuration reload, at most one per client of
     /// the control socket. Each operator waits for at most [`RELOAD_TIMEOUT_MS`].
     waiters: Vec<Waiter>,
     /// The reason why the member's configuration file, or its edits, were refused.
     refusal: Option<Problem>,
-    /// A short list of the settings that the configuration file lacks, and that are removed only
-    /// when an operator asks for a reload.
+    /// A short list of the settings that are missing from the member's configuration file but stay
+    /// in the cluster-wide configuration until an operator asks for a reload.
     held: Option<String>,
     /// The member-specific sections of the configuration file whose edits need a restart.
     pub(super) at_next_start: Vec<String>,
@@ -128,8 +130,9 @@ impl Controller {
         self.read_file(Some(Purpose::Reload));
     }
 
-    /// Applies what was edited in the member's configuration file, except removals that no reload
-    /// has asked for.
+    /// Applies the edits in the member's configuration file to the cluster-wide configuration.
+    /// Settings that are missing from the file are deleted only if an earlier reload asked for
+    /// that.
     pub(super) fn apply_file_edits(&mut self) {
         self.file_edits.retry_at = None;
         self.read_file(Some(Purpose::Submit));

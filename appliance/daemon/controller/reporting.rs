@@ -21,8 +21,9 @@ impl Controller {
         self.history.drain_queue(owner.map_or(0, |owner| owner.epoch.0));
     }
 
-    /// Keeps the cluster's feature level from rising while an upgraded appliance may still roll
-    /// back, and updates the guardian (crash monitor) once the level has risen.
+    /// Keeps the cluster's feature level (the features that all members may use) from rising while
+    /// this appliance may still roll back its upgrade. Once the level is high enough, tells the
+    /// guardian (crash monitor) to connect to all other members.
     pub(super) fn follow_level(&mut self) {
         self.parts.member.set_release_on_trial(self.trial.is_on_trial());
         if self.all_accept_guardians()
@@ -33,8 +34,8 @@ impl Controller {
     }
 
     /// Returns whether the cluster's feature level guarantees that all members accept connections
-    /// from guardians (crash monitors). Below that level, a guardian connects only to members that
-    /// have announced support, and standbys do not announce it to each other.
+    /// from guardians (crash monitors). Below that level, a guardian connects only to members known
+    /// to support this, and one standby does not learn that about another.
     fn all_accept_guardians(&self) -> bool {
         self.parts.member.state().membership().level() >= level::SAFE_OPERATIONS
     }

@@ -10,8 +10,8 @@ use holdfast_member::{Input, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The number of lines in the preview of a change from which it is encoded on another thread. The
-/// preview of a whole file can have more than a hundred thousand.
+/// The number of lines from which the preview of a configuration change is encoded on a background
+/// thread. The preview of a whole file can have more than a hundred thousand lines.
 const LARGE_PLAN_LINES: usize = 1_024;
 
 impl Controller {
@@ -62,7 +62,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Passes the member's reply on to whoever made the request `id`.
+    /// Passes a reply from the member's state machine on to whoever made the operator request `id`.
     pub(super) fn handle_reply(&mut self, id: u64, answer: OperatorReply) {
         match answer {
             _ if id == SHUTDOWN_REQUEST => self.handle_shutdown_reply(&answer),

@@ -9,15 +9,16 @@ use holdfast_packet::{Nanos, Side};
 /// The time after which an unfinished test sync of an idle disk counts as a stalled disk.
 const IDLE_SYNC_MS: u64 = 1_000;
 
-/// The minimum number of frames that a port must have received since the last check for its losses
-/// to count as an overload.
+/// The minimum number of frames that a NIC port must have received since the last overload check
+/// for its frame losses to count as an overload.
 const FRAMES_MIN: u64 = 500;
 
-/// The average number of frames per poll from which frames are piling up in the receive queue.
+/// The average number of frames per poll at or above which a NIC's receive queue counts as
+/// overloaded.
 const FRAMES_PER_POLL: u64 = 24;
 
-/// The time for which a rise of a port's loss counters is remembered. The counters are not
-/// refreshed for every check.
+/// The time for which a NIC port counts as losing frames after its loss counters have risen. The
+/// counters are not refreshed for every overload check.
 const LOSS_REMEMBERED_MS: u64 = 500;
 
 /// The state of the host's resources (NIC queues, BGP, file descriptors and disk) as last reported

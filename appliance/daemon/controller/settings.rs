@@ -10,8 +10,8 @@ use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply, Set
 use std::sync::Arc;
 
 impl Controller {
-    /// Takes one result of the threads that parse and redact the configuration. A result may be
-    /// large, so each iteration of the event loop takes only one.
+    /// Handles one result from the background threads that parse the configuration and hide its
+    /// secrets. A result may be large, so each iteration of the event loop handles only one.
     pub(super) fn handle_settings_result(&mut self) -> Result<(), ControllerError> {
         if let Some(result) = self.parts.settings.poll_report() {
             self.has_pending_work = true;
@@ -79,13 +79,15 @@ impl Controller {
         self.translate(id, Job::Change(change, settings));
     }
 
-    /// Starts a change of the configuration whose request is too large to decode on this thread.
+    /// Starts an operator's configuration change whose request is so large that a background thread
+    /// must decode it.
     pub(super) fn decode_large_request(&mut self, id: u64, bytes: Vec<u8>) {
         let settings = Arc::clone(self.parts.member.state().settings());
         self.translate(id, Job::Decode(bytes, settings));
     }
 
-    /// Starts the change that the edits of this member's configuration file ask for.
+    /// Starts applying the edits in this member's configuration file to the cluster-wide
+    /// configuration.
     pub(super) fn change_settings_by_file(&mut self, request: SettingsRequest) {
         let settings = Arc::clone(self.parts.member.state().settings());
         self.translate(FILE_EDITS_REQUEST, Job::Prepare(request, settings));
@@ -103,7 +105,8 @@ impl Controller {
         self.translate(id, Job::Show { reply, with_keys });
     }
 
-    /// Answers an operator with a preview that is too large to encode on this thread.
+    /// Answers an operator with the preview of a configuration change that is so large that a
+    /// background thread must encode it.
     pub(super) fn show_large_plan(&mut self, id: u64, plan: SettingsPlan) {
         self.translate(id, Job::ShowPlan(plan));
     }

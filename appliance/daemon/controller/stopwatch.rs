@@ -7,8 +7,8 @@ use crate::common::clock::{self, thread_cpu_time};
 use crate::common::log;
 use holdfast_packet::Nanos;
 
-/// The duration from which an iteration's CPU time is logged at the debug level. The benchmark of
-/// configuration changes reads these messages.
+/// The duration from which the CPU time of one iteration of the controller's event loop is logged
+/// at the debug level. The benchmark of configuration changes reads these messages.
 const BUSY_NS: u64 = 200_000;
 
 /// The elapsed time and the CPU time at the start of an iteration of the controller's event loop.

@@ -13,7 +13,8 @@ const REMOVED_MAX: usize = 1_024;
 /// The names of the configured targets (backend servers) and of recently removed targets.
 #[derive(Debug, Default)]
 pub(super) struct TargetNames {
-    /// The revision of the configuration that `configured` is from; 0 for the member's file.
+    /// The revision of the cluster-wide configuration from which the target names were read; 0 if
+    /// they came from the member's configuration file.
     revision: u64,
     configured: BTreeMap<TargetId, String>,
     /// The IDs and names of recently removed targets, the most recent first.

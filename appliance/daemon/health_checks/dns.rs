@@ -3,10 +3,10 @@
 use std::io;
 
 const HEADER_LEN: usize = 12;
-/// The header after the ID: a standard query with one question that asks for recursion, without
-/// which a resolver would refuse it.
+/// The header of a DNS health check's query, after the ID: a standard query with one question that
+/// asks for recursion, without which a resolver would refuse it.
 const FLAGS_AND_COUNTS: [u8; 10] = [1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-/// The end of a question: the root label, the type A and the class IN.
+/// The end of a DNS query's question: the root label, the type A and the class IN.
 const QUESTION_END: [u8; 5] = [0, 0, 1, 0, 1];
 const RESPONSE_BIT: u8 = 0x80;
 const CODE_MASK: u8 = 0x0f;
@@ -22,7 +22,7 @@ pub(super) fn query(id: [u8; 2], name: &str) -> Vec<u8> {
     query
 }
 
-/// Returns whether `response` reports success, or `None` if it does not answer `query`.
+/// Returns whether the DNS `response` reports success, or `None` if it does not answer `query`.
 pub(super) fn verdict(query: &[u8], response: &[u8]) -> Option<io::Result<()>> {
     let (header, rest) = response.split_first_chunk::<HEADER_LEN>()?;
     if !query.starts_with(&header[..2]) || header[2] & RESPONSE_BIT == 0 {

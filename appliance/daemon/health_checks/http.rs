@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 
 /// The number of bytes of an HTTP response up to the end of its status code.
 const STATUS_LEN: usize = 12;
-/// The maximum number of bytes that are read to find the final status behind interim responses.
+/// The maximum number of bytes that an HTTP health check reads to find the final status code after
+/// interim (1xx) responses.
 const RESPONSE_BYTES_MAX: usize = 64 * 1_024;
 
-/// Returns the whole request. It must be sent in one write: a server may answer the first segment
-/// and close, and further segments would then reset the connection.
+/// Returns the whole request of an HTTP health check. It must be sent in one write: a server may
+/// answer the first segment and close, and further segments would then reset the connection.
 pub(super) fn request(target: SocketAddr, path: &str) -> Vec<u8> {
     // Only the scheme's default port may be omitted (RFC 9110 sections 4.2.1 and 7.2).
     let host = if target.port() == 80 { target.ip().to_string() } else { target.to_string() };
@@ -24,9 +25,10 @@ pub(super) fn request(target: SocketAddr, path: &str) -> Vec<u8> {
 /// it (RFC 9110 section 15.2).
 #[derive(Debug, Default)]
 pub(super) struct StatusParser {
-    /// The start of the current status line. While it is full, an interim response is skipped.
+    /// The current HTTP status line up to the end of its status code. This buffer stays full while
+    /// the rest of an interim (1xx) response is skipped.
     start: ArrayVec<u8, STATUS_LEN>,
-    /// Whether the current line of an interim response has had only white space so far.
+    /// Whether the current line of an interim (1xx) HTTP response has had only white space so far.
     is_blank: bool,
     parsed_bytes: usize,
 }
@@ -58,7 +60,7 @@ impl StatusParser {
         str::from_utf8(&self.start).ok()?.strip_prefix("HTTP/1.")?.get(2..)?.parse().ok()
     }
 
-    /// Skips one byte of an interim response, which ends with a blank line.
+    /// Skips one byte of an interim (1xx) HTTP response, which ends with a blank line.
     fn skip(&mut self, byte: u8) {
         match byte {
             b'\n' if self.is_blank => self.start.clear(),

@@ -18,12 +18,14 @@ pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit for a health check's whole exchange after connecting, so that a target cannot
 /// keep its check open by answering slowly.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size of a read. It exceeds the longest expected answer and a DNS response without EDNS.
+/// The size of a health check's read buffer. It exceeds the longest expected answer and a DNS
+/// response without EDNS.
 const READ_BYTES: usize = 2_048;
 /// The maximum size of a server's TLS handshake, so that one target cannot occupy the thread. Long
 /// certificate chains have a tenth of this size.
 const HANDSHAKE_BYTES_MAX: usize = 256 * 1_024;
-/// The maximum number of unrelated datagrams that are skipped in a row, for the same reason.
+/// The maximum number of unrelated datagrams that a health check skips in a row, so that one target
+/// cannot occupy the thread.
 const STRAY_DATAGRAMS_MAX: usize = 16;
 
 /// The reason why a health check of a target failed.
@@ -67,7 +69,7 @@ struct Connection {
     received_bytes: usize,
 }
 
-/// The exchange that follows the TCP handshake.
+/// The protocol exchange that a health check performs after its TCP connection is established.
 #[derive(Debug)]
 enum Exchange {
     Nothing,
@@ -75,19 +77,20 @@ enum Exchange {
     Tls(Box<ClientConnection>),
 }
 
-/// The reaction to a datagram with which a target passes its check.
+/// The response that a target must give to pass a UDP or DNS health check.
 #[derive(Debug)]
 enum Expected {
-    /// Any answer or none, but no ICMP error.
+    /// The UDP health check passes on any answer or none, unless an ICMP error arrives.
     NoError,
-    /// An answer that starts with these bytes.
+    /// The UDP health check passes on an answer that starts with these bytes.
     Prefix(Vec<u8>),
-    /// A successful response to this DNS query.
+    /// The health check passes on a successful response to this DNS query.
     DnsResponse(Vec<u8>),
 }
 
-/// Returns a function that marks an error as this member's fault. That is true of any failure
-/// before the first packet is sent: no descriptor, no source address or port, no route.
+/// Returns a function that attributes a health check's I/O error to this member instead of the
+/// target. That is right for any failure before the first packet is sent: no descriptor, no source
+/// address or port, no route.
 fn local(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure::Local(io::Error::new(error.kind(), format!("cannot {what}: {error}")))
 }
@@ -207,7 +210,8 @@ fn open(kind: Type, own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure
 }
 
 impl Connection {
-    /// Continues the check. Fails with [`ErrorKind::WouldBlock`] until there is an outcome.
+    /// Continues a health check's network I/O. Fails with [`ErrorKind::WouldBlock`] until there is
+    /// an outcome.
     fn advance(&mut self, now: Instant) -> io::Result<()> {
         let Self { stream, exchange, connected, received_bytes } = self;
         if connected.is_none() {

@@ -14,13 +14,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
 const WAKE: Token = Token(usize::MAX);
-/// The maximum number of checks that start between two polls. It is far below [`EVENTS_MAX`], so an
-/// overloaded thread starts checks late and still finishes the running ones in time.
+/// The maximum number of health checks that start between two polls for socket events. It is far
+/// below [`EVENTS_MAX`], so an overloaded thread starts checks late and still finishes the running
+/// ones in time.
 const STARTS_PER_TURN: usize = 16;
 /// The maximum number of socket events that are taken from one poll.
 const EVENTS_MAX: usize = 256;
-/// Health checks use at most one in this many of the process's file descriptors. The rest is for
-/// the log, the other members and the agents.
+/// The divisor of the process's file descriptor limit that gives the share for health checks. The
+/// rest is for the log and the connections to other members and target agents.
 const DESCRIPTOR_SHARE: u64 = 4;
 
 /// A function that starts the health check thread. Tests replace it.
@@ -38,7 +39,7 @@ pub(super) enum Message {
 /// The controller's link to the health check thread. Dropping it ends the thread.
 #[derive(Debug)]
 pub(super) struct RunnerHandle {
-    /// New sets of checks, or `None` to end the thread.
+    /// The channel that sends the health check thread a new set of checks, or `None` to end it.
     commands: Sender<Option<Checks>>,
     messages: Receiver<Message>,
     waker: Arc<Waker>,
@@ -86,7 +87,8 @@ impl Drop for RunnerHandle {
     }
 }
 
-/// The thread's link to the controller. Dropping it reports the thread's end, also after a panic.
+/// The health check thread's channel to the controller. Dropping it reports the thread's end, also
+/// after a panic.
 struct Reporter {
     messages: Sender<Message>,
     wake: Wake,
@@ -109,11 +111,12 @@ impl Drop for Reporter {
 struct Runner {
     own: Ipv4Addr,
     poll: Poll,
-    /// Closing the waker would discard its last event, which ends the thread.
+    /// The waker of the health check thread's poll. It is kept open because closing it would
+    /// discard the pending wake-up that tells the thread to end.
     _waker: Arc<Waker>,
     schedule: Schedule,
     probes: BTreeMap<CheckId, Probe>,
-    /// The deadline of each probe.
+    /// The deadline of each running health check.
     deadlines: BTreeSet<(Instant, CheckId)>,
     monitors: BTreeMap<CheckId, TargetMonitor>,
     reporter: Reporter,

@@ -15,15 +15,17 @@ use std::time::{Duration, Instant};
 
 /// The pause between the end of a health check and its next run.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest gap between the first runs of two new checks. More checks start closer together, so
-/// that all start within one interval.
+/// The longest gap between the first runs of two new health checks. The gap shrinks if there are
+/// many, so that all start within one check interval.
 const START_GAP_MAX: Duration = Duration::from_millis(10);
-/// The duration from which a check counts as slow. It is far above a round trip on the inside
-/// network, and below every timeout.
+/// The duration from which a health check counts as slow, which limits it to half of the sockets.
+/// It is far above a round trip on the inside network, and below every timeout.
 const SLOW: Duration = Duration::from_millis(500);
-/// The pause after an ICMP error: the default of Linux's `icmp_ratelimit`, and a margin.
+/// The pause in a host's UDP health checks after an ICMP error, until the host can send another
+/// error: the default of Linux's `icmp_ratelimit`, plus a margin.
 const ICMP_PAUSE: Duration = Duration::from_millis(1_250);
-/// The gap between datagrams to one host, in which the ICMP error for the first usually arrives.
+/// The gap between two UDP health checks of one host, within which an ICMP error for the first
+/// usually arrives.
 const DATAGRAM_GAP: Duration = Duration::from_millis(5);
 
 /// The number that identifies a health check for as long as it is configured.
@@ -55,20 +57,22 @@ pub(super) enum Outcome {
     Refused,
 }
 
-/// A class of checks that wait in one queue.
+/// A class of health checks that share a waiting queue: quick checks, slow checks, or the
+/// rate-limited UDP checks of one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Quick,
     Slow,
-    /// The checks that depend on, or may use up, the ICMP errors of this host.
+    /// The UDP health checks of this host that depend on its rate-limited ICMP errors, or may use
+    /// them up. They start one by one.
     Paced(Ipv4Addr),
 }
 
 #[derive(Debug)]
 struct Queue {
-    /// The checks that are not running, by the time at which they are due.
+    /// The health checks that wait for their next run, by the time at which they are due.
     waiting: BTreeSet<(Instant, CheckId)>,
-    /// The time before which no check of this queue starts.
+    /// The time before which no health check in this queue may start.
     opens: Instant,
 }
 
@@ -77,7 +81,8 @@ struct Entry {
     check: TargetCheck,
     lane: Lane,
     started: Option<Instant>,
-    /// Whether the host may have withheld an ICMP error for the current run.
+    /// Whether the target's ICMP rate limit may have suppressed the error for this run of a UDP
+    /// health check, so that silence proves nothing.
     is_doubtful: bool,
 }
 
@@ -86,17 +91,18 @@ struct Entry {
 pub(super) struct Schedule {
     entries: BTreeMap<CheckId, Entry>,
     queues: BTreeMap<Lane, Queue>,
-    /// The hosts with a check that passes on silence.
+    /// The hosts that have a UDP health check that passes if nothing comes back.
     paced_hosts: BTreeSet<Ipv4Addr>,
     sockets_max: usize,
     running: usize,
-    /// The number of running checks that are not from [`Lane::Quick`].
+    /// The number of running health checks that are slow or rate-limited, that is, not from
+    /// [`Lane::Quick`].
     running_slow: usize,
 }
 
 impl Schedule {
-    /// Replaces the checks and the number that may run at once. New checks are spread over the next
-    /// interval, and removed checks no longer count as running.
+    /// Replaces the scheduled health checks and the number that may run at once. New checks are
+    /// spread over the next interval, and removed checks no longer count as running.
     pub(super) fn set_checks(
         &mut self,
         now: Instant,
@@ -124,7 +130,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the time at which the next check can start, unless all must wait for a socket.
+    /// Returns the time at which the next health check can start, unless all must wait for a free
+    /// socket.
     pub(super) fn due(&self) -> Option<Instant> {
         self.candidates().map(|(_, starts, _)| starts).min()
     }
@@ -144,8 +151,8 @@ impl Schedule {
         Some((id, &entry.check))
     }
 
-    /// Schedules the next run of a check. Returns whether the outcome says anything about the
-    /// target.
+    /// Schedules the next run of a finished health check. Returns whether its outcome counts, which
+    /// a pass does not if the target's ICMP rate limit may have hidden an error.
     pub(super) fn finish(&mut self, now: Instant, id: CheckId, outcome: Outcome) -> bool {
         let Some(entry) = self.entries.get_mut(&id) else { return false };
         let Some(started) = entry.started.take() else { return false };
@@ -173,8 +180,8 @@ impl Schedule {
         !is_void
     }
 
-    /// Returns the first check of each lane that may use a socket: the time at which it is due, the
-    /// time at which it can start, and the lane.
+    /// Returns, for each queue of health checks that may take a socket, when its first check is
+    /// due, when that check can start, and the queue's key.
     fn candidates(&self) -> impl Iterator<Item = (Instant, Instant, Lane)> {
         self.queues.iter().filter_map(|(lane, queue)| {
             let has_socket = self.running < self.sockets_max
@@ -195,9 +202,9 @@ mod tests {
 
     const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 11);
 
-    /// Runs a schedule in virtual time. `target` gets the millisecond and the ID of each run, and
-    /// returns its duration and outcome. Returns the start and the outcome of the runs that count,
-    /// for each check, and the most runs at one time.
+    /// Runs a health check schedule in virtual time. The mock `target` gets the start time in
+    /// milliseconds and the ID of each run, and returns its duration and outcome. Returns the start
+    /// and outcome of each check's valid runs, and the peak number of concurrent runs.
     fn run(
         checks: Vec<Check>,
         sockets_max: usize,

@@ -40,8 +40,8 @@ use std::{io, thread};
 /// The highest metric that routing daemons pass on. FRR reserves the most significant byte.
 const METRIC_MAX: u32 = (1 << 24) - 1;
 
-/// The time after which the route of a crashed previous owner is gone even without BFD: longer than
-/// FRR's default hold time (180 s) and stale-path time (360 s) together.
+/// The time after a failover by which a crashed owner's BGP route is gone even without BFD: longer
+/// than FRR's default hold time (180 s) and stale-path time (360 s) together.
 const SETTLING_TIME: Duration = Duration::from_secs(600);
 
 /// The times after the TAP interface's creation at which the netlink notification of its IP address
@@ -89,8 +89,8 @@ enum RouteCommand {
 }
 
 impl RouteKeeper {
-    /// Starts the threads for the `moving` addresses on a new interface, whose `own` address is
-    /// given with its prefix length.
+    /// Starts the threads that maintain the kernel routes to the cluster VIPs (`moving`) on a new
+    /// interface, and that interface's `own` address, given with its prefix length.
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
@@ -164,8 +164,8 @@ fn maintain_address(
     });
 }
 
-/// Calls `act` after each `pause`, and with `true` at the times of [`REPEATS_MS`], until the keeper
-/// is dropped.
+/// Calls `act(false)` after each `pause` and `act(true)` at the times in [`REPEATS_MS`], until the
+/// sender of the `keeper` channel is dropped.
 fn run_periodically(keeper: &Receiver<()>, pause: Duration, mut act: impl FnMut(bool)) {
     let created = Instant::now();
     let mut repeats = REPEATS_MS.into_iter().map(Duration::from_millis).peekable();
@@ -207,8 +207,9 @@ fn maintain_routes(
     }
 }
 
-/// Returns the route metric of a new owner. It decreases with each ownership epoch, as in earlier
-/// releases, and is always below the metric to which a long-standing owner changes.
+/// Returns the metric of a new owner's routes to the cluster VIPs. It decreases with each change of
+/// owner (epoch), as in earlier releases, and is always below the metric to which an owner switches
+/// once its predecessor's routes have expired.
 fn metric(epoch: Epoch) -> u32 {
     METRIC_MAX - ((epoch.0 & u64::from(METRIC_MAX)) as u32).max(1)
 }
@@ -254,7 +255,7 @@ fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32, flags: 
     message(NEW_ADDRESS, flags, head.concat(), &[(LOCAL_ADDRESS, address.octets())])
 }
 
-/// Puts the netlink header before `body` and the attributes after it.
+/// Builds a netlink message from a header, `body` and the attributes.
 fn message(
     message_type: u16,
     flags: u16,

@@ -35,8 +35,8 @@ struct Record {
     /// The digests of the settings in the member's configuration file when the file was last
     /// applied.
     file: Digests,
-    /// The cluster's value of each setting when it was last applied from the configuration file.
-    /// `None` before the first revision.
+    /// The digest of each setting's cluster-wide value when it was last applied from the
+    /// configuration file. `None` while the cluster has no replicated configuration.
     in_force: Option<Digests>,
 }
 
@@ -63,8 +63,9 @@ impl AppliedFile {
         data_dir.join(FILE).exists()
     }
 
-    /// Returns the configuration file's edits since it was last applied that are not in force yet.
-    /// There are none if it was never applied.
+    /// Returns the edits made to the configuration file since it was last applied, except those
+    /// that the cluster-wide configuration already has. There are none if the file was never
+    /// applied.
     fn all_edits(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Edits {
         let Some(record) = &self.record else { return Edits::new() };
         let of_file =
@@ -88,8 +89,8 @@ impl AppliedFile {
         edits.into_iter().map(|(name, _)| name).filter(is_removal).collect()
     }
 
-    /// Returns the edits of the configuration file that the cluster has not applied yet, except
-    /// those of the `held` settings.
+    /// Returns the edits of the configuration file that the cluster has not applied yet, except for
+    /// the `held` settings, whose removal waits for an operator.
     ///
     /// # Errors
     /// Returns the names of edited settings that were also changed cluster-wide, because neither
@@ -113,9 +114,11 @@ impl AppliedFile {
         if overtaken.is_empty() { Ok(all) } else { Err(overtaken) }
     }
 
-    /// Records that the file's edits are now in force, except those of the `held` settings.
+    /// Records that the cluster has applied the configuration file's edits, except for the `held`
+    /// settings, whose removal waits for an operator.
     ///
-    /// The first call records the whole file, but only those settings in force that match the file.
+    /// The first call records the whole file, but only those cluster-wide values that match the
+    /// file.
     pub(super) fn mark_applied(
         &mut self,
         file: &SettingMap,
@@ -178,8 +181,8 @@ impl AppliedFile {
         Ok(())
     }
 
-    /// Returns the digest of a configuration setting's text. Name and rank are excluded, so
-    /// inserting an earlier entry does not count as an edit.
+    /// Returns the digest of a configuration setting's text. Its name and list position are
+    /// excluded, so inserting another entry before it does not count as an edit.
     fn digest(&self, setting: &Setting) -> String {
         let key = self.seed.to_be_bytes();
         let digest = PrfAlgorithm::HmacSha256.prf(&key, &[setting.text().as_bytes()]);

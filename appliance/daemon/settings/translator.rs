@@ -24,8 +24,8 @@ use std::time::Duration;
 /// The number of configuration requests that may be queued for each control socket. Each of its
 /// clients has at most one open request.
 const JOBS_MAX: usize = 64;
-/// The number of settings for which the pause after redacting a configuration grows by one
-/// millisecond. The minimum pause is one millisecond.
+/// The number of settings per millisecond of the pause that the redacting thread takes after it has
+/// processed a configuration. The minimum pause is one millisecond.
 const SETTINGS_PER_MS: usize = 256;
 
 /// An operator's request to show or change the cluster-wide configuration, in which secrets must be
@@ -39,14 +39,15 @@ pub enum Job {
         /// Whether secrets are shown in clear text instead of as digests.
         with_keys: bool,
     },
-    /// Encode the preview of a large change.
+    /// Encode the preview of a large configuration change as a response to the operator.
     ShowPlan(api::SettingsPlan),
-    /// Parse a configuration change, and replace its digests by the matching secrets from these
-    /// settings.
+    /// Parse an operator's configuration change, and replace each digest that stands for a secret
+    /// by that secret from the given current settings.
     Change(api::ChangeSettings, Arc<Settings>),
-    /// Decode a large request, and continue as for [`Job::Change`].
+    /// Decode a large request to change the configuration, and then process it like
+    /// [`Job::Change`].
     Decode(Vec<u8>, Arc<Settings>),
-    /// Compute the edits of a change that has all its secrets.
+    /// Compute the edits for a configuration change whose secrets are already in clear text.
     Prepare(SettingsRequest, Arc<Settings>),
 }
 

@@ -30,8 +30,8 @@ pub(super) struct WorkerBuilder {
     pub(super) lease: LeaseCell,
     /// The capacity of the worker's flow table.
     pub(super) flows: usize,
-    /// The number of buffers in which the worker may hold packets while it waits for a commit or a
-    /// change of owner.
+    /// The number of packet buffers that the worker may use to queue packets while it waits for a
+    /// Raft commit or a failover.
     pub(super) held: usize,
 }
 

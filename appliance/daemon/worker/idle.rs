@@ -7,11 +7,12 @@ use std::time::Duration;
 /// The number of empty polls before an idle worker thread first sleeps. They take tens of
 /// microseconds, which is longer than the gaps within a burst.
 const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
-/// The time without packets after which an active worker that its ports cannot wake counts as idle.
+/// The time without packets after which a worker on the active node counts as idle, if its ports
+/// cannot wake it and must be polled.
 const IDLE_AFTER_MS: u64 = 20;
-/// The factor by which an active worker that must poll its ports sleeps longer once it counts as
-/// idle. Only the first packet waits that long, and the packets that arrive meanwhile must fit into
-/// the port's queue.
+/// The factor by which a worker on the active node lengthens its sleep between polls once it counts
+/// as idle. Only the first packet waits that long, and the packets that arrive meanwhile must fit
+/// into the port's queue.
 const IDLE_SLEEP_FACTOR: u64 = 4;
 /// The longest sleep of a worker that is woken when it has work: by its ports, or on a standby by
 /// the controller.
@@ -19,8 +20,9 @@ const IDLE_SLEEP_FACTOR: u64 = 4;
 /// On a standby, only frames for the member's own address are delayed. BFD allows them 150 ms, and
 /// a bond's LACP needs a poll every 100 ms.
 const SLEEP_MS_MAX: u64 = 20;
-/// The time limit that identifies stray traffic, such as health probes, for an idle worker: a burst
-/// that follows at least this much silence and ends within this time.
+/// The threshold for stray traffic, such as health probes, after which an idle worker may sleep
+/// again at once. A burst is stray if it follows at least this much silence and ends within this
+/// time.
 const STRAY_MS: u64 = 5;
 
 /// The behaviour of a worker that has no packets.

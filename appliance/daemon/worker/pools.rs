@@ -90,9 +90,9 @@ impl Pools {
         Ok(Self { eal, packets, long, layout, memory_mb: allocation.memory_mb })
     }
 
-    /// Returns the number of buffers in which each worker may hold packets during a commit or a
-    /// change of owner, and logs how much traffic they cover. Call this after the ports have
-    /// started and filled their receive rings.
+    /// Returns the number of buffers in which each worker may queue packets while it waits for a
+    /// Raft commit or a failover, and logs the packet rate for which they suffice. Call this after
+    /// the ports have started and filled their receive rings.
     pub(super) fn holding_buffers(&self, demand: &Demand<'_>, commit_ms: u32) -> usize {
         let Layout { halvings, pool, .. } = self.layout;
         let held = demand.held(halvings, pool.buffers, self.packets.in_use());

@@ -22,8 +22,8 @@ pub(super) struct Ports {
     pub(super) eal: Eal,
     /// The mbuf pool that holds the packet buffers of all ports.
     pub(super) pool: Mempool,
-    /// The number of buffers that each worker may hold while it waits for a commit or a change of
-    /// owner.
+    /// The number of packet buffers that each worker may use to queue packets while it waits for a
+    /// Raft commit or a failover.
     pub(super) held: usize,
     pub(super) outside: OpenPort,
     /// The inside port, or `None` if the inside network is on the outside port.
@@ -100,8 +100,8 @@ impl PortQueries for OpenPort {
     }
 }
 
-/// Returns descriptors that are readable while a frame waits at one of these single-queue ports.
-/// Returns none unless every port has one.
+/// Returns a file descriptor for each of these single-queue ports that is readable while a received
+/// frame waits. Returns none unless every port has one.
 pub(super) fn sockets(ports: &[Option<OpenPort>]) -> Vec<OwnedFd> {
     let handles: Vec<_> = ports.iter().flatten().map(|port| &port.handle).collect();
     packet_sockets(&handles).unwrap_or_default()

@@ -77,9 +77,9 @@ pub(super) fn set_filters(
     }
 }
 
-/// Makes the outside NIC deliver ESP to the workers of its SAs, as far as its driver allows, and
-/// logs the outcome. Returns the kinds of ESP packets for which an SA must be placed on the worker
-/// that its RSS hash selects.
+/// Configures the outside NIC to deliver each ESP packet to the worker that handles its SA, as far
+/// as the driver allows, and logs the outcome. Returns the kinds of ESP packets that the NIC
+/// distributes by RSS hash, whose SAs must be assigned to the worker that the hash selects.
 pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspKinds {
     let Steering { by_spi, by_hash, refusal } = steer(&mut Nic(port), workers, udp_port);
     if let Some(refusal) = refusal {

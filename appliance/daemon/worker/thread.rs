@@ -39,8 +39,8 @@ pub(super) trait Polled {
     /// Returns the clock reading that the worker took when it last sent packets, if any; see
     /// [`holdfast_datapath::Worker::sent_at`].
     fn sent_at(&self) -> Option<Nanos>;
-    /// Notes that a frame arriving between the last poll and `time` would have been handled
-    /// immediately.
+    /// Tells the worker that its ports could have woken it between its last poll and `time`, so
+    /// that no received frame waited unnoticed during that sleep.
     fn watched_until(&mut self, time: Nanos);
 }
 

@@ -16,8 +16,8 @@ pub(super) const CONNECTIONS_MAX: usize = 128;
 /// The maximum number of open HTTP connections from one IPv4 address or one IPv6 /64.
 pub(super) const PER_SOURCE_MAX: usize = 32;
 
-/// The progress of an HTTP connection. When the connection table is full, connections are evicted
-/// in this order.
+/// The stage that an HTTP connection has reached. When too many connections are open, they are
+/// evicted in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     /// The HTTP response has been sent, and the connection is closing.

@@ -78,8 +78,9 @@ fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
     drops.into_iter().map(drop).collect()
 }
 
-/// Returns the rows of the services, those with the fewest healthy targets first. The default
-/// service alone has no row, because it would repeat the table of targets.
+/// Returns the status page's rows for the load-balanced services, those with the fewest healthy
+/// targets first. Returns no rows if no named service is configured, because they would repeat the
+/// table of targets.
 fn services(services: &[BalancedService]) -> Vec<Value> {
     if services.iter().all(|it| it.name == crate::config::DEFAULT_SERVICE) {
         return Vec::new();

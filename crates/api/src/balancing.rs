@@ -14,7 +14,8 @@ pub struct ServiceListRequest {
 /// A page of the load-balanced services.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ServiceList {
-    /// The default service, then the named services in the order of their names.
+    /// The load-balanced services: first the default service, for traffic that no named service
+    /// matches, then the named services by name.
     #[prost(message, repeated, tag = "1")]
     pub services: Vec<BalancedService>,
     /// The request for the next page, if there is one.
@@ -26,7 +27,8 @@ pub struct ServiceList {
 /// A load-balanced service with its targets.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct BalancedService {
-    /// The name of the service; "default" for the default service.
+    /// The name of the load-balanced service; "default" for the service that gets the traffic that
+    /// no named service matches.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The addresses at which peers reach the service.
@@ -67,7 +69,8 @@ pub struct ServiceTarget {
     /// Whether the target gets new flows only while no regular target of the service is healthy.
     #[prost(bool, tag = "3")]
     pub backup: bool,
-    /// "up", "standby" (an unused backup), "draining", "drained", "failing", "down" or "closed".
+    /// The target's state in the service: "up", "standby" (an unused backup), "draining",
+    /// "drained", "failing", "down" or "closed".
     #[prost(string, tag = "4")]
     pub state: String,
     /// Whether the target is reachable, and passes its own health checks and that of the service.
@@ -102,7 +105,8 @@ pub struct ServiceDrain {
     /// Whether to start the drain or to end it.
     #[prost(bool, tag = "3")]
     pub draining: bool,
-    /// The seconds after which a drain moves the remaining flows to other targets, if it should.
+    /// The number of seconds after which the draining target's remaining flows move to other
+    /// targets; `None` for no deadline.
     #[prost(uint32, optional, tag = "4")]
     pub deadline_s: Option<u32>,
 }

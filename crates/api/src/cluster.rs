@@ -55,7 +55,7 @@ pub struct ClusterStatus {
     /// The number of times that the cluster was rebuilt from a single surviving member.
     #[prost(uint64, tag = "53")]
     pub generation: u64,
-    /// The failback policy, which decides when a preferred member gets the common address back:
+    /// The failback policy, which decides when a preferred member becomes the active node again:
     /// `never`, `idle` or `now`.
     #[prost(string, tag = "20")]
     pub takeback: String,

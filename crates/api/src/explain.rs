@@ -52,7 +52,8 @@ pub struct Explanation {
     /// The time since the flow's last packet from the peer, in milliseconds, if known.
     #[prost(uint64, optional, tag = "7")]
     pub idle_ms: Option<u64>,
-    /// The flow's row in the load-balancing table; `None` if the ports are unknown.
+    /// The row of the consistent-hash table that the flow hashes to; `None` if the flow's ports are
+    /// unknown.
     #[prost(uint64, optional, tag = "8")]
     pub row: Option<u64>,
     /// The target of the flow's next packet; empty if there is no target or the ports are unknown.

@@ -65,7 +65,8 @@ pub struct Flow {
     /// The index of the worker thread that handles the flow.
     #[prost(uint32, tag = "6")]
     pub worker: u32,
-    /// The name of the service that the flow belongs to; "default" for the default service.
+    /// The name of the load-balanced service that the flow belongs to; "default" if no named
+    /// service matches the flow.
     #[prost(string, tag = "7")]
     pub service: String,
     /// "local" if the target (backend server) is on the member's own host, so that the flow never

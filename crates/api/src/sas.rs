@@ -151,8 +151,8 @@ pub struct ChildSa {
     /// The peer's traffic selectors.
     #[prost(string, repeated, tag = "8")]
     pub remote_ts: Vec<String>,
-    /// The end of the reserved outbound sequence numbers: every lower number has been granted to an
-    /// owner (active node).
+    /// The exclusive end of the outbound ESP sequence numbers that the cluster has reserved for the
+    /// current and previous owners (active nodes).
     #[prost(uint64, tag = "9")]
     pub outbound_granted_end: u64,
     /// The lower bound of inbound sequence numbers: numbers at or below it were accepted by a

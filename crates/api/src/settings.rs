@@ -13,12 +13,14 @@ pub struct SettingsRequest {
     pub with_keys: bool,
 }
 
-/// A request for some settings of the cluster-wide configuration, with digests in place of keys. The
-/// response is [`Settings`], whose revisions do not list the settings that they changed.
+/// A request for some settings of the cluster-wide configuration, with digests in place of secret
+/// keys. The response is [`Settings`], whose revision history omits the names of the changed
+/// settings.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FindSettings {
-    /// The names of the settings, such as `connection.road`. A list's name with a dot, such as
-    /// `connection.`, selects the whole list. A user is found by any spelling that a login accepts.
+    /// The names of the requested settings, such as `connection.road`. A list's name with a dot,
+    /// such as `connection.`, selects the whole list. A user's name may have any spelling that is
+    /// accepted at login.
     #[prost(string, repeated, tag = "1")]
     pub names: Vec<String>,
 }
@@ -26,7 +28,8 @@ pub struct FindSettings {
 /// One item of the cluster-wide configuration: a list entry, or one option of a section.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Setting {
-    /// The section and option, or the list and entry name: `takeover.idle_s`, `connection.road`.
+    /// The setting's name: a section and an option, as in `takeover.idle_s`, or a list and an
+    /// entry's name, as in `connection.road`.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The sort key of a configuration entry within its list; higher ranks come later.

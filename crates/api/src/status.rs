@@ -43,7 +43,7 @@ pub struct Status {
     /// Number of IKE SAs.
     #[prost(uint32, tag = "9")]
     pub ike_sas: u32,
-    /// The Child SAs, a few hundred at most.
+    /// The cluster's Child SAs, truncated to a few hundred.
     #[prost(message, repeated, tag = "10")]
     pub child_sas: Vec<ChildSa>,
     /// The state of all targets (backend servers).
@@ -97,10 +97,12 @@ pub struct Status {
     /// The number of RADIUS Disconnect-Requests that this member has answered with an ACK.
     #[prost(uint64, tag = "190")]
     pub disconnects_acknowledged: u64,
-    /// The number of RADIUS Disconnect-Requests and CoA-Requests that it has answered with a NAK.
+    /// The number of RADIUS Disconnect-Requests and CoA-Requests that this member has answered with
+    /// a NAK.
     #[prost(uint64, tag = "191")]
     pub disconnects_refused: u64,
-    /// The number of datagrams that it has dropped at a RADIUS `disconnect_port`.
+    /// The number of datagrams that this member has dropped at a port for RADIUS
+    /// Disconnect-Requests (`disconnect_port`).
     #[prost(uint64, tag = "192")]
     pub disconnects_dropped: u64,
     /// The additional common addresses (cluster VIPs).

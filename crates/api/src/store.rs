@@ -52,11 +52,11 @@ impl Named for RecordKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum RecordReadiness {
-    /// The current owner (active node) created or adopted the replicated SA record, so a standby
-    /// could take the SA over.
+    /// The current owner (active node) created the replicated SA record, or took it over from its
+    /// predecessor, so a standby could take the SA over.
     Ready = 0,
     /// The replicated SA record was written by a previous owner (active node). The current owner
-    /// has not adopted the SA yet.
+    /// has not taken the SA over yet.
     Inherited = 1,
     /// The SA of the replicated record is being re-established.
     Pending = 2,
@@ -115,8 +115,8 @@ pub struct StoreRecord {
     /// The reason why the SA is being re-established or was lost in a failover; otherwise empty.
     #[prost(string, tag = "10")]
     pub reason: String,
-    /// The time for which a pending or failed SA record is kept after its owner set that state, in
-    /// milliseconds.
+    /// The time in milliseconds for which the record of an SA that is being re-established, or has
+    /// failed, is kept after entering that state.
     #[prost(uint64, tag = "11")]
     pub keep_ms: u64,
     /// The IPsec mode, "tunnel" or "transport", in Child SA records; otherwise empty.
@@ -175,8 +175,9 @@ pub struct StoreList {
     /// Whether the store has more SA records than the response lists.
     #[prost(bool, tag = "15")]
     pub truncated: bool,
-    /// The changes to the store that were rejected since this member started, by reason. They
-    /// include deletes by a stale owner (active node) and deletes of a stale record.
+    /// The counts of rejected changes to the replicated SA records since this member started, by
+    /// reason. They include deletions by a deposed owner (active node), and deletions of a record
+    /// that another owner has since rewritten.
     #[prost(message, repeated, tag = "16")]
     pub refused_changes: Vec<Refusal>,
     /// The request for the next page, if there are more records and the limit has not been reached.

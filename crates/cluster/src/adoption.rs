@@ -7,8 +7,9 @@ use crate::{IkeSpi, Owner, limits};
 use holdfast_ipsec::Spi;
 
 impl State {
-    /// Reassigns SA records from the previously active node `from` to `owner` in one log entry. A
-    /// mark as inactive is kept, because a new owner does not make an inactive SA active.
+    /// Reassigns SA records from the previously active node `from` to `owner` in one log entry. An
+    /// SA that is marked as inactive stays marked, because a failover does not make it usable
+    /// again.
     ///
     /// Records are handled independently. A record that was deleted or rewritten in the meantime is
     /// skipped. Only a record that belongs to a third owner is rejected.

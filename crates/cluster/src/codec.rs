@@ -159,7 +159,8 @@ impl State {
 }
 
 impl Frozen {
-    /// Encodes the frozen state as a snapshot. See [`State::snapshot`].
+    /// Encodes this point-in-time copy of the replicated state as a snapshot. See
+    /// [`State::snapshot`].
     #[must_use]
     pub fn encode(&self) -> Zeroizing<Vec<u8>> {
         let deadlines = self.draining.iter().filter_map(|(target, deadline)| {

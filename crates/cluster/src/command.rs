@@ -15,10 +15,10 @@ pub enum Command {
     Noop,
     /// Changes the membership or the cluster's feature level.
     Members(MemberCommand),
-    /// Makes a Raft leader the owner (the active node) of the cluster's virtual IP address. All
-    /// sequence numbers granted earlier count as used, unless the previous owner completed a
-    /// [settlement](crate::settlement). This same entry gives every Child SA a fresh outbound range
-    /// and a fresh inbound limit (horizon).
+    /// Makes a Raft leader the owner (the active node) of the cluster's virtual IP address. All ESP
+    /// sequence numbers allocated earlier count as used, unless the previous owner recorded its
+    /// final numbers in a switchover (a [settlement](crate::settlement)). This same entry gives
+    /// every Child SA a fresh range of outbound numbers and a higher limit for inbound numbers.
     TakeOwnership {
         /// The cluster member that becomes the active node, with its boot counter and Raft term.
         owner: Owner,
@@ -41,17 +41,16 @@ pub enum Command {
         /// The changes to the SA records, which are applied in order and atomically.
         changes: Vec<StateChange>,
     },
-    /// Adopts inherited SAs, by reassigning their records from an earlier owner to the current
-    /// owner.
+    /// Reassigns SA records from a previously active node to the current one after a failover.
     AdoptRecords {
         /// The active node that now runs the inherited SAs.
         owner: Owner,
         /// The previously active node to which the SA records belonged.
         from: Owner,
-        /// The local SPIs of the IKE SAs. Together with `children`, there may be at most
-        /// [`crate::limits::ADOPTED_MAX`].
+        /// The local SPIs of the IKE SAs to reassign to the new active node. Together with
+        /// `children`, there may be at most [`crate::limits::ADOPTED_MAX`].
         ike_sas: Vec<IkeSpi>,
-        /// The inbound SPIs of the Child SAs.
+        /// The inbound SPIs of the Child SAs to reassign to the new active node.
         children: Vec<Spi>,
     },
     /// Marks an SA as inactive with a reason, or as active again. Its record then belongs to the
@@ -67,7 +66,8 @@ pub enum Command {
         /// if the SA is active.
         hold: Option<Hold>,
     },
-    /// Grants more sequence numbers to Child SAs that are running low.
+    /// Allocates more ESP sequence numbers to Child SAs that are running out. The active node may
+    /// use only numbers that were allocated through the Raft log.
     Grant {
         /// The active node that will use the granted ESP sequence numbers.
         owner: Owner,
@@ -84,8 +84,8 @@ pub enum Command {
         /// [`crate::limits::MARK_SECRET_BYTES`] random bytes.
         secret: SecretBytes,
     },
-    /// Records the final sequence numbers of an owner that has stopped for a switchover. That owner
-    /// gets no further grants. See [`crate::settlement`].
+    /// Records the final ESP sequence numbers of an owner that has stopped for a switchover. No
+    /// further numbers are allocated to that owner. See [`crate::settlement`].
     Settle {
         /// The active node that stopped processing packets for a switchover.
         owner: Owner,
@@ -121,9 +121,9 @@ pub enum Command {
     },
     /// Stores a part of a downloaded certificate revocation list (CRL), or removes a list.
     Crl {
-        /// The active node that downloaded the list.
+        /// The active node that downloaded the CRL.
         owner: Owner,
-        /// The change of the stored lists.
+        /// The change to the replicated CRLs.
         command: crate::CrlCommand,
     },
 }
@@ -167,16 +167,17 @@ pub enum StateChange {
         /// The fields that a newer release added to the record.
         unknown_fields: UnknownFields,
     },
-    /// Adds sequence numbers to those that a new Child SA starts with, so that it can carry a fast
-    /// flow at once. It has no effect unless it directly follows the [`Self::PutChildSa`] that
-    /// creates the SA.
+    /// Allocates extra ESP sequence numbers to a new Child SA, so that it can carry a fast flow at
+    /// once. It has no effect unless it directly follows the [`Self::PutChildSa`] that creates the
+    /// SA.
     ReserveNumbers {
         /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
-        /// The amount by which to raise the inbound limit (horizon).
+        /// The amount by which to raise the highest inbound ESP sequence number that may be
+        /// accepted.
         inbound: u32,
-        /// The Child SA's [reserve](crate::ChildRecord::outbound_reserve) of outbound sequence
-        /// numbers.
+        /// The extra outbound ESP sequence numbers that each active node gets for this Child SA, as
+        /// a [reserve](crate::ChildRecord::outbound_reserve) for bursts.
         outbound: u32,
     },
     /// Updates the address or port of a Child SA's peer. Keys and sequence numbers are unchanged.
@@ -229,10 +230,11 @@ impl StateChange {
 /// The traffic direction for which ESP sequence numbers are granted, as seen from the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
-    /// ESP sequence numbers that the active node may accept. The grant raises the inbound limit
-    /// (horizon).
+    /// Inbound traffic. An allocation raises the highest ESP sequence number that the active node
+    /// may accept.
     Inbound,
-    /// ESP sequence numbers that the active node may send. The grant extends the outbound range.
+    /// Outbound traffic. An allocation extends the range of ESP sequence numbers that the active
+    /// node may send.
     Outbound,
 }
 

@@ -11,15 +11,17 @@ use std::sync::Arc;
 /// A change of the downloaded CRLs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrlCommand {
-    /// Adds one part of the CRL from a URL. The first part abandons any incomplete list.
+    /// Adds one chunk of the CRL that was downloaded from a URL. A first chunk discards any CRL
+    /// whose replication is incomplete.
     Part {
         /// The URL from which the CRL was downloaded.
         url: String,
-        /// The position of the part in the list, from 0.
+        /// The index of this chunk within the CRL, from 0.
         number: u32,
-        /// The bytes of the part. Every part but the last has [`limits::CRL_PART_BYTES`].
+        /// The bytes of this chunk of the CRL. Every chunk but the last has
+        /// [`limits::CRL_PART_BYTES`].
         bytes: Arc<[u8]>,
-        /// The facts about the whole list, which only its last part has.
+        /// The CRL's signing key and download time, which only its last chunk carries.
         origin: Option<CrlOrigin>,
     },
     /// Removes the CRL of a URL.
@@ -38,8 +40,8 @@ pub struct CrlOrigin {
     pub unix_s: u64,
 }
 
-/// The bytes of a CRL in parts, with a digest that grows with each part, so that no log entry has
-/// to copy or hash the whole list.
+/// The bytes of a CRL in chunks, with a digest that is updated with each chunk, so that applying a
+/// log entry never copies or hashes the whole CRL.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Parts {
     parts: Vec<Arc<[u8]>>,
@@ -75,13 +77,14 @@ pub struct StoredCrl {
 }
 
 impl StoredCrl {
-    /// Splits a CRL into the parts in which it is replicated.
+    /// Splits a CRL into chunks, each of which is replicated in one Raft log entry.
     #[must_use]
     pub fn new(der: &[u8], origin: CrlOrigin) -> Self {
         Self { parts: Parts::of(der), origin }
     }
 
-    /// Returns the command that replicates the part `number`, or `None` after the last part.
+    /// Returns the log command that replicates the CRL's chunk `number`, or `None` after the last
+    /// chunk.
     #[must_use]
     pub fn part(&self, url: &str, number: u32) -> Option<CrlCommand> {
         let (bytes, rest) = self.parts.parts.get(number as usize..)?.split_first()?;
@@ -119,7 +122,7 @@ impl StoredCrl {
 pub struct Crls {
     lists: BTreeMap<String, Arc<StoredCrl>>,
     version: u64,
-    /// The URL and the first parts of the list that is being replicated.
+    /// The URL of the CRL that is being replicated in chunks, and the chunks that have arrived.
     incoming: Option<(String, Parts)>,
 }
 
@@ -154,7 +157,7 @@ impl Crls {
         }
     }
 
-    /// Drops the incomplete list, which only the owner that began it could complete.
+    /// Discards a partly replicated CRL, which only the owner that downloaded it could complete.
     pub(crate) fn abandon_incoming(&mut self) {
         self.incoming = None;
     }
@@ -193,7 +196,8 @@ impl Crls {
         });
     }
 
-    /// Returns a fingerprint that includes the incomplete list. It is 0 if there are no CRLs.
+    /// Returns a fingerprint of all CRLs, including a partly replicated one. It is 0 if there are
+    /// no CRLs.
     pub(crate) fn digest(&self) -> u64 {
         self.incoming.as_ref().map_or(self.version, |(url, parts)| {
             Mixer::new(self.version).bytes(url.as_bytes()).word(parts.digest).end()

@@ -34,7 +34,7 @@ pub enum Effect {
     ChildRedirected(Spi),
     /// A Child SA was removed.
     ChildRemoved(Spi),
-    /// The active node was granted more outbound sequence numbers.
+    /// More outbound ESP sequence numbers were allocated to the active node for a Child SA.
     Granted {
         /// The inbound SPI of the affected Child SA.
         spi: Spi,
@@ -49,11 +49,11 @@ pub enum Effect {
         /// The highest sequence number that may be accepted.
         horizon: u64,
     },
-    /// The active node adopted SA records from a previously active node.
+    /// SA records were reassigned from a previously active node to the current one.
     RecordsAdopted {
         /// The previously active node to which the SA records belonged.
         from: Owner,
-        /// The number of SA records that the active node adopted after a failover.
+        /// The number of SA records that were reassigned to the new active node after a failover.
         records: usize,
     },
     /// The active node marked an SA as inactive, or as active again.
@@ -103,8 +103,8 @@ pub enum Refusal {
         /// The node that is currently active in the cluster.
         current: Option<Owner>,
     },
-    /// The owner (the active node) has stopped for a switchover, so it can no longer get grants or
-    /// change SAs.
+    /// The owner (the active node) has stopped for a switchover, so it can no longer allocate ESP
+    /// sequence numbers or change SAs.
     #[error(
         "{0} is handing over to a new owner, so the cluster accepts no further changes from it"
     )]
@@ -212,7 +212,8 @@ pub enum Refusal {
         "the configuration change was already completed or cancelled; see `holdfast config log`"
     )]
     NoSettingsChange,
-    /// A part of a downloaded CRL does not continue the parts before it.
+    /// A chunk of a downloaded CRL was rejected because it is not the next chunk of the CRL that is
+    /// being replicated.
     #[error("a part of a downloaded CRL does not continue the parts before it")]
     CrlPartUnexpected,
     /// A field or a list in the log command exceeds its size limit.

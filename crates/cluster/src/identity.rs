@@ -18,7 +18,8 @@ pub struct Incarnation(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
-/// The identity of an owner of the common address: the member, its incarnation and the epoch.
+/// The identity of an active node: its member ID, its boot counter and the Raft term in which it
+/// became active.
 ///
 /// Every command that changes SAs names the owner that issued it, and `apply` compares all three
 /// parts.

@@ -69,16 +69,16 @@ pub const IPV6: u32 = 4;
 /// The cluster feature level that introduces SAs with peers that connect over IPv6.
 pub const IPV6_OUTSIDE: u32 = 5;
 
-/// The cluster feature level that introduces grants that report how many bytes a Child SA has
-/// carried.
+/// The cluster feature level from which each request for ESP sequence numbers also records how many
+/// bytes the Child SA has carried.
 pub const BYTE_LIFETIMES: u32 = 6;
 
 /// The cluster feature level that introduces Child SAs that follow their peer to a new address or
 /// port.
 pub const REDIRECTION: u32 = 7;
 
-/// The cluster feature level from which the log registers each member's current process, and a
-/// takeover with a possibly incomplete log retires all Child SA keys; see
+/// The cluster feature level from which the log records each member's current daemon process, and a
+/// failover with a possibly incomplete log stops using all existing Child SA keys; see
 /// [`crate::Command::TakeOwnershipAndRetireKeys`].
 pub const CONTINUITY: u32 = 8;
 
@@ -105,16 +105,16 @@ pub const HYBRID_CHILDREN: u32 = 12;
 /// The cluster feature level that introduces SAs with peers that use an additional common address.
 pub const COMMON_ADDRESSES: u32 = 13;
 
-/// The cluster feature level that introduces drains with a deadline, and the replicated state that
-/// makes configuration changes safe.
+/// The cluster feature level that introduces draining a target with a deadline, and records which
+/// unconfirmed configuration changes are rolled back together and which logins a change revokes.
 pub const SAFE_OPERATIONS: u32 = 14;
 
 /// The cluster feature level from which IKE SA records store how a peer authenticated and who
 /// vouched for it, and a peer gets the most specific matching connection.
 pub const ACCESS_RULES: u32 = 15;
 
-/// The cluster feature level that introduces grants of up to [`crate::numbers::GRANT_PACKETS_MAX`]
-/// numbers, and [`crate::StateChange::ReserveNumbers`].
+/// The cluster feature level that allows allocating up to [`crate::numbers::GRANT_PACKETS_MAX`] ESP
+/// sequence numbers at once, and introduces [`crate::StateChange::ReserveNumbers`].
 pub const LARGE_GRANTS: u32 = 16;
 
 /// The cluster feature level that introduces named services, groups, access rules, mapped prefixes,

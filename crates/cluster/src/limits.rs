@@ -6,8 +6,8 @@ pub const IKE_SAS_MAX: usize = 131_072;
 /// The maximum number of Child SAs: two per IKE SA, because both exist during a rekey.
 pub const CHILD_SAS_MAX: usize = 262_144;
 
-/// The maximum bytes of one exported IKE SA. The largest parts are the last response and the
-/// outstanding request, each at most one UDP datagram's worth of IKE message.
+/// The maximum size in bytes of one IKE SA's serialized state. The largest parts are the last
+/// response and the outstanding request, each at most one UDP datagram's worth of IKE message.
 pub const IKE_STATE_BYTES_MAX: usize = 256 * 1024;
 
 /// The maximum total bytes of all exported IKE SAs, so that they fit into one snapshot.
@@ -55,11 +55,11 @@ pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 /// derives keys from it.
 pub const MARK_SECRET_BYTES: usize = 32;
 
-/// The maximum number of SA records in one `AdoptRecords` log command: a few tens of kilobytes,
-/// which are applied within a millisecond.
+/// The maximum number of SA records that one `AdoptRecords` log command reassigns to a new active
+/// node: a few tens of kilobytes, which are applied within a millisecond.
 pub const ADOPTED_MAX: usize = 4_096;
 
-/// The maximum number of connections: more than 10000 branches.
+/// The maximum number of configured IKE connections, enough for more than 10000 branch offices.
 pub const CONNECTIONS_MAX: usize = 16_384;
 
 /// The maximum number of local users: more than 50000 employees.
@@ -81,8 +81,9 @@ pub const SETTINGS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// note and the owner.
 pub const SETTING_BYTES_MAX: usize = COMMAND_BYTES_MAX - 512;
 
-/// The number of users whose last login revocation is remembered. One change revokes at most half
-/// as many, and the SAs of older revocations were closed within seconds.
+/// The number of VPN users for whom the cluster remembers which configuration change last revoked
+/// their logins. One change affects at most half as many, and the SAs of users revoked earlier were
+/// closed within seconds.
 pub const REVOCATIONS_MAX: usize = 2 * USERS_MAX;
 
 /// The maximum bytes of the operator's one-line note on a configuration change.
@@ -94,14 +95,15 @@ pub const REVISIONS_MAX: usize = 50;
 /// The maximum total bytes of the revisions' rollback data, which every snapshot contains.
 pub const REVISIONS_BYTES_MAX: usize = SETTINGS_BYTES_MAX;
 
-/// The limits of the replicated configuration that depend on the cluster's feature level. All
-/// members must refuse and forget the same things, whichever release they run.
+/// The size limits of the replicated configuration, which depend on the cluster's feature level.
+/// All members must reject the same changes and trim their history alike, whichever release they
+/// run.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SettingsLimits {
     pub(crate) connections: usize,
     pub(crate) users: usize,
     pub(crate) settings: usize,
-    /// The maximum number of edits in one change.
+    /// The maximum number of settings that one configuration change may set or remove.
     pub(crate) edits: usize,
     pub(crate) bytes: usize,
     pub(crate) revocations: usize,
@@ -109,7 +111,8 @@ pub struct SettingsLimits {
 }
 
 impl SettingsLimits {
-    /// The limits of the releases before [`crate::level::SERVICES`].
+    /// The size limits of the replicated configuration below feature level
+    /// [`crate::level::SERVICES`].
     pub(crate) const SMALL: Self = Self {
         connections: 1_024,
         users: 2_048,
@@ -150,8 +153,9 @@ pub const CRLS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The maximum number of downloaded CRLs: 16 for each of the 64 CAs of a configuration.
 pub const CRLS_MAX: usize = 1_024;
 
-/// The bytes of a CRL in one log entry. The entry is small, so that it delays a grant by at most a
-/// few milliseconds. The value is part of the log's format.
+/// The number of bytes of a CRL that one Raft log entry carries. The entry is small, so that it
+/// delays an allocation of ESP sequence numbers by at most a few milliseconds. The value is part of
+/// the log's format.
 pub const CRL_PART_BYTES: usize = 128 * 1024;
 
 /// The maximum bytes of the URL of a CRL. The URLs of real CAs have fewer than 200.

@@ -102,8 +102,9 @@ impl Membership {
         self.retired.iter().copied()
     }
 
-    /// Returns the process of `member` that an owner registered last. Everything that earlier
-    /// processes of the member had stored precedes that registration in the log.
+    /// Returns the identity of the latest daemon process of `member` that an active node has
+    /// recorded in the Raft log. Every entry that earlier processes of that member had stored
+    /// precedes this record in the log.
     #[must_use]
     pub fn process(&self, member: MemberId) -> Option<ProcessIdentity> {
         self.processes.get(&member).copied()
@@ -225,7 +226,8 @@ impl Membership {
         Vec::new()
     }
 
-    /// Applies a new Raft configuration, and retires the members that it no longer contains.
+    /// Applies a new Raft configuration, and permanently bans the IDs of the members that it no
+    /// longer contains.
     fn configure(&mut self, configuration: Configuration) -> Vec<Effect> {
         if let Some(change) = self.change {
             let joined = change.add.is_none_or(|member| configuration.voters.contains(&member));
@@ -311,13 +313,13 @@ impl State {
     }
 
     /// Applies the operator's override after the loss of a quorum: from the entry at `index` on,
-    /// `survivor` is the only member. All other IDs are retired, including those in `first`, the
-    /// survivor's configured member list.
+    /// `survivor` is the only member. All other member IDs are banned permanently, including those
+    /// in `first`, the survivor's configured member list.
     ///
     /// Invariant 2 ("commit before use") holds because every SA is dropped with its keys. The other
-    /// members may have committed and used grants that this log lacks, so no sequence number of any
-    /// SA is known to be unused. Without the keys, this cluster cannot reuse such a number, and the
-    /// SAs that peers renegotiate have new keys.
+    /// members may have allocated and used ESP sequence numbers in entries that this log lacks, so
+    /// no sequence number of any SA is known to be unused. Without the keys, this cluster cannot
+    /// reuse such a number, and the SAs that peers renegotiate have new keys.
     pub fn force_quorum(&mut self, index: u64, survivor: MemberId, first: &[MemberId]) {
         if !self.advance_applied(index) {
             return;

@@ -28,8 +28,9 @@ pub enum Mutation {
     /// A bug injected in simulations: a takeover grants the predecessor's outbound sequence numbers
     /// again.
     RangeReused,
-    /// A bug injected in simulations: a takeover does not raise the inbound floor, so the new
-    /// active node accepts packets that its predecessor may have accepted.
+    /// A bug injected in simulations: a failover does not raise the lower bound for inbound ESP
+    /// sequence numbers, so the new active node accepts packets that its predecessor may have
+    /// accepted.
     FloorNotMoved,
     /// A bug injected in simulations: a leader assumes that its log is complete, regardless of
     /// which members elected it.
@@ -48,7 +49,8 @@ pub enum Mutation {
     SelectorsIgnored,
     /// A bug injected in simulations: a new owner does not announce its addresses to the networks.
     NotAnnounced,
-    /// A bug injected in simulations: no grant is requested when sequence numbers run low.
+    /// A bug injected in simulations: the active node requests no more ESP sequence numbers when an
+    /// SA is running out of them.
     GrantsForgotten,
     /// A bug injected in simulations: a worker treats every lease as valid (`holdfast_datapath`).
     LeaseUnheeded,
@@ -60,8 +62,8 @@ pub enum Mutation {
     QueueUnbounded,
     /// A bug injected in simulations: a member starts a switchover before its workers have all SAs.
     OfferedWhileFilling,
-    /// A bug injected in simulations: the leader's lease lasts five milliseconds longer than the
-    /// promises allow.
+    /// A bug injected in simulations: the leader's lease lasts five milliseconds longer than its
+    /// followers' promises not to vote allow.
     LeaseStretched,
     /// A bug injected in simulations: during a membership change, the lease counts only the new
     /// voters.
@@ -69,8 +71,8 @@ pub enum Mutation {
     /// A bug injected in simulations: a takeover grants the predecessor's last outbound sequence
     /// number again.
     RangeOneBack,
-    /// A bug injected in simulations: a takeover sets the inbound floor one sequence number too
-    /// low.
+    /// A bug injected in simulations: a failover sets the lower bound for inbound ESP sequence
+    /// numbers one too low, so one packet can be replayed.
     FloorOneShort,
     /// A bug injected in simulations: after a switchover, the last used outbound sequence number is
     /// used again.
@@ -98,8 +100,8 @@ pub enum Mutation {
     /// A bug injected in simulations: a configuration change is activated before the members have
     /// validated it.
     SettingsUnread,
-    /// A bug injected in simulations: the death of one process ends a promise that was made to
-    /// another process.
+    /// A bug injected in simulations: a follower's promise not to vote, made to one leader process,
+    /// ends when a different process is reported dead.
     DeathOfAnother,
     /// A bug injected in simulations: the crash monitor treats a stopped process as dead.
     DeathAssumed,
@@ -118,10 +120,11 @@ pub enum Mutation {
     /// A bug injected in simulations: a member blames itself for unanswered probes although no
     /// other member gets responses either.
     SilenceUnconfirmed,
-    /// A bug injected in simulations: a new owner does not review the SAs that it takes over.
+    /// A bug injected in simulations: a new owner does not check the SAs that it takes over against
+    /// the current configuration.
     TakeoverUnreviewed,
     /// A bug injected in simulations: a peer whose access is revoked is only asked to delete its
-    /// SAs.
+    /// SAs, and is not cut off if it ignores the request.
     WithdrawalOnlyAsks,
     /// A bug injected in simulations: a tunnel that moves to another connection keeps the access
     /// rules of its first connection.
@@ -129,8 +132,8 @@ pub enum Mutation {
     /// A bug injected in simulations: a new owner that has not parsed the latest revision forwards
     /// packets by its outdated access rules.
     OutdatedRulesUsed,
-    /// A bug injected in simulations: the owner does not tell the standbys which flows are on
-    /// another target than a new flow would get.
+    /// A bug injected in simulations: the owner does not tell the standbys about flows whose target
+    /// differs from the one that the load-balancing hash now selects.
     PlacementsUnlisted,
 }
 

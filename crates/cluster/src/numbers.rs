@@ -26,17 +26,20 @@
 use crate::level::{FIRST, LARGE_GRANTS};
 use holdfast_ipsec::Width;
 
-/// The outbound sequence numbers that a Child SA gets at creation and at each takeover, in addition
-/// to its reserve.
+/// The number of outbound ESP sequence numbers that are allocated to a Child SA at its creation and
+/// at each failover, in addition to the SA's own reserve for bursts.
 pub const INITIAL_OUTBOUND_PACKETS: u64 = 4_096;
 
-/// The inbound sequence numbers that a Child SA gets at creation and at each takeover. The amount
-/// is small, because a successor rejects all numbers up to the old horizon.
+/// The number of inbound ESP sequence numbers that a Child SA may accept after its creation or a
+/// failover, before more must be allocated. It is small, because the next active node rejects all
+/// numbers that its predecessor was allowed to accept.
 pub const INITIAL_HORIZON_PACKETS: u64 = 128;
 
-/// The replacement for `INITIAL_OUTBOUND_PACKETS` in simulations with small limits.
+/// The number of outbound ESP sequence numbers that a Child SA starts with in simulations with
+/// small limits, in place of `INITIAL_OUTBOUND_PACKETS`.
 const SMALL_OUTBOUND_PACKETS: u64 = 24;
-/// The replacement for `INITIAL_HORIZON_PACKETS` in simulations with small limits.
+/// The number of inbound ESP sequence numbers that a Child SA starts with in simulations with small
+/// limits, in place of `INITIAL_HORIZON_PACKETS`.
 const SMALL_HORIZON_PACKETS: u64 = 16;
 
 /// The largest [reserve](crate::ChildRecord::outbound_reserve) of outbound ESP sequence numbers: 50
@@ -59,24 +62,25 @@ pub fn begin_horizon(horizon: u64, esn: bool) -> u64 {
     extend_horizon(horizon, packets, esn, FIRST)
 }
 
-/// The maximum amount of sequence numbers in one grant: 300 ms of the fastest worker's traffic. The
-/// owner sizes grants by time. This limit only keeps a single grant far below the 2^32 numbers of
-/// an SA without ESN.
+/// The maximum number of ESP sequence numbers that one request can allocate: 300 ms of the fastest
+/// worker's traffic. The owner sizes its requests to last a certain time. This limit only keeps one
+/// allocation far below the 2^32 numbers of an SA without ESN.
 pub const GRANT_PACKETS_MAX: u64 = 1 << 22;
 
-/// The largest grant of outbound ESP sequence numbers below feature level [`LARGE_GRANTS`] for an
-/// SA without ESN.
+/// The most outbound ESP sequence numbers that one request can allocate to an SA without ESN, below
+/// feature level [`LARGE_GRANTS`].
 const OUTBOUND_GRANT_PACKETS_MAX: u64 = 1 << 16;
 
-/// The largest grant of outbound ESP sequence numbers below feature level [`LARGE_GRANTS`] for an
-/// SA with ESN.
+/// The most outbound ESP sequence numbers that one request can allocate to an SA with ESN, below
+/// feature level [`LARGE_GRANTS`].
 const OUTBOUND_GRANT_PACKETS_MAX_ESN: u64 = 1 << 20;
 
-/// The largest grant of inbound ESP sequence numbers below feature level [`LARGE_GRANTS`].
+/// The most by which one request can raise an SA's limit for inbound ESP sequence numbers, below
+/// feature level [`LARGE_GRANTS`].
 const HORIZON_GRANT_PACKETS_MAX: u64 = 1 << 16;
 
-/// Returns the size of the largest grant of outbound ESP sequence numbers in a cluster at feature
-/// level `level`.
+/// Returns the most outbound ESP sequence numbers that one request can allocate in a cluster at
+/// feature level `level`.
 #[must_use]
 pub const fn outbound_grant_max(esn: bool, level: u32) -> u64 {
     match (level, esn) {
@@ -86,8 +90,8 @@ pub const fn outbound_grant_max(esn: bool, level: u32) -> u64 {
     }
 }
 
-/// Returns the size of the largest grant of inbound ESP sequence numbers in a cluster at feature
-/// level `level`.
+/// Returns the most inbound ESP sequence numbers that one request can allocate in a cluster at
+/// feature level `level`.
 #[must_use]
 pub const fn horizon_grant_max(level: u32) -> u64 {
     if level >= LARGE_GRANTS { GRANT_PACKETS_MAX } else { HORIZON_GRANT_PACKETS_MAX }
@@ -108,7 +112,8 @@ pub fn extend_outbound(high: u64, packets: u64, esn: bool, level: u32) -> u64 {
     end.min(last_number(esn).saturating_add(1)).max(high)
 }
 
-/// Returns the inclusive inbound limit after `packets` more numbers are granted above `horizon`.
+/// Returns the highest acceptable inbound ESP sequence number after the current limit `horizon` is
+/// raised by `packets`.
 #[must_use]
 pub fn extend_horizon(horizon: u64, packets: u64, esn: bool, level: u32) -> u64 {
     let moved = horizon.saturating_add(packets.min(horizon_grant_max(level)));

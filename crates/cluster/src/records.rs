@@ -97,22 +97,23 @@ pub struct ChildRecord {
     pub outbound_start: u64,
     /// The exclusive end of all outbound sequence numbers ever granted. It never decreases.
     pub outbound_high: u64,
-    /// The outbound sequence numbers that every owner gets in addition to those that its packet
-    /// rate needs. They cover a sudden increase in traffic until the next grant is committed.
+    /// The extra outbound ESP sequence numbers that every owner gets beyond those that the SA's
+    /// packet rate needs. They cover a sudden increase in traffic until the next allocation is
+    /// committed to the Raft log.
     pub outbound_reserve: u32,
     /// The highest inbound sequence number that is always rejected, because an earlier owner may
     /// have accepted it.
     pub floor: u64,
     /// The highest inbound sequence number that the current owner may accept.
     pub horizon: u64,
-    /// The replay window with which the active node starts. It records exactly the numbers above
-    /// the floor that earlier owners accepted.
+    /// The anti-replay window with which the active node starts. It records exactly which sequence
+    /// numbers above the always-rejected bound (`floor`) earlier owners accepted.
     pub edge: ReplaySnapshot,
-    /// The bytes of inner packets received across all owners, as of the last inbound grant. It is 0
-    /// if the SA has no byte lifetime.
+    /// The bytes of inner packets that the Child SA has received across all owners, as of the last
+    /// allocation of inbound sequence numbers. It is 0 if the SA has no byte lifetime.
     pub inbound_bytes: u64,
-    /// The bytes of inner packets sent across all owners, as of the last outbound grant. It is 0 if
-    /// the SA has no byte lifetime.
+    /// The bytes of inner packets that the Child SA has sent across all owners, as of the last
+    /// allocation of outbound sequence numbers. It is 0 if the SA has no byte lifetime.
     pub outbound_bytes: u64,
     /// The current owner's final sequence numbers, once it has stopped for a switchover.
     pub(crate) settled: Option<Box<Settled>>,
@@ -236,8 +237,8 @@ impl ChildRecord {
         self.horizon = numbers::begin_horizon(self.horizon, esn);
     }
 
-    /// Retires the keys by marking every sequence number as used, in both directions and for all
-    /// future owners.
+    /// Makes the Child SA's keys permanently unusable by marking every ESP sequence number as used,
+    /// in both directions and for all future owners.
     pub(crate) fn retire_keys(&mut self) {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
         (self.outbound_start, self.outbound_high) = (end, end);
@@ -246,8 +247,9 @@ impl ChildRecord {
         self.settled = None;
     }
 
-    /// Returns whether a [`crate::Command::TakeOwnershipAndRetireKeys`] retired the keys, so that
-    /// the Child SA carries no traffic and must be replaced.
+    /// Returns whether a failover with a possibly incomplete log
+    /// ([`crate::Command::TakeOwnershipAndRetireKeys`]) made the keys unusable, so that the Child
+    /// SA carries no traffic and must be replaced.
     #[must_use]
     pub fn has_retired_keys(&self) -> bool {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
@@ -310,7 +312,7 @@ impl ChildRecord {
 /// The active node that wrote an SA record, and the reason why its SA is inactive, if any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordOwnership {
-    /// The active node that last wrote or adopted the SA record.
+    /// The active node that last wrote the SA record or took it over in a failover.
     pub owner: Owner,
     /// The reason why the SA is inactive, or `None` if it is active.
     pub hold: Option<Box<Hold>>,
@@ -344,9 +346,9 @@ pub struct Hold {
     /// A human-readable reason why the SA is inactive, of at most [`limits::HOLD_REASON_BYTES_MAX`]
     /// bytes.
     pub reason: String,
-    /// The time from this entry until the owner deletes the record, in milliseconds on the owner's
-    /// clock. A successor restarts the timer at its takeover, because records contain no
-    /// timestamps.
+    /// The time for which an inactive SA's record is kept before the owner deletes it, in
+    /// milliseconds on the owner's clock from this log entry on. A new owner restarts the timer,
+    /// because records contain no timestamps.
     pub keep_ms: u64,
 }
 
@@ -359,12 +361,13 @@ pub enum HoldKind {
     Failed,
 }
 
-/// Whether the active node has adopted a replicated SA record, or keeps it for an inactive SA.
+/// The status of a replicated SA record: it belongs to the active node, still belongs to a previous
+/// one, or is kept for an inactive SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readiness<'a> {
-    /// The currently active node wrote or adopted the SA record.
+    /// The currently active node wrote the SA record or took it over from its predecessor.
     Ready,
-    /// A previously active node wrote the SA record, and the current one has not adopted it yet.
+    /// A previously active node wrote the SA record, and the current one has not taken it over yet.
     Inherited,
     /// The replicated SA record is kept although its SA is inactive.
     Held(&'a Hold),

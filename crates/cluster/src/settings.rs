@@ -59,8 +59,9 @@ impl Setting {
         Self(Arc::new(Content { rank, text, digest }))
     }
 
-    /// Returns the lines of a user's setting on which a login depends. A change of the user's groups
-    /// revokes no login, because the review of the SAs applies it.
+    /// Returns the lines of a VPN user's configuration entry whose change revokes the user's
+    /// logins: all but `groups`. New groups take effect when the established SAs are checked
+    /// against the configuration.
     fn login_lines(&self) -> impl Iterator<Item = &[u8]> {
         let lines = self.text().as_bytes().split(|byte| *byte == b'\n');
         lines.filter(|line| !line.starts_with(b"groups = "))
@@ -126,15 +127,16 @@ pub struct ChangeMetadata {
     pub confirm_within_s: u32,
     /// Whether users stay connected even if the configuration change revokes their credentials.
     pub keep_connected: bool,
-    /// Whether the state records what a configuration change does to earlier unconfirmed revisions
-    /// and to users' logins. The owner sets this from [`crate::level::SAFE_OPERATIONS`] on; earlier
-    /// releases record neither.
+    /// Whether the replicated state records which earlier unconfirmed revisions are rolled back
+    /// with this configuration change, and whose logins it revokes. The owner sets this from
+    /// feature level [`crate::level::SAFE_OPERATIONS`] on; earlier releases record neither.
     pub is_tracked: bool,
 }
 
 impl ChangeMetadata {
-    /// The timeout for a configuration change that stays unconfirmed until an operator confirms it
-    /// or applies another change.
+    /// The special confirmation timeout with which a configuration change is never rolled back
+    /// automatically. The change stays unconfirmed until an operator confirms it or applies
+    /// another.
     pub const UNTIL_CONFIRMED: u32 = u32::MAX;
 }
 
@@ -154,30 +156,34 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Returns the number of edits in the parts that have arrived.
+    /// Returns the number of edits of a proposed configuration change that have arrived so far. A
+    /// large change spans several log entries.
     #[must_use]
     pub const fn edit_count(&self) -> usize {
         self.edits.len()
     }
 }
 
-/// The state that a series of edits leads to.
+/// The result of a series of configuration edits: the new settings, the old values for a rollback,
+/// and the revoked logins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Outcome {
     active: SettingMap,
     undo: Undo,
-    /// The revocations that apply if the change disconnects the users that it changes.
+    /// The users whose logins are revoked after the configuration change, unless the operator chose
+    /// to keep changed users connected.
     revocations: Revocations,
 }
 
 impl Outcome {
-    /// Returns the outcome of no edits.
+    /// Returns the unchanged configuration `before`, as the starting point for applying edits.
     fn of(before: &Settings) -> Self {
         let (active, revocations) = (before.active.clone(), before.revocations.clone());
         Self { active, undo: Undo::new(), revocations }
     }
 
-    /// Adds one edit, which replaces any earlier edit of the same setting.
+    /// Applies one edit to the pending configuration, replacing any earlier edit of the same
+    /// setting.
     fn add(&mut self, before: &Settings, name: &String, to: Option<&Setting>) {
         let original = before.active.get(name);
         self.active.set(name, to.cloned());
@@ -202,7 +208,8 @@ pub struct Revision {
     pub generation: u64,
     /// The note, time and confirmation rules of the configuration change.
     pub metadata: ChangeMetadata,
-    /// The values that roll the configuration revision back, by the name of their setting.
+    /// The values that the settings had before this configuration revision changed them, by name,
+    /// for a rollback.
     pub undo: Undo,
 }
 
@@ -231,7 +238,8 @@ struct EarlierTrial {
     undo: Undo,
 }
 
-/// One step of a configuration change. Each step names the revision to which it applies.
+/// A log command that proposes, activates, withdraws, confirms or rolls back a configuration
+/// change. Each command names the revision to which it applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SettingsCommand {
     /// Proposes a configuration change to the members, or adds another part to the proposal.
@@ -322,9 +330,10 @@ impl Settings {
         !self.revocations.by_user.is_empty()
     }
 
-    /// Checks the size of each edit of a whole change, and orders the edits so that no prefix of
-    /// them exceeds a limit that the result keeps. This matters because the state machine checks
-    /// each part separately. [`SettingsLimits::excess`] checks the result.
+    /// Checks the size of each edit of a configuration change, and puts removals and shrinking
+    /// edits first, so that no intermediate state exceeds a size limit that the final result meets.
+    /// This matters because a large change spans several log entries, which are checked separately.
+    /// [`SettingsLimits::excess`] checks the final result.
     ///
     /// # Errors
     /// Returns [`Refusal::TooLarge`], which names the item that exceeds its limit.
@@ -444,7 +453,8 @@ impl Settings {
         Ok(if number.is_some() { vec![Effect::SettingsProposed] } else { Vec::new() })
     }
 
-    /// Returns the proposal, or a new proposal, with another part.
+    /// Returns the pending configuration proposal with the edits in `part` added, or a new proposal
+    /// with only those edits.
     fn extended_proposal(
         &self,
         generation: u64,
@@ -510,7 +520,7 @@ impl Settings {
         extends.then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
 
-    /// Makes `outcome` the next revision.
+    /// Activates the edited configuration `outcome` as the next revision.
     fn adopt(&mut self, outcome: Outcome, metadata: ChangeMetadata, most: &SettingsLimits) {
         let Outcome { active, undo, revocations } = outcome;
         self.earlier_trial = self.trial_extended_by(&metadata);
@@ -572,7 +582,8 @@ fn check_names(edits: &[SettingEdit]) -> Result<(), Refusal> {
 }
 
 impl SettingsLimits {
-    /// Describes the limit that a change with this number of edits and this result exceeds, if any.
+    /// Describes the size limit, if any, that a configuration change exceeds, given its number of
+    /// edits and the resulting settings.
     #[must_use]
     pub fn excess(&self, edits: usize, result: &SettingMap) -> Option<String> {
         let counts = [

@@ -132,8 +132,8 @@ impl ChildRecord {
     /// Lets a new active node continue with exactly the ESP sequence numbers at which the previous
     /// one stopped.
     ///
-    /// Unused numbers are granted again, and topped up to the initial amount. The floor is
-    /// unchanged, because it stems from an earlier failover.
+    /// Unused numbers are allocated again, and topped up to the initial amount. The lower bound for
+    /// inbound numbers is unchanged, because it stems from an earlier failover.
     pub(crate) fn resume_after_switchover(&mut self) {
         if self.has_retired_keys() {
             return;

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The low bits of [`ChildRecord::order`], which order the changes within one entry. The other bits
-/// hold the entry's index.
+/// The number of low bits in a Child SA's creation order ([`ChildRecord::order`]) that hold the
+/// position of the change within its Raft log entry. The other bits hold the entry's index.
 const ORDER_BITS_IN_ENTRY: u32 = 16;
 
 /// The cluster's replicated state machine. It is identical on all members that have applied the
@@ -47,7 +47,7 @@ pub struct State {
     owned_records: usize,
     /// The records of inactive SAs, derived from each record's `RecordOwnership`.
     held: BTreeSet<RecordName>,
-    /// The number of records in `held` whose SA has failed.
+    /// The number of inactive SAs in `held` that could be neither resumed nor re-established.
     failed: usize,
 }
 
@@ -188,8 +188,8 @@ impl State {
         }
     }
 
-    /// Makes `claimed` the active node. With `retire_keys`, the log may lack the latest grants, so
-    /// all Child SA keys are retired.
+    /// Makes `claimed` the active node. With `retire_keys`, the log may lack the latest allocations
+    /// of ESP sequence numbers, so all existing Child SA keys are made unusable.
     fn take_ownership(
         &mut self,
         claimed: Owner,
@@ -457,8 +457,8 @@ impl State {
         self.owner == Some(ownership.owner)
     }
 
-    /// Updates the counts of adopted and failed SA records, and the set of inactive SAs. Must be
-    /// called before a record's `RecordOwnership` becomes `after`.
+    /// Updates the counts of the active node's SA records and of failed SAs, and the set of
+    /// inactive SAs. Must be called before a record's `RecordOwnership` becomes `after`.
     fn track_ownership(&mut self, name: RecordName, after: Option<&RecordOwnership>) {
         let added = after.is_some_and(|ownership| self.is_of_current_owner(ownership));
         let removed =
@@ -618,8 +618,8 @@ impl State {
         }
     }
 
-    /// Returns the number of IKE SA and Child SA records that the current owner has not adopted
-    /// yet.
+    /// Returns the number of IKE SA and Child SA records that the current owner has not yet taken
+    /// over from previous owners.
     #[must_use]
     pub fn inherited(&self) -> usize {
         self.records().saturating_sub(self.owned_records)

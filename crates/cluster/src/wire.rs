@@ -195,7 +195,7 @@ pub(crate) struct IkeSa {
     pub(crate) connection: String,
     #[prost(message, optional, tag = "3")]
     pub(crate) state: Option<Secret>,
-    /// The active node that last wrote or adopted the IKE SA record. It is present only in
+    /// The active node that last wrote or took over the IKE SA record. It is present only in
     /// snapshots, because a command gives the record to the node that issued the command.
     #[prost(message, optional, tag = "40")]
     pub(crate) ownership: Option<RecordOwnership>,

@@ -13,24 +13,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// The maximum number of rules of one connection, which is enough to name every service.
+/// The maximum number of access rules of one IKE connection, which is enough to name every
+/// load-balanced service.
 pub(super) const RULES_MAX: usize = 1_024;
-/// The maximum number of rules of all connections together. It bounds the workers' tables.
+/// The maximum number of access rules of all IKE connections together. It bounds the size of the
+/// workers' lookup tables.
 const RULES_TOTAL_MAX: usize = 1 << 19;
 
-/// One entry of an `allow` list.
+/// One access rule in a connection's `allow` list: a service or network that its peers may reach.
 enum Entry {
     Service(String),
-    /// A network, with one selector for each port range.
+    /// A destination network that an access rule allows, as one traffic selector for each port
+    /// range.
     Network(Vec<TrafficSelector>),
 }
 
-/// Returns the names of the services that rules may refer to.
+/// Returns the names of the load-balanced services that access rules may refer to.
 pub(super) fn service_names(services: &[ServiceConfig]) -> BTreeSet<&str> {
     services.iter().map(|it| it.name.as_str()).chain([DEFAULT_SERVICE]).collect()
 }
 
-/// Parses `allow`. `services` is `None` if an error in a service has been reported.
+/// Parses a connection's access rules (`allow`). `services` has the valid service names, or is
+/// `None` if an error in a service has been reported.
 pub(super) fn read(
     s: &Section<'_, '_>,
     services: Option<&BTreeSet<&str>>,

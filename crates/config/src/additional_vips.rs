@@ -16,11 +16,11 @@ pub(crate) const ADDITIONAL_VIPS_MAX: usize = 32;
 pub struct AdditionalVip {
     /// The additional virtual IP address of the cluster that peers connect to.
     pub address: IpAddr,
-    /// The prefix length of the address's network. `None` selects the network of the first common
-    /// address.
+    /// The prefix length of an additional cluster VIP's network. `None` selects the network of the
+    /// primary VIP.
     length: Option<u8>,
-    /// The next hop out of that network. With `None`, an address without a prefix length uses the
-    /// next hop of the first common address, and any other has no next hop.
+    /// The gateway of an additional cluster VIP's network. With `None`, a VIP without a prefix
+    /// length uses the gateway of the primary VIP, and any other has no gateway.
     gateway: Option<IpAddr>,
 }
 
@@ -57,8 +57,8 @@ impl FromStr for AdditionalVip {
 }
 
 impl AdditionalVip {
-    /// Returns the address with its network and next hop. Omitted parts are taken from `first`, the
-    /// network and next hop of the first common address of the same IP version.
+    /// Returns an additional cluster VIP with its network and next hop. Omitted parts are taken
+    /// from `first`, the network and next hop of the primary VIP of the same IP version.
     #[must_use]
     pub fn resolve(&self, first: (Prefix, Option<IpAddr>)) -> FurtherCommon {
         let (prefix, gateway) = match self.length {

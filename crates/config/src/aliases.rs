@@ -15,7 +15,8 @@ pub(super) struct Alias {
     pub(super) new: &'static str,
     /// The option name that the manual and the messages use, which is either `released` or `new`.
     pub(super) documented: &'static str,
-    /// The option's values with two spellings, as pairs of the released and the documented one.
+    /// The values of a configuration option that have two spellings, as pairs of the original
+    /// spelling, which every release reads, and the spelling in the manual.
     pub(super) values: &'static [(&'static str, &'static str)],
 }
 
@@ -59,7 +60,8 @@ impl Alias {
         ALIASES.iter().find(|it| it.section == section && (it.released == name || it.new == name))
     }
 
-    /// Returns the released and the documented spelling of an option value that has two.
+    /// Returns both spellings of an option value that has two: the original, which every release
+    /// reads, and the one in the manual.
     pub(super) fn value(&self, value: &str) -> Option<(&'static str, &'static str)> {
         self.values.iter().copied().find(|(released, new)| *released == value || *new == value)
     }

@@ -15,7 +15,8 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The maximum number of addresses of one peer. Two sites with several uplinks each need fewer.
 const REMOTE_ADDRESSES_MAX: usize = 16;
-/// The maximum number of subnet pairs, which is the limit of Child SAs per IKE SA.
+/// The maximum number of pairs of a local and a remote subnet in one connection, which equals the
+/// limit of Child SAs per IKE SA.
 const SUBNET_PAIRS_MAX: usize = 128;
 
 /// Checks the lengths of the lists in `[addresses]`, whose entries are later compared with each
@@ -353,8 +354,8 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
     }
 }
 
-/// Warns of a connection's routing metric that has no other metric for the same network to be
-/// compared with.
+/// Warns if a connection's `metric`, its priority among redundant tunnels, has no effect because no
+/// connection to the same remote networks has a different metric.
 fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut metrics: BTreeMap<_, BTreeSet<u8>> = BTreeMap::new();
     for connection in &config.connections {

@@ -36,8 +36,8 @@ fn described(findings: &[Warning]) -> Vec<String> {
     findings.iter().map(|it| format!("{}: {}", kind(it), it.problem.what)).collect()
 }
 
-/// Returns the findings in the member's file with `more` at its end, with which the member must
-/// still start.
+/// Appends `more` to the test configuration file, and returns the resulting warnings and non-fatal
+/// faults. Panics on an error that would keep the member from starting.
 fn findings(more: &str) -> Vec<String> {
     described(&Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap().warnings)
 }

@@ -11,14 +11,17 @@ use holdfast_member::ServiceConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Prefixes up to this length mean "any peer": `0.0.0.0/0`, its two halves, and `2000::/3`.
+/// The longest prefix length at which a traffic selector counts as a catch-all for any peer:
+/// `0.0.0.0/0`, its two halves, and `2000::/3`.
 const CATCH_ALL_LENGTH_MAX: u8 = 3;
 
-/// The descriptions of hosts that are not ours, and that may therefore be peers themselves.
+/// The labels, in configuration messages, of hosts that do not belong to the cluster and may
+/// therefore also be IPsec peers.
 const OUTSIDE_GATEWAY: &str = "the outside gateway";
 const RADIUS_SERVER: &str = "a RADIUS server";
 
-/// The descriptions of the addresses at which a named service may be reached.
+/// The labels, in configuration messages, of the cluster's addresses that a load-balanced service
+/// may also use.
 const COMMON_ADDRESS: &str = "a common address";
 const SERVICE_ADDRESS: &str = "a service address";
 
@@ -103,8 +106,8 @@ impl LocalAddresses {
         self.hosts.range(range.first()..).next().filter(|(host, _)| range.contains(**host))
     }
 
-    /// Returns the name and the addresses of one of our networks that shares addresses with a
-    /// range.
+    /// Returns the name ("inside" or "outside") and the address range of a cluster network that
+    /// overlaps `range`.
     fn overlapping_network(&self, range: &AddressRange) -> Option<(&'static str, AddressRange)> {
         let inside = self.inside.iter().map(|network| ("inside", *network));
         let mut all = inside.chain(self.outside.iter().map(|network| ("outside", *network)));

@@ -7,7 +7,8 @@ use std::cell::{Cell, RefCell};
 /// The maximum number of configuration errors that are listed. A file with more is most likely the
 /// wrong file.
 const ERRORS_MAX: usize = 100;
-/// The maximum number of faults, and of warnings, that are listed: more than anybody reads.
+/// The maximum number of non-fatal faults, and separately of warnings, that are listed for a
+/// configuration file: more than anybody reads.
 const WARNINGS_MAX: usize = 8_192;
 /// The number of bytes that are kept from each end of a long message, which quotes a long value.
 const MESSAGE_END_BYTES: usize = 500;

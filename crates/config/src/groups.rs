@@ -50,8 +50,8 @@ pub(super) fn of_user(s: &Section<'_, '_>) -> Vec<String> {
     s.or("groups", Vec::new(), short_list(group_name)).value
 }
 
-/// Reads the conditions that a connection puts on its peers. An empty list is refused, because it
-/// could mean either everybody or nobody.
+/// Reads a connection's restrictions on its peers, such as the allowed groups and source addresses.
+/// An empty list is refused, because it could mean either everybody or nobody.
 pub(super) fn admission(s: &Section<'_, '_>) -> Admission {
     Admission {
         groups: s.or("groups", Vec::new(), not_empty(short_list(group_name))).value,

@@ -160,7 +160,7 @@ pub struct Traffic {
     pub radius: Vec<Server>,
     /// The targets (backend servers).
     pub targets: Vec<TargetConfig>,
-    /// The named services.
+    /// The load-balanced services from the `[[service]]` entries.
     pub services: Vec<holdfast_member::ServiceConfig>,
     /// The address on which this member listens for `holdfast-target` agents, or `None` if no
     /// target runs the agent.
@@ -168,7 +168,8 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Returns the addresses of the default service and of all named services.
+    /// Returns the addresses of all load-balanced services, from `[addresses]` and from the
+    /// `[[service]]` entries.
     #[must_use]
     pub fn service_addresses(&self) -> BTreeSet<IpAddr> {
         let mut all = services::addresses_of(&self.services);
@@ -334,8 +335,8 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Returns whether these addresses differ from those that a member `started` with in more than
-    /// the service addresses and the mapped ports, which a running member applies.
+    /// Returns whether changing the `[addresses]` section from `started` to `self` needs a restart.
+    /// Only the service addresses and the port mappings can change while a member runs.
     pub fn need_restart_after(&self, started: &Self) -> bool {
         let without_services = |all: &Self| Self {
             service: Vec::new(),
@@ -355,7 +356,8 @@ impl Addresses {
         }
     }
 
-    /// Returns the addresses of the default service; see also [`Traffic::service_addresses`].
+    /// Returns the service addresses in `[addresses]`, without those of the `[[service]]` entries;
+    /// see also [`Traffic::service_addresses`].
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let v4 = self.service.iter().copied().map(IpAddr::from);
         let first_v6 = self.ipv6.iter().map(|own| own.service);
@@ -444,7 +446,8 @@ pub struct Dpdk {
     pub devices: Vec<String>,
     /// Whether to use huge pages.
     pub hugepages: Hugepages,
-    /// The memory for packets, in MiB. `None` derives it from the rings and the holding buffers.
+    /// The memory for packet buffers, in MiB. `None` derives it from the NIC ring sizes and the
+    /// buffers for packets that wait for a Raft commit.
     pub memory_mb: Option<u32>,
     /// The packet rate at which one worker must be able to buffer packets while it waits for a Raft
     /// commit. `None` uses the default for the ports.

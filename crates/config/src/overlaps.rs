@@ -25,8 +25,8 @@ pub(super) fn overlapping(ranges: Vec<Owned>) -> Overlaps {
     sweep(ranges, |_, _| false, |earlier, range| earlier.intersect(range).is_some())
 }
 
-/// An index for finding overlaps: IP address ranges in the order of their first addresses, each
-/// with the ranges up to it that reach furthest.
+/// An index for finding overlaps: IP address ranges sorted by their first addresses. Each position
+/// also stores the ranges up to there that have the highest last addresses.
 pub(super) struct Index(Vec<(IpAddr, Vec<Owned>)>);
 
 impl Index {
@@ -64,9 +64,9 @@ fn keep_furthest(furthest: &mut Vec<Owned>, entry: Owned) {
     furthest.truncate(2);
 }
 
-/// Visits the ranges in the order of their first addresses, and compares each with the earlier
-/// range of another owner that reaches furthest. Ranges that `are_peers` are not compared with each
-/// other.
+/// Finds overlapping IP address ranges by visiting them in the order of their first addresses. Each
+/// is compared with the earlier range of another connection or pool that has the highest last
+/// address. Ranges for which `are_peers` is true are not compared with each other.
 fn sweep(
     mut ranges: Vec<Owned>,
     are_peers: fn(&Owned, &Owned) -> bool,

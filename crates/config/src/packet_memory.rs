@@ -51,20 +51,20 @@ const WORKER_PPS_DEFAULT: u32 = 2_000_000;
 /// full-sized packets.
 const MEMBER_PPS_DEFAULT: u32 = 16_000_000;
 
-/// The buffers that a worker has in the bursts that it is processing, and in its cache, which DPDK
-/// overfills by half.
+/// The number of mbufs that a worker has in the bursts that it is processing, and in its mempool
+/// cache, which DPDK overfills by half.
 const IN_PROCESSING: u64 = 4 * BURST as u64 + MempoolOptions::THREAD_CACHE_DEFAULT as u64 / 2 * 3;
 /// The buffers that a worker may keep for fragments that wait for reassembly and for packets that
 /// wait to be fragmented.
 const IN_FRAGMENTS: u64 = 256 + 2 * BURST as u64;
-/// The buffers of each worker that the smallest pool has beside the rings and [`IN_PROCESSING`].
-/// Raising this number would reject configurations that earlier releases accept.
+/// The spare mbufs per worker in the smallest packet pool, beyond those in the NIC rings and
+/// [`IN_PROCESSING`]. Raising this number would reject configurations that earlier releases accept.
 const MARGIN_MIN: u64 = 1_024;
 
 /// Without hugepages, DPDK does not let a buffer cross the boundary of a page of this size.
 const SMALL_PAGE_BYTES: u64 = 4_096;
-/// The maximum number of mbufs for waiting packets, for all workers together, where the pool is
-/// locked into ordinary memory, or is registered with the kernel once for each queue: 64 MiB.
+/// The maximum number of mbufs (64 MiB) in which all workers together may queue packets, if the
+/// pool does not use hugepages or AF_XDP registers it with the kernel once for each queue.
 const HOLDING_MODEST: u64 = 1 << 14;
 /// The memory for the drivers' own tables, in addition to a share that grows with the rings.
 const DRIVER_TABLES_BYTES: u64 = 64 << 20;
@@ -169,8 +169,8 @@ impl<'a> Demand<'a> {
         self.dpdk.cpus.get(..self.workers as usize).unwrap_or(&self.dpdk.cpus)
     }
 
-    /// Returns the packet rate of one worker that the mbufs for waiting packets should cover, if
-    /// there is such a goal.
+    /// Returns the packet rate per worker at which packets must be buffered without loss during a
+    /// Raft commit. It is `None` if no rate is configured and no port is a PCI NIC.
     pub fn peak_pps(&self) -> Option<u32> {
         let default = WORKER_PPS_DEFAULT.min(MEMBER_PPS_DEFAULT / self.workers as u32);
         self.dpdk.peak_pps_per_worker.or_else(|| (!self.nics().is_empty()).then_some(default))
@@ -185,21 +185,22 @@ impl<'a> Demand<'a> {
         (5 * packets as usize).div_ceil(4)
     }
 
-    /// Returns whether no amount of memory provides the [`Self::held_wanted`] mbufs for holding
-    /// waiting packets.
+    /// Returns whether the [`Self::held_wanted`] mbufs for queuing packets during a Raft commit
+    /// exceed the fixed upper limit, so that more memory would not help.
     pub fn exceeds_holding_limit(&self) -> bool {
         self.held_wanted() as u64 * self.workers > self.holding_max(true)
     }
 
-    /// Returns the packet rates that `held` mbufs for waiting packets cover: of a tunnel that
-    /// starts from idle, and of a worker during a switchover.
+    /// Returns the highest packet rates at which `held` mbufs can queue all packets that wait for
+    /// Raft commits: for a tunnel that starts from idle, and for a worker during a switchover.
     pub fn covered_pps(&self, held: usize) -> [u64; 2] {
         let [idle_ms, switchover_ms] = self.holding_times_ms();
         let half = held.max(HELD_PACKETS_MIN) / 2;
         [half as u64 * 1_000 / idle_ms, (held - held / 5).max(half) as u64 * 1_000 / switchover_ms]
     }
 
-    /// Returns how long packets are held when a tunnel starts from idle, and during a switchover.
+    /// Returns the milliseconds for which packets are queued while they wait for Raft commits: when
+    /// a tunnel starts from idle, and during a switchover.
     fn holding_times_ms(&self) -> [u64; 2] {
         let commit_ms = u64::from(self.dpdk.commit_time_ms);
         [commit_ms + 5, 6 * commit_ms + 10]
@@ -285,9 +286,10 @@ impl<'a> Demand<'a> {
         Layout { halvings, pool, long, buffers_min: self.pool(buffers_min).buffers, held }
     }
 
-    /// Returns the number of mbufs in which each worker can hold waiting packets, in a pool of
-    /// `buffers` from which the started ports have taken `taken`. A worker without enough of its
-    /// own borrows `MARGIN_MIN`; more could leave a receive ring without buffers.
+    /// Returns the number of mbufs in which each worker can queue packets during a Raft commit,
+    /// given a pool of `buffers` of which the started ports have `taken` some. The result is at
+    /// least `MARGIN_MIN`, even in a small pool; a higher minimum could leave a receive ring
+    /// without buffers.
     pub fn held(&self, halvings: u32, buffers: u32, taken: u32) -> usize {
         // Some drivers take more than their descriptors: vmxnet3 fills two rings for each receive
         // queue.
@@ -397,8 +399,8 @@ impl<'a> Demand<'a> {
         (self.in_both_rings(halvings) + IN_PROCESSING + IN_FRAGMENTS + handoff) * self.workers
     }
 
-    /// Returns the size of the smallest mbuf pool, with which a worker's other users of buffers
-    /// share [`MARGIN_MIN`].
+    /// Returns the number of mbufs in the smallest usable pool: for each worker, the smallest NIC
+    /// rings, the packets being processed, and [`MARGIN_MIN`] for all other uses.
     fn buffers_min(&self) -> u64 {
         let buffers =
             (self.in_both_rings(HALVINGS_MAX) + IN_PROCESSING + MARGIN_MIN) * self.workers;
@@ -426,9 +428,9 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// Returns the options of the pool for long reassembled packets. A worker may be processing one
-    /// burst of them while another is on its way to a second worker. With jumbo frames, they also
-    /// stay in a transmit ring until it is full.
+    /// Returns the options of the mbuf pool for long reassembled packets. It is sized for two
+    /// bursts per worker: one being processed, and one on its way to another worker. With jumbo
+    /// frames it also covers a transmit ring, where such packets stay until the ring is full.
     fn long_pool(&self, halvings: u32) -> MempoolOptions {
         let [_, transmit] = self.rings(halvings);
         let in_ring = if self.mtu.is_some_and(|mtu| mtu > MTU_STANDARD) { transmit } else { 0 };

@@ -26,7 +26,8 @@ const PREFIXES: [&str; 10] = [
     "uri",
 ];
 
-/// Reads `remote_id`. Returns its meaning, and its meaning below feature level 15 if that differs.
+/// Parses a connection's `remote_id`. Returns the IKE identity, and also the identity that a
+/// cluster below feature level 15 takes the same text for, if that differs.
 pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identity>) {
     let Some(At { value, offset }) = s.optional("remote_id", text) else { return (None, None) };
     let meanings = (Identity::parse_remote(&value), Identity::parse_previous_remote(&value));
@@ -116,8 +117,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     }
 }
 
-/// Reports configured connections that no IKE peer can match, and peers whose connection changes at
-/// cluster level 15.
+/// Reports configured connections that no IKE peer can match, and peers that will match a different
+/// connection once the cluster reaches feature level 15.
 fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let connections = &config.connections;
     let pair = |own: usize, other: usize| {

@@ -17,12 +17,14 @@ const DOMAIN_BYTES_MAX: usize = 253;
 /// The maximum number of DNS servers, and of domains, in a pool, so that a response fits into one
 /// or two datagrams.
 const DNS_ENTRIES_MAX: usize = 16;
-/// The largest `devices_per_user`: one login can probe so many devices.
+/// The largest value of `devices_per_user`. A login at that limit checks whether each of the user's
+/// connected devices is still alive.
 const DEVICES_MAX: u64 = 256;
-/// The maximum number of entries in `reserved`. Every login checks all of them.
+/// The maximum number of entries in an address pool's `reserved` list. Every login checks all of
+/// them.
 const RESERVED_MAX: usize = 64;
-/// The maximum number of entries in `addresses`. A login compares each with every entry of
-/// `reserved`.
+/// The maximum number of entries in an address pool's `addresses` list. A login compares each with
+/// every entry of `reserved`.
 const RANGES_MAX: usize = 65_536;
 const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
 

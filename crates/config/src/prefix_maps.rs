@@ -8,10 +8,12 @@ use holdfast_ike::Connection;
 use holdfast_ipsec::{AddressRange, PrefixMap};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of mapped prefixes of one connection. They are searched for each packet.
+/// The maximum number of one-to-one NAT prefix mappings (`map_remote`) of one connection. They are
+/// searched for each packet.
 const MAPS_MAX: usize = 64;
 
-/// Parses `map_remote`. The result is sorted, so that the order in the file has no meaning.
+/// Parses a connection's one-to-one NAT prefix mappings (`map_remote`). The result is sorted, so
+/// that the order in the file has no meaning.
 pub(super) fn read(s: &Section<'_, '_>) -> Vec<PrefixMap> {
     let maps = s.or("map_remote", Vec::new(), |value| match value.as_array().map(|it| it.len()) {
         Some(count) if count > MAPS_MAX => {
@@ -51,7 +53,8 @@ fn prefix_map(text: &str) -> Result<PrefixMap, String> {
     Ok(PrefixMap { peer, mapped })
 }
 
-/// Checks that each mapped address stands for exactly one address of one peer.
+/// Checks that each address produced by one-to-one NAT (`map_remote`) stands for exactly one
+/// address of one peer.
 pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     for (connection, offset) in connections.iter().zip(places) {
         if let Some((what, remedy)) = contradiction(connection) {
@@ -61,7 +64,8 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
     check_between_connections(connections, places, problems);
 }
 
-/// Returns the first contradiction between a connection's maps and its other options, with a fix.
+/// Returns the first contradiction between a connection's NAT prefix mappings and its other
+/// options, with a suggested fix.
 fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
     let Connection { prefix_maps: maps, remote_ts, .. } = connection;
     if maps.is_empty() {
@@ -105,8 +109,8 @@ fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
     Some((what, "map to a prefix outside remote_ts, or narrow remote_ts"))
 }
 
-/// Reports mapped prefixes that overlap the pool, the networks or the mapped prefixes of another
-/// connection.
+/// Reports translated NAT prefixes (`map_remote`) that overlap the address pool, the networks or
+/// the translated prefixes of another connection.
 fn check_between_connections(
     connections: &[Connection],
     places: &[usize],

@@ -21,26 +21,27 @@ use holdfast_crypto::SecretBytes;
 use holdfast_ike::OtherKey;
 use zeroize::Zeroizing;
 
-/// The maximum number of interpretations of one pre-shared key. Each adds a few microseconds to a
-/// peer's handshake.
+/// The maximum number of decodings of one configured pre-shared key (literal, hexadecimal, base64
+/// and so on) that are tried for a peer. Each adds a few microseconds to the handshake.
 pub(super) const INTERPRETATIONS_MAX: usize = 8;
 
 /// A warning about a pre-shared key that may be misread, which `holdfast config check` reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PskWarning {
-    /// A pre-shared key, and the other byte strings that its text may stand for, such as its
-    /// hexadecimal or base64 decoding.
+    /// The description of why a pre-shared key may be misread.
     pub(super) what: &'static str,
     /// The suggested fix for a pre-shared key that may be misread.
     pub(super) remedy: &'static str,
 }
 
-/// A pre-shared key and its alternative interpretations.
+/// A pre-shared key, and the other byte strings that its text may stand for, such as its
+/// hexadecimal or base64 decoding.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Interpretations {
     /// The pre-shared key exactly as it was written.
     pub(super) psk: SecretBytes,
-    /// The alternative interpretations of the pre-shared key, in the order in which they are tried.
+    /// The other byte strings that the pre-shared key's text may stand for, such as its hexadecimal
+    /// decoding, in the order in which they are tried.
     pub(super) others: Vec<OtherKey>,
     pub(super) warnings: Vec<PskWarning>,
 }
@@ -49,8 +50,8 @@ const SEVERAL_LINES: &str = "contains a line break or another control character"
 const BOTH_TRIED: &str =
     "the key is tried with and without these characters, and the log shows which form a peer uses";
 
-/// Interprets the content of a pre-shared key file. The first reading omits trailing whitespace,
-/// which editors add.
+/// Returns the keys that the content of a pre-shared key file may stand for. The first is the
+/// content without trailing whitespace, which editors add.
 pub(super) fn of_file(bytes: &[u8]) -> Interpretations {
     let written = bytes.trim_ascii_end();
     let mut readings = Interpretations::new(written);
@@ -71,8 +72,8 @@ pub(super) fn of_file(bytes: &[u8]) -> Interpretations {
     readings
 }
 
-/// Interprets a pre-shared key that is given inline in the configuration. The first reading is the
-/// exact string.
+/// Returns the keys that a pre-shared key written inline in the configuration may stand for. The
+/// first is the exact string.
 pub(super) fn of_text(text: &str) -> Interpretations {
     let mut readings = Interpretations::new(text.as_bytes());
     readings.add_text(text, "without the white space around it");
@@ -103,7 +104,8 @@ impl Interpretations {
         Self { psk: written.into(), ..Self::default() }
     }
 
-    /// Adds every interpretation of the previous pre-shared key, which peers may still use.
+    /// Adds the previous pre-shared key, in all its possible decodings, to the accepted keys,
+    /// because peers may still use it.
     pub(super) fn add_previous(&mut self, previous: &Self) {
         let others = previous.others.iter().map(|other| &other.psk);
         for psk in std::iter::once(&previous.psk).chain(others) {
@@ -117,8 +119,8 @@ impl Interpretations {
         self.warnings.push(PskWarning { what, remedy });
     }
 
-    /// Adds an alternative interpretation of the pre-shared key. Its description must never change,
-    /// because members of different releases compare a digest of it.
+    /// Adds another decoding of the pre-shared key to the accepted keys. Its description must never
+    /// change, because members of different releases compare a digest of it.
     fn add(&mut self, psk: &[u8], reading: &'static str) {
         let psk = SecretBytes::from(psk);
         let is_known = self.psk == psk || self.others.iter().any(|other| other.psk == psk);
@@ -127,8 +129,8 @@ impl Interpretations {
         }
     }
 
-    /// Adds the alternative interpretations of a pre-shared key that is text. `reading` describes
-    /// how the text was decoded.
+    /// Adds the keys that a pre-shared key's text may stand for, such as the text without quotes or
+    /// decoded from hexadecimal. `reading` describes how the text was obtained from the bytes.
     fn add_text(&mut self, text: &str, reading: &'static str) {
         match reading {
             WITHOUT_BOM => self.warn(
@@ -266,8 +268,8 @@ mod tests {
 
     const WORDS: &str = "correct horse battery staple";
 
-    /// Returns whether `meant` is a reading of a key file with this content, and the warnings about
-    /// the file.
+    /// Returns whether `meant` is among the keys that a pre-shared key file with this content may
+    /// stand for, and the warnings about the file.
     fn reads(bytes: &[u8], meant: &[u8]) -> (bool, Vec<&'static str>) {
         let readings = of_file(bytes);
         assert!(readings.others.len() < INTERPRETATIONS_MAX);

@@ -55,31 +55,33 @@ const TAKEBACK_S_MAX: u64 = 24 * 3_600;
 /// The default time for which flows wait for an unresponsive target. It is longer than a VM
 /// migration, a switch restart or a spanning tree change, and shorter than users will wait.
 const GRACE_PERIOD_S: u32 = 30;
-/// The maximum grace period. TCP itself gives up after about 15 minutes.
+/// The maximum time for which flows wait for an unresponsive target (`grace_period_s`). TCP itself
+/// gives up after about 15 minutes.
 const GRACE_PERIOD_S_MAX: u64 = 3_600;
 /// The maximum length of a Unix socket path.
 const SOCKET_BYTES_MAX: usize = 107;
 
-/// The largest number of selectors in all connections together: about as many as the shared
-/// settings can spell out.
+/// The maximum number of traffic selectors in all connections together: about as many as fit into
+/// the replicated configuration.
 pub(super) const SELECTORS_TOTAL_MAX: usize = 1 << 20;
 
 /// An address pool with the traffic selectors that cover all its addresses.
 type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
 
-/// The facts about the services that connections depend on.
+/// The data about the load-balanced services that is needed to parse the IKE connections.
 struct KnownServices<'a> {
-    /// The default `local_ts`.
+    /// The local traffic selectors of a connection that does not set `local_ts`.
     selectors: Vec<TrafficSelector>,
-    /// The names that `allow` may list, or `None` if an error in a service has been reported.
+    /// The service names that a connection's access rules (`allow`) may list, or `None` if an error
+    /// in a service has been reported.
     names: Option<BTreeSet<&'a str>>,
 }
 
 /// The byte offsets of the values that checks across sections refer to in their messages.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
-    /// Whether the local sections may be placeholders, so that only the members can check what
-    /// depends on them.
+    /// Whether the text is a proposed cluster-wide configuration whose member-specific sections may
+    /// be placeholders. Checks that depend on those sections are then left to the members.
     pub(super) is_proposed: bool,
     pub(super) member_id: usize,
     pub(super) members: Vec<usize>,

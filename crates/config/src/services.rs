@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use toml::de::DeValue;
 
-/// The name under which access rules and commands refer to the default service.
+/// The name by which access rules and commands refer to the load-balanced service for traffic that
+/// no `[[service]]` entry matches.
 pub const DEFAULT_SERVICE: &str = "default";
 /// The maximum length of a service's name, which is a label of its metrics.
 const NAME_BYTES_MAX: usize = 63;
@@ -30,14 +31,15 @@ const ADDRESSES_MAX: usize = 1_024;
 /// services. Each takes an entry in the workers' tables.
 const COMBINATIONS_MAX: usize = 65_536;
 
-/// Returns the cluster-wide ID of the service `name`. Flows and drains are stored under IDs that
-/// are derived from it, so the function must never change.
+/// Returns the cluster-wide ID of the load-balanced service `name`. Flows and the draining state of
+/// targets are stored under IDs that are derived from it, so the function must never change.
 #[must_use]
 pub fn service_id(name: &str) -> ServiceId {
     if name == DEFAULT_SERVICE { ServiceId::DEFAULT } else { ServiceId(target_id(name).max(1)) }
 }
 
-/// The values that a service inherits from other sections.
+/// The defaults that a `[[service]]` entry inherits from other configuration sections: addresses,
+/// affinity and targets.
 pub(super) struct Defaults<'a> {
     pub(super) addresses: Option<&'a Addresses>,
     pub(super) affinity: Affinity,
@@ -265,8 +267,8 @@ fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     ranges
 }
 
-/// Takes the targets that a service lists out of the default service, unless they set
-/// `default_service` themselves.
+/// Removes the targets that a `[[service]]` entry lists from the default service, which gets the
+/// traffic that no entry matches. A target that sets `default_service` explicitly keeps its value.
 pub(super) fn leave_default(
     targets: &mut [TargetConfig],
     is_explicit: &[bool],
@@ -284,8 +286,9 @@ pub(super) fn addresses_of(services: &[ServiceConfig]) -> BTreeSet<IpAddr> {
     services.iter().flat_map(|it| &it.addresses).copied().collect()
 }
 
-/// Returns the default `local_ts`: each address of the default service, then the other addresses of
-/// named services. Those are joined into prefixes, because clients install the selectors as routes.
+/// Returns the traffic selectors for connections without `local_ts`: each service address in
+/// `[addresses]`, then the other addresses of the `[[service]]` entries. The latter are joined into
+/// prefixes, because clients install the selectors as routes.
 pub(super) fn default_selectors(
     addresses: &Addresses,
     services: &[ServiceConfig],

@@ -58,7 +58,8 @@ const LISTS: [&str; 9] = [
 /// leaves room to insert others.
 const RANK_STEP: u64 = 1 << 20;
 
-/// Returns every spelling of the configuration sections and lists that all members share.
+/// Returns the names, including aliases, of the configuration sections and lists that all members
+/// share.
 pub(super) fn shared_sections() -> impl Iterator<Item = &'static str> {
     SECTIONS.into_iter().chain(LISTS).flat_map(|name| aliases::spellings("", name))
 }
@@ -148,7 +149,8 @@ impl Document {
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Parses a text like [`Self::load_proposed`] does. Paths are relative to `directory`.
+    /// Parses the text of the cluster-wide settings that an operator wants to apply, like
+    /// [`Self::load_proposed`] does for a file. Paths are relative to `directory`.
     ///
     /// # Errors
     /// Returns every problem in the text.
@@ -180,8 +182,8 @@ impl Document {
         &self.shared
     }
 
-    /// Returns the limit of the replicated configuration that the cluster-wide part of the file
-    /// exceeds, if any.
+    /// Returns an error if the cluster-wide settings in this file exceed one of the size or count
+    /// limits of the replicated configuration.
     #[must_use]
     pub fn excess(&self) -> Option<Problem> {
         let sizes = self.shared.iter();
@@ -249,8 +251,8 @@ pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
     sections::parse(&keys_for_digests(&text), origin)
 }
 
-/// Renames the digest options in a configuration text, so that the digests are parsed in place of
-/// the secrets.
+/// Renames options such as `psk_digest` to `psk` in a configuration text, so that a text in which
+/// digests replace the secrets can be parsed.
 fn keys_for_digests(text: &str) -> Zeroizing<String> {
     let text = Zeroizing::new(text.replace("psk_digest", "psk"));
     users::FILES.into_iter().fold(text, |text, [as_text, _]| {
@@ -341,8 +343,8 @@ pub fn text_of(setting: &Setting) -> &str {
     std::str::from_utf8(setting.text().as_bytes()).unwrap_or_default()
 }
 
-/// Returns a setting with these options. Each option is on one line, because a table header would
-/// start a section of the file in which the setting is rendered.
+/// Builds a replicated configuration setting from TOML options. Each option is on one line, because
+/// a table header would start a new section when the setting is rendered as part of a file.
 #[must_use]
 pub fn setting(rank: u64, lines: Table) -> Setting {
     let lines: Vec<Zeroizing<String>> =
@@ -381,8 +383,8 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
     }
 }
 
-/// Embeds the files that an entry names: pre-shared keys byte for byte, passwords as text, and
-/// certificates as PEM.
+/// Replaces the file paths in a configuration entry with the files' contents: pre-shared keys byte
+/// for byte, passwords as text, and certificates as PEM.
 fn embed_files(entry: &mut Table, directory: &Path) -> Result<(), String> {
     for [as_text, in_file] in users::FILES {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };

@@ -37,8 +37,8 @@ pub fn l3_cache_of(root: &Path, cpu: usize) -> Option<usize> {
     cpus_in(root, &format!("cpu/cpu{cpu}/cache/index3/shared_cpu_list")).pop_first()
 }
 
-/// Returns the NUMA nodes of some NICs, each once. The first node is the best one for the packet
-/// buffers: it has the most of the workers' `cpus`, or else the first NIC.
+/// Returns the distinct NUMA nodes of the NICs. The first node is the best one for the packet
+/// buffers: it has the most of the workers' `cpus` or, in a tie, the earliest NIC in `nics`.
 pub fn nodes_of_nics(root: &Path, nics: &[String], cpus: &[usize]) -> Vec<u16> {
     let mut nodes = Vec::new();
     for nic in nics {
@@ -60,8 +60,8 @@ pub(crate) fn has_several_nodes(root: &Path) -> bool {
     entries.filter(|entry| entry.path().join("hugepages").exists()).count() > 1
 }
 
-/// Returns the directory of the hugepage pools of a NUMA node or of the whole machine, relative to
-/// the root.
+/// Returns the sysfs directory of the hugepage pools of a NUMA node or of the whole machine,
+/// relative to the file system root.
 pub fn hugepages_directory(node: Option<u16>) -> PathBuf {
     match node {
         Some(node) => format!("{SYSTEM}/node/node{node}/hugepages").into(),

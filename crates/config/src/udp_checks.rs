@@ -5,10 +5,11 @@ use holdfast_member::Check;
 /// The limits on a domain name in text form and on each of its labels (RFC 1035 section 2.3.4).
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
-/// The maximum size of a payload or an expected answer. Such a datagram is never fragmented.
+/// The maximum size in bytes of a UDP health check's payload or expected answer. Such a datagram is
+/// never fragmented.
 const PAYLOAD_BYTES_MAX: usize = 512;
 
-/// Parses the name in `dns:PORT/NAME`. A single dot is the root.
+/// Parses the domain name in the health check `dns:PORT/NAME`. A single dot is the DNS root.
 pub(crate) fn dns(port: u16, name: &str) -> Result<Check, String> {
     let is_label = |label: &str| {
         (1..=LABEL_BYTES_MAX).contains(&label.len())
@@ -21,7 +22,8 @@ pub(crate) fn dns(port: u16, name: &str) -> Result<Check, String> {
     Err(format!("{name:?} in the DNS health check is not a domain name such as www.example.org"))
 }
 
-/// Parses the part after the port in `udp:PORT`, `udp:PORT/PAYLOAD` or `udp:PORT/PAYLOAD/ANSWER`.
+/// Parses the part after the port in the health check `udp:PORT`, `udp:PORT/PAYLOAD` or
+/// `udp:PORT/PAYLOAD/ANSWER`.
 pub(crate) fn udp(port: u16, arguments: Option<&str>) -> Result<Check, String> {
     let bytes = |digits: &str| {
         hex::decode(digits).ok().filter(|bytes| bytes.len() <= PAYLOAD_BYTES_MAX).ok_or_else(|| {

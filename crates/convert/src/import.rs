@@ -62,8 +62,8 @@ use zeroize::Zeroizing;
 
 /// The maximum number of connections in the imported files, including those that are not loaded.
 const SOURCES_MAX: usize = 2 * holdfast_config::CONNECTIONS_MAX;
-/// The maximum size of the sections after expanding `also`, `%default` and references. Each such
-/// line can double the size.
+/// The maximum size in bytes of the imported configuration's sections after inheritance (`also`,
+/// `%default` and section references) is expanded. Each such line can double the size.
 const EXPANDED_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of notes on global options that are repeated above every section that the
 /// importer generates.
@@ -74,11 +74,11 @@ const REPEATED_MAX: usize = 8;
 pub struct ImportOptions {
     /// Whether the imported file is a peer's configuration, so that its sides are swapped.
     pub from_peer: bool,
-    /// The program (strongSwan or libreswan) that read the `ipsec.conf`, if it should not be
-    /// concluded from the file.
+    /// The program (strongSwan or libreswan) that the imported `ipsec.conf` was written for, or
+    /// `None` to detect it from the file.
     pub dialect: Option<Dialect>,
-    /// The gateway's end in an `ipsec.conf`: `left`, `right`, or addresses and names of the
-    /// gateway.
+    /// The values that identify the gateway's end of each connection in an imported `ipsec.conf`:
+    /// `left`, `right`, or addresses and names of the gateway.
     pub local: Vec<String>,
 }
 
@@ -292,8 +292,8 @@ fn result(
 }
 
 fn outcomes(sources: &[Source], sections: &[plan::Section]) -> Vec<Outcome> {
-    /// The maximum number of notes of each kind that are taken from one section, which may
-    /// represent many connections.
+    /// The maximum number of notes of each kind that the import report copies from one generated
+    /// `[[connection]]` section, which may combine many imported connections.
     const NOTES_MAX: usize = 64;
     let mut made: Vec<Vec<&plan::Section>> = vec![Vec::new(); sources.len()];
     for section in sections {

@@ -103,8 +103,8 @@ impl Composition {
 pub struct EtmPacket<'a, K> {
     /// The SA's expanded cipher and HMAC keys.
     pub key: &'a K,
-    /// The number from which the IV is derived when encrypting. It must never repeat under this
-    /// key.
+    /// The per-packet number from which the IV is derived when encrypting. It must never repeat
+    /// under this key.
     pub number: u64,
     /// The whole encrypt-then-MAC packet: the header that is only authenticated, space for the IV,
     /// the data, and space for the ICV.

@@ -34,7 +34,7 @@ impl Level {
         }
     }
 
-    /// Runs the self-test for this level.
+    /// Runs the self-test of this cipher implementation.
     ///
     /// # Errors
     /// Returns [`CryptoError::LevelUnavailable`] if the CPU lacks the required instructions, and
@@ -66,7 +66,8 @@ impl Level {
         BROKEN.get_or_init(|| Self::fastest().1)
     }
 
-    /// Sets the level for the whole process. Call this before the first key is expanded.
+    /// Selects this cipher implementation for the whole process. Call this before the first key is
+    /// expanded.
     ///
     /// # Errors
     /// Returns [`CryptoError::LevelUnavailable`] if the CPU lacks the required instructions,
@@ -80,7 +81,7 @@ impl Level {
 }
 
 impl AeadKey {
-    /// Expands a key for the [level](Level::chosen) that this process uses.
+    /// Expands an AEAD key for the [cipher implementation](Level::chosen) that this process uses.
     ///
     /// # Errors
     /// Returns [`CryptoError::KeyLength`] unless `key` has the algorithm's key length (without the
@@ -104,9 +105,9 @@ impl AeadKey {
     }
 }
 
-/// The default [`AeadBurst`] implementation, which processes each job at the level that its key was
-/// expanded for. SIMD kernels process several jobs at a time, in any order. Other jobs run one by
-/// one.
+/// The default [`AeadBurst`] implementation, which encrypts or decrypts each packet with the cipher
+/// code that its key was expanded for. SIMD kernels process several packets at a time, in any
+/// order. Other packets run one by one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Engine;
 

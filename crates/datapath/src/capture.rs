@@ -132,8 +132,8 @@ pub struct Tap {
     filter: CaptureFilter,
     free: RingReceiver<Box<Captured>>,
     full: RingSender<Box<Captured>>,
-    /// Capture slots to reuse because their packets were not reported. The vector has capacity for
-    /// all slots.
+    /// Packet capture buffers that can be reused, because their packets were never passed to the
+    /// operator's reader. The vector has capacity for all buffers.
     #[expect(clippy::vec_box, reason = "the rings take them boxed")]
     spares: Vec<Box<Captured>>,
     counts: Arc<Counts>,
@@ -347,7 +347,8 @@ impl<P: Port> Nodes<P> {
 enum Outcome {
     Passed,
     Dropped(DropReason),
-    /// The captured packet was handed off to another worker or is held unmodified.
+    /// The captured packet was handed off to another worker, or queued unmodified for later
+    /// processing.
     Deferred,
     /// The packet is held until the cluster commits a higher inbound sequence number limit
     /// (horizon).

@@ -110,9 +110,10 @@ impl<P: Port> fmt::Debug for WorkerParts<P> {
 /// The result of one iteration of a worker's poll loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PollResult {
-    /// The amount of work done; 0 means idle. Counts packets from the ports and from other workers,
-    /// and commands, plus one while a handover is reporting SAs or processing held frames, and one
-    /// while the flow tables are being reviewed.
+    /// The amount of work done in a worker's poll; 0 means idle. Counts commands and packets from
+    /// the ports and from other workers. Adds one while a switchover is reporting sequence numbers
+    /// or processing queued frames, and one while the targets of existing flows are being
+    /// rechecked.
     pub packets: usize,
     /// Whether the controller should check its event ring.
     pub events_pushed: bool,
@@ -182,8 +183,8 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) backlog: Backlog,
     /// The number of buffers in which packets may be held; see [`WorkerLimits::held`].
     pub(crate) holding_budget: usize,
-    /// A `Suspend` command that waits until all held packets with acceptable sequence numbers are
-    /// released. Later commands wait behind it.
+    /// A `Suspend` command for a switchover, postponed until the worker has delivered all queued
+    /// packets that are within their SA's sequence number limit. Later commands wait behind it.
     postponed: Option<WorkerCommand>,
     /// The flow and fragment tables for IPv4; `v6` is the same for IPv6.
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
@@ -269,11 +270,13 @@ impl<P: Port> Worker<P> {
         self.nodes.handover.held.prefault();
     }
 
-    /// Runs one iteration: processes commands, one burst from each port (more while a backlog is
-    /// released), and packets from other workers.
+    /// Runs one iteration of the worker's loop: processes commands, one burst from each port (more
+    /// while queued packets are being delivered), and packets from other workers.
     ///
-    /// The lease is read after the tables and the commands, and compared with `now`, which the
-    /// caller must have read after the previous poll or taken from [`Self::sent_at`].
+    /// The ownership lease is read after the worker has taken up new lookup tables and executed
+    /// commands, so that packets are processed under its latest state. Its expiry is compared with
+    /// `now`, which the caller must have read after the previous poll or taken from
+    /// [`Self::sent_at`].
     pub fn poll(&mut self, now: Nanos) -> PollResult {
         let has_new_tables = self.tables.refresh();
         self.nodes.begin(now);
@@ -315,12 +318,13 @@ impl<P: Port> Worker<P> {
         PollResult { packets, events_pushed, punts_pushed, is_active }
     }
 
-    /// Executes commands and reviews flows, so that the SAs and the flows match the tables. Returns
-    /// the amount of work done.
+    /// Executes the controller's commands and rechecks the targets of existing flows, so that the
+    /// worker's SAs and flows match the latest lookup tables. Returns the amount of work done.
     ///
     /// The controller installs an SA before it publishes tables that refer to the SA, and removes
-    /// an SA after it has published tables without it. New tables therefore need the commands
-    /// before them, and a removal needs the tables before it.
+    /// an SA after it has published tables without it. The worker must keep that order: it executes
+    /// earlier commands before it uses new tables, and takes up earlier tables along with a
+    /// removal.
     #[inline(never)]
     fn follow_controller(&mut self, now: Nanos, mut has_new_tables: bool) -> usize {
         let Self { commands, lease, tables, counters, nodes } = self;
@@ -340,16 +344,16 @@ impl<P: Port> Worker<P> {
         taken + usize::from(nodes.flow_review.is_running())
     }
 
-    /// Returns the time at which the last poll sent its last burst under the lease, if it sent any.
-    /// A caller that polls again at once may pass it as `now` and save a reading of the clock: the
-    /// next burst is checked again anyway.
+    /// Returns the time at which the last poll checked the ownership lease before sending its last
+    /// burst, if it did. A caller that polls again at once may pass it as `now` and save a reading
+    /// of the clock: the lease is checked again before the next burst anyway.
     pub fn sent_at(&self) -> Option<Nanos> {
         self.nodes.io.sent_at()
     }
 
-    /// Records that the caller watched the ports from the last poll until `time`, so any frame
-    /// would have been processed at once. The next packets are then not assumed to have accumulated
-    /// during that sleep.
+    /// Records that the worker slept from its last poll until `time`, but would have been woken by
+    /// any frame. Packet rate estimates then do not assume that the next packets accumulated during
+    /// that sleep.
     pub fn watched_until(&mut self, time: Nanos) {
         self.nodes.events.watched_until(time);
     }
@@ -416,7 +420,8 @@ impl<P: Port> Nodes<P> {
         self.reports_left = ReportsLeft::of_a_poll();
     }
 
-    /// Advances a switchover in progress, and adjusts the lease states in `context` for this poll.
+    /// Advances a switchover in progress, and sets in `context` whether the worker may process
+    /// packets and announce the cluster's addresses in this poll.
     fn apply_handover_state(&mut self, context: &mut Context<'_>) {
         if self.handover.handover_state != HandoverState::Serving {
             self.poll_handover(context);
@@ -427,9 +432,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Executes pending commands. The lease is read again after each command is dequeued: an
-    /// announcement that was pushed after the lease was acquired must not be dropped because of a
-    /// stale lease state.
+    /// Executes the controller's pending commands. The ownership lease is read again for each
+    /// command, so that an address announcement that was queued just after the lease was acquired
+    /// is not dropped because of a stale lease state.
     #[inline(never)]
     fn take_commands<'a>(
         &mut self,

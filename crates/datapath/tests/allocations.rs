@@ -26,7 +26,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 const POLLS: u64 = 1_000_000;
-/// The number of polls between two grants of outbound and inbound sequence numbers.
+/// The number of polls after which the test gives its SA pair more outbound sequence numbers and a
+/// higher inbound sequence number limit.
 const STEP: u64 = 1_000;
 /// The number of polls between packets from the peer whose TTL expires. Each such packet uses one
 /// extra sequence number in both directions.

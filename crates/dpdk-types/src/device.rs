@@ -32,8 +32,8 @@ impl Device {
     /// Returns the number of mbufs that the driver holds per queue, if that number is independent
     /// of the descriptor count.
     pub fn buffers_per_queue(&self) -> Option<u32> {
-        /// The buffers that `net_af_xdp` holds per queue. It fills the kernel's ring at the start
-        /// and waits for the same number to be sent.
+        /// The number of mbufs that `net_af_xdp` holds per queue: 2048 to fill the kernel's ring at
+        /// the start, and as many again that wait to be sent.
         const OF_AF_XDP: u32 = 2 * 2_048;
         self.name.starts_with("net_af_xdp").then_some(OF_AF_XDP)
     }

@@ -53,12 +53,12 @@ pub enum Offer {
 /// The rule that decides whether the gateway or a RADIUS server authenticates a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Routing {
-    /// The configured methods alone decide, and every name that a RADIUS server accepts counts as
-    /// authenticated. Members running older releases can continue only conversations with this
-    /// routing.
+    /// The configured EAP methods alone decide whether a login is relayed to RADIUS, and every name
+    /// that a RADIUS server accepts counts as authenticated. Members running older releases can
+    /// continue only EAP conversations that use this rule.
     ByMethod,
-    /// The configured methods decide, but a local user who declines MSCHAPv2 is not relayed to a
-    /// RADIUS server.
+    /// The configured EAP methods decide whether a login is relayed to RADIUS, but a local user who
+    /// declines MSCHAPv2 is never relayed.
     LocalFirst,
     /// Local users and EAP-TLS are handled by the gateway. Every other peer is relayed to a RADIUS
     /// server.
@@ -200,7 +200,7 @@ pub enum CertificateFault {
     Refused,
     /// The EAP-TLS handshake failed for a reason that has no more specific error.
     Tls,
-    /// The TLS handshake was started on another gateway, which is gone.
+    /// The EAP-TLS handshake cannot continue, because the cluster member that started it is gone.
     Interrupted,
 }
 
@@ -262,8 +262,8 @@ impl Authenticator {
         (new, request)
     }
 
-    /// Adds a fallback offer for a peer that declines the first offer, such as passwords in
-    /// addition to certificates or the reverse.
+    /// Sets the EAP methods to offer to a peer that declines those offered first, such as passwords
+    /// after certificates or the reverse.
     #[must_use]
     pub fn with_fallback(self, other: Option<Offer>) -> Self {
         Self { other, ..self }
@@ -554,8 +554,8 @@ impl Authenticator {
         Reply::Ask(Question { user_name, eap, conversation, is_for_tls: true })
     }
 
-    /// Falls back to the local methods if the peer can still switch to them, because they must not
-    /// depend on a RADIUS server.
+    /// Handles a failed RADIUS request by offering the gateway's own EAP methods if the peer can
+    /// still switch to them, because local logins must not depend on a RADIUS server.
     fn server_failed(&mut self, failure: Failure) -> Reply {
         let Stage::Relayed(Relay { fallback: Some(random), .. }) = self.stage else {
             return self.fail(failure);

@@ -65,7 +65,8 @@ struct Backoff {
     /// The number of wrong passwords since the last correct one. It is reset after `RESET_AFTER_MS`
     /// without an attempt.
     wrong: u32,
-    /// The number of wrong passwords since the last correct one, without the reset.
+    /// The number of wrong passwords since the last correct one. Unlike `wrong`, it is not reset
+    /// after a time without attempts.
     total: u32,
     /// The earliest time at which the response to the next password attempt may be sent.
     next_response: Nanos,
@@ -79,8 +80,8 @@ impl Backoff {
         Self { wrong: if is_forgiven { 0 } else { self.wrong }, last_attempt: now, ..self }
     }
 
-    /// Returns the rank for evicting a record of wrong passwords from a full [`Table`]. Each wrong
-    /// password makes the entry outlast ten minutes of newer entries.
+    /// Returns the priority of a wrong-password entry in a full [`Table`], which evicts the lowest
+    /// first. Each wrong password counts as if the last attempt were ten minutes more recent.
     fn rank(&self) -> u64 {
         self.last_attempt
             .ms()
@@ -113,8 +114,9 @@ struct Site {
     repeats: Budget,
 }
 
-/// A bounded map that evicts the entry with the lowest rank. A flood of entries with one wrong
-/// password each therefore evicts only other such entries.
+/// A bounded map of login attempts that evicts the entry with the lowest priority (rank). Wrong
+/// passwords raise the rank, so a flood of entries with one wrong password each evicts only other
+/// such entries.
 #[derive(Debug, Default)]
 struct Table<K, V> {
     entries: BTreeMap<K, (u64, V)>,
@@ -153,7 +155,8 @@ pub struct LoginRateLimiter {
     /// The user names that have had wrong passwords, for each site (IPv4 address or IPv6 /48) that
     /// sent them.
     failing: Table<(Name, Prefix), Backoff>,
-    /// Users who have logged in from a network. Only correct passwords add entries.
+    /// The pairs of user name and source network from which a login has succeeded, each with its
+    /// own count of wrong passwords. Only correct passwords add entries.
     known: Table<(Name, Prefix), Backoff>,
 }
 
@@ -243,7 +246,8 @@ impl LoginRateLimiter {
         next_response.ms_since(now)
     }
 
-    /// Records a successful login. A user with many networks evicts only that user's own entries.
+    /// Remembers the network from which a user has logged in successfully. If the user has reached
+    /// the per-user limit on networks, one of that user's own entries is evicted.
     fn remember(&mut self, now: Nanos, name: Name, network: Prefix) {
         self.known.remove((name, network));
         if self.networks_of(name).count() >= KNOWN_OF_USER_MAX
@@ -254,7 +258,8 @@ impl LoginRateLimiter {
         self.known.put((name, network), now.ms(), Backoff::default(), KNOWN_MAX);
     }
 
-    /// Returns the rank and the prefix of each network from which a user has logged in.
+    /// Returns the eviction priority and the prefix of each network from which a user has logged
+    /// in.
     fn networks_of(&self, name: Name) -> impl Iterator<Item = (u64, Prefix)> {
         let entries = self.known.entries.range((name, 0)..=(name, Prefix::MAX));
         entries.map(|((_, network), (rank, _))| (*rank, *network))
@@ -270,8 +275,8 @@ const fn prefixes(address: IpAddr) -> (Prefix, Prefix) {
     }
 }
 
-/// Returns the milliseconds between the answer to the last of `wrong` passwords and the next
-/// answer.
+/// Returns the minimum pause, in milliseconds, before the next password attempt is answered after
+/// `wrong` wrong passwords.
 fn pause_ms(wrong: u32) -> u64 {
     match wrong.checked_sub(FREE) {
         None => 0,

@@ -20,10 +20,11 @@ pub(crate) struct Relay {
     /// Whether the peer has answered a request of an EAP method. It accepts no other method after
     /// that (RFC 3748 section 2.1).
     pub(crate) has_method: bool,
-    /// Whether the method is plain MSCHAPv2 and the peer's response carried the claimed name.
+    /// Whether the relayed EAP method is plain MSCHAPv2 and the peer's response carried the user
+    /// name that the peer claims as its identity.
     pub(crate) has_claimed_name: bool,
-    /// The challenge for the local MSCHAPv2, in case the pending RADIUS request fails. It is never
-    /// saved.
+    /// The MSCHAPv2 challenge with which the gateway checks the password itself if the pending
+    /// RADIUS request fails. It is not part of the serialized conversation.
     pub(crate) fallback: Option<[u8; 16]>,
 }
 
@@ -53,7 +54,8 @@ impl Relay {
         }
     }
 
-    /// Returns whether an Access-Accept with this User-Name proves the name that the user gets.
+    /// Returns whether a RADIUS Access-Accept with this User-Name authenticates the user's name,
+    /// rather than only echoing the name that the peer `claimed`.
     pub(crate) fn proves_name(&self, claimed: &str, user_name: Option<&str>) -> bool {
         // A server that only adds or strips a realm has still echoed the peer's claim.
         let without_realm = |name| normal_name(name).split('@').next().map(str::to_owned);

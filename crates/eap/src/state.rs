@@ -24,8 +24,9 @@ const VERSION_4: u8 = 4;
 /// The values of [`Authenticator::server_failure`], indexed by their serialized numbers.
 const SERVER_FAILURES: [Option<Failure>; 4] =
     [None, Some(Failure::Rejected), Some(Failure::NoAnswer), Some(Failure::InvalidAnswer)];
-/// All combinations of a first offer and a fallback offer, indexed by their serialized numbers.
-/// Members that know only the first three cannot be configured with any other combination.
+/// All combinations of the EAP methods offered first and as a fallback, indexed by their serialized
+/// numbers. Members of older releases that know only the first three cannot be configured with any
+/// other combination.
 const OFFERS: [(Offer, Option<Offer>); 9] = [
     (Offer::Passwords, None),
     (Offer::PasswordsOrRelay, None),

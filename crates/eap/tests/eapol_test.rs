@@ -35,8 +35,8 @@ struct Login {
 }
 
 impl Login {
-    /// Runs `eapol_test` with one EAP method against an authenticator with a first offer and an
-    /// optional second one.
+    /// Runs `eapol_test` with one EAP method against our authenticator. `offers` are the methods
+    /// that the authenticator offers first and, optionally, as a fallback.
     fn run(offers: (Offer, Option<Offer>), method: &str, identity: &str, password: &str) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let [config, log] = ["peer.conf", "peer.log"].map(|name| directory.path().join(name));

@@ -161,8 +161,9 @@ fn freeradius_acknowledges_accounting_requests() {
     assert_eq!(client.poll_answer(), Some((1, Answer::AccountingResponse)));
 }
 
-/// Has `radclient` send one request to a receiver that acknowledges every valid selection. Returns
-/// that selection, and what `radclient` printed about the response after verifying it.
+/// Has `radclient` send one request to our Disconnect-Request receiver, which acknowledges every
+/// valid session filter. Returns that filter, and what `radclient` printed about the response after
+/// verifying it.
 fn radclient(command: &str, attributes: &str) -> (Option<String>, String) {
     let server = Server::new(([127, 0, 0, 1], 1812).into(), b"of-the-test"[..].into());
     let socket = socket(server.access);

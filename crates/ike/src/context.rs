@@ -73,8 +73,8 @@ pub(crate) struct Outbox {
     pub(crate) outcomes: VecDeque<Outcome>,
     pub(crate) remarks: VecDeque<Remark>,
     pub(crate) counters: IkeCounters,
-    /// The readings of ambiguous pre-shared keys (such as text or hexadecimal) whose use has
-    /// already been reported, by connection name. The configuration bounds the size of this set.
+    /// The encodings (such as text or hexadecimal) of ambiguous pre-shared keys that peers were
+    /// already reported to use, by connection name. The configuration bounds the size of this set.
     pub(crate) reported_readings: BTreeSet<(String, &'static str)>,
 }
 

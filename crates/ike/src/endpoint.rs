@@ -310,8 +310,8 @@ impl Ike {
         self.out.send(Path::of(datagram), &[response]);
     }
 
-    /// Collects the record changes and datagrams that the current input has caused into one
-    /// [`Ready`] for the caller.
+    /// Collects the changes to replicated SA state and the outgoing datagrams that the current
+    /// input has caused into one [`Ready`] batch for the caller.
     pub(crate) fn flush(&mut self, now: Nanos) {
         // These updates to initiations were queued because exchanges cannot change the initiator.
         // Until they are applied, an initiation may still name an IKE SA that was rekeyed or needs

@@ -120,8 +120,8 @@ pub enum Outcome {
     /// be sent. If its Child SAs have received new packets, report that with
     /// [`Ike::report_alive`](crate::Ike::report_alive).
     Silent(IkeSpi),
-    /// A peer authenticated with one of several possible interpretations of the connection's
-    /// pre-shared key. Reported once.
+    /// A connection accepts several forms of its pre-shared key, such as the literal text and its
+    /// hexadecimal decoding, and a peer authenticated with one of them. Reported once.
     PskInterpretationUsed {
         /// The name of the connection with whose pre-shared key the peer authenticated.
         connection: String,
@@ -211,11 +211,13 @@ pub(crate) struct Step {
     /// The Child SAs whose peer has changed its address or port.
     pub(crate) redirected: BTreeMap<Spi, (IpAddr, Encapsulation)>,
     pub(crate) removed: Vec<Spi>,
-    /// The old and the new SPI of each rekeyed IKE SA. `Ike::flush` makes an attempt to replace the
-    /// old IKE SA replace the new one, so initiations must not be read before the flush.
+    /// The old and the new SPI of each rekeyed IKE SA. If a new handshake is under way to replace
+    /// the old SA, `Ike::flush` points it at the new SA. The state of our handshakes is outdated
+    /// until then, and must not be read.
     pub(crate) rekeyed: Vec<(IkeSpi, IkeSpi)>,
-    /// The IKE SAs whose peers have reconnected or lost access. `Ike::flush` abandons the attempts
-    /// to replace them, so initiations must not be read before the flush.
+    /// The IKE SAs whose peers have reconnected or lost access. `Ike::flush` cancels any new
+    /// handshake that is under way to replace one of them. The state of our handshakes is outdated
+    /// until then, and must not be read.
     pub(crate) needs_no_replacement: Vec<IkeSpi>,
     pub(crate) datagrams: Vec<Datagram>,
 }

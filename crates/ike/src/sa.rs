@@ -149,8 +149,8 @@ pub(crate) struct Child {
     /// rekey. Not replicated, because a new owner (the active node after a failover) gets the same
     /// answer.
     pub(crate) unknown_to_peer: bool,
-    /// The original expiry time of an SA that is kept longer because the peer may not know its
-    /// replacement yet. Not replicated.
+    /// The original expiry time of a rekeyed Child SA whose lifetime was extended because the peer
+    /// may not have received our rekey response yet. Not replicated.
     pub(crate) life_ends_at: Option<Nanos>,
     /// The time at which we rekey the Child SA.
     pub(crate) rekey_at: Option<Nanos>,

@@ -166,7 +166,7 @@ const REJECTION_INTERVAL_MS: u64 = 50;
 /// The rate limit on ICMP errors about one SA's denied packets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RejectionBudget {
-    /// The time at which the whole burst is available again.
+    /// The time at which the SA may again send a full burst of ICMP errors about denied packets.
     restored: Nanos,
 }
 

@@ -49,8 +49,8 @@ pub struct InboundSa {
     width: Width,
     mode: Mode,
     path: ProcessingPath,
-    /// The IP versions for which the SA has fast-path selectors, which says whether `pair_v6` is
-    /// valid.
+    /// The IP versions for which the SA has its traffic selectors in the compact form that the fast
+    /// path matches. This also says whether the IPv6 form in `pair_v6` is valid.
     v6: PairV6,
     packets: u64,
     bytes: u64,
@@ -63,9 +63,11 @@ pub struct InboundSa {
     // Rarely used fields.
     above_horizon: u64,
     floor: u64,
-    /// The number of late packets accepted, that is, with sequence numbers up to `initial_edge`.
+    /// The number of accepted packets that the peer sent before this SA was installed on this
+    /// member, that is, with sequence numbers up to `initial_edge`.
     late_packets: u64,
-    /// The traffic selectors. Empty if they are stored in `networks` instead.
+    /// The inbound SA's traffic selectors. Empty for a tunnel to remote networks, whose selectors
+    /// are in `networks` instead.
     selectors: Selectors,
     /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
     /// other peers.
@@ -204,7 +206,8 @@ impl InboundSa {
         self.connection
     }
 
-    /// Sets the connection of an SA whose IKE SA has moved since the SA was negotiated.
+    /// Sets the connection whose access rules apply to this SA, after a configuration change has
+    /// assigned its IKE SA to another connection.
     pub const fn set_connection(&mut self, connection: ConnectionId) {
         self.connection = connection;
     }
@@ -262,8 +265,9 @@ impl InboundSa {
         Ok(sequence)
     }
 
-    /// Checks a sequence number that may have been used before this SA was installed here. An
-    /// ambiguous number passes, and is rejected after authentication.
+    /// Checks, before decryption, an ESP sequence number that the peer may have used before this SA
+    /// was installed on this member. A number that a previous owner may have accepted passes unless
+    /// it is too old, and is rejected after authentication.
     #[cold]
     fn check_late_sequence(&self, sequence: u64) -> Result<(), DropReason> {
         if sequence > self.floor {
@@ -325,7 +329,8 @@ impl InboundSa {
         Ok((opened.inner, Flow::V4(opened.flow)))
     }
 
-    /// Finishes an IPv4 packet with the same method that a worker uses for the SA's algorithm.
+    /// Runs the checks after decryption on an ESP packet that carries IPv4, with the same method
+    /// that a worker uses for the SA's algorithm.
     fn finish_v4(
         &mut self,
         opening: Opening,
@@ -360,8 +365,9 @@ impl InboundSa {
         self.horizon = self.horizon.max(horizon);
     }
 
-    /// Records the sequence number of an authentic packet that is above the committed limit
-    /// (horizon), for [`highest_authenticated`](Self::highest_authenticated).
+    /// Records the sequence number of an authentic packet that was dropped because it exceeds the
+    /// highest number that the cluster has committed as acceptable, for
+    /// [`highest_authenticated`](Self::highest_authenticated).
     pub fn record_above_horizon(&mut self, sequence: u64) {
         self.above_horizon = self.above_horizon.max(sequence);
     }
@@ -391,10 +397,11 @@ impl InboundSa {
         self.floor
     }
 
-    /// Returns the highest sequence number of any authentic packet, whether it was accepted or
-    /// above the horizon, or the floor if there was none.
+    /// Returns the highest sequence number of any authentic packet, even one that was dropped for
+    /// exceeding the limit that the cluster has committed. Without such a packet, returns the
+    /// highest number that a previous owner may have accepted.
     ///
-    /// If a peer's sequence numbers jump ahead, its packets pass again once the horizon has been
+    /// If a peer's sequence numbers jump ahead, its packets pass again once the limit has been
     /// raised to this value.
     #[must_use]
     pub const fn highest_authenticated(&self) -> u64 {

@@ -37,7 +37,8 @@ impl Limits {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limiter {
     limits: Limits,
-    /// The time up to which the SA's rate allowance has been spent.
+    /// The time at which the bytes that the SA has passed so far would all have been sent at its
+    /// maximum rate. Packets are refused while this is more than one burst in the future.
     paid_until: Nanos,
     /// The timestamp of the worker poll whose packets are being counted against the SA's share.
     poll: Nanos,
@@ -51,9 +52,10 @@ impl Limiter {
         Self { limits, paid_until: Nanos::ZERO, poll: Nanos::ZERO, taken: 0 }
     }
 
-    /// Returns whether one more packet may pass in the poll at `now`. If the worker is busy, `load`
-    /// is the number of packets in this poll, of which the SA gets its share, rounded up. Call
-    /// [`spend`](Self::spend) for the rate.
+    /// Returns whether the SA's limits let one more packet pass in the worker's poll at `now`. If
+    /// the worker is busy, `load` is the number of packets in this poll, of which the SA gets its
+    /// percentage, rounded up. The caller then charges the packet's bytes with
+    /// [`spend`](Self::spend).
     pub fn admits(&mut self, now: Nanos, load: Option<usize>) -> bool {
         let ahead_ns = self.paid_until.0.saturating_sub(now.0);
         if self.limits.bytes_per_s > 0 && ahead_ns > self.time_of(self.limits.burst_bytes) {

@@ -60,7 +60,8 @@ const TRAILERS: [[u8; 8]; ALIGNMENT] = [
 const _: () = assert!(TRAILER_LEN + ICV_LEN >= 8);
 
 impl OutboundSa {
-    /// Creates the outbound SA of a Child SA with its first granted range of sequence numbers.
+    /// Creates the outbound SA of a Child SA, with the first range of sequence numbers that the
+    /// cluster has committed for sending.
     #[must_use]
     pub fn new(parameters: &ChildSaParameters, mut range: SequenceRange) -> Self {
         let (key, salt) = parameters.outbound_key.expand();
@@ -126,21 +127,21 @@ impl OutboundSa {
         self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 
-    /// Sets whether the destinations of the SA's packets are translated, which only the general
-    /// path does.
+    /// Sets whether prefix NAT rewrites the destinations of the SA's packets. If so, they cannot
+    /// take a fast path.
     pub fn set_translated(&mut self, is_translated: bool) {
         let is_general = is_translated || self.limiter.is_some();
         self.path = ProcessingPath::of(&self.key, self.mode, is_general);
     }
 
-    /// Sets how many sequence numbers at the end of the range are a reserve. More numbers are
-    /// requested before the reserve is needed.
+    /// Sets how many of the sequence numbers that the SA may send with are kept as a reserve. The
+    /// worker asks the cluster for more numbers before the reserve is needed.
     pub const fn set_reserve(&mut self, packets: u32) {
         self.reserve = packets;
     }
 
-    /// Returns how many sequence numbers at the end of the granted range are a reserve; see
-    /// [`Self::set_reserve`].
+    /// Returns how many of the sequence numbers that the SA may send with are kept as a reserve, in
+    /// case the cluster is slow to commit more; see [`Self::set_reserve`].
     #[must_use]
     pub const fn reserve(&self) -> u32 {
         self.reserve
@@ -362,13 +363,13 @@ impl OutboundSa {
         holdfast_crypto::prefetch(self, 1);
     }
 
-    /// Returns how many granted sequence numbers remain.
+    /// Returns how many sequence numbers the SA may still use before the cluster must commit more.
     #[must_use]
     pub const fn remaining(&self) -> u64 {
         self.range.len()
     }
 
-    /// Returns the range of granted sequence numbers that remain.
+    /// Returns the unused sequence numbers that the cluster has committed for this SA to send with.
     #[must_use]
     pub const fn range(&self) -> &SequenceRange {
         &self.range

@@ -68,13 +68,13 @@ impl SequenceRange {
         self.end
     }
 
-    /// Returns how many sequence numbers remain in the granted range.
+    /// Returns how many ESP sequence numbers remain in the range.
     #[must_use]
     pub const fn len(&self) -> u64 {
         self.end.saturating_sub(self.next)
     }
 
-    /// Returns whether no sequence numbers remain in the granted range.
+    /// Returns whether no ESP sequence numbers remain in the range.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0

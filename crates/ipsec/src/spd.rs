@@ -84,15 +84,17 @@ impl<T> Spd<T> {
         self.v6.lookup(flow).map(|policy| &policy.value)
     }
 
-    /// Returns the result of [`lookup`](Self::lookup) only if that policy's remote range is
-    /// narrower than `addresses`.
+    /// Returns the value of the best security policy for an outbound IPv4 packet, like
+    /// [`lookup`](Self::lookup), but only if the policy's remote address range is smaller than
+    /// `addresses`.
     #[must_use]
     pub fn lookup_narrower(&self, flow: &FlowKey, addresses: &AddressRange) -> Option<&T> {
         self.v4.lookup_narrower(flow, addresses).map(|policy| &policy.value)
     }
 
-    /// Returns the result of [`lookup_v6`](Self::lookup_v6) only if that policy's remote range is
-    /// narrower than `addresses`.
+    /// Returns the value of the best security policy for an outbound IPv6 packet, like
+    /// [`lookup_v6`](Self::lookup_v6), but only if the policy's remote address range is smaller
+    /// than `addresses`.
     #[must_use]
     pub fn lookup_narrower_v6(&self, flow: &FlowKeyV6, addresses: &AddressRange) -> Option<&T> {
         self.v6.lookup_narrower(flow, addresses).map(|policy| &policy.value)

@@ -52,7 +52,8 @@ impl Tunnel {
         Self::starting_at(esn, 1)
     }
 
-    /// Creates a tunnel whose first sequence number is `next`. The receiver's floor is `next - 1`.
+    /// Creates a test tunnel whose first ESP sequence number is `next`. The receiver rejects all
+    /// lower numbers, as after a failover.
     pub(crate) fn starting_at(esn: bool, next: u64) -> Self {
         let parameters = parameters(AeadAlgorithm::Aes128Gcm16, esn);
         Self {

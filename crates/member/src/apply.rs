@@ -183,7 +183,8 @@ impl Member {
         }
     }
 
-    /// Starts rebuilding the policies and next hops from the whole replicated state, in batches.
+    /// Starts rebuilding the workers' IPsec policies and the peers' next hops from all replicated
+    /// SA records, in batches.
     pub(crate) fn reload_records(&mut self, now: Nanos) {
         self.tables.reload(self.cx.replica.state());
         if !self.cx.config.is_witness() {

@@ -40,10 +40,11 @@ pub struct MemberConfig {
     pub join: bool,
     /// The software release, which is reported to the other members.
     pub release: String,
-    /// A lower bound for epochs. If the log does not show which epochs were used, the next epoch is
-    /// above this value, and until the log names this process, the process does not vote in a lower
-    /// epoch. The Unix time in seconds at startup is higher than any epoch that the cluster can
-    /// have reached before.
+    /// A lower bound for epochs (the numbers of successive ownerships), so that none is reused
+    /// after the Raft log was lost or rolled back. If the log does not show which epochs were used,
+    /// the next epoch is above this value, and until the log names this process, the process does
+    /// not vote in a lower epoch. The Unix time in seconds at startup is higher than any earlier
+    /// epoch.
     pub epoch_floor: u64,
     /// The highest feature level that the cluster may reach while this member runs.
     pub level_max: u32,
@@ -63,8 +64,9 @@ pub struct MemberConfig {
     /// The revision of the shared configuration that these values came from; 0 for the member's
     /// local file.
     pub settings_generation: u64,
-    /// The cluster-wide part of the local file, which becomes the first revision if the members'
-    /// files agree. Empty if there is no such part.
+    /// The cluster-wide settings in this member's configuration file. They become the first
+    /// revision of the replicated configuration if all members' files agree. Empty if the file has
+    /// none.
     pub file_settings: SettingMap,
 }
 
@@ -83,8 +85,8 @@ pub struct Traffic {
     pub virtual_router: Option<u8>,
     /// The IKE configuration, including the connections.
     pub ike: IkeConfig,
-    /// The tables that are derived from the connections and users. [`crate::Member::new`] replaces
-    /// this value.
+    /// The lookup tables that are computed from the IKE connections and users.
+    /// [`crate::Member::new`] builds them and overwrites this value.
     pub lookups: Arc<Lookups>,
     /// The targets (backends), at most [`crate::limits::TARGETS_MAX`].
     pub targets: Vec<TargetConfig>,
@@ -114,8 +116,8 @@ pub struct SharedConfig {
     pub cas: Arc<holdfast_pki::CaStore>,
     /// The IKE connections.
     pub connections: Vec<Connection>,
-    /// The result of [`crate::connection_digests`], if the I/O shell has computed it. Otherwise
-    /// [`crate::Basis::prepare`] computes the digest of every connection.
+    /// The digest of each connection's configuration, if the daemon has already computed them with
+    /// [`crate::connection_digests`]. Otherwise [`crate::Basis::prepare`] computes them all.
     pub connection_digests: Option<BTreeMap<String, u64>>,
     /// The local users and their password hashes.
     pub users: BTreeMap<String, PasswordHash>,
@@ -125,8 +127,8 @@ pub struct SharedConfig {
     pub targets: Vec<TargetConfig>,
     /// The named services.
     pub services: Vec<ServiceConfig>,
-    /// The cluster's addresses, of which the member applies the service addresses and the mapped
-    /// ports. `None` leaves them as they are.
+    /// The cluster's addresses in the new configuration, or `None` to keep the current ones. Only
+    /// the service addresses and the port mappings take effect without a restart.
     pub addresses: Option<Addresses>,
     /// The rules for packets that enter or leave tunnels.
     pub tunnel: TunnelRules,
@@ -162,8 +164,8 @@ impl MemberConfig {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.services)
     }
 
-    /// Returns the target that a backend ID stands for, with its service unless that is the default
-    /// service.
+    /// Returns the target that a backend ID (one target in one service) stands for, and the named
+    /// service. The service is `None` for the default service, which gets all other traffic.
     pub(crate) fn backend(&self, id: TargetId) -> Option<(&TargetConfig, Option<&ServiceConfig>)> {
         let target = |id: TargetId| self.targets().iter().find(|target| target.id == id);
         target(id).map(|target| (target, None)).or_else(|| {
@@ -174,8 +176,8 @@ impl MemberConfig {
         })
     }
 
-    /// Returns the name of a target or a backend for the log. A witness knows no names, and the log
-    /// may mention a removed target.
+    /// Returns a target's name for log messages, with its named service if the ID includes one.
+    /// Falls back to the ID on a witness, which knows no names, and for a removed target.
     pub(crate) fn target_name(&self, id: TargetId) -> String {
         match self.backend(id) {
             Some((target, None)) => target.name.clone(),
@@ -228,8 +230,8 @@ impl MemberConfig {
         self.addresses()?.next_hop(own, peer)
     }
 
-    /// Returns `own` unless it is the primary common address of its IP version, which IKE
-    /// represents as `None`.
+    /// Returns the local address `own` as the IKE engine represents it: `Some` for an additional
+    /// cluster VIP, and `None` for the primary VIP of its IP version.
     pub(crate) fn additional_common(&self, own: IpAddr) -> Option<IpAddr> {
         Some(own).filter(|own| self.addresses().is_some_and(|all| all.is_additional(*own)))
     }
@@ -395,8 +397,8 @@ impl Addresses {
         }
     }
 
-    /// Takes the service addresses and the mapped ports from `new`. Only these change without a
-    /// restart.
+    /// Copies the service addresses and the port mappings from `new`. They are the only address
+    /// settings that can change without a restart.
     pub(crate) fn use_services_of(&mut self, new: Self) {
         self.service = new.service;
         self.more_services = new.more_services;
@@ -406,7 +408,8 @@ impl Addresses {
         }
     }
 
-    /// Returns the addresses without those that change without a restart.
+    /// Returns the address settings with the service addresses and port mappings reset, so that
+    /// only the settings whose change needs a restart remain.
     pub(crate) fn without_services(self) -> Self {
         Self {
             service: self.common,
@@ -417,7 +420,8 @@ impl Addresses {
         }
     }
 
-    /// Returns the addresses of the default service.
+    /// Returns the addresses of the default service, which load-balances the traffic that no named
+    /// service matches.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let first = [Some(IpAddr::from(self.service)), self.v6.map(|own| own.service.into())];
         first.into_iter().flatten().chain(self.more_services.iter().copied())
@@ -490,7 +494,8 @@ pub struct TargetConfig {
     /// The slow-start period. A target that becomes healthy gets a quarter of its share of new
     /// flows at once, and its full share after this time.
     pub slow_start_ms: u64,
-    /// Whether the target gets flows of the default service.
+    /// Whether the target gets flows of the default service, that is, flows that no named service
+    /// matches.
     pub in_default_service: bool,
 }
 

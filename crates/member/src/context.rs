@@ -41,8 +41,8 @@ impl Context {
         self.is_owner() && self.replica.lease_until(now).is_some()
     }
 
-    /// Returns whether ownership began so recently that the members may still report a higher
-    /// feature level. New SAs wait during that time.
+    /// Returns whether this member became the owner so recently that the other members' reports may
+    /// still raise the cluster's feature level. New IKE SAs are not accepted during that time.
     pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
         let owner_since = self.ownership.since().unwrap_or(now);
         let is_early = now.ms_since(owner_since) < limits::LEVEL_TIMEOUT_MS;

@@ -26,43 +26,48 @@ use schedule::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The interval at which the owner looks for a download that is due, and retries a proposal.
+/// The interval at which the owner checks whether a CRL download is due, and tries again to propose
+/// a downloaded CRL to the Raft log.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// The owner's work on the CRL of one URL. The owner works on one URL at a time.
+/// The owner's progress in downloading one CRL and writing it to the Raft log. The owner handles
+/// one URL at a time.
 #[derive(Debug, Default)]
 enum Transfer {
     #[default]
     Idle,
-    /// The I/O shell is downloading `url`, to replace a list of the lists with this `version`.
+    /// The daemon is downloading the CRL at `url`. `version` is the version of the set of
+    /// replicated CRLs when the download began.
     Downloading { url: String, version: u64 },
-    /// The part `next` of `list` is the next to be proposed.
+    /// The downloaded CRL `list` is being written to the Raft log in parts, and part number `next`
+    /// is proposed next.
     Storing { url: String, list: Box<StoredCrl>, next_update: Option<u64>, next: u32 },
 }
 
 /// This member's state about downloaded CRLs.
 #[derive(Debug, Default)]
 pub(crate) struct CrlKeeper {
-    /// The CA stores of the configuration in use.
+    /// The sets of trusted CAs in the active configuration, to which downloaded CRLs are applied.
     stores: Vec<Arc<CaStore>>,
-    /// The revision of the configuration in use.
+    /// The revision of the configuration from which the CRL URLs were taken.
     revision: u64,
     urls: BTreeMap<String, Schedule>,
     parsed: Arc<ParsedLists>,
     is_parsing: bool,
     is_owner: bool,
-    /// Whether this member is the owner and has parsed the lists that earlier owners stored.
+    /// Whether this member is the owner and has parsed the CRLs that earlier owners replicated.
     has_caught_up: bool,
     transfer: Transfer,
-    /// The log index of the last proposed command. The next command waits until that command is
-    /// applied, so that a grant never queues behind more than one part.
+    /// The Raft log index of the last proposed CRL command. The next command waits until that one
+    /// is applied, so that a request for more ESP sequence numbers never queues behind more than
+    /// one part of a large CRL.
     proposed: u64,
     check_at: Nanos,
 }
 
 impl CrlKeeper {
-    /// Creates the state of a starting member. The stored CRLs are parsed at once, so that the
-    /// member never judges a peer without them.
+    /// Creates the CRL state of a starting member. The CRLs in its stored log are parsed at once,
+    /// so that the member never checks a peer's certificate without them.
     pub(crate) fn start(cx: &mut Context) -> Self {
         let mut keeper = Self::default();
         if !cx.config.is_witness() {
@@ -72,8 +77,9 @@ impl CrlKeeper {
         keeper
     }
 
-    /// Takes the URLs from a new configuration, and applies the downloaded CRLs to its CAs. `cas`
-    /// is needed only if no connection trusts a CA.
+    /// Takes the CRL download URLs from a new configuration, and applies the downloaded CRLs to its
+    /// CAs. The CAs are found through the connections, so `cas` is needed only if no connection
+    /// trusts a CA.
     pub(crate) fn follow(&mut self, cx: &mut Context, revision: u64, cas: Option<Arc<CaStore>>) {
         let mut stores = Vec::from_iter(cas);
         for store in cx.config.lookups().into_iter().flat_map(|it| &it.ca_stores) {
@@ -112,9 +118,9 @@ impl CrlKeeper {
         self.parsed.version != cx.replica.state().crls().version()
     }
 
-    /// Returns whether new logins must wait, because this new owner would admit peers that the
-    /// previous owner refused as revoked. The owner's own downloads hold no logins, because such a
-    /// CRL has not been in force yet.
+    /// Returns whether new logins must wait because this new owner has not parsed the replicated
+    /// CRLs yet, and would admit peers that the previous owner refused as revoked. A CRL that this
+    /// owner downloaded itself delays no logins, because it has not been in force yet.
     pub(crate) fn holds_logins(&self, cx: &Context) -> bool {
         !self.has_caught_up && self.is_behind(cx)
     }
@@ -123,13 +129,13 @@ impl CrlKeeper {
         !self.urls.is_empty() || !self.parsed.lists.is_empty()
     }
 
-    /// Returns the time at which the owner next looks for work.
+    /// Returns the time at which the owner next checks for a CRL to download or replicate.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (self.is_owner && self.has_work()).then_some(self.check_at)
     }
 
-    /// Has new lists parsed and, on the owner, takes the next step of a download. Nothing is
-    /// proposed while `is_paused`.
+    /// Starts parsing newly replicated CRLs and, on the owner, continues downloading and
+    /// replicating CRLs. Nothing is proposed to the Raft log while `is_paused`.
     fn advance(&mut self, cx: &mut Context, now: Nanos, unix_s: u64, is_paused: bool) {
         if self.is_behind(cx) && !self.is_parsing {
             self.is_parsing = true;
@@ -192,15 +198,15 @@ impl CrlKeeper {
         self.conclude(cx, now, unix_s, &url, outcome);
     }
 
-    /// Returns whether the owner may change the lists. An owner with an outdated configuration
-    /// would remove lists that the current configuration needs.
+    /// Returns whether the owner may add or remove replicated CRLs, which requires that it uses the
+    /// latest cluster-wide configuration. Otherwise it would remove CRLs that are still needed.
     fn may_change(&self, cx: &Context) -> bool {
         let revision = cx.replica.state().settings().generation();
         cx.level() >= level::SERVICES && revision > 0 && revision == self.revision
     }
 
-    /// Removes a list that the configuration no longer needs, or else starts the download that has
-    /// been due for the longest time.
+    /// Removes a replicated CRL that the configuration no longer needs, or else starts the CRL
+    /// download that has been due for the longest time.
     fn begin_transfer(&mut self, cx: &mut Context, now: Nanos) {
         if !matches!(self.transfer, Transfer::Idle) || !self.may_change(cx) || self.is_behind(cx) {
             return;
@@ -248,7 +254,7 @@ impl CrlKeeper {
         self.conclude(cx, now, unix_s, &url, outcome);
     }
 
-    /// Records the result of a download: the expiry time of the list, or the failure.
+    /// Records the result of a CRL download: the CRL's expiry time, or the failure.
     fn conclude(
         &mut self,
         cx: &mut Context,

@@ -20,43 +20,49 @@ use holdfast_ike::{Ike, IkeSpi};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The time after which a request gets a NAK, in milliseconds. It covers a failover and a search of
-/// the largest SA table, and ends before a typical server stops retransmitting.
+/// The time after which an unfinished RADIUS Disconnect-Request gets a NAK, in milliseconds. It
+/// covers a failover and a search of the largest SA table, and ends before a typical server stops
+/// retransmitting.
 const TIMEOUT_MS: u64 = 8_000;
-/// The interval at which a request is sent to the owner again, in milliseconds, because a message
-/// between members may be lost.
+/// The interval at which a RADIUS Disconnect-Request is forwarded to the owner again, in
+/// milliseconds, because a message between members may be lost.
 const RESEND_MS: u64 = 1_000;
-/// The maximum number of requests that a member has received, and that the owner has queued. It is
-/// twice what two RADIUS servers may have pending.
+/// The maximum number of unanswered RADIUS Disconnect-Requests that a member keeps, and also that
+/// the owner queues. It is twice what two RADIUS servers may have pending.
 const REQUESTS_MAX: usize = 512;
-/// The maximum number of requests in one pass. A slice then takes about 1 ms.
+/// The maximum number of RADIUS Disconnect-Requests that one search through all IKE SAs serves.
+/// Matching one batch of SAs against them then takes about 1 ms.
 const REQUESTS_PER_PASS: usize = 64;
 
-/// A request that this member received from a RADIUS server.
+/// A Disconnect-Request that this member received from a RADIUS server.
 #[derive(Debug)]
 struct Received {
     filter: SessionFilter,
     until: Nanos,
-    /// The owner that last got the request, and the time at which it gets the request again.
+    /// The owner to which the Disconnect-Request was last forwarded, and the time at which to
+    /// forward it again.
     sent: Option<(MemberId, Nanos)>,
 }
 
-/// A request that this member handles as the owner.
+/// A RADIUS Disconnect-Request whose sessions this member, as the owner, must find and close.
 #[derive(Debug)]
 struct Request {
-    /// The member that received the request, and its ticket for the request.
+    /// The member that received the RADIUS Disconnect-Request, and that member's ID for the
+    /// request.
     origin: (MemberId, u64),
     filter: SessionFilter,
     has_match: bool,
 }
 
-/// The progress of one pass over all IKE SAs.
+/// The progress of one search through all IKE SAs for the sessions that RADIUS Disconnect-Requests
+/// name.
 #[derive(Debug, Clone, Copy, Default)]
 enum Progress {
     #[default]
     Starting,
     SearchedUpTo(IkeSpi),
-    /// The answers wait until this IKE step and all earlier ones are committed.
+    /// The search for sessions to disconnect is finished. The RADIUS servers are answered once the
+    /// IKE state changes up to this batch number are committed.
     Committing(u64),
 }
 
@@ -65,7 +71,7 @@ enum Progress {
 pub(crate) struct Disconnects {
     received: BTreeMap<u64, Received>,
     queued: VecDeque<Request>,
-    /// The requests of the current pass.
+    /// The RADIUS Disconnect-Requests for which the IKE SAs are currently being searched.
     searching: Vec<Request>,
     progress: Progress,
     to_close: BTreeSet<IkeSpi>,
@@ -73,14 +79,15 @@ pub(crate) struct Disconnects {
 }
 
 impl Disconnects {
-    /// Returns the time of the next work, or `None` if there are no requests.
+    /// Returns the time at which to continue work on RADIUS Disconnect-Requests, or `None` if there
+    /// are none.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let is_idle =
             self.received.is_empty() && self.queued.is_empty() && self.searching.is_empty();
         (!is_idle).then_some(self.due)
     }
 
-    /// Accepts an authenticated request from the daemon.
+    /// Accepts a RADIUS Disconnect-Request that the daemon has received and authenticated.
     pub(crate) fn on_received(
         &mut self,
         cx: &mut Context,
@@ -96,7 +103,8 @@ impl Disconnects {
         self.received.insert(ticket, Received { filter, until, sent: None });
     }
 
-    /// Queues a request on the owner. A request that is ignored here is sent again.
+    /// Queues a RADIUS Disconnect-Request that a member forwarded to this owner. If the request is
+    /// ignored, for example because the queue is full, that member forwards it again.
     pub(crate) fn on_forwarded(
         &mut self,
         cx: &Context,
@@ -109,7 +117,8 @@ impl Disconnects {
         }
     }
 
-    /// Passes the owner's answer on to the daemon.
+    /// Passes the owner's answer to a Disconnect-Request on to the daemon, which replies to the
+    /// RADIUS server.
     pub(crate) fn on_answer(&mut self, cx: &mut Context, ticket: u64, has_match: bool) {
         if self.received.remove(&ticket).is_some() {
             let outcome = if has_match { Ok(()) } else { Err(ErrorCause::SessionNotFound) };
@@ -117,8 +126,9 @@ impl Disconnects {
         }
     }
 
-    /// Checks an IKE SA that was just recorded. A rekey can move a session to an SPI that the
-    /// search has already passed.
+    /// Matches an IKE SA whose record was just written against the Disconnect-Requests being
+    /// searched for. The search goes in SPI order, and a rekey can move a session to an SPI that it
+    /// has already passed.
     pub(crate) fn check_recorded(&mut self, ike: &Ike, spi: IkeSpi) {
         if !self.searching.is_empty()
             && let Some(session) = ike.open_radius_session(spi)
@@ -128,18 +138,21 @@ impl Disconnects {
         }
     }
 
-    /// Starts the pass again, because IKE has dropped its uncommitted changes.
+    /// Restarts the search for sessions to disconnect, because IKE has dropped its uncommitted
+    /// changes, which may include closed sessions.
     pub(crate) fn restart_search(&mut self) {
         self.progress = Progress::Starting;
         self.to_close.clear();
     }
 
-    /// Drops the owner's work. The members that received the requests send them to the next owner.
+    /// Drops the Disconnect-Requests that this member was handling as the owner. The members that
+    /// received them from RADIUS servers forward them to the next owner.
     pub(crate) fn end_ownership(&mut self) {
         *self = Self { received: std::mem::take(&mut self.received), ..Self::default() };
     }
 
-    /// Gives up the received requests that are too old, and sends the others to the owner.
+    /// Gives up on the received RADIUS Disconnect-Requests that have timed out, and forwards the
+    /// others to the owner.
     fn forward(&mut self, cx: &mut Context, now: Nanos) {
         let owner = cx.replica.state().owner().map(|owner| owner.member);
         let mut own = Vec::new();
@@ -167,7 +180,8 @@ impl Disconnects {
         }
     }
 
-    /// Searches one slice of the IKE SAs, and closes one batch of the matching sessions.
+    /// Searches the next batch of IKE SAs for sessions that RADIUS Disconnect-Requests name, and
+    /// closes a limited number of those found.
     fn search(&mut self, ike: &mut Ike, now: Nanos) {
         if self.searching.is_empty() {
             let count = self.queued.len().min(REQUESTS_PER_PASS);
@@ -216,7 +230,7 @@ impl Disconnects {
     }
 }
 
-/// Marks the requests that select `session`, and returns whether there is one.
+/// Marks the RADIUS Disconnect-Requests that match `session`, and returns whether any does.
 fn note_matches(requests: &mut [Request], session: &Session<'_>) -> bool {
     let mut is_selected = false;
     for request in requests.iter_mut().filter(|request| request.filter.matches(session)) {
@@ -226,7 +240,8 @@ fn note_matches(requests: &mut [Request], session: &Session<'_>) -> bool {
 }
 
 impl Member {
-    /// Advances the Disconnect-Requests by one slice, when that is due.
+    /// Does the next limited amount of work on RADIUS Disconnect-Requests, if it is due: forwards
+    /// them to the owner, searches for their sessions and answers them.
     pub(crate) fn advance_disconnects(&mut self, now: Nanos) {
         if self.disconnects.due().is_none_or(|due| now < due) {
             return;

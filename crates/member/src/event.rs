@@ -13,7 +13,8 @@ use holdfast_packet::{MacAddr, Side};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// The text of the log event and of the `status` problem while the cluster fails open.
+/// The text of the log event and of the `status` problem while all targets fail their health checks
+/// and get new flows anyway (`fail_open`).
 pub(crate) const FAILING_OPEN: &str = "every reachable, undrained target fails its health check, so all of them get new flows (fail_open)";
 
 /// The reason why flows must leave a target.
@@ -40,10 +41,12 @@ pub enum MemberEvent {
         /// The number of Child SAs that the new owner took over.
         child_sas: usize,
     },
-    /// No majority of the members that elected this owner could confirm that its log is complete.
-    /// The keys of all Child SAs are therefore retired, and each Child SA is rekeyed.
+    /// No majority of the members that elected this owner could confirm that its Raft log is
+    /// complete. The stored ESP sequence numbers may therefore be outdated, so every Child SA is
+    /// rekeyed.
     KeysSpent {
-        /// The number of Child SAs whose keys are retired, and which must be rekeyed.
+        /// The number of Child SAs that must be rekeyed because their stored sequence numbers may
+        /// be outdated.
         child_sas: usize,
     },
     /// This member is no longer the owner of the common address.
@@ -129,12 +132,13 @@ pub enum MemberEvent {
         /// The reason why the IKE SA could not be re-established.
         reason: String,
     },
-    /// A connection accepts several variants of its pre-shared key, and a peer authenticated with
-    /// one of them. Reported once.
+    /// A connection accepts several forms of its pre-shared key, such as the literal text and its
+    /// hexadecimal decoding, and a peer authenticated with one of them. Reported once.
     KeyRead {
         /// The name of the connection whose pre-shared key the peer used.
         connection: String,
-        /// A description of the pre-shared key variant that the peer used.
+        /// A description of the form of the pre-shared key that the peer used, such as "as
+        /// hexadecimal".
         reading: &'static str,
     },
     /// A Child SA pair has exhausted its sequence numbers and must be rekeyed now.
@@ -271,23 +275,28 @@ pub enum MemberEvent {
         /// The reason why the switchover failed.
         reason: String,
     },
-    /// The current owner adopted SA records of an earlier owner.
+    /// After a change of owner, replicated SA records of an earlier owner were reassigned to the
+    /// current owner.
     RecordsCarriedOn {
-        /// The earlier owner, with its epoch, whose SA records were adopted.
+        /// The earlier owner, with its epoch, whose SA records were reassigned to the current
+        /// owner.
         from: Owner,
-        /// The number of SA records that were adopted from the earlier owner.
+        /// The number of SA records that were reassigned from an earlier owner to the current one.
         records: usize,
     },
-    /// The current owner has adopted every SA record, so a successor will find no older records.
+    /// Every replicated SA record has been reassigned to the current owner, so a successor will
+    /// find no records of earlier owners.
     StoreCurrent {
-        /// The member, boot and epoch of the owner that adopted the SA records.
+        /// The member, boot counter and epoch of the owner to which all SA records now belong.
         owner: Owner,
         /// The number of replicated SA records.
         records: usize,
-        /// The time from the failover until every SA record was adopted, in milliseconds.
+        /// The time from the failover until every SA record was reassigned to the new owner, in
+        /// milliseconds.
         after_ms: u64,
     },
-    /// An SA is inactive and its record is kept for a limited time, or the SA is active again.
+    /// An SA is being re-established or could not be resumed, so its replicated record is kept for
+    /// a limited time; or such an SA is active again.
     RecordHeld {
         /// The name of the replicated IKE SA or Child SA record.
         record: RecordName,
@@ -310,7 +319,8 @@ pub enum MemberEvent {
     /// The sequence numbers reported for a switchover contradict the SA records, so the successor
     /// recovers as after a crash.
     SettlementVoid,
-    /// A replicated command was refused by all members alike.
+    /// A command in the Raft log was committed, but the replicated state machine rejected it, as it
+    /// does on every member.
     CommandRefused(Refusal),
     /// A peer sends ESP with an unknown SPI, and was notified through its IKE SA.
     SpiDisowned {
@@ -380,8 +390,9 @@ pub enum MemberEvent {
         /// The number of standbys that are ready to take over.
         ready: usize,
     },
-    /// More flows deviate from the load-balancing table than can be replicated to the standbys. The
-    /// excess flows would change targets in a failover.
+    /// Too many flows have a different target than the load-balancing hash would choose, so not all
+    /// their targets can be sent to the standbys. The excess flows would change targets in a
+    /// failover.
     PlacementsLeftOut {
         /// The number of flows whose targets are not replicated to the standbys.
         connections: u64,

@@ -31,8 +31,9 @@ pub(crate) struct Exchanges {
     outbox: Outbox,
     /// The cluster feature level that IKE is configured for.
     level: u32,
-    /// The connections with which the member started, while IKE uses a restricted copy. A new
-    /// cluster reaches the highest level at once, and must not stall to index them again.
+    /// The indexed IKE connections with all configured features, kept while IKE uses a copy without
+    /// those that the cluster's feature level forbids. A new cluster reaches the highest level at
+    /// once, and must not stall to index the connections again.
     unrestricted: Option<PreparedConnections>,
     refused_peers: RefusedPeers,
 }
@@ -43,7 +44,8 @@ impl Exchanges {
         Self { outbox, level: level::LEVEL, unrestricted: None, refused_peers }
     }
 
-    /// Notes that IKE has new connections, which are restricted to `level`.
+    /// Notes that the IKE engine was given newly configured connections, with only the features
+    /// that the cluster feature level `level` allows.
     pub(crate) fn note_connections(&mut self, cx: &mut Context, level: u32) {
         if let Some(outdated) = self.unrestricted.take() {
             cx.out.push(Output::Discard(Discarded::new("connections", outdated)));
@@ -53,7 +55,8 @@ impl Exchanges {
         }
     }
 
-    /// Gives IKE the connections that the cluster's present feature level allows.
+    /// Gives the IKE engine the configured connections, without the features that the cluster's
+    /// current feature level does not allow.
     fn follow_level(&mut self, cx: &mut Context, ike: &mut Ike) {
         let (before, level) = (std::mem::replace(&mut self.level, cx.level()), cx.level());
         let kept = self.unrestricted.take_if(|_| level == level::LEVEL);
@@ -79,8 +82,9 @@ impl Exchanges {
         self.outbox.is_empty()
     }
 
-    /// Returns whether the IKE result `step` and all earlier ones have left the queue. Unless IKE
-    /// had to be reloaded, they are then committed.
+    /// Returns whether IKE's batch of output number `step`, and all earlier batches, have left the
+    /// queue for commit and sending. Unless IKE had to be reloaded from the replicated records,
+    /// their state changes are then committed.
     pub(crate) fn has_released(&self, engine: &Ike, step: u64) -> bool {
         self.outbox.oldest_step().or_else(|| engine.next_step()).is_none_or(|oldest| oldest > step)
     }
@@ -112,8 +116,8 @@ impl Exchanges {
         self.outbox.len()
     }
 
-    /// Moves the IKE engine's results into the queue for commit and sending, and counts them
-    /// against the share of `source`.
+    /// Moves the IKE engine's state changes and datagrams into the queue for commit and sending,
+    /// and counts them against the sender `source`'s fair share of that queue.
     fn take_steps(&mut self, engine: &mut Ike, source: Source) {
         while !self.outbox.is_full()
             && let Some(ready) = engine.poll_ready()
@@ -136,8 +140,8 @@ impl Member {
         self.ike.offload_jobs();
     }
 
-    /// Sends the datagrams whose steps are committed. A response to a Delete waits until the
-    /// workers have stopped using the SA, and our own Delete waits until they send on its
+    /// Sends the IKE datagrams whose state changes are committed. A response to a Delete waits
+    /// until the workers have stopped using the SA, and our own Delete waits until they send on its
     /// replacement. Otherwise the peer would forget the SA and could not decrypt the packets still
     /// sent on it.
     pub(crate) fn release_datagrams(&mut self, now: Nanos) {
@@ -319,8 +323,9 @@ fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram
     }
 }
 
-/// Returns whether to drop a datagram until the cluster's feature level has risen. A member
-/// that cannot read the new SA's record would lose the SA, and the peer will retransmit.
+/// Returns whether to drop a received IKE datagram because the SA that it would create has to wait
+/// for a higher cluster feature level. A member that cannot read the new SA's record would lose the
+/// SA, and the peer will retransmit.
 fn waits_for_members(cx: &Context, engine: &Ike, now: Nanos, datagram: &Datagram) -> bool {
     (cx.level_may_rise(now) && !engine.knows_sa_of(datagram))
         || (cx.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())

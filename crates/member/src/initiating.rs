@@ -67,9 +67,11 @@ pub(crate) struct Initiator {
     due: Nanos,
     reviewed: Nanos,
     seed: u64,
-    /// The position of the next configured connection whose entry is outdated, if there is one.
+    /// The index of the next configured connection whose initiator state has not been updated since
+    /// the configuration changed, if there is one.
     outdated_from: Option<usize>,
-    /// The last connection that an unfinished review has reached, and when the next review is due.
+    /// The last connection reached by an unfinished pass that looks for connections to initiate,
+    /// and when the next pass is due.
     review: Option<(String, Nanos)>,
 }
 
@@ -96,7 +98,7 @@ impl Initiator {
         self.due = self.outdated_from.map_or(now, |_| now.plus_ms(limits::INITIATE_PAUSE_MS));
     }
 
-    /// Updates the entries of the next batch of configured connections.
+    /// Updates the initiator state of the next batch of connections after a configuration change.
     fn update_some(&mut self, now: Nanos, config: &MemberConfig) {
         let Some(from) = self.outdated_from else { return };
         let all = config.connections();
@@ -166,8 +168,8 @@ impl Initiator {
         cx.is_owner() && self.due().is_some_and(|due| due <= now)
     }
 
-    /// Reviews the connections and initiates those that are due, a limited number per call.
-    /// `is_ike_ready` says whether IKE has loaded all SAs and may begin an exchange.
+    /// Checks the configured IKE connections and initiates those that are due, a limited number per
+    /// call. `is_ike_ready` says whether IKE has loaded all SAs and may begin an exchange.
     pub(crate) fn advance(
         &mut self,
         cx: &mut Context,
@@ -239,8 +241,8 @@ impl Initiator {
         self.answer_starts(&mut cx.out, now);
     }
 
-    /// Passes the result of a lookup to the connections that asked for it, even if they have
-    /// stopped waiting.
+    /// Passes the result of a DNS lookup of a peer's name to the connections that asked for it,
+    /// even if they have stopped waiting.
     pub(crate) fn on_resolved(
         &mut self,
         cx: &mut Context,
@@ -447,8 +449,8 @@ fn reply_of(name: &str, entry: &ConnectionInitiator) -> InitiatorStatus {
     }
 }
 
-/// Begins an attempt at `address`. An address outside `allowed_sources` gets no packet, because IKE
-/// would refuse it only after sending it the AUTH payload.
+/// Begins an attempt to initiate a connection to `address`. An address outside `allowed_sources`
+/// gets no packet, because IKE would refuse it only after sending it the AUTH payload.
 fn initiate(
     cx: &mut Context,
     ike: &mut Ike,
@@ -472,7 +474,7 @@ fn initiate(
     }
 }
 
-/// Ends a connection's pending lookup, and logs a new reason for its failure.
+/// Ends a connection's pending DNS lookup. If the lookup failed for a new reason, logs that reason.
 fn end_lookup(
     out: &mut Outputs,
     now: Nanos,

@@ -107,9 +107,9 @@ pub enum Input {
     /// A RADIUS server sent an authentic Disconnect-Request. It is answered by exactly one
     /// [`Output::Disconnected`].
     Disconnect {
-        /// The number of the request, chosen by the I/O shell.
+        /// The number that the daemon gave to the RADIUS Disconnect-Request.
         ticket: u64,
-        /// The sessions to close.
+        /// The user sessions that the RADIUS Disconnect-Request asks to close.
         filter: SessionFilter,
     },
     /// The lookup in [`Output::ResolveName`] has finished.
@@ -189,7 +189,8 @@ pub enum Output {
         purpose: ReadingPurpose,
         /// The configuration texts, which contain secret keys.
         settings: SettingMap,
-        /// The facts from which the shell [prepares](Basis::prepare) the parsed configuration.
+        /// The facts about the running member that the daemon needs to [prepare](Basis::prepare)
+        /// the parsed configuration for use.
         basis: Box<Basis>,
     },
     /// Ask a RADIUS server about a peer that logs in, then answer with [`Input::ServerAnswered`].
@@ -208,7 +209,7 @@ pub enum Output {
     RunCrlJob(crate::CrlJob),
     /// Answer the Disconnect-Request of an [`Input::Disconnect`].
     Disconnected {
-        /// The number of the request.
+        /// The number of the RADIUS Disconnect-Request that is answered.
         ticket: u64,
         /// `Ok` if sessions matched and their end is committed, or else the cause for the NAK.
         outcome: Result<(), ErrorCause>,

@@ -11,8 +11,8 @@ pub const SERVICES_MAX: usize = 1_024;
 /// each of its services. Each has its own health check.
 pub const BACKENDS_MAX: usize = 4_096;
 
-/// The room for service addresses in an owner announcement, which an agent accepts up to 4096 bytes.
-/// An IPv4 address takes 6 bytes and an IPv6 address 18.
+/// The number of bytes for service addresses in the owner's announcement to a target, whose agent
+/// accepts announcements of up to 4096 bytes. An IPv4 address takes 6 bytes and an IPv6 address 18.
 pub const ANNOUNCED_ADDRESS_BYTES_MAX: usize = 3_600;
 
 /// The size of the Maglev table: a prime above 100 times the number of targets, which balances to
@@ -60,8 +60,8 @@ pub const TARGETS_TRUSTED_MS: u64 = 1_000;
 /// may be set.
 pub const DRAIN_REVIEW_S: u64 = 10;
 
-/// When a target serves again after none did, the other targets have this long to recover before
-/// their flows move. It covers the two health checks that a recovery takes.
+/// When a target recovers after all were down, the other targets have this long to recover before
+/// their flows are moved. It covers the two health checks that a recovery takes.
 pub const RECOVERY_GRACE_MS: u64 = 5_000;
 
 /// Time between two log events about a full flow table.
@@ -129,12 +129,12 @@ pub const GRANT_BATCH_MS: u64 = 2;
 /// than this time.
 pub const GRANT_URGENT_MS: u64 = 5;
 
-/// The least time between a grant entry and an urgent one. It bounds the entries that peers can
-/// cause to 4000 a second.
+/// The shortest time between a log entry that reserves ESP sequence numbers and an urgent one that
+/// follows it. It limits the entries that peers can cause to 4000 a second.
 pub const GRANT_URGENT_PAUSE_US: u64 = 250;
 
-/// Up to this many requests for ESP sequence numbers a second, each SA gets the smallest grant that
-/// its rate allows.
+/// The rate of requests for ESP sequence numbers, per second, up to which each SA reserves only as
+/// many numbers as its packet rate needs. Above it, reservations grow.
 pub const GRANTS_PER_S_RELAXED: u64 = 100_000;
 
 /// The number of further grant requests per second, above [`GRANTS_PER_S_RELAXED`], for which the
@@ -144,15 +144,16 @@ pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
 /// The maximum number of times that the smallest grant of ESP sequence numbers doubles under load.
 pub const GRANT_DOUBLINGS_MAX: u64 = 6;
 
-/// The longest time of an SA's traffic that a doubled grant of sequence numbers may cover. Larger
-/// grants lengthen the range that a new owner must reject as possible replays.
+/// The most traffic, in milliseconds, that a reservation of inbound sequence numbers may cover when
+/// it is doubled under load. Larger reservations lengthen the range that a new owner must reject as
+/// possible replays.
 pub const GRANT_STRETCH_MS_MAX: u64 = 2_000;
 
 /// The time over which the rate of requests for ESP sequence numbers is averaged.
 pub const GRANT_DEMAND_MS: u64 = 250;
 
-/// The rate that a worker reported for an SA counts as current for this long. A busy SA reports
-/// with every request.
+/// The time for which the packet rate that a worker reported for an SA counts as current. A busy SA
+/// reports its rate with every request for sequence numbers.
 pub const GRANT_RATE_VALID_MS: u64 = 200;
 
 /// Before a switchover, the rate of a busy SA is averaged over one to two times this period.
@@ -173,9 +174,9 @@ pub const GRANT_RETRY_MS: u64 = 100;
 /// The delay before a rejected Raft proposal is retried.
 pub const PROPOSE_RETRY_MS: u64 = 2;
 
-/// The maximum number of concurrent renewals. With a round trip of 10 ms this allows 6400 per
-/// second, and the key exchanges (about 0.2 ms each) still leave the controller time for
-/// heartbeats.
+/// The maximum number of concurrent SA rekeys and synchronizations after a failover. With a round
+/// trip of 10 ms this allows 6400 per second, and the key exchanges (about 0.2 ms each) still leave
+/// the controller time for heartbeats.
 pub const RENEWALS_OUTSTANDING_MAX: usize = 64;
 
 /// The maximum number of post-failover SA rekeys started per round, so that the key exchanges do
@@ -189,42 +190,45 @@ pub const RENEWAL_ROUND_MS: u64 = 2;
 /// that unresponsive peers do not delay peers that are sending.
 pub const RENEWALS_PLANNED_MAX: usize = 48;
 
-/// The time after which an unfinished renewal stops counting against the limits, although IKE keeps
-/// trying. It covers a round trip with one or two retransmissions, and is short enough for
-/// thousands of dead peers.
+/// The time after which an unfinished post-failover rekey stops counting against the limits on
+/// concurrent rekeys, although IKE keeps trying. It covers a round trip with one or two
+/// retransmissions, and is short enough for thousands of dead peers.
 pub const RENEWAL_TIMEOUT_MS: u64 = 2_000;
 
 /// The base of the backoff for failed SA rekeys after a failover. Retries wait twice this long,
 /// then four times, and so on, plus up to 100% jitter.
 pub const RENEWAL_RETRY_MS: u64 = 1_000;
 
-/// Like [`RENEWAL_RETRY_MS`], for a peer that keeps sending and loses those packets meanwhile. A
-/// peer that is busy with its own exchange retransmits within about half a second.
+/// The base of the backoff for a failed post-failover rekey, in place of [`RENEWAL_RETRY_MS`],
+/// while the peer keeps sending packets that are dropped as possible replays. A peer that is busy
+/// with its own exchange retransmits within about half a second.
 pub const URGENT_RENEWAL_RETRY_MS: u64 = 100;
 
 /// The number of failures after which an SA's rekey or synchronization after a failover is
 /// abandoned and shown as failed.
 pub const RENEWAL_ATTEMPTS_MAX: u32 = 6;
 
-/// The window after a takeover in which recently active SAs are renewed, unless they pass the
-/// ambiguous zone first.
+/// The time window after a failover in which recently active SAs are rekeyed, unless their peers
+/// first pass the sequence numbers that could be replays.
 ///
 /// A TCP sender retransmits after 200 ms at the earliest (Linux; RFC 6298 says one second). The new
-/// SA should exist by then. Otherwise the reply is rejected as ambiguous, and the next
+/// SA should exist by then. Otherwise the reply is dropped as a possible replay, and the next
 /// retransmission takes twice as long.
 pub const ACTIVE_RENEWAL_MS: (u64, u64) = (20, 120);
 
-/// An SA is active if it was created or its horizon moved within this time before the takeover.
-/// This is twice the time that a flow of ten packets per second needs for the smallest step.
+/// An SA counts as active at a failover if it was created, or its inbound sequence number limit was
+/// raised, within this time. This is twice the time that a flow of ten packets per second needs to
+/// use up the smallest increase of that limit.
 pub const ACTIVE_MS: u64 = 13_000;
 
-/// The assumed distance of a silent peer below the floor: two horizon steps at a few hundred
-/// thousand packets per second. A peer that is further below then sends in the ambiguous zone and
-/// is rekeyed.
+/// The number of ESP sequence numbers that a peer is asked to skip (RFC 6311) if it has been silent
+/// since a failover, to pass those that the previous owner may have accepted. It equals two inbound
+/// reservations at a few hundred thousand packets per second. If that is too few, the peer's
+/// packets could be replays, and the SA is rekeyed.
 pub const SYNC_GAP_PACKETS: u64 = 1 << 13;
 
-/// The window in which an SA is rekeyed if its peer confirmed advancing its sequence numbers but
-/// has not passed the floor.
+/// The time window in which an SA is rekeyed after a failover if its peer agreed to skip sequence
+/// numbers, but has not passed those that could be replays.
 pub const SYNC_GRACE_MS: (u64, u64) = (1_000, 2_000);
 
 /// The maximum number of outbound sequence numbers skipped at a peer's request. If the peer asks
@@ -237,31 +241,31 @@ pub const REESTABLISH_MS: (u64, u64) = (0, 1_000);
 /// The window after a takeover in which idle SAs are rekeyed, spread evenly by jitter.
 pub const IDLE_RENEWAL_MS: (u64, u64) = (60_000, 360_000);
 
-/// The number of Child SAs loaded per slice after a takeover. A slice takes 1 to 2 ms, so no
+/// The number of Child SAs loaded per batch after a failover. A batch takes 1 to 2 ms, so no
 /// heartbeat is late.
 pub const LOAD_CHILDREN_PER_ROUND: usize = 512;
 
 /// The value of [`LOAD_CHILDREN_PER_ROUND`] in simulations with small limits, so that their few SAs
-/// need several slices.
+/// are loaded in several batches.
 pub const LOAD_CHILDREN_SMALL: usize = 1;
 
-/// The longest pause between loading slices. A pause normally equals the previous slice's duration,
-/// but a descheduled controller should not lose that time twice.
+/// The longest pause between the batches in which a new owner loads SAs. A pause normally equals
+/// the previous batch's duration, but a descheduled controller should not lose that time twice.
 pub const LOAD_PAUSE_MS_MAX: u64 = 5;
 
 /// The longest time for which a new owner's workers hold a frame until its SA is loaded. It is
 /// several times what 100,000 SAs take on shared cores, and TCP has retransmitted by then.
 pub const LOAD_HOLD_MS: u64 = 2_000;
 
-/// The number of Child SAs that a standby prepares per slice, which takes a fraction of a
-/// millisecond.
+/// The number of Child SAs that a standby prepares for a failover in one batch, which takes a
+/// fraction of a millisecond.
 pub const WARM_CHILDREN_PER_ROUND: usize = 128;
 
 /// The shortest pause between the batches in which a standby prepares SAs for a failover.
 pub const WARM_PAUSE_MS: u64 = 2;
 
-/// The pause between preparation slices as a multiple of a slice's duration, up to
-/// [`WARM_PAUSE_MS_MAX`].
+/// The pause between the batches in which a standby prepares SAs for a failover, as a multiple of a
+/// batch's duration, up to [`WARM_PAUSE_MS_MAX`].
 ///
 /// Preparation gets a fifth of the controller's time and handles 100,000 SAs in three seconds.
 /// After a handover, the controller shares a busy machine with workers that forward frames to the
@@ -271,8 +275,9 @@ pub const WARM_PAUSE_TIMES: u64 = 4;
 /// The longest pause between the batches in which a standby prepares SAs for a failover.
 pub const WARM_PAUSE_MS_MAX: u64 = 10;
 
-/// Child SAs whose policies are reviewed in one call after the whole state was replaced, every
-/// [`WARM_PAUSE_MS`]: a fraction of a millisecond.
+/// The number of Child SAs whose security policies are updated in one batch, for example after the
+/// whole replicated state was replaced. A batch runs every [`WARM_PAUSE_MS`] and takes a fraction
+/// of a millisecond.
 pub const REVIEW_POLICIES_PER_ROUND: usize = 256;
 
 /// The delay before retrying a post-failover rekey whose IKE SA is not loaded yet.
@@ -281,30 +286,33 @@ pub const RENEWAL_POSTPONED_MS: u64 = 25;
 /// The number of IKE SAs loaded per slice after a takeover, limited so that no heartbeat is late.
 pub const LOAD_IKE_SAS_PER_ROUND: usize = 128;
 
-/// The number of records adopted per log entry after a takeover. Such an entry has a few kilobytes
-/// and takes 1 to 2 ms to apply, so it does not delay a grant. Only one is in the log at a time, so
-/// a slow disk slows adoption before anything else.
+/// The number of replicated SA records that one log entry transfers to the new owner after a
+/// failover. Such an entry has a few kilobytes and takes 1 to 2 ms to apply, so it does not delay a
+/// reservation of sequence numbers. Only one is in the log at a time, so a slow disk slows this
+/// transfer before anything else.
 pub const ADOPTED_PER_BATCH: usize = 1_024;
 
-/// The shortest pause between log entries that adopt records, which leaves most of the time to
-/// exchanges, grants and heartbeats. Adopting 100,000 Child SAs and as many IKE SAs takes a second.
+/// The shortest pause between log entries that transfer SA records to a new owner, which leaves
+/// most of the time to IKE exchanges, sequence number reservations and heartbeats. Transferring
+/// 100,000 Child SAs and as many IKE SAs takes a second.
 pub const ADOPT_PAUSE_MS: u64 = 5;
 
 /// The number of SA records that are marked inactive (put on hold) or expired per round. Each needs
 /// its own log entry.
 pub const HOLDS_PER_ROUND: usize = 64;
 
-/// The time for which a record is kept if its SA could be neither adopted nor re-established. It is
-/// long enough for an operator to see the record, and no longer than Child SAs should run without
-/// an IKE SA to rekey them.
+/// The time for which a replicated SA record is kept if a new owner could neither take over nor
+/// re-establish its SA. It is long enough for an operator to see the record, and no longer than
+/// Child SAs should run without an IKE SA to rekey them.
 pub const HOLD_FAILED_MS: u64 = 3_600_000;
 
-/// Tables are published less often for each multiple of this number of policies. Generations share
-/// unchanged data, but each change copies one shard, whose size grows with the number of policies.
+/// The number of security policies for which the interval between updates of the workers' tables
+/// grows by its minimum. Versions of the tables share unchanged data, but each change copies one
+/// shard, whose size grows with the number of policies.
 pub const PUBLISH_POLICIES: u64 = 16_384;
 
-/// The minimum interval between table publications while many SAs change. A single change is
-/// published immediately.
+/// The minimum interval between updates of the workers' forwarding tables while many SAs change. A
+/// single change is published immediately.
 pub const PUBLISH_PAUSE_MS: u64 = 2;
 
 /// The timeout for the election in a handover.
@@ -314,9 +322,9 @@ pub const HANDOVER_TIMEOUT_MS: u64 = 2_000;
 /// be generous because traffic is still flowing.
 pub const HANDOVER_DRAIN_MS: u64 = 500;
 
-/// Before a switchover, the horizon of a busy SA is moved this far ahead of its traffic, so that it
-/// lasts until the successor's first grant. One millisecond is added for every
-/// [`HANDOVER_CHILDREN_PER_MS`] Child SAs to settle and load.
+/// The milliseconds of traffic by which a busy SA's inbound sequence number limit is raised before
+/// a switchover, so that it lasts until the successor can raise it. One millisecond is added for
+/// every [`HANDOVER_CHILDREN_PER_MS`] Child SAs that have to be handed over.
 pub const HANDOVER_AHEAD_MS: u64 = 100;
 /// The number of Child SAs that are assumed to add one millisecond to a switchover; see
 /// [`HANDOVER_AHEAD_MS`].
@@ -352,11 +360,13 @@ pub const STATUS_MESSAGE_STALE_MS: u64 = 1_100;
 /// targets to a member whose lists differ.
 pub const ENTRIES_PAUSE_MS: u64 = 5_000;
 
-/// The longest list of digests that is sent once the log has a configuration. Lists then differ for
-/// a moment at every change, and a longer list would take milliseconds to encode.
+/// The maximum number of connection or target digests sent to a member whose configuration differs,
+/// once there is a cluster-wide configuration. The members' lists then differ for a moment at every
+/// change, and a longer list would take milliseconds to encode.
 pub const ENTRIES_SENT_MAX: usize = 1_024;
 
-/// The maximum size of a list of digests that is sent: half of what the heartbeat lane queues.
+/// The maximum size of a list of connection or target digests that is sent to another member: half
+/// of what the connection for heartbeats can queue.
 pub const ENTRIES_BYTES_MAX: usize = 512 * 1024;
 
 /// The number of connection and target digest lists kept for comparing another member's
@@ -395,15 +405,18 @@ pub const PLACEMENTS_PER_PART: usize = 128;
 /// then a few packets long.
 pub const BACKEND_WEIGHTS_PER_PART: usize = 512;
 
-/// The delay between a change of the target table and the owner's scan for flows that differ from
-/// it. By then the workers have the table, and changes that come together share one scan.
+/// The delay between a change of the Maglev table and the owner's scan for flows that it would now
+/// send to a different target. By then the workers have the table, and changes that come together
+/// share one scan.
 pub const FLOW_SCAN_DELAY_MS: u64 = 20;
 
-/// The delay before the first flow scan after a takeover, by which time the workers have seen the
-/// busy flows. The previous owner's placements apply until then.
+/// The delay between a failover and the first scan of the workers' flow tables, by which time the
+/// workers have seen the busy flows. The previous owner's flow-to-target assignments apply until
+/// then.
 pub const FIRST_FLOW_SCAN_MS: u64 = 2_000;
 
-/// The interval between flow scans when nothing changes, which removes flows that have ended.
+/// The interval between scans of the workers' flow tables when nothing changes. A scan removes
+/// ended flows from the replicated flow-to-target assignments.
 pub const FLOW_SCAN_MS: u64 = 60_000;
 
 /// The timeout after which a missing part of the owner's list of flow-to-target assignments is
@@ -418,11 +431,12 @@ pub const SERVICE_LIST_ROWS: usize = 1_024;
 /// services, that `holdfast status` lists.
 pub const SERVICE_PROBLEMS_SHOWN: usize = 16;
 
-/// The number of drains of removed backends that the owner ends at a time, which leaves room in the
-/// log for sequence number grants.
+/// The number of removed backends whose leftover drain state the owner clears in one batch, which
+/// leaves room in the log for sequence number reservations.
 pub const STALE_DRAINS_PER_ROUND: usize = 32;
 
-/// The pause after which the owner ends further drains of removed backends, or tries again.
+/// The pause after which the owner clears the leftover drain state of more removed backends, or
+/// tries again.
 pub const STALE_DRAINS_PAUSE_MS: u64 = 250;
 
 /// The maximum number of Child SAs in a status response.
@@ -455,8 +469,8 @@ pub const SETTINGS_PART_EDITS: usize = 512;
 /// The pause between the parts of a configuration change that a member forwards to the owner.
 pub const SETTINGS_PART_PAUSE_MS: u64 = 5;
 
-/// The maximum number of named settings in a request whose edits the member computes on its own
-/// thread. Each costs a few microseconds.
+/// The maximum number of settings in a change request for which the controller thread computes the
+/// edits itself, instead of another thread. Each costs a few microseconds.
 pub const SETTINGS_INLINE_MAX: usize = 64;
 
 /// The maximum encoding overhead of one setting, in addition to its name and text.
@@ -478,8 +492,8 @@ pub const DECODING_STEPS: usize = 1;
 /// configuration.
 pub const PLANS_MAX: usize = 32;
 
-/// The maximum number of parts in a request that another member forwards: enough to replace the
-/// largest configuration with parts that are half full.
+/// The maximum number of messages into which a configuration request from another member may be
+/// split: enough to replace the largest configuration with messages that are half full.
 pub const SETTINGS_PARTS_MAX: usize = 6 * holdfast_cluster::limits::SETTINGS_BYTES_MAX
     / SETTINGS_PART_BYTES
     + 2 * holdfast_cluster::limits::SETTINGS_MAX / SETTINGS_PART_EDITS;
@@ -496,11 +510,13 @@ pub const FILE_IMPORT_RETRY_MS: u64 = 60_000;
 /// Looking at one record is one step.
 pub const SWEEP_STEPS: usize = 1_024;
 
-/// The units of work that closing one SA counts as, so that one batch of the search for forbidden
-/// SAs closes no more SAs than a round of an operator's command.
+/// The cost of closing one SA, in work units of the search for SAs that the configuration forbids.
+/// With it, one batch of the search closes no more SAs than one batch of an operator's close
+/// command.
 pub const CLOSING_STEPS: usize = SWEEP_STEPS / CLOSED_PER_ROUND;
 
-/// The pause between slices of the search for forbidden SAs, which leaves time for other exchanges.
+/// The pause between batches of the search for SAs that the configuration forbids, which leaves
+/// time for other IKE exchanges.
 pub const SWEEP_PAUSE_MS: u64 = 5;
 
 /// The maximum number of concurrent commands to close or rekey SAs. Each keeps a list of its SAs.
@@ -561,8 +577,8 @@ pub const PATH_MTU_MIN: u16 = 576;
 /// The time after which a path MTU expires, because it may have increased (RFC 1191, 6.3).
 pub const PATH_MEMORY_MS: u64 = 600_000;
 
-/// SPIs of deleted Child SAs that are remembered: a peer that sends to one is asked to delete its
-/// half.
+/// The maximum number of remembered SPIs of deleted Child SAs. A peer that still sends to such an
+/// SPI is asked to delete its side of the SA.
 pub const DELETED_SPIS_MAX: usize = 4_096;
 
 /// The time after the deletion of a Child SA during which its last packets may still arrive.
@@ -572,8 +588,8 @@ pub const LATE_PACKETS_MS: u64 = 2_000;
 /// them are unauthenticated.
 pub const UNKNOWN_SPI_PAUSE_MS: u64 = 10_000;
 
-/// The maximum number of peers notified within [`UNKNOWN_SPI_PAUSE_MS`]. Each costs one commit and
-/// one exchange.
+/// The maximum number of peers notified of an unknown SPI within [`UNKNOWN_SPI_PAUSE_MS`]. Each
+/// costs one Raft commit and one IKE exchange.
 pub const UNKNOWN_SPI_PEERS_MAX: usize = 256;
 
 /// The longest time for which a new owner ignores handshakes until all members have reported their
@@ -598,15 +614,15 @@ pub const INITIATIONS_PER_ROUND: usize = 4;
 /// [`INITIATIONS_PER_ROUND`].
 pub const INITIATE_PAUSE_MS: u64 = 10;
 
-/// The number of connections that the initiator reviews, or updates after a configuration change,
-/// in one round. That takes a fraction of a millisecond.
+/// The number of configured connections that the IKE initiator checks, or updates after a
+/// configuration change, in one round. That takes a fraction of a millisecond.
 pub const INITIATORS_PER_ROUND: usize = 512;
 
 /// The maximum number of initiated connections that an error message or `holdfast status` names.
 pub const INITIATORS_SHOWN: usize = 20;
 
-/// The number of initiated connections per page of their list. Programs of earlier releases fetch
-/// only one page, and knew no more connections.
+/// The page size of the list of connections that the gateway can initiate. Tools of earlier
+/// releases fetch only one page, and those releases allowed no more connections than this.
 pub const INITIATOR_LIST_MAX: usize = 1_024;
 
 /// The longest delay before initiating again after the first failure. It doubles with each further
@@ -617,7 +633,8 @@ pub const INITIATE_RETRY_MS: u64 = 1_000;
 /// within a minute.
 pub const INITIATE_RETRY_MS_MAX: u64 = 60_000;
 
-/// A connection that ends sooner than this is assumed to have a persistent fault.
+/// An IKE connection that goes down sooner than this is assumed to have a persistent fault, and is
+/// initiated again only after a backoff.
 pub const CONNECTION_STABLE_MS: u64 = 10_000;
 
 /// The time for which two IKE SAs with one peer may coexist. A peer that reauthenticates closes the
@@ -648,23 +665,25 @@ pub const SESSIONS_COUNTED_MAX: usize = 4_096;
 /// is added: 50 ms by default.
 pub const HEALTH_PROBE_FAST_MS: u64 = 38;
 
-/// The number of outcomes kept for each probed path. At the fast rate they are the window in which
-/// loss is measured.
+/// The number of health probe results kept for each network path. While probes are sent at the fast
+/// rate, packet loss is measured over this many.
 pub const HEALTH_PROBES_KEPT: usize = 60;
 
-/// The number of recent health probes that decide whether a path is in doubt, which it is while
-/// they include both lost and answered probes.
+/// The number of recent health probes that decide whether a network path is suspected of a fault,
+/// which it is while they include both lost and answered probes.
 pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 
 /// The number of consecutive lost probes after which a port is silent. With fewer, a short outage
 /// would look like a dead port.
 pub const HEALTH_PROBES_LOST: usize = 6;
 
-/// The further probes that must be lost for each recent gap in the replies of the member with the
-/// fewest gaps. After one short outage, a dead port is still found within a second.
+/// The number of additional health probes that must be lost before a port counts as dead, for each
+/// recent gap in the replies of the member with the fewest gaps. After one short outage, a dead
+/// port is still found within a second.
 pub const HEALTH_PROBES_PER_GAP: usize = 3;
 
-/// The time before a silence in which gaps count for [`HEALTH_PROBES_PER_GAP`].
+/// The period before a port's last answered health probe in which gaps in the replies count for
+/// [`HEALTH_PROBES_PER_GAP`].
 pub const HEALTH_GAPS_REMEMBERED_MS: u64 = 1_000;
 
 /// The most health probes that must be lost in a row before a port counts as dead, however lossy
@@ -674,13 +693,15 @@ pub const HEALTH_PROBES_LOST_MAX: usize = 24;
 /// Probes in a row that must be answered before a silent port is healthy again.
 pub const HEALTH_PROBES_RECOVERED: u32 = 6;
 
-/// The number of consecutive answers from hosts before a silent port is healthy again. Hosts are
-/// probed less often, so recovery takes about as long as with members.
+/// The number of consecutive health probes that gateways or targets must answer before a port that
+/// got no answers is healthy again. They are probed less often than members, so recovery takes
+/// about as long as with members.
 pub const HEALTH_HOST_PROBES_RECOVERED: u32 = 3;
 
-/// Probes that a port must lose on an average path while another member loses none on its best one.
-/// If both ports were equally lossy, that would happen about once in 1000 comparisons, so the
-/// evidence of all other members must add up to this much for each member of their majority.
+/// The number of health probes that a port must lose on an average path, while another member loses
+/// none on its best path, as evidence that the port is lossy. Equally lossy ports would show this
+/// about once in 1000 comparisons, so the total over all other members must reach this number times
+/// the size of their majority.
 pub const HEALTH_LOSS_EVIDENCE: usize = 7;
 
 /// The share of lost probes from which a port is lossy.
@@ -702,17 +723,17 @@ pub const HEALTH_HOST_PAUSE_MS: u64 = 200;
 /// The pause between probes to hosts that have never answered one.
 pub const HEALTH_UNANSWERED_HOST_MS: u64 = 2_000;
 
-/// Lost probes do not count for this long after an overload. The daemon reports an overload every
-/// 100 ms.
+/// The time for which lost health probes are ignored after the workers fell behind with a port's
+/// frames. The daemon reports such an overload every 100 ms.
 pub const HEALTH_OVERLOAD_MS: u64 = 300;
 
-/// Health reviews, [`STATUS_MESSAGE_MS`] apart, that must find a write unfinished before a disk is
-/// unhealthy.
+/// The number of periodic health evaluations, [`STATUS_MESSAGE_MS`] apart, that must find a write
+/// unfinished before a disk is unhealthy.
 pub const HEALTH_SLOW_REVIEWS: u32 = 4;
 
-/// The number of reviews that must find one entry uncommitted, or gaps in the lease, before a
-/// leader suspects its link. The other members need this long to report a stalled disk or a longer
-/// round trip of their own.
+/// The number of periodic health evaluations that must find the same log entry uncommitted, or gaps
+/// in the lease, before a leader suspects its replication link. The other members need this long to
+/// report a stalled disk or a longer round trip of their own.
 pub const HEALTH_STUCK_REVIEWS: u32 = 7;
 
 /// The number of periodic health reviews for which a fault of the disk or the replication link is
@@ -723,12 +744,13 @@ pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 /// in the lease.
 pub const HEALTH_LAPSE_MS: u64 = 25;
 
-/// Expiries of the lease between two reviews that count as a gap, however short they are. A lossy
-/// link causes many short ones, and each of them drops packets.
+/// The number of times that the ownership lease must expire between two periodic health evaluations
+/// to count as unstable, however briefly it expires. A lossy link causes many short expiries, and
+/// each of them drops packets.
 pub const HEALTH_LEASE_EXPIRIES: u32 = 2;
 
-/// Reviews for which health checks must fail here and pass elsewhere: members notice a dead service
-/// up to 2 s apart.
+/// The number of periodic health evaluations for which the targets' checks must fail on this member
+/// and pass on another before this member is blamed. Members notice a dead service up to 2 s apart.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 
 /// The longest time after its start for which a standby waits for its first health check results.
@@ -739,23 +761,25 @@ pub const FIRST_CHECKS_MS: u64 = 12_000;
 /// still carries traffic.
 pub const UNFIT_DOUBLINGS_MAX: u32 = 5;
 
-/// The time that an owner waits to learn whether the other members have lost the same resource.
+/// The time that an owner with a fault, such as a lost BGP session, waits before it hands over, to
+/// learn whether the other members have the same fault.
 pub const SHARED_FAULT_MS: u64 = 1_250;
 
 /// If the previous owner's fault appears on the new owner within this time, the fault is assumed to
 /// follow the ownership.
 pub const FAULT_FOLLOWS_MS: u64 = 5_000;
 
-/// Like [`FAULT_FOLLOWS_MS`], for faults that take long to detect. Health checks that time out need
-/// up to 14 s, and a BGP session with data centre timers ends after 9 s.
+/// Like [`FAULT_FOLLOWS_MS`], the time within which a fault that reappears on a new owner counts as
+/// moving with the ownership, but for faults that take long to detect. Health checks that time out
+/// need up to 14 s, and a BGP session with data centre timers ends after 9 s.
 pub const SLOW_FAULT_FOLLOWS_MS: u64 = 20_000;
 
-/// The time for which the ownership does not return to a member, if a fault that stops all traffic
-/// follows the ownership.
+/// The time for which ownership is not handed back to the previous owner, if the new owner develops
+/// the same fault and that fault stops all traffic.
 pub const STAY_DEAD_MS: u64 = 30_000;
 
-/// Like [`STAY_DEAD_MS`], for a fault that lets some traffic pass. Each handover would disturb that
-/// traffic.
+/// Like [`STAY_DEAD_MS`], the time for which ownership is not handed back when a fault moves with
+/// it, but for a fault that lets some traffic pass. Each handover would disturb that traffic.
 pub const STAY_DEGRADED_MS: u64 = 3_600_000;
 
 /// `status` reports a member that was lost this many times within [`LOSSES_REMEMBERED_MS`].

@@ -311,8 +311,8 @@ impl Member {
         self.cx.replica.supports_crash_reports(member)
     }
 
-    /// Keeps the cluster at its current level while this member's machine may still return to its
-    /// previous release.
+    /// Sets whether this member's software upgrade may still be rolled back, which keeps the
+    /// cluster at its current feature level.
     pub const fn set_release_on_trial(&mut self, is_on_trial: bool) {
         self.cx.replica.hold_level(is_on_trial || self.cx.config.level_by_hand);
     }
@@ -408,8 +408,8 @@ impl Member {
         }
     }
 
-    /// Publishes the tables if due, then removes from the workers the SAs that the tables no longer
-    /// refer to.
+    /// Publishes the forwarding tables to the workers if that is due, then removes from the workers
+    /// the SAs that the tables no longer refer to.
     pub(crate) fn publish(&mut self, now: Nanos, at_once: bool) {
         if self.cx.config.is_witness() {
             return;

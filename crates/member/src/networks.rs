@@ -112,7 +112,8 @@ impl Networks {
         InsideRoutes { hosts, gateway, neighbours }
     }
 
-    /// Schedules an immediate review of the next hops, after all records were replaced.
+    /// Schedules an immediate update of which next hops are resolved, after all replicated SA
+    /// records were replaced.
     pub(crate) const fn review_next_hops_at(&mut self, now: Nanos) {
         self.next_hop_review = now;
     }

@@ -106,8 +106,9 @@ impl Member {
         }
     }
 
-    /// Answers or starts a command. Unless its handler returns an error, the handler sees to it
-    /// that the request `id` gets exactly one reply, now or later.
+    /// Answers an operator's command, or starts to carry it out. Unless the command's handler
+    /// returns an error, the handler ensures that the request `id` gets exactly one reply, now or
+    /// later.
     fn run_command(&mut self, now: Nanos, id: u64, request: RequestKind) -> Result<(), Failure> {
         let (cx, operations) = (&mut self.cx, &mut self.operations);
         let reply = match request {

@@ -47,8 +47,8 @@ pub(crate) struct Ownership {
     since: Option<Nanos>,
     /// The expiry time of the ownership lease that was last published to the workers.
     lease_published: Nanos,
-    /// Whether the pending or last applied ownership claim retires the keys of all existing Child
-    /// SAs.
+    /// Whether this member's pending or last applied claim to become the owner marks the keys of
+    /// all existing Child SAs as unusable, so that the SAs must be rekeyed.
     claim_retires_keys: bool,
     suspicion: Suspicion,
     jitter_seed: u64,
@@ -171,10 +171,11 @@ impl Member {
         }
     }
 
-    /// Starts serving where the previous owner stopped, once the claim is applied and the lease is
-    /// valid.
+    /// Starts serving where the previous owner stopped, once this member's ownership claim is
+    /// applied and the lease is valid.
     ///
-    /// A term has at most one ownership, so each granted range goes to a worker only once.
+    /// A Raft term has at most one ownership, so each reserved range of sequence numbers goes to a
+    /// worker only once.
     fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
         self.cx.ownership.stance = OwnershipState::Owning { owner, lapsed: false };
         self.succession.stop_relaying();
@@ -226,8 +227,8 @@ impl Member {
     }
 }
 
-/// Proposes this leader's ownership claim. If the log may lack grants of an earlier owner, the
-/// claim retires all existing keys.
+/// Proposes this leader's claim to become the owner. If the log may lack an earlier owner's
+/// sequence number reservations, the claim marks all existing Child SA keys as unusable.
 fn propose_claim(cx: &mut Context, now: Nanos, owner: Owner) {
     if now < cx.propose_retry {
         return;

@@ -73,11 +73,13 @@ pub(crate) struct Sas {
     /// The SAs to remove from the workers once tables without them are published.
     removals: BTreeSet<Spi>,
     unknown_spis: UnknownSpis,
-    /// Whether the workers are still being given Child SAs, and so hold frames for unknown SAs.
+    /// Whether the workers are still being given Child SAs after a failover, and so buffer frames
+    /// for unknown SAs.
     filling: bool,
 }
 
-/// A worker's report on an inbound SA that is approaching its horizon.
+/// A worker's report on an inbound SA that is approaching the highest sequence number that it may
+/// accept (its horizon).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Received {
     /// The highest authenticated sequence number.
@@ -187,13 +189,13 @@ impl Sas {
         self.loading.left()
     }
 
-    /// Returns whether the workers hold frames for SAs that are not loaded yet.
+    /// Returns whether the workers buffer frames for SAs that are not loaded yet after a failover.
     pub(crate) const fn are_filling(&self) -> bool {
         self.filling
     }
 
-    /// Notes that a peer sent number `sequence` in the ambiguous zone, where the previous owner may
-    /// have accepted it.
+    /// Notes that a peer sent the ESP sequence number `sequence`, which could be a replay because
+    /// the previous owner may have accepted it.
     pub(crate) fn note_ambiguous(&mut self, spi: Spi, sequence: u64) {
         self.renewals.ambiguous(spi, sequence);
     }
@@ -231,7 +233,8 @@ impl Sas {
         }
     }
 
-    /// Handles a committed horizon, which lets the worker accept higher inbound sequence numbers.
+    /// Handles a committed increase of an SA's inbound sequence number limit (horizon), which lets
+    /// the worker accept higher numbers.
     pub(crate) fn on_horizon_moved(
         &mut self,
         cx: &mut Context,
@@ -359,16 +362,16 @@ impl Sas {
         life.state(&carried, spi)
     }
 
-    /// Returns the time of traffic by which an inbound sequence number limit (horizon) moves. No
-    /// successor is elected in less time. Slow commits use up a part of each step before it
-    /// arrives, so their delay is added.
+    /// Returns the milliseconds of traffic that one increase of an inbound sequence number limit
+    /// (horizon) covers. No successor is elected in less time. Slow Raft commits use up a part of
+    /// each increase before it arrives, so their delay is added.
     fn horizon_ahead_ms(&self, cx: &Context) -> u64 {
         let promise_ms = cx.config.timing.promise_ns() / 1_000_000;
         promise_ms + self.grants.commit_delay_ms().min(promise_ms)
     }
 
-    /// Returns the grants that the inbound sequence number limits (horizons) of busy SAs need to
-    /// last for `ms`.
+    /// Returns the increases that the inbound sequence number limits (horizons) of busy SAs need to
+    /// last for `ms` milliseconds.
     pub(crate) fn horizon_shortfalls(&self, cx: &Context, now: Nanos, ms: u64) -> Vec<GrantItem> {
         let shortfall = |(spi, needed): (Spi, u64)| {
             let horizon = cx.replica.state().child(spi)?.horizon;

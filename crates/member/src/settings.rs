@@ -154,13 +154,13 @@ pub(crate) struct Keeper {
     /// The other members' latest verdicts on whether they can use the proposed configuration.
     verdicts: BTreeMap<MemberId, Verdict>,
     change: Option<Change>,
-    /// The current proposal's number, when the wait for verdicts began, and whether its outcome has
-    /// been proposed.
+    /// The proposed configuration's number, when the wait for the members to check it began, and
+    /// whether its activation or withdrawal has been proposed.
     proposal: Option<(Option<u64>, Nanos, bool)>,
     /// The unconfirmed configuration revision, and the time of its rollback.
     trial: Option<(u64, Nanos)>,
-    /// Configuration revisions that this member saw as a proposal or as the end of a trial, and
-    /// does not use yet.
+    /// The configuration revisions that this member does not use yet but saw coming: as a proposal,
+    /// or as the possible rollback of an unconfirmed revision.
     watched: BTreeSet<u64>,
     forwarded: request::Forwarded,
     plans: plan::Plans,
@@ -168,11 +168,11 @@ pub(crate) struct Keeper {
     /// The earliest time at which the members' local files may again be proposed as the
     /// cluster-wide configuration.
     files_due: Nanos,
-    /// The edits that import this member's local file. They are computed before the member has a
-    /// lease to keep.
+    /// The edits that turn this member's local file into the first cluster-wide configuration. They
+    /// are computed early, before the work could delay a lease renewal.
     import: Option<Result<Edited, Failure>>,
-    /// The replicated settings as last seen. Holding them keeps the state machine from freeing the
-    /// settings that it replaces on the time-critical thread.
+    /// The replicated configuration as last seen. This reference keeps the state machine from
+    /// freeing a replaced configuration on the time-critical thread.
     held: Arc<Settings>,
     due: Nanos,
 }
@@ -198,7 +198,8 @@ impl Keeper {
         }
     }
 
-    /// Schedules an immediate review, because the replicated configuration changed.
+    /// Schedules an immediate check for pending configuration work, because the replicated
+    /// configuration changed.
     pub(crate) const fn review_now(&mut self, now: Nanos) {
         self.due = now;
     }
@@ -327,7 +328,8 @@ impl Keeper {
         }
     }
 
-    /// Asks the I/O shell to parse the active revision and the proposal, if they are new.
+    /// Asks the daemon to parse the active configuration revision and the proposed one, if they are
+    /// new.
     fn read_settings(&mut self, cx: &mut Context) {
         let settings = Arc::clone(cx.replica.state().settings());
         let generation = settings.generation();
@@ -471,9 +473,9 @@ impl Keeper {
             && !cx.config.file_settings.is_empty()
     }
 
-    /// Imports the members' local files as the first revision, if they agree. Entries that some
-    /// files lack are imported too, because their peers would otherwise lose service at the next
-    /// failover. An operator must then confirm the revision.
+    /// Imports the members' local files as the first revision of the cluster-wide configuration, if
+    /// they agree. Entries that some files lack are imported too, because their peers would
+    /// otherwise lose service at the next failover. An operator must then confirm the revision.
     fn import_local_files(&mut self, cx: &mut Context, now: Nanos, lacking: &[String]) {
         self.files_due = now.plus_ms(limits::FILE_IMPORT_RETRY_MS);
         let import = self.import.get_or_insert_with(|| Edited::of_file(&cx.config.file_settings));
@@ -553,8 +555,9 @@ impl Keeper {
         Ok(())
     }
 
-    /// Proposes the next part of the change in progress once the previous part is applied, so that a
-    /// large change neither fills the log's queue nor delays a grant by more than one part.
+    /// Proposes the next batch of edits of the configuration change in progress once the previous
+    /// batch is applied, so that a large change neither fills the log's queue nor delays a sequence
+    /// number reservation by more than one batch.
     fn propose_part(&mut self, cx: &mut Context, now: Nanos) {
         let Some((change, owner)) = self.change.as_mut().zip(cx.ownership.owner()) else { return };
         let applied = cx.replica.state().settings().proposal().map_or(0, |it| it.edit_count());
@@ -606,8 +609,8 @@ impl Keeper {
         }
     }
 
-    /// Answers the requester if an applied or refused step ends the configuration change in
-    /// progress.
+    /// Answers the requester of the configuration change in progress, if an applied or refused log
+    /// command ends that change.
     pub(crate) fn on_step(
         &mut self,
         cx: &mut Context,
@@ -691,6 +694,6 @@ pub struct SettingsReply {
     pub at_next_start: Vec<String>,
     /// The contents of this member's local file, while there is no replicated configuration.
     pub of_file: SettingMap,
-    /// The names that the operator asked for, if not all settings are wanted.
+    /// The names of the settings that the operator asked to see, if not all are wanted.
     pub only: Option<Vec<String>>,
 }

@@ -19,9 +19,9 @@ pub struct RssLimits {
     pub key_bytes: u8,
     /// The size of the NIC's RSS redirection table.
     pub table_entries: u16,
-    /// The kinds of ESP that are hashed by their addresses and, in UDP, also by their ports. A hash
-    /// without the ports does not count: placing SAs by it would put all peers behind one NAT on
-    /// one worker.
+    /// The kinds of ESP that the NIC's RSS hashes by their addresses and, in UDP, also by their
+    /// ports. A hash without the ports does not count: assigning SAs to workers by it would put all
+    /// peers behind one NAT on one worker.
     pub hashes: EspKinds,
     /// Whether the NIC's RSS key is always [`RSS_KEY`].
     pub has_standard_key: bool,
@@ -57,8 +57,8 @@ pub trait SteeredNic {
 pub struct Steering<E> {
     /// The kinds of ESP that flow rules steer by SPI.
     pub by_spi: EspKinds,
-    /// The other kinds whose queue IKE can predict: the value for
-    /// [`holdfast_ike::IkeConfig::hashed_esp`].
+    /// The kinds of ESP that no flow rule steers, but whose queue IKE can predict from the RSS
+    /// hash: the value for [`holdfast_ike::IkeConfig::hashed_esp`].
     pub by_hash: EspKinds,
     /// The driver's refusal of the RSS key or table.
     pub refusal: Option<E>,

@@ -50,13 +50,14 @@ pub(crate) struct Succession {
     /// The time at which the workers started relaying frames to a successor, if they may still be
     /// doing so.
     relaying_since: Option<Nanos>,
-    /// The time until which a lease promise made before the restart may still bind this member.
+    /// The time until which this member may still be bound by a promise, made before its restart,
+    /// not to vote while the leader's lease runs.
     quarantine_until: Nanos,
-    /// Whether the tables were built and the neighbours resolved at some time since startup. SA
-    /// readiness is checked separately each time.
+    /// Whether the forwarding tables were built and the neighbours resolved at some time since
+    /// startup, as a takeover requires. SA readiness is checked separately each time.
     warm: bool,
-    /// The time until which this member may wait for its first health check results, and whether it
-    /// does.
+    /// The time until which this member may wait for its first health check results before it
+    /// reports itself ready to take over.
     first_checks_until: Nanos,
     awaits_checks: bool,
     /// Whether an owner has sent its list of neighbours.
@@ -181,7 +182,8 @@ impl Succession {
         self.health.stalled()
     }
 
-    /// Returns whether a lease promise made before the restart may still bind this member.
+    /// Returns whether this member may still be bound by a promise, made before its restart, not to
+    /// vote while the leader's lease runs.
     pub(crate) fn is_quarantined(&self, now: Nanos) -> bool {
         now < self.quarantine_until
     }
@@ -191,8 +193,8 @@ impl Succession {
         self.handover.is_some()
     }
 
-    /// Returns whether the final sequence numbers are being recorded for a successor. No more
-    /// grants are requested then.
+    /// Returns whether the SAs' final sequence numbers are being recorded for the successor in a
+    /// switchover. No more sequence numbers are requested then.
     pub(crate) fn is_settling(&self) -> bool {
         self.handover.as_ref().is_some_and(Handover::is_settling)
     }

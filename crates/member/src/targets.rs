@@ -46,8 +46,8 @@ impl Targets {
         self.notices.set_targets(now, targets);
     }
 
-    /// Returns the target weights and the flow placements that this member inherits from the
-    /// previous owner.
+    /// Returns the target weights and the flow-to-target assignments that this member inherits from
+    /// the previous owner.
     pub(crate) fn inherit_connections(&mut self, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
         self.placements.inherit(now)
     }

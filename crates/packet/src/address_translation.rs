@@ -85,7 +85,8 @@ const fn pseudo_header_checksum(protocol: u8, is_v6: bool) -> Option<(usize, boo
     }
 }
 
-/// Returns the ones' complement sum of `bytes`, which stands for all of them in a checksum update.
+/// Returns the ones' complement sum of `bytes`, so that an incremental checksum update can treat
+/// them as one 16-bit word.
 fn sum(bytes: &[u8]) -> u16 {
     !checksum::checksum(bytes)
 }

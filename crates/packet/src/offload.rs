@@ -47,7 +47,8 @@ fn partial_checksum(packet: &[u8]) -> Option<(usize, u16, usize)> {
     (found == !pseudo_header.finish() && found != 0).then_some((at, found, header_len))
 }
 
-/// The protocol, payload, IP header length and sum of the addresses of an unfragmented packet.
+/// The transport protocol number, payload and IP header length of an unfragmented packet, and the
+/// checksum sum of its IP addresses for the pseudo-header.
 type UpperLayer<'a> = (u8, &'a [u8], usize, Sum);
 
 fn upper_layer(packet: &[u8]) -> Option<UpperLayer<'_>> {

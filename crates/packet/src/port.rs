@@ -67,10 +67,10 @@ pub trait Port {
     /// Returns `None` if the pool is empty or `len` exceeds the buffer size.
     fn alloc(&mut self, len: usize) -> Option<Self::Buf>;
 
-    /// Allocates a long buffer of `len` bytes with unspecified contents, followed by
-    /// [`crate::TAILROOM`].
+    /// Allocates a packet buffer for a jumbo frame, with `len` bytes of unspecified contents
+    /// followed by [`crate::TAILROOM`].
     ///
-    /// A long buffer holds a frame of up to [`LONG_FRAME_MAX`] bytes, regardless of the port's
+    /// Such a long buffer holds a frame of up to [`LONG_FRAME_MAX`] bytes, regardless of the port's
     /// normal buffer size. There are only a few long buffers. Returns `None` if none is free or the
     /// port has none.
     fn alloc_long(&mut self, _len: usize) -> Option<Self::Buf> {

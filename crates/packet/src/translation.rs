@@ -35,7 +35,8 @@ pub(crate) struct PayloadInfo {
     pub(crate) at: usize,
     /// The length of the packet without link-layer padding.
     len: usize,
-    /// The position of this payload in the reassembled payload, in bytes.
+    /// The IP fragment offset: the position of this packet's payload in the reassembled payload, in
+    /// bytes.
     pub(crate) fragment_offset: usize,
     pub(crate) protocol: u8,
     ends: [IpAddr; 2],

@@ -42,7 +42,8 @@ pub(crate) struct Crl {
     pub(crate) only_revokes: bool,
 }
 
-/// The part of its CA's certificates that a CRL covers (RFC 5280 section 5.2.5).
+/// The scope of a CRL: the subset of its CA's certificates that it covers, such as only end-entity
+/// certificates (RFC 5280 section 5.2.5).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Scope {
     points: Vec<Vec<u8>>,
@@ -144,8 +145,8 @@ impl Crl {
             && (points.is_empty() || named.is_empty() || named.iter().any(|it| points.contains(it)))
     }
 
-    /// Returns whether this CRL replaces `other`, which is from the same CA. If their dates and CRL
-    /// numbers disagree, both apply.
+    /// Returns whether this CRL is a newer version of `other`, which is from the same CA. If the
+    /// issue dates and the CRL numbers disagree on which is newer, neither CRL replaces the other.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         let numbers = self.number.as_ref().zip(other.number.as_ref());
         let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));

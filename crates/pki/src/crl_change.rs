@@ -12,8 +12,8 @@ pub enum CrlLoss {
     Removed,
 }
 
-/// The CRLs of a new configuration. They are compared as one set, because a CRL applies no matter
-/// which entry contains it.
+/// All CRLs of a new configuration, for checking that it undoes no revocation. They form one set,
+/// because a CRL applies no matter which `[[ca]]` section contains it.
 #[derive(Debug)]
 pub struct NewCrls(Vec<Arc<Crl>>);
 

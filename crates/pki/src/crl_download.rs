@@ -59,12 +59,14 @@ pub enum CrlRefusal {
     /// No certificate of the `[[ca]]` section has signed the CRL, which has this issuer name.
     #[error("the CRL of {0:?} is not signed by any certificate of this CA")]
     Signature(String),
-    /// The CRL, which has this issuer name, covers other certificates than the CRL in use.
+    /// The downloaded CRL, whose issuer name is given, has another issuer or scope than the CRL
+    /// that its URL served before.
     #[error(
         "the CRL of {0:?} has another issuer or scope than the CRL that this URL served before"
     )]
     OtherScope(String),
-    /// The CRL, which has this issuer name, is that of another key than the CRL in use.
+    /// The downloaded CRL, whose issuer name is given, is signed with another CA key than the CRL
+    /// that its URL served before.
     #[error("the CRL of {0:?} is signed by another key than the CRL that this URL served before")]
     OtherKey(String),
     /// The CRL has an earlier date or a lower number than the CRL in use.
@@ -149,8 +151,9 @@ impl DownloadedCrl {
         self.crl.revoked.len()
     }
 
-    /// Checks that this CRL may replace `old`. Anyone on the path of an HTTP download could
-    /// otherwise undo revocations with an earlier CRL, or with another CRL of the same section.
+    /// Checks that this downloaded CRL may replace `old`: it must have the same signing key and
+    /// scope, and must not be older. An on-path attacker could otherwise undo revocations by
+    /// serving an earlier CRL, or another CRL of the same `[[ca]]` section, over HTTP.
     fn check_replaces(&self, old: &Self) -> Result<(), CrlRefusal> {
         let (new, is_same_key, old) = (&self.crl, self.signer == old.signer, &old.crl);
         if !(is_same_key || new.hint.has_name_of(&old.hint)) || new.scope != old.scope {
@@ -172,8 +175,8 @@ impl DownloadedCrl {
 }
 
 impl CaEntry {
-    /// Adds the URLs of the section's CRLs. As with configured CRLs, every CA that issues peers'
-    /// certificates then needs a CRL, unless `allow_missing_crl` is set.
+    /// Adds the CRL download URLs of a `[[ca]]` section. As with configured CRLs, every CA that
+    /// issues peers' certificates then needs a CRL, unless `allow_missing_crl` is set.
     #[must_use]
     pub fn with_crl_urls(mut self, urls: CrlUrls, allow_missing_crl: bool) -> Self {
         if !urls.urls.is_empty() {

@@ -156,13 +156,15 @@ struct Found<'a> {
     items: Vec<(String, Zeroizing<Vec<u8>>)>,
     /// The CRLs found in a file from which certificates are being read.
     crls: Vec<Zeroizing<Vec<u8>>>,
-    /// Whether only the plain PEM certificates are used. The rest of the file is then searched for
-    /// CRLs, and its errors are ignored.
+    /// Whether the file has a CA certificate in standard PEM, so that certificates in any other
+    /// encoding are ignored. The rest of the file is then searched only for CRLs, and its errors
+    /// are ignored.
     has_plain_ca: bool,
     /// Whether a TRUSTED CERTIFICATE was left out because it is marked as rejected.
     has_rejected: bool,
-    /// Whether every DER value is taken for a CRL. A server must not make the gateway open a
-    /// PKCS#12 bundle, whose key derivation can take any time.
+    /// Whether the data is a downloaded CRL, so that every DER value in it is treated as a CRL. A
+    /// server must not make the gateway open a PKCS#12 bundle, whose key derivation can take
+    /// arbitrarily long.
     is_download: bool,
 }
 
@@ -199,8 +201,9 @@ impl Found<'_> {
         if self.items.len() > ITEMS_MAX { Err(PkiError::TooManyItems) } else { Ok(()) }
     }
 
-    /// Returns whether a strict PEM parser finds the same certificates, keys or CRLs in `text`, and
-    /// no private key that does not belong there.
+    /// Returns whether the file's `text` needs no conversion: a strict PEM parser finds exactly the
+    /// extracted certificates, keys or CRLs in it, and it has no misplaced or encrypted private
+    /// key.
     fn is_plain(&self, text: &str) -> bool {
         let items = self.items.iter().map(|(_, der)| der);
         let forbidden =

@@ -12,8 +12,8 @@ pub(crate) const PATHS_MAX: usize = 4;
 /// The maximum number of partial certificate paths that path building considers. Each costs a few
 /// comparisons of names.
 const STEPS_MAX: usize = 64;
-/// The number of certificates with the same subject in one path: a re-keyed CA has one for its old
-/// key and one for its new.
+/// The maximum number of certificates with the same subject in one certificate path. A CA that
+/// changed its key has one certificate for its old key and one for its new key.
 const SAME_SUBJECT_MAX: usize = 2;
 /// The penalty, in the ranking of candidate certificate paths, for an issuer that is not currently
 /// valid. It exceeds the mismatch penalties of the longest path, because a path with such an issuer

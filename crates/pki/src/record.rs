@@ -11,7 +11,8 @@ use crate::{DistinguishedName, Holder};
 use openssl::sha::sha256;
 
 const VERSION: u8 = 1;
-/// The version of a stored certificate path that includes the [`Holder`].
+/// The serialization format version of a verified certificate path that also stores the peer's
+/// names and the path's expiry (the [`Holder`]).
 const VERSION_2: u8 = 2;
 /// The maximum number of certificates in a stored certificate path: as many as a peer may send,
 /// plus the same number of configured CAs above them.
@@ -121,7 +122,8 @@ impl CertificatePath {
         self.holder.as_ref()
     }
 
-    /// Removes the [`Holder`], so that the path is stored in version 1, which older releases read.
+    /// Removes the peer's names and the expiry (the [`Holder`]) from this certificate path, so that
+    /// the path is serialized in format version 1, which older releases can read.
     pub fn forget_holder(&mut self) {
         self.holder = None;
     }
@@ -132,15 +134,15 @@ impl CertificatePath {
         (subject.der().len() <= SUBJECT_LEN_MAX).then_some(Self { subject: Some(subject), ..self })
     }
 
-    /// Returns the certificate's subject if that is the name of an EAP-TLS user. Otherwise the
-    /// user's name is a plain name, whatever it looks like.
+    /// Returns the certificate's subject if it serves as the EAP-TLS user's name. With `None`, the
+    /// user name must be treated as plain text, even if it looks like a distinguished name.
     #[must_use]
     pub const fn subject(&self) -> Option<&DistinguishedName> {
         self.subject.as_ref()
     }
 
     /// Serializes the verified certificate path. It takes at most 53 bytes for each typical
-    /// certificate below the root, plus the holder and the subject if there are any.
+    /// certificate below the root, plus the peer's names, expiry and subject if they are recorded.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let version = if self.holder.is_some() { VERSION_2 } else { VERSION };

@@ -121,8 +121,8 @@ pub(crate) struct Ca {
     /// The issuer and serial number by which a CRL would list the certificate; `None` for a root
     /// CA.
     pub(crate) link: Option<Link>,
-    /// Whether a CRL lists this certificate, a configured CA above it, or a certificate for the
-    /// same key that is valid at least as long.
+    /// Whether this configured CA certificate counts as revoked: a CRL lists it, a configured CA
+    /// above it, or another certificate for the same key that expires no earlier.
     pub(crate) is_revoked: bool,
 }
 
@@ -133,8 +133,8 @@ pub struct CaStore {
     pub(crate) cas: Vec<Ca>,
     /// The current CRLs of each configured CA key. Every configured key has an entry.
     bound: BTreeMap<KeyHash, Vec<Arc<Crl>>>,
-    /// For each configured CA key, the other keys that have the same subject in the same `[[ca]]`
-    /// section.
+    /// For each configured CA key, the CA's earlier or later keys: those with the same certificate
+    /// subject in the same `[[ca]]` section.
     other_keys: BTreeMap<KeyHash, BTreeSet<KeyHash>>,
     unbound: Vec<Arc<Crl>>,
     /// The current CRLs that no configured CA has signed. A CRL is superseded only by a CRL with
@@ -143,7 +143,8 @@ pub struct CaStore {
     /// The current CRLs of the intermediate CAs that peers have sent. This is only a cache, and
     /// does not affect any result.
     learned: Mutex<BTreeMap<KeyHash, Vec<Arc<Crl>>>>,
-    /// A copy of this store that also has the downloaded CRLs, if there are any.
+    /// A copy of this store of configured CAs and CRLs with the downloaded CRLs added, or `None` if
+    /// no CRL was downloaded.
     with_downloads: Mutex<Option<Arc<Self>>>,
 }
 
@@ -188,8 +189,8 @@ impl CaStore {
         store
     }
 
-    /// Makes every `Trust` of this store apply these downloaded CRLs, in place of earlier ones.
-    /// Nothing is parsed or verified. Returns the previous CRLs, which are slow to drop.
+    /// Replaces the downloaded CRLs that every connection's `Trust` in this CA store applies.
+    /// Nothing is parsed or verified. Returns the previous CRLs, because dropping them is slow.
     pub fn use_downloads(&self, crls: &[&DownloadedCrl]) -> Option<Arc<Self>> {
         let store = (!crls.is_empty()).then(|| {
             let mut store = Self {
@@ -214,7 +215,8 @@ impl CaStore {
         std::mem::replace(&mut *attached, store)
     }
 
-    /// Returns the copy of this store that also has the downloaded CRLs, if there are any.
+    /// Returns the copy of this CA store to which the downloaded CRLs were added, or `None` if no
+    /// CRL was downloaded.
     pub(crate) fn with_downloads(&self) -> Option<Arc<Self>> {
         self.with_downloads.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -246,9 +248,9 @@ impl CaStore {
         }
     }
 
-    /// Returns whether a CRL lists this certificate. The result depends on the configuration alone,
-    /// so that all cluster members agree: a CRL that no configured CA has signed applies to the
-    /// unconfigured issuer that it names.
+    /// Returns whether a CRL lists this certificate as revoked. The result depends on the
+    /// configuration alone, so that all cluster members agree. If the issuer is not a configured
+    /// CA, the CRLs that name that issuer and that no configured CA has signed apply.
     pub(crate) fn lists(&self, link: &Link) -> bool {
         let lists = |crl: &Arc<Crl>| crl.lists(&link.serial);
         match self.bound.get(&link.issuer) {

@@ -78,14 +78,14 @@ impl Trust {
         &self.store
     }
 
-    /// Returns the store that this connection shares with the others.
+    /// Returns the store of all configured CAs and CRLs, which all IKE connections share.
     #[must_use]
     pub const fn shared_store(&self) -> &Arc<CaStore> {
         &self.store
     }
 
-    /// Returns the same CAs together with the downloaded CRLs, if there are any. Every method that
-    /// depends on CRLs must defer to the result.
+    /// Returns a copy of this set of trusted CAs that also applies the downloaded CRLs, or `None`
+    /// if there are none. Every method that checks CRLs must use that copy if it exists.
     fn with_downloads(&self) -> Option<Self> {
         self.store.with_downloads().map(|store| Self::of(&store, &self.entries))
     }
@@ -306,8 +306,8 @@ impl Trust {
         unknown.map_or_else(|| Ok(CertificatePath::new(links.into_iter(), holder)), Err)
     }
 
-    /// Returns all data that affects the verification of a peer: for each entry of the store,
-    /// whether it is trusted and what it contains.
+    /// Returns all data that affects the verification of a peer: for each `[[ca]]` section, whether
+    /// this connection trusts it, and its certificates, CRLs and CRL options.
     fn contents(&self) -> impl Iterator<Item = (bool, bool, usize, Vec<&[u8]>)> {
         self.store.entries.iter().enumerate().map(|(at, entry)| {
             let certificates = entry.certificates.iter().map(|it| it.der.as_slice());

@@ -15,9 +15,9 @@ const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// The maximum bytes of proposed but uncommitted entries. Further proposals are rejected as busy.
 const UNCOMMITTED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// The highest election rank, which orders the members' Raft election timeouts. During a membership
-/// change both old and new members have ranks, and each full member has two: one when it is healthy
-/// and one when it is not.
+/// The upper limit for a member's rank, its position in the order in which members start Raft
+/// elections. During a membership change both old and new members have ranks, and each member that
+/// is not a witness has two: one when it is healthy and one when it is not.
 pub(crate) const RANK_MAX: u64 = 4 * MEMBERS_MAX as u64;
 
 /// The thresholds for log compaction.
@@ -31,8 +31,8 @@ pub struct Compaction {
     /// The number of compacted entries that stay in memory for slightly lagging followers. Their
     /// size is limited to `bytes`.
     pub retained_entries: u64,
-    /// The time after which a deleted key is gone from every file. A key counts as deleted when its
-    /// SA is deleted or when a log entry containing it is overwritten.
+    /// The time after which a deleted SA key is erased from all Raft log and snapshot files. A key
+    /// counts as deleted when its SA is deleted or when a log entry containing it is overwritten.
     ///
     /// The time is extended to one second per MiB of the last snapshot if that is longer, so that a
     /// large state is not rewritten constantly. It is also the minimum interval between two
@@ -79,8 +79,9 @@ pub struct Config {
     /// A random number chosen at startup. It distinguishes two processes with the same boot
     /// counter.
     pub process: u64,
-    /// An upper bound on the terms that earlier processes of this member can have reached, such as
-    /// the Unix time in seconds at startup. It is 0 if unknown.
+    /// An upper bound on the Raft terms that this member can have reached before it restarted, or 0
+    /// if unknown. Terms never exceed the Unix time in seconds, so that time at startup can be
+    /// used.
     pub term_floor: u64,
     /// The highest feature level that the cluster may reach while this member runs. An upgrade can
     /// be rolled back until the level is raised.

@@ -46,13 +46,15 @@ use holdfast_packet::Nanos;
 use raft::eraftpb::MessageType;
 use std::collections::BTreeMap;
 
-/// The result of checking whether a leader's log holds every sequence number grant ever committed.
+/// The result of checking whether a new Raft leader's log has every committed reservation of ESP
+/// sequence numbers. Disks that were restored from a backup may have lost some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
-    /// The leader's log has every sequence number grant, so the existing Child SA keys can still be
-    /// used.
+    /// The Raft leader's log has every committed reservation of ESP sequence numbers, so the
+    /// existing Child SA keys can still be used.
     Complete,
-    /// The leader's log may lack sequence number grants, so no existing Child SA key may be used.
+    /// The Raft leader's log may lack reservations of ESP sequence numbers, so no existing Child SA
+    /// key may be used, or a nonce could repeat.
     MaybeIncomplete,
     /// Votes that would show whether the leader's log is complete may still arrive. Check again
     /// later.
@@ -63,7 +65,8 @@ pub enum Continuity {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VoteResponses {
     term: u64,
-    /// For each respondent, whether it granted its vote and its process is registered in the log.
+    /// For each member that answered the vote request, whether it voted for this member and the
+    /// Raft log has recorded its current run of the daemon.
     registered: BTreeMap<MemberId, bool>,
     /// The time of the first check in this Raft term of whether the leader's log is complete.
     asked: Option<Nanos>,
@@ -101,8 +104,9 @@ impl Replica {
         }
     }
 
-    /// Checks whether this leader may keep using the existing Child SA keys. While some members run
-    /// a release without this check, the keys stay in use.
+    /// Checks whether this Raft leader's log provably has every reservation of ESP sequence
+    /// numbers, so that the existing Child SA keys stay safe to use. While some members run a
+    /// release without this check, the keys stay in use.
     pub fn continuity(&mut self, now: Nanos) -> Continuity {
         let (term, own) = (self.term(), self.config.id);
         if mutated(Mutation::ContinuityAssumed) {
@@ -142,12 +146,12 @@ impl Replica {
         }
     }
 
-    /// Makes a leader whose term is below `floor` step down and jump to term `floor`. Returns
+    /// Makes a Raft leader whose term is below `floor` step down and jump to term `floor`. Returns
     /// whether it stepped down.
     ///
-    /// The next owner then looks newer to any host, such as a target, that remembers an owner from
-    /// a history that this log has lost. The member waits for a normal election, because a forced
-    /// election could end another leader's lease early.
+    /// Hosts such as targets then see the next owner as newer than any owner that they remember,
+    /// even if this log was rolled back and has lost that owner. The member waits for a normal
+    /// election, because a forced election could end another leader's lease early.
     pub fn skip_terms(&mut self, now: Nanos, floor: u64) -> bool {
         if !self.is_leader() || self.term() >= floor {
             return false;
@@ -159,8 +163,8 @@ impl Replica {
         true
     }
 
-    /// Returns the members whose current process this owner has heard from but not yet registered
-    /// in the log.
+    /// Returns the members whose current run of the daemon this owner has heard from but has not
+    /// yet recorded in the Raft log.
     pub(crate) fn unregistered_processes(&self) -> Vec<(MemberId, ProcessIdentity)> {
         let membership = self.state.membership();
         if membership.level() < level::CONTINUITY || self.state.owner() != Some(self.owner_claim())

@@ -39,8 +39,8 @@ pub(crate) struct Death {
     pub(crate) process: u64,
 }
 
-/// The most recently dead process of each member, remembered while its messages may still be in
-/// flight.
+/// The most recently crashed daemon process of each member, remembered while its Raft messages may
+/// still be in flight.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Deaths {
     known: BTreeMap<MemberId, (u64, Nanos)>,

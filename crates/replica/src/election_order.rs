@@ -52,7 +52,8 @@ impl Replica {
         self.update_election_timeout();
     }
 
-    /// Replaces raft-rs' random election timeout with the timeout of this member's rank.
+    /// Replaces raft-rs' random election timeout with a fixed timeout that follows from this
+    /// member's position in the election order.
     pub(crate) fn update_election_timeout(&mut self) {
         self.election_timed_out &= self.leader().is_none();
         let ticks = self.config.timing.election_ticks_of(self.rank());
@@ -60,9 +61,9 @@ impl Replica {
         raft.set_randomized_election_timeout(usize::try_from(ticks).unwrap_or(usize::MAX));
     }
 
-    /// Returns this member's position in the campaign order: healthy full members, then unhealthy
-    /// full members, then witnesses. Each group is ordered by ID, and the silent leader is left
-    /// out.
+    /// Returns this member's position in the order in which members start Raft elections: healthy
+    /// members, then unhealthy members, then witnesses. Each group is ordered by ID, and the leader
+    /// that would be replaced is left out.
     pub(crate) fn rank(&self) -> u64 {
         // Only a follower knows the leader. After a failed campaign, a member counts everyone.
         let silent = MemberId(self.node.raft.leader_id);
@@ -86,7 +87,8 @@ impl Replica {
         (all_places.saturating_add(places_ahead).saturating_add(before) as u64).min(RANK_MAX)
     }
 
-    /// Returns whether this member may campaign outside a tick. Ticks enforce the same conditions.
+    /// Returns whether this member may start a Raft election now, without waiting for its election
+    /// timer. Elections that the timer starts have the same conditions.
     pub(crate) fn may_campaign(&self, now: Nanos) -> bool {
         now >= self.quarantine_until
             && self.node.raft.promotable()
@@ -100,11 +102,11 @@ impl Replica {
         self.commit_heard > self.node.raft.raft_log.last_index()
     }
 
-    /// Campaigns for the next term if this leader has given up its lease, as after a failed
-    /// transfer. Returns whether it campaigned.
+    /// Starts an election for the next Raft term if this leader has given up its lease, as after a
+    /// failed leadership transfer. Returns whether it did.
     ///
-    /// The campaign overrides promises as a transfer does. This is safe because the only lease that
-    /// the promises could protect was this leader's own.
+    /// As in a transfer, followers vote despite their promise not to vote during a leader's lease.
+    /// This is safe because the only lease that the promises could protect was this leader's own.
     pub(crate) fn reclaim_leadership(&mut self) -> bool {
         let term = self.term();
         let stranded = self.is_leader()

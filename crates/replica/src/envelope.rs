@@ -28,8 +28,8 @@ use zeroize::Zeroizing;
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 44;
 const FLAG_ECHO: u8 = 1;
-/// Set in a vote response if the voter's process is registered in the log. Processes of releases
-/// that do not know this flag are never registered.
+/// A flag in a Raft vote response, set if the log has recorded the voter's current run of the
+/// daemon. Runs of releases that do not know this flag are never recorded.
 const FLAG_REGISTERED: u8 = 2;
 
 /// The protobuf extension field of a Raft message for the sender's `MemberInfo`.
@@ -136,7 +136,8 @@ pub(crate) struct MemberInfo {
     /// Whether the member handles crash reports.
     #[prost(bool, tag = "57")]
     pub(crate) supports_crash_reports: bool,
-    /// Whether the member campaigns in a term in which all members can vote (see `terms`).
+    /// Whether the member, as a Raft candidate, skips the terms in which a restarted member refuses
+    /// to vote because it may have voted in them before (see `terms`).
     #[prost(bool, tag = "58")]
     pub(crate) skips_terms: bool,
 }
@@ -165,10 +166,11 @@ pub(crate) struct Envelope {
     pub(crate) term: u64,
     /// The time at which the Raft message was sent, on the sender's clock.
     pub(crate) sent: Nanos,
-    /// The latest send time among the messages accepted from the receiver, if the receiver is the
-    /// leader.
+    /// In a message to the Raft leader, the send time of the newest message accepted from that
+    /// leader. The leader computes its lease from this echoed time.
     pub(crate) echo: Option<Nanos>,
-    /// In a vote response, whether the sender's current process is registered in the log.
+    /// In a vote response, whether the Raft log has recorded the sender's current run of the
+    /// daemon.
     pub(crate) registered: bool,
     /// The time for which a follower promises not to vote for another leader, in nanoseconds.
     pub(crate) promise_ns: u64,

@@ -7,9 +7,9 @@ use crate::{Config, EntryKind, ReplicaError};
 use holdfast_cluster::Command;
 use raft::{GetEntriesContext, RawNode, Storage};
 
-/// The number of terms to skip. The new term must exceed any that the other members can have
-/// reached, so that a host that remembers their epoch (a target) treats this member's epoch as
-/// newer. One election per millisecond would need 17 minutes to catch up.
+/// The number of Raft terms to skip when an operator forces one member to run without the others.
+/// The new term must exceed any that the others can have reached, so that targets accept this
+/// member as the newer owner. One election per millisecond would need 17 minutes to catch up.
 const TERMS_SKIPPED: u64 = 1 << 20;
 
 /// Makes this member the only member of the cluster, and returns the checkpoint to restart it from.

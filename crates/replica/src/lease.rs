@@ -134,7 +134,8 @@ pub(crate) struct Process {
 struct Heard {
     leader: Process,
     term: u64,
-    /// The latest send time among the leader's accepted messages in that term.
+    /// The send time of the newest message that the follower accepted from the Raft leader in that
+    /// leader's term.
     newest: Nanos,
 }
 
@@ -172,7 +173,8 @@ impl Promise {
         self.until = self.until.max(until);
     }
 
-    /// Returns the send time to echo in a response to `leader` in `term`.
+    /// Returns the send time of the newest message from `leader` in `term`. The follower echoes it
+    /// in responses, so that the leader can compute its lease.
     pub(crate) fn echo(&self, leader: MemberId, term: u64) -> Option<Nanos> {
         let heard = self.heard.filter(|it| it.leader.member == leader && it.term == term);
         heard.map(|heard| heard.newest)
@@ -233,8 +235,8 @@ impl Lease {
         }
     }
 
-    /// Records that a follower echoed the send time `sent` in this term, with a promise that lasts
-    /// `promise_ns`.
+    /// Records, for the leader lease, that a follower acknowledged the message sent at `sent` in
+    /// this term, and promised not to vote for another member for `promise_ns`.
     pub(crate) fn echoed(&mut self, term: u64, follower: MemberId, sent: Nanos, promise_ns: u64) {
         self.enter(term);
         let end = sent.plus_ns(lease_ns(promise_ns));

@@ -26,9 +26,9 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 use raft::{ProgressState, SnapshotStatus};
 use std::collections::BTreeMap;
 
-/// The number of times that another process may replace this one in the log before it counts as a
-/// running duplicate. Delayed messages from the previous process cause this once, or a few times on
-/// a bad network, whereas a cloned machine causes it indefinitely.
+/// The number of times that the Raft log may record another process under this member's ID before
+/// that process counts as a running duplicate. Delayed messages from before a restart cause this
+/// once, or a few times on a bad network, whereas a cloned machine causes it indefinitely.
 const DISPLACED_MAX: u32 = 16;
 
 /// The number of entries by which a learner may lag when it is promoted to voter. This is a few
@@ -107,8 +107,9 @@ impl Replica {
         proposed
     }
 
-    /// Returns the feature level that the cluster will have once the advertised levels take effect,
-    /// or `None` while a member has not advertised its level.
+    /// Returns the feature level that the cluster will reach without an operator's command, given
+    /// the levels that its members support. Returns `None` while a member has not advertised its
+    /// level.
     #[must_use]
     pub fn pending_level(&self) -> Option<u32> {
         let ready = self.level_ready()?;
@@ -233,8 +234,9 @@ impl Replica {
         self.state.configure(entry.index, self.configuration.clone())
     }
 
-    /// Returns whether this process must stop because a duplicate runs under the same member ID, so
-    /// that the log registers the two alternately. The process with the lower number stops.
+    /// Returns whether this daemon must stop because another daemon runs under the same member ID,
+    /// which shows as the Raft log recording the two alternately. The daemon that chose the lower
+    /// random number at startup stops.
     fn has_running_duplicate(&mut self) -> bool {
         let named = self.state.membership().process(self.config.id);
         let is_registered = named == Some(self.process_identity());

@@ -185,7 +185,8 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Merges a later batch into this checkpoint.
+    /// Merges a later batch of Raft log writes into this checkpoint (a snapshot and the entries
+    /// after it).
     ///
     /// A checkpoint supersedes everything that is stored before it is written. If its write is
     /// delayed, it must therefore include the batches that were stored in the meantime.

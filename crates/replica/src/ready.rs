@@ -37,7 +37,8 @@ pub(crate) struct Writes {
 
 struct PendingWrite {
     number: u64,
-    /// The number of the last Ready that is fully stored once this batch is stored.
+    /// The number of the last raft-rs `Ready` that counts as persisted once this write batch is on
+    /// disk.
     ready: u64,
     /// The Raft messages to send once this write batch is on disk.
     held: Vec<Message>,
@@ -75,10 +76,10 @@ impl Writes {
 }
 
 impl Replica {
-    /// Returns the number of the newest pending write batch, and the number up to which no batch is
-    /// pending.
+    /// Returns the number of the newest batch of Raft log writes, and the number up to which all
+    /// batches are on disk, so that a stalled disk can be detected.
     ///
-    /// While a snapshot from the leader is pending, no batch is reported as pending, because
+    /// While a snapshot from the leader is pending, all batches are reported as on disk, because
     /// decoding the snapshot is slow even with a healthy disk.
     #[must_use]
     pub fn write_progress(&self) -> (u64, u64) {
@@ -135,8 +136,8 @@ impl Replica {
         self.apply_all(now, committed);
     }
 
-    /// Handles a Ready that needs no sync. It is complete as soon as the earlier batches are
-    /// stored.
+    /// Handles a raft-rs `Ready` that needs no disk sync. It counts as persisted, and its messages
+    /// are sent, as soon as all earlier write batches are on disk.
     fn hold_or_finish(&mut self, now: Nanos, ready: u64, held: Vec<Message>) {
         if let Some(last) = self.writes.pending.back_mut() {
             last.ready = ready;
@@ -190,8 +191,8 @@ impl Replica {
         Ok(Stored { batch: Some(batch), changes_vote, snapshot })
     }
 
-    /// Restarts the log at a snapshot from the leader. The old state stays until the snapshot is
-    /// decoded.
+    /// Replaces the in-memory Raft log with a snapshot from the leader. The replicated state keeps
+    /// its old contents until the snapshot is decoded.
     fn install_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), ()> {
         let metadata = snapshot.get_metadata();
         let configuration = configuration_from_raft(metadata.get_conf_state());
@@ -431,7 +432,8 @@ impl Replica {
     }
 }
 
-/// Whether an applied entry made key material in earlier entries, or in the snapshot, obsolete.
+/// Returns whether an applied Raft entry deleted an SA or replaced a secret, so that older entries
+/// or the snapshot hold keys that must be erased from disk.
 fn clears_keys(command: &Command, effects: &[Effect]) -> bool {
     let removes =
         |effect: &Effect| matches!(effect, Effect::ChildRemoved(_) | Effect::IkeRemoved(_));

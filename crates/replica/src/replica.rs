@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// merely stalled would step down before it could hear from its followers again.
 const OVERDUE_TICKS_MAX: u64 = 2;
 
-/// The number of election timeouts for which a leader that stepped down does not campaign. This is
-/// long enough for every other rank to try.
+/// The number of election timeouts for which a Raft leader that stepped down starts no election.
+/// This is long enough for every other member to try.
 const ABSTENTION_TIMEOUTS: u64 = 8;
 
 /// The time without progress after which a snapshot that is in transit, or is being stored by its
@@ -102,7 +102,8 @@ pub struct Replica {
     pub(crate) member_infos: BTreeMap<MemberId, MemberInfo>,
     /// Whether members or addresses changed since the last `Output::MembersChanged`.
     pub(crate) members_changed: bool,
-    /// The term and index of this leader's latest automatic membership proposal.
+    /// The Raft term and index of the latest membership entry that this leader proposed on its own,
+    /// without an operator's command.
     pub(crate) membership_proposal: Option<(u64, u64)>,
     /// Whether the current Raft snapshot contains the list of cluster members.
     pub(crate) snapshot_has_members: bool,
@@ -115,12 +116,13 @@ pub struct Replica {
     pub(crate) diverged: bool,
     /// Whether this run of the daemon was recorded in the Raft log at the last check.
     pub(crate) was_registered: bool,
-    /// How often another process with this member's ID replaced this process in the log.
+    /// The number of times that the Raft log recorded another daemon process under this member's ID
+    /// in place of this process, which indicates a duplicate.
     pub(crate) displaced: u32,
     /// The responses to this member's vote request.
     pub(crate) vote_responses: VoteResponses,
-    /// The highest term in which a respondent to the pre-vote cannot vote, because it may have
-    /// voted in that term before.
+    /// The highest Raft term in which any member that answered the pre-vote refuses to vote,
+    /// because it may have voted in that term before it restarted.
     pub(crate) others_forgot_until: u64,
     /// The last term in which this member, as a witness, began a leadership transfer.
     pub(crate) witness_transfer_term: u64,
@@ -296,8 +298,8 @@ impl Replica {
         Ok(envelope)
     }
 
-    /// Returns whether a message must be dropped before raft-rs sees it. This enforces the promise
-    /// not to vote and the boot quarantine.
+    /// Returns whether a message must be dropped before raft-rs sees it. This keeps the member from
+    /// voting while a leader's lease may depend on it, including for a short time after startup.
     fn must_ignore(&self, now: Nanos, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {

@@ -92,9 +92,9 @@ impl LogStore {
         self.data.is_none()
     }
 
-    /// Removes and returns the snapshot's content, unless this member leads and another member is
-    /// waiting for it. The content is as large as all records together, and can be rebuilt from the
-    /// state.
+    /// Removes the Raft snapshot's content from memory and returns it, unless this member is the
+    /// leader and a follower is waiting for it. The content is as large as the whole replicated
+    /// state, and can be rebuilt from that state.
     pub(crate) fn release_snapshot(&mut self, is_leader: bool) -> Option<SnapshotData> {
         self.is_awaited.set(is_leader && self.is_awaited.get());
         if self.is_awaited.get() {

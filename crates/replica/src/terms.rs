@@ -27,8 +27,8 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, StateRole};
 
 impl Replica {
-    /// Returns the last term in which an earlier process of this member may have taken part without
-    /// this process knowing, or 0 if there is none.
+    /// Returns the last Raft term in which this member may have voted before it restarted without
+    /// remembering it (its disk may be a restored backup), or 0 if there is none.
     pub(crate) fn forgotten_until(&self) -> u64 {
         let membership = self.state.membership();
         // Below that feature level, processes are never registered. A new cluster also starts below
@@ -39,8 +39,8 @@ impl Replica {
         if knows || mutated(Mutation::TermUsedAgain) { 0 } else { self.config.term_floor }
     }
 
-    /// Returns whether a request to vote or to campaign concerns a term that this member may have
-    /// forgotten.
+    /// Returns whether a request to vote or to start an election is for a Raft term in which this
+    /// member may already have voted before its disk was restored from a backup.
     pub(crate) fn may_have_forgotten(&self, message: &Message) -> bool {
         let forgotten_until = self.forgotten_until();
         match message.get_msg_type() {
@@ -56,8 +56,8 @@ impl Replica {
         }
     }
 
-    /// Moves a candidate that is about to request votes to a term that no member can have
-    /// forgotten.
+    /// Raises the term of a Raft candidate that is about to request votes above all terms in which
+    /// a restarted member may have cast a vote that it no longer remembers.
     pub(crate) fn campaign_in_unused_term(&mut self) {
         if matches!(self.node.raft.state, StateRole::Follower | StateRole::Leader) {
             // The other members may be registered by the next election.

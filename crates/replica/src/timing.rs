@@ -101,11 +101,12 @@ impl Timing {
         lease_ns(self.promise_ns()).saturating_sub(pause_ns)
     }
 
-    /// Returns the election timeout of a rank, in ticks.
+    /// Returns the Raft election timeout, in ticks, of the member at position `rank` in the
+    /// election order.
     ///
-    /// The lowest rank waits one tick longer than `election_ticks`. Members tick at different
+    /// The first member waits one tick longer than `election_ticks`. Members tick at different
     /// moments, so without that tick half of the others would still be bound by their promise not
-    /// to vote. They would not respond, and the election would have to wait for the next rank.
+    /// to vote. They would not respond, and the election would have to wait for the next member.
     pub(crate) const fn election_ticks_of(&self, rank: u64) -> u64 {
         let first = self.election_ticks.saturating_add(1);
         first.saturating_add(rank.saturating_mul(self.stagger_ticks))

@@ -17,7 +17,8 @@ const RUSH_US: u64 = 200;
 const LOGIN_MS: u64 = 100;
 
 impl Run<'_> {
-    /// Returns the member that a fault affects, and records it for `undo`.
+    /// Returns the member that a simulated fault affects, and remembers it so that `undo` can
+    /// revert the fault on the same member.
     fn victim(&mut self, fault: &Fault) -> Option<MemberId> {
         let id = match &fault.action {
             Action::Kill(id)

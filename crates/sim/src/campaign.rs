@@ -43,7 +43,8 @@ pub struct Report {
     pub takeovers: u64,
     /// The failover outages in simulated time, as defined in the crate documentation.
     pub outages: Vec<Outage>,
-    /// The total amount of work that the checks of services and access rules have done.
+    /// The totals, over all simulation runs, of the cases that the checks of load balancing and
+    /// access rules have covered.
     pub services: ServiceCounts,
 }
 

@@ -17,11 +17,12 @@ use holdfast_member::{OperatorReply, OperatorRequest, RequestedSettings, Setting
 /// The interval at which the simulator polls the progress of a configuration change.
 const LOOK_MS: u64 = 10;
 
-/// The number of the first configuration change after all simulated faults are healed, which is
-/// above the number of any fault.
+/// The ID of the first configuration change that the simulator makes after all faults are healed.
+/// Earlier changes use their fault's number as their ID, which is always lower.
 const LAST_CHANGES: usize = 1_000;
 
-/// The number of the change that sets up a plan's services, which no fault has either.
+/// The ID of the configuration change that creates a simulation's initial load-balancing services.
+/// It differs from all fault numbers, which other changes use as IDs.
 const FIRST_SETTINGS: usize = LAST_CHANGES - 1;
 
 /// The highest load-balancing weight that a simulated configuration change gives a target.
@@ -32,18 +33,19 @@ const WEIGHTS: usize = 90;
 pub enum Change {
     /// A configuration change that sets the weight of a target.
     Weight,
-    /// A configuration change that sets the weight of a target, on trial for one second and never
-    /// confirmed.
+    /// A configuration change that sets the weight of a target and is rolled back after one second,
+    /// because the operator never confirms it.
     Trial,
-    /// A configuration change that widens the network for the peers' clients, of this prefix
-    /// length.
+    /// A configuration change that widens the peers' allowed inner network to 10.0.0.0 with this
+    /// prefix length.
     Network(u8),
     /// A configuration change that the given member rejects.
     Unusable(MemberId),
 }
 
 impl Change {
-    /// Builds the operator's request. Its note contains `number`, which makes each request unique.
+    /// Builds the operator's request for this configuration change. The request's comment contains
+    /// `number`, which makes each request unique.
     fn wish(self, number: usize) -> SettingsRequest {
         let (name, text) = match self {
             Self::Weight | Self::Trial => {
@@ -106,8 +108,9 @@ impl Run<'_> {
         self.changes.asked.push((owner, question, number));
     }
 
-    /// Gives the cluster the plan's first services, if it has any, and waits until the owner shares
-    /// its flows with the standbys. Returns false if the settings do not take effect.
+    /// Configures the simulation's initial load-balancing services, if it has any, and waits until
+    /// the owner replicates its flows to the standbys. Returns false if the settings do not take
+    /// effect.
     pub(crate) fn set_up_services(&mut self, limit_ms: u64) -> bool {
         if !self.plan.setup.services {
             return true;
@@ -135,8 +138,8 @@ impl Run<'_> {
         });
     }
 
-    /// Waits until the members' files have become the cluster-wide configuration, if the plan uses
-    /// one. Returns false on a timeout.
+    /// Waits until the simulated members' local configuration files have become the first
+    /// cluster-wide configuration, if the simulation uses one. Returns false on a timeout.
     pub(crate) fn wait_for_first_revision(&mut self, limit_ms: u64) -> bool {
         let is_shared = self.plan.setup.shared_settings;
         !is_shared || self.world.run_until(limit_ms, |world| world.revision().is_some()).is_some()

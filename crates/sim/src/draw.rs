@@ -19,8 +19,8 @@ pub(crate) struct FaultGenerator {
     pub(crate) random: Prng,
     pub(crate) members: u64,
     pub(crate) peers: u64,
-    /// The time at which random faults may begin. If it is not 0, the owner of the undisturbed
-    /// cluster is killed before it.
+    /// The simulation time at which random faults may begin. If it is not 0, the owner is killed
+    /// once before that time, while the cluster has no other fault.
     pub(crate) start_us: u64,
 }
 

@@ -23,8 +23,8 @@ const TIMEOUT_MS: u64 = 3_000;
 pub enum Drill {
     /// A simulator scenario in which a port, link or disk has a lasting partial failure.
     Partial(PartialFailure),
-    /// The network splits at the moment when only the leader knows that a joint configuration is
-    /// committed.
+    /// A simulator scenario in which the network splits during a Raft membership change, when only
+    /// the leader knows that the joint configuration is committed.
     SplitWhileJoint,
     /// A simulator scenario in which a crash report arrives after a new process of the same member
     /// has become the owner.
@@ -32,13 +32,14 @@ pub enum Drill {
     /// A simulator scenario in which a new owner is asked to hand over while its workers are still
     /// loading SAs.
     HandoverWhileLoading,
-    /// A simulator scenario in which a member requests votes at about the time when the voters'
-    /// lease promises to the owner expire or are lost.
+    /// A simulator scenario in which a member requests Raft votes at about the time when the
+    /// voters' promises not to vote, on which the owner's lease rests, expire or are lost.
     VoteWhilePromised,
     /// A voter's disk is restored to before its last vote, and a member that missed that election
     /// becomes a candidate.
     ForgottenVote,
-    /// A simulator scenario in which an owner that is cut off uses up its last sequence numbers.
+    /// A simulator scenario in which an owner that is partitioned from the other members uses up
+    /// its reserved ESP sequence numbers.
     LastNumbers,
     /// A simulator scenario in which an owner dies while its own IKE request has no answer.
     UnansweredRequest,

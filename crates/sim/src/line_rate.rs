@@ -19,32 +19,34 @@ use row::Tally;
 /// The times that the simulated disks take to sync in the line-rate scenarios, in microseconds.
 pub const DISKS_US: [u64; 4] = [500, 2_000, 10_000, 25_000];
 
-/// The controller's time for a worker's request, for passing the committed grant back, and for
-/// installing an SA.
+/// The control thread's simulated CPU time for handling a worker's request, for passing a committed
+/// sequence number reservation to the worker, and for installing an SA.
 const EVENT_NS: u64 = 1_000;
 const GRANT_NS: u64 = 1_000;
 const INSTALL_US: u64 = 1;
 
-/// The packet rate of the single simulated tunnel in each direction, and the frames that represent
-/// it.
+/// The packet rate in each direction of the single-tunnel simulation, and the size and interval of
+/// the simulated frames that each stand for many of its packets.
 const TUNNEL_PPS: u64 = 10_000_000;
 const TUNNEL_FRAME_PACKETS: u16 = 500;
 const TUNNEL_INTERVAL_US: u64 = TUNNEL_FRAME_PACKETS as u64 * 1_000_000 / TUNNEL_PPS;
 
-/// The frame interval of a tunnel that is used only for measurement.
+/// The interval between the frames of a lightly loaded simulated tunnel that serves to measure
+/// outages.
 const PROBE_INTERVAL_US: u64 = 1_000;
 
 /// The packets per second of each of many SAs, in each direction.
 const SA_PPS: u64 = 1_000;
 
-/// The tunnels that IKE negotiates beside many SAs. They are rekeyed, and they measure the outage.
+/// The number of peers that negotiate real IKE tunnels in the simulation with many generated SAs.
+/// Their tunnels are used to test rekeys and to measure the outage.
 const WATCHED_PEERS: u8 = 8;
 
-/// The time after which rate meters have forgotten earlier traffic.
+/// The idle time after which the cluster's packet rate estimates no longer reflect earlier traffic.
 const IDLE_MS: u64 = 1_500;
 
-/// The time in which the last packets arrive after the traffic stops. No packet waits longer for a
-/// horizon.
+/// The time in which the last packets arrive after the simulated traffic stops. No inbound packet
+/// is queued longer while it waits for its SA's sequence number limit to be raised.
 const DRAIN_MS: u64 = 150;
 
 /// The timeout for any step of a simulated line-rate scenario.
@@ -66,13 +68,15 @@ pub enum OneTunnel {
     RekeyByCluster,
     /// A line-rate scenario in which an operator requests a switchover.
     Switchover,
-    /// The traffic starts from idle, and an operator moves the ownership. The outbound packets are
-    /// not answers here, so they also go on while the inbound ones wait.
+    /// A line-rate scenario in which the traffic starts from idle and an operator requests a
+    /// switchover. The outbound packets are not replies, so they keep coming while the inbound
+    /// packets are queued.
     TwoWaySwitchover,
-    /// The traffic starts at its full rate on the SA that replaced the one of a killed owner.
+    /// A line-rate scenario in which the owner is killed, the new owner rekeys the SA, and the
+    /// traffic then starts at its full rate.
     IdleAfterFailover,
-    /// The traffic starts at its full rate on the SA of a killed owner, which the `strict` policy
-    /// keeps.
+    /// A line-rate scenario in which the owner is killed, the new owner keeps the SA without a
+    /// rekey (the `strict` policy), and the traffic then starts at its full rate.
     IdleAfterStrictFailover,
     /// The owner is killed, and the outage is compared with an idle cluster's.
     Kill,
@@ -169,8 +173,8 @@ impl ManySas {
     pub const FULL: Self =
         Self { sas: 100_000, workers: 32, frame_packets: 16, ramp_ms: 1_000, steady_ms: 600 };
 
-    /// Runs the ramp, steady traffic with rekeys, a switchover and a kill in one cluster, and
-    /// reports a row after each.
+    /// Simulates four phases in one cluster with many SAs: rising traffic, steady traffic with
+    /// rekeys, a switchover and a crash of the owner. Reports a result row after each phase.
     pub fn run(self, disk_us: u64, mut report: impl FnMut(Row)) {
         if let Err(fault) = self.run_phases(disk_us, &mut report) {
             report(Row { faults: vec![fault], ..self.row("not completed", disk_us) });
@@ -223,8 +227,8 @@ impl ManySas {
     }
 }
 
-/// Returns the time that several Raft commits and several raises of an inbound sequence number
-/// limit take.
+/// Returns the time that a simulated tunnel needs to reach a steady state: enough for several Raft
+/// commits and several increases of its inbound sequence number limit.
 const fn settle_ms(disk_us: u64) -> u64 {
     disk_us / 125 + 80
 }

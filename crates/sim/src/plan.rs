@@ -25,15 +25,15 @@ const CALM_US: u64 = 300_000;
 /// The maximum time to install an SA in a worker, which is one heartbeat interval.
 const LOAD_US_MAX: u64 = 5_000;
 
-/// The salt that selects the plans with crash monitors. It is chosen so that the seeds named in
-/// regression tests are not selected and still reproduce their scenarios.
+/// The value that is mixed into a simulation seed to decide whether the run has crash monitors. It
+/// is chosen so that the seeds in regression tests get none and still reproduce their scenarios.
 const GUARDIANS: u64 = 0x6775_6172_6400_113e;
 
 /// The number of messages in the longest login, which is the password login.
 const LOGIN_MESSAGES: u64 = 14;
 
-/// The minimum number of peers in plans with slow SA installation, so that loading takes at least
-/// as long as an election.
+/// The minimum number of peers in simulations with slow SA installation, so that a new owner needs
+/// at least as long to install all SAs as an election takes.
 const LOAD_PEERS_MIN: u8 = 3;
 
 /// A simulated fault, or an action of an operator or a peer.
@@ -138,7 +138,7 @@ pub enum Action {
     NewFlows,
     /// These targets fail the health check of the service `echo` for a while.
     FailChecks(Vec<u8>),
-    /// A member does not finish parsing the active revision for a while.
+    /// A simulated member takes a long time to parse the current cluster-wide configuration.
     StallParser(MemberId),
 }
 
@@ -381,8 +381,8 @@ fn more_children(seed: u64, start_us: u64) -> Vec<Fault> {
     (0..count).map(&mut draw).collect()
 }
 
-/// Returns changes to the cluster-wide configuration for one plan in four. They are numbered from
-/// `last`, so they do not change the numbers of other faults.
+/// Returns changes to the cluster-wide configuration for one simulation in four. They are added as
+/// faults numbered from `last`, so that the other faults keep their numbers.
 fn changes(setup: &Setup, start_us: u64, last: usize) -> Vec<Fault> {
     let mut random = Prng::new(setup.seed ^ 0x696e_2066_6f72_6365);
     if !random.chance(250) {

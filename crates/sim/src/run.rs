@@ -23,7 +23,8 @@ const CONNECT_MS: u64 = 3_000;
 /// election.
 pub const LIVENESS_MS: u64 = 8_000;
 
-/// The request interval of peers whose sequence numbers must advance past the replay horizon.
+/// The request interval of simulated peers whose ESP sequence numbers must climb past the limit up
+/// to which a new owner drops packets as possible replays.
 const COUNTING_US: u64 = 1_000;
 
 /// The peers' dead peer timeout in plans where only the peer can detect the problem: its NAT ports

@@ -12,7 +12,8 @@ use holdfast_packet::testing::Prng;
 
 /// The number of simulation plans per thousand that get no scripted series of faults.
 const PLAIN_PER_MILLE: u64 = 200;
-/// One in this many plans isolates its owners while their sequence numbers run low.
+/// One in this many simulation runs partitions its owners from the other members while their
+/// reserved ESP sequence numbers run low.
 const CUT_OFF_EVERY: u64 = 25;
 /// One in this many plans makes voters lose their recorded votes.
 const FORGETTING_EVERY: u64 = 25;
@@ -65,7 +66,8 @@ struct Series {
     random: Prng,
     members: u64,
     peers: usize,
-    /// The duration of a voter's promise not to vote. The faults are timed relative to it.
+    /// The time for which a Raft follower promises its leader not to vote for another member. The
+    /// simulated faults are timed relative to it.
     promise_us: u64,
     /// The start time of the next round in a series of simulated faults.
     at_us: u64,
@@ -90,8 +92,8 @@ impl Series {
         low + self.random.below(high - low)
     }
 
-    /// Partitions a member from the owner so that it requests votes, just as the other voters
-    /// restart and lose their promises.
+    /// Partitions a member from the owner so that it requests Raft votes, just as the other voters
+    /// restart and forget that they promised the owner not to vote.
     fn forgotten_promises(&mut self) {
         let promise_us = self.promise_us;
         // The log must be idle, or the partitioned member would fall behind and could not be
@@ -150,8 +152,8 @@ impl Series {
         }
     }
 
-    /// Stalls all disks while peers use up the granted sequence numbers, then kills the owner and
-    /// replays all packets to its successor.
+    /// Stalls all disks while peers' traffic uses up the reserved ESP sequence numbers, then kills
+    /// the owner and replays all packets to its successor.
     fn exhausted_grants(&mut self) {
         for _ in 0..4 {
             self.each_peer(0, 70_000, Action::Rush);
@@ -166,8 +168,8 @@ impl Series {
         }
     }
 
-    /// Isolates the owner while it requests sequence numbers, so that its successor does not know
-    /// of the request.
+    /// Partitions the owner from the other members while it reserves more ESP sequence numbers, so
+    /// that its successor does not know of the reservation.
     fn cut_off(&mut self) {
         for _ in 0..4 {
             self.each_peer(0, 90_000, Action::Rush);

@@ -10,18 +10,19 @@ use holdfast_packet::testing::Prng;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The salt that selects the plans with services. It is chosen so that the seeds that tests named
-/// earlier are not selected and still reproduce their scenarios.
+/// The value that is mixed into a simulation seed to decide whether the run has load-balancing
+/// services. It is chosen so that the seeds in older regression tests get none and still reproduce
+/// their scenarios.
 const SALT: u64 = 0x7365_7276_6900_5ee9;
 
 /// The number of plans per thousand that get services.
 const PER_MILLE: u64 = 200;
 
-/// The users of the first and the third peer.
+/// The login names of the first and the third simulated peer.
 const USERS: [&str; 2] = ["user10", "user12"];
 
-/// The time for which a cluster is left alone before and after a change that its standbys must
-/// learn.
+/// The fault-free time before and after a simulated change of the load-balancing services, which
+/// lets the standbys learn each flow's target.
 const LEARNING_US: u64 = 120_000;
 
 /// The services, access rules and groups of a simulated cluster, as settings. `None` removes a
@@ -37,7 +38,8 @@ impl fmt::Debug for Settings {
     }
 }
 
-/// Gives one plan in five services and their changes. The plan's other faults keep their numbers.
+/// Adds load-balancing services, and configuration changes to them, to one simulation plan in five.
+/// The plan's other faults keep their numbers.
 pub(crate) fn add_services(plan: &mut Plan, start_us: u64) {
     let mut random = Prng::new(plan.seed ^ SALT);
     // Diverged files cannot become a cluster-wide configuration.
@@ -102,8 +104,8 @@ impl Draw<'_> {
         self.set("reversed", None);
     }
 
-    /// Draws a service's targets, and sometimes its ports and its affinity. The last target is never
-    /// listed, so the default service always has one.
+    /// Randomly chooses a service's targets, and sometimes its ports and its affinity. The last
+    /// target is never chosen, so that it remains for traffic that matches no named service.
     fn service(&mut self, name: &str, ports: &[&str]) {
         let name = format!("service.{name}");
         let drawn =
@@ -121,7 +123,8 @@ impl Draw<'_> {
         self.set(&name, Some(text));
     }
 
-    /// Adds, changes or removes the second service. No rule may name a service that is removed.
+    /// Randomly adds, changes or removes the load-balancing service `other`. Removing the service
+    /// also removes it from all access rules, which must not name a missing service.
     fn other_service(&mut self) {
         if self.random.chance(700) {
             return self.service("other", &["9", "9>8009", "11"]);
@@ -170,7 +173,8 @@ impl Draw<'_> {
         }
     }
 
-    /// Adds a change, and new flows soon after it.
+    /// Schedules a random configuration change at `at_us`, and makes the simulated clients open new
+    /// flows soon after it.
     fn change(&mut self, at_us: u64) {
         (0..self.random.between(1, 3)).for_each(|_| self.edit());
         self.add(at_us, 0, Action::Set(self.settings.clone()));
@@ -215,8 +219,8 @@ impl Draw<'_> {
         }
     }
 
-    /// Edits a connection's rules for the change at `at_us`, and moves the ownership before any
-    /// member has parsed that change.
+    /// Edits a connection's access rules in the configuration change at `at_us`, and schedules a
+    /// failover before any member has parsed that change.
     fn unparsed_failover(&mut self, at_us: u64) {
         self.rules("peers");
         let lasts_us = self.random.between(100_000, 300_000);

@@ -168,7 +168,8 @@ pub struct World {
     recording: bool,
     recorded: Vec<Vec<u8>>,
     checks: Checks,
-    /// The checks of services and access rules, if the setup has services.
+    /// The checker of load balancing and access rules, if the simulation has load-balancing
+    /// services.
     watch: Option<Watch>,
     steps: u64,
     livelock: LivelockDetector,

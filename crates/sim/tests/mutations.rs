@@ -17,8 +17,8 @@ use holdfast_sim::{Mutation, Plan, run};
 /// The number of simulation seeds within which each injected bug (mutation) must be detected.
 const SEEDS: u64 = 500;
 
-/// Returns the first seed that fails under `mutation` with a failure that `wanted` accepts, and
-/// that failure. Tries `known` first.
+/// Runs simulation seeds with the injected bug `mutation`, starting with the seed `known`. Returns
+/// the first seed whose first failure `wanted` accepts, and that failure.
 fn first_failure(
     mutation: Mutation,
     known: u64,
@@ -33,7 +33,8 @@ fn first_failure(
     })
 }
 
-/// Asserts that `mutation` is detected, and that the first failure matches an entry of `expected`.
+/// Asserts that the simulator detects the injected bug `mutation`, and that the first failure
+/// matches an entry of `expected`.
 fn assert_detected(mutation: Mutation, known: u64, expected: &[&str]) {
     let Some((seed, failure)) = first_failure(mutation, known, |_| true) else {
         panic!("{mutation:?} went unnoticed over {SEEDS} seeds")
@@ -43,8 +44,8 @@ fn assert_detected(mutation: Mutation, known: u64, expected: &[&str]) {
     assert!(is_known, "seed {seed}: {failure}, not one of {expected:?}");
 }
 
-/// Asserts that, for some seed, the check `expected` is the first to detect `mutation`, although
-/// another check usually fires earlier.
+/// Asserts that, for some simulation seed, the check `expected` is the first to detect the injected
+/// bug `mutation`, although another check usually fires earlier.
 fn assert_detected_as(mutation: Mutation, known: u64, expected: &str) {
     match first_failure(mutation, known, |failure| failure.contains(expected)) {
         Some((seed, failure)) => println!("{mutation:?}: seed {seed}: {failure}"),

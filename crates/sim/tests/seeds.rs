@@ -68,8 +68,9 @@ fn a_replaced_ike_sa_is_deleted_at_the_peer_unless_initial_contact_was_sent() {
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
 
-/// Regression test for the simulator's final state comparison: the run ended before a restarted
-/// member had heard of the new history, which had the same length as its own.
+/// Regression test for the simulator's final comparison of the members' states: after a disk
+/// rollback, the run ended before a restarted member had learned of the new Raft log, which had the
+/// same length as its own.
 #[test]
 fn simulator_compares_member_states_only_after_recovery_from_a_disk_rollback() {
     let outcome = run(&Plan::new(43_001_257).keep(&[13, 14, 15, 16, 17]));

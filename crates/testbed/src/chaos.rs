@@ -543,8 +543,8 @@ impl Round {
         Ok(())
     }
 
-    /// Replays an even sample of the ESP packets recorded around the fault, including the newest
-    /// packet.
+    /// Replays an evenly spaced sample of the ESP packets that were captured around an injected
+    /// fault, including the newest packet, to test replay protection.
     fn replay(&self, client_capture: &ClientCapture) -> Result<u64, TestbedError> {
         let received = client_capture.messages(Kind::Esp)?;
         let step = received.len().div_ceil(REPLAYS_MAX).max(1);

@@ -332,7 +332,8 @@ impl Trial<'_> {
         self.cluster.run_cli(owner, &["connection", "start", settings::RESPONDER]).map(drop)
     }
 
-    /// Checks that a client that sent no IDr saw the gateway's address as the gateway's identity.
+    /// Checks that the gateway identified itself by its IP address to a VPN client that requested
+    /// no particular responder identity (IDr).
     fn expect_identity(&self, profile: &Profile) -> Result<(), TestbedError> {
         // A client that is the responder logs the same line.
         let expected = format!("authentication of '{COMMON}' with ");

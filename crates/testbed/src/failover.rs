@@ -37,12 +37,13 @@ use std::time::Duration;
 use strongswan::{FailoverMethod, Gateways};
 use vrrp::Keepalived;
 
-/// The number of Holdfast kills per measurement of a slow baseline, whose failover takes seconds.
+/// The number of Holdfast failovers that the benchmark measures for each strongSwan failover.
+/// strongSwan is measured less often because its failover takes seconds.
 const KILLS_PER_SLOW_BASELINE: usize = 8;
 /// The length of the failure-free period that measures gaps caused by the machine itself.
 const QUIET: Duration = Duration::from_secs(5);
-/// The number of SAs from which the failover benchmark runs only a tenth of its rounds, because
-/// each restart is slow.
+/// The SA count at or above which the failover benchmark runs only a tenth of its rounds, because a
+/// member with that many SAs restarts slowly.
 const MANY_SAS: u32 = 10_000;
 /// The minimum number of failover rounds when the rounds are reduced because there are many SAs.
 const ROUNDS_MIN: usize = 5;
@@ -63,8 +64,8 @@ pub struct FailoverOptions {
     pub handovers: usize,
     /// The numbers of Child SA pairs to measure with, in ascending order.
     pub sas: Vec<u32>,
-    /// Whether each kill is followed by another kill with a guardian (crash monitor) for every
-    /// member.
+    /// Whether the benchmark follows each kill of the owner with a second kill, during which every
+    /// member runs a guardian (crash monitor).
     pub guardians: bool,
     /// A shell command that kills the owner, given its process ID as `$1`. `None` means SIGKILL.
     pub kill_command: Option<String>,

@@ -21,8 +21,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of the HTTP response headers that the test client accepts.
 const HEAD_LIMIT_BYTES: usize = 8192;
-/// The interval within which the progress records of a download are merged, to keep the log of a
-/// long download small.
+/// The minimum time between two entries in a download's log of received bytes. Closer entries are
+/// merged, to keep the log of a long download small.
 const RECORD_INTERVAL_NS: u64 = 1_000_000;
 
 /// The maximum number of connections opened to reach a specific target. With four targets, each has
@@ -201,8 +201,9 @@ fn read_body(
     Err(io::Error::new(ErrorKind::UnexpectedEof, format!("ended after {total} bytes")))
 }
 
-/// Adds a progress record, or updates the newest record if it is less than a millisecond old. An
-/// updated record keeps its timestamp, so that merging does not distort the stall before it.
+/// Appends the byte count `total` to a download's progress log, or updates the newest entry if that
+/// is less than a millisecond old. An updated entry keeps its timestamp, so that a stall before it
+/// keeps its measured length.
 fn record(progress: &mut Vec<(Timestamp, u64)>, at: Timestamp, total: u64) {
     match progress.last_mut() {
         Some((since, bytes)) if at.0 - since.0.min(at.0) < RECORD_INTERVAL_NS => *bytes = total,

@@ -41,7 +41,8 @@ const ESP_MODULES: &str = "xfrm_user esp4 esp6 gcm ccm ctr seqiv echainiv authen
 const CLIENT_MODULES: &str = "af_key tun overlay";
 /// The host-side TAP device that leads to the outside network.
 const TAP: &str = "guest";
-/// The name of the interface for controlling charon, and its host and guest addresses.
+/// The name of the network interface through which the testbed controls strongSwan in a virtual
+/// machine, and the addresses of the interface's host and guest ends.
 const CONTROL: &str = "control";
 const CONTROL_ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 98, 0, 1), Ipv4Addr::new(10, 98, 0, 2)];
 /// The timeout for each step of a test with a VPN client, long enough for a busy machine.

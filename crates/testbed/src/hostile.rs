@@ -46,8 +46,9 @@ const SNAP_BYTES: &str = "2048";
 const BUFFER_KIB: &str = "16384";
 const INSIDE_HOST_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x02];
 const OUTSIDE_HOST_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x03, 0x01, 0x01];
-/// The pause after each packet. It limits the rate to a few thousand packets per second, so that no
-/// packet is lost in a full ring before it is counted.
+/// The pause after each packet that the unauthenticated test host sends. It limits the rate to a
+/// few thousand packets per second, so that the gateway counts every packet and loses none in a
+/// full ring.
 const PACE: Duration = Duration::from_micros(250);
 
 /// An unauthenticated host on the outside network, which is removed on drop.

@@ -10,8 +10,8 @@ use serde::Serialize;
 
 /// The share of frames that a lossy link drops in each direction.
 const LOSS_PERCENT: u8 = 50;
-/// The parameters of a slow link. Heartbeats alone need more than this rate, so the queue stays
-/// full.
+/// The `tc` token bucket parameters that simulate a slow link. The members' heartbeats alone exceed
+/// this rate, so the link's queue stays full.
 const SLOW_QUEUE: [&str; 7] = ["tbf", "rate", "64kbit", "burst", "2kb", "latency", "400ms"];
 
 /// One of a cluster member's network links: outside, inside or management.
@@ -54,8 +54,8 @@ impl Link {
         format!("m{member}-{suffix}")
     }
 
-    /// Returns the length above which a frame counts as large. Members rarely send each other
-    /// full-size frames.
+    /// Returns the length above which the fault that drops large frames drops a frame on this link.
+    /// It is lower on the management link, because members rarely send each other full-size frames.
     fn large_bytes(self) -> u16 {
         if self == Self::Management { 300 } else { 1_000 }
     }

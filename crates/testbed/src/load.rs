@@ -38,10 +38,11 @@ const RECOVERED_ANSWERS: u64 = 100;
 /// The time without arriving packets after which the load test assumes that none are still in
 /// flight.
 const SILENCE: Duration = Duration::from_millis(300);
-/// A host on the inside network that routes the generator's packets on behalf of the targets.
+/// The address of the inside host that sends the load test's generated traffic towards the VPN
+/// client, in place of the targets (backend servers).
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
 const ROUTER_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x01, 0x50, 0x02];
-/// The UDP port of the service: discard.
+/// The UDP port of the service in the load test's generated packets: 9, the discard port.
 const SERVICE_PORT: u16 = 9;
 
 /// The direction of the generated traffic.

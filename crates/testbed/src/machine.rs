@@ -26,15 +26,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The emulator, and the firmware of Debian's package `ovmf`.
+/// The QEMU program, and the path of the UEFI firmware from Debian's package `ovmf`.
 const EMULATOR: &str = "qemu-system-x86_64";
 const FIRMWARE: &str = "/usr/share/ovmf/OVMF.fd";
 /// The size of the virtual machine's disk. Like a real disk, the disk is larger than the image.
 const DISK: &str = "8G";
 /// The size of the second disk, which is used to transfer files.
 const TRANSFER_DISK: &str = "512M";
-/// Kernel options for emulation. CPU mitigations only slow an emulated CPU down, the clock is the
-/// host's, and with half a core a busy member can miss its watchdog deadline.
+/// The kernel options of the emulated machine. They disable CPU mitigations, which only slow an
+/// emulated CPU down, trust the TSC, which is the host's, and disable systemd's watchdogs, whose
+/// deadline a busy member can miss on half a host core.
 const KERNEL: &str = "mitigations=off tsc=reliable systemd.service_watchdogs=no";
 /// The PCI slot of the management NIC.
 const MANAGEMENT_SLOT: u8 = 2;

@@ -167,7 +167,7 @@ impl Status {
     }
 
     /// Returns whether every member other than witnesses reports itself as healthy: its links are
-    /// up, its workers are polling, and it has prepared every SA.
+    /// up, its workers are polling, and it has prepared every replicated SA for a failover.
     pub fn all_healthy(&self) -> bool {
         let members = self.0.pointer("/cluster/members").and_then(Value::as_array);
         let text =
@@ -178,8 +178,8 @@ impl Status {
         })
     }
 
-    /// Returns whether the status is not OK because of a present problem that names `member`.
-    /// Earlier losses do not count.
+    /// Returns whether this `holdfast status` output is not OK and lists a current problem that
+    /// names `member`. Reports that a member was lost in the past do not count.
     pub fn names_as_faulty(&self, member: u8) -> bool {
         let problems = self.0.get("problems").and_then(Value::as_array).into_iter().flatten();
         let texts = problems.filter_map(|problem| problem.get("what")?.as_str());
@@ -340,8 +340,8 @@ impl Cluster {
         })
     }
 
-    /// Returns how many members the guardian of member `number` could notify if that member died
-    /// now. The owner's guardian knows all members.
+    /// Returns the number of members to which the guardian (crash monitor) of member `number` is
+    /// connected, and could therefore report a crash now. The owner's guardian knows all members.
     fn reached_by_guardian(&self, number: u8) -> usize {
         let text = fs::read_to_string(self.guardian_log(number)).unwrap_or_default();
         let of_last = text.rsplit_once("event=\"watching\"").map(|(_, behind)| behind);

@@ -10,7 +10,7 @@ use std::fmt::Write;
 /// The number of Child SAs per client, and so the number of rekeys allowed per client after each
 /// kill.
 const CHILD_SAS: u64 = 1;
-/// The minimum download size for a full demo run.
+/// The minimum number of bytes that a full run of the failover demo downloads through the tunnel.
 pub const DOWNLOAD_MIN_BYTES: u64 = 256 << 20;
 /// The number of short HTTP connections through the tunnel that must succeed in the demo.
 pub const CONNECTIONS_MIN: u64 = 300;
@@ -57,8 +57,8 @@ pub struct Report {
     /// ESP frames that were captured twice from the same sender with identical bytes. These do not
     /// count toward `duplicate_spi_seq` or `duplicate_spi_iv`.
     pub repeated_frames: u64,
-    /// The first few duplicates and repeated frames, with times, senders and missing neighbouring
-    /// sequence numbers.
+    /// Details of the first few ESP packets that repeated a sequence number, an IV or a whole
+    /// frame: their times, their senders and the nearby sequence numbers that were never captured.
     pub repeats: Vec<RepeatDetails>,
     /// Packets sent in cleartext on the outside network instead of through the tunnel.
     pub clear_packets_outside: u64,

@@ -235,8 +235,8 @@ struct Peers {
     /// Child SAs created by the gateway's rekeys. A peer sends with its new SA once the gateway has
     /// deleted the old SA.
     successors: HashMap<usize, Box<ChildSaParameters>>,
-    /// The peers whose own rekey is in progress, and the number of such rekeys that finished since
-    /// the last check.
+    /// The emulated peers that have initiated a rekey that is still in progress, and the number of
+    /// such rekeys that have finished but are not yet counted in the shared progress.
     rekeying: BTreeSet<usize>,
     rekeyed: usize,
     ike: UdpSocket,

@@ -88,8 +88,8 @@ pub struct OutsideAnalysis {
     pub esp_of_member: BTreeMap<u8, Vec<Timestamp>>,
     /// The number of ESP packets that clients sent.
     pub esp_of_client: u64,
-    /// Frames that one member forwarded to another during a switchover. They originate elsewhere
-    /// and were already captured once.
+    /// The number of frames that one member forwarded to another during a switchover. The analysis
+    /// skips them, because they were already captured at their original sender.
     pub forwarded: u64,
     /// The total number of captured frames.
     pub frames: u64,

@@ -25,9 +25,10 @@ impl Port<Stopped> {
 }
 
 impl OpenDevice {
-    /// Asks a started device for the frames that `filters` name, and for all others if
-    /// `promiscuous` is set. Returns the refusals. A driver that lacks a call is not reported,
-    /// because virtual devices receive everything anyway.
+    /// Configures a started NIC to receive frames for the MAC addresses in `filters`, and all other
+    /// frames if `promiscuous` is set. Returns an error for each setting that the driver refused.
+    /// An unimplemented driver call is not reported, because virtual devices receive everything
+    /// anyway.
     pub(super) fn receive(&self, filters: &MacFilters, promiscuous: bool) -> Vec<DpdkError> {
         // The list comes first, because bnxt leaves all-multicast mode when it gets one.
         let list = self.set_multicast_list(&filters.multicast);

@@ -113,8 +113,8 @@ struct Packets {
 }
 
 impl Packets {
-    /// Creates a template for each SA. For decryption, `seal` encrypts the template as a peer with
-    /// the given key index would.
+    /// Creates the cipher benchmark's buffers and one input packet for each SA. For a decryption
+    /// benchmark, `seal` first encrypts each packet with the key of the given SA index.
     fn new(case: Case, seal: impl Fn(usize, &mut [u8], &mut [u8; TAG])) -> Self {
         let templates = (0..case.sas)
             .map(|at| {

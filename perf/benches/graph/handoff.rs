@@ -136,7 +136,8 @@ fn measure(
 struct Shared {
     processors: usize,
     arrivals: AtomicUsize,
-    /// The buffers that each CPU has written to, for the other CPU to pick up.
+    /// The packet buffers that each CPU has written to. The other CPU takes them to measure the
+    /// cost of moving cache lines between CPUs.
     buffers: [Mutex<Vec<PooledBuf>>; WORKERS as usize],
 }
 

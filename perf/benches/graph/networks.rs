@@ -14,8 +14,8 @@ const PEERS: [u32; 3] = [1_000, 5_000, 50_000];
 /// The AEAD implementations: with and without cryptography.
 const AEADS: [fn() -> Box<dyn AeadBurst>; 2] = [|| Box::new(Engine), || Box::new(NoAead)];
 
-/// Alternates between encrypting for peers with one host each and for the same number of peers with
-/// one subnet each.
+/// Compares the cost of encryption for peers whose traffic selector is one host with the cost for
+/// as many peers whose selector is a subnet. The two cases are measured alternately.
 pub(crate) fn run(options: &Options, tsc: Tsc) {
     for sas in PEERS {
         for aead in AEADS {

@@ -14,8 +14,8 @@ use std::collections::VecDeque;
 const LEADER: MemberId = MemberId(1);
 const FOLLOWER: MemberId = MemberId(2);
 
-/// The maximum simulated time that the cluster member needs, after installing the snapshot, to
-/// prepare 100,000 SAs incrementally.
+/// The maximum simulated time that a cluster member needs, after installing a Raft snapshot, to
+/// prepare its 100,000 SAs for a failover a few at a time.
 const WARMING_MS: u64 = 5_000;
 
 /// The durations of the longest calls into a cluster node while it catches up from a snapshot, in
@@ -25,7 +25,8 @@ struct Longest {
     received: f64,
     replaced: f64,
     other: f64,
-    /// The longest piece of work that runs outside the controller, in the storage thread.
+    /// The duration of the longest job that the storage thread, rather than the controller thread,
+    /// runs while the member catches up from a Raft snapshot.
     storage_thread: f64,
 }
 

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 const PACKETS_PER_SECOND: u64 = 10_000_000;
 const SECONDS: u64 = 10;
-/// The simulated time between two checks of the remaining sequence numbers.
+/// The simulated time between two checks of how many ESP sequence numbers each SA may still use.
 const STEP_US: u64 = 1_000;
 
 /// A worker's sequence number state for one SA.

@@ -36,8 +36,8 @@ struct Steps {
     current: Option<f64>,
 }
 
-/// Measures a failover to a standby that has prepared every SA, and to a cluster member that has
-/// just started.
+/// Measures two failovers: to a standby that has prepared every SA for use in advance, and to a
+/// cluster member that has just started and has not yet done so.
 pub(crate) fn measure(sas: u32) -> Vec<Row> {
     let slow = Timing { tick_ms: WARM_TICK_MS, ..Timing::DEFAULT };
     let mut rows = measure_one("warm takeover", sas, MemberConfig { timing: slow, ..config() });
@@ -45,8 +45,8 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     rows
 }
 
-/// A tick interval so long that a cluster node can prepare every SA during the wait that follows
-/// its start, before it may vote.
+/// A very long Raft tick interval. A member waits for some ticks after its start before it may
+/// vote, so this interval gives it the time to prepare every SA before the measured failover.
 const WARM_TICK_MS: u64 = 1_000;
 
 fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
@@ -87,8 +87,8 @@ fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
     ]
 }
 
-/// Processes the cluster member's outputs and returns the number of the disk write to acknowledge,
-/// if any.
+/// Processes a cluster member's pending outputs and records the progress of the failover. Returns
+/// the ID of the disk write that the member requested, if any, for the caller to acknowledge.
 fn drain(member: &mut Member, steps: &mut Steps, sas: u32) -> Option<u64> {
     let mut persisted = None;
     while let Some(output) = member.poll_output() {

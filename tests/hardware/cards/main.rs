@@ -194,8 +194,9 @@ impl Lab {
         })
     }
 
-    /// Starts a download while the machine is the owner (active node), and finishes it after a
-    /// switchover. Returns the results of serving and of the switchover.
+    /// Starts a download while the emulated machine is the owner (active node), and finishes it
+    /// after a switchover. Returns two results: whether the machine served traffic, and whether the
+    /// switchover succeeded with the download intact.
     fn serve_and_hand_over(&self) -> (Tried, Tried) {
         let TestSetup { testbed, .. } = &self.setup;
         let started = self.own().and_then(|()| self.expect_connections());

@@ -288,7 +288,8 @@ fn upgrade(setup: &TestSetup, machine: &Machine, holdfast: &str) {
     println!("{}", output.unwrap_or_else(|error| panic!("{error}: {refusal:?}")));
 }
 
-/// Waits until `holdfast system status` reports `state` for the installation `version`.
+/// Waits until `holdfast system status` on the emulated appliance reports `state` for the installed
+/// system image with the number `version`.
 fn wait_for_system(setup: &TestSetup, machine: &Machine, version: u64, state: &str) {
     let is_so = || Ok((state_of(setup, machine, version).as_deref() == Some(state)).then_some(()));
     wait_until("the machine to decide about a release", STARTUP_TIMEOUT * 2, is_so)
@@ -296,8 +297,8 @@ fn wait_for_system(setup: &TestSetup, machine: &Machine, version: u64, state: &s
         .expect("it does");
 }
 
-/// Returns the state of an installation from `holdfast system status`, or `None` while the machine
-/// does not respond.
+/// Returns the state of an installed system image from `holdfast system status`, or `None` while
+/// the emulated appliance does not respond.
 fn state_of(setup: &TestSetup, machine: &Machine, version: u64) -> Option<String> {
     let text = machine.run(&setup.testbed, "holdfast system status --json").ok()?;
     let status: Value = serde_json::from_str(&text).expect("JSON");
@@ -306,8 +307,8 @@ fn state_of(setup: &TestSetup, machine: &Machine, version: u64) -> Option<String
     found["state"].as_str().map(str::to_owned)
 }
 
-/// Gives a disk the layout of release 0.1: one system partition as large as the current two
-/// together.
+/// Repartitions an appliance disk image as in release 0.1, which had one system partition as large
+/// as today's two system partitions together.
 fn with_one_system(disk: &Path) -> Result<(), TestbedError> {
     const SCRIPT: &str = r#"sfdisk --dump "$1" |
         sed '/"holdfast-system-b"/d; /"holdfast-system"/s/size= *[0-9]*/size=1048576/; s/img4 :/img3 :/' |

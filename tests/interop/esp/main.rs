@@ -39,7 +39,8 @@ fn numbers(case: &Case) -> [u64; 2] {
     if case.esn { [7, (5 << 32) + 7] } else { [7, 0xffff_fff0] }
 }
 
-/// Returns an SA whose window ends just below `sequence`, so that it infers the right high half.
+/// Returns an inbound SA whose anti-replay window ends just below `sequence`, so that the SA infers
+/// the right upper 32 bits of that extended sequence number.
 fn inbound(case: &Case, sequence: u64) -> InboundSa {
     InboundSa::new(&case.parameters(), sequence - 1, sequence + 1_000)
 }

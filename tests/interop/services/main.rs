@@ -32,7 +32,7 @@ const DNS: SocketAddrV4 = SocketAddrV4::new(DNS_ADDRESS, 53);
 /// A port that belongs to no service, although the testbed's own web servers listen on it.
 const UNLISTED: SocketAddrV4 = SocketAddrV4::new(WEB_ADDRESS, HTTP_PORT);
 
-/// The size and the rate limit make a download last about seven seconds.
+/// The size of the test's download and its rate limit, which make it last about seven seconds.
 const LARGE_BYTES: u64 = 2 << 20;
 const LIMIT_BYTES_PER_S: u64 = 256 << 10;
 

@@ -24,8 +24,8 @@ const IPSEC_FILES: [&str; 3] = [
 ];
 const SWANCTL_FILE: &str = include_str!("import/all.swanctl.conf");
 const GATEWAY_ADDRESS: &str = "198.51.100.100";
-/// The name of a connection that is appended to each file, to see when `starter` has loaded all the
-/// others.
+/// The name of a marker connection that the test appends to each `ipsec.conf`. Once it appears,
+/// strongSwan's `starter` has loaded all the other connections.
 const LAST: &str = "end-of-file";
 
 /// A section of the output of `swanctl --pretty`.
@@ -64,8 +64,8 @@ impl Tree {
     }
 }
 
-/// strongSwan's `starter` and its charon. Both see the unpacked programs in place of the installed
-/// ones, and have their own `/run`.
+/// A running strongSwan `starter`, which reads `ipsec.conf`, and its charon daemon. Both see the
+/// programs from an unpacked package in place of the installed programs, and have their own `/run`.
 struct Charon {
     starter: Process,
     namespace: Namespace,
@@ -138,7 +138,8 @@ impl Charon {
         assert!(loaded.is_ok(), "{loaded:?}\n{}", self.starter.log_tail(20));
     }
 
-    /// Returns the names and sizes of the pools of all `ipsec.conf` files so far.
+    /// Returns the names and sizes of the address pools that strongSwan has created for all
+    /// `ipsec.conf` files loaded so far.
     fn stroke_pools(&self) -> BTreeMap<String, u32> {
         let leases = self
             .run(&[&format!("{}/lib/stroke", self.dir.display()), "leases"])

@@ -34,8 +34,9 @@ fn start_with_profile(setup: &mut TestSetup, words: &[&str], secrets: &str) {
     setup.client = client.expect("the client starts");
 }
 
-/// Starts the cluster members without the client's IPv6 selector. The client's host has no IPv6
-/// address, and charon installs either all granted selectors or none.
+/// Starts the cluster members with the client's IPv6 traffic selector removed from their
+/// configuration. The client's host has no IPv6 address, and strongSwan installs either all
+/// negotiated selectors or none.
 fn start_without_ipv6(cluster: &mut Cluster, testbed: &Testbed) -> Result<(), TestbedError> {
     for number in 1..=3 {
         let path = testbed.dir(&format!("m{number}")).join("holdfast.toml");

@@ -5,7 +5,8 @@ use holdfast_testbed::error::TestbedError;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// One IKE SA, Child SA or relation record, as `holdfast store list` shows it.
+/// One entry of the replicated store, as `holdfast store list` shows it: an IKE SA, a Child SA, or
+/// the relation that links a Child SA to its IKE SA.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Record {
     /// The kind of the replicated SA record: "ike_sa", "child_sa" or "relation".
@@ -28,14 +29,15 @@ pub(crate) struct Store {
     pub(crate) owners: BTreeSet<(u64, u64)>,
     /// The distinct failover states, such as `ready` or `inherited`, of the replicated SA records.
     pub(crate) readiness: BTreeSet<String>,
-    /// The number of records that still belong to an earlier owner (active node).
+    /// The number of replicated SA records that still belong to an earlier owner (active node).
     pub(crate) inherited: u64,
     /// The complete JSON output of `holdfast store list`.
     pub(crate) answer: Value,
 }
 
 impl Store {
-    /// Returns the replicated records of one kind: IKE SA, Child SA or relation.
+    /// Returns the replicated SA records of one kind: IKE SAs, Child SAs, or the relations that
+    /// link a Child SA to its IKE SA.
     pub(crate) fn of(&self, kind: &str) -> BTreeSet<&Record> {
         self.records.iter().filter(|record| record.kind == kind).collect()
     }
@@ -107,8 +109,8 @@ impl TestSetup {
         (children.iter().map(terms).collect(), ike_sas.iter().map(identities).collect())
     }
 
-    /// Waits until all running members have the same records and all records belong to `owner`.
-    /// Call this before making the owner (active node) fail again.
+    /// Waits until all running members have the same replicated SA records and `owner` has taken
+    /// all of them over. Call this before making the owner (active node) fail again.
     pub(crate) fn wait_until_current(&mut self, owner: u8) -> Store {
         self.cluster.expect_running().expect("no member has exited unexpectedly");
         self.wait_for("the store to be current", |setup| {

@@ -151,7 +151,7 @@ impl TestSetup {
     }
 
     /// Waits until each client has an IKE SA that the cluster initiated and none of the SAs in
-    /// `before`. This is how a completed `reestablish` looks in `swanctl`.
+    /// `before`. This shows that the `reestablish` failover policy has renegotiated the tunnels.
     pub(crate) fn wait_until_reestablished(&self, before: &IkeSaNames) {
         for (number, old) in before {
             self.wait_for("a new IKE SA in place of the old one", |setup| {

@@ -91,8 +91,8 @@ impl TestSetup {
         assert_eq!(owner, to);
     }
 
-    /// Waits until the flow list of `owner` shows the path `path` for every TCP flow to `target`.
-    /// After a failover, the first packets refill the list.
+    /// Waits until `holdfast flow list` on `owner` shows the delivery path `path` for every TCP
+    /// flow to `target`. After a failover, the first packets refill the list.
     pub(crate) fn expect_flow_path(&self, owner: u8, target: &str, path: &str) {
         self.wait_for("the connection in the flow list", |setup| {
             let Ok(list) = setup.cluster.run_cli(owner, &["flow", "list"]) else { return false };

@@ -328,7 +328,8 @@ impl Fixture {
         self.setup.expect_traffic();
     }
 
-    /// Waits in the client's namespace for the echoes of twenty different numbers.
+    /// Starts a thread in the VPN client's namespace that collects the numbers in UDP echo replies,
+    /// until it has twenty different numbers or a reply times out.
     fn answers_at_the_client(&self) -> JoinHandle<io::Result<BTreeSet<u32>>> {
         let (ready, listening) = channel();
         let listener = self.setup.testbed.topology.client.spawn("listener", move || {
@@ -396,8 +397,8 @@ impl Fixture {
         println!("{} packets delivered, each once", delivered.len());
     }
 
-    /// Sends `packets` and waits until the counters for `reasons` together have risen by their
-    /// number.
+    /// Sends `packets` from the hostile host, and waits until the sum of the owner's drop counters
+    /// for `reasons` has risen by the number of packets.
     fn send_and_expect_drops(
         &self,
         what: &str,

@@ -24,9 +24,9 @@ impl Fixture {
         fallen
     }
 
-    /// Kills the owner while `packets` are replayed continuously. The new owner rekeys its SAs
-    /// within 100 ms and must receive the packets before that. They are authentic, so it can only
-    /// count them as `ambiguous`.
+    /// Kills the owner while the ESP `packets` are replayed continuously, so that they reach the
+    /// new owner in the 100 ms before it rekeys its SAs. The new owner cannot tell whether its
+    /// predecessor accepted these authentic packets, so it drops them with the reason `ambiguous`.
     fn fail_over_during_replay(&mut self, packets: &[Vec<u8>]) {
         let Self { setup, hostile_host, owner, .. } = self;
         let stop = AtomicBool::new(false);

@@ -19,8 +19,8 @@ use holdfast_testbed::fetch::{Download, DownloadLog};
 use holdfast_testbed::topology::Size;
 use std::collections::BTreeSet;
 
-/// Settings with which a new owner (active node) renegotiates from the stored records. DPD is off,
-/// so nothing else causes IKE traffic.
+/// Connection settings with which a new owner (active node) renegotiates the tunnels that the
+/// replicated store lists. DPD is off, so nothing else causes IKE traffic.
 const REESTABLISH: &str = "policy = \"reestablish\"\nliveness_s = 0\n";
 
 /// Returns the test setup options for three cluster nodes, two backend servers, one client and
@@ -61,8 +61,8 @@ fn expect_complete_download(setup: &TestSetup, download: Download) -> DownloadLo
     log
 }
 
-/// Asserts that the store has exactly the active Child SAs of `owner`, each with its relation and
-/// its IKE SA.
+/// Asserts that the replicated store has exactly the active Child SAs of `owner`, their IKE SAs,
+/// and the records that link each Child SA to its IKE SA.
 fn expect_one_record_for_each_sa(setup: &TestSetup, owner: u8, store: &Store) {
     let running = setup.running_sas(owner);
     for kind in ["child_sa", "relation"] {

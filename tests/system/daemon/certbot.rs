@@ -6,7 +6,8 @@ use holdfast_ike::testing::certificates::GATEWAY_RSA;
 const HOOK: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/appliance/dist/package/certbot/certbot-deploy-hook");
 
-/// Runs the hook on a member for a lineage with these files. Returns the exit code and the output.
+/// Runs the certbot deploy hook on a member, as if certbot had renewed the certificate `name` with
+/// the chain and private key in `files`. Returns the exit code and the output.
 fn deploy(cluster: &Cluster, member: u8, name: &str, files: [&str; 2]) -> (Option<i32>, String) {
     let lineage = cluster.path("live dir").join(name);
     fs::create_dir_all(&lineage).unwrap();

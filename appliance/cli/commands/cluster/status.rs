@@ -87,7 +87,8 @@ fn field(label: &str, value: &str, width: Width) -> String {
     format!("{label:<LABEL_COLUMNS$}{}\n", wrap_indented(value, LABEL_COLUMNS, width))
 }
 
-/// Lists the cluster members for which `value` returns a text, each with its ID.
+/// Formats one value per cluster member as `member 1: ...; member 2: ...`, leaving out members for
+/// which `value` returns `None`.
 fn per_member(cluster: &ClusterStatus, value: impl Fn(&MemberInfo) -> Option<String>) -> String {
     let each = cluster
         .members

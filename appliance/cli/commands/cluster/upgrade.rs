@@ -27,8 +27,9 @@ use std::time::{Duration, Instant};
 
 /// The polling interval while a rolling upgrade waits for a cluster member.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The timeout for a cluster member to become ready. An appliance gives a new release 15 minutes,
-/// may boot twice, and may have slow firmware.
+/// The time that a rolling upgrade waits for an upgraded member to become ready. It is long because
+/// an appliance waits 15 minutes before it rolls back a bad release, may boot twice, and may have
+/// slow firmware.
 const READY_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 
 /// The time that the cluster nodes' views of each other may need to settle after a restart or a
@@ -37,9 +38,9 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STATUS: &str = "holdfast status --json";
 const SYSTEM_STATUS: &str = "holdfast system status --json";
-/// Restarts the daemon and the other running services, which would otherwise keep running the
-/// previous binary. `try-restart` is not used: it fails for a masked unit before systemd 254, and
-/// masking turns the guardian off.
+/// The shell command that restarts the daemon and its running helper services after a package
+/// upgrade, so that none keeps the previous binary. `try-restart` is not used: it fails for a
+/// masked unit before systemd 254, and masking is how the crash monitor is turned off.
 const RESTART: &str = "systemctl restart holdfastd && \
     for unit in holdfast-exporter holdfast-guardian holdfast-hooks; do \
     if systemctl --quiet is-active $unit; then systemctl restart $unit || exit; fi; done";
@@ -91,8 +92,9 @@ fn is_back(status: &Value, started_before: u64) -> bool {
         && number("child_sas_ready") == number("child_sas_total")
 }
 
-/// Returns whether the installed system `version` was kept or rolled back, according to
-/// `holdfast system status --json`. Returns `None` while that is undecided.
+/// Returns `true` if an appliance has kept the newly installed system image `version`, `false` if
+/// it has rolled that image back, and `None` while that is undecided. `status` is the output of
+/// `holdfast system status --json`.
 fn outcome(status: &Value, version: u64) -> Option<bool> {
     let systems = status.get("systems")?.as_array()?;
     let new = systems.iter().find(|system| system["version"] == version)?;
@@ -103,8 +105,8 @@ fn outcome(status: &Value, version: u64) -> Option<bool> {
     }
 }
 
-/// Returns whether a daemon's version, such as `0.1.0 (1a2b3c4d5e6f)`, is that of a package as
-/// `dpkg-deb --show` prints it.
+/// Returns whether the version that a daemon reports, such as `0.1.0 (1a2b3c4d5e6f)`, matches the
+/// Debian package that `package` (the output of `dpkg-deb --show`) describes.
 fn is_release_of(package: &str, running: &str) -> bool {
     let Some(("holdfast", version)) = package.trim().split_once('\t') else { return false };
     let (number, build) = running.split_once(' ').unwrap_or((running, ""));
@@ -185,9 +187,9 @@ impl Upgrade<'_> {
         Remote { ssh: &self.wanted.ssh, login: format!("{}@{}", self.user, member.host) }
     }
 
-    /// Returns a member's status if the cluster can do without that member during its upgrade. The
-    /// owner (active node) is asked too, because a third member may be reachable from this member
-    /// but not from the owner.
+    /// Returns a member's status, or fails if the cluster would lose its majority or its ability to
+    /// serve while that member is stopped for its upgrade. The owner (active node) is asked too,
+    /// because it may be unable to reach a member that this member can reach.
     fn status_if_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
         let status = self.reach(member).ask(STATUS, SHORT_TIMEOUT)?;
         may_stop(&status, member.id)?;
@@ -287,7 +289,8 @@ fn refuse_trial(status: &Value) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Installs a system image on an appliance, and waits until that image has passed its trial boot.
+/// Installs a system image on an appliance over SSH, and waits until the appliance has booted the
+/// image and marked it as working.
 fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
     let new = remote.ask(&format!("holdfast system upgrade --json {file}"), LONG_TIMEOUT)?;
     // A refused handover has the same exit code as a degraded cluster.
@@ -302,7 +305,8 @@ fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
     remote.run(&format!("rm -f {file}"), SHORT_TIMEOUT).map(drop)
 }
 
-/// Polls `look` until it returns a value or `READY_TIMEOUT` has elapsed.
+/// Calls `look` repeatedly until it returns a value, or returns `None` after `READY_TIMEOUT`. A
+/// rolling upgrade uses this to wait for a member.
 fn wait_for<T>(look: impl Fn() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {

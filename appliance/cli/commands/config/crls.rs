@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use toml::Table;
 
-/// Compares the CRLs that were in force `before` a change with those in force now.
+/// Returns warnings about CRLs that a completed configuration change has removed or replaced by
+/// older ones. `before` is the configuration before the change.
 ///
 /// A reload and a rollback need this, because only the daemon knows their new configuration in
 /// advance.
@@ -22,7 +23,8 @@ pub(super) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> 
     compare(socket, |now| warnings(before, now))
 }
 
-/// Compares the CRLs in force with those that a change would install.
+/// Returns warnings about CRLs that applying the configuration `desired` would remove or replace by
+/// older ones.
 pub(super) fn warnings_for(socket: &Path, desired: &SettingMap) -> Vec<String> {
     compare(socket, |in_force| warnings(in_force, desired))
 }
@@ -42,8 +44,9 @@ pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
     vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
 }
 
-/// Returns a warning for each `[[authority]]` whose CRL `desired` removes or replaces by an older
-/// one, and for each `crl_url` that it removes.
+/// Returns a warning for each CA whose CRL the new configuration `desired` removes or replaces by
+/// an older one, and for each CRL download URL that it removes. A CA that is itself removed causes
+/// no warning.
 fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
     let texts: Vec<String> = crls(desired).map(|(_, _, text)| text).collect();
     let new = NewCrls::new(&texts);

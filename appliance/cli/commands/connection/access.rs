@@ -38,7 +38,8 @@ enum List {
 }
 
 impl AccessArguments {
-    /// Sets the given lists in a connection's entry, and removes the cleared ones.
+    /// Writes the access rules, address mappings, user groups and allowed source addresses from the
+    /// command line into a VPN connection's configuration, and removes those named by `--clear`.
     pub(super) fn apply(&self, entry: &mut Table) {
         for (list, option, values) in [
             (List::Allow, "allow", &self.allow),
@@ -55,11 +56,13 @@ impl AccessArguments {
     }
 }
 
-/// The configured lists of one connection.
+/// The access rules, address mappings, user groups and allowed source addresses that are configured
+/// for one VPN connection.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub(in crate::cli) struct Access {
-    /// The access rules, or `None` if peers may reach everything within their selectors.
+    /// The services and networks that a VPN connection's peers may reach, or `None` if they may
+    /// reach everything within their traffic selectors.
     allow: Option<Vec<String>>,
     map_remote: Vec<String>,
     groups: Vec<String>,
@@ -67,7 +70,8 @@ pub(in crate::cli) struct Access {
 }
 
 impl Access {
-    /// Reads the lists from the text of a connection's setting.
+    /// Parses the access rules, address mappings, user groups and allowed source addresses from a
+    /// VPN connection's TOML configuration.
     pub(super) fn of(setting: &str) -> Self {
         toml::from_str(setting).unwrap_or_default()
     }
@@ -75,7 +79,8 @@ impl Access {
 
 type Cell = fn(&Access) -> String;
 
-/// The columns that the list of connections has if any connection uses their option.
+/// The optional columns of `holdfast connection list`, such as user groups and access rules. Each
+/// is shown only if some connection sets the matching option.
 pub(super) const COLUMNS: [(Column, Cell); 4] = [
     (Column::Text("GROUPS"), |it| it.groups.join(", ")),
     (Column::Text("ALLOW"), |it| match it.allow.as_deref() {

@@ -43,8 +43,8 @@ struct Pending {
     due: Nanos,
     pause_ms: u64,
     failure: Option<String>,
-    /// A later `state` event for the same role, which the hook script gets once it has handled this
-    /// event.
+    /// A `state` event (a report of the node's current role) that arrived while this change to the
+    /// same role was unhandled. The hook script gets it after handling the change.
     follower: Option<Arc<Event>>,
 }
 
@@ -53,8 +53,8 @@ impl Pending {
         Self { event, due: Nanos::ZERO, pause_ms: RETRY_MS.0, failure: None, follower: None }
     }
 
-    /// Returns whether `later` is a `state` event that only repeats the change of role in this
-    /// event.
+    /// Returns whether `later` is a `state` event (a report of the node's current role) that only
+    /// confirms the role, active or standby, that this queued event announces.
     fn is_repeated_by(&self, later: &Event) -> bool {
         let owns = ownership(&self.event);
         later.event == "state"
@@ -114,8 +114,9 @@ impl Queue {
         self.waiting.push_back(event);
     }
 
-    /// Marks a hook invocation that acts for the active node as outdated, because the daemon does
-    /// not answer and another node may be active by now.
+    /// Marks a hook script's running invocation as outdated, so that it is killed, if it handles
+    /// this node becoming active. Called when the daemon does not answer, because another node may
+    /// be active by now.
     pub(super) fn doubt_ownership(&mut self) {
         if self.pending.as_ref().is_some_and(|pending| ownership(&pending.event) == Some(true)) {
             self.outdate_call();
@@ -141,8 +142,8 @@ impl Queue {
         self.call == Call::Outdated
     }
 
-    /// Returns the next event for which to run the hook script. A hook acts for the active node
-    /// only if the daemon has just confirmed that role.
+    /// Returns the next event for which to run a hook script. An event saying that this node is
+    /// active is returned only if the daemon has just confirmed that role (`is_confirmed`).
     pub(super) fn next(&mut self, now: Nanos, is_confirmed: bool) -> Option<(Lane, Arc<Event>)> {
         if let Some(pending) = &self.pending {
             let may_act = is_confirmed || ownership(&pending.event) == Some(false);
@@ -180,8 +181,8 @@ impl Queue {
         }
     }
 
-    /// Returns how the hook script failed to handle the node's current role (active or standby),
-    /// until a retry succeeds.
+    /// Returns the error of a hook script's last run for the node's current role (active or
+    /// standby), or `None` if that run has not failed or a retry has succeeded.
     pub(super) fn failure(&self) -> Option<&str> {
         self.pending.as_ref()?.failure.as_deref()
     }

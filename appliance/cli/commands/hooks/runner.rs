@@ -22,8 +22,8 @@ use std::time::Duration;
 const INBOX_LEN: usize = 64;
 /// The longest interval between two checks of the hook scripts' timeouts and retries.
 const TICK: Duration = Duration::from_millis(200);
-/// The maximum age of the daemon's last answer at which a hook script may start to act for the
-/// active node.
+/// The time after the daemon's last answer during which a hook script may be started for this node
+/// becoming active. After that, the node's role may have changed unnoticed.
 const CONFIRMED_MS: u64 = 200;
 /// The time without an answer from the daemon after which a hook script that acts for the active
 /// node is killed.
@@ -79,8 +79,9 @@ impl Running {
         let _gone = kill_process_group(Pid::from_child(&self.child), signal);
     }
 
-    /// Reaps a hook script's process and returns how it failed, if it did, and whether that failure
-    /// is tolerated.
+    /// Reaps a hook script's process. Returns `None` on success, or else a description of the
+    /// failure and whether to ignore it. Only exit code 1 for an event saying that this node is not
+    /// active is ignored.
     fn reap(mut self) -> Option<(String, bool)> {
         if self.killed.is_some() {
             // Its children may have ignored SIGTERM.
@@ -208,7 +209,8 @@ impl Runner {
         hook.queue.finish(clock::now(), lane, failure);
     }
 
-    /// Kills the hook scripts that are outdated or have timed out, and starts those that are due.
+    /// Kills the hook scripts that have timed out or that run for a role (active or standby) that
+    /// has ended or is in doubt, and starts the scripts that are due.
     fn advance(&mut self, now: Nanos) {
         if self.next_review <= now {
             self.next_review = now.plus_ms(REVIEW_MS);

@@ -41,8 +41,9 @@ pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<
     }
 }
 
-/// Polls the daemon's events over one connection, and passes them to the hook runner. `logged` is
-/// the last error in the log, and is cleared once the daemon answers.
+/// Polls the daemon's events over one connection, and passes them to the thread that runs hook
+/// scripts. `logged` is the last connection error that was logged, and is cleared once the daemon
+/// answers.
 fn follow(
     socket: &Path,
     runner: &Sender<Message>,
@@ -98,8 +99,9 @@ pub(super) struct EventPosition {
 }
 
 impl EventPosition {
-    /// Adds the `state` event to a batch if the event for a change of role was lost. Returns the
-    /// number of events that are missing in or before the batch.
+    /// Appends `state`, an event with the node's current role, to the polled `events` if the role
+    /// has changed without an event for it, so that hook scripts learn of the change. Returns the
+    /// number of lost events, judged by gaps in the event numbers.
     pub(super) fn complete(&mut self, events: &mut Vec<Event>, state: Option<Event>) -> u64 {
         let mut missed = 0;
         for event in events.iter().filter(|event| event.number > 0) {

@@ -64,8 +64,9 @@ pub(in crate::cli::commands) struct NewService {
     pub(super) options: ChangeOptions,
 }
 
-/// A change of the configuration, with its entry for `holdfast config log` and remarks on its
-/// effect on the default service.
+/// A configuration change that adds, updates or removes a load-balanced service, with its summary
+/// for `holdfast config log`. Its notes name the targets that start or stop getting the traffic
+/// that matches no named service.
 #[derive(Debug)]
 pub(super) struct Edit {
     pub(super) request: ChangeSettings,
@@ -130,7 +131,8 @@ fn require_named(name: &str) -> Result<(), Fault> {
     ))
 }
 
-/// Returns the names of the targets in the default service.
+/// Returns the names of the targets in the default service, which gets the traffic that matches no
+/// named service.
 fn default_targets<'a>(targets: &'a Entries, services: &Entries) -> BTreeSet<&'a String> {
     let in_services: BTreeSet<&str> =
         services.values().flat_map(|it| items(it, "targets")).filter_map(name_in).collect();
@@ -141,7 +143,8 @@ fn default_targets<'a>(targets: &'a Entries, services: &Entries) -> BTreeSet<&'a
     members.map(|(name, _)| name).collect()
 }
 
-/// Describes how the targets of the default service change.
+/// Returns notes for the operator on the targets that leave or join the default service, which gets
+/// the traffic that matches no named service.
 fn notes(before: &BTreeSet<&String>, after: &BTreeSet<&String>) -> Vec<String> {
     let changes = [
         (before - after, "these targets have left the default service", true),

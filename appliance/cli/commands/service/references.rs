@@ -7,10 +7,12 @@ use holdfast_api::Settings;
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 
-/// The entries of one list in the configuration, by name.
+/// The TOML tables of one repeated configuration section, such as all `[[target]]` sections, by
+/// name.
 pub(super) type Entries = BTreeMap<String, Table>;
 
-/// Parses the entries of a list such as `target`.
+/// Parses all configuration sections of the kind `list`, such as every `[[target]]`, into TOML
+/// tables by name.
 pub(super) fn entries(settings: &Settings, list: &str) -> Result<Entries, Fault> {
     let prefix = format!("{list}.");
     let texts = settings
@@ -24,23 +26,27 @@ pub(super) fn entries(settings: &Settings, list: &str) -> Result<Entries, Fault>
         .collect()
 }
 
-/// Returns the items of a list option, or none if the option is absent.
+/// Returns the elements of the TOML array `option` in a configuration section, or an empty slice if
+/// the option is absent.
 pub(super) fn items<'a>(entry: &'a Table, option: &str) -> &'a [Value] {
     entry.get(option).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// Returns the name in a list item, which is a string or a table with a name.
+/// Returns the name in an element of a configured array, such as a service's `targets`. The element
+/// is a string or a TOML table with a `name`.
 pub(super) fn name_in(item: &Value) -> Option<&str> {
     item.get("name").unwrap_or(item).as_str()
 }
 
-/// Formats names for a message.
+/// Joins the names of configuration entries for a CLI message, escaped and shortened to the width
+/// of a terminal.
 pub(super) fn listed<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<String> = names.into_iter().map(|name| escape(name)).collect();
     abbreviated_list(&names, TERMINAL_COLUMNS)
 }
 
-/// Returns the names of the entries in `list` whose `option` contains `name`, if there are any.
+/// Returns the names of the configuration sections of the kind `list` that refer to `name` in their
+/// array `option`, such as the services that use a target. Returns `None` if no section does.
 fn referrers(
     settings: &Settings,
     list: &str,
@@ -52,7 +58,8 @@ fn referrers(
     Ok((!entries.is_empty()).then(|| listed(entries.keys())))
 }
 
-/// Fails if a service lists the target.
+/// Fails if a load-balanced service still uses the target (backend server) `name`, which therefore
+/// cannot be removed.
 pub(in crate::cli::commands) fn require_unlisted_target(
     settings: &Settings,
     name: &str,
@@ -64,7 +71,8 @@ pub(in crate::cli::commands) fn require_unlisted_target(
     ))
 }
 
-/// Fails if an access rule names the service.
+/// Fails if a VPN connection's `allow` list still names the load-balanced service `name`, which
+/// therefore cannot be removed.
 pub(super) fn require_unused_service(settings: &Settings, name: &str) -> Result<(), Fault> {
     let Some(connections) = referrers(settings, "connection", "allow", name)? else {
         return Ok(());

@@ -37,8 +37,8 @@ pub(super) fn build(
     Ok(config)
 }
 
-/// The gateway's certificates for EAP-TLS. Certificates that match an earlier gateway identity come
-/// first, and ties keep the order of the configuration.
+/// The gateway's certificates for EAP-TLS, in order of preference: by the position of the first
+/// configured IKE identity that each matches, and then in configuration order.
 #[derive(Debug)]
 struct CertResolver(Vec<(Arc<Credential>, Arc<CertifiedKey>)>);
 
@@ -77,7 +77,8 @@ fn certified(credential: &Arc<Credential>) -> Arc<CertifiedKey> {
     Arc::new(CertifiedKey::new(chain, Arc::new(Key(Arc::clone(credential)))))
 }
 
-/// A rustls signing key that delegates to the credential, so the private key is not copied.
+/// A rustls signing key that signs with the gateway's configured `Credential` (certificate and
+/// private key), so that the private key is not copied.
 #[derive(Debug)]
 struct Key(Arc<Credential>);
 

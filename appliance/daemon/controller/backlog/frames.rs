@@ -8,8 +8,8 @@ use holdfast_datapath::WorkerCommand;
 use holdfast_packet::{ethernet, ipv6, probe};
 use std::collections::VecDeque;
 
-/// The maximum number of frames to transmit in one worker's command ring, which is as many as the
-/// worker takes in two polls.
+/// The maximum number of the controller's outgoing frames that may be in one worker thread's
+/// command ring at once. The worker reads this many in two iterations of its loop.
 pub(super) const IN_RING_MAX: usize = 128;
 /// The maximum number of outgoing control frames of one kind that may wait for a worker: one for
 /// every neighbour that a member can know.
@@ -44,8 +44,9 @@ pub(super) struct FrameQueues {
     /// The number of commands of any kind that the controller has put into one worker thread's
     /// command ring.
     commands_sent: usize,
-    /// For each frame that may still be in the worker's command ring, the number of commands sent
-    /// up to and including that frame.
+    /// The position, in the sequence of all commands sent to a worker thread, of each outgoing
+    /// frame that may still be in its command ring. This tells how many frames the worker has yet
+    /// to read.
     in_ring: VecDeque<usize>,
 }
 

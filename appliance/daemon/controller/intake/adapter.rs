@@ -11,7 +11,8 @@ use holdfast_packet::Nanos;
 
 struct Adapter<'a> {
     controller: &'a mut Controller,
-    /// SAs that the storage thread frees, because wiping their keys takes time.
+    /// The SAs that the workers no longer use. They are dropped on a background thread, because
+    /// wiping their keys takes time.
     retired: Vec<Retired>,
 }
 

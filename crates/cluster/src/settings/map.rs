@@ -12,7 +12,8 @@ use std::sync::Arc;
 /// The maximum number of entries in a chunk. It limits the copy of a chunk to a few microseconds.
 const CHUNK_MAX: usize = 128;
 
-/// The contribution of an entry to the totals of its map.
+/// The contribution of one entry to the totals that its map keeps: size in bytes, digest and
+/// highest list position.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Weight {
     pub(super) bytes: usize,
@@ -22,7 +23,7 @@ pub struct Weight {
 
 /// A value of a [`SharedMap`] with keys of type `K`.
 pub trait Weighed<K>: Clone {
-    /// Returns the contribution of this value and its key to the totals of the map.
+    /// Returns this entry's contribution to the totals that its map keeps, such as size and digest.
     fn weight(&self, key: &K) -> Weight;
 }
 
@@ -34,7 +35,8 @@ pub struct SharedMap<K, V> {
     /// The entries in order. No chunk is empty.
     chunks: Arc<Vec<Chunk<K, V>>>,
     len: usize,
-    /// The sums of the bytes and of the digests, and the highest rank that any entry ever had.
+    /// The map's totals: the sums of its entries' sizes and digests, and the highest list position
+    /// (rank) that any entry ever had.
     totals: Weight,
 }
 

@@ -10,7 +10,8 @@ use std::cmp::Reverse;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Revocations {
     pub(super) by_user: SharedMap<String, u64>,
-    /// The same revocations in the order in which they are forgotten, which all releases share.
+    /// The revocations of users' logins in the order in which they are dropped when there are too
+    /// many. All releases must use the same order.
     by_age: SharedMap<Age, ()>,
 }
 

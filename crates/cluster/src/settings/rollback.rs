@@ -7,13 +7,14 @@
 use super::{ChangeMetadata, EarlierTrial, Outcome, Revision, Settings, Undo};
 use std::sync::{Arc, OnceLock};
 
-/// The rollback of one revision, once it has been computed. All copies of the settings share it
-/// until the next revision.
+/// A cache for the precomputed rollback of an unconfirmed configuration revision. All copies of the
+/// settings share it until the next revision.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PreparedRollback(Arc<OnceLock<(Undo, Outcome)>>);
 
 impl PartialEq for PreparedRollback {
-    /// Returns true, because the value follows from the replicated state and is not part of it.
+    /// Treats all cached rollbacks as equal, because the cache is derived from the replicated state
+    /// and is not part of it.
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -22,8 +23,9 @@ impl PartialEq for PreparedRollback {
 impl Eq for PreparedRollback {}
 
 impl Settings {
-    /// Computes the automatic rollback of the latest revision, if it has one, so that applying the
-    /// rollback only exchanges pointers. Call this outside the time-critical thread.
+    /// Precomputes the automatic rollback of the latest configuration revision, if it is
+    /// unconfirmed, so that applying the rollback only exchanges pointers. Call this outside the
+    /// time-critical thread.
     pub fn prepare_rollback(&self) {
         let is_timed = self.on_trial_s().is_some_and(|it| it != ChangeMetadata::UNTIL_CONFIRMED);
         if let Some(latest) = self.revisions.back().filter(|_| is_timed) {

@@ -52,8 +52,8 @@ fn released_file() -> String {
     .concat()
 }
 
-/// Returns a text with the new spelling of one alias. If `keeps_released`, an option is there under
-/// both names.
+/// Returns a configuration text in which one option or section has its newer name. With
+/// `keeps_released`, an option appears under both its original and its newer name.
 fn with_new(text: &str, alias: &Alias, keeps_released: bool) -> String {
     let mut section = "";
     let mut lines = Vec::new();

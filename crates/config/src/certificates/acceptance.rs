@@ -43,7 +43,8 @@ fn is_wildcard(name: &Name) -> bool {
     matches!(name, Name::Dns(name) if name.contains('*'))
 }
 
-/// Returns whether a client can connect to a name or an address in the certificate.
+/// Returns whether the gateway's certificate has an IP address or a non-wildcard DNS name, by which
+/// a VPN client can identify the server.
 fn has_server_name(credential: &Credential) -> bool {
     let mut names = credential.names().iter().filter(|name| !is_wildcard(name));
     names.any(|name| matches!(name, Name::Dns(_) | Name::Address(_)))
@@ -64,7 +65,7 @@ fn first_name(credential: &Credential) -> String {
 
 struct Check<'a, 't> {
     traffic: &'a Traffic,
-    /// The values of `local_id`, and the common addresses.
+    /// The gateway's own IKE identities: the values of `local_id`, and the cluster VIPs.
     own: Vec<Identity>,
     problems: &'a Problems<'t>,
 }

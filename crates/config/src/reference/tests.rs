@@ -127,7 +127,8 @@ fn for_each_option(check: impl Fn(&Chapter, &Row)) {
     }
 }
 
-/// Returns the names that the parser lists for an unknown option that resembles none of them.
+/// Returns the valid option names that the parser lists in its error for an unknown option that
+/// resembles none of them.
 fn known_names(problems: &[Problem]) -> BTreeSet<&str> {
     let unknown = problems.iter().find(|it| it.what.contains("\"xyzzy\""));
     let names = unknown.and_then(|it| it.remedy.strip_prefix("valid names are "));

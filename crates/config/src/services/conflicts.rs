@@ -174,7 +174,8 @@ fn check_overlaps(services: &[ServiceConfig], places: &[usize], problems: &Probl
     }
 }
 
-/// Reports names whose hashes collide, because flows and drains refer to targets by these IDs.
+/// Reports names whose hashes collide, because those hashes are the IDs by which flows and the
+/// draining state refer to targets.
 fn check_ids(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut services = BTreeMap::new();
     let mut backends: BTreeMap<TargetId, &str> =

@@ -34,8 +34,8 @@ const PLACEHOLDER_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\nins
                              outside_prefix = \"198.51.100.0/24\"\ninside_prefix = \"192.0.2.0/24\"\n";
 
 impl Config {
-    /// Reads a file for a caller that needs only the member's own sections. If the shared sections
-    /// have a fault, the result has placeholders for them.
+    /// Reads a configuration file for a caller that needs only its member-local sections. If the
+    /// cluster-wide sections are invalid, the result has placeholders for them.
     ///
     /// # Errors
     /// Returns the errors of [`Self::load`] if the own sections are invalid.
@@ -47,9 +47,10 @@ impl Config {
 }
 
 impl Document {
-    /// Reads the member-local (own) sections of a configuration file, whatever state its shared
-    /// sections are in. If the file has only the beginning of the [kept](Self::save_own_sections)
-    /// sections, those are read instead. Returns `None` if the own sections are not valid TOML.
+    /// Reads the member-local sections of a configuration file, even if its cluster-wide sections
+    /// are damaged. If the file is a truncated version of the [saved copy](Self::save_own_sections)
+    /// of the local sections, that copy is read instead. Returns `None` if the local sections are
+    /// not valid TOML.
     #[must_use]
     pub fn load_own(path: &Path) -> Option<Self> {
         let bytes = files::read(path, CONFIG_BYTES_MAX).ok()?;
@@ -79,16 +80,17 @@ impl Document {
         durable::replace(&copy, &copy.with_extension("new"), &lines, 0o600)
     }
 
-    /// Returns the configuration of the member-local sections, with placeholders for the
-    /// cluster-wide ones. Each section is checked by itself only.
+    /// Parses the member-local configuration sections, with placeholders for the cluster-wide ones.
+    /// Checks that compare different sections are skipped.
     #[must_use]
     pub fn config_with_placeholders(&self) -> Option<Config> {
         let text = [&toml::to_string(&self.own).ok()?, "\n", PLACEHOLDER_ADDRESSES].concat();
         sections::parse_with(&text, Origin::new(&self.directory), |_, _, _| {}).ok()
     }
 
-    /// Compares the own sections that a member started with to those in a `later` version of its
-    /// file. Returns the sections whose edits need a restart, as they are written: `[inside]`.
+    /// Compares the member-local configuration sections that a member started with to those in a
+    /// `later` version of its file. Returns the headers, such as `[inside]`, of the edited
+    /// sections, which need a restart.
     ///
     /// Members join and leave while this member runs. That needs no restart, so the member list is
     /// copied from `later`.
@@ -159,9 +161,9 @@ fn own_lines(file: &[u8]) -> Zeroizing<Vec<u8>> {
     own
 }
 
-/// Returns whether a header, which may be cut short, opens a section that is not shared. A
-/// misspelled section counts as an own one, so that the member does not start without options that
-/// were meant for it.
+/// Returns whether a TOML header, which may be truncated, opens a member-local rather than a
+/// cluster-wide section. A misspelled section counts as local, so that the member does not start
+/// without options that were meant for it.
 fn opens_own_section(header: &str) -> bool {
     let name = header.trim_start_matches(['[', ' ', '"', '\'']);
     let name = name.split([']', '.', ' ', '"', '\'', '\r', '\n']).next().unwrap_or_default();

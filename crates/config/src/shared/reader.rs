@@ -18,19 +18,21 @@ use zeroize::Zeroizing;
 const CONNECTION: &str = "connection.";
 const USER: &str = "user.";
 
-/// The number of settings that are parsed within a few milliseconds. A configuration, or a change,
-/// of more settings counts as large.
+/// The number of configuration settings that can be parsed within a few milliseconds. A larger
+/// configuration is parsed incrementally, unless more than this many settings have changed.
 const FEW_SETTINGS: usize = 512;
 
-/// A member's own sections, with the last large configuration that was parsed together with them.
+/// An incremental parser for successive revisions of the cluster-wide configuration. It holds the
+/// member-local sections and the last parse result, whose unchanged entries it reuses.
 #[derive(Debug)]
 pub struct Reader {
     document: Document,
     last: Option<(SettingMap, Arc<Config>)>,
 }
 
-/// Returns the names of the settings in which two revisions differ, if these are only a few
-/// connections and users. All other entries then have the same meaning in both revisions.
+/// Returns the names of the settings that differ between two revisions of the configuration, or
+/// `None` unless they are only a few connections and users. In that case, all other entries have
+/// the same meaning in both revisions.
 #[must_use]
 pub fn changed_peers<'a>(
     before: &'a SettingMap,
@@ -45,19 +47,21 @@ fn is_peer(name: &str) -> bool {
 }
 
 impl Reader {
-    /// Creates a reader. `known` is an earlier result of [`Document::config`] with its settings.
+    /// Creates an incremental configuration parser. `known` is an earlier result of
+    /// [`Document::config`] to reuse, with the settings that it was parsed from.
     #[must_use]
     pub const fn new(document: Document, known: Option<(SettingMap, Arc<Config>)>) -> Self {
         Self { document, last: known }
     }
 
-    /// Returns the member's file as it was at the start.
+    /// Returns the member's configuration file as it was when the member started.
     #[must_use]
     pub const fn document(&self) -> &Document {
         &self.document
     }
 
-    /// Follows a later version of the member's file; see [`Document::follow`].
+    /// Takes the member list from a later version of the member's configuration file, and returns
+    /// the edited sections that need a restart; see [`Document::follow`].
     pub fn follow(&mut self, later: &Document) -> Vec<String> {
         let cluster = self.document.own.get("cluster").cloned();
         let edited = self.document.follow(later);
@@ -65,8 +69,8 @@ impl Reader {
         edited
     }
 
-    /// Returns the result of [`Document::config`], except that warnings which `holdfast status`
-    /// does not show may be missing.
+    /// Parses the cluster-wide `settings` like [`Document::config`], but reuses unchanged entries
+    /// of the last result. Warnings that `holdfast status` does not show may be missing.
     ///
     /// # Errors
     /// Returns every problem.
@@ -117,8 +121,8 @@ impl Reader {
     }
 }
 
-/// Returns whether a setting is absent, or is one entry with the name of the setting. A client of
-/// the API can store any text.
+/// Returns whether the configuration setting `name` is absent, or holds exactly one entry whose
+/// `name` option matches. This must be checked because an API client can store any text.
 fn is_plain_entry(settings: &SettingMap, name: &str) -> bool {
     let Some(text) = settings.get(name).map(text_of) else { return true };
     if text.lines().any(|line| line.trim_start().starts_with('['))
@@ -133,7 +137,8 @@ fn is_plain_entry(settings: &SettingMap, name: &str) -> bool {
     is_named
 }
 
-/// Adds the users that did not change. Returns `None` if a full parse would report a problem.
+/// Copies the unchanged users from the previously parsed configuration `known` into `new`, which
+/// has only the changed ones. Returns `None` if a full parse would report a problem.
 fn add_users(new: &mut Traffic, known: &Traffic, changed: &BTreeSet<&String>) -> Option<()> {
     // Every field is named, so that a new field which depends on `[[user]]` entries cannot be
     // forgotten here. Without merging, it would only have the data of the changed users.
@@ -173,8 +178,9 @@ fn add_users(new: &mut Traffic, known: &Traffic, changed: &BTreeSet<&String>) ->
     (new.users.len() <= USERS_MAX).then_some(())
 }
 
-/// Adds the connections that did not change, and puts all connections in the order of `settings`.
-/// Returns `None` if a full parse might report a problem.
+/// Copies the unchanged connections from the previously parsed configuration `known` into `new`,
+/// and puts all connections in the order of `settings`. Returns `None` if a full parse might report
+/// a problem.
 fn add_connections(
     new: &mut Traffic,
     known: &Traffic,
@@ -222,7 +228,8 @@ mod tests {
         format!("name = '{name}'\npassword = '{password}'\ngroups = ['{password}']\n")
     }
 
-    /// Returns a reader that has parsed its file's settings, and those settings.
+    /// Returns an incremental configuration parser that has already parsed a large test
+    /// configuration, and the settings of that configuration.
     fn reader() -> (Reader, SettingMap) {
         let mut text = include_str!("../check_tests/member.toml").to_owned();
         text.extend((0..20).map(|n| format!("[[connection]]\n{}", branch(&format!("b{n}"), n))));

@@ -18,7 +18,8 @@ pub(super) enum Spelling {
     Documented,
 }
 
-/// Respells the options and values of one section, and returns whether any of them changed.
+/// Converts the option names and values of one configuration section to their original or their
+/// documented aliases, as `to` selects. Returns whether any of them changed.
 ///
 /// # Errors
 /// Returns a message if the section has both names of an option.
@@ -50,8 +51,9 @@ fn conflict(alias: &Alias) -> String {
     format!("{what}; {remedy}")
 }
 
-/// Returns the text of a configuration setting with the other spelling of its option names, or
-/// `None` if it stays as it is. A text that is not TOML stays, and the parser reports it.
+/// Returns the text of a configuration setting with its options renamed to their original or their
+/// documented aliases, as `to` selects, or `None` if nothing changes. A text that is not TOML is
+/// left for the parser to report.
 pub(super) fn respelled(
     section: &str,
     text: &str,
@@ -70,8 +72,8 @@ pub(super) fn respelled(
     is_changed.map(|_| None)
 }
 
-/// Removes the entries of a list from a configuration file, under either name of the list. They
-/// keep the order that they have in `text`.
+/// Removes and returns the entries of a list in a parsed configuration file, whichever alias of the
+/// list's name they use. They keep the order that they have in `text`.
 pub(super) fn take_entries(file: &mut Table, list: &str, text: &str) -> Vec<Value> {
     let mut lists: Vec<(&str, Vec<Value>)> = Vec::new();
     for name in aliases::spellings("", list) {
@@ -108,8 +110,8 @@ fn respelled_name(name: &str, spell: for<'n> fn(&str, &'n str) -> &'n str) -> St
     }
 }
 
-/// Sets options, which a user gave in either spelling, in an entry of `list` that has the released
-/// spelling.
+/// Sets options in an entry of the configuration list `list`. The user may give either alias of an
+/// option, and the entry gets the original name, which the cluster stores.
 ///
 /// # Errors
 /// Returns a message if `options` has both names of an option.
@@ -124,8 +126,9 @@ pub fn set_options(
     Ok(())
 }
 
-/// Returns the text of the setting `name` as it is stored. A text that is not TOML gives `None`,
-/// and the parser reports it.
+/// Normalizes the text of the configuration setting `name` for storage, with the original option
+/// names and one option per line. A text that is not TOML gives `None`, and is left for the parser
+/// to report.
 fn as_stored(name: &str, text: &str) -> Result<Option<String>, String> {
     let parsed = text::check_size(text).ok().and_then(|()| toml::from_str::<Table>(text).ok());
     let Some(mut options) = parsed else { return Ok(None) };
@@ -144,9 +147,10 @@ fn as_stored(name: &str, text: &str) -> Result<Option<String>, String> {
     Ok(Some(text_of(&setting(0, options)).to_owned()))
 }
 
-/// Gives the settings in a request the form in which they are stored, whichever program sent them:
-/// the released spelling, and one `option = value` on each line. Secrets, access rules and options
-/// of a later feature level are recognized by how their lines begin.
+/// Normalizes the settings in a configuration change for storage, whichever program sent them: the
+/// original names instead of newer aliases, and one `option = value` on each line. This matters
+/// because secrets, access rules and options of a later cluster feature level are recognized by how
+/// their lines begin.
 ///
 /// # Errors
 /// Returns a message if the request has both names of a setting or of an option, or if a

@@ -173,7 +173,8 @@ impl Certificates {
         self.place_of(name).is_some_and(|path| self.key_of(&path, files).is_ok())
     }
 
-    /// Returns the names in the certificate that an imported connection names.
+    /// Returns the identities in the certificate file `name`, to which an imported connection
+    /// refers.
     pub(super) fn facts(&mut self, name: &str, files: &mut Files) -> Option<CertificateNames> {
         let path = self.place_of(name)?;
         self.facts_at(&path, files).cloned()
@@ -186,8 +187,8 @@ impl Certificates {
             .as_ref()
     }
 
-    /// Returns the gateway's certificate for an imported connection, which names files or leaves
-    /// the choice to `identity`.
+    /// Chooses the gateway's certificate for an imported connection: one of the `named` files or,
+    /// if the connection names none, a certificate that matches `identity`.
     pub(super) fn choose(
         &mut self,
         named: &[String],
@@ -306,8 +307,8 @@ impl Certificates {
         self.hosts.iter().find(|known| known.file_name() == file).cloned()
     }
 
-    /// Returns the CAs that a connection names by file or by subject, and the intermediate CAs
-    /// below them.
+    /// Returns the CAs that an imported connection refers to by file or by subject, and the
+    /// intermediate CAs that descend from them.
     pub(super) fn cas(&self, named: &[String]) -> Result<Vec<String>, String> {
         let mut found: Vec<&Authority> = Vec::new();
         for name in named {

@@ -27,8 +27,8 @@ fn has_defaults(proposals: &[String], protocol: Protocol) -> bool {
     proposals.is_empty() || proposals.iter().any(|it| protocol.defaults().contains(&it.as_str()))
 }
 
-/// Returns the comment on differing defaults for the top of the imported configuration. `dialect`
-/// is `None` for a `swanctl.conf`.
+/// Returns the header comment of the imported configuration that lists how Holdfast's defaults
+/// differ from those of strongSwan or libreswan. `dialect` is `None` for a `swanctl.conf`.
 pub(super) fn paragraph(sources: &[Source], dialect: Option<Dialect>) -> Vec<String> {
     let ikev2 =
         || sources.iter().filter(|it| it.reasons.iter().all(|it| it.kind != Obstacle::Ikev1));

@@ -24,7 +24,8 @@ const NAME_BYTES_MAX: usize = 256;
 /// The maximum total number of directory entries that the importer examines.
 const ENTRIES_MAX: usize = 1 << 18;
 
-/// The importer's file reader, which remembers which ones it could not read.
+/// The importer's file reader, which enforces the size limits and records the files that it could
+/// not read.
 #[derive(Default)]
 pub(super) struct Files {
     read: usize,
@@ -52,8 +53,8 @@ impl Files {
         self.exceeded.take().map_or(Ok(()), Err)
     }
 
-    /// Counts an option, a section or a secret in an imported file, and returns the size limit that
-    /// it exceeds.
+    /// Counts an option, a section or a secret in an imported file. Fails if there are too many of
+    /// them, or if `name` is too long.
     pub(super) fn count_statement(&mut self, name: &str) -> Result<(), &'static str> {
         self.statements = self.statements.saturating_add(1);
         match () {

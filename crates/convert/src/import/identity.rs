@@ -83,8 +83,8 @@ fn subject(text: &str) -> IdentityMatch {
     name.map_or(IdentityMatch::Unusable(UNSUPPORTED_TYPE), exactly)
 }
 
-/// Returns whether `remote_id` understands a pattern: `*` before a suffix, or as a value in a
-/// subject.
+/// Returns whether Holdfast's `remote_id` option supports an imported identity pattern: `*` before
+/// a suffix, or as a value in a distinguished name.
 pub(super) fn is_supported(pattern: &str) -> bool {
     // In the source, a bare `*` covers one identity type. In Holdfast it would admit every type.
     pattern

@@ -25,7 +25,8 @@ const LIMITS: Limits = Limits {
 /// The prefixes of libreswan's keywords for the addresses of a peer behind a NAT.
 const VIRTUAL: &[&str] = &["vhost:", "vnet:", "%no", "%priv", "%all", "%v4:", "%v6:"];
 
-/// The number of characters of a public key that a comment shows.
+/// The number of characters of an unsupported raw public key that the importer quotes in its
+/// explanation.
 const KEY_SHOWN: usize = 16;
 
 /// The values of `auto` with which strongSwan or libreswan loads a section of `ipsec.conf`.
@@ -436,7 +437,8 @@ impl Conn<'_> {
         end.cas.extend(ca.map(str::to_owned));
     }
 
-    /// Reads the addresses that the gateway gives to its peers. Each pool is named by its own text.
+    /// Reads the pools of virtual IP addresses of an `ipsec.conf` connection. Such pools have no
+    /// names, so the text of their addresses serves as the name.
     fn pools(&self, source: &mut Source, resources: &mut Resources) {
         let Sides { local, remote } = self.sides;
         // To libreswan, `sourceip` is only the address from which the host itself sends.

@@ -10,8 +10,8 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use zeroize::Zeroizing;
 
-/// A pre-shared key and the identities that it belongs to. Without owners, the key applies to every
-/// peer.
+/// An imported pre-shared key and the IKE identities that it is configured for (`owners`). A key
+/// without identities applies to every peer.
 pub(super) struct Key {
     pub(super) owners: Vec<IdentityMatch>,
     pub(super) psk: SecretBytes,
@@ -25,8 +25,8 @@ pub(super) struct Chosen<'a> {
     pub(super) is_ambiguous: bool,
 }
 
-/// The maximum number of pre-shared keys that the importer compares from each group of keys that do
-/// not name the peer.
+/// The maximum number of candidates that the importer takes from each list of pre-shared keys that
+/// are not specific to a peer, when it chooses the key for that peer.
 const UNNAMED_COMPARED: usize = 8;
 
 /// The importer's explanation for a secret that is missing or cannot be decoded.
@@ -68,8 +68,8 @@ fn match_quality(owners: &[IdentityMatch], identity: Option<&Identity>) -> u8 {
     owners.iter().map(one).max().unwrap_or(1)
 }
 
-/// Returns the first few or the last few indexes of the pre-shared keys, depending on which the
-/// source program prefers.
+/// Returns the first few or the last few of these pre-shared key indexes, because libreswan prefers
+/// the first of equally good keys and strongSwan the last.
 fn preferred(places: &[usize], prefers_first: bool) -> &[usize] {
     let (first, last) =
         (places.chunks(UNNAMED_COMPARED).next(), places.rchunks(UNNAMED_COMPARED).next());
@@ -81,16 +81,18 @@ fn preferred(places: &[usize], prefers_first: bool) -> &[usize] {
 /// to.
 pub(super) struct Keys<'a> {
     keys: &'a [Key],
-    /// Whether a key with several owners must fit both ends, as in libreswan. For strongSwan one
-    /// end is enough. Of keys that fit equally well, libreswan takes the first and strongSwan the
-    /// last.
+    /// Whether a pre-shared key that lists several identities must match both ends of a connection,
+    /// as in libreswan. For strongSwan one end is enough. Of keys that match equally well,
+    /// libreswan takes the first and strongSwan the last.
     is_strict: bool,
     /// The IKE identities that imported pre-shared keys name, in the order of the files.
     named: Vec<&'a Identity>,
     of_owner: HashMap<&'a Identity, Vec<usize>>,
-    /// For each identity, the pre-shared keys that it shares with every peer.
+    /// For each IKE identity, the indexes of the imported pre-shared keys that list this identity
+    /// and accept any identity at the other end.
     shared_by: HashMap<&'a Identity, Vec<usize>>,
-    /// The preferred pre-shared keys that apply to every peer, and all keys with identity patterns.
+    /// The indexes of the imported pre-shared keys that are candidates for any peer: all keys with
+    /// wildcard patterns, and the few highest-priority keys that match every identity.
     general: Vec<usize>,
 }
 
@@ -149,7 +151,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns every peer that can use an imported connection, with its pre-shared key: first the
-    /// peers that keys name, then one entry for all others.
+    /// peers whose identity is listed with a key, then one entry for all other peers.
     pub(super) fn peers(
         &self,
         own: &IdentityMatch,

@@ -11,7 +11,8 @@ const WIDER: &str = "# allows more than before: ";
 const REFUSED: &str = "# cannot be used yet: ";
 const SECRETS: &str = ": PSK key\nann %any% : EAP a\nbob %any% : XAUTH b\n";
 
-/// Writes the files next to the certificates of a gateway with two CAs, and imports the first file.
+/// Writes `files` to a temporary directory with test certificates for a gateway and two CAs, and
+/// runs the importer on the first file.
 pub(super) fn try_import(
     files: &[(&str, &str)],
     choices: &ImportOptions,
@@ -24,7 +25,7 @@ pub(super) fn try_import(
     Ok(import)
 }
 
-/// Writes the files next to the certificates of a gateway with two CAs.
+/// Creates a temporary directory with `files` and with test certificates for a gateway and two CAs.
 pub(super) fn gateway_files(files: &[(&str, &str)]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let [hosts, keys, cas] = match files[0].0 {
@@ -678,7 +679,8 @@ fn import_of_ipsec_secrets_reports_a_duplicate_eap_user_and_keeps_the_others_on_
     assert!(matches!(&import.left_out[..], [only] if only.contains(why)), "{:?}", import.left_out);
 }
 
-/// Imports the connections `a` and `b` to two sites, each with further lines.
+/// Imports an `ipsec.conf` with two site-to-site connections, which get the extra options in `a`
+/// and `b`.
 fn two_sites(a: &str, b: &str) -> Import {
     let common = "keyexchange=ikev2; authby=secret; auto=add; left=%defaultroute";
     ipsec(&format!(

@@ -69,8 +69,8 @@ enum Effect {
     Noted(When, &'static str),
     /// Leaving the option out of the import lets peers do more than before.
     Widening(When, &'static str),
-    /// The strongSwan or libreswan option restricts the peers, so more peers are admitted without
-    /// it. It has no effect on the gateway's own side.
+    /// The strongSwan or libreswan option restricts which peers are admitted, so leaving it out of
+    /// the import admits more. It is ignored where it describes the gateway's own end.
     Restriction(&'static str),
     /// The imported connection cannot work without this option, which Holdfast lacks.
     Unsupported(When, Obstacle, &'static str),
@@ -342,7 +342,8 @@ impl<'a> Setting<'a> {
         Self { place, name, label: name, value, is_local: false }
     }
 
-    /// Records in `source` what is lost by not importing this option.
+    /// Records in the imported connection `source` what is lost by not importing this strongSwan or
+    /// libreswan option.
     pub(super) fn report(self, source: &mut Source) {
         let Self { label, value, .. } = self;
         let applies = |when| match when {
@@ -373,8 +374,8 @@ impl<'a> Setting<'a> {
 pub(super) mod test_support {
     use super::{Harmless, Place, TABLE, Translated};
 
-    /// Returns every known strongSwan and libreswan option with its section type, and whether it is
-    /// harmless or translated.
+    /// Returns every known strongSwan and libreswan option with its section type, and a flag that
+    /// is set if the importer translates the option or can safely ignore it.
     pub(crate) fn all() -> impl Iterator<Item = (Place, &'static str, bool)> {
         TABLE.iter().flat_map(|&(place, _, effect, names)| {
             let is_quiet = matches!(effect, Translated | Harmless);

@@ -16,14 +16,14 @@ use holdfast_ike::{Identity, Start};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
 
-/// The maximum number of pairs of an imported connection and one of its peers. There may be far
-/// more pairs than connections.
+/// The maximum total number of peers of all imported connections. A connection has a peer for each
+/// pre-shared key that it can use, so there may be far more peers than connections.
 const PEERS_MAX: usize = 2 * CONNECTIONS_MAX;
 /// The maximum size of the subnets and comments of all generated sections, which are repeated for
 /// each pre-shared key of a connection.
 const TEXT_BYTES_MAX: usize = 16 << 20;
-/// The maximum number of subnet pairs that the importer compares. Above it, merging connections is
-/// assumed to add pairs.
+/// The maximum number of pairs of a local and a remote subnet that the importer examines when it
+/// merges connections. With more pairs, it assumes that the merge allows additional traffic.
 const PAIRS_COMPARED: usize = 4_096;
 
 pub(super) const PAIRS: &str = "the peer may combine any of their local subnets with any of their remote subnets, not only the original pairs";
@@ -45,12 +45,14 @@ pub(super) struct Section {
     pub(super) methods: (AuthMethod, AuthMethod),
     /// The CAs that issue the peers' certificates. An empty list means all of them.
     pub(super) cas: Vec<String>,
-    /// The groups of which a peer must be in at least one.
+    /// The user groups that may use the generated connection. A peer must be in at least one of
+    /// them.
     pub(super) groups: Vec<String>,
     pub(super) credential: Option<String>,
     pub(super) local_ids: Vec<String>,
     pub(super) local_addresses: Vec<IpAddr>,
-    /// The address pool that takes the place of `remote_ts`.
+    /// The pool from which the generated connection's peers get virtual IP addresses. It replaces
+    /// `remote_ts`.
     pub(super) pool: Option<String>,
     /// The local traffic selectors, as prefixes. An empty list means the default.
     pub(super) local_ts: Vec<String>,
@@ -107,8 +109,8 @@ impl Section {
         (remote, psk, self.methods.1, self.cas.clone(), groups)
     }
 
-    /// Returns the conditions on peers that the import drops, without their `left` or `right` side,
-    /// which differs between mirrored connections.
+    /// Returns the restrictions on peers that are lost in the import. Their `left` or `right`
+    /// prefix is removed, so that connections with swapped sides compare equal.
     fn conditions(&self) -> impl Iterator<Item = &str> {
         self.dropped.iter().map(|it| it.trim_start_matches("left").trim_start_matches("right"))
     }
@@ -325,8 +327,9 @@ fn finish(sections: &mut [Section]) {
 
 type Peer<'a> = (Option<Identity>, Option<Chosen<'a>>);
 
-/// Returns the peers of an imported connection, except the `known` peers, which have their own
-/// connections. A connection that cannot work gets a single entry.
+/// Returns the peers of an imported connection with their pre-shared keys, except the `known`
+/// peers, which have their own connections. A connection that cannot be imported gets a single
+/// entry.
 fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) -> Vec<Peer<'a>> {
     for (side, id_match) in
         [("local", source.local.id_match.clone()), ("remote", source.remote.id_match.clone())]

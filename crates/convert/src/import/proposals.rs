@@ -159,7 +159,8 @@ const OTHERS: &[(Kind, &[&str])] = &[
     (Kind::Group, &["mlkem", "ml_kem", "newhope", "ntru", "kyber", "frodo", "bike", "hqc"]),
 ];
 
-/// The supported algorithms of one proposal by kind, and the kinds that the proposal mentioned.
+/// The supported algorithms of one imported IKE or ESP proposal by kind (such as cipher or
+/// integrity), and the kinds that the proposal mentioned.
 #[derive(Default)]
 struct AlgorithmsByKind {
     known: Vec<(Kind, &'static str)>,
@@ -213,8 +214,8 @@ impl AlgorithmsByKind {
         self.known.iter().filter(|(other, _)| *other == kind).map(|(_, word)| *word).collect()
     }
 
-    /// Returns the supported algorithms of a kind: `default` if the proposal names none, and `None`
-    /// if all named algorithms are unsupported.
+    /// Returns an imported proposal's supported algorithms of one kind, such as its ciphers:
+    /// `default` if the proposal names none, and `None` if all named algorithms are unsupported.
     fn chosen(&self, kind: Kind, default: &[&'static str]) -> Option<Vec<&'static str>> {
         match self.of_kind(kind) {
             none if none.is_empty() && self.mentioned.contains(&kind) => None,

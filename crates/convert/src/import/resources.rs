@@ -56,7 +56,7 @@ pub(super) struct Server {
 pub(super) struct Resources {
     pub(super) keys: Vec<Key>,
     pub(super) users: Vec<User>,
-    /// The index in `users` at which each name, in its normal form, was added.
+    /// The index in `users` of each imported EAP user, by normalized user name.
     user_names: BTreeMap<String, usize>,
     pub(super) pools: BTreeMap<String, Pool>,
     pub(super) daemon: Daemon,
@@ -230,7 +230,8 @@ impl Resources {
         Some(own)
     }
 
-    /// Reports the certificates that the original gateway could send in addition to `own`.
+    /// Adds a remark if the original gateway could send certificates that the import leaves out:
+    /// gateway certificates other than `own`, or an intermediate CA.
     fn report_certificates(&self, source: &mut Source, own: &GatewayCertificate) {
         if source.local.certificates.len() > 1 {
             source.remark(format!(

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Prefixes up to this length mean "everything": `0.0.0.0/0`, its two halves, and `2000::/3`.
 const CATCH_ALL_LENGTH_MAX: u8 = 3;
-/// The number of peer networks that are compared with one prefix of `local_ts`.
+/// The maximum number of peer networks that the importer examines to find out whether one prefix of
+/// `local_ts` covers the addresses of another peer.
 const NETWORKS_COMPARED: usize = 64;
 
 /// Adds remarks about backup tunnels and traffic between peers to the imported connections.
@@ -79,7 +80,7 @@ fn between_peers(section: &Section, networks: &BTreeMap<AddressRange, String>) -
     ))
 }
 
-/// Returns the prefixes and ranges that do not stand for all addresses.
+/// Parses address prefixes and ranges, and skips catch-all prefixes such as `0.0.0.0/0`.
 fn specific(texts: &[String]) -> impl Iterator<Item = AddressRange> {
     let ranges = texts.iter().filter_map(|text| ranges::range(text));
     ranges.filter(|it| it.prefix_length().is_none_or(|length| length > CATCH_ALL_LENGTH_MAX))

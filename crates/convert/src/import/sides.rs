@@ -117,8 +117,8 @@ fn suggests_libreswan(key: &str, value: &str) -> Option<bool> {
     }
 }
 
-/// Returns whether both ends of an `ipsec.conf` connection have a subnet and one address to send
-/// from. To strongSwan that address would be a pool.
+/// Returns whether both ends of an `ipsec.conf` connection have a subnet and a single `sourceip`
+/// address. This suggests libreswan, because strongSwan would treat that address as a pool.
 fn has_source_addresses(settings: &Settings) -> bool {
     ["left", "right"].into_iter().all(|side| {
         let get = |name: &str| settings.get(&format!("{side}{name}"));
@@ -197,8 +197,8 @@ pub(super) struct Gateway<'a> {
     /// Hosts that are an end of every connection in the `ipsec.conf`, if there are several
     /// connections.
     everywhere: BTreeSet<&'a str>,
-    /// Hosts that the importer's earlier guesses took as the gateway. Later guesses agree, or the
-    /// gateway would be its own peer.
+    /// The hosts that the importer guessed to be the gateway in earlier `ipsec.conf` connections.
+    /// Later guesses must agree with them, or the gateway would become its own peer.
     guessed: BTreeSet<String>,
 }
 
@@ -328,8 +328,8 @@ fn host<'a>(settings: &'a Settings, side: &str) -> Option<&'a str> {
     settings.get(side).map(String::as_str).filter(|list| items(list).any(is_host))
 }
 
-/// Returns whether the gateway is `left` or `right` in a connection, if that does not depend on the
-/// machine's addresses.
+/// Returns whether the gateway is `left` or `right` in an `ipsec.conf` connection, or `None` if
+/// that cannot be decided without knowing the original machine's IP addresses.
 fn evident(dialect: Dialect, settings: &Settings) -> Option<Sides> {
     let value = |side: &str| settings.get(side).map_or("%any", String::as_str);
     match dialect {

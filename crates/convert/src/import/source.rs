@@ -14,14 +14,14 @@ const LIFETIME_S_MIN: u64 = 60;
 const DPD_S_MAX: u64 = 86_400;
 /// The maximum number of reasons that are listed for one connection that cannot be imported.
 const REASONS_MAX: usize = 32;
-/// The maximum number of proposals that the importer's merged Child SA configurations or
-/// connections keep.
+/// The maximum number of IKE or ESP proposals that the importer keeps when it merges connections or
+/// Child SA configurations.
 const PROPOSALS_MAX: usize = 256;
 const WINDOW_DEFAULT: u64 = 1_024;
 const WINDOW_MAX: u64 = 131_072;
 
-/// The reason why a connection cannot be imported. If there are several, the first in this order is
-/// counted, because it would remain even if the others were resolved.
+/// The reason why a connection cannot be imported. If there are several, the summary counts the one
+/// that is declared first, because it would remain even if the others were resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
@@ -213,15 +213,18 @@ pub(super) struct End {
     pub(super) method: AuthMethod,
     /// The files of this end's own certificates.
     pub(super) certificates: Vec<String>,
-    /// The files or subjects of the CAs of which one must have issued its certificate.
+    /// The CAs, by file or subject, that may issue the certificate of this end of the imported
+    /// connection.
     pub(super) cas: Vec<String>,
     /// Whether this end's certificate must have the same issuer as the gateway's.
     pub(super) has_our_issuer: bool,
-    /// The groups of which this end must be in at least one.
+    /// The user groups that this end of the imported connection is restricted to. Membership in one
+    /// of them is enough.
     pub(super) groups: Vec<String>,
     /// The outer IP addresses of this end of the imported connection, as far as they are known.
     pub(super) addresses: Vec<IpAddr>,
-    /// The IP addresses and DNS names of the peer's end, in their order.
+    /// The IP addresses and DNS names at which the peer is reached, in the order of the imported
+    /// file. The list is empty for the gateway's end.
     pub(super) hosts: Vec<PeerAddress>,
     /// The traffic selectors of this end of the imported connection.
     pub(super) selectors: Vec<Selector>,
@@ -249,8 +252,8 @@ pub(super) struct Source {
     /// The name of the `[[credential]]` entry with the gateway's certificate for the imported
     /// connection.
     pub(super) own_certificate: Option<String>,
-    /// The identities in the gateway's certificate, if they replace a missing or unconfirmed local
-    /// identity.
+    /// The identities in the gateway's certificate, which become local IKE identities if the
+    /// imported connection has none or has one that the certificate does not contain.
     pub(super) certificate_identities: Vec<String>,
     /// The CAs that issue the peers' certificates. An empty list means all CAs.
     pub(super) cas: Vec<String>,
@@ -269,8 +272,8 @@ pub(super) struct Source {
     pub(super) strict_revocation: Option<String>,
     /// The original gateway's policy by which an identity could have only one device connected.
     pub(super) uniqueness: Option<Uniqueness>,
-    /// The options that restarted a tunnel after it had ended, each with the equivalent value of
-    /// `start`.
+    /// The imported options that made the original gateway reconnect a tunnel after it had ended,
+    /// each with the equivalent value of Holdfast's `start` option.
     restarts: Vec<(String, Start)>,
 }
 
@@ -318,7 +321,8 @@ impl Source {
         self.remarks.push(what.into());
     }
 
-    /// Returns the groups in the option `key`, which the peers with this method must be in.
+    /// Parses the user groups to which the imported option `key` restricts peers, and reports how
+    /// Holdfast treats groups for the authentication `method`.
     pub(super) fn groups(
         &mut self,
         key: &str,
@@ -356,8 +360,9 @@ impl Source {
         self.restarts.push((format!("{key} = {action}"), start));
     }
 
-    /// Reports the imported restart actions that `start` does not cover. They are not translated,
-    /// because `start` also initiates a tunnel that was never up.
+    /// Adds a remark if the original gateway reconnected a tunnel after a DPD timeout or a Delete,
+    /// but the imported `start` option does not. These actions are not translated, because `start`
+    /// also initiates a tunnel that was never up.
     pub(super) fn report_restarts(&mut self) {
         let lost = || self.restarts.iter().filter(|(_, start)| *start > self.options.start);
         let Some(start) = lost().map(|(_, start)| *start).max() else { return };
@@ -375,15 +380,17 @@ impl Source {
         self.remark(format!("{}: {what}", options.join(", ")));
     }
 
-    /// Reports the uniqueness policy `keep`, which Holdfast does not have.
+    /// Reports that Holdfast lacks the imported uniqueness policy `keep`, which refused a second
+    /// IKE SA with the same identity.
     pub(super) fn report_keep_policy(&mut self, key: &str) {
         self.wider
             .push(format!("{key} = keep: Holdfast accepts a second IKE SA with the same identity, which the original \
                 gateway refused"));
     }
 
-    /// Reports that, after the import, a pool serves several devices of one identity. `global` is
-    /// the policy of all connections.
+    /// Reports that the original gateway allowed one connected device per identity, whereas the
+    /// imported address pool allows any number. `global` is the uniqueness policy for connections
+    /// that set none.
     pub(super) fn report_devices(&mut self, global: Option<&Uniqueness>) {
         const CHANGE: &str = "the original gateway allowed one connected device for each identity, but Holdfast \
             allows any number; set devices_per_user in the [[pool]] to limit them";
@@ -396,8 +403,9 @@ impl Source {
         }
     }
 
-    /// Returns the single addresses in a list of hosts. With `is_restriction`, peers had to come
-    /// from one of the hosts.
+    /// Returns the plain IP addresses in an imported list of tunnel endpoints. Set `is_restriction`
+    /// if the original gateway accepted peers only from these hosts, to report that Holdfast does
+    /// not check this.
     pub(super) fn addresses(&mut self, key: &str, list: &str, is_restriction: bool) -> Vec<IpAddr> {
         let is_any = |item: &str| {
             item.starts_with('%')
@@ -417,8 +425,9 @@ impl Source {
         items(list).filter(|item| !is_any(item)).filter_map(|item| item.parse().ok()).collect()
     }
 
-    /// Returns the hosts in a list at which the gateway can initiate, which only the peer's end
-    /// has, and reports the names that are not imported.
+    /// Returns the addresses and DNS names in an imported list of tunnel endpoints to which the
+    /// gateway can initiate, or none unless `is_peer` is set. Reports the names that are not
+    /// imported.
     pub(super) fn hosts(&mut self, key: &str, list: &str, is_peer: bool) -> Vec<PeerAddress> {
         let mut hosts = Vec::new();
         for item in items(list).filter(|item| !item.starts_with('%')) {
@@ -434,8 +443,9 @@ impl Source {
         hosts
     }
 
-    /// Returns the users of an EAP connection, given its IKE identity as it is written and read,
-    /// and its EAP identity.
+    /// Returns the identity or pattern that selects the users of an imported EAP connection: the
+    /// EAP identity `eap` if given, and otherwise the IKE identity `ike`, which the file writes as
+    /// `text`.
     pub(super) fn user(
         &mut self,
         key: &str,

@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 #[derive(Default)]
 pub(super) struct Daemon {
     pub(super) servers: Vec<Server>,
-    /// The reason why each of the other RADIUS servers cannot be imported.
+    /// A message for each RADIUS server in `strongswan.conf` that cannot be imported, with the
+    /// reason.
     pub(super) unusable_servers: Vec<String>,
     /// DNS servers that clients of every pool get.
     pub(super) dns: Vec<IpAddr>,

@@ -73,7 +73,8 @@ pub(super) fn read(
     within(root, "connections").map(|(name, section)| connection(name, section, all)).collect()
 }
 
-/// Returns the files of CA certificates that are named, in addition to those in `x509ca`.
+/// Returns the CA certificate files that a `swanctl.conf` refers to explicitly, which are loaded in
+/// addition to those in the `x509ca` directory.
 pub(super) fn authority_files(root: &Section, sources: &[Source]) -> Vec<String> {
     let of_sections =
         within(root, "authorities").filter_map(|(_, it)| it.get("cacert").or(it.get("file")));

@@ -17,8 +17,8 @@ const ROUNDS_MAX: usize = 32;
 /// used in real networks.
 const PLACEHOLDERS: [&str; 2] = ["192.0.0.", "2001:2:"];
 
-/// A member's configuration file against which imported sections are checked. It meets every
-/// requirement that their header comments can state.
+/// A dummy member configuration, together with which the imported sections are validated. It has
+/// all the settings that the importer's header comments can ask the operator to add.
 const MEMBER: &str = r#"
 [member]
 id = 1

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 /// The maximum bytes of the name of a Wi-Fi network (IEEE 802.11).
 const SSID_BYTES_MAX: usize = 32;
-/// The part of the profile that holds the user's certificate and private key.
+/// The name of the Apple VPN profile's payload that holds the user's certificate and private key.
 const IDENTITY: &str = "identity";
 
 const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {

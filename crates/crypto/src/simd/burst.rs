@@ -65,7 +65,8 @@ pub(super) struct Keys<'k> {
     pub(super) size: Size,
 }
 
-/// Runs every job, in any order.
+/// Encrypts or decrypts every packet of a burst with the AES-GCM kernels of vector width `W`, in
+/// any order.
 ///
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
@@ -125,8 +126,8 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
     }
 }
 
-/// Returns whether there are at least four jobs, and the second to fourth have the key size and
-/// length range `first`, so that all four can be processed together.
+/// Returns whether the first four AES-GCM jobs can be processed in one kernel call: there are at
+/// least four, and the second to fourth have the key size and length range `first`.
 #[inline(always)]
 fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     let [a, b, c, d, ..] = jobs else { return false };
@@ -234,8 +235,8 @@ impl<'a, J: Job> Waiting<'a, J> {
         Self { classes: [const { [const { None }; LOCKSTEP] }; CLASSES], counts: [0; CLASSES] }
     }
 
-    /// Queues a job, and processes its queue once that holds four jobs. A job without a class is
-    /// processed at once.
+    /// Queues an AES-GCM job with others of the same key size and length range (`class`), and
+    /// processes the queue once it holds four jobs. A job without a class is processed at once.
     ///
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).
@@ -273,7 +274,7 @@ impl<'a, J: Job> Waiting<'a, J> {
         }
     }
 
-    /// Processes the remaining queued jobs one by one.
+    /// Processes the queued AES-GCM jobs that did not fill a group of four, one by one.
     ///
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).
@@ -294,7 +295,7 @@ impl<'a, J: Job> Waiting<'a, J> {
     }
 }
 
-/// Processes a single packet.
+/// Encrypts or decrypts a single packet of a burst, outside a group of four.
 ///
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
@@ -318,7 +319,8 @@ unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
     }
 }
 
-/// Processes four packets of one class in lockstep.
+/// Encrypts or decrypts four packets with the same AES key size and length range (`class`)
+/// together.
 ///
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).

@@ -198,7 +198,8 @@ fn run_batch<J: Job>(jobs: &mut [J], order: &mut [u64]) {
     }
 }
 
-/// Extracts a packet's index in its batch from an entry of the list that sorts the batch by length.
+/// Extracts a packet's index in its ChaCha20-Poly1305 batch from the key by which the batch is
+/// sorted by length.
 #[inline(always)]
 fn place(ordered: u64) -> usize {
     ordered as usize % BATCH_MAX

@@ -191,8 +191,9 @@ enum Operation {
     LastInverseRound,
     /// Carry-less multiplication. The immediate operand selects the halves to multiply.
     Product(u8),
-    /// A block broadcast. The CPU supports it, but it occurs between all rounds, and emulating it
-    /// saves a signal for the instructions that follow.
+    /// An instruction that broadcasts a 16-byte block to a whole vector. The CPU supports it, but
+    /// it occurs between all AES rounds, and emulating it too saves another SIGILL for the
+    /// instructions that follow.
     Broadcast,
 }
 
@@ -214,8 +215,8 @@ struct Prefix {
     /// The opcode map that the VEX or EVEX prefix selects.
     table: u8,
     width: usize,
-    /// The upper bits of the register numbers for the destination, the index, and the base or
-    /// second source.
+    /// The upper bits, from the VEX or EVEX prefix, of the register numbers for the destination,
+    /// the index, and the base or second source.
     into: usize,
     index: usize,
     base: usize,

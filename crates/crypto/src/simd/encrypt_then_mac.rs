@@ -58,8 +58,8 @@ pub(super) use unrolled;
 
 /// The maximum number of packets in a batch for the AES-CBC and HMAC kernels.
 const BATCH_MAX: usize = 64;
-/// The number of packets by which an encrypt-then-MAC batch grows, chosen so that equal-length
-/// packets fill all SIMD lanes.
+/// The number of packets that are added to an encrypt-then-MAC batch at a time when a burst is
+/// split into batches. It is chosen so that equal-length packets fill all SIMD lanes.
 const STEP: usize = 16;
 /// The size in bytes of packets and keys beyond which an encrypt-then-MAC batch stops growing, so
 /// that it fits the L1 cache.
@@ -79,8 +79,8 @@ fn store(into: &mut [u8; 16], block: __m128i) {
     unsafe { _mm_storeu_si128(into.as_mut_ptr().cast(), block) }
 }
 
-/// Converts one block to a vector. With [`single`], this is the one-block counterpart of [`pair`]
-/// and [`halves`].
+/// Unwraps an array of one AES block into a 128-bit vector. This and [`single`] do for one-block
+/// vectors what [`pair`] and [`halves`] do for two-block vectors.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn whole([block]: [__m128i; 1]) -> __m128i {
@@ -245,7 +245,7 @@ pub(crate) trait Vectors: Sized {
 struct Packets<'p, 'a, K> {
     jobs: &'p mut [EtmPacket<'a, K>],
     kind: Kind,
-    /// The indices of these packets in `jobs`, longest packet first.
+    /// The indices in `jobs` of this group's encrypt-then-MAC packets, longest packet first.
     order: [u16; BATCH_MAX],
     count: usize,
 }
@@ -360,8 +360,8 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Computes the HMACs with the kernels whose SIMD lanes each take the next packet as soon as
-    /// they finish one.
+    /// Computes the packets' HMACs with SIMD kernels in which a lane takes the next packet as soon
+    /// as it has finished one.
     fn hash_with_lane_refill<const SEALS: bool>(&mut self) {
         use IntegrityAlgorithm::{HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256};
         match (self.kind.composition.integrity, self.kind.has_sha) {
@@ -417,7 +417,8 @@ pub(crate) fn run<K: Vectors>(mut packets: &mut [EtmPacket<'_, K>], seals: bool)
     }
 }
 
-/// Returns the total size in bytes of the packets, plus one key schedule for each change of key.
+/// Estimates the cache footprint of encrypt-then-MAC packets in bytes: their total size, plus one
+/// key schedule for each change of key.
 fn len_of<K: Vectors>(packets: &[EtmPacket<'_, K>]) -> usize {
     let keys = 1 + packets.windows(2).filter(|two| !std::ptr::eq(two[0].key, two[1].key)).count();
     packets.iter().map(|packet| packet.bytes.len()).sum::<usize>() + keys * size_of::<Schedule>()

@@ -3,8 +3,9 @@
 use super::burst::LOCKSTEP;
 use super::schedule::{BLOCKS, Schedule, Size};
 
-/// The keys of four packets, for kernels with vector type `V`. `SAME` means that the packets share
-/// one key and form a [`SameSaRun`](super::same_sa_run::SameSaRun). Each schedule has `B` blocks.
+/// The AES-GCM keys of four packets that are processed together, for kernels with vector type `V`.
+/// `SAME` means that the packets share one key and form a
+/// [`SameSaRun`](super::same_sa_run::SameSaRun). Each key schedule has `B` blocks.
 pub(super) struct Keys<'a, V, const SAME: bool, const B: usize = BLOCKS> {
     /// The number of AES rounds.
     pub(super) rounds: usize,

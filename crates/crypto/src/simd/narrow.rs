@@ -62,8 +62,9 @@ impl Width for Narrow {
     }
 }
 
-/// Calls `$run` with the `OWN` and `SHARED` parameters of the four-packet AES-GCM kernel for a
-/// range of data lengths: the number of whole vectors, and the number of remaining blocks plus one.
+/// Calls `$run` with the const parameters of the four-packet AES-GCM kernel for the range of data
+/// lengths `$layout`: `OWN`, the number of whole vectors per packet, and `SHARED`, the number of
+/// remaining blocks plus one.
 macro_rules! for_layout {
     ($layout:expr, $run:ident::<$($type:ty),*>($($argument:expr),*)) => {
         match $layout {

@@ -46,9 +46,10 @@ impl<'k, K: Expanded> SameSaRun<'k, K> {
         self.key.vectors()
     }
 
-    /// Returns two values. The first is the constant part of each tag, which comes from the lengths
-    /// and, for a 12-byte AAD, the SPI. The second is the multiplier for the last eight AAD bytes,
-    /// placed in the upper half of a block.
+    /// Precomputes two GHASH values for consecutive AES-GCM packets with the same key, lengths and
+    /// SPI. The first is the constant part of each tag, which comes from the lengths and, for a
+    /// 12-byte AAD, the SPI. The second is the multiplier for the last eight AAD bytes, placed in
+    /// the upper half of a block.
     #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     pub(super) fn hash(&self, schedule: &Schedule) -> [__m128i; 2] {
         let bits = |bytes: usize| (bytes as i64).wrapping_mul(8);

@@ -228,9 +228,10 @@ impl Schedule {
     }
 }
 
-/// Returns the power of H that starts a new GHASH sum when `blocks` blocks are left. If the table
-/// covers them all, the sum runs to the end. Otherwise it covers as many whole groups as the table
-/// allows, while leaving more than just the lengths block.
+/// Returns the exponent of the GHASH key H for the first block of a new GHASH sum, when `blocks`
+/// blocks are left to hash. If enough powers of H are precomputed, the sum covers all of these
+/// blocks. Otherwise it covers the largest possible multiple of `group` blocks that leaves more
+/// than just the lengths block.
 #[inline]
 pub(super) fn power_of_next(blocks: usize, group: usize) -> usize {
     if blocks <= POWERS { blocks } else { POWERS.min((blocks - 2) / group * group) }

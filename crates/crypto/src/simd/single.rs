@@ -35,7 +35,8 @@ use hash::Products;
 const GROUP: usize = 8;
 /// The number of bytes that go through AES together, as one group of blocks.
 const GROUP_LEN: usize = 16 * GROUP;
-/// The number of data blocks in the first group of blocks that a packet sends through AES.
+/// The number of 16-byte data blocks that the 128-bit AES-GCM kernel encrypts together in its first
+/// step on a packet.
 const HEAD: usize = GROUP - 2;
 
 impl Width for Single {
@@ -229,8 +230,9 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Processes the last group, and returns the GHASH of the whole packet. `pending` holds the
-    /// blocks that are not hashed yet, and `power` is the power of H for its first block.
+    /// Encrypts or decrypts the last group of blocks of an AES-GCM packet, and returns the GHASH of
+    /// the whole packet. `pending` holds the blocks that are not hashed yet, and `power` is the
+    /// exponent of the GHASH key for the first of them.
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn last_group<const SEALS: bool, const N: usize>(
         &self,
@@ -265,8 +267,8 @@ impl<'a> Stream<'a> {
         reverse_block(hash.take_reduced())
     }
 
-    /// Returns `N` GCM counter blocks XOR-ed with the first round key. `first` must be 1 or the
-    /// first counter of a group.
+    /// Returns `N` GCM counter blocks, starting at counter `first`, XOR-ed with the first AES round
+    /// key. `first` must be 1 or start a group of blocks that are encrypted together.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn counters<const N: usize>(&self, first: usize) -> [__m128i; N] {
@@ -329,7 +331,8 @@ fn crypt_block<const SEALS: bool>(
     reverse_block(if SEALS { output } else { input })
 }
 
-/// Encrypts or decrypts at least two blocks, using the states from index `FROM` on.
+/// Runs the last AES round on the counter `states` from index `FROM` on, and so encrypts or
+/// decrypts at least two blocks of `data`.
 ///
 /// The last block may be partial, and is loaded and stored as the last 16 bytes of the data,
 /// leaving the overlapping bytes of the previous block unchanged. That previous block is loaded

@@ -42,15 +42,15 @@ fn prefetch_some(data: &[u8]) {
 pub(super) struct Upcoming(*const u8);
 
 impl Upcoming {
-    /// Returns an address for which prefetching does no harm: the `data` that the kernel is about
-    /// to read anyway.
+    /// Returns a dummy prefetch address for use when there is no later packet to prefetch: the
+    /// `data` that the cipher kernel is about to read anyway.
     #[inline(always)]
     pub(super) const fn none(data: &[u8]) -> Self {
         Self(data.as_ptr())
     }
 
-    /// Arranges for the part of a `later` packet after its head to be prefetched while `data` is
-    /// processed.
+    /// Arranges for a `later` packet of the burst to be prefetched while `data` is encrypted or
+    /// decrypted. The start of that packet is prefetched separately.
     #[inline(always)]
     pub(super) fn during(data: &[u8], later: Option<&[u8]>) -> Self {
         match later.and_then(|later| later.get(HEAD_LEN..)) {

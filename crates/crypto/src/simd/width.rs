@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use super::schedule::{HalfSchedule, Schedule, Size};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 
-/// The vector width that a key was expanded for.
+/// The SIMD vector width (512, 256 or 128 bits) that an AES-GCM key was expanded for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lanes {
     Wide,
@@ -71,7 +71,7 @@ pub(crate) struct HalfKey<'a> {
 }
 
 impl<'a, W> Key<'a, W> {
-    /// Creates a key for the kernels of width `W`.
+    /// Wraps an AES-GCM key schedule for the SIMD kernels of vector width `W`.
     ///
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).

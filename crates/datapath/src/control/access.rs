@@ -16,16 +16,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The number of copy-on-write shards of the exceptions, so that a change copies few of them.
+/// The number of copy-on-write shards of the table of per-SA overrides (connection and address
+/// translation), so that a change copies only a small part of the table.
 const SHARDS: u32 = 251;
 
-/// The translation of one SA's remote addresses. It is published together with the SA's outbound
-/// policy, so the two always agree.
+/// The address translation (prefix NAT) of the networks behind one SA's peer. It is published to
+/// the workers together with the SA's outbound policy, so the two always agree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mapping {
-    /// The translations of the peer's networks.
+    /// The mappings from the peer's own prefixes to the prefixes that represent them on the inside
+    /// network.
     pub maps: Arc<[PrefixMap]>,
-    /// The SA's selectors with mapped remote addresses.
+    /// The SA's traffic selectors, with the peer's addresses translated to those used on the inside
+    /// network.
     pub selectors: Arc<Selectors>,
 }
 
@@ -36,7 +39,8 @@ impl Mapping {
     }
 }
 
-/// The entry of an SA that has mapped prefixes or has moved to another connection.
+/// The per-SA overrides in the access rule table, for an SA whose peer's addresses are translated,
+/// or that now belongs to a different configured connection than when it was installed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SaException {
     /// The SA's current connection, which replaces the connection that the SA was installed with.
@@ -50,7 +54,8 @@ pub struct SaException {
 pub(crate) struct SaRules<'a> {
     pub(crate) allow: Option<&'a AllowList>,
     pub(crate) maps: &'a [PrefixMap],
-    /// The SA's selectors with mapped remote addresses, once its outbound policy is published.
+    /// The SA's traffic selectors with the peer's addresses translated to those used on the inside
+    /// network. `None` until the SA's outbound policy is published to the workers.
     pub(crate) mapped_selectors: Option<&'a Selectors>,
 }
 
@@ -61,7 +66,7 @@ impl SaRules<'_> {
     }
 }
 
-/// The access rules and mapped prefixes of all SAs. Clones share their memory.
+/// The access rules and address translations (prefix NAT) of all SAs. Clones share their memory.
 #[derive(Debug, Clone, Default)]
 pub struct AccessTable {
     is_enforced: bool,
@@ -69,20 +74,21 @@ pub struct AccessTable {
     /// The rules of the previous configuration. They hold for the SAs of a renamed or removed
     /// connection until these SAs have moved or ended.
     previous: Option<Arc<RuleBook>>,
-    /// The connections whose rules are known to be outdated.
+    /// The connections whose access rules may be outdated. Their packets are denied until the next
+    /// configuration is loaded.
     suspended: Arc<BTreeSet<ConnectionId>>,
     exceptions: Arc<Vec<Arc<BTreeMap<Spi, SaException>>>>,
 }
 
 impl AccessTable {
-    /// Creates the table for a member's first configuration.
+    /// Creates the access rule table from the first configuration that a member loads.
     #[must_use]
     pub fn new(book: Arc<RuleBook>) -> Self {
         Self { is_enforced: book.has_rules(), book, ..Self::default() }
     }
 
-    /// Switches to the rules of a new configuration. The previous rules remain in force for SAs
-    /// without a connection until [`settle`](Self::settle) is called.
+    /// Switches to the access rules of a new configuration. The previous rules remain in force for
+    /// SAs whose connection was renamed or removed, until [`settle`](Self::settle) is called.
     pub fn follow(&mut self, book: Arc<RuleBook>) {
         self.is_enforced |= book.has_rules();
         let previous = std::mem::replace(&mut self.book, book);
@@ -90,7 +96,8 @@ impl AccessTable {
         self.suspended = Arc::default();
     }
 
-    /// Forgets the previous configuration, because every SA belongs to a current connection.
+    /// Discards the access rules of the previous configuration. Call this once every SA belongs to
+    /// a connection of the current configuration.
     pub fn settle(&mut self) {
         self.is_enforced = self.book.has_rules() || !self.suspended.is_empty();
         self.previous = None;
@@ -102,26 +109,28 @@ impl AccessTable {
         self.suspended = Arc::new(connections);
     }
 
-    /// Returns whether workers have to consult this table.
+    /// Returns whether workers have to check packets against this table of access rules and address
+    /// translations.
     #[must_use]
     #[inline]
     pub const fn is_enforced(&self) -> bool {
         self.is_enforced
     }
 
-    /// Returns the rules of a connection in the current configuration.
+    /// Returns the access rules and address translations of a connection in the current
+    /// configuration.
     #[must_use]
     pub fn current(&self, connection: ConnectionId) -> Option<&ConnectionRules> {
         self.book.get(connection)
     }
 
-    /// Returns the entry of an SA, if it has one.
+    /// Returns an SA's overrides of its connection and address translation, if it has any.
     #[must_use]
     pub fn exception(&self, spi: Spi) -> Option<&SaException> {
         self.exceptions.get(shard_of(spi))?.get(&spi)
     }
 
-    /// Adds, replaces or removes the entry of an SA.
+    /// Sets or removes an SA's overrides of its connection and address translation.
     pub fn set_exception(&mut self, spi: Spi, exception: Option<SaException>) {
         let shards = Arc::make_mut(&mut self.exceptions);
         shards.resize_with(SHARDS as usize, Arc::default);

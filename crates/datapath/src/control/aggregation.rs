@@ -23,17 +23,17 @@ pub(crate) fn frame_packets() -> usize {
     }
 }
 
-/// Returns the frame count of a rate meter's current window, minus the newest frame if the
-/// simulator lets one frame represent many packets. Otherwise one frame of a slow SA would look
-/// like a fast burst, and the SA would get larger sequence number grants than its real packets
-/// would.
+/// Returns the frame count from which an SA's packet rate is estimated: `frames`, minus the newest
+/// frame if the simulator lets one frame represent many packets. Otherwise one frame of a slow SA
+/// would look like a fast burst, and the cluster would reserve more sequence numbers for the SA
+/// than for its real packets.
 #[inline]
 pub(crate) fn without_newest_burst(frames: u32) -> u32 {
     frames.saturating_sub(u32::from(frame_packets() > 1))
 }
 
-/// Makes the workers on this thread count each frame as `packets` packets against their fixed
-/// limits.
+/// Makes each simulated frame count as `packets` real packets against the built-in limits of the
+/// workers on this thread.
 #[cfg(any(test, feature = "testing"))]
 pub fn set_frame_packets(packets: u16) {
     FRAME_PACKETS.set(packets);

@@ -128,8 +128,8 @@ pub enum WorkerCommand {
         /// omitted.
         flows: Vec<FlowInfo>,
     },
-    /// Copy packets into this tap, or stop capturing if it is `None`. The previous tap is returned
-    /// as [`Retired::Tap`].
+    /// Start a packet capture that copies packets into this tap, or stop capturing if it is `None`.
+    /// The previous tap is returned as [`Retired::Tap`].
     Capture(Option<Box<Tap>>),
     /// Predict how a flow's packets would be handled, and reply with [`WorkerEvent::Explained`];
     /// see [`WorkerCommand::explain`].
@@ -179,8 +179,8 @@ pub enum WorkerEvent {
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
     },
-    /// Less than half of an outbound sequence number range is left. Repeated with backoff until a
-    /// new range is granted.
+    /// An outbound SA has less than half of its reserved range of sequence numbers left. Repeated
+    /// with backoff until the cluster commits a new range.
     RangeLow {
         /// The inbound SPI of the SA pair that is running out of outbound sequence numbers.
         id: Spi,
@@ -203,8 +203,9 @@ pub enum WorkerEvent {
         right_edge: u64,
         /// The highest inbound sequence number that the worker may currently accept on the SA.
         horizon: u64,
-        /// The number of packets held until the SA's sequence number limit is raised. It has no
-        /// meaning unless `right_edge` is above `horizon`.
+        /// The number of packets that are queued until the cluster raises the SA's inbound sequence
+        /// number limit. It has no meaning unless the highest authenticated number (`right_edge`)
+        /// is above that limit (`horizon`).
         waiting: u32,
         /// The bytes of inner packets that the inbound SA has accepted so far.
         bytes: u64,
@@ -212,8 +213,8 @@ pub enum WorkerEvent {
         rate_pps: u64,
     },
     /// After a failover, an authentic packet had a sequence number that the previous owner may have
-    /// accepted (the ambiguous zone). The SA should be rekeyed first. Reported once per installed
-    /// SA.
+    /// accepted, so it may be a replay. The SA should be rekeyed before other SAs. Reported once
+    /// per installed SA.
     Ambiguous {
         /// The SPI of the inbound SA that received a packet that the previous owner may already
         /// have accepted.
@@ -221,8 +222,9 @@ pub enum WorkerEvent {
         /// The packet's sequence number. The peer's next packets have higher numbers.
         sequence: u64,
     },
-    /// The SA accepted its first packet, so the peer has the SA and its sequence numbers are above
-    /// the replay floor. Reported once per installed SA.
+    /// An inbound SA accepted its first packet. This shows that the peer has the SA, and that its
+    /// sequence numbers are above those that a previous owner may have accepted. Reported once per
+    /// installed SA.
     InUse {
         /// The SPI of the inbound SA that accepted its first packet.
         spi: Spi,

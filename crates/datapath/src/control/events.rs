@@ -10,9 +10,9 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{Nanos, Side};
 use std::net::IpAddr;
 
-/// The capacity of the backlog of replies and retired memory that wait for room in the event ring.
-/// The worker takes no commands while the backlog is not empty, so a controller that does not read
-/// events only blocks its own commands.
+/// The number of events (replies, and memory to be freed) that a worker can buffer while its event
+/// ring to the controller is full. The worker takes no commands while any are buffered, so a
+/// controller that does not read events only blocks its own commands.
 const BACKLOG: usize = 8;
 /// The number of addresses whose last ARP or neighbour discovery request is remembered, to
 /// rate-limit [`WorkerEvent::Resolve`].
@@ -65,8 +65,8 @@ impl EventReceiver {
         !self.punts.is_empty()
     }
 
-    /// Takes an event or, if there is none, a punted frame. This suits a caller that takes
-    /// everything that waits.
+    /// Takes the worker's next event or, if there is none, a frame that it passed (punted) to the
+    /// controller. This suits a caller that drains all of the worker's rings.
     pub fn pop(&self) -> Option<WorkerEvent> {
         let punt = |class: PuntClass| {
             self.pop_punt(class).map(|frame| WorkerEvent::Punt { side: class.side(), frame })
@@ -151,8 +151,8 @@ impl EventSink {
         self.polled = Nanos::ZERO;
     }
 
-    /// Records that the worker kept up with its ports until `time`, so that no packets accumulated
-    /// before then.
+    /// Records that no packets accumulated at the worker's ports before `time`, so that the earlier
+    /// time is not counted when packet rates are estimated.
     pub(crate) fn watched_until(&mut self, time: Nanos) {
         if self.polled > Nanos::ZERO {
             self.polled = time;
@@ -185,14 +185,15 @@ impl EventSink {
         self.backlog.is_empty()
     }
 
-    /// Returns memory to the controller for freeing, under the same conditions as
-    /// [`EventSink::answer`].
+    /// Passes memory from the worker to the controller, which frees it. Like [`EventSink::answer`],
+    /// this requires that no earlier reply still waits for room in the event ring.
     pub(crate) fn retire(&mut self, retired: Retired) {
         self.answer(WorkerEvent::Retired(retired));
     }
 
-    /// Sends a reply in the memory that came with its request, now or as soon as the ring has room.
-    /// Call this only after [`EventSink::can_answer`] returned true, and at most [`BACKLOG`] times.
+    /// Sends the controller a reply to a command, now or as soon as the event ring has room. The
+    /// reply reuses memory that came with the command. Call this only after
+    /// [`EventSink::can_answer`] returned true, and at most [`BACKLOG`] times.
     pub(crate) fn answer(&mut self, event: WorkerEvent) {
         if let Err(event) = self.push(event) {
             // The backlog is full only if the caller skipped `can_answer`. The event is then freed

@@ -16,12 +16,13 @@ use std::net::{IpAddr, Ipv4Addr};
 /// A worker's prediction of how it would handle a flow's packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// The SA pair that the policy selects for replies, or this worker's own pair for the same
-    /// traffic. The peer uses this pair too, unless it does not know it yet.
+    /// The SA pair that would encrypt the flow's replies: the pair that the security policy
+    /// selects, or this worker's own pair for the same traffic. The peer sends on this pair too,
+    /// once it knows the pair.
     pub sa: Option<SaRef>,
     /// The traffic counters of the SA pair `sa`, if that pair is installed on this worker.
     pub pair: Option<SaInfo>,
-    /// The address that the peer uses for the flow's source, if that address is mapped.
+    /// The flow's source address as the peer sends it, if the gateway translates that address.
     pub peer_address: Option<IpAddr>,
     /// The access rule that allows the flow, if the peer's connection has rules.
     pub rule: Option<AccessRule>,
@@ -29,7 +30,8 @@ pub struct Explanation {
     pub known: Option<FlowInfo>,
     /// The flow's slot in the Maglev load-balancing table, and the size of that table.
     pub row: (usize, usize),
-    /// The service whose backend has the flow, or else the service that matches the flow.
+    /// The load-balanced service to which the flow's target belongs or, if the flow gets no target,
+    /// the service that matches its destination.
     pub service: Option<ServiceId>,
     /// The ID of the backend that would receive the flow's next packet.
     pub target: Option<u64>,

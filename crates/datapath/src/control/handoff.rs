@@ -30,9 +30,9 @@ pub const WORKERS_MAX: u32 = u32::BITS;
 /// workers together.
 pub const HANDOFF_RING: usize = 1024;
 
-/// A ring between two workers may hold this many times the part of the sender's budget
-/// ([`HANDOFF_RING`]) that is still free. A receiver that has stopped therefore takes at most two
-/// thirds of what is left, and the sender can still reach the other workers.
+/// The limit on the packets in one handoff ring between two workers, as a multiple of the unused
+/// part of the sender's budget for all its rings ([`HANDOFF_RING`]). A stalled receiver therefore
+/// takes at most two thirds of what is left, and the sender can still reach the other workers.
 const RING_TO_FREE_RATIO: usize = 2;
 
 /// The number of handed-off packets after which a worker stops reading other workers' rings in one

@@ -183,8 +183,9 @@ impl<B> Handover<B> {
             if self.held.is_empty() { HandoverState::Serving } else { HandoverState::Releasing };
     }
 
-    /// Returns the effective ownership lease states during a switchover, for processing packets and
-    /// for sending anything at all, given the actual lease.
+    /// Adjusts the actual state of the ownership lease for a switchover in progress. Returns two
+    /// states: the first decides whether the worker may process packets, and the second whether it
+    /// may send anything at all.
     pub(crate) fn effective_lease(&self, lease: LeaseState) -> (LeaseState, LeaseState) {
         match self.handover_state {
             HandoverState::Serving => (lease, lease),
@@ -208,16 +209,17 @@ impl<P: Port> Nodes<P> {
         self.holding_budget.saturating_sub(self.handover.held.len() + self.above_horizon.len())
     }
 
-    /// Frees the storage for held packets (copies of dropped packets, and spare buffers) once no
-    /// packet is held.
+    /// Frees the compact storage and spare buffers for queued packets, once no packet waits for a
+    /// change of owner or for a higher sequence number limit.
     pub(crate) fn reset_parking_if_unused(&mut self) {
         if self.handover.held.is_empty() && self.above_horizon.len() == 0 {
             self.parking.reset();
         }
     }
 
-    /// Does the switchover work that is due before a poll processes packets. `context` must hold
-    /// the actual lease state.
+    /// Advances a switchover at the start of a worker's poll: forwards, processes or expires the
+    /// queued frames. `context` must hold the actual state of the ownership lease, not one adjusted
+    /// for the switchover.
     pub(crate) fn poll_handover(&mut self, context: &Context<'_>) {
         self.handover.has_more_to_process = false;
         let leased = context.lease == LeaseState::Valid;

@@ -39,8 +39,9 @@ impl Tables {
     }
 }
 
-/// Gives a packet from a peer the target port of its flow's service. TCP connections that began
-/// before the service existed belong to another backend, and so keep their port.
+/// Rewrites the destination port of a packet from a peer to the port on which its service's targets
+/// listen. TCP connections that began before the service was configured are not assigned to that
+/// service, and so keep their port.
 pub(crate) fn use_target_port(packet: &mut [u8], target_port: u16) {
     change_port(packet, End::Destination, |_, _, _| Some(target_port));
 }
@@ -59,9 +60,9 @@ fn plain_source_port(packet: &[u8]) -> Option<u16> {
 }
 
 impl Context<'_> {
-    /// Translates the source ports of frames from targets from the target ports of named services
-    /// back to the ports that peers use. Does nothing without a valid lease, because another member
-    /// may process the frames.
+    /// Rewrites the source ports of replies from targets back to the ports that peers use, for the
+    /// configured services whose targets listen on a different port. Does nothing without a valid
+    /// ownership lease, because another member may process the frames.
     #[inline(never)]
     pub(crate) fn restore_service_ports<B: PacketBuf>(&self, frames: &mut [B]) {
         if self.lease != LeaseState::Valid {

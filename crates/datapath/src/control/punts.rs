@@ -15,9 +15,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The maximum divisor of the IKE rate limits. The limits are divided among the workers, because
-/// RSS spreads IKE over all of them, but by no more than this, because a single busy source may
-/// still reach only one worker.
+/// The maximum number by which the member's IKE rate limits are divided to get each worker's
+/// limits. They are divided by the number of workers, because RSS spreads IKE over all of them, but
+/// by no more than this, because a single busy source may still reach only one worker.
 const IKE_DIVISOR_MAX: u32 = 8;
 
 /// A class of frames that workers pass (punt) to the control thread, with a ring and a rate limit
@@ -155,7 +155,8 @@ pub(crate) struct PuntSender {
 }
 
 impl PuntSender {
-    /// Copies a frame to the controller, if its source is within its share of the class.
+    /// Copies a frame such as IKE or ARP to the controller, unless its sender has used up its share
+    /// of the rate limit for that traffic class.
     ///
     /// # Errors
     /// [`DropReason::PuntFull`] if the controller is slower than the rate limit, otherwise the

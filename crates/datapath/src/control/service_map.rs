@@ -23,7 +23,8 @@ pub struct ServiceDefinition {
     pub target_port: Option<u16>,
     /// The affinity by which the service's new flows are balanced.
     pub affinity: Affinity,
-    /// The backend ID and the target ID of each of the service's targets.
+    /// Two IDs for each of the service's targets: the backend ID, which identifies the target
+    /// within this service, and the target's own ID.
     pub backends: Vec<(u64, u64)>,
 }
 
@@ -74,7 +75,8 @@ const fn port_key(protocol: u8, port: u16) -> u32 {
     (protocol as u32) << 16 | port as u32
 }
 
-/// A range of [`port_key`]s that belongs to one service.
+/// A range of protocol and port combinations ([`port_key`]s) that belongs to one load-balanced
+/// service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PortRange {
     first: u32,
@@ -89,9 +91,11 @@ struct AddressServices {
     by_port: Vec<PortRange>,
     by_protocol: Vec<(u8, usize)>,
     everything: Option<usize>,
-    /// The service that answers pings, unless the default service has this address.
+    /// The index of the service that gets ICMP echo requests to this address. `None` if the default
+    /// service, which takes the flows that match no named service, also has this address.
     ping: Option<usize>,
-    /// The [`port_key`] of each target port, with the port that peers use instead.
+    /// The port translations at this address: each protocol and port on which targets listen, as a
+    /// [`port_key`], with the port that peers use instead.
     target_ports: Vec<(u32, u16)>,
 }
 
@@ -139,9 +143,11 @@ pub struct ServiceMap {
     definitions: Vec<ServiceDefinition>,
     v4: WordMap<u32, AddressServices>,
     v6: WordMap<u128, AddressServices>,
-    /// The position of each backend's service, and the backend's position in that service.
+    /// For each backend ID (one target in one service), the index of the service and the backend's
+    /// index in that service.
     backends: WordMap<u64, (usize, usize)>,
-    /// One bit for each port, which is set if the port is a target port. Empty if there is none.
+    /// A bitmap of the ports to which some service translates its traffic, because its targets
+    /// listen there. Empty if no service translates ports.
     target_ports: Vec<u64>,
     default_addresses: Vec<IpAddr>,
     lacks_default: bool,
@@ -149,9 +155,9 @@ pub struct ServiceMap {
 }
 
 impl ServiceMap {
-    /// Indexes the named services, which must not overlap within one level of precedence.
-    /// `default_addresses` are the addresses of the default service, or none if that service has no
-    /// targets.
+    /// Builds the index that finds a flow's named service by address, protocol and port. Equally
+    /// specific services must not overlap. `default_addresses` are the addresses of the default
+    /// service, which takes all other flows, or none if that service has no targets.
     #[must_use]
     pub fn new(definitions: Vec<ServiceDefinition>, default_addresses: &[IpAddr]) -> Self {
         let mut map = Self {
@@ -230,7 +236,8 @@ impl ServiceMap {
         &self.definitions
     }
 
-    /// Returns the position of a backend's service, and the backend's position in that service.
+    /// Looks up a backend (one target in one service) by its ID. Returns the index of the service
+    /// and the backend's index in that service.
     #[must_use]
     pub fn position(&self, backend: u64) -> Option<(usize, usize)> {
         self.backends.get(&backend).copied()
@@ -247,19 +254,22 @@ impl ServiceMap {
         services.find(flow.protocol(), flow.ports().1, flow.protocol() == icmp)
     }
 
-    /// Returns the addresses of the default service, or none if that service has no targets.
+    /// Returns the addresses of the default service, which load-balances the flows that match no
+    /// named service, or none if that service has no targets.
     #[must_use]
     pub fn default_addresses(&self) -> &[IpAddr] {
         &self.default_addresses
     }
 
-    /// Returns whether an address belongs to named services, and not to the default service.
+    /// Returns whether only named services use an address, so that there is no fallback (default
+    /// service) for its other ports and protocols.
     #[must_use]
     pub fn is_only_named(&self, address: IpAddr) -> bool {
         self.has_address(address) && !self.default_addresses.contains(&address)
     }
 
-    /// Returns whether named services have taken all targets from the default service.
+    /// Returns whether all targets are assigned to named services, so that none is left for flows
+    /// that match no named service.
     pub(crate) const fn lacks_default(&self) -> bool {
         self.lacks_default
     }
@@ -278,13 +288,14 @@ impl ServiceMap {
         self.at(address).is_some()
     }
 
-    /// Returns whether any service has a target port.
+    /// Returns whether any service translates its port, because its targets listen on a different
+    /// port than peers use.
     #[inline]
     pub(crate) const fn has_target_ports(&self) -> bool {
         !self.target_ports.is_empty()
     }
 
-    /// Returns whether any service has this target port.
+    /// Returns whether any service translates its traffic to `port`, on which its targets listen.
     #[inline]
     pub(crate) fn is_target_port(&self, port: u16) -> bool {
         let word = self.target_ports.get(usize::from(port / 64));

@@ -40,8 +40,8 @@ pub struct Services {
 }
 
 impl Services {
-    /// Creates the services of `map`, whose backends keep all flows and have the weights that
-    /// `weight_of` returns for their IDs.
+    /// Creates the load balancer's state for the services in `map`. Each backend gets the weight
+    /// that `weight_of` returns for its ID, and keeps all of its existing flows.
     #[must_use]
     pub fn with_weights(map: Arc<ServiceMap>, weight_of: impl Fn(u64) -> u32) -> Self {
         let state = |(id, _): &(u64, u64)| BackendState {
@@ -54,7 +54,8 @@ impl Services {
         Self { map, backends }
     }
 
-    /// Returns whether both values are clones of each other, or both have no services.
+    /// Returns whether two load balancer service tables are clones of each other, or are both
+    /// empty.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.map.digest() == other.map.digest()
@@ -101,12 +102,14 @@ pub(crate) struct Chosen<'a> {
     pub(crate) service: ServiceId,
     pub(crate) target: &'a TargetEntry,
     pub(crate) target_port: Option<u16>,
-    /// The backend's state, unless the backend belongs to the default service.
+    /// The backend's weight and flow state in its named service, or `None` if the backend serves
+    /// the flows that match no named service.
     state: Option<&'a BackendState>,
 }
 
 impl Chosen<'_> {
-    /// Returns the kinds of existing flows that stay with the backend.
+    /// Returns which existing flows (all, only TCP, or none) stay with the backend instead of being
+    /// load-balanced again.
     pub(crate) fn keeps(&self) -> Keeps {
         self.state.map_or(self.target.keeps, |state| state.keeps)
     }
@@ -117,7 +120,8 @@ impl Chosen<'_> {
         self.count_in_service();
     }
 
-    /// Counts a flow that the backend's target has counted already.
+    /// Counts a flow for the backend (one target in one service), but not for the target's total,
+    /// which includes the flow already.
     #[inline]
     pub(crate) fn count_in_service(&self) {
         if let Some(state) = self.state {
@@ -146,8 +150,9 @@ impl Tables {
         }
     }
 
-    /// Returns whether a peer addresses a service's target port directly. A wider service must not
-    /// get such a flow, because the flow would reach the listener without the service's access rule.
+    /// Returns whether a peer sends directly to the port on which a service's targets listen,
+    /// instead of to the service's own port. A service with a wider port range must not get such a
+    /// flow, because the flow would bypass the first service's access rule.
     #[inline]
     fn is_for_target_port(&self, flow: &Flow) -> bool {
         let map = &self.services.map;
@@ -155,7 +160,8 @@ impl Tables {
             && map.peers_port(flow.addresses().1, flow.protocol(), flow.ports().1).is_some()
     }
 
-    /// Returns whether `address` is one of the addresses in `addresses.service`.
+    /// Returns whether `address` is one of the service addresses in the configuration option
+    /// `addresses.service`.
     pub(crate) fn is_default_address(&self, address: IpAddr) -> bool {
         self.is_first_service(address) || self.more_services.contains(&address)
     }
@@ -210,8 +216,9 @@ impl Tables {
         })
     }
 
-    /// Returns the backend with which a flow continues that got `backend` under earlier services,
-    /// or `None` if the flow must be treated as new.
+    /// Returns the backend on which an existing flow continues after the service definitions have
+    /// changed, given its previous `backend`, or `None` if the flow must be load-balanced as a new
+    /// one.
     #[inline(never)]
     pub(crate) fn continued<'a>(&'a self, backend: Chosen<'a>, flow: &Flow) -> Option<Chosen<'a>> {
         let service = self.service_of(flow);
@@ -239,8 +246,8 @@ impl Tables {
         self.backend(id).filter(|new| keeps(&backend) && keeps(new))
     }
 
-    /// Returns the ID of the backend that `services`, or else the default service with the Maglev
-    /// `table`, gives to a new flow.
+    /// Load-balances a new flow, and returns the ID of the chosen backend. A flow that matches none
+    /// of the named `services` is looked up in the Maglev `table`.
     #[inline]
     pub(crate) fn balance(
         &self,

@@ -46,7 +46,8 @@ pub struct TargetEntry {
     pub mac: Option<MacAddr>,
     /// Whether the target is draining: it keeps its flows but gets no new ones.
     pub draining: bool,
-    /// Whether the target belongs to the default service.
+    /// Whether the target belongs to the default service, which load-balances the flows that match
+    /// no named service.
     pub in_default_service: bool,
     /// The kinds of existing flows that stay with this target instead of being load-balanced again.
     pub keeps: Keeps,
@@ -63,8 +64,8 @@ pub struct TargetEntry {
 pub enum Keeps {
     /// Every existing flow stays with its target (backend).
     All,
-    /// Only TCP connections stay with their target (backend), because its service is down. Another
-    /// target would reset them, whereas it can take datagrams over.
+    /// Only TCP connections stay with their target (backend), whose service is down. They stay
+    /// because another target would reset them, whereas flows of datagrams can move.
     Tcp,
     /// No flow stays with the target (backend), because its host is gone or the deadline of its
     /// drain has passed.
@@ -337,14 +338,16 @@ pub struct Tables {
     /// The pairs of SAs of one peer whose address ranges are nested, which the source address check
     /// must not treat as different peers.
     pub nested: Nested,
-    /// The access rules and mapped prefixes of the SAs.
+    /// The access rules and address translations (prefix NAT) of the SAs.
     pub access: AccessTable,
     /// The load balancer's targets (backends) that receive packets from peers.
     pub targets: TargetTable,
-    /// The named services, which take precedence over the default service in `targets`.
+    /// The load-balanced services that are defined by address, protocol and port. Flows that match
+    /// none of them are balanced over `targets`.
     pub services: Services,
-    /// The generation in which `services`, or the MAC address, delivery or retention of a target,
-    /// last changed. With `None`, workers assume that every generation changes them.
+    /// The version of the lookup tables that last changed `services`, or a target's MAC address,
+    /// its delivery method or the kinds of flows that it keeps. With `None`, workers assume that
+    /// every version changes them.
     pub targets_generation: Option<u64>,
     /// The known MAC addresses on the outside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,

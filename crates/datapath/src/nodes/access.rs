@@ -32,8 +32,8 @@ fn rule_for(tables: &Tables, allow: &AllowList, flow: &Flow) -> Option<AccessRul
     allow.rule_for(flow, || tables.service_of(flow))
 }
 
-/// Returns whether the unfragmented TCP or UDP packets of a flow on `sa` are allowed and need no
-/// translation.
+/// Returns whether the access rules of `sa` allow a flow's unfragmented TCP or UDP packets, and
+/// these packets need no address translation.
 #[cold]
 #[inline(never)]
 pub(crate) fn passes_unchanged<K: Key>(tables: &Tables, sa: &InboundSa, flow: K) -> bool {
@@ -90,17 +90,21 @@ pub(crate) fn unmap_destination(mapping: &Mapping, packet: &mut [u8]) {
     change_address(packet, End::Destination, |address| mapping.peer_address(address));
 }
 
-/// The features of a packet's headers that decide which flow the access rules judge.
+/// The kind of a decrypted packet, which decides whose addresses and ports are checked against the
+/// access rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Shape {
-    /// The packet's own flow is judged.
+    /// An unfragmented packet, whose own addresses and ports are checked against the access rules.
     Whole,
-    /// The flow of the datagram's first fragment is judged.
+    /// A fragment, for which the addresses and ports of its datagram's first fragment are checked
+    /// against the access rules.
     Fragment,
-    /// The flow that the error quotes is judged, because that flow's target receives the error.
+    /// An ICMP error, for which the quoted flow is checked against the access rules, because that
+    /// flow's target receives the error.
     IcmpError,
-    /// The receiver might act on another destination than the headers show. IPv4 options may hold a
-    /// source route, and a later IPv6 fragment may overwrite ports that follow an extension header.
+    /// A packet that the access rules cannot check reliably, because its receiver might act on
+    /// another destination than the headers show. IPv4 options may hold a source route, and a later
+    /// IPv6 fragment may overwrite ports that follow an extension header.
     Ambiguous,
 }
 

@@ -20,37 +20,40 @@ use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 
-/// The time for which the release of held packets waits for room in a transmit ring. After that,
-/// the port counts as overloaded and refused frames are dropped as usual. It is shorter than the
-/// time that the controller waits for a suspension.
+/// The time for which a worker waits for room in a transmit ring while it sends a backlog of queued
+/// packets. After that, the port counts as overloaded and refused frames are dropped as usual. It
+/// is shorter than the time that the controller waits for a worker to stop in a switchover.
 const TRANSMIT_TIMEOUT_MS: u64 = 50;
 
-/// The time within which a backlog of held packets should be worked off. A backlog that lasts
-/// longer means that the worker or a link is overloaded. From then on it is released at full speed,
-/// because a standing queue would only add delay.
+/// The time within which a worker should clear the packets that it queued for a change of owner or
+/// a higher sequence number limit. If it takes longer, the worker or a link is overloaded. The rest
+/// is then sent at full speed, because a standing queue would only add delay.
 const CATCH_UP_MS: u64 = 2_000;
 
-/// The growth, in packets, at which a backlog of held packets is assumed not to shrink any more
-/// during its release. The number is several receive rings, because a worker that was descheduled
-/// takes in a whole ring at once.
+/// The number of packets by which a worker's backlog of queued packets may grow while it is being
+/// processed, before the worker concludes that it cannot catch up. It equals several receive rings,
+/// because a worker that was descheduled takes in a whole ring at once.
 const GROWTH_PACKETS_MAX: usize = 1 << 14;
 
-/// The maximum number of extra bursts that a poll receives from a port while held packets are being
-/// released. Even at 32 frames each, they exceed what the poll releases.
+/// The maximum number of extra bursts that one poll receives from a port while the worker processes
+/// a backlog of queued packets, so that the receive ring does not overflow. Even at 32 frames each,
+/// they exceed what the poll takes from the backlog.
 const FURTHER_BURSTS_MAX: usize = 8;
 
 /// The progress of working off the packets that were held for a change of owner or a sequence
 /// number commit.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Backlog {
-    /// The time at which the worker began to release the held packets.
+    /// The time at which the worker began to process its backlog of queued packets.
     since: Option<Nanos>,
-    /// The last time at which the ports accepted all frames while held packets were being released.
+    /// The last time at which the ports accepted all frames for sending while the worker processed
+    /// its backlog of queued packets.
     sent_at: Nanos,
-    /// The smallest number of held packets since their release began.
+    /// The smallest size, in packets, of the worker's backlog of queued packets since it began to
+    /// process them.
     shortest: usize,
-    /// Whether the backlog of held packets grew by [`GROWTH_PACKETS_MAX`] during its release and
-    /// has not been worked off since.
+    /// Whether the worker's backlog of queued packets grew by more than [`GROWTH_PACKETS_MAX`]
+    /// while it was being processed, and has not been cleared since.
     is_falling_behind: bool,
 }
 
@@ -70,9 +73,10 @@ impl<P: Port> Nodes<P> {
         self.above_horizon.is_releasing() || self.handover.is_releasing()
     }
 
-    /// Decides whether frames that a port refuses are retried, which lasts until the last released
-    /// packet is sent. A capture would record each attempt as a drop, so retries are off during a
-    /// capture. `context.lease` must be the plain lease state, not adjusted for a handover.
+    /// Decides whether frames that a full transmit ring refuses are retried instead of dropped.
+    /// Retries apply while the worker clears a backlog of queued packets, until the last one is
+    /// sent. They are off during a packet capture, which would record each attempt as a drop.
+    /// `context.lease` must be the actual lease state, not adjusted for a handover.
     pub(crate) fn plan_retries(&mut self, context: &Context<'_>) {
         let has_rest = self.io.is_retrying() && self.io.has_unsent();
         let is_busy = context.lease == LeaseState::Valid && (self.has_backlog() || has_rest);
@@ -95,8 +99,8 @@ impl<P: Port> Nodes<P> {
         io.retry_refused(retries, outside);
     }
 
-    /// Flushes the transmit queues, and returns whether the ports have room for the next portion of
-    /// the held packets that are being released.
+    /// Flushes the transmit queues, and returns whether the ports accepted all frames, so that the
+    /// worker may process the next portion of its backlog of queued packets.
     pub(crate) fn may_release(&mut self, context: &Context<'_>) -> bool {
         self.io.flush();
         let is_sent = !self.io.has_unsent();
@@ -106,8 +110,9 @@ impl<P: Port> Nodes<P> {
         is_sent
     }
 
-    /// Empties a receive ring while held packets are being released, and returns the number of
-    /// frames. `received` is the length of the port's previous burst.
+    /// Receives extra bursts from a port while the worker processes a backlog of queued packets, so
+    /// that the receive ring does not overflow. Returns the number of frames. `received` is the
+    /// length of the port's previous burst.
     #[inline(never)]
     pub(crate) fn receive_behind_backlog(
         &mut self,
@@ -132,9 +137,9 @@ impl<P: Port> Nodes<P> {
         packets
     }
 
-    /// Forwards or holds the tunnel traffic at the front of a burst during a handover. This is a
-    /// shortcut for [`Self::without_lease`], whose cost would use up the capacity that is
-    /// needed to catch up.
+    /// During a switchover, forwards the tunnel traffic at the front of a burst to the next owner,
+    /// or queues it. This is a shortcut for [`Self::without_lease`], which is too slow to let the
+    /// worker catch up with its queue.
     #[inline(never)]
     pub(crate) fn keep_tunnel_traffic(
         &mut self,

@@ -62,9 +62,9 @@ impl<B: PacketBuf> Passed<B> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ForwardingKey<K> {
     connection: K,
-    /// Whether the packet's own flow differs from the flow by which it is load-balanced
-    /// (`connection`). Such a packet is not grouped with its neighbours, and its flow is stored
-    /// separately.
+    /// Whether the packet, such as an ICMP error, is load-balanced by another flow (`connection`)
+    /// than the one in its own headers. Such a packet is not grouped with adjacent packets, and its
+    /// own flow is stored separately.
     has_flow: bool,
 }
 
@@ -76,8 +76,8 @@ pub(crate) struct DecryptedPackets<B, K = PackedFlow> {
     forwarding_keys: Runs<ForwardingKey<K>>,
     /// The flow table hash of the connection of each run of packets.
     hashes: ArrayVec<u64, BURST>,
-    /// The own flows of the packets that are load-balanced by another flow, such as ICMP errors, in
-    /// order.
+    /// The addresses and ports in the headers of those packets that are load-balanced by another
+    /// flow, such as ICMP errors, in packet order.
     flows: ArrayVec<K, BURST>,
 }
 
@@ -352,7 +352,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Drops a packet that got no target, and rejects it if no service matches it.
+    /// Drops a decrypted packet for which the load balancer found no target. If no service matches
+    /// the packet, sends the peer a rate-limited ICMP Port Unreachable error.
     #[cold]
     fn drop_unassigned<K: Inner>(&mut self, context: &Context<'_>, buf: &P::Buf, connection: &K) {
         let reason = context.tables.refusal_of(&connection.into_flow());
@@ -453,8 +454,9 @@ fn role_of<K: Inner>(flow: &K, connection: &K, packet: &[u8]) -> Role {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Returns the connection's current target, or assigns a target if the connection is new or
-    /// must leave its target. Gives the packet the target port of the connection's service.
+    /// Returns the flow's current target, or assigns a target if the flow is new or may not stay
+    /// with its target. If the flow's service translates its port, rewrites the packet's
+    /// destination port.
     #[inline]
     fn choose_target<'a, K: Inner>(
         &mut self,
@@ -476,8 +478,9 @@ impl<P: Port> Nodes<P> {
         kept.or_else(|| self.choose_backend(context, buf, connection, hash, id, role))
     }
 
-    /// Continues [`Self::choose_target`] for new connections, for those that must leave their
-    /// target, and for those of named services.
+    /// Chooses a flow's target and translates the packet's destination port if needed. This is the
+    /// slow path of [`Self::choose_target`], for new flows, flows that may not stay with their
+    /// target, and flows of named services.
     #[inline(never)]
     fn choose_backend<'a, K: Inner>(
         &mut self,

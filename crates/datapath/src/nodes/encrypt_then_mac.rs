@@ -35,8 +35,9 @@ impl<P: Port> Nodes<P> {
         self.send_numbered(context, places, &mut numbers, outgoing);
     }
 
-    /// Encapsulates all packets in ESP and encrypts them in one call, across SAs. The sequence
-    /// numbers of packets without buffer room stay in `numbers`.
+    /// Encapsulates a burst of encrypt-then-MAC packets in ESP and encrypts them in one call,
+    /// across SAs. A packet whose buffer has no room for ESP does not use up a sequence number from
+    /// `numbers`.
     #[inline(never)]
     fn seal_etm<K: Inner>(
         &self,

@@ -7,22 +7,27 @@ use crate::state::flows::{FlowInfo, REVIEWED_SETS};
 use crate::worker::{Context, Nodes};
 use holdfast_packet::Port;
 
-/// The progress of the review of the flow tables.
+/// The progress of a worker's scan of its flow tables, which reassigns or removes flows after the
+/// load-balanced services have changed.
 #[derive(Debug, Default)]
 pub(crate) struct FlowReview {
-    /// The digest of the services for which the last review began.
+    /// The digest of the service definitions against which the latest scan of the flow tables
+    /// checks the flows.
     digest: u64,
-    /// The flow table set at which the review continues, unless it is complete.
+    /// The index of the flow table set (bucket) that is checked next against changed service
+    /// definitions, or `None` if the scan is complete.
     next: Option<usize>,
 }
 
 impl FlowReview {
-    /// Returns whether a review has begun and is not complete.
+    /// Returns whether the worker is still scanning its flow tables after a change of the
+    /// load-balanced services.
     pub(crate) const fn is_running(&self) -> bool {
         self.next.is_some()
     }
 
-    /// Returns whether some flows have not been reviewed for the services with this digest.
+    /// Returns whether some flow table entries have not yet been checked against the service
+    /// definitions with this digest.
     #[inline]
     pub(crate) const fn is_due(&self, digest: u64) -> bool {
         self.digest != digest || self.is_running()
@@ -30,8 +35,9 @@ impl FlowReview {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Reviews the next sets of both flow tables. A flow that cannot continue on its host is
-    /// removed, so that its next packet is balanced or rejected like that of a new flow.
+    /// Checks the next few sets (buckets) of the IPv4 and IPv6 flow tables against changed service
+    /// definitions. A flow that cannot continue on its target is removed, so that its next packet
+    /// is load-balanced or rejected like that of a new flow.
     #[cold]
     pub(crate) fn review_flows(&mut self, context: &Context<'_>) {
         let Context { tables, now, .. } = *context;

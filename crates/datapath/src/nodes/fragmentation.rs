@@ -82,8 +82,8 @@ impl<B> TooLong<B> {
 /// The destination of a packet's fragments.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FragmentDestination {
-    /// The fragments go into a tunnel. The origin of the original packet determines which SAs they
-    /// may use.
+    /// The fragments are encrypted for a peer. Whether the original packet came from a port or from
+    /// another worker determines which SAs they may use.
     Tunnel(PackedFlow, InnerPacket, Origin),
     /// The IPv4 fragments go to a target. Holds the packet's flow and the connection by which it is
     /// load-balanced.

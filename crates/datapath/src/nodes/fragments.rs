@@ -31,8 +31,8 @@ const IDLE_TIMEOUT_MS: u64 = 2_000;
 /// The maximum number of fragments that wait for their first fragment. Each occupies a packet
 /// buffer.
 pub(crate) const WAITING_MAX: usize = 128;
-/// The maximum time for which a fragment is held. Reordering in the network takes less, and buffers
-/// are scarce.
+/// The maximum time for which an IP fragment waits for the first fragment of its datagram.
+/// Reordering in the network takes less, and buffers are scarce.
 pub(crate) const HOLD_TIMEOUT_MS: u64 = 500;
 
 /// A datagram whose first fragment has been seen.
@@ -134,7 +134,7 @@ impl<B, K: Key> FragmentTable<B, K> {
         None
     }
 
-    /// Drops the held fragments that have timed out.
+    /// Drops the IP fragments that have waited too long for the first fragment of their datagram.
     #[inline]
     fn give_up(&mut self, context: &Context<'_>) {
         if self.waiting.is_empty() {

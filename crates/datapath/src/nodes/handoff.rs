@@ -32,7 +32,8 @@ struct HandoffBurst<B> {
     /// The version of the lookup tables that the sending workers used.
     generation: u64,
     packets: ArrayVec<B, BURST>,
-    /// The sending worker's SPD lookup result for each packet, for the kinds that have one.
+    /// The sending worker's SPD lookup result for each handed-off packet, if these are cleartext
+    /// packets to encrypt.
     policy_matches: ArrayVec<PolicyMatch, BURST>,
 }
 

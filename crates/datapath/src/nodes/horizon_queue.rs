@@ -35,23 +35,24 @@ use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::{AeadLayout, DropReason, ICV_LEN, Spi};
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 
-/// The number of held packets up to which one poll releases all packets whose sequence numbers have
-/// become acceptable.
+/// The largest backlog of ESP packets, queued for a higher inbound sequence number limit, that a
+/// worker may process in a single poll. A longer backlog is spread over several polls.
 const SHORT_BACKLOG_PACKETS: usize = 1_024;
 
-/// The number of bursts that one poll releases from a long backlog of held packets. It is more than
-/// a poll receives, so that the backlog shrinks.
+/// The number of bursts that one poll takes from a long backlog of ESP packets after their inbound
+/// sequence number limit was raised. It is more than a poll receives, so that the backlog shrinks.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
 
-/// The number of held packets that are released in one step. If the port refuses them, half a burst
-/// remains for other traffic.
+/// The number of queued ESP packets that are processed together after their inbound sequence number
+/// limit was raised. If the port refuses them, half a burst of room remains for other traffic.
 const RELEASED_TOGETHER: usize = BURST / 2;
 
-/// The maximum number of held ESP packets, discarded with their SA's queue, that one poll frees.
+/// The maximum number of packets that one poll frees from the discarded queues of SAs whose packets
+/// were waiting for a higher inbound sequence number limit.
 const FREED_PER_POLL: usize = 1_024;
 
-/// The number of per-SA queues of held packets that one poll checks for expired packets and
-/// unanswered requests.
+/// The number of per-SA queues of packets that wait for a higher inbound sequence number limit that
+/// one poll checks, to drop expired packets and repeat the request for the limit.
 const QUEUES_VISITED_PER_POLL: usize = 32;
 
 /// The maximum time for which an ESP packet is held for a higher sequence number limit. After that,
@@ -62,18 +63,19 @@ const HOLD_TIMEOUT_MS: u64 = 100;
 struct Early<B> {
     since: Nanos,
     packet: InboundPacket<Parked<B>>,
-    /// The packet as it was received, if it is being captured.
+    /// The packet capture's copy of the queued ESP packet as it was received, if the packet is
+    /// being captured.
     copy: Option<Box<Captured>>,
 }
 
-/// Held packets whose sequence numbers have become acceptable, with the table slots of their SAs. A
-/// captured packet is released on its own.
+/// A burst of queued ESP packets that their raised sequence number limit now admits, with the table
+/// slots of their SAs. A packet that is being captured forms a burst of its own.
 struct Ready<B> {
     places: Runs<Option<Place>>,
     burst: ArrayVec<InboundPacket<B>, BURST>,
     copy: Option<Box<Captured>>,
-    /// The number of packets taken from the queues, including those for which no buffer was
-    /// available.
+    /// The number of ESP packets taken from the per-SA queues for this burst, including those that
+    /// were dropped because no buffer was available.
     taken: usize,
 }
 
@@ -107,20 +109,22 @@ impl<B: PacketBuf> HorizonQueue<B> {
         self.queues.first_raised().is_some()
     }
 
-    /// Attaches a capture copy to the most recently held packet.
+    /// Attaches the packet capture's copy to the ESP packet that was last queued for a higher
+    /// sequence number limit.
     pub(crate) fn watch_newest(&mut self, copy: Box<Captured>) {
         if let Some(newest) = self.queues.newest_mut() {
             newest.copy = Some(copy);
         }
     }
 
-    /// Removes and returns the capture copies of all held packets.
+    /// Removes and returns the packet capture's copies of all ESP packets that wait for a higher
+    /// sequence number limit.
     pub(crate) fn take_copies(&mut self) -> impl Iterator<Item = Box<Captured>> {
         self.queues.iter_mut().filter_map(|early| early.copy.take())
     }
 
-    /// Drops the held packets of an SA that arrived before `oldest`, passes their capture copies to
-    /// `end`, and returns their number.
+    /// Drops an SA's packets that have waited for a higher sequence number limit since before
+    /// `oldest`, and returns their number. The packet capture's copies of them are passed to `end`.
     fn expire(&mut self, spi: Spi, oldest: Nanos, mut end: impl FnMut(Box<Captured>)) -> u64 {
         self.queues.pop_while(spi, |slot| {
             slot.take_if(|early| early.since < oldest)
@@ -130,16 +134,16 @@ impl<B: PacketBuf> HorizonQueue<B> {
         }) as u64
     }
 
-    /// Frees the next portion of the discarded held packets, and passes their capture copies to
-    /// `end`.
+    /// Frees a limited number of the ESP packets that were discarded while waiting for a higher
+    /// sequence number limit. The packet capture's copies of them are passed to `end`.
     fn free_discarded(&mut self, mut end: impl FnMut(Box<Captured>)) {
         self.queues
             .free_discarded(FREED_PER_POLL, |early| early.copy.into_iter().for_each(&mut end));
     }
 
-    /// Prefetches for the next two releases from a long queue, whose packets have left the caches.
-    /// A buffer's metadata says where its packet lies, so the metadata is fetched one release
-    /// earlier.
+    /// Prefetches the next two batches of an SA's queued ESP packets, which have left the CPU
+    /// caches while waiting. A buffer's metadata says where its packet lies, so the metadata is
+    /// fetched one batch earlier than the data.
     fn prefetch(&self, spi: Spi, parking: &Parking<B>) {
         let mut packets = self.queues.packets(spi).filter_map(|early| early.packet.buf());
         let mut has_buffers = false;
@@ -157,9 +161,10 @@ impl<B: PacketBuf> HorizonQueue<B> {
         }
     }
 
-    /// Removes a burst of held packets that a committed sequence number limit (horizon) now covers,
-    /// and raises the limits of their SAs to admit them. `alloc` supplies the buffers of copied
-    /// packets, and counts a packet that gets none as dropped.
+    /// Dequeues a burst of waiting ESP packets whose sequence numbers are now within the limit that
+    /// the cluster has committed, and raises their SAs' own limits to admit them. `alloc` supplies
+    /// buffers for packets that were stored as compact copies, and counts a packet that gets none
+    /// as dropped.
     fn next_burst(
         &mut self,
         sad: &mut Sad,
@@ -259,7 +264,8 @@ impl<P: Port> Nodes<P> {
         kept
     }
 
-    /// Discards the held packets of an inbound SA that is being removed or replaced.
+    /// Discards the packets that wait for a higher sequence number limit on an inbound SA that is
+    /// being removed or replaced.
     pub(crate) fn discard_above_horizon(&mut self, context: &Context<'_>, spi: Spi) {
         self.above_horizon.queues.void_horizon(spi);
         let gone = self.above_horizon.queues.discard(spi);
@@ -276,9 +282,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Releases the held packets that a committed sequence number limit (horizon) now covers, and
-    /// returns their number. `context.lease` must be the plain lease state, not adjusted for a
-    /// handover.
+    /// Processes the waiting ESP packets whose sequence numbers are now within the limit that the
+    /// cluster has committed, and returns their number. `context.lease` must be the actual state of
+    /// the ownership lease, not adjusted for a handover.
     #[inline]
     pub(crate) fn process_above_horizon(&mut self, context: &Context<'_>) -> usize {
         if self.above_horizon.queues.count() == 0 && !self.backlog.is_draining() {
@@ -289,8 +295,9 @@ impl<P: Port> Nodes<P> {
         self.release_above_horizon(context, most)
     }
 
-    /// Releases about `most` packets that were held until their sequence numbers became acceptable.
-    /// A worker that may not accept packets drops all of them instead.
+    /// Processes about `most` ESP packets that waited for a higher sequence number limit and are
+    /// now within it. Without a valid ownership lease, or while stopped for a switchover, the
+    /// worker drops all waiting packets instead.
     #[inline(never)]
     fn release_above_horizon(&mut self, context: &Context<'_>, most: usize) -> usize {
         let stopped = matches!(

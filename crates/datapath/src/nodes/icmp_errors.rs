@@ -138,8 +138,9 @@ impl<P: Port> Nodes<P> {
         self.report_with_port(context, packet, Some(peers_port), error_kind);
     }
 
-    /// Sends an error through the tunnel like a target's reply, but without the port translation of
-    /// replies. That would also change the quote of a packet that was sent to a target port.
+    /// Sends an ICMP error through the tunnel to a peer, quoting `peers_port` if it is given. The
+    /// error skips the port translation of targets' replies, which would also change the quote of a
+    /// packet that the peer sent directly to a target's listening port.
     fn report_with_port(
         &mut self,
         context: &Context<'_>,
@@ -292,8 +293,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Chooses the source address of an error to a peer: `true` for `destination`, which is a service
-/// address, and `false` for the first service address.
+/// Chooses the source address of an ICMP error to a peer: `true` for the original packet's
+/// `destination`, which is a service address, and `false` for the primary service address.
 ///
 /// Returns `None` if no error should be sent, because the destination is neither served nor routed.
 /// Only a Destination Unreachable error is sent about such a packet.

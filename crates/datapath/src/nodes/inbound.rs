@@ -73,8 +73,8 @@ impl<B> InboundPacket<B> {
 }
 
 impl<B: PacketBuf> InboundPacket<Parked<B>> {
-    /// Converts an ESP packet that was held, possibly as a compact copy, back into a packet that
-    /// can be processed; see [`Parking::resume`].
+    /// Restores an ESP packet that waited for a higher sequence number limit, possibly as a compact
+    /// copy, so that its processing can continue; see [`Parking::resume`].
     #[inline(always)]
     pub(crate) fn resume(
         self,
@@ -113,8 +113,8 @@ impl<B: PacketBuf> InboundPacket<B> {
         self.start.into()
     }
 
-    /// Takes the ESP packet out of inbound processing to be held in a queue that already has
-    /// `waiting` packets.
+    /// Takes the ESP packet out of inbound processing so that it can wait for a higher sequence
+    /// number limit, in a queue that already has `waiting` packets.
     #[inline(always)]
     pub(crate) fn park(
         &mut self,
@@ -449,8 +449,9 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Runs the SA's final checks on each decrypted packet, in order, and adds accepted packets to
-    /// `onward`. With `GENERAL`, all packets that do not have the AEAD layout must have the layout
-    /// `S`. With `RULES`, the fast path leaves denied and translated packets to the slow path.
+    /// `onward`. With `GENERAL`, the burst may mix AEAD packets with packets of the ESP format `S`,
+    /// but no others. With `RULES`, packets that access rules deny or whose addresses are
+    /// translated take the slow path.
     #[inline(never)]
     fn accept<S: PacketLayout, const GENERAL: bool, const RULES: bool>(
         &mut self,

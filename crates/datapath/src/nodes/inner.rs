@@ -34,7 +34,8 @@ pub(crate) struct Connections<B, K: Key> {
     pub(crate) hops: TargetHeaders,
     /// Fragments from peers, each with its flow.
     pub(crate) fragments: FragmentTable<(B, K), K>,
-    /// The rate limiter for reports that `flows` has no room for established connections.
+    /// The rate limiter for the events that report that the flow table has no room for established
+    /// connections.
     pub(crate) overflows: RateLimit,
     pub(crate) permitted: AllowedCache,
 }
@@ -81,8 +82,8 @@ pub(crate) trait Inner: Key {
     fn prefetch_policy(&self, spd: &Spd<SaRef>);
     /// Returns the security policy that matches a flow; see [`Spd::lookup`].
     fn policy(&self, spd: &Spd<SaRef>) -> Option<SaRef>;
-    /// Looks for a matching policy that is narrower than a given address range; see
-    /// [`Spd::lookup_narrower`].
+    /// Returns the SA of a security policy that matches a flow and covers fewer addresses than
+    /// `addresses`; see [`Spd::lookup_narrower`].
     fn narrower_policy(&self, spd: &Spd<SaRef>, addresses: &AddressRange) -> Option<SaRef>;
     /// For an ICMP error, returns the flow of the replies to the packet that it quotes; see
     /// [`FlowKey::reply_key_of_icmp_error`].
@@ -146,15 +147,15 @@ pub(crate) trait Inner: Key {
         None
     }
 
-    /// Returns the destination for the fragments of a packet that is too long for its tunnel, or
-    /// `None` if only the sender may fragment it.
+    /// Returns the routing information for the fragments of a packet that is too long for its
+    /// tunnel, or `None` if only the sender may fragment it.
     fn tunnel_fragment_destination(
         flow: Self,
         inner: InnerPacket,
         origin: Origin,
     ) -> Option<FragmentDestination>;
-    /// Returns the destination for the fragments of a packet that is too long for its target, or
-    /// `None` if only the sender may fragment it.
+    /// Returns the routing information for the fragments of a packet that is too long for the link
+    /// to its target, or `None` if only the sender may fragment it.
     fn target_fragment_destination(flow: Self, connection: Self) -> Option<FragmentDestination>;
 }
 

@@ -119,8 +119,8 @@ impl<P: Port> Queue<P> {
         self.outgoing.clear();
     }
 
-    /// Queues a frame after a flush. If the flush made no room, the frames that wait for a retry
-    /// are dropped.
+    /// Queues a frame just after a transmit attempt. If the queue is still full, first drops the
+    /// frames in it, which the port has refused.
     fn push_after_flush(&mut self, frame: P::Buf, counters: &Counters) {
         if self.outgoing.is_full() {
             self.drop_all(counters);
@@ -275,8 +275,8 @@ impl<P: Port> Io<P> {
         self.guard.read_at.get()
     }
 
-    /// Sets whether frames for the targets that a port refuses stay for the next flush instead of
-    /// being dropped, and whether frames to the `outside` do so too.
+    /// Sets whether frames that the ports to the targets refuse stay queued for another transmit
+    /// attempt instead of being dropped. With `outside`, this also applies to the outside port.
     pub(crate) fn retry_refused(&mut self, retries: bool, outside: bool) {
         self.outside.retries = retries && outside;
         self.inside.retries = retries;
@@ -360,8 +360,8 @@ impl<P: Port> Io<P> {
         self.queue(side).port.alloc(len)
     }
 
-    /// Allocates a buffer for a held packet that was stored as a copy, or counts the packet as
-    /// dropped.
+    /// Allocates a buffer for a waiting packet that was copied out of its original buffer. If no
+    /// buffer is free, counts the packet as dropped.
     #[inline]
     pub(crate) fn alloc_or_count(&mut self, side: Side, len: usize) -> Option<P::Buf> {
         let buf = self.alloc(side, len);

@@ -37,7 +37,7 @@ impl<P: Port> Nodes<P> {
 }
 
 /// Returns whether a frame is sent to our MAC address and this member's own IP address. Neighbour
-/// discovery is excluded, because other nodes handle it.
+/// discovery is excluded, because other stages of the packet pipeline handle it.
 fn is_for_member(context: &Context<'_>, side: Side, frame: &[u8]) -> bool {
     let Ok(frame) = ethernet::View::parse(frame) else { return false };
     if !context.tables.receives(side, frame.destination()) {

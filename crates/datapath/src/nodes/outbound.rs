@@ -163,7 +163,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Returns whether any packet is too long for its tunnel. All SAs must be fast-path SAs.
+    /// Returns whether any packet of an outbound burst is too long for its tunnel. All SAs of the
+    /// burst must qualify for the fast path.
     #[inline]
     fn are_too_long(
         &self,
@@ -235,9 +236,9 @@ impl<P: Port> Nodes<P> {
         if outdated { self.renew_outers(context, places, outgoing) } else { general }
     }
 
-    /// Rebuilds the outer header templates that were made from older lookup tables. Drops the
-    /// packets whose template cannot be built. Returns whether any SA needs the general path now,
-    /// since new tables may have changed its mapped prefixes.
+    /// Rebuilds the outdated outer header templates of a burst's SAs, and drops the packets whose
+    /// template cannot be built. Returns whether any SA now needs the slow path, since new lookup
+    /// tables may have changed its prefix NAT.
     #[cold]
     fn renew_outers(
         &mut self,
@@ -311,8 +312,8 @@ impl<P: Port> Nodes<P> {
         numbers
     }
 
-    /// Handles a packet whose TTL has expired or that is too long for its tunnel. Oversized IPv6
-    /// packets take the general path instead.
+    /// Rejects or fragments an outbound packet whose TTL has expired or that is too long for its
+    /// tunnel. Oversized IPv6 packets are left to the slow path instead.
     #[cold]
     fn stop<K: Inner>(
         &mut self,
@@ -371,8 +372,8 @@ impl<P: Port> Nodes<P> {
         TunnelMtu::of(self.io.mtu(Side::Outside), self.io.mtu(Side::Inside))
     }
 
-    /// Builds an SA's outer header template from the current lookup tables, and notes whether they
-    /// give the SA mapped prefixes.
+    /// Builds an SA's outer header template from the current lookup tables, and records in the SA
+    /// whether its inner addresses are translated (prefix NAT).
     #[cold]
     pub(crate) fn renew_outer(
         &mut self,
@@ -400,8 +401,8 @@ impl<P: Port> Nodes<P> {
         Err(DropReason::NeighbourUnresolved)
     }
 
-    /// Encapsulates all packets in ESP and encrypts them in one call, across SAs. The sequence
-    /// numbers of packets without buffer room stay in `numbers`.
+    /// Encapsulates all packets of a burst in ESP and encrypts them in one call, across SAs. A
+    /// packet whose buffer has no room for ESP leaves its sequence number unused in `numbers`.
     #[inline(never)]
     fn seal<K: Inner>(
         &self,
@@ -512,7 +513,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Returns whether the packets of an SA cannot take the main fast path.
+/// Returns whether the outbound packets of an SA cannot take the fast path for IPv4 tunnel mode.
 #[inline(always)]
 fn needs_general_path(outbound: &Outbound) -> bool {
     !outbound.sa.is_fast_path() || outbound.outer.is_v6()

@@ -32,8 +32,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Moves ESP packets from `burst` to `esp`. With `HANDS_OFF`, fast-path packets for another
-    /// worker are handed off immediately.
+    /// Moves the ESP packets of a received `burst` to `esp`. With `HANDS_OFF`, fast-path packets
+    /// whose SA belongs to another worker are passed to that worker immediately.
     #[inline(always)]
     fn classify_outside<const HANDS_OFF: bool>(
         &mut self,

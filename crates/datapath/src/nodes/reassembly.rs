@@ -35,8 +35,8 @@ const DATAGRAMS_MAX: usize = 64;
 pub(crate) const FRAGMENTS_MAX: usize = 16;
 /// The maximum payload of a datagram in bytes: the room in a buffer after the longest headers.
 const PAYLOAD_MAX: usize = LONG_FRAME_MAX - ethernet::HEADER_LEN - fragment::HEADER_MAX;
-/// The maximum total number of held fragments. Each occupies a packet buffer; the smallest pool has
-/// 16 times as many.
+/// The maximum total number of IP fragments that wait for reassembly on one worker. Each occupies a
+/// packet buffer; the smallest buffer pool has 16 times as many.
 const BUFFERS_MAX: usize = 256;
 /// The reassembly timeout. It is much shorter than that of hosts (RFC 791 suggests 15 s), because
 /// the fragments of a tunnel packet are sent back to back.
@@ -146,8 +146,8 @@ impl<B> Reassembly<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Holds a fragment from outside or hands it off to another worker. Returns the whole packet if
-    /// this was the last missing fragment.
+    /// Stores an IP fragment from the outside port for reassembly, or passes it to the worker that
+    /// reassembles its datagram. Returns the whole packet if this was the last missing fragment.
     #[cold]
     pub(crate) fn reassemble(&mut self, context: &Context<'_>, buf: P::Buf) -> Option<P::Buf> {
         let workers = u64::from(self.handoff.workers());
@@ -179,8 +179,8 @@ impl<P: Port> Nodes<P> {
         self.reassemble_at(context, buf, Kind::InsideFragment, worker_of)
     }
 
-    /// Adds a fragment to its datagram at the worker that `worker_of` selects for the datagram, or
-    /// here if it selects none.
+    /// Adds an IP fragment to its incomplete datagram on the worker that `worker_of` selects, or on
+    /// this worker if it selects none.
     fn reassemble_at(
         &mut self,
         context: &Context<'_>,

@@ -32,9 +32,9 @@ impl Nested {
     }
 }
 
-/// Returns whether the source of a flow received on SA `spi` belongs to another peer. That is the
-/// case if replies match that peer's policy and it is narrower than `around`, the SA's own range
-/// that contains the source.
+/// Returns whether the inner source address of a flow received on SA `spi` belongs to another peer.
+/// It does if replies would match a security policy of that peer which is narrower than `around`,
+/// the SA's own address range that contains the source.
 pub(crate) fn belongs_to_other_peer<K: Inner>(
     tables: &Tables,
     spi: Spi,
@@ -46,7 +46,7 @@ pub(crate) fn belongs_to_other_peer<K: Inner>(
 }
 
 /// Rejects a decrypted packet whose inner source address belongs to another peer. `networks` are
-/// the selectors of the SA `spi`. Both they and `flow` have mapped addresses.
+/// the selectors of the SA `spi`. Both they and `flow` have the addresses after prefix NAT.
 pub(crate) fn check_source(
     tables: &Tables,
     spi: Spi,

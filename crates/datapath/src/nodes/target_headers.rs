@@ -5,13 +5,14 @@ use crate::nodes::inner::Inner;
 use crate::state::flows::{FlowTable, TARGETS_MAX, TargetNumber};
 use holdfast_packet::ethernet::{self, HEADER_LEN};
 
-/// Ethernet headers, indexed by the flow table's target numbers. Only fast-path targets have one:
-/// those that take unencapsulated packets, keep all their flows, have no target port and have a
-/// known MAC address.
+/// A cache of the Ethernet header for each target, by the target's index in the flow table. Only
+/// fast-path targets have one: those that need neither GUE nor port translation, have a known MAC
+/// address, and are not losing existing flows to other targets.
 #[derive(Debug)]
 pub(crate) struct TargetHeaders {
     generation: u64,
-    /// The generation of the tables in which the cached targets last changed.
+    /// The version of the lookup tables in which the targets of the Ethernet header cache last
+    /// changed.
     targets_generation: u64,
     version: u64,
     headers: Vec<Option<[u8; HEADER_LEN]>>,

@@ -6,27 +6,29 @@ use crate::nodes::access::passes_unchanged;
 use crate::state::key::Key;
 use holdfast_ipsec::InboundSa;
 
-/// The base-2 logarithm of the number of entries. The 32,768 entries take 1 MiB. A destination that
-/// has lost its entry costs one search of the rules.
+/// The base-2 logarithm of the number of entries in the cache of destinations that access rules
+/// allow. The 32,768 entries take 1 MiB. A cache miss costs one search of the rules.
 const ENTRY_BITS: u32 = 15;
-/// An odd multiplier without a regular bit pattern. A peer that causes collisions only causes
-/// searches, as it does by sending to new destinations, so the hash needs no secret.
+/// The hash multiplier for the cache of allowed destinations: odd, and without a regular bit
+/// pattern. The hash needs no secret, because a collision only costs a search of the access rules,
+/// which a peer can also cause by sending to a new destination.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// A direct-mapped cache for one IP version. An entry holds the two halves of a destination address,
-/// a word with the SPI, protocol and destination port, and the generation of the tables that allowed
-/// the destination. New tables therefore invalidate every entry.
+/// A direct-mapped cache of the destinations that access rules allow, for one IP version. An entry
+/// holds the two halves of a destination address, a word with the SPI, protocol and destination
+/// port, and the version of the lookup tables. New tables therefore invalidate every entry.
 #[derive(Debug)]
 pub(crate) struct AllowedCache(Box<[[u64; 4]]>);
 
 impl AllowedCache {
-    /// Creates an empty cache and allocates all of its memory. Zeros match no SA, because 0 is not
-    /// an SPI.
+    /// Creates an empty cache of allowed destinations and allocates all of its memory. Its zeroed
+    /// entries match no SA, because 0 is not an SPI.
     pub(crate) fn new() -> Self {
         Self(vec![[0; 4]; 1 << ENTRY_BITS].into_boxed_slice())
     }
 
-    /// Returns whether the TCP or UDP packets of a flow on `sa` are allowed and need no translation.
+    /// Returns whether the access rules allow a TCP or UDP flow on `sa`, and the flow needs no
+    /// prefix NAT. A positive answer is cached.
     #[inline(always)]
     pub(crate) fn permits<K: Key>(&mut self, tables: &Tables, sa: &InboundSa, flow: &K) -> bool {
         let (high, low, rest) = match *flow.words().as_ref() {

@@ -59,7 +59,7 @@ impl Source {
 #[derive(Debug)]
 pub(crate) struct FairShare {
     allowance: Allowance,
-    /// The senders that hold the places of the burst allowance, one entry per admitted frame,
+    /// The sender of each admitted frame that still counts against the rate limiter's burst size,
     /// oldest first.
     places: VecDeque<Source>,
     counters: Vec<u16>,
@@ -77,9 +77,9 @@ impl FairShare {
         }
     }
 
-    /// Returns places to the burst allowance at the configured rate, except the places of the
-    /// `waiting` frames that the controller has not taken. Returns whether a place is overdue for
-    /// that reason.
+    /// Stops counting admitted frames against the rate limiter's burst size, oldest first and at
+    /// the configured rate. The `waiting` frames that the controller has not read yet keep
+    /// counting. Returns whether they delay this refill.
     pub(crate) fn release(&mut self, now: Nanos, waiting: usize) -> bool {
         while self.next_release <= now {
             if self.places.len() <= waiting {
@@ -127,9 +127,9 @@ impl FairShare {
         source.0.into_iter().map(count).sum()
     }
 
-    /// Returns the time after which a frame of `source` stops counting against the burst allowance.
-    /// It grows with the source's share of the allowance, from the interval of the class's rate to
-    /// that of a single source's rate.
+    /// Returns the time after which an admitted frame of `source` stops counting against the rate
+    /// limiter's burst size. It grows with the source's share of the burst, from one frame interval
+    /// at the total rate limit to one at the per-source rate limit.
     fn interval_ns(&self, source: Source) -> u64 {
         let Allowance { per_second, source_per_second, source_burst, .. } = self.allowance;
         let [least, most] =

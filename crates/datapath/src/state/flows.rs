@@ -28,8 +28,8 @@ pub const FLOWS: usize = 1 << 18;
 pub const TCP_IDLE_S: u64 = 7_440;
 /// The idle timeout of all other flows (RFC 4787 recommends five minutes).
 pub const OTHER_IDLE_S: u64 = 300;
-/// The number of targets that a flow table can distinguish. One more target clears the table.
-/// A target counts once for each of its services, and removed targets count too.
+/// The number of targets that a flow table can distinguish. The table is cleared when this limit
+/// would be exceeded. A target counts once for each of its services, and removed targets count too.
 pub(crate) const TARGETS_MAX: usize = 1 << 16;
 
 /// The idle time in seconds after which a UDP stream or a half-closed TCP connection is evicted as
@@ -41,29 +41,30 @@ const QUIET_S: u64 = 120;
 /// just as long may be mistaken for a recent flow, and keeps its target.
 const TICK_NS_LOG: u32 = 19;
 
-/// The lowest bit of the last-seen time. Every lookup sets the bit along with the time, and the
-/// first packet of a flow or a SYN clears it. The table thus knows which flows got past their first
-/// packet without any work on the fast path.
+/// The lowest bit of a flow's last-seen time, which marks a flow that got past its first packet.
+/// Every lookup sets the bit along with the time, so it costs no work on the fast path. The first
+/// packet of a flow or a SYN clears it.
 const REPEATED: u32 = 1;
 
 /// The base-2 logarithm of the unit in which the time of a FIN or RST is stored: 2^12 ticks, about
 /// two seconds.
 const CLOSE_TICKS_LOG: u32 = 12;
 
-/// The number of flow table sets listed per request: 24 KiB, which the worker reads in a few
-/// microseconds.
+/// The number of flow table sets (hash buckets) that one request to list flows covers: 24 KiB,
+/// which the worker reads in a few microseconds.
 const LISTED_SETS: usize = 128;
 /// The maximum number of flows listed per request.
 pub const FLOWS_LISTED_MAX: usize = LISTED_SETS * WAYS;
-/// The number of flow table sets that one call of [`FlowTable::review`] covers.
+/// The number of flow table sets (hash buckets) in which one call of [`FlowTable::review`] rechecks
+/// the target of each flow.
 pub(crate) const REVIEWED_SETS: usize = 32;
 
 const fn ticks(now: Nanos) -> u32 {
     (now.0 >> TICK_NS_LOG) as u32 | REPEATED
 }
 
-/// Returns the coarse time that is stored for a FIN or RST. It is odd, because 0 stands for an open
-/// connection.
+/// Returns the coarse timestamp that the flow table stores for a TCP FIN or RST. It is always an
+/// odd number, because 0 stands for an open connection.
 const fn close_time(ticks: u32) -> u8 {
     (ticks >> CLOSE_TICKS_LOG << 1) as u8 | 1
 }
@@ -76,9 +77,9 @@ const fn idle_ticks(idle_s: u64) -> u32 {
 /// The number of IPv4 flow keys in one cache line.
 const WAYS_PER_LINE: usize = WAYS / 2;
 
-/// Returns the first of the slots that a flow prefers within its set, whose keys share a cache
-/// line. The choice uses a hash bit that selects neither the tag nor the set, unless the table has
-/// more than 2^52 flows.
+/// Returns the first slot of the half of a flow table set (hash bucket) that a flow prefers. The
+/// keys of that half share a cache line. The choice uses a hash bit that selects neither the slot's
+/// tag nor the set, unless the table has more than 2^52 flows.
 #[inline]
 const fn preferred(hash: u64) -> usize {
     (hash >> 55) as usize % 2 * WAYS_PER_LINE
@@ -121,7 +122,7 @@ struct Set<K: Key> {
     seen: [u32; WAYS],
     /// The [`TargetNumber`] of each flow's target.
     targets: [u16; WAYS],
-    /// The [`close_time`] of the peer's last FIN or RST, or 0.
+    /// For each flow of a flow table set, the [`close_time`] of the peer's last FIN or RST, or 0.
     closed: [u8; WAYS],
     /// The 5-tuple of each flow in the set, as [`Key::words`].
     keys: [K::Words; WAYS],
@@ -261,8 +262,9 @@ pub(crate) struct FlowTable<K: Key = PackedFlow> {
 }
 
 impl<K: Key> FlowTable<K> {
-    /// Whether the key needs a separate prefetch after [`prefetch_set`](Self::prefetch_set),
-    /// because a flow's preferred keys span more than one cache line.
+    /// Whether a flow table lookup must prefetch the flow's key separately after
+    /// [`prefetch_set`](Self::prefetch_set), because the keys of the slots that the flow most
+    /// likely uses span more than one cache line.
     pub(crate) const NEEDS_TWO_STEPS: bool = size_of::<[K::Words; WAYS_PER_LINE]>() > 64;
 
     /// Creates a flow table for `flows` flows, rounded up to a power of two and to at least one
@@ -346,7 +348,8 @@ impl<K: Key> FlowTable<K> {
         self.targets.get(usize::from(number.0)).copied()
     }
 
-    /// Returns a value that increases by one when a target gets a number or the table is cleared.
+    /// Returns the version of the flow table's list of targets, which increases by one when a
+    /// target is added or the table is cleared.
     #[inline]
     pub(crate) const fn version(&self) -> u64 {
         self.version
@@ -426,8 +429,9 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
-    /// Gives each unexpired flow of [`REVIEWED_SETS`] sets, starting at set `from`, the target that
-    /// `target_of` returns, or removes the flow if there is none. Returns whether more sets follow.
+    /// Reassigns each unexpired flow in [`REVIEWED_SETS`] flow table sets (hash buckets), starting
+    /// at set `from`, to the target that `target_of` returns, or removes the flow if there is none.
+    /// Returns whether more sets follow.
     pub(crate) fn review(
         &mut self,
         from: usize,
@@ -493,9 +497,9 @@ impl<K: Key> FlowTable<K> {
         self.version = self.version.wrapping_add(1);
     }
 
-    /// Appends the unexpired flows of [`LISTED_SETS`] sets, starting at set `from`, up to the
-    /// capacity of `flows`. Returns the set to continue at. Flows never change sets, so a flow that
-    /// exists throughout the listing appears exactly once.
+    /// Lists the unexpired flows of [`LISTED_SETS`] flow table sets (hash buckets), starting at set
+    /// `from`, into `flows` up to its capacity. Returns the set to continue at. Flows never change
+    /// sets, so a flow that exists throughout the listing appears exactly once.
     pub(crate) fn list(&self, from: u32, now: Nanos, flows: &mut Vec<FlowInfo>) -> Option<u32> {
         if self.targets.is_empty() {
             return None;
@@ -546,7 +550,8 @@ mod tests {
         table.lookup(hash, &key.words(), now).and_then(|number| table.target(number))
     }
 
-    /// Inserts a flow of peer 0 that is past its first packet.
+    /// Inserts a test flow of peer 0 into the flow table, as if it had already carried several
+    /// packets.
     fn insert(
         table: &mut FlowTable,
         hash: u64,

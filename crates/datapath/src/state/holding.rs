@@ -18,41 +18,42 @@ use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::net::IpAddr;
 
-/// The smallest budget of packet holding buffers from which per-peer shares are computed. With
-/// fewer buffers, one peer can still hold half of this number, as far as the buffers go.
+/// The lower bound on a worker's number of buffers for waiting packets when per-peer quotas are
+/// computed. A worker with fewer buffers still lets one peer use half of this number, if it has
+/// that many.
 pub const HELD_PACKETS_MIN: usize = 1 << 11;
 
-/// The maximum number of buffers in which a worker holds packets. It covers a switchover with 25 ms
-/// commits at 20 million packets a second.
+/// The maximum number of buffers in which a worker keeps waiting packets. It suffices for a
+/// switchover at 20 million packets a second if a cluster commit takes 25 ms.
 pub const HELD_PACKETS_MAX: usize = 1 << 22;
 
-/// The number of packets at the front of an out-of-order queue that are searched for packets that
-/// can be released. It bounds the work of a poll.
+/// The number of packets at the front of an SA's out-of-order queue that are searched for packets
+/// within the SA's newly raised sequence number limit. It bounds the work of a poll.
 const SEARCHED_PACKETS_MAX: usize = 1 << 14;
 
-/// The maximum number of searches of an out-of-order queue, per sequence number commit, that find
-/// less than an eighth of the packets releasable. Without this limit, a peer could order its
-/// packets so that each costs a whole search.
+/// The maximum number of unproductive searches of an SA's out-of-order packet queue after each rise
+/// of its sequence number limit. A search is unproductive if less than an eighth of the packets are
+/// within the limit. Otherwise a peer could order its packets so that each costs a whole search.
 const POOR_SEARCHES_MAX: u8 = 3;
 
-/// The number of counters of held packets. Peers whose addresses hash to the same counter have one
-/// share together.
+/// The number of counters that enforce the per-peer quota of waiting packets. Peers whose addresses
+/// hash to the same counter share one quota.
 const SHARES: usize = 4_096;
 
-/// Returns how many of the `free` holding buffers a peer may take if it already holds `own`
-/// buffers.
+/// Returns how many of the `free` buffers for waiting packets a peer may take if it already uses
+/// `own` of them.
 pub(crate) const fn room(own: usize, free: usize) -> usize {
     free.saturating_sub(own).div_ceil(2)
 }
 
-/// Writes to the unused capacity of a vector, so that the first packets that wait there cause no
-/// page faults.
+/// Writes to the unused capacity of a vector, so that filling the vector later causes no page
+/// faults.
 pub(crate) fn prefault<T>(vector: &mut Vec<T>) {
     std::hint::black_box(vector.spare_capacity_mut()).fill_with(MaybeUninit::zeroed);
 }
 
-/// Returns the index of the counter of a peer's held packets. All addresses of an IPv6 /64 count as
-/// one peer.
+/// Returns the index of the counter that enforces a peer's quota of waiting packets. All addresses
+/// of an IPv6 /64 count as one peer.
 pub(crate) fn share_of(secret: u64, peer: IpAddr) -> usize {
     let words = match peer {
         IpAddr::V4(address) => [4, address.to_bits().into(), 0],
@@ -68,7 +69,8 @@ struct Slot<T> {
     next: Option<usize>,
 }
 
-/// Prefetches the slot that a long queue of held packets probably uses half a burst after this one.
+/// Prefetches the slot half a burst after `slot`, which a long linked queue of waiting packets will
+/// probably use soon.
 #[inline(always)]
 fn prefetch_later_slot<T>(slot: &Slot<T>) {
     let distance = (BURST / 2 * size_of::<Slot<T>>()) as isize;
@@ -85,8 +87,8 @@ fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
     Some((first, last))
 }
 
-/// Moves held-packet slots from the front of a list to the back of the `free` list as long as
-/// `take` empties them, and returns their number.
+/// Calls `take` on the front slots of a linked packet queue until it leaves a packet in its slot.
+/// Moves the emptied slots to the back of the `free` list, and returns their number.
 #[inline]
 fn pop_while<T>(
     slots: &mut [Slot<T>],
@@ -122,32 +124,34 @@ struct Queue {
     len: usize,
     /// Whether some packet in the queue arrived after a packet with a higher sequence number.
     is_reordered: bool,
-    /// The number of searches of this SA's queue of held packets that found few releasable packets;
-    /// see [`POOR_SEARCHES_MAX`].
+    /// The number of searches of this SA's out-of-order queue that found few packets within the
+    /// SA's sequence number limit; see [`POOR_SEARCHES_MAX`].
     poor_searches: u8,
     share: usize,
-    /// The committed sequence number limit up to which the queue is being released, while the SA is
-    /// in [`Queues::raised`].
+    /// The SA's newly committed sequence number limit, up to which its queued packets are being
+    /// delivered. It is set while the SA is in [`Queues::raised`].
     raised_to: Option<u64>,
 }
 
-/// A FIFO queue for each SA with waiting packets. All memory is allocated at the start.
+/// A FIFO queue for each inbound SA whose packets wait for the cluster to raise its sequence number
+/// limit. All memory is allocated at the start.
 #[derive(Debug)]
 pub(crate) struct Queues<T> {
     slots: Vec<Slot<T>>,
     free: Ends,
-    /// The index of the first slot for a held packet that has never been used. Such slots are free,
-    /// but are not in the free list.
+    /// The index from which the slots of the packet queues have never been used. Such slots are
+    /// free, but are not in the free list.
     unused_from: usize,
-    /// The held packets that are dropped but not freed yet. They count in `len`.
+    /// The queued packets that were dropped but whose buffers are not freed yet. They count in
+    /// `len`.
     discarded: Ends,
     len: usize,
     queues: SpiTable<Queue>,
     /// The order in which the per-SA queues of held packets are checked for expiry. It has every SA
     /// in `queues` once. Only [`Self::visit_next`] removes a queue.
     rotation: VecDeque<Spi>,
-    /// The SAs whose sequence number limit was raised and whose held packets have not been released
-    /// up to that limit, each once.
+    /// The inbound SAs that may still have queued packets to deliver because the cluster has raised
+    /// their sequence number limit. Each SA is listed once.
     raised: VecDeque<Spi>,
     shares: Vec<u32>,
     newest: Option<usize>,
@@ -194,9 +198,9 @@ impl<T> Queues<T> {
         prefault(&mut self.slots);
     }
 
-    /// Returns how many packets the SA may queue while `free` buffers of the budget are free, and
-    /// creates its queue if the result is not zero. `share` computes [`share_of`] for the SA's
-    /// peer.
+    /// Returns how many more packets an SA may queue under its peer's quota while `free` buffers
+    /// for waiting packets are free, and creates its queue if the result is not zero. `share`
+    /// computes the peer's quota counter with [`share_of`].
     pub(crate) fn admit(&mut self, spi: Spi, free: usize, share: impl FnOnce() -> usize) -> usize {
         let known = self.queues.get(spi).map(|queue| queue.share);
         let share = known.unwrap_or_else(share);
@@ -253,8 +257,9 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Moves the ready packets of a [reordered](Self::note_reordered) queue in front of the others,
-    /// and returns whether there are any. Both groups keep their order.
+    /// Moves the packets that satisfy `is_ready` to the front of an SA's
+    /// [out-of-order](Self::note_reordered) queue, and returns whether there are any. The moved
+    /// packets keep their order, and so do the others.
     pub(crate) fn move_to_front(&mut self, spi: Spi, is_ready: impl Fn(&T) -> bool) -> bool {
         let Some(queue) = self
             .queues
@@ -290,8 +295,8 @@ impl<T> Queues<T> {
             .filter_map(|slot| slot.packet.as_ref())
     }
 
-    /// Removes the oldest held packets of an SA as long as `take` takes them out of their slots,
-    /// and returns their number.
+    /// Offers the packets in an SA's queue to `take`, oldest first, until `take` leaves one in its
+    /// slot. Returns the number of packets removed.
     #[inline]
     pub(crate) fn pop_while(&mut self, spi: Spi, mut take: impl FnMut(&mut Option<T>)) -> usize {
         let Some(queue) = self.queues.get_mut(spi) else { return 0 };
@@ -304,8 +309,8 @@ impl<T> Queues<T> {
         count
     }
 
-    /// Empties the queue of an SA in constant time, and returns how many packets it had. They keep
-    /// their buffers until [`Self::free_discarded`] gets to them.
+    /// Drops the waiting packets of an SA in constant time, and returns their number. Their buffers
+    /// are freed later by [`Self::free_discarded`].
     pub(crate) fn discard(&mut self, spi: Spi) -> usize {
         let Some(queue) = self.queues.get_mut(spi) else { return 0 };
         self.discarded = join(&mut self.slots, self.discarded, queue.ends.take());
@@ -315,7 +320,7 @@ impl<T> Queues<T> {
         std::mem::take(&mut queue.len)
     }
 
-    /// Frees at most `most` held packets whose queue was discarded, by passing them to `end`.
+    /// Frees at most `most` packets of discarded per-SA queues, by passing them to `end`.
     pub(crate) fn free_discarded(&mut self, most: usize, mut end: impl FnMut(T)) {
         let mut left = 0..most;
         let take = |packet: &mut Option<T>| {
@@ -334,8 +339,8 @@ impl<T> Queues<T> {
         self.slots.iter_mut().filter_map(|slot| slot.packet.as_mut())
     }
 
-    /// Moves on to the next queue of held packets in rotation and returns its SA, or removes the
-    /// queue if it is no longer needed.
+    /// Returns the next SA, in round-robin order, whose packet queue is to be checked for expired
+    /// packets. If that queue is no longer needed, removes it and returns `None`.
     pub(crate) fn visit_next(&mut self) -> Option<Spi> {
         let spi = self.rotation.pop_front()?;
         let queue = self.queues.get(spi)?;
@@ -359,8 +364,8 @@ impl<T> Queues<T> {
         true
     }
 
-    /// Returns the committed sequence number limit up to which an SA's held packets are being
-    /// released.
+    /// Returns the sequence number limit that the cluster has newly committed for an SA, while the
+    /// SA's queued packets up to that limit are being delivered.
     pub(crate) fn raised_to(&self, spi: Spi) -> Option<u64> {
         self.queues.get(spi)?.raised_to
     }
@@ -380,8 +385,8 @@ impl<T> Queues<T> {
         Some((spi, self.raised_to(spi)?))
     }
 
-    /// Ends the turn of the SA that [`Self::first_raised`] returned for releasing held packets.
-    /// Unless the SA `is_done`, it gets another turn after the others.
+    /// Removes the SA that [`Self::first_raised`] returned from the round-robin list of SAs with
+    /// queued packets to deliver. Unless the SA `is_done`, it rejoins the list at the back.
     pub(crate) fn end_turn(&mut self, is_done: bool) {
         let Some(spi) = self.raised.pop_front() else { return };
         if !is_done {

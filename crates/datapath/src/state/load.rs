@@ -11,11 +11,11 @@ use holdfast_packet::{BURST, Side};
 /// The number of polls over which a worker's load is measured, so that a single train of packets
 /// does not make it count as busy.
 const WINDOW_POLLS: u64 = 8;
-/// The smallest maximum burst size among NIC drivers. An SA's share of a busy worker is never
-/// computed from fewer packets.
+/// The receive burst size of the NIC drivers with the shortest bursts. The number of packets per
+/// poll that a rate-limited SA gets on a busy worker is computed as a share of at least this many.
 const SHORT_BURST: usize = 32;
-/// A worker is busy if its polls bring this many packets on average. The number is less than
-/// [`SHORT_BURST`] because a window begins and ends in the middle of a poll.
+/// The average number of packets per poll from which a worker counts as busy. It is less than
+/// [`SHORT_BURST`] because a measurement window begins and ends in the middle of a poll.
 const BUSY_PACKETS_PER_POLL: u64 = 24;
 
 /// A worker's poll and packet counts at one moment, from which its load is computed.
@@ -51,7 +51,8 @@ pub(crate) struct Load {
     /// The serial number of the worker's latest poll in which packets were counted for the load
     /// measurement.
     poll: u64,
-    /// The number of packets in the observed bursts of the latest poll, for each side.
+    /// The number of packets that the worker's latest poll received on each side, in bursts that
+    /// include a rate-limited SA.
     packets: [usize; 2],
 }
 

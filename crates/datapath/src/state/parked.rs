@@ -12,32 +12,33 @@ use crate::state::holding::prefault;
 use holdfast_crypto::{prefetch_near, prefetch_to_write};
 use holdfast_packet::{BURST, HEADROOM, PacketBuf, TAILROOM};
 
-/// The queue length from which short held packets are copied into compact storage. A shorter queue
-/// fits into the cache.
+/// The queue length from which short waiting packets are copied out of their buffers into compact
+/// storage. A shorter queue fits into the CPU cache.
 const COPIED_FROM_PACKETS: usize = 1_024;
 
-/// The length of the longest held frame that is copied into compact storage. It covers a 64-byte
-/// packet in ESP over IPv6. Longer packets arrive at lower rates, and their cipher hides the cache
-/// misses.
+/// The length of the longest waiting frame that is copied out of its buffer into compact storage.
+/// It covers a 64-byte packet in ESP over IPv6. Longer packets arrive at lower rates, and the time
+/// spent on their cipher hides the cache misses.
 const CELL_BYTES: usize = 160;
 
 /// The maximum number of held packets in compact storage, which take 160 MiB. Further packets keep
 /// their buffers.
 const CELLS_MAX: usize = 1 << 20;
 
-/// The maximum number of empty buffers that are kept for copying held packets back: as many as one
-/// poll releases.
+/// The maximum number of empty buffers that are kept for restoring waiting packets from their
+/// compact copies: as many as one poll takes out of the queues.
 const SPARE_BUFFERS_MAX: usize = 4 * BURST;
 
-/// The distance in bytes at which unused storage cells for copies of held packets are prefetched.
+/// The distance in bytes by which the compact storage for copies of waiting packets is prefetched
+/// ahead of the cell being written.
 const PREFETCH_BYTES: isize = 16 * CELL_BYTES as isize;
 
 /// A packet that the worker holds for later processing, either in its buffer or as a compact copy.
 #[derive(Debug)]
 pub(crate) enum Parked<B> {
     Buffer(B),
-    /// The held packet was copied out of its buffer. It is the `len` bytes that follow `headers`
-    /// bytes of outer headers in a cell.
+    /// A waiting packet that was copied out of its buffer into a fixed-size storage cell. The cell
+    /// has `headers` bytes of outer headers, followed by the `len` bytes of the packet.
     Copied {
         cell: u32,
         headers: u8,
@@ -71,7 +72,8 @@ pub(crate) struct Parking<B> {
 }
 
 impl<B: PacketBuf> Parking<B> {
-    /// Allocates the storage cells for a worker that may hold the given number of packets.
+    /// Allocates the compact storage for copies of waiting packets, for a worker that may queue
+    /// `buffers` packets.
     pub(crate) fn new(buffers: usize) -> Self {
         let cells = buffers.min(CELLS_MAX);
         Self {
@@ -95,8 +97,9 @@ impl<B: PacketBuf> Parking<B> {
         self.spare.clear();
     }
 
-    /// Prepares a packet to be held behind `waiting` other packets, and copies it into a cell if it
-    /// is short and the queue is long. The `headers` bytes in front of it are kept too.
+    /// Prepares a packet to be queued behind `waiting` other packets. If it is short and the queue
+    /// is long, copies it and the `headers` bytes in front of it from its buffer into compact
+    /// storage.
     #[inline(always)]
     pub(crate) fn park(&mut self, mut buf: B, headers: usize, waiting: usize) -> Parked<B> {
         let len = buf.packet_len();

@@ -16,7 +16,8 @@ use std::sync::Arc;
 pub struct Placement {
     table: Arc<Table>,
     services: Services,
-    /// The flows whose target differs from the choice of `table` or `services`, sorted by flow.
+    /// The flows whose target differs from the one that consistent hashing with `table` or
+    /// `services` chooses, each with its target ID, sorted by flow.
     exceptions: Vec<(Flow, u64)>,
 }
 
@@ -38,19 +39,21 @@ impl Placement {
         Self { table, services: Services::default(), exceptions }
     }
 
-    /// Adds the named services as they were at the time of the snapshot.
+    /// Adds the named load balancer services to a snapshot of the assignment of flows to targets.
     #[must_use]
     pub fn with_services(self, services: Services) -> Self {
         Self { services, ..self }
     }
 
-    /// Returns the named services as they were at the time of the snapshot.
+    /// Returns the named load balancer services as they were when this snapshot of the assignment
+    /// of flows to targets was taken.
     #[must_use]
     pub const fn services(&self) -> &Services {
         &self.services
     }
 
-    /// Returns the Maglev table, which applies to the default service's flows other than exceptions.
+    /// Returns the snapshot's Maglev table, which gives the target of each flow that matches no
+    /// named service and is not listed as an exception.
     #[must_use]
     pub const fn table(&self) -> &Arc<Table> {
         &self.table
@@ -62,7 +65,8 @@ impl Placement {
         &self.exceptions
     }
 
-    /// Returns the flow's previous target, or `None` if the flow may be new.
+    /// Returns the target that a flow had under the previous owner, or `None` if the flow may be
+    /// new.
     pub(crate) fn target(&self, arrival: &Arrival, tables: &Tables) -> Option<u64> {
         let found = self.exceptions.binary_search_by_key(&arrival.flow, |(flow, _)| *flow);
         match found.ok().and_then(|at| self.exceptions.get(at)) {

@@ -87,9 +87,9 @@ pub(crate) struct RequestBackoff {
     /// The current delay before a request for sequence numbers is repeated, or 0 if no request is
     /// outstanding.
     wait_ms: u8,
-    /// The number of packets that were held for a higher sequence number limit when the SA's queue
-    /// was last extended or checked. An inbound SA reports this number with its request, and has no
-    /// other room for it in its cache line.
+    /// The number of an inbound SA's packets that waited for a higher sequence number limit when
+    /// its queue was last extended or checked. The SA reports the number when it requests a higher
+    /// limit. It is stored here because the SA's cache line has no other room.
     pub(crate) waiting: u32,
 }
 

@@ -14,13 +14,13 @@ use holdfast_packet::Nanos;
 use std::mem::{offset_of, size_of};
 use std::net::{IpAddr, SocketAddr};
 
-/// The number of SA pairs that one worker can hold: 100,000 peers on a single queue, plus headroom.
-/// An SA installed beyond this limit is returned as retired.
+/// The number of SA pairs that one worker can hold: 100,000 peers on a single NIC queue, plus
+/// headroom. An SA installed beyond this limit is handed back to the controller to be freed.
 pub const SAS_PER_WORKER: usize = 131_072;
 
-/// The minimum count of an outbound range's sequence numbers that do not count as its reserve.
-/// Otherwise an SA whose lifetime does not allow a full reserve would request a grant with every
-/// packet.
+/// The minimum number of sequence numbers in an outbound SA's range that are not treated as its
+/// spare reserve when the request for the next range is scheduled. Otherwise an SA whose lifetime
+/// does not allow a full reserve would request more numbers with every packet.
 const ORDINARY_NUMBERS_MIN: u64 = 1_024;
 
 /// The number of SA table positions that one poll searches when it reports final sequence numbers
@@ -62,21 +62,21 @@ impl Inbound {
         }
     }
 
-    /// Records how many of the SA's packets are held for a higher sequence number limit, to be
-    /// reported with its next request.
+    /// Records how many of an inbound SA's packets wait for the cluster to raise its sequence
+    /// number limit. The count is reported with the next request for a higher limit.
     pub(crate) fn note_waiting(&mut self, packets: u32) {
         self.request_backoff.waiting = packets;
     }
 
-    /// Plans the next request after the cluster has committed a higher sequence number limit
-    /// (horizon). The caller raises the limit in the SA itself.
+    /// Schedules an inbound SA's next request for a higher sequence number limit, after the cluster
+    /// has committed the limit `horizon`. The caller raises the limit in the SA itself.
     pub(crate) fn note_committed(&mut self, horizon: u64) {
         self.request_threshold = request_threshold(&self.sa, horizon.max(self.sa.horizon()));
         self.request_backoff.answered();
     }
 
-    /// Requests a higher sequence number limit (horizon) if a request is due and a packet lies
-    /// beyond both the SA's current limit and `committed`.
+    /// Asks the cluster to raise an inbound SA's sequence number limit if an authentic packet has
+    /// exceeded both the SA's current limit and `committed`, and the retry timer allows a request.
     pub(crate) fn request_horizon_if_exceeded(
         &mut self,
         committed: u64,
@@ -90,14 +90,14 @@ impl Inbound {
         }
     }
 
-    /// Records an authentic packet. `before` is the highest sequence number authenticated before
-    /// it. Requests a higher horizon when the SA is halfway to the current one, or at once if the
-    /// peer is already beyond it.
+    /// Records an authentic inbound packet. `before` is the highest sequence number authenticated
+    /// before it. Asks the cluster to raise the SA's sequence number limit (horizon) when the SA is
+    /// halfway to that limit, or at once if the peer is already beyond it.
     ///
     /// The rate estimate counts only packets that raise the highest sequence number. Late packets
-    /// and replays into the ambiguous zone are authentic too. Counting them would let an
-    /// eavesdropper raise the horizon by replaying quickly, and so widen the zone that the peer
-    /// must cross after the next failover.
+    /// and replays from before a failover are authentic too. Counting them would let an
+    /// eavesdropper raise the limit by replaying quickly, and so widen the range of numbers that is
+    /// rejected as possible replays after the next failover.
     ///
     /// See [`note_new`](Self::note_new) for `source`.
     #[inline]
@@ -132,10 +132,10 @@ impl Inbound {
         self.note_new(new, now, source, events, counters);
     }
 
-    /// Records a run of authentic packets, of which `new` raised the highest sequence number, and
-    /// requests a higher horizon when the SA is halfway to the current one. `source` returns the
-    /// sender of the packet with a given sequence number, if that packet is in the run and was
-    /// UDP-encapsulated.
+    /// Records consecutive authentic packets of an inbound SA, of which `new` raised the highest
+    /// sequence number. Asks the cluster to raise the SA's sequence number limit when the SA is
+    /// halfway to it. `source` returns the sender of the packet with a given sequence number, if
+    /// that packet is among them and was UDP-encapsulated.
     #[inline]
     pub(crate) fn note_new(
         &mut self,
@@ -230,8 +230,8 @@ impl Inbound {
         }
     }
 
-    /// Reports, once per SA, an authentic packet that the previous owner may already have accepted
-    /// (the ambiguous zone).
+    /// Reports, once per SA, an authentic packet that may be a replay, because the previous owner
+    /// may already have accepted its sequence number.
     pub(crate) fn note_ambiguity(
         &mut self,
         sequence: u64,
@@ -364,8 +364,8 @@ impl Outbound {
     }
 }
 
-/// Returns the sequence number at which an outbound SA requests more: when half of its granted
-/// range is used, without counting its reserve.
+/// Returns the sequence number at which an outbound SA asks the cluster for more numbers: halfway
+/// through its current range, not counting the spare numbers at the end of the range.
 fn outbound_request_threshold(sa: &OutboundSa) -> u64 {
     let len = sa.range().len();
     let ordinary = len
@@ -417,7 +417,7 @@ impl Sad {
     }
 
     /// Returns the SA table position of the inbound SA for `spi`. The position is valid until the
-    /// next command.
+    /// worker executes its next control command.
     #[inline]
     pub(crate) fn find_inbound(&self, spi: u32) -> Option<Place> {
         let place = if self.clearing.is_some() { None } else { self.inbound.find(spi) };
@@ -436,7 +436,7 @@ impl Sad {
     }
 
     /// Returns the SA table position of an SA pair's outbound SA. The position is valid until the
-    /// next command.
+    /// worker executes its next control command.
     #[inline]
     pub(crate) fn find_outbound(&self, id: Spi) -> Option<Place> {
         let place = if self.clearing.is_some() { None } else { self.outbound.find(id.get()) };
@@ -534,8 +534,9 @@ impl Sad {
         None
     }
 
-    /// Skips empty SA table positions from `first` and examines the next `count`. Returns the SA
-    /// pairs that carried packets, and the position to continue at (`None` at the end).
+    /// Returns the final sequence numbers, for a switchover, of the SA pairs that carried packets
+    /// in `count` SA table positions. Starts at `first`, after skipping empty positions. Also
+    /// returns the position to continue at (`None` at the end).
     pub(crate) fn stopped(&self, first: usize, count: usize) -> (Vec<StoppedSa>, Option<usize>) {
         let end = first.saturating_add(SCANNED_PLACES_MAX);
         let occupied = [self.inbound.first_in(first..end), self.outbound.first_in(first..end)];

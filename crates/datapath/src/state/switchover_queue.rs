@@ -25,14 +25,14 @@ use holdfast_packet::{BURST, Nanos, PacketBuf, Side};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-/// The most frames that wait for an SA to be loaded. The worker searches all of them whenever an SA
-/// is loaded or turns out not to exist, so this limit does not grow with the budget of holding
-/// buffers.
+/// The maximum number of frames that wait on a new owner for their SA to be installed. The worker
+/// searches all of them whenever an SA is installed or turns out not to exist, so this limit does
+/// not grow with the number of buffers for waiting packets.
 const AWAITING_FRAMES_MAX: usize = 4_096;
 
-/// The number of frames for nonexistent SAs after which a switchover no longer waits for room in
-/// the `waiting` queue. Anyone can send such frames, and they must not hold up the SAs that are
-/// loaded.
+/// The number of frames for nonexistent SAs after which a switchover no longer pauses when the
+/// queue of frames that wait for their SA fills up. Anyone can send such frames, and they must not
+/// delay the traffic of SAs that are already installed.
 const UNKNOWN_SA_FRAMES_MAX: usize = 64;
 
 /// The size of the cache of missing SAs that the worker has requested from the controller. A
@@ -93,8 +93,8 @@ pub(crate) struct HeldFrames<B> {
     /// Whether the frames are held for a planned switchover, which must not lose any, rather than
     /// after a failover.
     pub(crate) is_planned: bool,
-    /// The number of holding buffers that a switchover leaves to packets that wait for a higher
-    /// sequence number limit.
+    /// The number of buffers that frames queued during a switchover may not use, so that they
+    /// remain for packets that wait for a higher sequence number limit.
     spared: usize,
     /// The number of frames since the last [`Self::reset_requests`] that waited for an SA that does
     /// not exist.
@@ -102,9 +102,10 @@ pub(crate) struct HeldFrames<B> {
 }
 
 impl<B> HeldFrames<B> {
-    /// Creates the queues, with capacity for the share of the `budget` of holding buffers that a
-    /// change of owner may use. The budget may exceed the `buffers` that exist, because no user
-    /// gets more than half of a small budget.
+    /// Creates the queues for frames that arrive during a change of owner, sized for their share of
+    /// `budget`, the worker's nominal number of buffers for waiting packets. A small budget may
+    /// exceed the `buffers` that exist, because neither a peer nor these queues get more than half
+    /// of it.
     pub(crate) fn new(budget: usize, buffers: usize) -> Self {
         let most = (buffers - buffers / 5).max(budget.div_ceil(2));
         Self {
@@ -133,14 +134,14 @@ impl<B> HeldFrames<B> {
         !self.arrived.is_empty()
     }
 
-    /// Returns whether no further frame may be queued for a change of owner while `free` holding
-    /// buffers are free.
+    /// Returns whether the queue for frames that arrive during a change of owner is full, given
+    /// that `free` buffers for waiting packets are left.
     pub(crate) fn is_full(&self, free: usize) -> bool {
         self.room(free) == 0
     }
 
-    /// Returns how many further frames may be queued for a change of owner while `free` holding
-    /// buffers are free.
+    /// Returns how many more frames may be queued during a change of owner, given that `free`
+    /// buffers for waiting packets are left.
     pub(crate) fn room(&self, free: usize) -> usize {
         if self.is_planned { free.saturating_sub(self.spared) } else { room(self.len(), free) }
     }
@@ -152,7 +153,8 @@ impl<B> HeldFrames<B> {
         self.arrived = arrived.into();
     }
 
-    /// Returns whether a further frame may wait for its SA while `free` holding buffers are free.
+    /// Returns whether one more frame may be queued until its SA is installed on the new owner,
+    /// given that `free` buffers for waiting packets are left.
     pub(crate) fn may_await(&self, free: usize) -> bool {
         // A switchover is stalled long before the limit, so the simulator's large frames need not
         // be scaled there.
@@ -305,8 +307,9 @@ impl<B> HeldFrames<B> {
         self.arrived.front().map(|frame| frame.since)
     }
 
-    /// Takes the next [`BURST`] frames that arrived, and returns those of each side in their order.
-    /// `alloc` supplies the buffers of copied frames, and counts a frame that gets none as dropped.
+    /// Dequeues the next [`BURST`] frames that arrived during a change of owner, and returns them
+    /// in order, as one burst per side. `alloc` supplies buffers for frames that were stored as
+    /// compact copies, and counts a frame that gets none as dropped.
     pub(crate) fn next_bursts(
         &mut self,
         parking: &mut Parking<B>,

@@ -14,8 +14,8 @@ fn deliver(bench: &mut Bench, ports: Range<u16>) {
     ports.for_each(|port| bench.receive(Side::Inside, &from_target(&reply(port))));
 }
 
-/// Returns a new owner that has queued [`KEPT`] replies during a switchover, one per port number,
-/// and is about to execute a `Serve` command.
+/// Returns a test worker of a new owner that has queued [`KEPT`] replies during a switchover, one
+/// per port number. Its next poll executes the `Serve` command, which starts sending them.
 fn new_owner() -> Bench {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });

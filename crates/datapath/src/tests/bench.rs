@@ -21,9 +21,9 @@ use std::sync::Arc;
 
 /// The number of buffers in which a test worker can hold packets.
 const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
-/// The share of the holding buffers that one peer can get.
+/// The number of packets of one peer that a test worker can keep waiting.
 pub(super) const HELD_PER_PEER_MAX: usize = HELD_PACKETS / 2;
-/// The share of the holding buffers available to frames that wait for their SA on a new owner.
+/// The number of frames that a test worker of a new owner can queue until their SA is installed.
 pub(super) const HELD_FRAMES_MAX: usize = HELD_PACKETS / 2;
 /// The maximum number of frames that a worker holds during a switchover.
 pub(super) const SWITCHOVER_FRAMES_MAX: usize = HELD_PACKETS - HELD_PACKETS / 5;
@@ -426,14 +426,15 @@ impl Bench {
         self.worker.port_mut(side).take_sent()
     }
 
-    /// Drains and returns the worker's events, except `Retired`.
+    /// Drains and returns the worker's events, except `Retired`, which only hands back memory.
     pub(super) fn events(&self) -> Vec<WorkerEvent> {
         std::iter::from_fn(|| self.ring.pop())
             .filter(|event| !matches!(event, WorkerEvent::Retired(_)))
             .collect()
     }
 
-    /// Drains and returns the worker's events, except `Retired` and `InUse`.
+    /// Drains and returns the worker's events, except `Retired` (memory to free) and `InUse` (an
+    /// SA's first packet).
     pub(super) fn other_events(&self) -> Vec<WorkerEvent> {
         let mut events = self.events();
         events.retain(|event| !matches!(event, WorkerEvent::InUse { .. }));

@@ -122,8 +122,8 @@ fn queued_esp_packets_are_dropped_on_timeout_loss_of_active_role_sa_removal_or_s
     }
 }
 
-/// Returns a worker with a backlog of 1500 held packets of two peers. The fixture's own peer sent
-/// those with source ports 0 to 999.
+/// Returns a test worker on which 1500 packets of two peers were queued for exceeding their SA's
+/// sequence number limit. The fixture's own peer sent those with source ports 0 to 999.
 fn long_backlog() -> Bench {
     let mut bench = begun();
     let remote = Ipv4Addr::new(198, 51, 100, 77).into();
@@ -175,7 +175,8 @@ fn drain(bench: &mut Bench) -> Vec<u16> {
     released
 }
 
-/// Returns a worker that has begun to release 500 held packets into a transmit ring of 10 frames.
+/// Returns a test worker that had queued 500 packets above their SA's sequence number limit, and
+/// has begun to deliver them into a transmit ring of only 10 frames.
 fn blocked_release() -> Bench {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);

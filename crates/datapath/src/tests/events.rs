@@ -31,7 +31,8 @@ fn range_requests(events: &[WorkerEvent]) -> Vec<u64> {
         .collect()
 }
 
-/// Returns the right edge of the replay window and the horizon from each `HorizonLow` event.
+/// Returns the right edge of the replay window and the current sequence number limit from each
+/// request to raise that limit (`HorizonLow` event).
 fn horizon_requests(events: &[WorkerEvent]) -> Vec<(u64, u64)> {
     events
         .iter()
@@ -140,8 +141,8 @@ fn authentic_esp_that_may_be_a_replay_from_before_a_failover_is_dropped_and_repo
     assert_eq!(in_use.count(), 1, "once, when the peer counts beyond the floor");
 }
 
-/// Replays `bursts_replayed` bursts, sends three new packets, and returns the packet rate in the
-/// resulting `HorizonLow` event.
+/// Replays `bursts_replayed` bursts, sends three new packets, and returns the packet rate that the
+/// worker reports when it requests a higher sequence number limit.
 fn rate_after_replays(bursts_replayed: u64) -> u64 {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 54);
@@ -155,7 +156,8 @@ fn rate_after_replays(bursts_replayed: u64) -> u64 {
     rate_after_three_packets(&mut bench)
 }
 
-/// Sends three packets and returns the packet rate in the resulting `HorizonLow` event.
+/// Sends three packets and returns the packet rate that the worker reports when it requests a
+/// higher sequence number limit.
 fn rate_after_three_packets(bench: &mut Bench) -> u64 {
     let fresh: Vec<Vec<u8>> = (0..3).map(|_| bench.peer.seal(&request(1))).collect();
     assert_eq!(bench.inbound(&fresh).len(), 3);
@@ -171,8 +173,8 @@ fn esp_replays_from_before_a_failover_do_not_affect_the_packet_rate_estimate() {
     assert_eq!(rate_after_replays(0), rate_after_replays(10));
 }
 
-/// Returns the packet rate reported for three packets that arrive `pause_ms` after a poll with or
-/// without a lease.
+/// Returns the packet rate that a worker estimates from three packets that arrive `pause_ms` after
+/// its last poll. `had_lease` is whether the member was the owner during that poll.
 fn rate_after_pause(pause_ms: u64, had_lease: bool) -> u64 {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 4);

@@ -8,8 +8,8 @@ use holdfast_packet::{MacAddr, frame, ipv4};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-/// The source ports of the test's idle TCP connections: few enough that they fit into the bench's
-/// table of 1024 flows.
+/// The source ports of the test's idle TCP connections: few enough that they fit into the test
+/// worker's table of 1024 flows.
 const IDLE: Range<u16> = 1..201;
 /// The source ports of enough connections to fill the flow table several times.
 const FLOOD: Range<u16> = 10_000..14_000;

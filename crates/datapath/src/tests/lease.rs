@@ -74,8 +74,9 @@ fn standby_sends_arp_probes_and_passes_the_replies_to_the_controller() {
     assert!(matches!(bench.events()[..], [WorkerEvent::Punt { side: Side::Inside, .. }]));
 }
 
-/// Installs the SA state that the cluster commits on failover: an outbound sequence range above all
-/// ranges granted so far, and the old horizon as the new replay floor.
+/// Installs the SA state that the cluster commits on failover: outbound sequence numbers above all
+/// that the old owner could use, and an inbound SA that rejects all numbers up to the old owner's
+/// limit as possible replays.
 fn take_over(successor: &mut Bench) {
     let parameters = parameters(0, Encapsulation::Esp);
     let range = SequenceRange::new(RANGE + 1, 2 * RANGE + 1);

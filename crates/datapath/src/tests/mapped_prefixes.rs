@@ -13,10 +13,10 @@ use holdfast_packet::{MacAddr, Side, frame, icmp, ipv4};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-/// A host that both partners have.
+/// A host address that exists behind both test peers, whose subnets overlap.
 const HOST: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 7);
 
-/// Returns [`HOST`] in the mapped prefix number `n`.
+/// Returns the address to which prefix NAT translates [`HOST`] under test mapping number `n`.
 const fn mapped(n: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 201, n, 7)
 }
@@ -35,7 +35,8 @@ fn partner(n: u32) -> ChildSaParameters {
     ChildSaParameters { selectors, connection, ..parameters(n, Encapsulation::Esp) }
 }
 
-/// Publishes the policies and mappings of SAs on worker 0, as the controller does.
+/// Publishes the security policies and prefix NAT mappings of SAs on worker 0, as the controller
+/// does.
 fn publish(
     bench: &mut Bench,
     sas: &[(&ChildSaParameters, PrefixMap)],
@@ -60,7 +61,8 @@ fn publish(
     bench.poll();
 }
 
-/// Returns a worker with two partners, of which the second uses encrypt-then-MAC.
+/// Returns a test worker with two peers whose identical subnets are translated to different
+/// prefixes. The second peer uses encrypt-then-MAC.
 fn two_partners() -> (Bench, [ChildSaParameters; 2], [Peer; 2]) {
     let sas = [partner(0), with_separate_integrity(partner(1))];
     let mut bench = Bench::with_sas(&sas[0]);

@@ -27,8 +27,8 @@ fn fragmented_esp_is_reassembled_and_decrypted_in_any_order() {
     }
 }
 
-/// A peer's kernel sends such fragments when it encrypts a long datagram whose sender permits
-/// fragmentation.
+/// A peer's kernel sends fragments of an ESP packet whose inner packet exceeds the MTU when it
+/// encrypts a long datagram whose sender permits fragmentation.
 #[test]
 fn reassembled_packet_over_the_mtu_reaches_its_target_in_fragments() {
     for encapsulation in [holdfast_ipsec::Encapsulation::Esp, NAT] {

@@ -32,7 +32,8 @@ pub(super) fn service(port: u16, targets: &[u64]) -> ServiceDefinition {
     }
 }
 
-/// Publishes named services, beside a default service with the targets `default`.
+/// Gives the test worker these named load balancer services. Traffic that matches none of them goes
+/// to the targets `default`.
 pub(super) fn configure(bench: &mut Bench, definitions: Vec<ServiceDefinition>, default: &[u64]) {
     let addresses: Vec<IpAddr> = default.first().map(|_| COMMON.into()).into_iter().collect();
     let map = Arc::new(ServiceMap::new(definitions, &addresses));
@@ -44,7 +45,8 @@ pub(super) fn configure(bench: &mut Bench, definitions: Vec<ServiceDefinition>, 
     bench.publish();
 }
 
-/// Publishes services like [`configure`], and lets the worker review all its flows.
+/// Sets the load balancer services like [`configure`], and polls until the worker has rechecked the
+/// target of every existing flow.
 fn reconfigure(bench: &mut Bench, definitions: Vec<ServiceDefinition>, default: &[u64]) {
     configure(bench, definitions, default);
     while bench.poll().packets > 0 {}
@@ -65,7 +67,8 @@ fn forwarded(bench: &mut Bench, packet: &[u8]) -> Vec<u8> {
     bench.inbound(&[sealed]).remove(0)
 }
 
-/// Returns the receiver of the packet from each of 30 source ports.
+/// Sends a packet from each of 30 source ports, and returns the MAC address of the target that each
+/// packet reaches.
 fn receivers(bench: &mut Bench, packet: impl Fn(u16) -> Vec<u8>) -> Vec<MacAddr> {
     (1..=30).map(|port| destination(&forwarded(bench, &packet(port)))).collect()
 }
@@ -399,7 +402,8 @@ fn tcp_syn_that_reuses_the_ports_of_an_old_flow_goes_to_the_newly_configured_ser
     assert_eq!(ids(&receivers(&mut bench, |port| segment(port, 80, tcp::FLAG_SYN))), [2]);
 }
 
-/// Publishes a service that leads from port 80 to port 8080 of target 1, and no default service.
+/// Configures a load balancer service that forwards port 80 to port 8080 of target 1, and no
+/// targets for other traffic.
 fn deliver_to_target_port(bench: &mut Bench, delivery: TargetDelivery) {
     only_target(bench, delivery);
     let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[1]) };

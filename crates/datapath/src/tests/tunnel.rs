@@ -149,8 +149,8 @@ fn icmp_fragmentation_needed_is_punted_with_a_rate_limit() {
     assert_eq!(bench.dropped(DropReason::RateLimited), 9);
 }
 
-/// The identification distinguishes fragments of different packets (RFC 791, 3.2), and a peer
-/// reassembles packets of several SAs together.
+/// The outer IPv4 identification must differ between SAs, because it distinguishes the fragments of
+/// different packets (RFC 791, 3.2) and a peer reassembles packets of several SAs together.
 #[test]
 fn packets_of_different_sas_have_different_ipv4_identifications() {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 64);

@@ -38,11 +38,11 @@ pub struct Authorization {
     pub interim_s: Option<u32>,
     /// The DNS servers that RADIUS assigned to the peer, which replace the configured servers.
     pub dns: Vec<IpAddr>,
-    /// Whether the name is only the peer's claim: the server accepted the peer, but nothing ties
-    /// its proof to the name.
+    /// Whether the user name is only the peer's claim: the RADIUS server accepted the peer, but
+    /// nothing shows that its credentials belong to that name.
     pub is_name_unproven: bool,
-    /// Whether the accepting server has `Server::trust_user_name`. The authenticator consumes
-    /// this flag.
+    /// Whether the RADIUS server that accepted the peer is trusted to accept only real user names
+    /// (`Server::trust_user_name`). The EAP authenticator consumes this flag.
     pub trusts_user_name: bool,
     /// The encoded certificate path of an EAP-TLS peer that the gateway verified itself; empty
     /// otherwise.
@@ -93,8 +93,9 @@ fn groups_in(kind: u8, value: &[u8]) -> Vec<String> {
     names.into_iter().filter(|name| !name.is_empty()).collect()
 }
 
-/// Returns the groups that one entry of a Class names. An entry that starts with `CN=name` names
-/// two groups, so that a connection can tell groups in different parts of a directory apart.
+/// Returns the user groups that one entry of a RADIUS Class attribute names. An entry that starts
+/// with `CN=name` yields both `name` and the whole distinguished name, so that a connection can
+/// tell groups in different parts of a directory apart.
 fn names_in(entry: &str) -> Vec<String> {
     match entry.split_once('=').map(|(kind, rest)| (kind.trim(), rest)) {
         Some((kind, name)) if kind.eq_ignore_ascii_case("OU") && !name.contains('=') => {

@@ -27,8 +27,9 @@ use super::packet::{
 use super::{Accounting, Answer, Authorization, Conversation, Question};
 use crate::EapError;
 
-/// The number of UDP sockets of the RADIUS client. Each has 256 identifiers. Together they are
-/// enough for every half-open IKE SA to wait for a second factor at once, and for accounting.
+/// The number of UDP sockets of the RADIUS client. Each allows 256 pending requests. Together they
+/// are enough for accounting and for every half-open IKE SA to wait at once for its user's second
+/// authentication factor.
 pub const SOCKETS: u8 = 9;
 /// The default time to wait for a RADIUS server's response, in seconds; see [`Server::timeout_s`].
 pub const TIMEOUT_S_DEFAULT: u32 = 60;
@@ -127,7 +128,8 @@ pub struct Client {
     /// The index of the RADIUS server that last answered an Access-Request, which new logins try
     /// first.
     preferred: u8,
-    /// The same for Accounting-Requests. A server may do only one of the two jobs well.
+    /// The index of the RADIUS server that last answered an Accounting-Request. It is tracked
+    /// separately, because a server may work for only one of authentication and accounting.
     preferred_accounting: u8,
     open: BTreeMap<Slot, PendingRequest>,
     due: BTreeSet<(Nanos, Slot)>,
@@ -148,8 +150,8 @@ struct PendingRequest {
     server: u8,
     attempt: u8,
     due: Nanos,
-    /// The time at which a RADIUS request within a conversation times out. Other requests end after
-    /// [`ATTEMPTS`] transmissions.
+    /// The time at which a RADIUS request that continues an EAP conversation times out. Other
+    /// requests end after [`ATTEMPTS`] transmissions.
     until: Option<Nanos>,
     /// Whether a response to this RADIUS request has failed verification.
     has_invalid_answer: bool,

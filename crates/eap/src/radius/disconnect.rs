@@ -34,8 +34,9 @@ const EVENT_TIMESTAMP: u8 = 55;
 const NAS_IPV6_ADDRESS: u8 = 95;
 const ERROR_CAUSE: u8 = 101;
 
-/// The attributes that do not narrow a request. A server takes the NAS address from the source of
-/// our requests, so it is the address of whichever member was the owner at that time.
+/// The attributes of a RADIUS Disconnect-Request that are ignored when sessions are matched. They
+/// include the NAS address, which a server takes from the source of our requests, so that it is the
+/// address of whichever member was the owner at that time.
 const NOT_SELECTING: [u8; 8] = [
     NAS_IP_ADDRESS,
     NAS_IPV6_ADDRESS,
@@ -50,34 +51,35 @@ const NOT_SELECTING: [u8; 8] = [
 /// The largest accepted difference between an Event-Timestamp and our clock, in seconds, as RFC
 /// 5176 section 6.3 recommends.
 const TIMESTAMP_WINDOW_S: u64 = 300;
-/// The time for which a retransmission gets the first answer again, in milliseconds. RFC 5080
-/// section 2.2.1 lets a client retransmit for 30 s.
+/// The time in milliseconds for which a retransmitted Disconnect-Request gets the original response
+/// again. RFC 5080 section 2.2.1 lets a client retransmit for 30 s.
 const REMEMBERED_MS: u64 = 30_000;
-/// The maximum number of requests of one server within [`REMEMBERED_MS`], which limits the rate at
-/// which a server can cause searches.
+/// The maximum number of Disconnect-Requests from one RADIUS server within [`REMEMBERED_MS`], which
+/// limits how often a server can make the gateway search its sessions.
 const REMEMBERED_MAX: usize = 4_096;
-/// The maximum number of unanswered requests of one server. Further requests are dropped, and the
-/// server retransmits them.
+/// The maximum number of unanswered Disconnect-Requests from one RADIUS server. Further requests
+/// are dropped, and the server retransmits them.
 const PENDING_MAX: usize = 128;
 
 /// The reason for a NAK (RFC 5176 section 3.5). The discriminant is the value of Error-Cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorCause {
-    /// The request has an attribute that the gateway cannot compare with its sessions.
+    /// The Disconnect-Request has an attribute that the gateway cannot compare with its sessions.
     UnsupportedAttribute = 401,
-    /// The request has no attribute that identifies a session.
+    /// The Disconnect-Request has no attribute that identifies a session.
     MissingAttribute = 402,
-    /// The request is meant for another gateway.
+    /// The NAS-Identifier of the Disconnect-Request names another gateway.
     NasMismatch = 403,
-    /// The request has too many attributes that identify a session.
+    /// The Disconnect-Request has too many attributes that identify a session.
     InvalidRequest = 404,
-    /// The request is a CoA-Request.
+    /// The RADIUS request is a Change-of-Authorization (CoA) request, which is not supported.
     UnsupportedExtension = 406,
-    /// The value of an attribute is malformed.
+    /// An attribute of the Disconnect-Request has a malformed value.
     InvalidAttributeValue = 407,
-    /// No session matches the request.
+    /// No session matches the Disconnect-Request.
     SessionNotFound = 503,
-    /// No owner confirmed in time that the sessions are closed.
+    /// The cluster's owner did not confirm in time that it closed the sessions that the
+    /// Disconnect-Request selects.
     ResourcesUnavailable = 506,
 }
 
@@ -96,7 +98,7 @@ impl fmt::Display for ErrorCause {
     }
 }
 
-/// The reason why a datagram gets no response.
+/// The reason why a datagram on the port for RADIUS Disconnect-Requests gets no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dropped {
     /// The sender is not a RADIUS server that may use this port.
@@ -107,7 +109,7 @@ pub enum Dropped {
     WrongSecret,
     /// The Event-Timestamp is too far from our clock.
     Stale,
-    /// The server has reached a limit on its requests.
+    /// The RADIUS server has exceeded the limit on its recent or unanswered Disconnect-Requests.
     TooMany,
 }
 
@@ -130,22 +132,22 @@ impl fmt::Display for Dropped {
 pub struct Response {
     /// The local address at which the request arrived, and from which the response must be sent.
     pub local: SocketAddr,
-    /// The source of the request.
+    /// The address and port from which the RADIUS server sent the request.
     pub to: SocketAddr,
     /// The RADIUS packet.
     pub payload: Vec<u8>,
 }
 
-/// The action that a received datagram calls for.
+/// The action that the caller must take for a datagram on the port for RADIUS Disconnect-Requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disposition {
     /// Close the matching sessions, and pass the ticket to [`DisconnectServer::conclude`].
     Disconnect(u64, SessionFilter),
-    /// Send this NAK.
+    /// Refuse the RADIUS request by sending this NAK.
     Refuse(Response, ErrorCause),
     /// The request is a retransmission. Send the response again, if there is one yet.
     Repeat(Option<Response>),
-    /// Send nothing.
+    /// Drop the RADIUS datagram without a response.
     Drop(Dropped),
 }
 
@@ -153,16 +155,18 @@ pub enum Disposition {
 /// recognized (RFC 5080 section 2.2.2).
 type RequestKey = (u16, u8, [u8; 16]);
 
-/// The recent requests of one server.
+/// The recent Disconnect-Requests of one RADIUS server, kept to recognize retransmissions.
 #[derive(Debug, Default)]
 struct History {
-    /// The outcome of each request, or `None` while it is pending.
+    /// The outcome of each recent Disconnect-Request, or `None` while it is pending.
     outcomes: BTreeMap<RequestKey, Option<Result<(), ErrorCause>>>,
-    /// The requests in the order in which they are forgotten.
+    /// The recent Disconnect-Requests in the order in which they expire from the retransmission
+    /// cache.
     expiry: VecDeque<(Nanos, RequestKey)>,
 }
 
-/// An authenticated request, with everything that its response depends on.
+/// An authenticated RADIUS Disconnect-Request or CoA-Request, with the data needed to build its
+/// response.
 #[derive(Debug)]
 struct Request {
     local: SocketAddr,
@@ -184,21 +188,23 @@ pub struct DisconnectServer {
 }
 
 impl DisconnectServer {
-    /// Creates a receiver for the gateway with the NAS-Identifier `name`. It accepts no requests
-    /// until it is given servers.
+    /// Creates a receiver of RADIUS Disconnect-Requests for the gateway with the NAS-Identifier
+    /// `name`. It accepts no requests until it is given servers.
     #[must_use]
     pub fn new(name: &str) -> Self {
         let (histories, pending) = (BTreeMap::new(), BTreeMap::new());
         Self { name: name.to_owned(), servers: Vec::new(), histories, pending, last_ticket: 0 }
     }
 
-    /// Replaces the RADIUS servers. Only those with a `disconnect_port` may send requests.
+    /// Replaces the RADIUS servers. Only those with a `disconnect_port` may send
+    /// Disconnect-Requests.
     pub fn set_servers(&mut self, servers: Vec<Server>) {
         self.histories.retain(|address, _| servers.iter().any(|it| it.access.ip() == *address));
         self.servers = servers;
     }
 
-    /// Handles a datagram that arrived at `local`. `unix_s` is the current Unix time.
+    /// Handles a datagram that arrived at `local`, an address for RADIUS Disconnect-Requests.
+    /// `unix_s` is the current Unix time.
     pub fn handle_datagram(
         &mut self,
         now: Nanos,
@@ -295,8 +301,9 @@ impl DisconnectServer {
     }
 }
 
-/// Returns the sessions that a request to the gateway `name` selects. An unknown attribute is an
-/// error, because ignoring it could close more sessions than the server meant.
+/// Returns the filter for the sessions that a Disconnect-Request to the gateway `name` selects. An
+/// unknown attribute is an error, because ignoring it could close more sessions than the RADIUS
+/// server meant.
 fn read_filter(packet: &Packet<'_>, name: &str) -> Result<SessionFilter, ErrorCause> {
     if packet.code == COA_REQUEST {
         return Err(ErrorCause::UnsupportedExtension);

@@ -11,7 +11,7 @@ use super::packet::{
 use crate::codec::Reader;
 use crate::normal_name;
 
-/// The types of the attributes that identify a session.
+/// The types of the RADIUS attributes that identify a session in a Disconnect-Request.
 pub(super) const SESSION_ATTRIBUTES: [u8; 7] = [
     USER_NAME,
     ACCT_SESSION_ID,
@@ -22,8 +22,8 @@ pub(super) const SESSION_ATTRIBUTES: [u8; 7] = [
     FRAMED_INTERFACE_ID,
 ];
 
-/// The maximum number of attributes in a filter. Each is compared with every session, and a server
-/// has no reason to repeat one.
+/// The maximum number of attributes by which a RADIUS Disconnect-Request may select sessions. Each
+/// is compared with every session, and a server has no reason to repeat one.
 const TERMS_MAX: usize = 8;
 
 /// The facts about a user's session that a [`SessionFilter`] is compared with.
@@ -41,7 +41,8 @@ pub struct Session<'a> {
     pub addresses: &'a [IpAddr],
 }
 
-/// A selection of sessions. It has at least one attribute, and a session must match all of them.
+/// The RADIUS attributes by which a Disconnect-Request selects sessions. There is at least one, and
+/// a session must match all of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionFilter {
     terms: Vec<Term>,

@@ -35,9 +35,11 @@ pub(crate) struct AddressClaims {
     /// before every SPI and serves as the lower bound of a lookup.
     hosts: BTreeSet<(IpAddr, Option<Spi>)>,
     networks: BTreeMap<Width, BTreeMap<u128, BTreeSet<Spi>>>,
-    /// The indexed ranges of the Child SAs with prefix maps, which differ from their selectors.
+    /// The inner address ranges, after prefix NAT, of each Child SA that uses prefix NAT. They are
+    /// stored because they differ from the SA's traffic selectors.
     mapped: BTreeMap<Spi, Vec<AddressRange>>,
-    /// The prefix maps with which each connection's Child SAs were indexed, if it had any.
+    /// The prefix NAT mappings that each connection had when the inner addresses of its Child SAs
+    /// were indexed, if it had any.
     maps: BTreeMap<String, Vec<PrefixMap>>,
 }
 
@@ -149,7 +151,8 @@ impl SaTable {
         self.claims.put(spi, ranges);
     }
 
-    /// Records the inner addresses again for the connections whose prefix maps have changed.
+    /// Rebuilds the index of the inner addresses that peers hold, for the connections whose prefix
+    /// NAT mappings have changed.
     pub(crate) fn follow_prefix_maps(&mut self, settings: &Settings) {
         let mut previous = std::mem::take(&mut self.claims.maps);
         let unmapped = previous.keys().filter_map(|name| settings.connection(name));
@@ -183,9 +186,9 @@ impl SaTable {
         }
     }
 
-    /// Returns those of the requested selectors that are available to the peer. `known` are the
-    /// selectors of the Child SA that is being rekeyed, which a rekey never takes away (RFC 7296
-    /// section 2.9.2).
+    /// Returns the requested traffic selectors whose inner addresses do not belong to another peer
+    /// or connection. `known` are the selectors of the Child SA that is being rekeyed, which a
+    /// rekey never takes away (RFC 7296 section 2.9.2).
     pub(crate) fn available_selectors(
         &self,
         settings: &Settings,
@@ -208,8 +211,8 @@ impl SaTable {
         remote
     }
 
-    /// Returns, as an integer, the highest last address of the exclusively held ranges that contain
-    /// `address`.
+    /// Returns, as an integer, the furthest end of the inner address ranges that contain `address`
+    /// and that a peer holds exclusively.
     pub(crate) fn held_up_to(&self, address: IpAddr) -> Option<u128> {
         let (is_v6, (number, _)) = (address.is_ipv6(), AddressRange::only(address).ends());
         let widths = self.claims.networks.range((is_v6, 0)..=(is_v6, u128::MAX));
@@ -281,8 +284,8 @@ impl SaTable {
 }
 
 impl Settings {
-    /// Returns another connection that contains `range` in a narrower `remote_ts` and that this
-    /// peer cannot use.
+    /// Returns another connection that has priority for the inner addresses `range`, because it
+    /// contains them in a narrower `remote_ts` and this peer cannot use it.
     fn narrower_connection(
         &self,
         sa: &IkeSa,
@@ -385,7 +388,7 @@ impl IkeSa {
 }
 
 /// Returns the size (span) of the connection's narrowest remote selector that contains all of
-/// `range`, which is given in mapped addresses.
+/// `range`, whose addresses are those after prefix NAT.
 fn width(connection: &Connection, range: &AddressRange) -> Option<u128> {
     let range = &connection.peer_range(range)?;
     let around = connection.remote_ts.iter().filter(|own| own.addresses.covers(range));
@@ -402,7 +405,8 @@ fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRan
     asked.into_iter().filter(|range| !whole.iter().any(|network| network.covers(range))).collect()
 }
 
-/// Returns the ranges that a peer claims exclusively, with the connection's prefix maps applied.
+/// Returns the inner address ranges that a peer claims exclusively, translated by the connection's
+/// prefix NAT.
 fn mapped_claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRange> {
     connection.mapped_ranges(claims(connection, remote))
 }

@@ -254,8 +254,8 @@ impl Login<'_> {
 }
 
 impl SaTable {
-    /// Describes the peer or the fixed assignment that keeps a pool address from the user to whom
-    /// it is assigned.
+    /// Describes, for the operator, why a user cannot get the pool address assigned to them: which
+    /// peer holds it, or for whom it is fixed.
     fn describe_owner(&self, pool: &AddressPool, address: IpAddr) -> String {
         let holder = self.holders_of(address).next().or_else(|| self.claimant_of(address));
         match (holder, pool.fixed.iter().find(|(_, fixed)| *fixed == address)) {

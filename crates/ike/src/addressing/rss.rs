@@ -47,7 +47,8 @@ fn toeplitz(input: &[u8]) -> u32 {
 }
 
 impl Settings {
-    /// Returns the hash that the NIC computes for ESP on this path, if that hash chooses the queue.
+    /// Returns the RSS hash that the NIC computes for ESP between these outer addresses, or `None`
+    /// if the NIC does not choose the receive queue for such packets by that hash.
     pub(crate) fn rss_hash(&self, path: Path, nat: Nat) -> Option<u32> {
         let (kinds, remote) = (self.config.hashed_esp, path.remote.ip());
         let ([v4, v6], ports) = match path.encapsulation(nat, self.config.nat_traversal_port) {
@@ -69,9 +70,10 @@ impl Settings {
 }
 
 impl IkeSa {
-    /// Returns the RSS hash for placing a Child SA, if the IKE SA has no other Child SA except
-    /// `replaced`. Multiple Child SAs of one peer all reach the same queue, but are better spread
-    /// over the workers: a hand-off costs less than sharing one CPU.
+    /// Returns the RSS hash by which a new Child SA's worker is chosen, if the IKE SA has no other
+    /// Child SA except `replaced`. Multiple Child SAs of one peer all reach the same NIC queue, but
+    /// are better spread over the workers: passing packets to another worker costs less than
+    /// sharing one CPU.
     pub(crate) fn hash_of_only_child(
         &self,
         settings: &Settings,

@@ -52,8 +52,9 @@ impl SpiAllocator<'_> {
         self.with_bits(0, 0)
     }
 
-    /// Returns a fresh inbound SPI for the Child SA that replaces `old`. If the peer's packets now
-    /// reach another queue, the SA moves to that worker, unless it must stay with its flows.
+    /// Returns a fresh inbound SPI, which determines the worker, for the Child SA that replaces
+    /// `old`. If the peer's packets now reach another worker's NIC queue, the SA moves to that
+    /// worker, unless it must stay on the worker that has its flow state.
     pub(crate) fn replacing(&mut self, sa: &IkeSa, old: Spi) -> Spi {
         let stays = |hash: u32| (hash ^ old.get()) & self.settings.worker_mask() == 0;
         let settings = self.settings;

@@ -230,7 +230,8 @@ impl Proposal {
         self.transforms.iter().any(|transform| transform.kind == kind)
     }
 
-    /// Returns whether this proposal accepts `offered` as it is, in any order of the transforms.
+    /// Returns whether this proposal from a response has the same number, protocol and transforms
+    /// as `offered`, with the transforms in any order.
     pub(crate) fn is_unchanged(&self, offered: &Self) -> bool {
         let within = |a: &Self, b: &Self| a.transforms.iter().all(|t| b.transforms.contains(t));
         (self.protocol, self.number) == (offered.protocol, offered.number)

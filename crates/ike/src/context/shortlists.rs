@@ -13,7 +13,8 @@ use super::Settings;
 use crate::IkeProposal;
 use crate::policy::config::{Connection, Identity};
 
-/// The positions of connections in their list, by the hash of one of their properties.
+/// An index from the hash of one property of a configured connection, such as its name, to the
+/// positions of the matching connections in the configuration.
 #[derive(Debug, Default)]
 struct ByHash(BTreeMap<u64, Vec<usize>>);
 
@@ -33,7 +34,8 @@ fn hash_of(property: &(impl Hash + ?Sized)) -> u64 {
     hasher.finish()
 }
 
-/// The indexes of one list of connections.
+/// The indexes for looking up configured IKE connections by name, peer identity, pre-shared key or
+/// remote traffic selectors.
 #[derive(Debug, Default)]
 pub(crate) struct Shortlists {
     by_name: ByHash,
@@ -43,9 +45,11 @@ pub(crate) struct Shortlists {
     /// The connections whose `remote_id` is a pattern or absent.
     broad: Vec<usize>,
     eap: Vec<usize>,
-    /// The connections with mapped prefixes.
+    /// The positions of the configured connections that translate their peers' addresses (prefix
+    /// NAT).
     mapped: Vec<usize>,
-    /// The first address and the connection of each range in a `remote_ts`, by the range's span.
+    /// An index of the address ranges in all connections' `remote_ts`, grouped by size. Each entry
+    /// is a range's first address and the position of its connection.
     ranges: BTreeMap<u128, BTreeSet<(u128, usize)>>,
     /// The distinct IKE proposals of all connections.
     pub(crate) ike_proposals: Vec<IkeProposal>,
@@ -100,7 +104,7 @@ impl Settings {
         self.at(self.shortlists.eap.iter().copied())
     }
 
-    /// Returns the connections with mapped prefixes.
+    /// Returns the connections that translate their peers' inner addresses (prefix NAT).
     pub(crate) fn mapped_connections(&self) -> impl Iterator<Item = &Connection> {
         self.at(self.shortlists.mapped.iter().copied())
     }
@@ -113,8 +117,8 @@ impl Settings {
         self.at(places).filter(|it| it.admits(identity, self.record_format)).collect()
     }
 
-    /// Returns the shortlist of connections that have a pre-shared key of `connection`, once for
-    /// each such key.
+    /// Returns the connections that share a pre-shared key with `connection`, once for each shared
+    /// key. Only hashes are compared, so the result may include others.
     pub(crate) fn with_a_key_of<'a>(
         &'a self,
         connection: &'a Connection,
@@ -124,7 +128,8 @@ impl Settings {
         self.at(places.copied())
     }
 
-    /// Returns the shortlist of connections with the same `remote_ts` as `connection`.
+    /// Returns the connections with the same `remote_ts` as `connection`. Only hashes are compared,
+    /// so the result may include others.
     pub(crate) fn with_remote_ts_of(
         &self,
         connection: &Connection,
@@ -132,8 +137,8 @@ impl Settings {
         self.at(self.shortlists.by_remote_ts.get(&connection.remote_ts).iter().copied())
     }
 
-    /// Returns the shortlist of connections whose `remote_ts` has a range that covers `range` and
-    /// has a span below `span`.
+    /// Returns the connections whose `remote_ts` has an address range that covers `range` and whose
+    /// size (last minus first address) is below `span`.
     pub(crate) fn covering(
         &self,
         range: &AddressRange,

@@ -92,8 +92,8 @@ impl Ike {
         self.responder.end_logins_with_old_passwords(&self.settings, &mut self.out, users, names);
     }
 
-    /// Replaces the configured group memberships. The next [review](Self::review) of each IKE SA
-    /// applies them.
+    /// Replaces the configured group memberships of users. They apply to an existing IKE SA when it
+    /// is next [checked against the configuration](Self::review).
     pub fn set_groups(&mut self, groups: Arc<crate::Groups>) {
         self.settings.config.groups = groups;
     }

@@ -372,8 +372,9 @@ impl Ike {
         self.sas.keep(&mut self.out, sa);
     }
 
-    /// Starts over with the next interpretation of the connection's pre-shared key, after the peer
-    /// rejected the current one. Returns whether a new attempt was started.
+    /// Initiates the IKE SA again with the next possible decoding (such as text or hexadecimal) of
+    /// the connection's pre-shared key, after the peer rejected the current one. Returns whether a
+    /// new attempt was started.
     fn try_next_key(
         &mut self,
         now: Nanos,
@@ -396,7 +397,8 @@ impl Ike {
 }
 
 /// Returns whether a new IKE SA is the only one with the peer, as INITIAL_CONTACT asserts (RFC 7296
-/// section 2.4). That is not so while the old IKE SA is usable, which gets a Delete instead.
+/// section 2.4). An old IKE SA that is still usable counts as another one, and is closed with a
+/// Delete instead.
 fn is_first_contact(
     sas: &SaTable,
     responder: &Responder,

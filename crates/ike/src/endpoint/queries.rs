@@ -129,8 +129,8 @@ impl Ike {
         self.sas.child_owners.contains_key(&spi)
     }
 
-    /// Returns the sender to charge, for fair rate limiting, with the work that a datagram causes.
-    /// The sender follows from the IKE SA and not from the datagram's address, which may be
+    /// Returns the sender against whose rate limit the work for an IKE datagram is counted. The
+    /// sender is taken from the datagram's IKE SA and not from its source address, which may be
     /// spoofed.
     #[must_use]
     pub fn source_of(&self, datagram: &Datagram) -> Source {
@@ -197,10 +197,12 @@ impl Ike {
         self.settings.unix_s(now)
     }
 
-    /// Checks an IKE SA against the active configuration. This does not check whether a local user
-    /// was removed, because `--keep-connected` is part of the replicated log.
+    /// Checks whether the active configuration still allows an IKE SA. This does not check whether
+    /// a local user was removed, because the replicated log decides whether such a user stays
+    /// connected (`--keep-connected`).
     ///
-    /// The selectors of an SA from below cluster level 15 are only compared if `has_new_selectors`.
+    /// The traffic selectors of an SA that was established below cluster feature level 15 are
+    /// checked only if `has_new_selectors` is set.
     #[must_use]
     pub fn review(&self, spi: IkeSpi, has_new_selectors: bool) -> Verdict {
         let sa = self.sas.by_spi.get(&spi);

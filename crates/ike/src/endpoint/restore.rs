@@ -75,8 +75,8 @@ impl Ike {
         errors
     }
 
-    /// Sets whether more IKE SAs remain to be [restored](Self::restore). While that is the case, no
-    /// peer gets addresses that could belong to another peer.
+    /// Sets whether more IKE SAs remain to be [restored](Self::restore) after a failover. Until all
+    /// are restored, no peer gets inner addresses that one of them could hold.
     pub fn set_partial(&mut self, is_partial: bool) {
         self.sas.is_partial = is_partial;
     }

@@ -20,7 +20,8 @@ impl Ike {
         sas.map(|(spi, sa)| (*spi, sa.radius_session()))
     }
 
-    /// Returns the RADIUS session of an IKE SA, unless the session is already cut off.
+    /// Returns the RADIUS session of an IKE SA, unless the IKE SA is being deleted and has no Child
+    /// SA left.
     #[must_use]
     pub fn open_radius_session(&self, spi: IkeSpi) -> Option<Session<'_>> {
         self.sas.by_spi.get(&spi).filter(|sa| !sa.is_cut_off())?.radius_session()
@@ -35,13 +36,15 @@ impl Ike {
         self.enforce(now, spi, Verdict::Ends);
     }
 
-    /// Returns the ID of the latest [`Ready`](crate::Ready), whether or not it has been polled.
+    /// Returns the ID of the latest batch of state changes and datagrams ([`Ready`](crate::Ready)),
+    /// whether or not the caller has polled it.
     #[must_use]
     pub const fn last_step(&self) -> u64 {
         self.last_ready_id
     }
 
-    /// Returns the ID of the [`Ready`](crate::Ready) that is polled next, if one is waiting.
+    /// Returns the ID of the batch of state changes and datagrams ([`Ready`](crate::Ready)) that
+    /// the caller polls next, if one is waiting.
     #[must_use]
     pub fn next_step(&self) -> Option<u64> {
         self.ready.front().map(|ready| ready.id)

@@ -67,7 +67,8 @@ pub(crate) const FAILED: NotifyType = NotifyType::AUTHENTICATION_FAILED;
 pub(crate) struct Accepted {
     pub(crate) authenticated: Authenticated,
     pub(crate) connection: Connection,
-    /// The index of the connection's pre-shared key that the peer used, or 0.
+    /// The index of the pre-shared key that the peer used, among the keys that its connection
+    /// accepts. It is 0 if the peer used none.
     pub(crate) key: usize,
 }
 
@@ -156,8 +157,8 @@ impl Responder {
 }
 
 impl Outbox {
-    /// Reports which interpretation of an ambiguous pre-shared key a peer uses, once per connection
-    /// and interpretation.
+    /// Reports which decoding (such as text or hexadecimal) of an ambiguous pre-shared key a peer
+    /// uses, once per connection and decoding.
     pub(crate) fn report_psk_interpretation(&mut self, connection: &Connection, key: usize) {
         let Some((_, reading)) = connection.keys().nth(key) else { return };
         if connection.other_keys.is_empty()

@@ -42,7 +42,8 @@ const TYPING_MS: u64 = 180_000;
 /// The timeout for a query to a RADIUS or EAP-TLS server, in milliseconds, including its time in a
 /// queue. The caller answers every query sooner, so this limit applies only if an answer is lost.
 const QUESTION_MS: u64 = 45_000;
-/// The query timeout for a RADIUS server that may be waiting for a second factor.
+/// The timeout, in milliseconds, for a query to a RADIUS server that may be waiting for the user's
+/// second authentication factor.
 const SECOND_FACTOR_MS: u64 = QUESTION_MS + 1_000 * TIMEOUT_S_MAX as u64;
 /// The maximum number of unfinished EAP logins whose state is replicated to the cluster at a time.
 pub(crate) const RECORDED_MAX: usize = 500;
@@ -55,17 +56,17 @@ const FIRST_LEN_MAX: usize = 4_096;
 
 pub(crate) const SYNTAX: Refused = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
 
-/// The rate limit for replicating the state of EAP logins: 1000 writes a second, and always two
-/// logins' worth for each source network. The further logins of a network that has spent its share
-/// are served, but not replicated.
+/// The rate limit for replicating the state of EAP logins: 1000 writes a second, and each source
+/// network is always allowed the writes of two logins. Further logins from a network that has used
+/// its share proceed, but are not replicated.
 pub(crate) const LOGIN_WRITES: FairRate = FairRate::new(1_000, 10);
 
 /// The state of the EAP login of one half-open IKE SA.
 #[derive(Debug)]
 pub(crate) struct EapLogin {
     pub(crate) stage: Stage,
-    /// The connection that the login is recorded under. The peer's final connection depends on the
-    /// name that it authenticates as.
+    /// The provisional connection of an unfinished EAP login. The peer's final connection depends
+    /// on the name that it authenticates as.
     pub(crate) connection: String,
     /// The first payload type and the payloads of an EAP login's first IKE_AUTH request, which say
     /// what the peer requests once it is authenticated.
@@ -265,8 +266,8 @@ impl Responder {
     }
 
     /// Deletes the replicated record of an EAP login, which continues on this cluster member alone.
-    /// The deletion is committed before the login's next answer is sent, so no successor can reuse
-    /// an IV.
+    /// The deletion is committed before the login's next response is sent, so that a new owner
+    /// cannot resume from the outdated record and reuse an IV.
     fn stop_recording(&mut self, out: &mut Outbox, spi: IkeSpi) {
         if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.eap.as_mut()) {
             rounds.is_recorded = false;

@@ -196,8 +196,8 @@ impl IkeSa {
     }
 }
 
-/// Yields to the peer's simultaneous rekey, which may already be complete. If the peer does not
-/// complete it in time, we rekey the Child SA again.
+/// Gives up our rekey of a Child SA in favor of the peer's simultaneous rekey, which may already be
+/// complete. If the peer does not complete it in time, we rekey the Child SA again.
 pub(crate) fn yield_to_peer_rekey(now: Nanos, sa: &mut IkeSa, old: Spi, made: Spi) {
     if sa.children.contains_key(&made) {
         mark_replaced(now, sa, old);

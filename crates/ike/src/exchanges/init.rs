@@ -99,9 +99,9 @@ impl Responder {
         self.choose_suite(cx, message, &request, source)
     }
 
-    /// Returns the sender whose share of the half-open IKE SAs an IKE_SA_INIT request uses, or
-    /// `None` if the request is refused. Under load only a request with a valid cookie gets
-    /// further.
+    /// Returns the sender against whose quota of half-open IKE SAs an IKE_SA_INIT request counts,
+    /// or `None` if the request is refused. Under load, a request without a valid cookie is
+    /// refused.
     fn source_of_init(
         &mut self,
         cx: &mut Context<'_>,
@@ -129,8 +129,8 @@ impl Responder {
         None
     }
 
-    /// Makes room for a half-open IKE SA by evicting entries of sources that have more. Returns
-    /// `false` if `source` has to wait.
+    /// Makes room for a new half-open IKE SA of `source` by evicting those of senders that have
+    /// more of them. Returns `false` if there is no room, so that the request is refused.
     fn make_room_for(&mut self, cx: &mut Context<'_>, source: Source, datagram: &Datagram) -> bool {
         let (settings, out) = (cx.settings, &mut *cx.out);
         loop {

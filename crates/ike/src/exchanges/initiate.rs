@@ -93,8 +93,8 @@ pub(crate) struct Initiator {
 #[derive(Debug)]
 pub(crate) struct Initiation {
     pub(crate) params: InitiateParams,
-    /// The SPI that the old IKE SA had when the caller requested its replacement, if it has been
-    /// rekeyed since.
+    /// The original SPI of the IKE SA that this attempt is to replace, if that SA has been rekeyed
+    /// since the caller requested the replacement.
     pub(crate) asked_for: Option<IkeSpi>,
     /// The index of the connection's pre-shared key that we authenticate with.
     pub(crate) key: usize,
@@ -139,9 +139,9 @@ impl Initiation {
         self.asked_for.or(self.params.replaces)
     }
 
-    /// Returns the reason in an unauthenticated refusal of IKE_SA_INIT. It is ignored for a
-    /// replacement, because an established IKE SA must not be given up on an error that may be
-    /// forged.
+    /// Returns the reason why the peer refused our IKE_SA_INIT request, if it did. Returns `None`
+    /// if the attempt is to replace an established IKE SA, which must not be given up on an
+    /// unauthenticated error that may be forged.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         match &self.stage {
             Stage::Init(init) => init.refused.filter(|_| self.params.replaces.is_none()),

@@ -307,7 +307,8 @@ impl IkeSa {
         }
     }
 
-    /// Retries a rekey with other key exchanges, or postpones it if there are none left to try.
+    /// Retries a refused Child SA rekey with other key exchange methods. If none are left to try,
+    /// postpones the rekey or waits for the client to rekey the SA itself.
     fn retry_with_group(
         &mut self,
         cx: &mut SaContext<'_>,

@@ -218,8 +218,9 @@ impl IkeSa {
         self.repeat_sync(cx, wait_ms);
     }
 
-    /// Returns whether a response is consistent with our outstanding synchronization or Message ID
-    /// search, if any. A response with the wrong nonce is dropped silently.
+    /// Returns whether an IKE response is a valid answer to our outstanding RFC 6311
+    /// synchronization, or to our probes for the Message ID that the peer expects. Returns `true`
+    /// if neither is outstanding. A response with the wrong nonce is dropped silently.
     pub(crate) fn fits_sync(&self, contents: &Payloads<'_>) -> bool {
         match self.pending() {
             Some(Pending::Synchronise { sync, .. }) => {

@@ -63,7 +63,8 @@ pub(crate) enum MessageIdState {
 pub(crate) struct Recovery {
     /// Whether an IKE SA's Message IDs can be trusted, because they may be stale after a restore.
     pub(crate) state: MessageIdState,
-    /// The number of Message IDs before the most likely ID at which the Message ID search starts.
+    /// The distance from the start of the search for the peer's expected Message ID to the ID that
+    /// the peer most likely expects.
     lead: u32,
     /// The highest Message ID that any cluster member has tried while searching for the ID that the
     /// peer expects. Requests up to this ID may still be in flight.
@@ -123,8 +124,9 @@ impl Recovery {
 /// them. An IKE SA that has advanced further has most likely been replaced.
 const ROUNDS: [u32; 4] = [1, 8, 32, 128];
 
-/// The number of Message IDs that the last synchronisation skipped, which the peer may not have
-/// received. Lower IDs may have been used for other requests.
+/// The number of Message IDs that an unanswered RFC 6311 synchronisation request skipped. The peer
+/// may not have received that request, so the search for its expected Message ID starts this many
+/// IDs earlier. Lower IDs may have been used for other requests.
 const PASSED_OVER: u32 = 1;
 
 /// The interval between two rounds of the search for the peer's expected Message ID, in

@@ -51,8 +51,8 @@ impl SaTable {
 }
 
 impl Datagram {
-    /// Returns whether this is a response to IKE_SA_INIT. Such a response depends on no record, so
-    /// it need not wait for earlier steps to be committed.
+    /// Returns whether this datagram is a response to IKE_SA_INIT. Such a response depends on no
+    /// replicated state, so it may be sent before earlier IKE state changes are committed.
     #[must_use]
     pub fn is_init_response(&self) -> bool {
         Header::parse(&self.payload)

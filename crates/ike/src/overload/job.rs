@@ -41,8 +41,8 @@ pub(crate) const fn cost_of(group: Group) -> u32 {
 #[derive(Debug)]
 pub struct Job {
     pub(crate) ike: IkeSpi,
-    /// The number that matches the job's result to the waiting response if we initiated the IKE SA;
-    /// see [`crate::exchanges::initiate_jobs`].
+    /// If we initiated the IKE SA, the number that links this public-key operation to the peer's
+    /// response that waits for its result; see [`crate::exchanges::initiate_jobs`].
     pub(crate) ticket: Option<u64>,
     pub(crate) work: Box<Work>,
 }
@@ -177,7 +177,8 @@ impl Job {
 }
 
 impl Responder {
-    /// Queues a public-key job, and keeps the request until its result arrives.
+    /// Queues a public-key operation for a half-open IKE SA, and keeps the peer's request until the
+    /// result arrives.
     pub(crate) fn start_job(&mut self, request: Request, work: Box<Work>) {
         let spi = IkeSpi(request.header.spi_r);
         let Some(half_open) = self.half_open.get_mut(spi) else { return };

@@ -56,18 +56,18 @@ const VERSION_4: u16 = 4;
 /// of the peer's key. It is written only if every cluster member can read it.
 const VERSION_5: u16 = 5;
 /// Version 6 of the IKE SA record format, which has the layout of version 5 and marks an IKE SA
-/// whose peer may be ahead in its own Message IDs. Such SAs exist only once every cluster member
-/// can read this format.
+/// whose peer may send requests with higher Message IDs than the record expects. Such SAs exist
+/// only once every cluster member can read this format.
 const VERSION_6: u16 = 6;
 /// Version 7 of the IKE SA record format, which appends optional fields to version 5. It is written
 /// only if every cluster member can read it.
 const VERSION_7: u16 = 7;
-/// A marker in place of an IPv4 range, meaning that an IPv6 range follows. It is unambiguous
-/// because it is an empty range, and empty ranges are never written. Older members never see it,
-/// because IPv6 Child SAs require a higher cluster level.
+/// A marker in a serialized IKE SA that stands in place of an IPv4 range and means that an IPv6
+/// range follows. It is unambiguous because it is an empty range, and empty ranges are never
+/// written. Older members never see it, because IPv6 Child SAs require a higher cluster level.
 const IPV6_FOLLOWS: (Ipv4Addr, Ipv4Addr) = (Ipv4Addr::BROADCAST, Ipv4Addr::UNSPECIFIED);
-/// A marker in place of an IPv4 host address, meaning that an IPv6 address follows. No host has
-/// this address.
+/// A marker in a serialized IKE SA that stands in place of an IPv4 host address and means that an
+/// IPv6 address follows. No host has this address.
 const IPV6_HOST_FOLLOWS: Ipv4Addr = Ipv4Addr::BROADCAST;
 /// The maximum number of items in any list of a serialized IKE SA record, far more than a real IKE
 /// SA has.

@@ -394,8 +394,9 @@ impl EspProposal {
         Some(ChildSuite { cipher, esn, group, additional })
     }
 
-    /// Chooses the additional key exchange that follows the one in `group`. IKE_AUTH never has one,
-    /// even if the peer lists one there for later rekeys.
+    /// Chooses a Child SA's additional key exchange (RFC 9370), which follows the Diffie-Hellman
+    /// exchange in `group`. A Child SA created in IKE_AUTH never has one, even if the peer lists
+    /// one there for later rekeys.
     fn choose_additional(
         &self,
         offer: &Proposal,
@@ -415,7 +416,8 @@ impl EspProposal {
         self.additional.first().copied().flatten().filter(|_| !self.additional.contains(&None))
     }
 
-    /// Chooses the group for PFS. `Some(None)` means no key exchange, and `None` means no match.
+    /// Chooses a Child SA's Diffie-Hellman group for PFS from the peer's offer. `Some(None)` means
+    /// no key exchange, and `None` means that the offer is unacceptable.
     fn choose_group(&self, offer: &Proposal, request: ChildRequest<'_>) -> Option<Option<Group>> {
         let may_omit = !offer.mentions(TransformType::DH)
             || offer.of(TransformType::DH).any(|transform| transform.id == NONE);

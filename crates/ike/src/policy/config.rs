@@ -44,8 +44,8 @@ pub struct Connection {
     pub admission: Admission,
     /// The pre-shared key, for each side that authenticates with one. Empty if neither side does.
     pub psk: SecretBytes,
-    /// Alternative pre-shared keys that a peer may use, because the configured text can be
-    /// interpreted in several ways.
+    /// Alternative pre-shared keys that a peer may use: other decodings of the configured text,
+    /// such as hexadecimal or base64, and the previous key during a rotation.
     pub other_keys: Vec<OtherKey>,
     /// The local traffic selectors: the networks that peers may reach.
     pub local_ts: Vec<TrafficSelector>,
@@ -127,7 +127,8 @@ pub enum Unique {
     Never,
 }
 
-/// An alternative interpretation of the configured pre-shared key.
+/// An alternative pre-shared key that a connection accepts, such as its configured text decoded as
+/// hexadecimal or base64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherKey {
     /// The bytes of the pre-shared key under an alternative reading of its configured text.
@@ -289,14 +290,17 @@ impl IkeConfig {
 }
 
 impl Connection {
-    /// Returns every pre-shared key that a peer may use, with a description of its interpretation.
-    /// Keys are numbered from 0 in this order.
+    /// Returns every pre-shared key that this connection accepts, each with a description of how it
+    /// was derived from the configuration, such as "as hexadecimal". Keys are numbered from 0 in
+    /// this order.
     pub(crate) fn keys(&self) -> impl Iterator<Item = (&SecretBytes, &'static str)> {
         let others = self.other_keys.iter().map(|other| (&other.psk, other.reading));
         std::iter::once((&self.psk, "as it is written")).chain(others)
     }
 
-    /// Returns a copy of this connection whose PSK, for both directions, is key number `key`.
+    /// Returns a copy of this connection in which both sides authenticate with the accepted
+    /// pre-shared key at index `key`. Index 0 is the key as configured, and the alternatives
+    /// follow.
     pub(crate) fn with_key(&self, key: usize) -> Self {
         let psk = self.keys().nth(key).map_or_else(|| self.psk.clone(), |(psk, _)| psk.clone());
         Self { psk, ..self.clone() }
@@ -307,8 +311,9 @@ impl Connection {
         self.common.is_none_or(|common| common == own)
     }
 
-    /// Returns the peer identity that the connection admits, as interpreted by a cluster whose
-    /// members all read the record format `format`.
+    /// Returns the peer identity or pattern that the connection admits. If `format` shows that the
+    /// cluster is below feature level 15, `remote_id` is read as older releases read it, without
+    /// wildcards.
     pub(crate) fn remote_id(&self, format: RecordFormat) -> Option<&Identity> {
         let previous = self.previous_remote_id.as_ref().filter(|_| format < RecordFormat::Logins);
         previous.or(self.remote_identity.as_ref())

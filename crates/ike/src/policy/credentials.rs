@@ -194,8 +194,8 @@ impl<'a> PeerProof<'a> {
         verdict
     }
 
-    /// Returns the certificate verification that must still run, if any, before the peer's
-    /// authentication can be checked for a connection without public-key work.
+    /// Returns the job that verifies the peer's certificate and signature against the CAs of
+    /// `connection`. Returns `None` if no certificate is involved or the result is already cached.
     pub(crate) fn missing_work(&self, connection: &Connection) -> Option<Work> {
         let RemoteAuth::Certificate(trust) = &connection.remote_auth else { return None };
         let is_known = self.verdicts.iter().any(|(known, _)| Arc::ptr_eq(known, trust));
@@ -254,8 +254,9 @@ enum AuthMethod {
 }
 
 impl OwnProof {
-    /// Appends the CERT and AUTH payloads of a responder. Returns a signing job as the error unless
-    /// `made` is the signature that is needed.
+    /// Appends the gateway's CERT and AUTH payloads to its IKE_AUTH response. If AUTH needs a
+    /// signature and the cached signature `made` is missing or does not fit, returns the job that
+    /// computes it as the error.
     pub(crate) fn append(
         &self,
         signed: &SignedOctets<'_>,
@@ -268,8 +269,9 @@ impl OwnProof {
         Ok(())
     }
 
-    /// Returns the data of the gateway's AUTH payload, or `None` if signing failed. Returns a
-    /// signing job as the error unless `made` is the signature that is needed.
+    /// Returns the data of the gateway's AUTH payload, or `None` if signing failed. If AUTH needs a
+    /// signature and the cached signature `made` is missing or does not fit, returns the job that
+    /// computes it as the error.
     pub(crate) fn auth(
         &self,
         signed: &SignedOctets<'_>,

@@ -10,7 +10,8 @@ use crate::sa::half_open::HalfOpen;
 
 /// The EAP methods that a client may authenticate with.
 pub(crate) struct Offers<'a> {
-    /// The connection whose `local_auth` authenticates the gateway.
+    /// The connection whose `local_auth` decides whether the gateway authenticates to an EAP client
+    /// with a certificate or a pre-shared key.
     pub(crate) connection: &'a Connection,
     pub(crate) offer: Offer,
     /// The EAP methods for a client that declines the methods offered first.

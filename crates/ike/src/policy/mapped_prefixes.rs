@@ -10,7 +10,8 @@ use holdfast_ipsec::{AddressRange, PrefixMap, TrafficSelector, mapped_selectors}
 use crate::policy::config::Connection;
 
 impl Connection {
-    /// Returns `remote_ts` with the connection's prefix maps applied.
+    /// Returns the connection's remote traffic selectors as the inside network sees them, that is,
+    /// after its prefix NAT.
     #[must_use]
     pub fn mapped_remote_ts(&self) -> Cow<'_, [TrafficSelector]> {
         if self.prefix_maps.is_empty() {
@@ -19,13 +20,14 @@ impl Connection {
         Cow::Owned(mapped_selectors(&self.prefix_maps, &self.remote_ts))
     }
 
-    /// Applies the prefix maps to ranges of the peer's addresses. A partly mapped range is split.
+    /// Translates ranges of the peer's inner addresses by the connection's prefix NAT. A range that
+    /// is only partly translated is split.
     pub(crate) fn mapped_ranges(&self, ranges: Vec<AddressRange>) -> Vec<AddressRange> {
         if self.prefix_maps.is_empty() { ranges } else { translated(&self.prefix_maps, &ranges) }
     }
 
-    /// Returns the range of the peer's addresses that the inside network sees as `mapped`, or
-    /// `None` if no single range appears there.
+    /// Reverses the connection's prefix NAT: returns the range of the peer's addresses that the
+    /// inside network sees as `mapped`, or `None` if no single range appears there.
     pub(crate) fn peer_range(&self, mapped: &AddressRange) -> Option<AddressRange> {
         let maps = &self.prefix_maps;
         match maps.iter().find(|map| map.mapped.covers(mapped)) {

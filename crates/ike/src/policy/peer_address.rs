@@ -71,8 +71,8 @@ impl fmt::Display for PeerAddress {
     }
 }
 
-/// Members compare a digest of each connection's debug output, so an address must look as it did in
-/// the releases that had no names.
+/// Formats a peer's IP address exactly as the releases without DNS names did, because members
+/// compare their connections by a digest of the `Debug` output.
 impl fmt::Debug for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -32,11 +32,11 @@ use crate::sa::keys::IkeKeys;
 use crate::sa::reassembly::Reassembly;
 use crate::{Datagram, IkeSpi};
 
-/// The timeout for IKE_AUTH, in milliseconds. An answered entry is kept for the same time, for
-/// retransmissions.
+/// The time, in milliseconds, for which a half-open IKE SA waits for IKE_AUTH. After the IKE_AUTH
+/// response, its state is kept for the same time to handle retransmissions.
 const COMPLETE_MS: u64 = 30_000;
-/// The interval, in milliseconds, at which an IKE_AUTH request is processed again while the peer's
-/// inner addresses cannot be decided yet.
+/// The interval, in milliseconds, at which a postponed IKE_AUTH request is processed again while it
+/// is not yet known whether the peer may have the inner addresses that it needs.
 const HELD_MS: u64 = 50;
 /// The memory limit for the table of half-open IKE SAs, in bytes. The limit is enough for 100,000
 /// entries whose IKE_AUTH has been answered, or for a full table of half-open ones.
@@ -77,8 +77,8 @@ pub(crate) struct HalfOpen {
     /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising
     /// retransmissions (RFC 7383 section 2.6.1).
     pub(crate) request_fingerprint: Option<Fingerprint>,
-    /// The time at which IKE_AUTH started to wait for the peers that hold the requested inner
-    /// addresses.
+    /// The time at which an IKE_AUTH request started to wait for liveness checks of the other peers
+    /// that use the requested inner addresses.
     pub(crate) address_conflict_since: Option<Nanos>,
     /// The IKE_AUTH request that cannot be answered yet.
     pub(crate) held: Option<Request>,
@@ -203,7 +203,8 @@ impl HalfOpenTable {
         }
     }
 
-    /// Returns the number of half-open IKE SAs, not counting answered entries.
+    /// Returns the number of half-open IKE SAs, not counting finished handshakes whose state is
+    /// only kept for retransmissions.
     pub(crate) fn open(&self) -> usize {
         self.sources.len()
     }
@@ -457,8 +458,8 @@ impl HalfOpen {
         Source::verified(self.remote.ip())
     }
 
-    /// Returns `sender` if it has the IP address that IKE_SA_INIT verified, and otherwise the
-    /// address and port of IKE_SA_INIT.
+    /// Returns an address of a half-open IKE SA's peer that is not spoofed: `sender` if it has the
+    /// same IP address as the IKE_SA_INIT request, and otherwise that request's address and port.
     pub(crate) fn verified(&self, sender: SocketAddr) -> SocketAddr {
         if sender.ip() == self.remote.ip() { sender } else { self.remote }
     }

@@ -28,7 +28,8 @@ impl Lifetime {
         Self { rekey_at: Some(delete_at), expire_at: None }
     }
 
-    /// Schedules the next rekey attempt, or the deletion of a replaced SA. The expiry time stays.
+    /// Sets the time of an IKE SA's next rekey attempt, or of its deletion if it has already been
+    /// replaced. The expiry time is unchanged.
     pub(crate) const fn schedule_rekey(&mut self, at: Nanos) {
         self.rekey_at = Some(at);
     }
@@ -41,12 +42,12 @@ impl Lifetime {
         self.rekey_at.is_some()
     }
 
-    /// Ends the lifetime early, even if it was unlimited.
+    /// Makes the IKE SA expire now, even if its lifetime was unlimited.
     pub(super) const fn expire(&mut self, now: Nanos) {
         self.expire_at = Some(now);
     }
 
-    /// Makes a limited lifetime last at least until `end`.
+    /// Postpones the IKE SA's expiry to `end` if it would expire earlier.
     pub(crate) fn extend_to(&mut self, end: Nanos) {
         self.expire_at = self.expire_at.map(|at| at.max(end));
     }
@@ -55,12 +56,12 @@ impl Lifetime {
         [self.rekey_at, self.expire_at].into_iter().flatten().min()
     }
 
-    /// Stops the expiry timer if it is due, and returns whether it was.
+    /// Returns whether the IKE SA's expiry is due, and clears the timer if so.
     pub(crate) fn take_due_expiry(&mut self, now: Nanos) -> bool {
         self.expire_at.take_if(|at| *at <= now).is_some()
     }
 
-    /// Stops the rekey timer if it is due, and returns whether it was.
+    /// Returns whether the IKE SA's rekey is due, and clears the timer if so.
     pub(crate) fn take_due_rekey(&mut self, now: Nanos) -> bool {
         self.rekey_at.take_if(|at| *at <= now).is_some()
     }

@@ -22,25 +22,27 @@ use crate::context::SaContext;
 use crate::sa::{IkeSa, Phase, Task};
 use crate::{IkeSpi, Outcome};
 
-/// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
+/// The time, in milliseconds, before a liveness check (DPD) at which the IKE engine asks its caller
+/// whether ESP has arrived from the peer, which would make the check unnecessary.
 const TRAFFIC_CHECK_MS: u64 = 250;
 /// Milliseconds in which a peer must answer a liveness check to keep an inner address, or a place
 /// within its user's device limit, that another peer needs.
 const ANSWER_MS: u64 = 2_000;
-/// Milliseconds between the transmissions of a fast liveness check, in addition to the normal
-/// retransmissions.
+/// The interval, in milliseconds, at which a liveness check is resent to a peer whose inner address
+/// another peer needs. The normal IKE retransmissions are sent too.
 const REPEAT_MS: u64 = 750;
-/// Milliseconds after its start for which an unanswered fast liveness check also counts for new
-/// requests that need the peer's address.
+/// The time, in milliseconds from its start, for which an unanswered liveness check of a peer is
+/// reused by further logins that need the peer's inner address, instead of starting another.
 const VALID_MS: u64 = 3_000;
 /// The minimum milliseconds between two fast liveness checks of one peer, however many logins need
 /// its address.
 const PAUSE_MS: u64 = 250;
-/// Milliseconds in which a login may start liveness checks of the peers that hold its address. With
-/// [`ANSWER_MS`] this bounds the login's wait.
+/// The time, in milliseconds, for which a waiting login may start liveness checks of the peers that
+/// use the inner address that it needs. With [`ANSWER_MS`] this bounds the login's wait.
 const START_MS: u64 = 400;
-/// The maximum number of liveness checks of other peers that one request starts at a time. Each
-/// check changes a record, and all share one entry of the replicated log.
+/// The maximum number of liveness checks that one IKE request starts at a time, of peers that use
+/// an address or device slot that it needs. Each check changes an IKE SA's record, and all these
+/// changes must fit into one entry of the replicated log.
 pub(crate) const STARTS_MAX: usize = 32;
 
 /// The NAT keepalive interval in seconds, which is the default of RFC 3948 section 4. This crate
@@ -57,9 +59,9 @@ pub(crate) struct Liveness {
     traffic_check_at: Option<Nanos>,
     /// The time of the peer's last sign of life, for dead peer detection.
     heard_at: Nanos,
-    /// Whether this cluster member answered the peer's only IKE_AUTH request and has had no sign of
-    /// life since. Not part of the record: a new owner (the active node after a failover) cannot
-    /// know which ESP packets the previous owner accepted.
+    /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
+    /// since, so that the peer may have rejected the response. Not replicated: after a failover,
+    /// the new owner cannot know which ESP packets the previous owner accepted.
     is_unconfirmed: bool,
     /// The latest fast liveness check of this peer, made because another peer needs its address.
     /// Not replicated.
@@ -137,8 +139,8 @@ impl Liveness {
         self.open_probe(now).is_none_or(|probe| probe.started <= since)
     }
 
-    /// Returns the peer's unanswered liveness check, if it is recent enough to count for another
-    /// peer's request that began to wait at `since`.
+    /// Returns this peer's unanswered liveness check, if it is recent enough to be reused by
+    /// another peer's request that has waited for this peer's inner address since `since`.
     fn open_probe(&self, since: Nanos) -> Option<Probe> {
         self.probe.filter(|it| self.heard_at <= it.started && since.ms_since(it.started) < VALID_MS)
     }
@@ -158,8 +160,9 @@ struct Probe {
     repeated: Nanos,
 }
 
-/// The liveness of a peer that holds an address or a device slot that another peer needs. For a
-/// resource with several holders, the greatest value applies.
+/// The result of checking whether a peer is alive, when another peer needs its inner address or its
+/// place within a user's device limit. If several peers are checked, the most alive result (the
+/// greatest value) applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Presence {
     /// The peer that holds a contested address did not answer its liveness check, or its IKE SA is
@@ -177,8 +180,8 @@ pub(crate) enum Presence {
 #[derive(Debug)]
 pub(crate) struct ProbePass {
     pub(crate) now: Nanos,
-    /// The time at which an IKE request began to wait for the holders of its address. Only their
-    /// later signs of life count.
+    /// The time at which an IKE request began to wait for liveness checks of the peers that use the
+    /// inner address it needs. Earlier signs of life from those peers do not count.
     pub(crate) since: Nanos,
     last_start: Nanos,
     pause_ms: u64,
@@ -193,8 +196,9 @@ impl ProbePass {
         Self { now, since, last_start, pause_ms: PAUSE_MS, starts_left: STARTS_MAX }
     }
 
-    /// Starts a pass of liveness checks for a request that may be processed again only when its
-    /// sender retransmits it.
+    /// Starts a round of liveness checks of the peers that use an inner address that a request
+    /// needs. There is no deadline, because the request may be processed again only when its sender
+    /// retransmits it.
     pub(crate) const fn without_deadline(now: Nanos, since: Nanos) -> Self {
         Self { now, since, last_start: Nanos::MAX, pause_ms: 0, starts_left: STARTS_MAX }
     }
@@ -245,8 +249,9 @@ impl IkeSa {
                 && self.liveness.open_probe(since).is_some_and(has_failed)
     }
 
-    /// Sends a liveness check to a peer without waiting for the result. Peers with a pool address
-    /// are left to [`ProbePass::probe`], because thousands of them may share one identity.
+    /// Sends a liveness check (DPD) to a peer without waiting for the result, unless the peer has a
+    /// pool address. Such peers are checked only by [`ProbePass::probe`], because thousands of them
+    /// may share one identity.
     pub(crate) fn check_liveness_unless_leased(&mut self, cx: &mut SaContext<'_>) {
         if self.lease.is_empty() {
             self.send_liveness_check(cx);

@@ -43,11 +43,13 @@ pub(crate) struct SaTable {
     closed_sources: FairTable<IkeSpi>,
     /// The IKE SA of each Child SA, including SPIs that are reserved for exchanges in progress.
     pub(crate) child_owners: BTreeMap<Spi, IkeSpi>,
-    /// The inner addresses that peers hold exclusively.
+    /// The index of inner (tunnel) addresses that are each reserved for the one peer that uses
+    /// them.
     pub(crate) claims: AddressClaims,
     /// The leased pool addresses, and the IKE SAs that hold each of them.
     pub(crate) leases: Leases,
-    /// Whether more IKE SAs remain to be restored, so that not all held addresses are known yet.
+    /// Whether more IKE SAs remain to be restored from the replicated records, so that it is not
+    /// yet known which inner addresses are in use.
     pub(crate) is_partial: bool,
     /// The rate limit for peers' requests on established IKE SAs.
     pub(crate) requests: FairRate,
@@ -127,7 +129,7 @@ impl SaTable {
         }
     }
 
-    /// Takes out the next IKE SA that has an expired timer.
+    /// Removes from the table and returns the next IKE SA that has an expired timer.
     pub(crate) fn take_due(&mut self, now: Nanos) -> Option<Box<IkeSa>> {
         while let Some((at, spi)) = self.timers.first().copied()
             && at <= now

@@ -56,13 +56,14 @@ impl Window {
         *self = Self::new(message_id.saturating_add(1), self.next_request, response);
     }
 
-    /// Expects this Message ID next, after the peer has abandoned its earlier requests.
+    /// Sets the Message ID expected in the peer's next IKE request, after the peer has abandoned
+    /// its earlier requests. Drops the stored response.
     pub(crate) fn expect_from(&mut self, message_id: u32) {
         self.expected_request = message_id;
         self.last_response.clear();
     }
 
-    /// Continues our own requests at this Message ID.
+    /// Sets the Message ID of our next IKE request.
     pub(crate) const fn send_from(&mut self, message_id: u32) {
         self.next_request = message_id;
     }

@@ -124,7 +124,8 @@ pub struct Pair {
     pub sent: Vec<(bool, Datagram)>,
     /// Milliseconds within which a login must succeed if the network loses nothing.
     pub login_ms: u64,
-    /// The start time of the current series of [steps](Self::step), and their number.
+    /// The virtual time at which a test began its current series of [steps](Self::step), and their
+    /// number so far. Both are limited, so that an endless wait fails.
     waiting: Option<(Nanos, u32)>,
     config: IkeConfig,
     client_address: IpAddr,

@@ -279,7 +279,8 @@ fn a_peer_may_have_one_child_sa_per_subnet_up_to_the_limit() {
     assert_eq!(crowd.gateway.sas().count(), 1);
 }
 
-/// Returns a connection for the peer `n` that maps 10.77.0.0/`length` to 10.`to`.0.0/`length`.
+/// Returns a connection for test peer number `n` with the remote network 10.77.0.0/`length`, which
+/// prefix NAT translates to 10.`to`.0.0/`length` if `to` is given.
 fn partner(n: u8, length: u8, to: Option<u8>) -> Connection {
     let map = |to| holdfast_ipsec::PrefixMap {
         peer: network(length).addresses,
@@ -320,7 +321,8 @@ fn peers_with_different_prefix_nat_mappings_may_use_the_same_inner_address() {
     }
 }
 
-/// Returns each `n` for which a peer holds the address 10.`n`.0.5.
+/// Returns those `n` of 77, 201 and 202 for which the gateway has reserved the inner
+/// address 10.`n`.0.5 for a peer.
 fn claimed_networks(crowd: &Crowd) -> Vec<u8> {
     let is_held = |it: &u8| crowd.gateway.sas.claimant_of([10, *it, 0, 5].into()).is_some();
     [77, 201, 202].into_iter().filter(is_held).collect()

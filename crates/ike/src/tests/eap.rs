@@ -236,8 +236,8 @@ impl Server {
     }
 }
 
-/// Logs in through a RADIUS server. If `changes` is set, a failover precedes each of its replies
-/// after the first.
+/// Logs a test client in through a simulated RADIUS server. If `changes` is set, the gateway fails
+/// over before each of the server's replies except the first.
 fn relayed(password: &str, changes: bool, msk: impl Fn(SecretBytes) -> SecretBytes) -> Pair {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &[password]), 14);
     let mut server = Server(None);

@@ -168,8 +168,9 @@ fn repeated_stale_restores_send_identical_probes_for_the_peers_message_id() {
     assert_eq!(searches[0], searches[1]);
 }
 
-/// Search requests may stay in flight for a long time. The peer would treat a new request with the
-/// same Message ID as a retransmission.
+/// Checks that a new owner does not reuse the Message IDs with which its predecessor searched for
+/// the ID that the peer expects. Those requests may stay in flight for a long time, and the peer
+/// would treat a new request with the same Message ID as a retransmission.
 #[test]
 fn new_active_node_skips_ike_message_ids_that_were_used_to_probe_the_peer() {
     for seed in 910..916 {
@@ -248,8 +249,8 @@ fn message_id_search_succeeds_after_a_lost_rfc_6311_sync_request() {
     }
 }
 
-/// Returns a test client and a gateway that initiated a second IKE SA and abandoned it after a
-/// stale restore. The IKE_AUTH request is still in flight.
+/// Returns a test client and a gateway that initiated a second IKE SA, and abandoned it in a
+/// failover from records that may be outdated. The IKE_AUTH request is still in flight.
 fn given_up(seed: u64) -> Pair {
     let mut pair = connected(seed);
     let old = the_ike_sa(&pair);

@@ -262,9 +262,9 @@ fn new_active_node_restarts_an_unanswered_message_id_sync() {
     }
 }
 
-/// An attacker delivers the unanswered synchronization requests of earlier owners to a peer that is
-/// deleting its Child SA. Each makes the peer abandon its request and resend it with a new Message
-/// ID. Only the peer's first request arrives.
+/// Checks that Message IDs stay consistent if an attacker delivers earlier owners' unanswered
+/// RFC 6311 synchronization requests to a peer that is deleting its Child SA. Each makes the peer
+/// abandon its Delete request and resend it with a new Message ID. Only the first Delete arrives.
 #[test]
 fn late_rfc_6311_sync_requests_of_previously_active_nodes_leave_message_ids_consistent() {
     for arrive in 1..4 {

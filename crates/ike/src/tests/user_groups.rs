@@ -20,8 +20,9 @@ use crate::{
     Remark, RemoteAuth, Verdict,
 };
 
-/// Returns a gateway with one connection of this kind for each name. Each requires the group of its
-/// own name, except for the connection `all`.
+/// Returns a gateway configuration with one connection for each of `names`, all with the
+/// authentication method `kind`. Each connection requires the user group of the same name, except
+/// that `all` requires none.
 pub(super) fn for_groups(kind: &str, names: &[&str]) -> IkeConfig {
     let cas = trust(&[CA, STAFF_CA].concat()).unwrap();
     let for_group = |name: &&str| {

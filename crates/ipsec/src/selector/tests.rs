@@ -53,7 +53,8 @@ fn selector_ports_apply_only_to_protocols_that_have_ports() {
     assert!(TrafficSelector::host(address).contains(1, address, 0));
 }
 
-/// An SA with such selectors would be established but could not carry any traffic.
+/// Checks that narrowing omits selectors for an ICMP type, an SCTP port or OPAQUE ports. An SA with
+/// only such selectors would be established but could not carry any traffic.
 #[test]
 fn narrowing_omits_selectors_that_match_no_packet() {
     const ICMP: u8 = 1;

@@ -52,8 +52,8 @@ impl<A: Address, T> Policies<A, T> {
         if self.ranges.is_empty() { found } else { self.among_ranges(flow, found) }
     }
 
-    /// Returns the result of [`lookup`](Self::lookup) only if its remote range is narrower than
-    /// `than`.
+    /// Returns the best security policy for an outbound packet, like [`lookup`](Self::lookup), but
+    /// only if the policy's remote address range is smaller than `than`.
     #[inline]
     pub(super) fn lookup_narrower(
         &self,

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The length to which the reason for a failed download is cut. A server chooses part of the text.
+/// The maximum length of the error message for a failed CRL download. It is limited because the
+/// server chooses part of the text.
 const REASON_BYTES_MAX: usize = 300;
 
 /// A download or the parsing of CRLs. A member has at most one job of each kind outstanding.
@@ -21,7 +22,7 @@ enum Work {
 /// An HTTP request for a CRL, which the I/O shell performs.
 #[derive(Debug)]
 pub struct CrlRequest<'a> {
-    /// The configured URL.
+    /// The configured URL from which to download the CRL.
     pub url: &'a str,
     /// The DER certificates of the URL's CA, which may also have issued the HTTPS server's
     /// certificate.
@@ -42,7 +43,7 @@ pub(super) enum Outcome {
 #[derive(Debug)]
 pub(super) struct Download {
     pub(super) next_update: Option<u64>,
-    /// The CRL, unless it is the CRL in use.
+    /// The downloaded CRL, or `None` if it is the same as the CRL already in use.
     pub(super) changed: Option<Box<StoredCrl>>,
 }
 
@@ -72,14 +73,15 @@ impl DownloadFailure {
 /// The CRLs of the replicated state, parsed.
 #[derive(Debug, Default)]
 pub(super) struct ParsedLists {
-    /// The [`Crls::version`] of the lists.
+    /// The [`Crls::version`] of the replicated CRLs that were parsed.
     pub(super) version: u64,
     pub(super) lists: BTreeMap<String, ParsedList>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct ParsedList {
-    /// The replicated bytes. This reference keeps the controller from freeing a replaced list.
+    /// The CRL as stored in the replicated state. This reference keeps a replaced CRL alive, so
+    /// that the controller thread does not spend time on freeing it.
     pub(super) stored: Arc<StoredCrl>,
     /// The parsed CRL, or `None` if this release cannot parse it.
     pub(super) crl: Option<DownloadedCrl>,
@@ -90,7 +92,8 @@ impl ParsedLists {
         self.lists.get(url).map(|it| it.stored.digest())
     }
 
-    /// Returns `crls` parsed. Only the lists that differ from those in `self` are parsed again.
+    /// Parses the replicated CRLs `crls`, reusing the results in `self` for those that are
+    /// unchanged.
     pub(super) fn update(&self, crls: &Crls) -> Self {
         let lists = crls.lists().iter().map(|(url, stored)| {
             let crl = match self.lists.get(url) {
@@ -116,7 +119,8 @@ impl CrlJob {
         Self(Work::Parse { known, crls })
     }
 
-    /// Returns whether the job waits for a server. Such a job must not delay the other kind.
+    /// Returns whether this is a CRL download, which waits for a server and therefore must not
+    /// delay the jobs that parse CRLs.
     #[must_use]
     pub const fn is_download(&self) -> bool {
         matches!(self.0, Work::Download { .. })

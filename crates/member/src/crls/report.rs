@@ -9,7 +9,7 @@ use holdfast_packet::Nanos;
 const NOT_SHARED: &str = "CRLs are downloaded only with a cluster-wide configuration at feature level 17; see `holdfast config show` and `holdfast cluster status`";
 
 impl CrlKeeper {
-    /// Returns the state of each configured URL.
+    /// Returns the download status and the current CRL's details for each configured CRL URL.
     pub(crate) fn replies(&self, cx: &Context, now: Nanos, unix_s: u64) -> Vec<Crl> {
         let ms = |unix_s: u64| unix_s.saturating_mul(1_000);
         let replies = self.urls.iter().map(|(url, schedule)| {
@@ -41,7 +41,7 @@ impl CrlKeeper {
         replies.collect()
     }
 
-    /// Reports the URLs whose last download failed, or that have no CRL yet.
+    /// Reports as problems the CRL URLs whose last download failed, or that have no CRL yet.
     pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
         for (url, schedule) in &self.urls {
             let (ca, has_crl) = (&schedule.source.ca, self.in_use(url).is_some());
@@ -68,7 +68,7 @@ impl CrlKeeper {
         }
     }
 
-    /// Makes the downloads of all URLs due at once.
+    /// Schedules an immediate download from every configured CRL URL.
     pub(crate) fn refresh(&mut self, cx: &Context, now: Nanos) -> Result<Done, Failure> {
         cx.require_owner()?;
         if self.urls.is_empty() {

@@ -4,34 +4,37 @@ use super::job::DownloadFailure;
 use holdfast_packet::Nanos;
 use holdfast_pki::CrlSource;
 
-/// The shortest interval between two downloads, and the delay after the first failure. The delay
-/// doubles with each further failure.
+/// The shortest interval between two downloads of a CRL, and the retry delay after the first
+/// failure. The delay doubles with each further failure.
 const INTERVAL_S_MIN: u64 = 10;
-/// The longest delay after a failure, so that logins resume soon after a server has been repaired.
+/// The longest delay before a failed CRL download is retried, so that logins resume soon after the
+/// CRL server has been repaired.
 const RETRY_S_MAX: u64 = 600;
 
-/// The configuration of one URL, and the results of its downloads during this ownership.
+/// The download schedule of one CRL URL: its configuration, and the results of its downloads since
+/// this member became the owner.
 #[derive(Debug)]
 pub(super) struct Schedule {
     pub(super) source: CrlSource,
     pub(super) due: Nanos,
-    /// Whether an operator has asked for a download that has not started yet.
+    /// Whether an operator has asked for a CRL download that has not started yet.
     pub(super) is_requested: bool,
-    /// The time of the last successful download, in seconds since 1970, or 0.
+    /// The time of the last successful CRL download, in seconds since 1970, or 0.
     pub(super) last_success_s: u64,
-    /// The number of failed downloads since the last successful download.
+    /// The number of failed downloads of this CRL since the last successful one.
     pub(super) failures: u32,
     pub(super) failure: Option<DownloadFailure>,
 }
 
 impl Schedule {
-    /// Creates a schedule whose first download is due at once.
+    /// Creates the download schedule of a CRL URL, with the first download due at once.
     pub(super) const fn new(source: CrlSource) -> Self {
         let due = Nanos::ZERO;
         Self { source, due, is_requested: false, last_success_s: 0, failures: 0, failure: None }
     }
 
-    /// Forgets the results of an earlier ownership.
+    /// Forgets the results of this URL's CRL downloads when this member becomes or stops being the
+    /// owner.
     pub(super) fn restart(&mut self) {
         *self = Self::new(self.source.clone());
     }

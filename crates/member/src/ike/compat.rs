@@ -54,7 +54,8 @@ fn limited(mut connection: Connection, level: u32) -> Connection {
     connection
 }
 
-/// Removes the algorithms that were introduced with [`level::CLIENTS`].
+/// Removes from a connection's proposals the algorithms that members below the feature level
+/// [`level::CLIENTS`] lack, such as ML-KEM, HMAC-SHA1 and some Diffie-Hellman groups.
 fn remove_client_algorithms(connection: &mut Connection) {
     let old = [Group::Curve25519, Group::Ecp256, Group::Ecp384, Group::Modp2048];
     connection.rekey_groups.retain(|group| old.contains(group));

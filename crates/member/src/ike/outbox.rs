@@ -74,8 +74,9 @@ impl Outbox {
         self.steps.len() >= capacity() && !mutated(Mutation::QueueUnbounded)
     }
 
-    /// Returns whether IKE may be given a datagram whose steps are charged to `source`. An
-    /// unverified sender causes only responses to IKE_SA_INIT, so it needs no share.
+    /// Returns whether the sender `source` has room left in its share of the queue of IKE results,
+    /// so that its next datagram may be processed. A sender whose address may be spoofed causes
+    /// only responses to IKE_SA_INIT, so it needs no share.
     pub(crate) fn has_room_for(&self, source: Source) -> bool {
         let is_exempt = source == Source::UNVERIFIED || mutated(Mutation::QueueUnbounded);
         !self.is_full() && (is_exempt || self.sources.has_room_for(source))
@@ -102,7 +103,8 @@ impl Outbox {
         self.stale
     }
 
-    /// Queues the next IKE step, or drops it if the outbox is stale.
+    /// Queues a batch of IKE state changes and datagrams for commit and sending. Drops it if an
+    /// earlier change failed to commit and IKE has not been reloaded since.
     pub(crate) fn push(&mut self, mut ready: Ready, source: Source) {
         if self.stale {
             return;
@@ -124,7 +126,8 @@ impl Outbox {
         self.steps.push_back(Step { id, stage, datagrams: ready.datagrams });
     }
 
-    /// Returns the changes for the next log entry, and the number of steps that they come from.
+    /// Returns the queued IKE state changes for the next Raft log entry, and the number of IKE
+    /// results that they come from.
     pub(crate) fn next_proposal(&self) -> Option<(Vec<StateChange>, usize)> {
         if !self.may_propose() {
             return None;
@@ -182,16 +185,16 @@ impl Outbox {
         }
     }
 
-    /// Marks the outbox as stale. IKE has continued from a step that was not committed, so no later
-    /// step may be proposed or sent.
+    /// Notes that an IKE state change failed to commit. Later IKE results build on that change, so
+    /// none may be proposed or sent until IKE is reloaded from the replicated records.
     pub(crate) fn mark_stale(&mut self) {
         self.stale = true;
         self.steps.retain(|step| matches!(step.stage, Stage::Proposed(_)));
         self.steps.iter_mut().for_each(|step| step.datagrams.clear());
     }
 
-    /// Returns whether IKE should be reloaded now: the outbox is stale and has no entries in
-    /// flight.
+    /// Returns whether IKE should now be reloaded from the replicated records: one of its state
+    /// changes failed to commit, and no Raft log entries with others are in flight.
     pub(crate) fn wants_reload(&self) -> bool {
         self.stale && !self.steps.iter().any(|step| matches!(step.stage, Stage::Proposed(_)))
     }

@@ -67,8 +67,8 @@ enum Priority {
 }
 
 impl RefusedPeerReply {
-    /// Returns the clause about what would have been accepted, with its separator, or an empty
-    /// string.
+    /// Returns the end of a message about a refused IKE peer, such as "; this gateway accepts ...",
+    /// or an empty string if there is nothing to add.
     fn accepted_clause(&self) -> String {
         match &self.accepted {
             text if text.is_empty() => String::new(),
@@ -96,8 +96,8 @@ impl RefusedPeerReply {
     }
 }
 
-/// The reasons for which an established peer can be refused something. Any other row is from an
-/// earlier, failed login.
+/// The reasons for refusing a request of an IKE peer that is already logged in. A refusal for any
+/// other reason dates from an earlier, failed login.
 const AFTER_LOGIN: [Refusal; 6] = [
     Refusal::NoProposal,
     Refusal::SelectorsUnacceptable,
@@ -156,8 +156,8 @@ impl RefusedPeers {
         *lines <= limits::REFUSED_PEERS_LINES_A_MINUTE
     }
 
-    /// Evicts a lowest-priority row from the table of refused peers: the oldest row of the site
-    /// that has the most rows.
+    /// Evicts a lowest-priority row from the table of refused peers: the oldest row of the IPv4
+    /// address or IPv6 /48 that has the most rows.
     fn forget_one(&mut self) {
         // The rows are sorted by address, so those of one site are adjacent.
         let rows: Vec<_> = self.rows.iter().collect();

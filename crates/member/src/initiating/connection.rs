@@ -86,7 +86,8 @@ impl ConnectionInitiator {
         })
     }
 
-    /// Takes over the state from before a configuration change, but resets the failure count.
+    /// Copies a connection's initiator state from before a configuration change, but resets the
+    /// count of failed attempts.
     pub(super) fn with_state_of(self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return self };
         let state = match before.state {
@@ -256,8 +257,8 @@ impl ConnectionInitiator {
         self.begun(now);
     }
 
-    /// Records the usable addresses from the pending lookup, or the reason why there are none.
-    /// Returns the name and the reason if the reason changed and should be logged.
+    /// Records the usable peer addresses from the pending DNS lookup, or the reason why there are
+    /// none. Returns the name and the reason if the reason changed and should be logged.
     pub(super) fn end_lookup(
         &mut self,
         now: Nanos,
@@ -281,9 +282,9 @@ impl ConnectionInitiator {
         }
     }
 
-    /// Uses the addresses from a lookup of `host` that was given up. They are tried at once, or
-    /// after the address that is being tried. A resolver that is always slow would otherwise keep
-    /// the connection down for ever.
+    /// Uses the peer addresses from a DNS answer for `host` that arrived after the lookup timed
+    /// out. They are tried at once, or after the address that is being tried. A resolver that is
+    /// always slow would otherwise keep the connection down for ever.
     pub(super) fn use_late_answer(&mut self, now: Nanos, host: &str, addresses: Vec<IpAddr>) {
         if self.names.failures.remove(host).is_some() {
             // The timeout used up an attempt that traffic or an operator may have requested.
@@ -366,8 +367,8 @@ mod tests {
         ConnectionInitiator::of(Nanos::ZERO, &connection, 7).expect("addresses")
     }
 
-    /// Fails up to `count` attempts. Returns the last byte of each address tried and the delay
-    /// before it in milliseconds.
+    /// Lets up to `count` attempts to initiate a connection fail. Returns the last byte of each
+    /// peer address tried and the delay before it in milliseconds.
     fn attempts(initiator: &mut ConnectionInitiator, count: usize) -> Vec<(u8, u64)> {
         let (mut now, mut before) = (Nanos::ZERO, Nanos::ZERO);
         let mut attempts = Vec::new();

@@ -24,10 +24,11 @@ pub(super) enum Action {
 pub(super) struct Duplicates {
     /// The current pair of duplicate IKE SAs, and the time at which it was first seen.
     seen: Option<(DuplicateSas, Nanos)>,
-    /// The number of IKE SAs that there were when a working one was last closed, until there are as
-    /// many again.
+    /// The number of IKE SAs with the peer when a working duplicate was last closed. Reaching this
+    /// number again shows that the peer has replaced the duplicate, and clears the field.
     closed_at_count: Option<usize>,
-    /// How often the peer has replaced an IKE SA that was closed here.
+    /// The number of times that the peer has recreated a duplicate IKE SA after the gateway closed
+    /// it.
     rounds: u32,
     /// The last time at which two working IKE SAs had lasted longer than a reauthentication does.
     lasted_at: Nanos,
@@ -77,13 +78,15 @@ impl Duplicates {
         }
     }
 
-    /// Notes that this side initiates. The next pair then comes from both sides initiating at once,
-    /// as at every break-before-make reauthentication, and is not the peer's answer to our Delete.
+    /// Notes that the gateway initiates an IKE SA. The next pair of duplicate IKE SAs then comes
+    /// from both sides initiating at once, as at every break-before-make reauthentication, and is
+    /// not the peer's answer to our Delete.
     pub(super) const fn note_initiation(&mut self) {
         self.closed_at_count = None;
     }
 
-    /// Returns the number of duplicate IKE SAs that are kept because closing one is of no use.
+    /// Returns the number of duplicate IKE SAs that are kept because the peer would only recreate a
+    /// closed one.
     pub(super) fn kept(&self) -> Option<usize> {
         self.seen.filter(|_| self.is_kept).map(|(double, _)| double.count)
     }
@@ -93,8 +96,8 @@ impl Duplicates {
 mod tests {
     use super::*;
 
-    /// Shows a new pair among `count` IKE SAs for 5 s, and then none. Returns whether one of the
-    /// pair was closed.
+    /// Simulates a new pair of duplicates among `count` IKE SAs that lasts for 5 s. Returns whether
+    /// one of the pair was closed.
     fn closes(duplicates: &mut Duplicates, at_s: u64, count: usize, both_answer: bool) -> bool {
         let double = DuplicateSas { keep: IkeSpi(0), close: IkeSpi(at_s), count };
         let has_answered = |ike, _| both_answer || ike == double.keep;

@@ -24,7 +24,8 @@ pub(super) struct Names {
     pub(super) addresses: VecDeque<IpAddr>,
     /// The reason for each name whose last lookup failed.
     pub(super) failures: BTreeMap<String, String>,
-    /// The name whose lookup ended the last attempt, unless the attempt failed later than that.
+    /// The peer's DNS name whose failed lookup ended the last attempt to initiate the connection;
+    /// `None` if the attempt got past the lookup.
     pub(super) last_failed: Option<String>,
 }
 

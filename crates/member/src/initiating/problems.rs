@@ -9,7 +9,8 @@ use crate::plural::counted;
 use holdfast_ike::Start;
 use std::collections::BTreeSet;
 
-/// The names of the connections that have a problem.
+/// The names of the connections whose peer's DNS name does not resolve, or that keep duplicate IKE
+/// SAs.
 #[derive(Debug, Default)]
 pub(super) struct Problems {
     unresolved: BTreeSet<String>,
@@ -17,7 +18,8 @@ pub(super) struct Problems {
 }
 
 impl Problems {
-    /// Notes the current state of a connection, which is `None` once it has been removed.
+    /// Records whether a connection has an unresolved peer name or duplicate IKE SAs. `entry` is
+    /// `None` once the connection has been removed.
     pub(super) fn note(&mut self, name: &str, entry: Option<&ConnectionInitiator>) {
         // Nothing would clear the failure of a connection that only an operator starts.
         let is_unresolved =

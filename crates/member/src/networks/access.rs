@@ -26,14 +26,15 @@ pub(crate) fn connection_of<'a>(child: &'a ChildRecord, state: &'a State) -> &'a
     ike.map_or(child.parameters.connection.as_str(), |ike| &*ike.connection)
 }
 
-/// The effect of reviewing one Child SA.
+/// The effect on one Child SA of applying the current access rules and NAT prefix mappings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
-    /// The SA's entry is unchanged.
+    /// The Child SA's connection and NAT prefix mappings are unchanged.
     Nothing,
     /// The SA has moved to another connection, and keeps its addresses.
     Connection,
-    /// The SA's mapped prefixes have changed, so its policies have to be replaced.
+    /// The Child SA's NAT prefix mappings have changed, so its security policies have to be
+    /// replaced.
     Mapping,
 }
 
@@ -41,12 +42,13 @@ pub(super) enum Change {
 #[derive(Debug)]
 pub(super) struct Access {
     table: AccessTable,
-    /// The first Child SA that has not been reviewed since the configuration changed.
+    /// The first Child SA to which the changed access rules and NAT prefix mappings have not been
+    /// applied yet.
     pub(super) sweep: Option<Bound<Spi>>,
     /// The Child SAs whose connection is not in the configuration. They are about to move or end.
     orphans: BTreeSet<Spi>,
-    /// The removed Child SAs that still have an entry. A worker gets the tables without an SA's
-    /// policy before it removes the SA, and needs the entry until then.
+    /// The removed Child SAs that still have an entry in the access rule table. A worker gets the
+    /// tables without an SA's policy before it removes the SA, and needs the entry until then.
     removed: BTreeSet<Spi>,
     has_unpublished_rules: bool,
 }
@@ -62,15 +64,16 @@ impl Access {
         }
     }
 
-    /// Switches to the rules of a new configuration, and starts to review all Child SAs if there
-    /// are or were any rules.
+    /// Switches to the access rules and NAT prefix mappings of a new configuration, and starts to
+    /// apply them to all Child SAs if there are or were any.
     pub(super) fn follow(&mut self, book: Arc<RuleBook>) {
         self.table.follow(book);
         self.has_unpublished_rules = self.table.is_enforced();
         self.sweep = self.table.is_enforced().then_some(Bound::Unbounded);
     }
 
-    /// Denies the traffic of the connections whose rules may have changed after revision `used`.
+    /// Denies the traffic of the connections whose access rules or NAT prefix mappings may have
+    /// changed after configuration revision `used`.
     pub(super) fn suspend_outdated(&mut self, used: u64, settings: &Settings) {
         self.table.suspend(outdated_connections(used, settings));
     }
@@ -91,13 +94,15 @@ impl Access {
         self.table.mapping(spi).is_some()
     }
 
-    /// Returns a Child SA's selectors with mapped remote addresses.
+    /// Returns a Child SA's traffic selectors, with the remote addresses translated by its NAT
+    /// prefix mappings.
     pub(super) fn selectors<'a>(&'a self, child: &'a ChildRecord) -> &'a Selectors {
         let mapping = self.table.mapping(child.parameters.inbound_spi);
         mapping.map_or(&child.parameters.selectors, |mapping| &*mapping.selectors)
     }
 
-    /// Returns [`Self::selectors`] in the form that policies keep.
+    /// Returns a Child SA's traffic selectors after NAT ([`Self::selectors`]) in an `Arc`, as the
+    /// security policies store them.
     pub(super) fn shared_selectors(&self, child: &ChildRecord) -> Arc<Selectors> {
         match self.table.mapping(child.parameters.inbound_spi) {
             Some(mapping) => Arc::clone(&mapping.selectors),
@@ -105,7 +110,8 @@ impl Access {
         }
     }
 
-    /// Brings the entry of a Child SA up to date.
+    /// Updates a Child SA's connection and NAT prefix mappings in the access rule table, and
+    /// returns what changed.
     pub(super) fn update(&mut self, child: &ChildRecord, state: &State) -> Change {
         let (spi, name) = (child.parameters.inbound_spi, connection_of(child, state));
         if self.removed.remove(&spi) {
@@ -148,7 +154,7 @@ impl Access {
         change
     }
 
-    /// Forgets a Child SA.
+    /// Schedules the removal of a deleted Child SA from the access rule table.
     pub(super) fn remove(&mut self, spi: Spi) {
         self.orphans.remove(&spi);
         if self.table.exception(spi).is_some() {
@@ -156,7 +162,7 @@ impl Access {
         }
     }
 
-    /// Returns the table for the next generation of the workers' tables.
+    /// Returns the access rule table to publish to the workers next.
     pub(super) fn publish(&mut self) -> AccessTable {
         self.has_unpublished_rules = false;
         let table = self.table.clone();

@@ -39,7 +39,7 @@ pub(crate) struct BackendStatus {
 struct SlowStart {
     /// The time since which each target has served; zero if it did so under the previous owner.
     opened: BTreeMap<TargetId, Nanos>,
-    /// The time of the next step.
+    /// The time at which slow start next raises a target's weight.
     next: Nanos,
 }
 
@@ -48,8 +48,9 @@ impl SlowStart {
         self.opened = serving.map(|id| (id, Nanos::ZERO)).collect();
     }
 
-    /// Returns the quarters of its weight that slow start and its load leave to a target, and
-    /// schedules the next increase. Returns `None` if the target does not serve.
+    /// Returns how many quarters of its weight a target gets, as limited by slow start and its
+    /// reported load, and schedules the next increase. Returns `None` if the target may not get new
+    /// flows.
     fn quarters(&mut self, now: Nanos, target: &Condition) -> Option<u32> {
         if !target.serves() {
             self.opened.remove(&target.id);
@@ -69,7 +70,8 @@ impl SlowStart {
 /// address if it takes unencapsulated packets, and the flows that it keeps.
 type HeaderInputs = (u64, Option<MacAddr>, Keeps);
 
-/// The load-balancing state of the default service and of the named services.
+/// The load-balancing state of all services: those configured by name, and the default service for
+/// the remaining traffic.
 #[derive(Debug)]
 pub(crate) struct Balancer {
     /// The target IDs and weights from which the Maglev table was built. Rebuilding takes
@@ -89,8 +91,8 @@ pub(crate) struct Balancer {
     markers: BTreeMap<TargetId, Arc<Marker>>,
     named: NamedServices,
     header_inputs: Vec<HeaderInputs>,
-    /// The generation of the tables in which `header_inputs` or the named services last changed.
-    /// `None` after a configuration change, until the next publication.
+    /// The version of the workers' tables in which `header_inputs` or the named services last
+    /// changed. `None` after a configuration change, until the tables are next published.
     changed_in: Option<u64>,
     events: Vec<MemberEvent>,
 }
@@ -204,12 +206,14 @@ impl Balancer {
         self.changed_in
     }
 
-    /// Returns which of the default service's flows stay with each target.
+    /// Returns the state that decides, for each target of the default service, whether its existing
+    /// flows stay or move to other targets.
     pub(crate) const fn retention(&self) -> &Retention {
         &self.retention
     }
 
-    /// Returns the flows that stay with a backend of any service. None stay with a removed backend.
+    /// Returns which existing flows (all, only TCP, or none) stay with a backend of any service.
+    /// None stay with a removed backend.
     pub(crate) fn keeps(&self, id: TargetId) -> Keeps {
         match self.services().backend(id.0) {
             Some(backend) => backend.keeps,
@@ -265,7 +269,8 @@ impl Balancer {
     }
 
     /// Returns how packets are delivered to a target: locally if it runs on this member's host,
-    /// otherwise plain or marked with the current epoch's key, as configured.
+    /// otherwise unencapsulated or in GUE authenticated with the current epoch's key, as
+    /// configured.
     fn delivery_method(
         &mut self,
         config: &MemberConfig,
@@ -297,8 +302,8 @@ impl Balancer {
         TargetDelivery::Marked(marker)
     }
 
-    /// Reviews the targets and the services for a new `generation` of the workers' tables, and
-    /// returns the table of the targets.
+    /// Recomputes which targets get and keep flows in each service, for a new `generation` of the
+    /// workers' tables, and returns the table of the targets.
     pub(super) fn review(
         &mut self,
         cx: &Context,

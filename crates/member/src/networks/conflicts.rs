@@ -62,9 +62,11 @@ struct Rival {
 #[derive(Debug, Clone, Copy)]
 struct Displaced {
     mac: MacAddr,
-    /// This MAC address gets the traffic back if it answers before this time.
+    /// The time before which the neighbour's previous MAC address gets the traffic back if it
+    /// answers.
     until: Nanos,
-    /// Whether the displaced MAC address was in conflict with the MAC address that replaced it.
+    /// Whether the neighbour's previous MAC address and its replacement both answered for the IP
+    /// address, which is an address conflict.
     was_in_conflict: bool,
 }
 
@@ -94,13 +96,15 @@ impl ConflictState {
         self.displaced.is_some_and(|displaced| displaced.mac == mac && now < displaced.until)
     }
 
-    /// Returns whether the MAC address in use won a conflict only because the other stopped
-    /// answering, and has never claimed the IP address.
+    /// Returns whether a neighbour's MAC address in use may be an ARP proxy: it won an address
+    /// conflict only because the other host stopped answering, and has never claimed the IP
+    /// address.
     fn may_be_proxy(&self) -> bool {
         self.displaced.is_some_and(|displaced| displaced.was_in_conflict)
     }
 
-    /// Returns whether `mac` gets the traffic although the MAC address in use still answers.
+    /// Returns whether a neighbour's traffic moves to the MAC address `mac` although the MAC
+    /// address in use still answers.
     pub(super) fn yields_to(&self, now: Nanos, mac: MacAddr, evidence: Evidence) -> bool {
         match evidence {
             Evidence::OwnerReport => true,

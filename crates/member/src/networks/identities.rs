@@ -10,7 +10,8 @@ use holdfast_ipsec::{Selectors, Spd, Spi};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A digest of the peer's identity for the selectors of each Child SA.
+/// A map from each Child SA's traffic selectors to a digest of its peer's identity, for load
+/// balancing by identity.
 #[derive(Debug)]
 pub(super) struct Identities {
     seed: u64,

@@ -61,7 +61,8 @@ pub(crate) enum LearnOutcome {
 #[derive(Debug, Clone)]
 struct Entry {
     mac: Option<MacAddr>,
-    /// Whether `mac` is only the source of a datagram, which any answer overrides.
+    /// Whether `mac` was only taken from the source of a received datagram, so that any ARP or
+    /// neighbour discovery answer overrides it.
     is_guess: bool,
     conflicts: ConflictState,
     interest: Interest,
@@ -99,7 +100,7 @@ pub(crate) struct Neighbours {
     held: usize,
     next_round: Nanos,
     query_rate: QueryRate,
-    /// The last next hop that was reported to the standbys.
+    /// The next hop after which the next page of the neighbour report to the standbys begins.
     last_reported: Option<IpAddr>,
 }
 

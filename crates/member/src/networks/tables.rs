@@ -61,7 +61,7 @@ pub(crate) struct TablesKeeper {
     ike_spis: IkeSpis,
     identities: Identities,
     access: Access,
-    /// The options of the connections that affect the tables.
+    /// The configured connections' options that affect the workers' forwarding tables.
     configured: ConnectionTables,
     /// The SAs whose remote selectors cover whole networks. Without such an SA, no selectors can be
     /// nested.
@@ -72,7 +72,8 @@ pub(crate) struct TablesKeeper {
     unreviewed: VecDeque<Spi>,
     reordering: Option<Reordering>,
     review_due: Nanos,
-    /// The state from which the targets and the services in the tables are made.
+    /// The load-balancing state from which the targets and services in the workers' tables are
+    /// built.
     pub(crate) balancer: Balancer,
     generation: u64,
     dirty: bool,
@@ -157,8 +158,8 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
-    /// Starts to move the policies of the connections whose metric has changed. A sweep
-    /// that is under way starts again and keeps its connections.
+    /// Starts to reorder the security policies of the connections whose routing metric has changed.
+    /// A reordering that is under way starts again and keeps its connections.
     fn begin_reordering(&mut self, state: &State) {
         let mut connections = self.reordering.take().map(|it| it.connections).unwrap_or_default();
         connections.extend(self.configured.to_reorder.iter().cloned());
@@ -218,7 +219,8 @@ impl TablesKeeper {
         self.configured.limits.get(connection).copied()
     }
 
-    /// Returns which flows stay with each target, as last published to the workers.
+    /// Returns which existing flows stay with each target instead of moving to another, as last
+    /// published to the workers.
     pub(crate) const fn retention(&self) -> &Retention {
         self.balancer.retention()
     }
@@ -293,9 +295,9 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
-    /// Adds a Child SA. It carries traffic immediately, unless the peer may not know it yet. In
-    /// that case it waits until the SA that it replaces is removed or it is
-    /// [confirmed](Self::confirm).
+    /// Adds a Child SA to the security policies. It is used for sending immediately, unless the
+    /// peer may not know it yet. In that case it waits until the SA that it replaces is removed or
+    /// it is [confirmed](Self::confirm).
     pub(crate) fn add(&mut self, child: &ChildRecord, state: &State, mask: u32) {
         let spi = child.parameters.inbound_spi;
         let sa = SaRef { worker: spi.worker(mask), spi };
@@ -428,7 +430,8 @@ impl TablesKeeper {
         siblings
     }
 
-    /// Schedules a review of all old and new SAs after the replicated state was replaced.
+    /// Schedules the security policies of all old and new SAs to be rebuilt after the replicated
+    /// state was replaced.
     pub(crate) fn reload(&mut self, state: &State) {
         self.held_back.clear();
         self.balancer.reload();
@@ -449,7 +452,7 @@ impl TablesKeeper {
     }
 
     /// Rebuilds or reorders the next batch of security policies, when it is due. Nobody uses the
-    /// policies of a standby, so a review is published once, at the end.
+    /// policies of a standby, so they are published to the workers once, after the last batch.
     pub(crate) fn reload_some(&mut self, now: Nanos, state: &State, mask: u32) {
         if self.reload_due().is_none_or(|due| now < due) {
             return;

@@ -101,7 +101,7 @@ struct Findings {
     explanation: Explanation,
     /// The SA that the flow's policy selects.
     child: Option<ChildSa>,
-    /// The steps that describe the peer of that SA.
+    /// The lines of the `holdfast explain` output that describe the peer of the flow's SA.
     peer: Vec<Step>,
     /// The name of the flow's service.
     service: Option<String>,
@@ -124,8 +124,8 @@ pub(super) struct PendingExplanation {
     operator: u64,
     /// The workers that have not answered the `holdfast explain` query yet.
     workers: Vec<u32>,
-    /// The answer of the worker that the policy selects, until some worker reports that it knows
-    /// the flow.
+    /// The `holdfast explain` answer to use: that of the worker that the security policy selects,
+    /// until some worker reports that it knows the flow.
     answer: Option<(u32, Explanation)>,
     flow: Flow,
     ports_known: bool,
@@ -210,8 +210,8 @@ impl Member {
         })
     }
 
-    /// Handles a worker's answer. The answer of the worker that knows the flow is used, or else
-    /// that of the first worker asked.
+    /// Handles a worker's answer to a `holdfast explain` query. The answer of the worker that knows
+    /// the flow is used, or else that of the first worker asked.
     pub(crate) fn on_explained(
         &mut self,
         now: Nanos,

@@ -50,8 +50,8 @@ fn parse(request: ChangeSas) -> Result<(SaChange, SaSelection), &'static str> {
 }
 
 impl SaSelection {
-    /// Returns the exchanges needed to apply `change` to the selected parts of an IKE SA and its
-    /// Child SAs.
+    /// Returns the SAs to close or rekey, as `change` says, among an IKE SA and its Child SAs; none
+    /// if they do not match the operator's filter.
     fn exchanges(&self, change: SaChange, sa: &IkeSaSummary) -> Vec<Subject> {
         let is_peer = |name: &String| {
             name.parse() == Ok(sa.peer.ip())

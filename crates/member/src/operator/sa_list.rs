@@ -175,8 +175,8 @@ pub(super) fn page(
     }
 }
 
-/// Returns the next page of IKE SAs plus one, from the replicated records and, on the owner, from
-/// the IKE state machine.
+/// Returns the next page of IKE SAs, and one more SA to show whether another page follows. They
+/// come from the replicated records and, on the owner, from the IKE state machine.
 fn ike_sas(
     cx: &Context,
     ike: &Ike,

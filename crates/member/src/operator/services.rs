@@ -17,10 +17,11 @@ use holdfast_datapath::Affinity;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The name under which commands refer to the default service.
+/// The name under which commands refer to the default service, which balances the traffic that
+/// matches no named service.
 const DEFAULT: &str = "default";
 
-/// The status of all targets' hosts, by ID.
+/// The overall status of each target, regardless of service, by target ID.
 type Hosts<'a> = BTreeMap<TargetId, &'a TargetReply>;
 
 /// The state of one target in one service.
@@ -216,7 +217,8 @@ fn describe(service: &ServiceConfig, states: &[BackendState<'_>]) -> BalancedSer
     }
 }
 
-/// Returns the part of a description that the default service and named services share.
+/// Returns a service's description for the operator with only its affinity and targets filled in,
+/// which every kind of service has.
 fn with_targets(affinity: Affinity, states: &[BackendState<'_>]) -> BalancedService {
     let affinity = match affinity {
         Affinity::Connection => "flow",

@@ -62,7 +62,7 @@ pub struct StatusReply {
     pub child_sas: Vec<ChildSa>,
     /// The number of Child SAs in the cluster.
     pub child_sas_total: usize,
-    /// The number of Child SAs that a successor could adopt.
+    /// The number of Child SAs that a standby could take over in a failover.
     pub child_sas_ready: usize,
     /// The status of each load-balancing target (backend).
     pub targets: Vec<TargetReply>,
@@ -154,7 +154,7 @@ pub struct MemberReply {
 
 /// An SA's readiness for a failover.
 pub(super) struct TakeoverReadiness {
-    /// Whether a successor could adopt the SA.
+    /// Whether a standby could take over the SA in a failover.
     pub(super) ready: bool,
     /// The text that tells the operator why the SA is or is not ready for a failover.
     pub(super) reason: String,
@@ -365,8 +365,8 @@ fn voting_status(cx: &Context, id: MemberId) -> VotingStatus {
     }
 }
 
-/// Returns whether a successor could adopt the committed records now. The other members must
-/// form a majority without this member.
+/// Returns whether a standby could take over the replicated SAs now. The other members must form a
+/// majority without this member.
 pub(super) fn readiness(cx: &Context) -> TakeoverReadiness {
     let status = cx.replica.status();
     let configuration = cx.replica.configuration();

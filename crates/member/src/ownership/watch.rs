@@ -22,8 +22,8 @@ use holdfast_replica::Timing;
 /// another member may have a less loaded machine.
 const STARVED_MS: u64 = 1_000;
 
-/// A worker is late after this time plus half a lease, which is a little over a third of the health
-/// probe timeout.
+/// A worker that has not polled for this time plus half a lease counts as answering health probes
+/// late. The sum is a little over a third of the health probe timeout.
 const LATE_MS: u64 = 25;
 
 /// The state of a worker's thread, as reported by the operating system.

@@ -27,15 +27,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The progress of adopting the previous owner's replicated SA records after a failover.
 #[derive(Debug, Default)]
 pub(crate) struct Adoption {
-    /// The previous owner's SA records whose SAs are loaded and that wait to be adopted by this
-    /// owner.
+    /// The previous owner's SA records whose SAs are loaded and that wait for a log entry that
+    /// transfers them to this owner.
     established: VecDeque<RecordName>,
-    /// The SA records that this owner cannot adopt and that are waiting to be put on hold, with the
+    /// The SA records that this owner cannot take over and has yet to mark as failed, each with the
     /// reason.
     failed: VecDeque<(RecordName, String)>,
-    /// The uncommitted log entry that adopts a batch of the previous owner's SA records.
+    /// The uncommitted log entry that transfers a batch of the previous owner's SA records to this
+    /// owner.
     batch: Option<ProposalId>,
-    /// The earliest time for proposing the next log entries that adopt SA records.
+    /// The earliest time for proposing the next log entries that transfer SA records to this owner.
     next: Nanos,
     /// The SA records changed by this owner's entries that are proposed but not yet applied.
     touched: BTreeMap<RecordName, u64>,
@@ -43,13 +44,14 @@ pub(crate) struct Adoption {
     /// The expiry times of the inactive SA records that are kept for a limited time (on hold).
     expiry: BTreeSet<(Nanos, RecordName)>,
     expiry_of: BTreeMap<RecordName, Nanos>,
-    /// The time at which this member took over; `None` once it has adopted all SA records.
+    /// The time at which this member became the owner; `None` once all SA records have been
+    /// transferred to it.
     begun: Option<Nanos>,
 }
 
 impl Adoption {
-    /// Creates the state of SA record adoption for an ownership that begins now with the records in
-    /// `state`.
+    /// Creates the state for transferring the SA records in `state` to a member that has just
+    /// become the owner.
     pub(crate) fn takeover(now: Nanos, state: &State) -> Self {
         let mut adoption = Self { begun: Some(now), ..Self::default() };
         for (record, hold) in state.held() {
@@ -58,12 +60,14 @@ impl Adoption {
         adoption
     }
 
-    /// Queues Child SAs for adoption after they were installed on their workers.
+    /// Queues the records of Child SAs for transfer to this owner, after the SAs were installed on
+    /// their workers.
     pub(crate) fn children_established(&mut self, children: &[Spi]) {
         self.established.extend(children.iter().map(|spi| RecordName::Child(*spi)));
     }
 
-    /// Queues loaded IKE SAs for adoption, and the `unreadable` ones to be put on hold.
+    /// Queues the records of loaded IKE SAs for transfer to this owner, and the `unreadable`
+    /// records to be marked as failed.
     pub(crate) fn ike_established(
         &mut self,
         ike_sas: &[IkeSpi],
@@ -76,8 +80,8 @@ impl Adoption {
         self.failed.extend(named);
     }
 
-    /// Returns when the next Raft proposal that adopts or expires SA records is due. `retry` is the
-    /// earliest time for any proposal.
+    /// Returns when the next Raft proposal is due that transfers SA records to this owner or
+    /// expires them. `retry` is the earliest time for any proposal.
     pub(crate) fn due(&self, retry: Nanos) -> Option<Nanos> {
         let waiting = !self.failed.is_empty() || !self.established.is_empty();
         let may = retry.max(self.next);
@@ -86,7 +90,8 @@ impl Adoption {
         batch.into_iter().chain(expiry).min()
     }
 
-    /// Returns the ownership that a record will belong to once all proposed entries are applied.
+    /// Returns the owner and epoch that an SA record will belong to once all proposed log entries
+    /// are applied.
     fn pending_owner(&self, record: RecordName, owner: Owner, state: &State) -> Owner {
         if self.touched.contains_key(&record) {
             return owner;
@@ -166,7 +171,8 @@ impl Adoption {
         }
     }
 
-    /// Updates an inactive SA record's expiry after it was put on hold, released or deleted.
+    /// Updates the time at which an SA record expires, after it was marked inactive (put on hold),
+    /// reactivated or deleted.
     pub(crate) fn set_hold(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
         if let Some(at) = self.expiry_of.remove(&record) {
             self.expiry.remove(&(at, record));
@@ -187,8 +193,8 @@ impl Adoption {
         Some(record)
     }
 
-    /// Returns the next SA records to adopt from earlier owners, grouped by their current
-    /// ownership.
+    /// Returns the next batch of SA records to transfer to this owner, grouped by the earlier owner
+    /// and epoch that they belong to.
     fn next_batch(&mut self, owner: Owner, state: &State) -> BTreeMap<Owner, Vec<RecordName>> {
         let mut batch: BTreeMap<Owner, Vec<RecordName>> = BTreeMap::new();
         let mut count = 0;
@@ -206,9 +212,9 @@ impl Adoption {
 }
 
 impl Sas {
-    /// Proposes the adoption of the next records. Batches go one at a time with a pause between
-    /// them, so that they neither delay grants and IKE exchanges nor monopolize the members that
-    /// apply them.
+    /// Proposes to transfer the next batch of SA records from earlier owners to this owner. Batches
+    /// go one at a time with a pause between them, so that they neither delay sequence number
+    /// reservations and IKE exchanges nor monopolize the members that apply them.
     pub(crate) fn adopt_records(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         self.note_store_current(cx, now, owner);
         if now < self.adoption.next {
@@ -241,8 +247,8 @@ impl Sas {
         }
     }
 
-    /// Marks the SA records that this owner cannot adopt as failed, which keeps them for a limited
-    /// time.
+    /// Marks the SA records that this owner cannot take over as failed, which keeps them for a
+    /// limited time.
     fn hold_failed(&mut self, cx: &mut Context, now: Nanos, owner: Owner, left: &mut usize) {
         while *left > 0
             && let Some((record, reason)) = self.adoption.failed.pop_front()
@@ -311,7 +317,8 @@ impl Sas {
     }
 }
 
-/// Returns the command that puts a record of the ownership `under` on hold as failed.
+/// Returns the log command that marks an SA record as failed, which keeps it for a limited time.
+/// `under` is the owner and epoch that the record is expected to belong to.
 fn mark_failed(owner: Owner, record: RecordName, under: Owner, reason: &str) -> Command {
     let hold = Some(Hold::new(HoldKind::Failed, reason, limits::HOLD_FAILED_MS));
     Command::Hold { owner, record, expected_owner: under, hold }

@@ -33,9 +33,9 @@ struct History {
 }
 
 impl History {
-    /// Returns the horizon that lasts for `ms`. A horizon never moves back, and one that is too far
-    /// ahead lengthens the next outage. So a short burst counts only with its average over the last
-    /// reports.
+    /// Returns the inbound sequence number limit (horizon) that an SA needs for the next `ms`
+    /// milliseconds. A limit is never lowered, and one that is too high lengthens the outage at the
+    /// next failover. So a short burst counts only with its average over the last reports.
     fn horizon_for(&self, now: Nanos, ms: u64) -> u64 {
         let (Report { at, right_edge, rate_pps, allowed }, [(since, from), _]) =
             (self.latest, self.marks);
@@ -87,8 +87,8 @@ impl BusySas {
 mod tests {
     use super::*;
 
-    /// Returns the forecast at 1000 ms for the next 100 ms, of an SA that reported 8000 packets a
-    /// second.
+    /// Returns the inbound sequence number limit that is forecast at 1000 ms to last for the next
+    /// 100 ms, for an SA that reported 8000 packets a second.
     fn forecast(reports: impl IntoIterator<Item = (u64, u64)>, allowed: u64) -> Option<u64> {
         let mut busy = BusySas::default();
         for (ms, right_edge) in reports {

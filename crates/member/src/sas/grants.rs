@@ -64,8 +64,8 @@ impl Grants {
         }
     }
 
-    /// Requests a `horizon` by adding `item` to the [planned](Self::planned_horizon) or else the
-    /// committed horizon.
+    /// Requests that an SA's inbound sequence number limit be raised to `horizon`, by adding `item`
+    /// to the [planned](Self::planned_horizon) or else the committed limit.
     pub(crate) fn want_horizon(&mut self, now: Nanos, item: GrantItem, horizon: u64) {
         let pending = self.pending(now, item.spi, item.direction);
         if pending.is_none_or(|asked| asked.horizon.is_some()) {
@@ -106,9 +106,10 @@ impl Grants {
         self.want(now, spi, Direction::Outbound, wanted.max(1));
     }
 
-    /// Returns whether newly granted numbers must be skipped, and if so requests the next ones. A
-    /// worker discards its remaining numbers when it gets a range after a gap, so the last request
-    /// also replaces the SA's `reserve`.
+    /// Returns whether newly reserved outbound sequence numbers must be skipped at the peer's
+    /// request, and if so requests the next ones. A worker discards its remaining numbers when it
+    /// gets a range after a gap, so the last request also replaces the SA's `reserve` of spare
+    /// numbers.
     pub(crate) fn must_skip(
         &mut self,
         now: Nanos,
@@ -180,9 +181,9 @@ impl Grants {
         (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
     }
 
-    /// Returns the milliseconds of traffic that a grant of inbound sequence numbers must cover so
-    /// that no packet waits for the next grant. A steady SA requests that grant one step less one
-    /// commit before it reaches its limit.
+    /// Returns the milliseconds of traffic that an increase of an inbound sequence number limit
+    /// must cover so that no packet waits for the next increase. An SA with steady traffic requests
+    /// the next increase this long before it reaches its limit, less the time of one Raft commit.
     pub(crate) fn step_for_commits_ms(&self) -> u64 {
         let commit_ms = (self.commit_us / 1_000).min(limits::GRANT_COMMIT_COVERED_MS_MAX);
         2 * (commit_ms + limits::GRANT_BATCH_MS) + commit_ms / 2

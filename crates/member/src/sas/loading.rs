@@ -22,13 +22,15 @@ pub(crate) struct Loading {
     busy: VecDeque<Spi>,
     /// All Child SAs to load after a failover, including those in `busy`.
     children: VecDeque<Spi>,
-    /// The Child SAs that were loaded out of turn and are still in the `children` queue.
+    /// The Child SAs that were loaded early after a failover and must be skipped in the `children`
+    /// queue.
     loaded: BTreeSet<Spi>,
     /// The IKE SAs of the Child SAs with recent traffic, which are loaded first after a failover.
     busy_ike_sas: VecDeque<IkeSpi>,
     /// All IKE SAs to load after a failover, including those in `busy_ike_sas`.
     ike_sas: VecDeque<IkeSpi>,
-    /// The IKE SAs that were loaded out of turn and are still in the `ike_sas` queue.
+    /// The IKE SAs that were loaded early after a failover and must be skipped in the `ike_sas`
+    /// queue.
     loaded_ike_sas: BTreeSet<IkeSpi>,
     slices: Slices,
 }
@@ -117,8 +119,9 @@ impl Loading {
         slice
     }
 
-    /// Returns the IKE SAs of the next slice. Those of active Child SAs follow the last active
-    /// Child SA, and the rest follow the last Child SA. No SA is returned twice.
+    /// Returns the next batch of IKE SAs to load after a failover. Those of recently active Child
+    /// SAs follow the last such Child SA, and the rest follow the last Child SA. No SA is returned
+    /// twice.
     pub(crate) fn next_ike_sas(&mut self) -> Vec<IkeSpi> {
         let mut slice = Vec::new();
         while self.busy.is_empty()

@@ -30,8 +30,9 @@ impl Sas {
         }
     }
 
-    /// Moves the horizons of Child SAs that have been silent since the takeover. Their position is
-    /// unknown, so their next packet may be up to `delta` above the floor and must be accepted.
+    /// Raises the inbound sequence number limits of Child SAs that have been silent since the
+    /// failover, because their peer is asked to skip `delta` numbers. Its position is unknown, so
+    /// its next packet may be up to `delta` above the previous owner's limit and must be accepted.
     fn expect_jump(&mut self, cx: &Context, now: Nanos, ike: IkeSpi, delta: u64) {
         let children: Vec<Spi> = cx.replica.state().children_of(ike).collect();
         for spi in children {
@@ -83,8 +84,8 @@ impl Renewals {
         }
     }
 
-    /// Re-establishes the IKE SA if the peer repeatedly refuses to rekey a Child SA whose keys are
-    /// retired, because that SA carries no traffic.
+    /// Re-establishes the IKE SA if the peer repeatedly refuses to rekey a Child SA whose keys may
+    /// no longer be used, because that SA carries no traffic.
     fn replace_if_useless(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, spi: Spi) {
         let spent = cx.replica.state().child(spi).filter(|child| child.has_retired_keys());
         if let Some(ike) = spent.map(|child| child.ike)
@@ -158,8 +159,8 @@ impl Member {
             || ike.is_some_and(|ike| self.ike.has_ike_sa(holdfast_ike::IkeSpi(ike.0)))
     }
 
-    /// Handles the IKE engine's outcomes, such as results of renewals and requests from a peer that
-    /// is itself a cluster.
+    /// Handles the IKE engine's outcomes, such as the results of rekeys after a failover and
+    /// requests from a peer that is itself a cluster.
     pub(crate) fn conclude_renewals(&mut self, now: Nanos) {
         let mut silent = Vec::new();
         while let Some(outcome) = self.ike.poll_outcome() {
@@ -233,7 +234,8 @@ impl Member {
     }
 
     /// Deletes a Child SA that the peer refused to rekey, so that the peer can create a new one.
-    /// The SA is at its hard limit, or the peer keeps sending in its ambiguous zone.
+    /// The SA is at its hard lifetime limit, or the peer keeps sending sequence numbers that could
+    /// be replays after a failover.
     fn close_child(&mut self, now: Nanos, spi: Spi) {
         if self.cx.is_active_owner(now) && self.ike_serves() {
             // An error means that the SA is already closing or deleted.
@@ -258,7 +260,8 @@ impl Member {
 }
 
 /// Fails if `allowed_sources` no longer has the address of a peer, which then must not get a new
-/// AUTH payload. The sweep may not have reached the peer's IKE SA yet.
+/// AUTH payload. The background search for SAs that the configuration forbids may not have reached
+/// the peer's IKE SA yet.
 fn check_source(cx: &Context, connection: &str, peer: SocketAddr) -> Result<(), IkeError> {
     if cx.config.connection(connection).is_some_and(|it| !it.admission.allows_source(peer.ip())) {
         return Err(IkeError::CannotBegin("the peer's address is not in `allowed_sources`"));

@@ -169,8 +169,8 @@ impl Renewals {
         now.plus_ms(first_ms.saturating_add(mix(self.seed, number ^ now.ms()) % span_ms))
     }
 
-    /// Notes an authenticated packet with number `sequence` in the ambiguous zone. SAs created
-    /// after the takeover have no such zone.
+    /// Notes an authenticated packet whose number `sequence` could be a replay, because the
+    /// previous owner may have accepted it. This cannot happen for SAs created after the failover.
     pub(crate) fn ambiguous(&mut self, spi: Spi, sequence: u64) {
         let Some(child) = self.children.get_mut(&spi) else { return };
         child.heard = Some(child.heard.unwrap_or(0).max(sequence));
@@ -250,8 +250,8 @@ impl Renewals {
         self.mark(subject, Continuity::Failed);
     }
 
-    /// Switches a Child SA to the `strict` policy because its peer does not allow this side to
-    /// rekey it.
+    /// Stops trying to rekey a Child SA after a failover (the `strict` policy), because its peer
+    /// does not allow this side to rekey it.
     pub(crate) fn leave_to_peer(&mut self, spi: Spi) {
         let subject = Subject::Child(spi);
         self.queue.remove(subject);
@@ -261,8 +261,8 @@ impl Renewals {
         }
     }
 
-    /// Falls back to rekeying the Child SAs of an IKE SA that cannot be renewed according to its
-    /// policy. SAs with packets in the ambiguous zone go first.
+    /// Falls back to rekeying the Child SAs of an IKE SA that cannot be synchronized or
+    /// re-established after a failover. SAs that have received possible replays go first.
     pub(crate) fn fall_back(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         let Some(plan) = self.plans.remove(&subject) else { return };
@@ -300,8 +300,8 @@ impl Renewals {
         begin
     }
 
-    /// Returns whether the peer is sending in the ambiguous zone of a Child SA whose renewal was
-    /// abandoned.
+    /// Returns whether a Child SA's post-failover rekey was abandoned although its peer sends
+    /// packets that are dropped as possible replays.
     pub(crate) fn is_stranded(&self, spi: Spi) -> bool {
         let given_up = self.failures(Subject::Child(spi)) >= limits::RENEWAL_ATTEMPTS_MAX;
         given_up && self.highest_seen(spi).is_some()
@@ -328,13 +328,14 @@ impl Renewals {
         self.children.get(&spi).map_or(Continuity::Certain, |child| child.continuity)
     }
 
-    /// Returns the highest sequence number seen in the ambiguous zone since the takeover.
+    /// Returns the highest sequence number that an SA has received since the failover and that
+    /// could be a replay.
     pub(crate) fn highest_seen(&self, spi: Spi) -> Option<u64> {
         self.children.get(&spi)?.heard
     }
 
-    /// Notes that the peer confirmed advancing its sequence numbers. An SA that has traffic and
-    /// still does not pass the floor is rekeyed.
+    /// Notes that the peer agreed to skip ESP sequence numbers after a failover. An SA that has
+    /// traffic is still rekeyed unless it soon passes the numbers that could be replays.
     pub(crate) fn synchronised(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         let Some(plan) = self.plans.remove(&subject) else { return };

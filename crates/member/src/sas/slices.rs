@@ -9,13 +9,13 @@ use holdfast_packet::Nanos;
 /// The length of the pause after a batch of background work.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pause {
-    /// The pause as a multiple of the slice's duration. With 1, the work takes at most half of the
-    /// controller's time.
+    /// The pause after a batch of background work, as a multiple of the batch's duration. With 1,
+    /// the work takes at most half of the controller's time.
     pub(crate) times: u64,
     /// The shortest pause between two batches of background work.
     pub(crate) least_ms: u64,
-    /// The longest pause, so that a controller that was descheduled does not lose the same time
-    /// again.
+    /// The longest pause between two batches of background work, so that a controller that was
+    /// descheduled does not lose the same time again.
     pub(crate) most_ms: u64,
 }
 

@@ -99,15 +99,15 @@ impl Step {
         self.packets(ahead_ms).max(least).max(stretched).min(numbers::horizon_grant_max(self.level))
     }
 
-    /// Returns whether the SA receives more during a switchover than a successor may accept without
-    /// a grant.
+    /// Returns whether the SA receives more packets during a switchover than the successor may
+    /// accept before it has raised the inbound sequence number limit.
     pub(crate) fn is_busy(self) -> bool {
         let at_first = small(numbers::INITIAL_HORIZON_PACKETS, SMALL_PACKETS_MIN);
         self.packets(limits::HANDOVER_AHEAD_MS) > at_first
     }
 
-    /// Returns whether the sequence numbers that are `left` would run out during the pause between
-    /// two batches and a commit.
+    /// Returns whether an SA's sequence numbers that are `left` would run out before the next
+    /// regular batch of requests for more is proposed and committed.
     pub(crate) fn is_urgent(self, left: u64) -> bool {
         left <= self.packets(limits::GRANT_URGENT_MS)
     }
@@ -117,8 +117,8 @@ impl Step {
     }
 }
 
-/// Returns how many sequence numbers move the inbound limit `horizon` one `step` ahead of itself
-/// and of the `right_edge`.
+/// Returns by how much to raise the inbound sequence number limit `horizon`, so that it ends `step`
+/// above both its present value and the highest number received, `right_edge`.
 pub(crate) fn horizon_packets(step: u64, right_edge: u64, horizon: u64) -> u32 {
     saturating_u32(right_edge.saturating_sub(horizon).saturating_add(step))
 }

@@ -21,7 +21,8 @@ use std::net::Ipv4Addr;
 
 impl Sas {
     /// Starts loading all SAs because this member has become the owner. Until that is done, the
-    /// workers hold frames for missing SAs. `seed` provides the jitter of the renewals.
+    /// workers buffer frames for missing SAs. `seed` provides the jitter of the post-failover
+    /// rekeys.
     pub(crate) fn begin_takeover(
         &mut self,
         cx: &mut Context,
@@ -146,8 +147,8 @@ impl Sas {
         self.adoption.children_established(slice);
     }
 
-    /// Schedules the renewal of the SAs that were just loaded. This is done slice by slice because
-    /// scheduling 100,000 at once would take longer than the lease.
+    /// Schedules the post-failover rekeys of the SAs that were just loaded. This is done in batches
+    /// because scheduling 100,000 at once would take longer than the lease.
     fn plan_renewals(&mut self, cx: &Context, now: Nanos, loaded: &[Spi]) {
         let state = cx.replica.state();
         for spi in loaded {
@@ -174,7 +175,8 @@ impl Sas {
         }
     }
 
-    /// Installs a Child SA on its worker, with the sequence numbers that its record grants.
+    /// Installs a Child SA on its worker, with the sequence numbers that its replicated record
+    /// allows it to use.
     pub(crate) fn install(&mut self, cx: &mut Context, tables: &TablesKeeper, child: &ChildRecord) {
         let spi = child.parameters.inbound_spi;
         let worker = spi.worker(cx.config.spi_mask());
@@ -200,7 +202,8 @@ impl Sas {
         cx.out.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
     }
 
-    /// Gives an installed Child SA the limits of the connection that it belongs to now.
+    /// Gives an installed Child SA the traffic rate limits of the connection that it belongs to
+    /// now.
     pub(crate) fn update_limits(cx: &mut Context, tables: &TablesKeeper, spi: Spi) {
         let state = cx.replica.state();
         let limits = state.child(spi).and_then(|child| tables.limits(connection_of(child, state)));

@@ -29,12 +29,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// without jumbo frames.
 const PACKET_BYTES: u64 = 1_500;
 
-/// An SA is granted at most its lifetime divided by this number at a time. That is half of the
-/// smallest gap between the soft and hard limits.
+/// The divisor of an SA's volume lifetime that gives the most sequence numbers reserved at a time.
+/// The result is half of the smallest gap between the soft and hard limits.
 const AHEAD_PARTS: u64 = 20;
 
-/// The outbound reserve is at most one of so many parts of a lifetime in packets, because each
-/// failover counts it as used.
+/// The divisor of an SA's packet lifetime that gives the most outbound sequence numbers kept in
+/// reserve. It is large because each failover counts the reserve as used.
 const RESERVE_PARTS: u64 = 1_000;
 
 /// The 32-bit outbound sequence number at which an SA is rekeyed: three quarters of the range. RFC
@@ -76,8 +76,8 @@ impl Usage {
     /// The traffic volume of a new SA, which has carried nothing.
     pub(crate) const NOTHING: Self = Self { packets: 0, bytes: 0, packet_bytes: PACKET_BYTES };
 
-    /// Combines the `bytes` counted between sequence numbers `first` and `last` with the
-    /// `earlier_bytes`.
+    /// Computes an SA's total traffic from the `bytes` that its worker counted between sequence
+    /// numbers `first` and `last`, and the `earlier_bytes` of previous owners.
     fn new(first: u64, last: u64, bytes: u64, earlier_bytes: u64) -> Self {
         let mean = bytes.checked_div(last.saturating_sub(first)).unwrap_or(0);
         Self {
@@ -87,8 +87,9 @@ impl Usage {
         }
     }
 
-    /// Adds the sequence numbers up to `last` that were received above the horizon. The packets
-    /// `waiting` at the worker are left out, because they count when they are accepted.
+    /// Adds to an SA's packet count the sequence numbers up to `last` that arrived above its
+    /// inbound limit. The packets `waiting` at the worker are left out, because they count when
+    /// they are accepted.
     pub(crate) fn with_ahead(self, last: u64, waiting: u64) -> Self {
         let gone = last.saturating_sub(self.packets).saturating_sub(waiting);
         Self { packets: self.packets.saturating_add(gone), ..self }
@@ -96,15 +97,16 @@ impl Usage {
 }
 
 impl VolumeLifetime {
-    /// Returns how many packets fit into the budget that `part` computes from a limit and its used
-    /// amount.
+    /// Returns how many packets fit into a share of both the packet and the byte lifetime. `part`
+    /// computes that share from a lifetime and the amount already used.
     fn packets(self, carried: &Usage, part: impl Fn(u64, u64) -> u64) -> u64 {
         let of = |life, carried| if life == 0 { u64::MAX } else { part(life, carried) };
         let by_bytes = of(self.bytes, carried.bytes) / carried.packet_bytes;
         of(self.packets, carried.packets).min(by_bytes)
     }
 
-    /// Returns how many sequence numbers to request after the last one `granted`, at most `wanted`.
+    /// Returns how many sequence numbers the SA's volume lifetime allows it to request after the
+    /// last one `granted`, at most `wanted`.
     pub(crate) fn grant(self, carried: &Usage, granted: u64, wanted: u32) -> u32 {
         let ahead = |life: u64, carried| life.saturating_sub(carried).min(life / AHEAD_PARTS);
         let end = carried.packets.saturating_add(self.packets(carried, ahead));
@@ -112,7 +114,8 @@ impl VolumeLifetime {
     }
 
     /// Returns the number of outbound sequence numbers to reserve for a new SA, at most `wanted`.
-    /// It leaves half of a part for ordinary grants.
+    /// It takes at most half of what the volume lifetime allows at a time, and leaves the rest for
+    /// ordinary requests.
     pub(crate) fn reserve(self, wanted: u32) -> u32 {
         let half_part = self.packets(&Usage::NOTHING, |life, _| life / AHEAD_PARTS / 2);
         let skipped = if self.packets == 0 { u64::MAX } else { self.packets / RESERVE_PARTS };

@@ -127,8 +127,8 @@ impl Warming {
         }
     }
 
-    /// Returns a record's SA pair with the sequence numbers that the record grants. `pairs` is the
-    /// total number of pairs.
+    /// Returns the inbound and outbound SA for a replicated Child SA record, with the sequence
+    /// numbers that the record allows. `pairs` is the total number of SA pairs.
     pub(crate) fn take(
         &mut self,
         child: &ChildRecord,
@@ -146,8 +146,8 @@ impl Warming {
 }
 
 impl Prepared {
-    /// Builds a pair that cannot receive or send yet: its horizon equals its floor and its range is
-    /// empty. `pairs` is the total number of pairs.
+    /// Builds an inbound and an outbound SA in advance of a failover. They have no usable sequence
+    /// numbers, so they cannot receive or send yet. `pairs` is the total number of SA pairs.
     fn new(parameters: &Arc<ChildSaParameters>, pairs: usize) -> Self {
         let mut inbound = Box::new(InboundSa::new(parameters, 0, 0));
         let mut outbound = Box::new(OutboundSa::new(parameters, SequenceRange::new(1, 1)));

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::mem::swap;
 use std::sync::Arc;
 
-/// The search for SAs that the configuration does not allow any more, a slice at a time.
+/// The search, in batches, for SAs that the configuration no longer allows.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
     /// The pass over all IKE SAs that is currently searching for SAs that the configuration
@@ -24,8 +24,8 @@ pub(super) struct Sweep {
     withdrawn: Withdrawn,
     /// IKE SAs of revoked users, which this member closes as soon as it is the owner.
     to_close: BTreeSet<IkeSpi>,
-    /// IKE SAs that were recorded during a change and do not fit the new configuration. They are
-    /// judged again.
+    /// The IKE SAs that were created during a configuration change and seem to be forbidden by the
+    /// new configuration. They are checked again.
     suspects: BTreeSet<IkeSpi>,
     /// The time of the next batch of the search for forbidden SAs; `None` while there is no work.
     due: Option<Nanos>,
@@ -59,9 +59,9 @@ impl Sweep {
         self.withdrawn.users.extend(withdrawn.users);
     }
 
-    /// Returns whether there is work. A standby only looks for users whose withdrawal the log does
-    /// not record. It has to note their SAs now, because after a takeover it could not distinguish
-    /// them from later logins.
+    /// Returns whether the search for SAs that the configuration forbids has work to do. A standby
+    /// only looks for revoked users whose revocation the log does not record. It has to note their
+    /// SAs now, because after a failover it could not distinguish them from later logins.
     fn has_work(&self, is_owner: bool) -> bool {
         match is_owner {
             true => self.pass.is_some() || !self.to_close.is_empty() || !self.suspects.is_empty(),
@@ -116,8 +116,8 @@ impl Sweep {
 }
 
 impl Keeper {
-    /// Starts a sweep for forbidden SAs, for example because the previous owner may not have
-    /// finished its own.
+    /// Starts a search for SAs that the configuration forbids, for example because the previous
+    /// owner may not have finished its own.
     pub(crate) fn begin_sweep(&mut self) {
         if mutated(Mutation::TakeoverUnreviewed) {
             self.sweep = Sweep::default();
@@ -132,9 +132,10 @@ impl Keeper {
         self.sweep.suspects.remove(&spi);
     }
 
-    /// Returns the settings that revisions up to `generation` changed without sparing users, where
-    /// the log records no withdrawals: below [`level::SAFE_OPERATIONS`]. Only revisions that this
-    /// member saw coming count. Users may have logged in again since those that it missed.
+    /// Returns the names of the settings that revisions up to `generation` changed without keeping
+    /// users connected, where the log records no revoked logins: below [`level::SAFE_OPERATIONS`].
+    /// Only revisions that this member saw before they took effect count, because users may have
+    /// logged in again since the others.
     fn untracked_changes(&mut self, cx: &Context, generation: u64) -> BTreeSet<String> {
         let later = self.watched.split_off(&generation.saturating_add(1));
         let watched = std::mem::replace(&mut self.watched, later);
@@ -147,8 +148,9 @@ impl Keeper {
         untracked.flat_map(|it| it.undo.keys()).cloned().collect()
     }
 
-    /// Gives each new IKE SA among `changes` the revision under which its peer logs in. An IKE SA
-    /// that a rekey made inherits the revision of its predecessor, which the same exchange records.
+    /// Gives each new IKE SA among `changes` the configuration revision under which its peer logs
+    /// in. An IKE SA that a rekey made inherits the revision of its predecessor, which the same
+    /// exchange records.
     pub(crate) fn note_logins(&self, cx: &Context, changes: &mut [StateChange]) {
         if cx.level() < level::SAFE_OPERATIONS {
             return;
@@ -172,8 +174,9 @@ impl Keeper {
         }
     }
 
-    /// Checks an IKE SA that this owner has just recorded. A rekey, or a login in progress during a
-    /// change, can give a revoked peer an SA with an SPI that the sweep has already passed.
+    /// Checks whether the configuration allows an IKE SA that this owner has just recorded. A
+    /// rekey, or a login in progress during a configuration change, can give a revoked peer an SA
+    /// with an SPI that the search for forbidden SAs has already passed.
     pub(crate) fn check_login(&mut self, cx: &Context, ike: &Ike, spi: IkeSpi) {
         let state = cx.replica.state();
         let Some(record) = state.ike_sa(spi) else { return };
@@ -287,8 +290,8 @@ impl Member {
     }
 }
 
-/// Closes the SAs that the configuration was found to forbid. Every withdrawal passes through here,
-/// so that one mutation covers all of them.
+/// Closes the SAs that the configuration was found to forbid. Every revocation of access passes
+/// through here, so that one deliberately injected bug (a mutation) tests all of them.
 fn enforce(ike: &mut Ike, now: Nanos, spi: holdfast_ike::IkeSpi, verdict: Verdict) {
     match verdict {
         Verdict::Ends if mutated(Mutation::WithdrawalOnlyAsks) => drop(ike.delete_ike(now, spi)),

@@ -12,7 +12,7 @@ use holdfast_cluster::limits::SettingsLimits;
 use holdfast_cluster::{ChangeMetadata, SettingEdit, SettingMap, Settings, SettingsCommand, level};
 use std::sync::Arc;
 
-/// A requested change as edits of one revision.
+/// An operator's configuration change, converted into edits of one specific revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedChange {
     /// The revision to which the edits apply.
@@ -27,16 +27,17 @@ pub struct PreparedChange {
 /// The edits of a configuration change, and their result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Edited {
-    /// The edits in the order in which they are proposed.
+    /// The edits of the configuration, in the order in which they are proposed to the Raft log.
     pub(super) edits: Arc<Vec<SettingEdit>>,
     pub(super) result: SettingMap,
-    /// The changes as a preview lists them.
+    /// The configuration changes as a preview lists them for the operator.
     pub(super) changes: Vec<SettingChange>,
 }
 
 impl SettingsRequest {
-    /// Computes the edits of a request that may be large, so that the member does not have to. The
-    /// member refuses the result if `settings` are no longer in force.
+    /// Computes in advance the edits of a configuration request that may be large, so that the
+    /// controller thread does not have to. The member refuses the result if `settings` are no
+    /// longer the active configuration.
     #[must_use]
     pub fn prepared(self, settings: &Settings) -> Self {
         if matches!(&self.change, RequestedSettings::Some(it) if it.len() <= limits::SETTINGS_INLINE_MAX)
@@ -72,7 +73,8 @@ impl PreparedChange {
 }
 
 impl Edited {
-    /// Returns the edits that make a member's local file the first revision.
+    /// Returns the edits that make a member's local file the first revision of the cluster-wide
+    /// configuration.
     pub(super) fn of_file(file: &SettingMap) -> Result<Self, Failure> {
         let empty = Settings::default();
         Self::of(&empty.diff_to(file), "", &empty)
@@ -92,7 +94,8 @@ impl Edited {
         Ok(Self { edits: Arc::new(ordered), result, changes })
     }
 
-    /// Checks the result against the limits of a cluster at `level`.
+    /// Checks the edited configuration against the size limits of a cluster at feature level
+    /// `level`.
     pub(super) fn check_size(&self, level: u32) -> Result<(), Failure> {
         let excess = |level| SettingsLimits::at(level).excess(self.edits.len(), &self.result);
         if let Some(excess) = excess(level::LEVEL) {
@@ -120,7 +123,8 @@ pub(super) struct Parts {
     pub(super) generation: u64,
     pub(super) edits: Arc<Vec<SettingEdit>>,
     pub(super) metadata: ChangeMetadata,
-    /// The number of edits in the parts that have been taken.
+    /// The number of configuration edits that have already been handed out to be proposed or
+    /// forwarded.
     pub(super) taken: usize,
 }
 
@@ -133,7 +137,8 @@ impl Parts {
         Self { generation, edits, metadata, taken: 0 }
     }
 
-    /// Returns the next part, which fits into one log entry and is applied in about a millisecond.
+    /// Returns the next batch of configuration edits, which fits into one log entry and is applied
+    /// in about a millisecond.
     pub(super) fn take(&mut self, level: u32) -> SettingsCommand {
         // An owner of an earlier release accepts only a few parts.
         let most = if level >= level::SERVICES { limits::SETTINGS_PART_EDITS } else { usize::MAX };
@@ -151,7 +156,8 @@ impl Parts {
         SettingsCommand::Propose { generation, edits, is_last: self.is_done(), metadata }
     }
 
-    /// Returns whether all edits have been taken.
+    /// Returns whether all edits of the configuration change have been handed out to be proposed or
+    /// forwarded.
     pub(super) fn is_done(&self) -> bool {
         self.taken >= self.edits.len()
     }

@@ -32,7 +32,7 @@ pub struct Lookups {
     pub(super) connections: Vec<Connection>,
     pub(super) users: BTreeMap<String, PasswordHash>,
     pub(super) index: Index,
-    /// The positions of the connections that traffic starts.
+    /// The indices of the on-demand connections, which matching traffic initiates.
     on_demand: Vec<usize>,
     /// The parts of the workers' tables that depend on the connections.
     pub(crate) tables: ConnectionTables,
@@ -43,7 +43,7 @@ pub struct Lookups {
 }
 
 impl Lookups {
-    /// Derives the tables for a member with this number of workers.
+    /// Derives the lookup tables of a configuration, for a member with this number of workers.
     pub(crate) fn of(
         connections: &[Connection],
         users: &BTreeMap<String, PasswordHash>,
@@ -81,7 +81,7 @@ impl Lookups {
         self.index.find(&self.connections, name)
     }
 
-    /// Returns the connections that traffic starts.
+    /// Returns the on-demand connections, which matching traffic initiates.
     pub(crate) fn on_demand(&self) -> impl Iterator<Item = &Connection> {
         self.on_demand.iter().filter_map(|place| self.connections.get(*place))
     }
@@ -109,14 +109,15 @@ pub struct Basis {
     nat_traversal_port: u16,
 }
 
-/// A configuration that a member can use or preview without work that grows with its size.
+/// A parsed configuration with its derived tables precomputed, so that a member can apply or
+/// preview it in a time that does not grow with its size.
 #[derive(Debug)]
 pub struct PreparedConfig {
     /// The parsed configuration.
     pub shared: SharedConfig,
-    /// The parts for [`ReadingPurpose::Plan`].
+    /// The precomputed data for previewing the configuration ([`ReadingPurpose::Plan`]).
     pub(super) preview: Option<Preview>,
-    /// The parts for [`ReadingPurpose::InForce`].
+    /// The precomputed data for applying the configuration ([`ReadingPurpose::InForce`]).
     pub(super) parts: Option<Parts>,
 }
 
@@ -128,7 +129,8 @@ pub(super) struct Preview {
     pub(super) withdrawn: Withdrawn,
 }
 
-/// The replacements for the parts of a member that depend on its connections and users.
+/// The data derived from a new configuration's connections and users, which replaces a member's
+/// current data when the configuration is applied.
 #[derive(Debug)]
 pub(super) struct Parts {
     /// The cluster feature level to which `connections` are restricted.
@@ -141,7 +143,8 @@ pub(super) struct Parts {
 }
 
 impl Basis {
-    /// Returns the basis of a member, or `None` for a witness.
+    /// Returns the facts about a member that another thread needs to prepare a configuration for
+    /// it, or `None` for a witness.
     pub(crate) fn of(cx: &Context) -> Option<Box<Self>> {
         let traffic = cx.config.traffic.as_ref()?;
         Some(Box::new(Self {

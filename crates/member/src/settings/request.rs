@@ -61,7 +61,8 @@ pub enum RequestedSettings {
     Some(Vec<(String, Option<SecretBytes>)>),
     /// Return to an earlier revision of the configuration.
     BackTo(u64),
-    /// One of the other changes, as [`SettingsRequest::prepared`] has computed it.
+    /// A replacement, edit or rollback of the configuration that [`SettingsRequest::prepared`] has
+    /// already converted into edits.
     Prepared(Box<PreparedChange>),
 }
 

@@ -9,7 +9,8 @@ use holdfast_eap::Offer;
 use holdfast_ike::{Connection, Identity, RemoteAuth, Verdict, user_of};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Connection names that can be compared in the time of one step of [`limits::SWEEP_STEPS`].
+/// The number of connection names that can be compared in one work unit of the search for SAs that
+/// the configuration forbids; see [`limits::SWEEP_STEPS`].
 const NAMES_PER_STEP: usize = 32;
 
 /// The permissions that a configuration change takes away, apart from whole connections.
@@ -17,7 +18,8 @@ const NAMES_PER_STEP: usize = 32;
 pub(super) struct Withdrawn {
     /// The names of the connections whose traffic selectors the configuration change modifies.
     pub(super) selectors: BTreeSet<String>,
-    /// Users who lose every login, whatever the log says about them.
+    /// The users whose sessions all end with the configuration change, even if the log records no
+    /// revocation for them.
     pub(super) users: BTreeSet<String>,
 }
 
@@ -88,7 +90,7 @@ impl Budget {
     }
 }
 
-/// A configuration, with the replicated SAs that are judged by it.
+/// A configuration, together with the replicated SAs that are checked against it.
 pub(super) struct Rules<'a> {
     pub(super) state: &'a State,
     pub(super) connections: &'a [Connection],
@@ -97,9 +99,9 @@ pub(super) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Returns the verdict on a recorded IKE SA. The log says whether a local user's login was
-    /// withdrawn, and `judge` decides everything else. It is passed whether the selectors of the
-    /// connection have just changed.
+    /// Returns whether the configuration lets a replicated IKE SA stay. The log says whether a
+    /// local user's login was revoked, and `judge` decides everything else. `judge` is passed
+    /// whether the connection's traffic selectors have just changed.
     pub(super) fn verdict(
         &self,
         ike: IkeSpi,
@@ -119,14 +121,15 @@ impl Rules<'_> {
 }
 
 /// Returns whether peers of a connection may have logged in by password. That is assumed of a
-/// connection that is gone, because renaming a connection must not save a withdrawn user.
+/// connection that is gone, because renaming a connection must not keep a revoked user connected.
 pub(super) fn takes_passwords(connection: Option<&Connection>) -> bool {
     connection.is_none_or(|it| {
         matches!(it.remote_auth, RemoteAuth::Eap(Offer::Passwords | Offer::PasswordsOrRelay))
     })
 }
 
-/// Returns whether the peer of a record is among `users`, or the log has withdrawn its login.
+/// Returns whether the user of an IKE SA record is among `users`, or the log records that this
+/// login was revoked.
 pub(super) fn is_withdrawn_user(
     state: &State,
     record: &IkeRecord,

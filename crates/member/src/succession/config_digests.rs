@@ -28,7 +28,8 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// The encoded size of an entry's digest and of the framing around its name.
+/// The bytes that one connection or target takes in an encoded list of configuration digests, in
+/// addition to its name.
 const ENTRY_FRAME_BYTES: usize = 16;
 
 /// A configuration section that must be the same on all members. The discriminant is its wire
@@ -110,8 +111,8 @@ pub(crate) struct ConfigDigests {
 pub(crate) struct ConfigComparison {
     own: ConfigDigests,
     others: BTreeMap<MemberId, ConfigDigests>,
-    /// The result for each other member. It is kept because comparing long lists takes
-    /// milliseconds, and every status needs it.
+    /// The result of comparing each other member's configuration with this member's. It is cached
+    /// because comparing long lists takes milliseconds, and every status needs it.
     compared: BTreeMap<MemberId, Compared>,
     /// The time at which each member was last sent this member's connection and target digests.
     entries_sent_at: BTreeMap<MemberId, Nanos>,
@@ -225,8 +226,8 @@ impl ConfigComparison {
     }
 }
 
-/// Returns the function that digests a part of a section. `seeds` are the Maglev seed and the flow
-/// seed.
+/// Returns a function that computes a keyed digest of a part of a configuration section. `seeds`
+/// are the Maglev seed and the flow seed.
 fn digester(seeds: [u64; 2]) -> impl Fn(Section, &dyn Debug, &[&SecretBytes]) -> u64 {
     let secret = seeds.map(u64::to_be_bytes).concat();
     let key = PrfAlgorithm::HmacSha256.prf(&secret, &[b"holdfast configuration"]);
@@ -262,7 +263,8 @@ pub fn connection_digests(
     connections.iter().map(connection).collect()
 }
 
-/// The digests that depend on every connection or every user. A clone shares its contents.
+/// The configuration digests that cover all connections or all users, by which members compare
+/// their configurations. A clone shares its contents.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerDigests {
     connections: Arc<Entries>,

@@ -64,9 +64,11 @@ enum Phase {
 /// The reason why a switchover cannot continue. The variant says how the old owner recovers.
 #[derive(Debug)]
 pub(crate) enum Abort {
-    /// No sequence numbers are settled yet, so the workers resume in the same ownership.
+    /// The switchover fails before the SAs' final sequence numbers are recorded, so the workers
+    /// resume in the same ownership epoch.
     Resume(String),
-    /// This term's sequence numbers may be settled, so this member takes ownership in a new term.
+    /// The switchover fails after the SAs' final sequence numbers may have been recorded, so this
+    /// member takes ownership again in a new Raft term.
     Reclaim(String),
     /// The switchover fails without any recovery: the workers and the Raft leadership stay as they
     /// are.
@@ -99,7 +101,7 @@ impl Handover {
     }
 
     /// Returns whether the SAs' final sequence numbers for the switchover are recorded or about to
-    /// be. No more grants are requested then.
+    /// be. No more sequence numbers are requested then.
     pub(crate) fn is_settling(&self) -> bool {
         !matches!(self.phase, Phase::Draining | Phase::Raising { .. } | Phase::Offered)
     }
@@ -569,8 +571,9 @@ fn all_can_read_a_settlement(cx: &Context) -> bool {
     levels.into_iter().all(|(_, supported)| supported >= level::SETTLEMENT)
 }
 
-/// Moves the horizons of busy SAs so far ahead that the successor accepts what arrives until its
-/// own grants are committed. Returns the entry, if one was proposed.
+/// Raises the inbound sequence number limits (horizons) of busy SAs before a switchover, so far
+/// that the successor can accept what arrives until it has raised them itself. Returns the log
+/// entry, if one was proposed.
 fn move_horizons_ahead(cx: &mut Context, sas: &Sas, now: Nanos) -> Option<ProposalId> {
     let owner = cx.ownership.owner()?;
     let state = cx.replica.state();

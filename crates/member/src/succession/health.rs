@@ -84,11 +84,11 @@ pub(crate) struct Health {
     schedule: Schedule,
     writes: Lag,
     leading: Leading,
-    /// Reviews in a row in which every target failed its check here and one passed at another
-    /// member.
+    /// The number of consecutive health evaluations in which every target failed its check on this
+    /// member while one passed on another member.
     checks_differ: u32,
-    /// The fault for which this member stepped down as the leader, and the number of reviews for
-    /// which it stays reported.
+    /// The fault for which this member stepped down as the leader, and the number of periodic
+    /// health evaluations for which it stays reported.
     stepped_down: Option<(Fault, u32)>,
     /// This member's present health faults, and when each was found.
     found: BTreeMap<Fault, Nanos>,
@@ -144,8 +144,8 @@ impl Health {
         self.reach_mut(side).note_overload(now);
     }
 
-    /// Records the groups of paths on which another member has seen this member's health probes
-    /// answered, possibly before this process started.
+    /// Records which kinds of this member's health probes (any, to hosts, full-size) another member
+    /// has seen answered, possibly before this process started.
     pub(super) fn note_worked_before(&mut self, scopes: [[bool; 3]; 2]) {
         self.reach
             .iter_mut()
@@ -158,7 +158,8 @@ impl Health {
         self.up.get(side.index()).copied().unwrap_or(false)
     }
 
-    /// Returns whether a lost health probe would show anything that is not known already.
+    /// Returns whether health probes on a network are meaningful: the port has a link and no worker
+    /// is stalled.
     fn can_probe(&self, side: Side) -> bool {
         self.is_up(side) && self.stalled.is_empty()
     }
@@ -191,12 +192,13 @@ impl Health {
         self.reach(side).hosts_never_answered()
     }
 
-    /// Returns whether a port has sent enough probes to say that nothing answers it.
+    /// Returns whether a port has sent enough health probes to conclude that nothing answers it.
     pub(super) fn was_never_answered(&self, side: Side) -> bool {
         self.reach(side).was_never_answered()
     }
 
-    /// Returns whether a port that used to work has yet to show that it still does.
+    /// Returns whether a port that worked before this process started still awaits the outcome of
+    /// its first health probes.
     pub(super) fn is_being_verified(&self) -> bool {
         self.reach.iter().any(Reach::is_being_verified)
     }
@@ -229,8 +231,8 @@ impl Health {
             .or_else(|| self.stalled.first().copied().map(HandoverCause::WorkerStalled))
     }
 
-    /// Returns the fault of replication that this leader would have, if the other members are not
-    /// its cause.
+    /// Returns the disk, lease or commit fault that this leader would be blamed for, unless the
+    /// other members turn out to be the cause.
     pub(super) fn replication_trouble(&self) -> Option<Fault> {
         let Leading { commits, lapses, .. } = &self.leading;
         if self.writes.is_slow() {
@@ -419,9 +421,9 @@ impl Succession {
         self.health.update_faults(&mut cx.out, &self.others, now);
     }
 
-    /// Decides whether this member still warms up because a target has no check result yet. Such a
-    /// target counts as healthy, so this member would send connections to a target that the owner
-    /// knows to be down.
+    /// Decides whether this member is not yet ready to take over because a target has no health
+    /// check result yet. Such a target counts as healthy, so this member would send connections to
+    /// a target that the owner knows to be down.
     pub(super) fn review_first_checks(&mut self, cx: &Context, targets: &Targets, now: Nanos) {
         let Self { health, others, first_checks_until, .. } = self;
         let has_no_result = |target: &TargetConfig| {

@@ -79,14 +79,14 @@ pub(crate) enum MemberMessage {
     },
     /// A RADIUS server's Disconnect-Request, forwarded to the owner from feature level 17.
     Disconnect {
-        /// The sender's number for the request.
+        /// The sender's number for the forwarded RADIUS Disconnect-Request.
         ticket: u64,
         /// The sessions to close.
         filter: SessionFilter,
     },
     /// The owner's answer to a forwarded Disconnect-Request, sent once the close is committed.
     DisconnectAnswer {
-        /// The number of the request.
+        /// The number of the forwarded RADIUS Disconnect-Request that is answered.
         ticket: u64,
         /// Whether any session matched the request.
         has_match: bool,
@@ -153,7 +153,7 @@ pub(crate) struct StatusExtension {
     pub(crate) health: Option<Box<HealthReport>>,
     /// The ID of the sender's list of flow-to-target assignments; 0 for none.
     pub(crate) placements: u64,
-    /// The sender's verdict on the proposed configuration.
+    /// The sender's report on whether it can use the proposed configuration.
     pub(crate) verdict: Verdict,
     /// The number of Child SAs that the sender has yet to prepare for a failover.
     pub(crate) unready_sas: u64,
@@ -186,8 +186,9 @@ pub struct Fitness {
     pub addresses_differ: bool,
     /// The faults that the member has detected in itself.
     pub faults: Faults,
-    /// For outside and inside, whether one of the member's probes has been answered on that
-    /// network. An unverified member is fit, but a verified member is preferred to it.
+    /// For outside and inside, whether one of the member's health probes has been answered on that
+    /// network. A member without an answer may still become the owner, but one with an answer is
+    /// preferred.
     pub verified: [bool; 2],
     /// For outside and inside, whether the gateways or targets have never answered the member's
     /// probes. Losing them would then go unnoticed.

@@ -41,8 +41,8 @@ pub struct OwnerAnnouncement {
     pub inside: Ipv4Addr,
     /// The current MAC address of the inside address.
     pub inside_mac: MacAddr,
-    /// The key that authenticates marked packets to this target in this epoch; `None` if packets
-    /// are not marked.
+    /// The key that authenticates GUE packets to this target in this epoch; `None` if the target
+    /// gets unencapsulated packets.
     pub key: Option<MarkKey>,
 }
 
@@ -187,8 +187,8 @@ pub(crate) struct TargetStatus {
     pub(crate) state: NoticeState,
     pub(crate) report: Option<TargetReport>,
     pub(crate) refused: u64,
-    /// Whether the announcement has timed out, for a target that is connected or uses marked
-    /// delivery.
+    /// Whether the target has failed to acknowledge the owner announcement in time. This applies
+    /// only if its agent is connected or it gets GUE packets.
     pub(crate) overdue: bool,
     /// The result of this member's health check of the target, if there is one.
     pub(crate) serves: Option<bool>,
@@ -390,9 +390,9 @@ impl Entry {
         self.serves != Some(false) && self.report.is_none_or(|(_, report)| report.healthy)
     }
 
-    /// Returns the target's current standing. A failover alone must not change it immediately, or
-    /// the new owner would place flows differently from the old owner while its announcements are
-    /// in flight.
+    /// Returns the target's current eligibility and weight for new flows. A failover alone must not
+    /// change them immediately, or the new owner would assign flows differently from the old owner
+    /// while its announcements are in flight.
     fn judge(&self, now: Nanos) -> Eligibility {
         let report = self.report.map(|(_, report)| report);
         let acknowledged = match self.notice {

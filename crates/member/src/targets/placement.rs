@@ -73,8 +73,8 @@ struct Scan {
     /// The deadline for the worker's answer to a flow table scan.
     until: Nanos,
     elsewhere: Vec<(Flow, u64)>,
-    /// Closed and half-open connections and single datagrams, which are listed only if room is
-    /// left.
+    /// The closed and half-open connections and single datagrams that a flow table scan found.
+    /// Their flow-to-target assignments are replicated only if room is left.
     short_lived: Vec<(Flow, u64)>,
     /// The number of flows that did not fit into the replicated list of flow-to-target assignments.
     left_out: u64,
@@ -143,8 +143,8 @@ impl Placements {
         self.list.number
     }
 
-    /// Returns the target weights and flow placements for a member that becomes the owner, and
-    /// schedules its first scan.
+    /// Returns the target weights and flow-to-target assignments for a member that becomes the
+    /// owner, and schedules its first scan of the flow tables.
     pub(crate) fn inherit(&mut self, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
         (self.scan, self.fetch) = (None, None);
         self.first_scan = now.plus_ms(limits::FIRST_FLOW_SCAN_MS);
@@ -190,8 +190,8 @@ impl Scan {
     }
 }
 
-/// Returns whether a flow stays with a target that the table does not name for it. A flow that must
-/// leave its target is not listed, or a successor would send it back there.
+/// Returns whether a flow stays with a different target than a new flow would get. A flow that must
+/// leave its target is not replicated, or a successor would send it back there.
 fn stays_elsewhere(tables: &TablesKeeper, config: &MemberConfig, flow: &Flow, target: u64) -> bool {
     tables.backend_of_new_flow(config, flow) != Some(target)
         && tables.balancer.keeps(TargetId(target)).includes(flow.protocol())

@@ -66,8 +66,8 @@ struct Grace {
     unhealthy_until: Option<Nanos>,
 }
 
-/// The outcome of the last review of which targets keep their flows. Standbys review too, so that a
-/// successor knows how long a service has been down.
+/// The latest decision on which targets keep their existing flows. Standbys compute it too, so that
+/// a successor knows how long a service has been down.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     grace: BTreeMap<TargetId, Grace>,
@@ -75,13 +75,13 @@ pub(crate) struct Retention {
     vacated: BTreeMap<TargetId, VacateCause>,
     /// A counter that increases whenever the set of targets that flows must leave changes.
     version: u64,
-    /// Whether any target was healthy and eligible for new flows at the last review.
+    /// Whether any target was healthy and eligible for new flows at the last evaluation.
     any_served: bool,
     fails_open: bool,
     due: Option<Nanos>,
 }
 
-/// The changes that one review has found, for the log.
+/// The changes to log after re-evaluating which targets keep their existing flows.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// Whether the service now fails open, if that has changed.
@@ -97,8 +97,8 @@ impl Retention {
         self.grace.values_mut().for_each(|grace| grace.silent_until = None);
     }
 
-    /// Applies to all targets the rules for when flows must leave. No grace period that begins now
-    /// ends before `trusted_until`.
+    /// Decides for every target whether its existing flows must move to other targets. No grace
+    /// period that begins now ends before `trusted_until`.
     pub(crate) fn review(
         &mut self,
         now: Nanos,
@@ -152,7 +152,7 @@ impl Retention {
         changes
     }
 
-    /// Returns the flows that stay with a target.
+    /// Returns which existing flows stay with a target: all, only TCP, or none.
     pub(crate) fn keeps(&self, target: TargetId) -> Keeps {
         match self.vacated.get(&target) {
             None => Keeps::All,

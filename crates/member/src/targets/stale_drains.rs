@@ -9,8 +9,8 @@ use holdfast_cluster::{Command, TargetId};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 
-/// The drains of backends that the configuration no longer has. Every member keeps this list, so
-/// that a successor finishes the work.
+/// The backends that were removed from the configuration but are still marked as draining. Every
+/// member keeps this list, so that a successor finishes clearing the marks.
 #[derive(Debug, Default)]
 pub(super) struct StaleDrains {
     backends: BTreeSet<TargetId>,

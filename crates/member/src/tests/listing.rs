@@ -17,7 +17,8 @@ fn answer(member: &mut Member, request: OperatorRequest) -> OperatorReply {
     replies.last().expect("an answer")
 }
 
-/// Returns the page in a reply with one record for each SA, that is, without the relations.
+/// Returns the page of replicated SA records in a reply, without the records that only link a Child
+/// SA to its IKE SA.
 fn sa_records(reply: OperatorReply) -> StoreList {
     let OperatorReply::StoreList { mut list, .. } = reply else { panic!("{reply:?}") };
     list.records.retain(|record| record.kind() != RecordKind::Relation);

@@ -223,8 +223,8 @@ fn worker_that_holds_a_frame_for_an_unknown_spi_is_notified_that_no_sa_exists() 
     assert!(issued.iter().any(|c| matches!(c, WorkerCommand::NoSuchSa(spi) if *spi == nothing)));
 }
 
-/// Reports that a worker holds a frame for the missing SA `id`, and returns the resulting worker
-/// commands.
+/// Reports that a worker buffers a frame for the SA `id`, which is not loaded yet, and returns the
+/// resulting worker commands.
 fn ask(member: &mut Member, now: Nanos, id: Spi) -> Vec<WorkerCommand> {
     let event = WorkerEvent::Missing { id };
     member.handle(now, Input::Worker { worker: 1, event });
@@ -320,8 +320,8 @@ impl LogSize {
     }
 }
 
-/// Processes all outputs as the disk and the workers would, and removes each granted SA from
-/// `asked`.
+/// Processes a member's outputs as the disk and the workers would, and removes from `asked` each SA
+/// that receives sequence numbers.
 fn serve(member: &mut Member, now: Nanos, log: &mut LogSize, asked: &mut BTreeSet<Spi>) {
     loop {
         let mut persisted = None;
@@ -435,12 +435,14 @@ fn unrestorable_replicated_ike_sas_are_kept_for_a_while_with_a_reason_and_then_d
     );
 }
 
-/// The Raft log entries that a single member has proposed to adopt an earlier owner's SA records.
+/// The Raft log entries that a single member has proposed to take over an earlier owner's SA
+/// records.
 struct Proposed {
-    /// The time and the number of SA records of each log entry that adopts records.
+    /// The time and the number of SA records of each log entry that transfers records to the new
+    /// owner.
     carried: Vec<(Nanos, usize)>,
-    /// The number of log entries that have adopted SA records since the last request for sequence
-    /// numbers.
+    /// The number of log entries that have transferred SA records to the new owner since the last
+    /// request for sequence numbers.
     since: usize,
 }
 
@@ -457,8 +459,9 @@ impl Proposed {
     }
 }
 
-/// While 100000 records are adopted, other entries are committed in between. A grant waits for at
-/// most one adoption entry, and adoption pauses between its entries.
+/// Checks that other log entries are committed while a new owner takes over the records of 100,000
+/// SAs. A request for sequence numbers waits for at most one batch of records, and there are pauses
+/// between the batches.
 #[test]
 fn taking_over_replicated_sas_after_failover_does_not_delay_sequence_number_reservations() {
     const MANY: u32 = 100_000;

@@ -80,8 +80,8 @@ impl Owner {
         owner
     }
 
-    /// Plays the disk and the targets until the member has no more outputs, and returns its reply
-    /// to an operator.
+    /// Simulates the disk and the targets until the member has no more outputs, and returns its
+    /// reply to an operator.
     fn settle(&mut self) -> Option<OperatorReply> {
         let mut answer = None;
         while let Some(output) = self.member.poll_output() {

@@ -25,7 +25,8 @@ fn entries(kind: &str, count: u64, text: &str) -> SettingMap {
     (0..count).map(entry).collect()
 }
 
-/// Parses settings whose text is a key or a password. Every connection has a peer address.
+/// Builds a test configuration from simplified settings, in which a connection's text is just its
+/// pre-shared key. Every connection has a peer address.
 fn parse(settings: &SettingMap) -> SharedConfig {
     let connection = |(name, setting): (&String, &Setting)| Connection {
         remote_addresses: vec!["203.0.113.9".parse().unwrap()],
@@ -42,7 +43,8 @@ fn parse(settings: &SettingMap) -> SharedConfig {
 }
 
 impl Shell {
-    /// Starts a member, and waits until its file is the first revision.
+    /// Starts a member, and waits until its local file has become the first revision of the
+    /// cluster-wide configuration.
     fn new(connections: u64, users: u64) -> Self {
         let mut file_settings = entries("connection", connections, "key");
         file_settings.extend(
@@ -96,7 +98,8 @@ impl Shell {
         self.run_until(|shell| shell.now >= settled);
     }
 
-    /// Makes a change, and returns the cost of the longest turn until a second afterwards.
+    /// Changes the configuration, and returns the most allocations and deallocations that one input
+    /// cost the member until a second afterwards.
     fn change(&mut self, change: RequestedSettings) -> u64 {
         let settings = self.member.state().settings();
         let revision = settings.generation() + 1;

@@ -19,8 +19,9 @@ const ECDSA_SHA384: &str = "300a06082a8648ce3d040303";
 const ECDSA_SHA512: &str = "300a06082a8648ce3d040304";
 const ED25519: &str = "300506032b6570";
 
-/// Checks every signature in a test set, and asserts that the set has both valid and invalid
-/// signatures. `identifier` is empty for the older methods.
+/// Verifies every signature in a Wycheproof test set, and asserts that the set has both valid and
+/// invalid signatures. `identifier` is the AlgorithmIdentifier in hex, or empty for IKE
+/// authentication methods that predate RFC 7427.
 macro_rules! check {
     ($kind:ident, $name:ident, $method:expr, $identifier:expr) => {{
         let set = wycheproof::$kind::TestSet::load(wycheproof::$kind::TestName::$name).unwrap();

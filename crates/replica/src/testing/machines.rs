@@ -111,8 +111,8 @@ impl Network {
         self.start_at(id, now);
     }
 
-    /// Starts a member with `local` as its start time. A time far enough in the past skips the boot
-    /// quarantine.
+    /// Starts a simulated member with `local` as its start time. A time far enough in the past
+    /// skips the delay after startup in which a member does not vote.
     pub fn start_at(&mut self, id: MemberId, local: Nanos) {
         let mut seed = [0; 32];
         seed.iter_mut().for_each(|byte| *byte = self.prng.next_u64() as u8);

@@ -5,9 +5,9 @@ use super::{others, settled};
 use crate::testing::Conditions;
 use holdfast_cluster::{Command, MemberCommand, ProcessIdentity};
 
-/// Registers a duplicate of a follower `times` times, each time between two messages from the
-/// follower itself. `above` selects whether the duplicate has the higher process number. Returns
-/// whether the follower halted.
+/// Records a second daemon under a follower's member ID in the Raft log `times` times, alternating
+/// with the follower itself. `above` selects whether the duplicate has the higher random process
+/// number. Returns whether the follower halted.
 fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
     let (mut network, owner) = settled(seed, Conditions::default());
     let member = others(&network, owner)[0];

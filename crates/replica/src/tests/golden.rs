@@ -95,7 +95,8 @@ fn transport_over_ipv6() -> ChildSaParameters {
     }
 }
 
-/// Checks the part of the replicated state that is the same in `5a55c69/` and `afe1ae7/`.
+/// Checks the part of the replicated state that is the same in the test data directories `5a55c69/`
+/// and `afe1ae7/`, which those older commits wrote.
 fn assert_common_content(state: &State) {
     let owner = state.owner().unwrap();
     assert_eq!((owner.member, owner.incarnation), (TWO, Incarnation(1)));
@@ -200,7 +201,8 @@ fn data_directories_of_feature_levels_7_to_12_are_read_in_full() {
     }
 }
 
-/// Checks the SAs from before the takeover, which retired their keys where the level allowed it.
+/// Checks the SAs that an older release's log holds from before a failover. If the feature level
+/// `level` supports it, the failover must have marked their keys as no longer usable.
 fn assert_takeover_at(level: u32, state: &State) {
     let retired = level >= level::CONTINUITY;
     assert_eq!(state.owner().unwrap().member, TWO, "level {level}");
@@ -216,7 +218,8 @@ fn assert_takeover_at(level: u32, state: &State) {
     }
 }
 
-/// Checks the SAs from after the takeover, whose peer then moved to another address and port.
+/// Checks the SAs that an older release's log holds from after a failover, and whose peer then
+/// moved to another address and port.
 fn assert_redirected_sa_at(level: u32, state: &State) {
     let ike = state.ike_sa(IkeSpi(0xb)).unwrap();
     let expected = (&b"IKE SA b"[..], false);
@@ -233,8 +236,9 @@ fn assert_redirected_sa_at(level: u32, state: &State) {
     assert_eq!((child.inbound_bytes, child.outbound_bytes), (50_000, 700_000), "level {level}");
 }
 
-/// Checks the settings after four changes. The first was confirmed, the second was reverted and
-/// the third was withdrawn. The fourth was proposed in two parts and is not active yet.
+/// Checks the cluster configuration in an older release's log after four changes. The first was
+/// confirmed, the second was reverted and the third was withdrawn. The fourth was proposed in two
+/// log entries and is not active yet.
 fn assert_settings_at(level: u32, state: &State) {
     let settings = state.settings();
     let all = [
@@ -296,7 +300,7 @@ fn data_directory_of_feature_level_13_is_read_in_full() {
     }
 }
 
-/// Returns the name, rank and text of each setting.
+/// Returns one line for each configuration entry, with its name, list position and text.
 fn lines(settings: &SettingMap) -> Vec<String> {
     let lines = settings.iter().map(|(name, setting)| {
         let text = String::from_utf8_lossy(setting.text().as_bytes());

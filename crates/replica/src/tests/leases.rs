@@ -120,9 +120,9 @@ fn repair(network: &mut Network) {
     }
 }
 
-/// Partitions the leader from one follower, and restarts the other follower during the lease. The
-/// restarted follower has forgotten its promise when the first follower requests its vote. Returns
-/// the number of lease overlaps.
+/// Partitions the Raft leader from one follower, and restarts the other follower during the
+/// leader's lease, so that it forgets its promise not to vote just as the first follower requests
+/// votes. Returns how often two members held a lease at once.
 fn restart_inside_a_lease(seed: u64, quarantine: bool) -> u64 {
     let (mut network, owner) = settled(seed, Conditions::default());
     network.forgive_lease_overlaps();

@@ -17,12 +17,13 @@ use holdfast_packet::testing::Prng;
 const LOGINS: [Login; 5] =
     [Login::Key, Login::Certificate, Login::Password, Login::Password, Login::Key];
 
-/// The time in which one owner must cut a peer off. It covers a pause between access reviews, a
-/// commit and new tables for the workers.
+/// The time within which an owner must block a peer whose access was revoked. It covers the pause
+/// between two checks of the SAs against the configuration, a Raft commit, and updating the
+/// workers.
 const CUT_OFF_MS: u64 = 25;
 
-/// The pause between two packets of a peer, and between two packets of a target to a withdrawn
-/// peer.
+/// The interval between a simulated peer's packets, and between a target's packets to a peer whose
+/// access was revoked.
 const INTERVAL_US: u64 = 4_000;
 
 /// The time in which a disturbed cluster gets an owner again and that owner must have cut off the
@@ -33,8 +34,8 @@ const PHASE_MS: u64 = 150;
 /// effect.
 const REPEAT_MS: u64 = 60;
 
-/// The configuration revision that the simulated access change creates. The members' files are the
-/// first.
+/// The configuration revision that the simulated change of peers' access creates. Revision 1 comes
+/// from the members' configuration files.
 const REVISION: u64 = 2;
 
 /// A simulator scenario in which a configuration change affects peers' access, with the events
@@ -69,7 +70,8 @@ enum Disturbance {
     RestartAll { power_loss: bool },
 }
 
-/// An exchange with which a revoked peer may get a new SA that the access review misses.
+/// An IKE exchange with which a peer whose access is being revoked may get a new SA that the owner
+/// overlooks when it closes the peer's SAs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Evasion {
     LogInAgain,
@@ -85,7 +87,8 @@ enum Step {
 }
 
 impl Change {
-    /// Returns the name of the setting, its new text, and the peers that lose their access.
+    /// Returns the name of the configuration entry that this change edits, its new text, and the
+    /// indices of the simulated peers that lose their access.
     fn effect(self) -> (String, Option<&'static str>, &'static [usize]) {
         use Login::{Certificate, Key, Password};
         let of = |kind: &str, login: Login| match login {
@@ -217,8 +220,8 @@ impl AccessChange {
         watch.expect_no_child_sa(world)
     }
 
-    /// Returns the steps of the access revocation scenario in the order of their times. A change
-    /// takes two commits, and its enforcement a third.
+    /// Returns the steps of the access revocation scenario, sorted by time. The configuration
+    /// change takes two Raft commits, and closing the revoked SAs takes a third.
     fn steps(self, now: Nanos, random: &mut Prng, commit_us: u64) -> Vec<(Nanos, Step)> {
         // Some disturbances come so early that the change meets a cluster in an election or a new
         // owner.
@@ -289,9 +292,11 @@ struct Watch {
     withdrawn: &'static [usize],
     /// The number of revoked peers' packets that had got through at the last check.
     passed: u64,
-    /// The owner's process and the time since which it has owned with the change in force.
+    /// The owner's process ID, and the time since which it has been the owner with the access
+    /// revocation in effect.
     enforcer: Option<(u64, Nanos)>,
-    /// Whether an owner has had [`CUT_OFF_MS`]. From then on no packet may pass under any owner.
+    /// Whether one owner has had [`CUT_OFF_MS`] to enforce the access revocation. From then on, no
+    /// owner may forward a revoked peer's packets.
     is_cut_off: bool,
     next_call: Nanos,
 }
@@ -322,8 +327,8 @@ impl Watch {
         self.withdrawn.iter().filter_map(|number| world.peers().get(*number))
     }
 
-    /// Checks the records, because a Child SA that was taken over may carry nothing until it is
-    /// rekeyed.
+    /// Checks that the replicated state has no Child SA of a revoked peer. Watching traffic is not
+    /// enough, because after a failover a Child SA may carry nothing until it is rekeyed.
     fn expect_no_child_sa(&self, world: &World) -> Result<(), String> {
         let owner = world.owner().and_then(|id| world.node(id)).ok_or("nobody owns")?;
         let mut remotes = owner.member().state().children().map(|child| child.parameters.remote);

@@ -34,7 +34,8 @@ enum Shape {
     Three,
     Five,
     TwoAndWitness,
-    /// Three members that reach hosts, and not each other, on the data networks.
+    /// A cluster of three members on isolated switch ports: on the outside and inside networks,
+    /// they reach other hosts but not each other.
     Isolated,
 }
 

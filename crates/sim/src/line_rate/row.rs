@@ -5,8 +5,8 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The share of the controller's time that grants and installations may take. The rest is for IKE
-/// and the log.
+/// The maximum percentage of the control thread's time that reserving sequence numbers and
+/// installing SAs may take. The rest is for IKE and the Raft log.
 const CONTROLLER_PERCENT_MAX: u64 = 50;
 
 /// The longest outage under load, in percent of an idle cluster's.
@@ -21,8 +21,8 @@ pub(super) struct Tally {
     offered: u64,
     arrived: u64,
     drops: BTreeMap<&'static str, u64>,
-    /// The work of all simulated control threads together. Only an owner's control thread is
-    /// charged.
+    /// The work of all simulated control threads together. Only the owner's work costs simulated
+    /// CPU time.
     work: ControllerWork,
 }
 

@@ -14,7 +14,8 @@ use holdfast_cluster::State;
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
 use holdfast_ipsec::{ReplaySnapshot, SequenceRange};
 
-/// The conversion between packet numbers and frame numbers.
+/// The conversion between the sequence numbers of real packets and those of simulated frames, each
+/// of which stands for many packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Aggregation {
     /// The number of real packets that one simulated frame represents; at least 1.
@@ -24,7 +25,8 @@ pub(super) struct Aggregation {
 impl Aggregation {
     pub(super) const NONE: Self = Self { packets: 1 };
 
-    /// Returns the last simulated frame that lies entirely at or below a packet number.
+    /// Returns the number of the last simulated frame whose packets all have sequence numbers up to
+    /// `packet`. One frame stands for many packets.
     fn frame(self, packet: u64) -> u64 {
         packet / u64::from(self.packets)
     }
@@ -40,7 +42,8 @@ impl Aggregation {
         self.last(frame.saturating_sub(1)).saturating_add(1)
     }
 
-    /// Returns the simulated frames whose last packets are in a range.
+    /// Converts a range of packet sequence numbers to the range of simulated frames whose last
+    /// packets lie in it. One frame stands for many packets.
     fn frames(self, range: &SequenceRange) -> SequenceRange {
         let packets = u64::from(self.packets);
         SequenceRange::new(range.next().div_ceil(packets), range.end().div_ceil(packets))

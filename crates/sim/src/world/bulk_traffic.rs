@@ -70,8 +70,9 @@ impl World {
         self.crowd.as_ref().map(|crowd| crowd.counts).unwrap_or_default()
     }
 
-    /// Delivers relayed frames, and new frames to the member that the first peer and the first
-    /// target send to.
+    /// Delivers the bulk traffic generator's frames: those that one member relayed to another, and
+    /// new frames, which go to the member that the first peer and the first target currently send
+    /// to.
     pub(super) fn run_crowd(&mut self) {
         let Self { crowd: Some(crowd), nodes, peers, targets, .. } = self else { return };
         let mut receivers = Vec::new();

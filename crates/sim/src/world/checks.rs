@@ -200,7 +200,8 @@ pub struct Checks {
     /// The members that resumed after a VM pause, with the time until which each may still believe
     /// in an expired lease.
     woken: BTreeMap<MemberId, Nanos>,
-    /// The mapped prefixes under which targets may see the clients.
+    /// The NAT prefix mappings that may translate the clients' source addresses before targets see
+    /// them.
     mappings: Vec<holdfast_ipsec::PrefixMap>,
     violations: Vec<Violation>,
     synchronisation: bool,
@@ -261,11 +262,11 @@ impl Checks {
         }
     }
 
-    /// Records a forced quorum, which starts a new history and drops every SA.
+    /// Records that an operator forced one member to run without the others, which drops every SA.
     ///
-    /// States from the old history are no longer compared. A response in flight may still confirm
-    /// an old SA to a peer, so the SAs that members have sent with count as deleted, like the SAs
-    /// in `acknowledged`.
+    /// Earlier replicated states are no longer compared. A response in flight may still confirm an
+    /// old SA to a peer, so the SAs that members have sent with count as deleted, like the SAs in
+    /// `acknowledged`.
     pub(crate) fn quorum_forced(&mut self, acknowledged: impl IntoIterator<Item = Spi>) {
         self.removed.extend(acknowledged);
         self.removed.extend(self.pairs.values().copied());

@@ -7,8 +7,8 @@ use holdfast_packet::Nanos;
 /// The work that a simulated member's control thread has done since it was booted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ControllerWork {
-    /// The number of sequence number grants, inbound and outbound, that the control thread passed
-    /// to its workers.
+    /// The number of committed reservations of ESP sequence numbers, inbound and outbound, that the
+    /// control thread passed to its workers.
     pub grants: u64,
     /// The simulated CPU time that the control thread has used.
     pub busy_ns: u64,
@@ -41,8 +41,8 @@ impl ControllerTime {
         self.install_ns > 0 || self.grant_ns > 0 || self.meters_events()
     }
 
-    /// Returns whether worker events take time, and therefore wait in their rings until the
-    /// controller is free.
+    /// Returns whether handling a worker's event costs simulated CPU time, so that events stay
+    /// queued until the control thread is free.
     pub(super) const fn meters_events(&self) -> bool {
         self.event_ns > 0
     }

@@ -5,8 +5,8 @@ use super::node::RunState;
 use super::{Event, World};
 use holdfast_cluster::MemberId;
 
-/// The time that a simulated crash monitor takes to confirm a process's death, which is until the
-/// last thread releases its lock.
+/// The time that a simulated crash monitor takes to confirm that the daemon has died. A real
+/// monitor waits until every thread of the daemon has released a lock by exiting.
 const PROOF_US: u64 = 150;
 
 /// The maximum delay of a simulated crash report. It is long enough for a new process to replace

@@ -95,7 +95,8 @@ struct Tunnel {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Schedule {
     pub(super) start: Nanos,
-    /// The SAs start one after another during this time, each at its full rate.
+    /// The ramp-up time during which the generated SAs start sending one after another, each at its
+    /// full rate.
     pub(super) ramp_ns: u64,
     pub(super) interval_ns: u64,
     /// The number of times that the bulk traffic generator has given an SA its turn to send.
@@ -118,7 +119,8 @@ pub(super) struct Crowd {
     pub(super) counts: CrowdCounts,
 }
 
-/// Returns a number that depends on the SA and has no relation to its worker or its turn.
+/// Hashes an SA's index, so that choices based on the result are unrelated to the SA's worker and
+/// its position in the sending order.
 const fn scatter(sa: u32) -> u32 {
     sa.wrapping_mul(0x9e37_79b1)
 }
@@ -168,8 +170,8 @@ impl Crowd {
         })
     }
 
-    /// Passes the frames that are due to `deliver`, with their SAs. `to` has the destinations
-    /// outside and inside.
+    /// Generates the bulk traffic frames that are due, and passes each to `deliver` with its SA's
+    /// index. `to` has the destination MAC addresses on the outside and the inside network.
     pub(super) fn send(
         &mut self,
         now: Nanos,
@@ -222,8 +224,9 @@ impl Crowd {
         }
     }
 
-    /// Returns the SA and the number of a frame of the bulk traffic generator. Outside, only ESP
-    /// counts, so that a clear frame there is left to the invariant checker.
+    /// Returns the SA index and the frame number if the bulk traffic generator created this frame.
+    /// On the outside network only ESP is recognized, so that the invariant checker reports leaked
+    /// cleartext.
     pub(super) fn recognize(side: Side, frame: &[u8]) -> Option<(u32, u32)> {
         let offset = if side == Side::Outside { ESP_PAYLOAD } else { CLEAR_PAYLOAD };
         let (sa, number) = frame.get(offset..)?.strip_prefix(MARKER)?.split_first_chunk()?;

@@ -68,12 +68,12 @@ impl World {
         }
     }
 
-    /// Moves a member's clock forward if the assumptions of invariant 1 (one lease holder) allow
-    /// it. Returns whether the clock jumped.
+    /// Moves a simulated member's clock forward, unless that could give two members the lease at
+    /// once (invariant 1). Returns whether the clock jumped.
     ///
-    /// A jump is allowed on the owner, which has not promised its vote to another member, and on a
-    /// dead member, whose promise counts from its next start. Elsewhere, `CLOCK_BOOTTIME` is
-    /// assumed not to jump.
+    /// A jump could end a follower's promise not to vote too early. It is thus allowed only on the
+    /// owner, which makes no such promise, and on a dead member, whose promise counts from its next
+    /// start. Elsewhere, `CLOCK_BOOTTIME` is assumed not to jump.
     pub fn jump_clock(&mut self, id: MemberId, ms: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let harmless =

@@ -10,9 +10,9 @@ use std::net::Ipv4Addr;
 pub(crate) struct TargetAddresses {
     /// The simulated target's own IP address.
     pub(crate) own: Ipv4Addr,
-    /// The addresses that clients send to, which the target accepts but does not announce. A host
-    /// that is not a target has its own address here, and a gateway also has the address of a host
-    /// behind it.
+    /// The service addresses for which the simulated target accepts packets without announcing them
+    /// in ARP. A host that is not a target has its own address here, and a router also has the
+    /// address of a host behind it.
     pub(crate) services: [Ipv4Addr; 2],
     /// The next hop to the clients, which is the cluster's inside address.
     pub(crate) gateway: Ipv4Addr,

@@ -54,8 +54,9 @@ fn user_at(address: Ipv4Addr) -> String {
     format!("user{}", address.octets()[3])
 }
 
-/// Adds the credentials and connections that `peers` need. Each method gets a copy of the
-/// connection `all`, for clients in `networks`.
+/// Adds the credentials and IKE connections that the simulated `peers` need to authenticate. Each
+/// method other than a pre-shared key gets a copy of the connection `all`, with remote traffic
+/// selectors from `networks`.
 pub(super) fn configure_gateway(
     ike: &mut IkeConfig,
     all: &Connection,
@@ -85,7 +86,8 @@ pub(super) fn configure_gateway(
     }
 }
 
-/// Adds a copy of the users' connection for each group that has a connection of its own.
+/// Adds an IKE connection for each simulated user group. Each is a copy of the password login
+/// connection that admits only that group.
 pub(super) fn add_group_connections(ike: &mut IkeConfig) {
     let (users, _) = Login::Password.connection();
     let Some(users) = ike.connections.iter().find(|it| it.name == users).cloned() else { return };

@@ -58,8 +58,8 @@ pub struct Nic {
 }
 
 impl Nic {
-    /// Starts a NIC and programs it as the daemon does. Also returns the kinds of ESP that IKE is
-    /// to place by hash.
+    /// Starts a simulated NIC and programs RSS and flow rules as the daemon does. Also returns the
+    /// kinds of ESP whose SAs must be assigned to workers by their RSS hash.
     pub fn start(driver: Driver, workers: u32) -> (Self, EspKinds) {
         let queues = u16::try_from(workers.max(1)).unwrap_or(1);
         // The initial key and table differ from ours, so that a test notices if either is not set.

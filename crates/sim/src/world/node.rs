@@ -40,15 +40,16 @@ const MTU: u16 = 1_500;
 /// livelocked.
 const ROUNDS_AT_ONE_MOMENT_MAX: u32 = 100_000;
 
-/// The time for which a controller takes worker events before it looks at its messages and timers
-/// again.
+/// The longest time for which a simulated control thread handles its workers' events before it
+/// checks its messages and timers again.
 const EVENT_TURN_US: u64 = 200;
 
 /// The longest pause of an idle worker in a node with many workers, whose empty polls would take
 /// most of a run's time.
 const REST_US: u64 = 500;
 
-/// The number of workers from which idle ones pause.
+/// The number of workers per simulated member from which idle workers are polled less often, to
+/// speed up the simulation.
 const RESTING_WORKERS_MIN: usize = 16;
 
 /// The run state of a simulated member's process.
@@ -125,14 +126,16 @@ pub struct Node {
     /// The last batch whose sync is blocked by a stuck disk.
     unsynced: Option<u64>,
     controller: ControllerTime,
-    /// The worker whose ring the controller looks at next, while events may wait in the rings.
+    /// The worker whose event queue the control thread reads next, or `None` once all queues were
+    /// found empty.
     next_ring: Option<usize>,
     aggregation: Aggregation,
     /// The time at which the machine and its clock were paused.
     paused: Option<Nanos>,
     /// The events that the simulated member has not processed yet.
     inbox: VecDeque<Input>,
-    /// The parsed configurations and CRLs that are held back, while the parser is stalled.
+    /// The results of parsing configurations and CRLs that the simulator withholds from the member
+    /// to simulate a slow parser. `None` while the parser is not stalled.
     unparsed: Option<Vec<Input>>,
     events: Vec<(Nanos, MemberEvent)>,
     notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
@@ -142,7 +145,7 @@ pub struct Node {
     radius: RadiusServer,
     /// The accounting messages sent to the RADIUS server.
     accounting: Vec<Accounting>,
-    /// The answers to Disconnect-Requests, by ticket.
+    /// The member's answers to RADIUS Disconnect-Requests, by request ID.
     disconnects: BTreeMap<u64, Result<(), ErrorCause>>,
     /// The DNS names that the member asked for. A test supplies the answers.
     lookups: Vec<String>,
@@ -420,8 +423,8 @@ impl Node {
         self.controller.work
     }
 
-    /// Proposes changes to the records as the owner's IKE would. Returns `None` if the log does not
-    /// take them.
+    /// Proposes changes to the replicated SAs in the Raft log, as the owner's IKE engine would.
+    /// Returns `None` if this member is not the owner or the proposal is rejected.
     pub(crate) fn propose(&mut self, now: Nanos, changes: Vec<StateChange>) -> Option<()> {
         let (local, owner) = (self.clock.read(now), testing::owner(&self.member)?);
         testing::replica_mut(&mut self.member)
@@ -573,8 +576,8 @@ impl Node {
         }
     }
 
-    /// Takes events from the workers' rings in rotation, until the rings are empty or the turn is
-    /// over.
+    /// Passes the workers' queued events to the simulated member in round-robin order, until the
+    /// queues are empty or the control thread's time slice is used up.
     fn take_events(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
         let mut empty_rings = 0;
         while let Some(ring) = self.next_ring
@@ -666,8 +669,9 @@ impl Node {
         self.fill_rings();
     }
 
-    /// Records the Child SA deletions in a batch. Any member may apply a logged entry, and at
-    /// startup it does so without an event.
+    /// Tells the invariant checker about the Child SA deletions in a batch of Raft log writes. They
+    /// are noted when written, because any member may apply them later, at startup even without an
+    /// event.
     fn note_deletions(&self, batch: &WriteBatch, outputs: &mut NodeOutputs) {
         for entry in &batch.entries {
             let Ok(Command::Ike { changes, .. }) = Command::decode(&entry.data) else { continue };

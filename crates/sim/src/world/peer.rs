@@ -133,8 +133,8 @@ pub struct Peer {
     window: Option<Window>,
     /// The SA pairs that the cluster has confirmed to this peer, by the cluster's SPI.
     acknowledged: BTreeSet<Spi>,
-    /// The value of `installed` when the peer last began to connect. Cleared when the attempt
-    /// yields a new SA pair.
+    /// The count of installed Child SAs (`installed`) when the simulated peer last began to
+    /// connect. Cleared when that attempt yields a new Child SA.
     connecting: Option<u64>,
     /// The time when the peer last began to connect.
     connected: Nanos,

@@ -21,21 +21,22 @@ use std::net::IpAddr;
 /// The number of targets in a setup with [services](super::Setup::services).
 pub(crate) const SERVICES_TARGETS: u8 = 5;
 
-/// The ports to which the clients send in a setup with services. The last is also a target port.
+/// The destination ports of the clients in simulations with load-balancing services. The last is
+/// also a port to which a service translates its traffic.
 pub(super) const CLIENT_PORTS: [u16; 5] = [7, 9, 11, 13, 8007];
 
 /// The number of flows of a client that sends to several ports.
 const FLOWS: u16 = 30;
 
-/// Returns the source port of a request by a client that sends to several ports. Half of the client's
-/// flows last, and it has replaced the other half `renewals` times.
+/// Returns the source port of a request by a simulated client with many flows. Half of the flows
+/// keep their ports, and the other half have moved to new ports `renewals` times.
 pub(super) fn source_port_of(request: u64, renewals: u16) -> u16 {
     let nth = (request % u64::from(FLOWS)) as u16;
     FLOWS * (200 + if nth < FLOWS / 2 { 0 } else { renewals }) + nth
 }
 
-/// Returns the port to which such a client sends from this source port. A target port hides it from
-/// the targets.
+/// Returns the destination port that a simulated client uses with this source port. The checks need
+/// this because port translation can change the destination port before a target sees it.
 pub(super) fn port_of(source_port: u16) -> u16 {
     CLIENT_PORTS[usize::from(source_port) % CLIENT_PORTS.len()]
 }
@@ -60,8 +61,9 @@ pub fn service_id(name: &str) -> ServiceId {
     ServiceId(name.bytes().fold(1, |id: u64, byte| id.wrapping_mul(257).wrapping_add(byte.into())))
 }
 
-/// Adds the services and the service addresses in `settings` to the configuration of a member that
-/// `started` with other settings.
+/// Adds the load-balancing services and service addresses in `settings` to the configuration
+/// `shared`. `started` is the member's configuration at startup, which supplies the other
+/// addresses.
 pub(super) fn add(
     mut shared: SharedConfig,
     started: &Traffic,

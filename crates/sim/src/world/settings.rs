@@ -198,8 +198,8 @@ impl World {
         self.checks.expect_mapping(map);
     }
 
-    /// Holds back or releases the active revisions and CRLs that a member wants parsed. It still
-    /// validates proposals.
+    /// Stalls or resumes a simulated member's parsing of committed configurations and CRLs. The
+    /// member still validates proposed configuration changes.
     pub fn stall_parser(&mut self, id: MemberId, stalled: bool) {
         let released = self.nodes.get_mut(&id).map(|node| node.stall_parser(stalled));
         released.into_iter().flatten().for_each(|input| self.input(id, input));
@@ -224,8 +224,8 @@ impl World {
     /// Returns the revision of the cluster-wide configuration once it is stable.
     ///
     /// It is stable when all [configured](Self::configured) members use the revision in the log, no
-    /// change is proposed or on trial, and the owner hears from all of these members, which it
-    /// needs to validate the next change.
+    /// change is proposed or awaits the operator's confirmation, and the owner hears from all of
+    /// these members, which it needs to validate the next change.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         let owner = self.owner()?;

@@ -64,7 +64,8 @@ pub struct Setup {
     /// The driver of each member's outside NIC. With `None`, every frame arrives at the first
     /// worker.
     pub nic: Option<Driver>,
-    /// The number of packets that each worker can hold back.
+    /// The number of packets that each worker can queue, for example while it waits for more
+    /// sequence numbers to be committed.
     pub held_packets: usize,
     /// The number of simulated IKE peers, at most [`PEERS_MAX`].
     pub peers: u8,
@@ -104,19 +105,20 @@ pub struct Setup {
     pub per_worker: bool,
     /// The peers' IKE proposal in configuration syntax, or empty for their default.
     pub ike_proposal: &'static str,
-    /// Whether sequence number grants and queues are small, so that a test reaches their limits
-    /// within seconds.
+    /// Whether the reserved ranges of ESP sequence numbers and the queues are small, so that a test
+    /// reaches their limits within seconds.
     pub small_numbers: bool,
     /// The control thread's simulated CPU time for installing one SA in a worker.
     pub load_us: u64,
-    /// The controller's time for one event of a worker. Unless it is 0, events wait in their rings
-    /// for their turn.
+    /// The control thread's simulated CPU time for handling one event from a worker. Unless it is
+    /// 0, events stay queued while that thread is busy.
     pub event_ns: u64,
-    /// The control thread's simulated CPU time for one committed grant of sequence numbers.
+    /// The control thread's simulated CPU time for one committed reservation of ESP sequence
+    /// numbers.
     pub grant_ns: u64,
-    /// The packets that one frame stands for. Peers, targets and workers count frames; members
-    /// count packets. A worker's budget has a minimum, so `held_packets` should be at least
-    /// [`HELD_PACKETS_MIN`] times this number.
+    /// The number of real packets that one simulated frame stands for. Peers, targets and workers
+    /// count frames; members count packets. A worker's packet queue has a minimum size, so
+    /// `held_packets` should be at least [`HELD_PACKETS_MIN`] times this number.
     pub frame_packets: u16,
     /// The number of bulk traffic SAs that [`World::add_crowd`](super::World::add_crowd) adds.
     pub crowd_sas: u32,

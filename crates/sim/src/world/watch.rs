@@ -25,10 +25,10 @@ use std::net::Ipv4Addr;
 /// The time after a fault of the inside network in which the owner's next probe reaches each target.
 const REDISCOVERY_MS: u64 = 1_100;
 
-/// The amount of work that the checks of services and access rules have done.
+/// Counts of the cases that the simulator's checks of load balancing and access rules have covered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceCounts {
-    /// The number of revisions that owners began to use.
+    /// The number of configuration revisions that owners began to use during the simulation.
     pub revisions: u64,
     /// The number of packets that clients sent although the rules forbade them.
     pub forbidden_packets: u64,
@@ -100,7 +100,8 @@ pub(super) struct Watch {
     owner: Option<(Owner, u64)>,
     /// The revision that was active when the latest owner took over.
     taken_over: (u64, Policy),
-    /// The settings that the latest owner uses, and their meaning.
+    /// The configuration that the latest owner uses, as text entries and as parsed services, access
+    /// rules and groups.
     used: (SettingMap, Policy),
     /// The time since which the members have been able to work and to talk to each other.
     calm_since: Nanos,
@@ -185,13 +186,15 @@ impl Watch {
 }
 
 impl World {
-    /// Returns the amount of work that the checks of services and access rules have done.
+    /// Returns counts of the cases that the simulator's checks of load balancing and access rules
+    /// have covered.
     #[must_use]
     pub fn service_counts(&self) -> ServiceCounts {
         self.watch.as_ref().map(|watch| watch.counts.clone()).unwrap_or_default()
     }
 
-    /// Follows a member that has just run, and checks the frames that it has sent.
+    /// Updates the checker of load balancing and access rules from the state of a member that has
+    /// just run, and checks the frames that the member has sent.
     pub(super) fn watch_member(&mut self, id: MemberId, frames: &[SentFrame]) {
         let (Some(watch), Some(node), now) = (&mut self.watch, self.nodes.get(&id), self.now)
         else {
@@ -227,7 +230,8 @@ impl World {
         }
     }
 
-    /// Lets the allowances for recent changes run out while nothing disturbs the cluster.
+    /// Advances the timers of the checker of load balancing and access rules. Its tolerance for the
+    /// effects of a recent change expires only while the cluster has no fault.
     pub(super) fn watch_time(&mut self) {
         if self.watch.is_none() {
             return;
@@ -250,8 +254,8 @@ impl World {
         watch.rules.settle(now, watch.calm_since, &watch.used.1);
     }
 
-    /// Returns the owner's revision, unless a fault keeps members from working or from talking to
-    /// each other.
+    /// Returns the configuration revision that the owner uses, or `None` if there is no owner or a
+    /// fault keeps members from working or from talking to each other.
     fn calm_revision(&self) -> Option<u64> {
         let works = |node: &Node| node.run_state() == RunState::Running && node.is_unimpaired();
         let is_calm = self.cut.is_empty()

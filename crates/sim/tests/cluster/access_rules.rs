@@ -8,7 +8,8 @@ use holdfast_member::{RequestedSettings, SettingsRequest};
 use holdfast_sim::world::{BEYOND, HOST, SERVICE, Target};
 use std::net::Ipv4Addr;
 
-/// Returns a cluster that uses its first revision. No peer is connected yet.
+/// Returns a simulated cluster that uses its first cluster-wide configuration. No peer is connected
+/// yet.
 fn configured(setup: Setup) -> World {
     let mut world = world(Setup { shared_settings: true, ..setup });
     world.run_until(TIMEOUT_MS, |world| world.revision() == Some(1)).expect("the first revision");
@@ -23,7 +24,8 @@ fn request(name: &str, text: &str) -> OperatorRequest {
     OperatorRequest::ChangeSettings(Box::new(request))
 }
 
-/// Changes one setting, and gives the workers a few milliseconds to get the new tables.
+/// Changes one configuration entry, and runs the simulation a few more milliseconds so that the
+/// workers apply the change.
 fn set(world: &mut World, name: &str, text: &str) {
     let reply = ask(world, owner(world), request(name, text));
     let OperatorReply::Done(done) = reply else { panic!("{reply:?}") };

@@ -15,7 +15,8 @@ fn standby(world: &World) -> MemberId {
     world.configured().into_iter().find(|id| *id != owner(world)).expect("a standby")
 }
 
-/// Gives `member` a request with these attributes, and returns its ticket.
+/// Sends `member` a RADIUS Disconnect-Request with these attributes, and returns the ID under which
+/// its answer appears.
 fn request(world: &mut World, member: MemberId, attributes: &[(u8, &str)]) -> u64 {
     let encoded = attributes
         .iter()

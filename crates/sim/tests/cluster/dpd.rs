@@ -25,8 +25,9 @@ fn dpd_is_skipped_while_esp_arrives_from_the_peer() {
     assert_invariants(&mut world);
 }
 
-/// The second peer asks for the inner address of the first one, which has sent packets and then
-/// becomes `deaf` or `silent`. Returns whether the second peer has a Child SA after 3 s.
+/// Makes a second peer request the inner address of a first peer, which has sent packets and then
+/// stops receiving (`deaf`) or also sending (`silent`). Returns whether the second peer has a Child
+/// SA after 3 s.
 fn gets_the_address(deaf: bool, silent: bool) -> bool {
     let mut world = world(Setup { peers: 2, ..Setup::default() });
     world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");

@@ -7,8 +7,8 @@ use holdfast_member::{
     InitiatorState, InitiatorStatus, RequestedSettings, SettingsRequest, limits,
 };
 
-/// A timeout that covers the longest pause between two attempts and all retransmissions of an
-/// attempt.
+/// A timeout that covers the longest pause between the cluster's attempts to initiate a tunnel, and
+/// all IKE retransmissions of one attempt.
 const RETRY_TIMEOUT_MS: u64 = 2 * limits::INITIATE_RETRY_MS_MAX;
 
 fn initiating(start: Start) -> Setup {

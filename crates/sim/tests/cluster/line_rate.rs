@@ -15,7 +15,8 @@ const FAST_US: u64 = 5;
 /// The packet interval of 50000 packets per second, for scenarios that need a long run.
 const MODERATE_US: u64 = 20;
 
-/// The holding buffers of a worker: as many as `memory_mb = 128` provides without hugepages.
+/// The number of packets that a worker can queue while it waits for a commit: as many as
+/// `memory_mb = 128` provides without hugepages.
 const HELD_PACKETS: usize = 16_384;
 
 /// Packet counts by drop reason. Requests that the peer got no answer to count as `unanswered`.

@@ -4,8 +4,8 @@ use super::*;
 use holdfast_api::{RequestKind, ResponseKind, SaListRequest};
 use holdfast_ike::SyncSupport;
 
-/// Performs a failover while the peer is idle, so that its next sequence number is ambiguous. Also
-/// returns the previous owner.
+/// Performs a failover while the peer is idle, so that the new owner cannot tell the peer's next
+/// packet from a replay. Returns the simulation and the previous owner.
 fn paused_takeover(setup: Setup) -> (World, MemberId) {
     let mut world = connected(setup);
     world.run_for_ms(200);
@@ -56,8 +56,8 @@ fn rfc_6311_sync_falls_back_to_a_rekey_if_the_peer_lacks_replay_counter_sync() {
     }
 }
 
-/// Checks rekeying after repeated failovers. The peer's DH group requirement appears only at the
-/// first rekey, and three owners in a row must rekey.
+/// Checks rekeying after repeated failovers. The peer demands another DH group only when a Child SA
+/// is rekeyed, and three successive owners must each complete a rekey.
 #[test]
 fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
     let mut world = connected(Setup { members: 5, ..Setup::default() });

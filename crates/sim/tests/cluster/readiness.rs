@@ -6,11 +6,12 @@ use holdfast_member::ClusterStatusReply;
 use holdfast_packet::Side;
 use holdfast_replica::Timing;
 
-/// The number of SAs, chosen so that a starting member needs about 125 ms to prepare them.
+/// The number of SAs in the test cluster, chosen so that a restarted standby needs about 125 ms to
+/// prepare them for a failover.
 const STORED: u32 = 8_000;
 
-/// Returns a simulation in which member 1 owns, and member 2 has just restarted and is still
-/// preparing its SAs.
+/// Returns a simulation in which member 1 is the owner, and member 2 has just restarted and is
+/// still preparing the replicated SAs for a failover.
 fn with_a_cold_member(setup: Setup) -> World {
     println!("seed {}: {setup:?}", setup.seed);
     let stored = testing::disk_with(STORED);

@@ -22,7 +22,8 @@ fn standing_owners(state: &State) -> Vec<Owner> {
     owners
 }
 
-/// Waits until the current owner has adopted every record, and returns that owner.
+/// Waits until the replicated state lists every SA under the current owner rather than a previous
+/// one, and returns that owner.
 fn current(world: &mut World) -> Owner {
     world
         .run_until(TIMEOUT_MS, |world| {

@@ -6,7 +6,8 @@ use holdfast_cluster::{IkeSpi, SettingMap, level};
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
 use holdfast_sim::world::{RunState, setting, settings_of, traffic_of};
 
-/// Returns a running cluster whose members' files have become revision 1.
+/// Returns a running simulated cluster whose members' local configuration files have become
+/// revision 1 of the cluster-wide configuration.
 pub(super) fn configured(setup: Setup) -> World {
     let mut world = connected(Setup { shared_settings: true, ..setup });
     world.run_until(TIMEOUT_MS, |world| all_use(world, 1)).expect("the first revision");
@@ -58,8 +59,8 @@ fn weight(world: &mut World, member: MemberId) -> u32 {
     }
 }
 
-/// Returns the numbers of IKE SAs and further Child SAs of the connection `peers` that a previewed
-/// configuration change would close.
+/// Returns how many IKE SAs of the connection `peers` a previewed configuration change would close,
+/// and how many Child SAs it would close besides theirs.
 pub(super) fn ending_peers(plan: &SettingsPlan) -> Option<(u64, u64)> {
     let ends = plan.ends.iter().find(|ends| ends.connection == "peers")?;
     Some((ends.ike_sas, ends.child_sas))

@@ -29,7 +29,8 @@ const fn vmxnet3(name: &'static str, hashes: EspKinds) -> Driver {
 const I40E: Driver = driver("i40e", 52, 512, ALL);
 const MLX5: Driver = Driver { spi_rules: SpiRules::Accepted, ..driver("mlx5", 40, 4, ALL) };
 
-/// The drivers of DPDK 22.11 with four queues, each with the kinds of ESP that need no hand-off.
+/// Models of the NIC drivers of DPDK 22.11 with four queues, each with the kinds of ESP that the
+/// NIC delivers directly to the SA's worker.
 const DRIVERS: [(Driver, EspKinds); 13] = [
     (driver("igb, virtio with RSS, bnxt, ixgbe", 40, 128, ALL), ALL),
     (driver("ixgbe on an X550", 40, 512, ALL), ALL),

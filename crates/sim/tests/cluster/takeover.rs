@@ -57,8 +57,8 @@ fn hybrid_key_exchange_tunnel_survives_failover_and_rekeys() {
     assert_invariants(&mut world);
 }
 
-/// Sends traffic fast enough that the peer's sequence numbers pass the granted horizon during even
-/// the shortest outage.
+/// Sends traffic so fast that, during even the shortest outage, the peer's sequence numbers pass
+/// the limit up to which a new owner drops packets as possible replays.
 fn steady(world: &mut World) {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(300));

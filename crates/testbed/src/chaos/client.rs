@@ -28,13 +28,14 @@ pub const CLIENTS: u8 = PROBE_INTERVALS.len() as u8;
 /// Short SA lifetimes, so that the members also initiate rekeys.
 const LIFETIMES: &str = "child_lifetime_s = 60\nike_lifetime_s = 90\n";
 
-/// Returns the options of the first client's `[[connection]]`, followed by the tables for the other
-/// clients.
+/// Returns the members' configuration for the chaos test's VPN clients: the options of the first
+/// client's `[[connection]]`, followed by a `[[connection]]` table for each other client.
 pub fn connection_settings() -> String {
     LIFETIMES.to_owned() + &connection_tables(CLIENTS, LIFETIMES)
 }
 
-/// A strongSwan client with its prober, download and capture.
+/// A strongSwan client in the chaos test, with its sender of UDP echo probes, its HTTP download and
+/// its packet capture.
 #[derive(Debug)]
 pub struct Client {
     /// The number that identifies a VPN client in the chaos test, starting at 1.

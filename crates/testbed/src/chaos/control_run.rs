@@ -41,7 +41,7 @@ const ROUND: Duration = Duration::from_millis(100);
 /// The number of polling intervals between rekeys, and between progress messages.
 const ROUNDS_TO_REKEY: u64 = 300;
 const ROUNDS_PER_PROGRESS: u64 = 600;
-/// The name of the nftables rules that drop packets.
+/// The name of the nftables rules that simulate packet loss between the cluster members.
 const LOSSY: &str = "calm";
 
 /// Options for the control run, a chaos test without faults in which no failover may occur.

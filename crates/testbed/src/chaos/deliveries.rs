@@ -48,7 +48,8 @@ impl Deliveries {
     }
 }
 
-/// Returns the source address, source port and number of a probe.
+/// Returns the source address, source port and serial number of the UDP echo probe in a captured
+/// frame, or `None` if the frame holds no probe.
 fn probe(frame: &[u8]) -> Option<(Ipv4Addr, u16, u32)> {
     let packet = frame.get(ETHERNET_LEN..)?;
     let header_length = usize::from(packet.first()? & 15) * 4;

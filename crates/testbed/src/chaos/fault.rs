@@ -13,8 +13,8 @@ const OTHER_LIMIT_MS: u64 = 3_000;
 /// The factor by which heartbeats are slower with `relaxed` timing than with `default` timing. The
 /// allowed outages grow by the same factor.
 const RELAXED_FACTOR: u64 = 4;
-/// The time by which a partial fault, such as a lossy link, lasts longer than the longest allowed
-/// outage, so that a missing failover shows.
+/// The time by which the chaos test keeps a partial fault, such as a lossy link, injected beyond
+/// the longest allowed outage. A cluster that does not fail over therefore exceeds that limit.
 const BEYOND_LIMIT_MS: u64 = 1_000;
 
 fn scaled(limit_ms: u64, profile: Profile) -> u64 {
@@ -98,8 +98,8 @@ impl Fault {
         Self::PARTIAL.contains(&self)
     }
 
-    /// Returns whether `holdfast status` must report the member with this fault. A report is
-    /// optional if the member may still keep up despite the fault.
+    /// Returns whether `holdfast status` must name a member that has this injected fault as faulty.
+    /// That is optional for faults with which the member may still keep up with the cluster.
     pub fn must_be_reported(self) -> bool {
         match self {
             Self::Impaired(link, how) => link != Link::Management || how == Impairment::Silent,
@@ -107,8 +107,8 @@ impl Fault {
         }
     }
 
-    /// Returns the longest time without service that is allowed, unless the fault can take away the
-    /// majority.
+    /// Returns the longest outage that the chaos test allows after this fault, or `None` if the
+    /// fault can leave the cluster without a majority.
     pub fn limit_ms(self, profile: Profile) -> Option<u64> {
         use Impairment::{Deaf, Mute, Silent};
         let limit_ms = match self {
@@ -169,8 +169,9 @@ impl Fault {
         Self::StalledDisk,
     ];
 
-    /// The faults that are not partial: crashes, lost links and failed disks. Changing this list or
-    /// its order changes what recorded seeds draw.
+    /// The chaos test's outright failures, such as crashes, lost links and failed disks, as opposed
+    /// to degraded links and disks. Changing this list or its order changes the fault schedule that
+    /// a recorded random seed produces.
     pub const CLEAN: [Self; 15] = [
         Self::Kill,
         Self::Zombie,

@@ -14,7 +14,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The name of the only guarantee that depends on the machine's speed.
+/// The name of the chaos test's check that service resumes in time after a fault. It is the only
+/// check that depends on the machine's speed.
 pub const SERVICE_IN_TIME: &str = "service resumed within the time limit";
 
 /// The chaos test's measurements for one injected fault.
@@ -40,9 +41,11 @@ pub struct FaultRecord {
     /// The part of the time without service in which the test machine did not even schedule the
     /// thread that sends the probes.
     pub machine_stalled_ms: f64,
-    /// The longest allowed time without service, if a majority and a healthy standby existed.
+    /// The longest outage that the chaos test allows for this fault. There is a limit only if a
+    /// majority of the members and a healthy standby remained.
     pub limit_ms: Option<u64>,
-    /// Whether another member's status named this member, for faults that must be reported.
+    /// Whether another member's `holdfast status` named the faulty member. `None` if the injected
+    /// fault is of a kind that need not be reported.
     pub reported: Option<bool>,
     /// The time from the end of the fault until every member had caught up.
     pub settled_after_ms: f64,
@@ -119,8 +122,8 @@ pub struct Report {
     /// ESP frames that were captured twice from the same sender with identical bytes. These do not
     /// count toward `duplicate_spi_seq` or `duplicate_spi_iv`.
     pub repeated_frames: u64,
-    /// The first few duplicates and repeated frames, with times, senders and missing neighbouring
-    /// sequence numbers.
+    /// Details of the first few ESP packets that repeated a sequence number, an IV or a whole
+    /// frame: their times, their senders and the nearby sequence numbers that were never captured.
     pub repeats: Vec<RepeatDetails>,
     /// The number of ESP packets in the packet captures.
     pub esp_packets: u64,
@@ -144,7 +147,8 @@ pub struct Report {
     pub residual_latest_ms: f64,
     /// TCP resets on the clients' tunnel devices.
     pub tcp_resets: u64,
-    /// The numbers of TCP resets on open connections and after a close.
+    /// The numbers of TCP resets, split into those that broke an open connection and those that
+    /// came after the connection was closed.
     pub tcp_resets_by_kind: Resets,
     /// The number of HTTP downloads through the tunnel that were completed.
     pub downloads: u64,
@@ -164,7 +168,8 @@ pub struct Report {
     pub unexpected_ends: u64,
     /// Frames that the captures missed. If this is not 0, the other counters may be too low.
     pub capture_dropped_frames: u64,
-    /// Outage statistics by fault, separately for owners and standbys.
+    /// Outage statistics for each kind of injected fault, separately for faults that hit the owner
+    /// and faults that hit a standby.
     pub outage: BTreeMap<String, Summary>,
     /// The longest time without service for each kind of fault, separately for owners and standbys.
     pub without_service_ms: BTreeMap<String, f64>,

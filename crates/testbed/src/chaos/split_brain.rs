@@ -35,8 +35,8 @@ const BURST_MS: f64 = 2.0;
 pub struct Owners {
     /// The number of times that the owner (active node) changed, according to the packet captures.
     pub changes: u64,
-    /// The time during which two members acted as the owner, excluding the late remainder of an
-    /// interrupted burst.
+    /// The time during which two members acted as the owner (split brain). This excludes a previous
+    /// owner that only finished sending the packet burst during which its process was suspended.
     pub owners_at_once_ms: f64,
     /// The number of frames that a previous owner (active node) sent late, to finish an interrupted
     /// burst.
@@ -46,7 +46,7 @@ pub struct Owners {
     pub residual_latest_ms: f64,
 }
 
-/// A frame that a member sent on behalf of the cluster.
+/// The time and sender of a captured frame that only the owner (active node) should send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OwnerFrame {
     at: Timestamp,
@@ -170,8 +170,9 @@ fn classify_inside(frame: &Frame) -> Option<bool> {
 mod tests {
     use super::*;
 
-    /// Analyses one frame per millisecond from each member in its range, plus the `late` frames.
-    /// The first frame of each range is an announcement.
+    /// Runs the split-brain detection on synthetic frames: one per millisecond from each member
+    /// during its time range, plus the `late` frames. The first frame of each range announces the
+    /// new owner.
     fn analyse_frames(owners: &[(std::ops::Range<u64>, u8)], late: &[(u64, u8)]) -> Owners {
         let mut frames = OwnerFrames::default();
         let at = |ms| Timestamp::default().plus_ms(ms);

@@ -73,8 +73,8 @@ impl Certificates {
     }
 }
 
-/// Returns the client's IKE identity, matching its certificate, or `None` if the identity is the
-/// subject.
+/// Returns the IKE identity to configure for a test client, which matches its certificate. Returns
+/// `None` if the client identifies itself by the certificate's subject name.
 pub(super) fn identity_of(
     identity: Identity,
     [name, email]: [&str; 2],

@@ -35,8 +35,8 @@ pub(crate) struct ExtraClientConfig {
 }
 
 impl ExtraClientConfig {
-    /// Creates the certificates for both ends, and adds a service address that phones can reach to
-    /// the targets.
+    /// Creates the certificates for the gateway and the demo's additional VPN clients, and gives
+    /// the targets a service address that phones can reach through the tunnel.
     pub(crate) fn write(testbed: &Testbed) -> Result<Self, TestbedError> {
         settings::serve(testbed)?;
         let locations: Vec<Location> =
@@ -45,8 +45,8 @@ impl ExtraClientConfig {
         Ok(Self { certificates })
     }
 
-    /// Returns the members' connections for the additional clients, to be appended to the default
-    /// connection.
+    /// Returns the members' `[[connection]]` tables for the demo's additional VPN clients, to be
+    /// appended to the table for the testbed's default client.
     pub(crate) fn connections(&self) -> String {
         settings::member_config(&self.certificates, outer(2))
     }

@@ -17,7 +17,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A timeout longer than any successful exchange, including a retransmission.
+/// The timeout for a VPN client's rekey. It is longer than any successful IKE exchange, including a
+/// retransmission.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A test host with its own kernel, on which VPN client software runs.
@@ -181,7 +182,8 @@ impl Host {
         self.wait_for(&before, ike, !ike, timeout)
     }
 
-    /// Waits until the selected SAs in `before` have been rekeyed.
+    /// Waits until the client has replaced the SAs in `before` by rekeying: the IKE SA if `ike` is
+    /// set, and the Child SA if `child` is set.
     pub(super) fn wait_for_rekey(
         &self,
         before: &SaSet,

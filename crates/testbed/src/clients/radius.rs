@@ -14,8 +14,9 @@ use std::net::Ipv4Addr;
 const HOST: u8 = 1;
 pub(super) const ADDRESS: Ipv4Addr = target_management_address(HOST);
 pub(super) const SECRET: &str = "of-the-test";
-/// The template of the FreeRADIUS configuration, written for loopback. Its only password is not
-/// that of the gateway's local user, so a test case fails if that user's login is relayed.
+/// The template of the FreeRADIUS configuration, written for the loopback address. The only
+/// password that it accepts differs from that of the gateway's locally configured user, so a test
+/// case fails if the gateway wrongly relays that user's login to RADIUS.
 const TEMPLATE: &str = include_str!("../../../eap/tests/radiusd.conf");
 
 /// Starts the FreeRADIUS test server and waits until the server takes requests.

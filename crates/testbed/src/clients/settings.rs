@@ -15,7 +15,7 @@ use std::path::Path;
 /// The address that the targets serve. It differs from the gateway's address, because many clients
 /// route packets to the gateway outside the tunnel.
 pub(super) const SERVICE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 8);
-/// An office's network, and the client's address in it.
+/// The network behind the site-to-site test client, and the client's own address in that network.
 pub(super) const OFFICE_NETWORK: &str = "10.77.80.0/24";
 pub(super) const OFFICE_INNER: Ipv4Addr = Ipv4Addr::new(10, 77, 80, 1);
 /// The network, client address and connection name of the office to which the gateway initiates.
@@ -125,8 +125,9 @@ password = \"{PASSWORD}\"
     text
 }
 
-/// Returns an `eap-tls` and a `radius` connection, to follow [`member_config`]. Their pool has no
-/// DNS server, so a row fails if its client is given one of these connections.
+/// Returns member configuration for an `eap-tls` and a `radius` connection, to be appended to
+/// [`member_config`]. Their address pool has no DNS server, so an interoperability test case fails
+/// if the gateway wrongly matches its client to one of these connections.
 pub(super) fn other_logins() -> String {
     format!(
         "

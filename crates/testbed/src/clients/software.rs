@@ -35,9 +35,9 @@ const DNS_SERVER_LOGGED: &str = "installing DNS server";
 
 /// A VPN client program that the interoperability tests can configure, connect and rekey.
 pub(super) trait Software: Debug + Sync {
-    /// Returns the program's path within its unpacked package, or `None` if it is installed. These
-    /// packages are not installed because two of them conflict, and one would take over this
-    /// machine's network.
+    /// Returns the VPN client program's path within its unpacked package, or `None` if the program
+    /// is installed on this machine. Some clients are only unpacked, because two of their packages
+    /// conflict and one would take over this machine's network.
     fn packaged_program(&self) -> Option<&'static str>;
 
     /// Boots a test host on which the VPN client program can run.

@@ -29,8 +29,8 @@ const BEFORE_MS: u64 = 50;
 /// count as active and are rekeyed immediately, whereas this benchmark measures the cost of idle
 /// SAs.
 const SETTLED: Duration = Duration::from_secs(15);
-/// The number of 1 ms steps by which the pause varies, so that failures hit every phase of the
-/// heartbeats and ticks.
+/// The number of different pauses, 1 ms apart, that the benchmark makes before it injects a
+/// failure. Failures thus occur at every point of the members' heartbeat and timer cycles.
 const PHASES: u64 = 13;
 
 /// The record of an injected failure, for the final analysis.

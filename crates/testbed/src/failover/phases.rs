@@ -22,8 +22,8 @@ pub struct Phases {
     pub detect_ms: f64,
     /// The duration of the failover phase that lasts until a majority has elected the new owner.
     pub agree_ms: f64,
-    /// The time until the ownership is committed, the lease is valid and the workers have the first
-    /// SAs.
+    /// The duration of the failover phase from the election until the new owner can forward
+    /// traffic: its ownership is committed, its lease is valid and its workers have the first SAs.
     pub install_ms: f64,
     /// The time until the new owner's first gratuitous ARP appears on the outside network.
     pub announce_ms: f64,

@@ -22,7 +22,8 @@ use std::time::Duration;
 const SERVICE: Ipv4Addr = Ipv4Addr::new(10, 79, 2, 1);
 /// The time for which traffic runs through the strongSwan gateways before each injected failure.
 const TRAFFIC: Duration = Duration::from_secs(3);
-/// The maximum wait for a gateway's `ha` role. The first node waits for a peer before it serves.
+/// The timeout for strongSwan's `ha` plugin to log whether its gateway is active or passive. The
+/// first gateway to start waits for the other gateway before it becomes active.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(15);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of probe replies that shows a working tunnel.

@@ -26,8 +26,8 @@ const BURST_BYTES: u32 = 16 << 10;
 /// system under test.
 const TESTPMD: &str =
     "nice -n 19 dpdk-testpmd --no-pci --no-huge --no-shconf -m 128 --lcores (0-1)@(0-1)";
-/// Forwards to an AF_PACKET port with `qdisc_bypass=0`, which is needed for the kernel to
-/// rate-limit the packets.
+/// The testpmd arguments that send the generated packets through an AF_PACKET port. The port needs
+/// `qdisc_bypass=0` for the kernel to rate-limit the packets.
 const FORWARDING: &str = "--vdev net_af_packet0,iface=generator,qdisc_bypass=0 -- \
     --forward-mode=io --no-flush-rx --total-num-mbufs=16384 --stats-period=10";
 

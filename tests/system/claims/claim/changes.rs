@@ -20,8 +20,8 @@ fn changes() -> u32 {
 /// The number of connections, other than the downloading client's, whose configuration the test
 /// changes repeatedly.
 const OTHERS: u32 = 100;
-/// The member that cannot use a target (backend server) with GUE delivery, because it does not
-/// listen for agents.
+/// The member that refuses some of the test's configuration changes. It cannot use a target
+/// (backend server) with GUE delivery, because it does not listen for the targets' agents.
 const REFUSING: u8 = 3;
 
 /// Returns the CLI command for configuration change `number`. Every tenth is a change that one

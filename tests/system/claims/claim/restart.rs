@@ -25,7 +25,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 /// An additional host on the inside network, which no IPsec policy covers.
 const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 const NEIGHBOUR_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x02];
-/// A host that poses as a restarted client 3.
+/// The address of a host that connects with the third VPN client's identity and key, as if that
+/// client had restarted.
 const IMPOSTOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 60);
 const IMPOSTOR_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x01];
 
@@ -109,8 +110,8 @@ fn the_record_of_client_3_is_removed(setup: &mut TestSetup, owner: u8) {
     });
 }
 
-/// Returns the highest sequence numbers granted for sending and allowed for receiving, over all
-/// Child SAs.
+/// Returns the highest limits, over all Child SAs, up to which the cluster has allowed `owner` to
+/// send and to accept ESP sequence numbers.
 fn sequence_numbers(setup: &TestSetup, owner: u8) -> (u64, u64) {
     let list = setup.cluster.run_cli(owner, &["sa", "list"]).expect("SAs");
     let children = list["child_sas"].as_array().cloned().unwrap_or_default();

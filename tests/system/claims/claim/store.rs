@@ -192,9 +192,9 @@ fn claim_06_inherited_sa_records_are_deleted_from_the_store_after_a_failover() {
     assert_wire_invariants(&outside);
 }
 
-/// Asserts that a delete from a stale owner is refused. A real member never proposes one, because
-/// it knows that it is no longer the owner. This control therefore applies real commands directly
-/// to the replicated state machine.
+/// Asserts that the replicated state machine refuses a command from a former owner to delete an SA
+/// record. A real member never proposes that command, because it knows that it is no longer the
+/// owner, so this check applies real commands directly to the state machine.
 fn a_delete_by_a_stale_owner_is_refused() {
     let owner = |member, epoch| Owner {
         member: MemberId(member),

@@ -49,9 +49,10 @@ case $2 in
 esac
 "#;
 
-/// Runs a rolling upgrade on mock cluster nodes and returns the install and switchover commands
-/// that ran. Installation fails on the host `broken`. Node 1 is listed as the active node, but the
-/// host `owner` reports that role at its turn, and its switchover exits with the code `handover`.
+/// Runs a rolling upgrade on mock cluster nodes, and returns its result and the install and
+/// switchover commands that ran. Installation fails on the host `broken`. Node 1 is active at the
+/// start, and the host `owner` is active when it is about to be upgraded. `handover` is the exit
+/// code of the switchover command.
 fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>, Vec<String>) {
     let files = [("broken", broken), ("owner", owner), ("handover", handover)];
     let (result, log) = upgraded_with("holdfast_1.deb", &files);

@@ -9,7 +9,8 @@ use zeroize::Zeroize;
 use super::{Packets, Vectors, halves, load, pair, single, store, unrolled, whole};
 use crate::simd::schedule::RoundKeys;
 
-/// The number of vectors in flight, enough to keep the AES units busy.
+/// The number of SIMD vectors that AES-CBC encrypts in parallel, enough to keep the CPU's AES units
+/// busy.
 const VECTORS: usize = 8;
 /// The state of the packets being encrypted with AES-CBC in parallel, one per SIMD lane.
 #[repr(C, align(64))]
@@ -217,7 +218,8 @@ impl<const LANES: usize> Lanes<'_, LANES> {
     }
 }
 
-/// Writes each packet's CBC IV, which is its encrypted `number`.
+/// Writes each packet's CBC IV, which is its unique `number` encrypted with AES under a separate
+/// key.
 #[target_feature(enable = "avx2,aes")]
 fn write_ivs<K: Vectors>(packets: &mut Packets<'_, '_, K>) {
     let mut next = 0;

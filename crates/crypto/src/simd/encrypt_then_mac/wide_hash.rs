@@ -93,8 +93,9 @@ impl<const LONG: bool> Hash<LONG> {
     const BLOCK_LEN: usize = 16 * Self::WORD_LEN;
     /// The number of 64-byte rows per hash block.
     const ROWS: usize = Self::BLOCK_LEN / VECTOR;
-    /// The prefetch distance in bytes, from a row to the last cache line of the same row in the
-    /// next block. The hardware prefetcher cannot track this many messages.
+    /// The prefetch distance for SHA input in bytes, from a 64-byte row of a hash block to the last
+    /// cache line of the same row in the next block. The hardware prefetcher cannot track this many
+    /// messages.
     const AHEAD_LEN: usize = Self::BLOCK_LEN + VECTOR;
 
     /// Returns the digest length in words.
@@ -167,8 +168,9 @@ impl<const LONG: bool> Hash<LONG> {
         [[a, b, c, d, e, f, g, h], outer]
     }
 
-    /// Loads the block that starts at row `first`, for use once some messages are ending or have
-    /// ended. Returns the rows and a mask of the lanes that still have this block.
+    /// Loads the next SHA block of each message, starting at 64-byte row `first`, for use once some
+    /// messages are ending or have ended. Returns the rows and a mask of the SIMD lanes whose
+    /// message still has this block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn late_block(messages: &[Padded<'_>; LANES_MAX], first: usize) -> ([__m512i; 16], u16) {

@@ -6,8 +6,8 @@ use super::vector::{broadcast, join_words, load_blocks};
 use crate::simd::counters::{SPAN, counter_low_bytes};
 use crate::simd::schedule::Schedule;
 
-/// The number of vectors that go through AES together, as a group. Only a packet's last group may
-/// have fewer.
+/// The number of 256-bit vectors of a packet that AES encrypts in one step (a group). Only a
+/// packet's last group may have fewer.
 pub(super) const GROUP: usize = 4;
 
 /// A generator of a packet's GCM counter blocks, starting at 1. Each block is already XOR-ed with
@@ -15,7 +15,8 @@ pub(super) const GROUP: usize = 4;
 pub(super) struct Counters {
     /// The GCM nonce XOR-ed with the first AES round key, in every block.
     nonce: __m256i,
-    /// The counter block without its last byte: `nonce` with the upper three bytes of the counter.
+    /// The GCM counter block without its last byte: `nonce` with the upper three bytes of the
+    /// counter.
     span: __m256i,
     /// The number of GCM counter blocks generated so far, a multiple of the blocks per group.
     made: usize,

@@ -33,8 +33,9 @@ impl<'a> Keys<'a, false> {
 }
 
 impl<const SAME: bool> Keys<'_, SAME> {
-    /// Returns an AES round key for a pair of packets, for three kinds of vector: those of the
-    /// first packet, those of the second packet, and those that hold a block of each.
+    /// Returns an AES round key for two packets that are processed together, as three vectors: the
+    /// first packet's key in both halves, the second packet's key in both halves, and one key in
+    /// each half.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn round<const PAIR: usize>(&self, round: usize) -> [__m256i; 3] {

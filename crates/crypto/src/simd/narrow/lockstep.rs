@@ -37,9 +37,9 @@ fn counters(first: usize, second: usize) -> __m256i {
     _mm256_set_epi32(bytes(second), 0, 0, 0, bytes(first), 0, 0, 0)
 }
 
-/// The AES states of two of the four packets (pair number `PAIR`). Each packet has `OWN` vectors to
-/// itself, and `SHARED` vectors hold one block of each packet. The last shared vector is for the
-/// tag masks.
+/// The AES states of one pair (number `PAIR`) of the four packets that an AES-GCM kernel processes
+/// together. Each packet has `OWN` vectors to itself, and `SHARED` vectors hold one block of each
+/// packet. The last shared vector is for the tag masks.
 struct Pair<const PAIR: usize, const OWN: usize, const SHARED: usize> {
     own: [[__m256i; OWN]; 2],
     shared: [__m256i; SHARED],
@@ -225,8 +225,8 @@ fn cipher_shared<J: Job, const OWN: usize, const SHARED: usize>(
     states
 }
 
-/// Loads the second-to-last block of each packet, for lengths at which two blocks follow the whole
-/// vectors.
+/// Loads the second-to-last 16-byte block of two packets into one vector. This applies to packets
+/// whose data is `OWN` whole vectors followed by two more blocks.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn read_full<const OWN: usize>(a: &[u8], b: &[u8]) -> __m256i {

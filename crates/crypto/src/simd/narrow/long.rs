@@ -58,7 +58,8 @@ struct Stream<'a, const ROUNDS: usize, const SEALS: bool> {
     key: &'a Schedule,
     counters: Counters,
     sum: Products,
-    /// The power of the GHASH key H for the first block that is waiting to be hashed.
+    /// The exponent of the GHASH key H by which the first block that is not yet hashed must be
+    /// multiplied.
     power: usize,
     /// The number of blocks that GHASH has yet to process, from the next group of vectors on.
     blocks: usize,
@@ -149,8 +150,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         self.sum.add_last(self.key, hashed, lengths, self.blocks);
     }
 
-    /// Runs AES-CTR on a group, interleaved with the GHASH products of the previous group. `CALLER`
-    /// gives each caller its own instance, which the compiler then inlines.
+    /// Runs AES-CTR on a group of four vectors, interleaved with the GHASH products of the previous
+    /// group. `CALLER` gives each caller its own instance, which the compiler then inlines.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn cipher_and_hash<const CALLER: usize>(

@@ -243,8 +243,8 @@ impl Products {
         }
     }
 
-    /// Returns the sum of both GHASH products of `self` in the first block, and that of `other` in
-    /// the second block.
+    /// Combines the GHASH sums of two packets: the first block of the result is the sum of both
+    /// products in `self`, and the second block is that of `other`.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn side_by_side(self, other: Self) -> Self {

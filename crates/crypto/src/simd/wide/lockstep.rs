@@ -29,9 +29,10 @@ use crate::simd::header::lengths;
 use crate::simd::job::Job;
 use crate::simd::schedule::Schedule;
 
-/// The kernel for one layout. Each packet has `OWN` vectors of its own. Of the `SHARED` vectors,
-/// one is for the tags and the others each hold one further data block per packet. With `PART`, no
-/// data blocks are shared and the last own vector may be partial.
+/// The 512-bit AES-GCM kernel that processes four packets in one range of data lengths together.
+/// Each packet has `OWN` vectors to itself. `SHARED` vectors hold one block of each packet: one
+/// vector is for the tags, and the others are for trailing data. With `PART`, no data is in shared
+/// vectors, and a packet's last vector may be partial.
 pub(super) struct Four<const OWN: usize, const SHARED: usize, const PART: bool>;
 
 impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, PART> {
@@ -69,8 +70,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         write_or_verify_tags(jobs, _mm512_xor_si512(reverse(products.reduced()), masks));
     }
 
-    /// Runs all but the last AES round on the counter blocks of four packets, and returns the
-    /// states of the per-packet vectors and the shared vectors.
+    /// Runs all but the last AES round on the GCM counter blocks of four packets. Returns the
+    /// states of each packet's own vectors, and of the vectors that hold one block of each packet.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn key_streams<J: Job, const SAME: bool, const B: usize>(
@@ -219,8 +220,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         products
     }
 
-    /// Loads the second-to-last block of each packet, for lengths at which two trailing blocks
-    /// share vectors with the other packets.
+    /// Loads the second-to-last 16-byte block of four packets into one vector. This applies to
+    /// packets whose data is `OWN` whole vectors followed by two more blocks.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn read_full<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {

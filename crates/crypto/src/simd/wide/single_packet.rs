@@ -34,9 +34,11 @@ const GROUP: usize = 4;
 /// The number of cache lines of a later packet that are prefetched with each group of four vectors:
 /// half as many as the group has.
 const PREFETCHED_PER_GROUP: usize = 2;
-/// The number of data bytes in a packet's first vector, whose first block is used for the tag.
+/// The number of data bytes in the first 512-bit vector of an AES-GCM packet. That vector's first
+/// 16 bytes are used for the tag mask.
 const HEAD: usize = VECTOR - 16;
-/// The maximum number of final vectors in which each block is multiplied by its exact power of H.
+/// The maximum number of vectors at the end of a packet for which GHASH multiplies each block by
+/// its own power of the hash key H. In earlier vectors, all four blocks share one power.
 const LAST_VECTORS: usize = 8;
 
 /// The AES-GCM inputs for a packet other than its key and data.
@@ -208,9 +210,9 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         reverse_all(hashed)
     }
 
-    /// Encrypts or decrypts a middle group of vectors while adding the previous group, `pending`,
-    /// to GHASH lane by lane. `followed_by` is the number of groups after `pending` that are also
-    /// added that way.
+    /// Encrypts or decrypts four vectors in the middle of an AES-GCM packet, while adding the
+    /// previous four, `pending`, to four separate GHASH sums, one per 128-bit lane. `followed_by`
+    /// is the number of such groups of four after `pending` that are also added that way.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn next(
@@ -274,8 +276,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         self.finish(hashed, blocks);
     }
 
-    /// Returns the stream's first vector for GHASH, with the AAD in its first block, not yet
-    /// byte-reversed.
+    /// Returns a packet's first vector of GHASH input, not yet byte-reversed: the AAD block,
+    /// followed by the first `head_len` bytes of ciphertext.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn with_aad(&self, vector: __m512i, head_len: usize) -> __m512i {

@@ -14,7 +14,8 @@ fn secret(host: u8) -> SecretBytes {
     SecretBytes::new(vec![host; 9])
 }
 
-/// Returns a receiver for the servers 1 and 2. Server 3 has no `disconnect_port`.
+/// Returns a receiver that accepts Disconnect-Requests from the test RADIUS servers 1 and 2. Server
+/// 3 has no `disconnect_port`.
 fn receiver() -> DisconnectServer {
     let server = |host, disconnect_port| Server {
         disconnect_port,

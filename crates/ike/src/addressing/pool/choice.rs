@@ -14,10 +14,12 @@ use crate::policy::config::Connection;
 use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
 
-/// The number of obstacles after which the search for a free pool address gives up. An obstacle is
-/// a run of leases, a fixed address, or a range that a Child SA holds, whatever its size.
+/// The number of unavailable address ranges that the search for a free pool address skips before it
+/// gives up. Consecutive leased addresses, a fixed address and a range that a Child SA holds each
+/// count as one, whatever their size.
 const SEARCH_STEPS_MAX: usize = 16_384;
-/// The maximum number of address holders that one login checks when the pool is full.
+/// The maximum number of leased addresses that one login examines for dead peers when the address
+/// pool is full.
 const HOLDERS_MAX: usize = 256;
 /// Milliseconds after a peer has answered a liveness check during which it is not checked again to
 /// reclaim its address for a full pool.

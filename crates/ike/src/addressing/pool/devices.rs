@@ -10,9 +10,9 @@ use crate::context::SaContext;
 use crate::sa::liveness::{Presence, ProbePass, STARTS_MAX};
 use crate::sa::{IkeSa, Phase, SaTable};
 
-/// The maximum number of IKE SAs for which an identity is treated as one user, whose devices are
-/// all probed at login. Above it, unrelated clients are assumed to share the identity, so a dead
-/// client's address is no better than any other.
+/// The maximum number of IKE SAs for which an identity is treated as one user, whose devices all
+/// get a liveness check at login. Above it, unrelated clients are assumed to share the identity, so
+/// a new login gains nothing from getting a dead client's pool address.
 const PERSONAL_SAS_MAX: usize = STARTS_MAX;
 
 impl IkeSa {

@@ -10,8 +10,9 @@ use crate::IkeSpi;
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     holders: BTreeMap<IpAddr, BTreeSet<IkeSpi>>,
-    /// The last number of each run of consecutive leased addresses, by its IP version and first
-    /// number. A search for a free address skips a run in one step.
+    /// The ranges of consecutive leased pool addresses, as a map from the IP version and first
+    /// address to the last address, both as integers. A search for a free address skips a range in
+    /// one step.
     runs: BTreeMap<(bool, u128), u128>,
 }
 

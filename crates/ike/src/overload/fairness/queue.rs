@@ -38,9 +38,9 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         self.items.is_empty()
     }
 
-    /// Adds an item, replacing any item with the same key. Under pressure one item is dropped and
-    /// its key is returned: the oldest item of the largest source, or the new item if its own
-    /// source has too many.
+    /// Adds an item to the fair queue, replacing any item with the same key. If there is no room,
+    /// drops one item and returns its key: the oldest item of the sender with the most items, or
+    /// the new item if its own sender has too many.
     pub fn push(&mut self, key: K, source: Source, cost: u32, item: T) -> Option<K> {
         self.remove(key);
         if !self.table.admits(source) {

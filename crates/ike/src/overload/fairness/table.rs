@@ -86,8 +86,9 @@ impl<K: Copy + Ord> FairTable<K> {
         if self.is_full() { self.victim_for(source).is_some() } else { self.has_room_for(source) }
     }
 
-    /// Returns the entry to evict in favour of `source`: the oldest entry of the source that has
-    /// the most. Returns `None` if `source` is unverified, or is itself among the largest.
+    /// Returns the table entry to evict in favour of the sender `source`: the oldest entry of the
+    /// sender that has the most. Returns `None` if the address of `source` may be spoofed, or if
+    /// `source` is itself among the senders with the most entries.
     #[must_use]
     pub fn victim_for(&self, source: Source) -> Option<K> {
         if source == Source::UNVERIFIED {
@@ -134,8 +135,8 @@ impl<K: Copy + Ord> FairTable<K> {
         true
     }
 
-    /// Returns the oldest entry of the IPv6 /64 that follows `source` within its /48, wrapping
-    /// around after the last one.
+    /// Returns the next IPv6 /64 after the sender `source` that has table entries in the same /48,
+    /// with its oldest entry. Wraps around after the last /64, so that they take turns.
     pub(super) fn next_after(&self, source: Source) -> Option<(Source, K)> {
         let first_from = |start| {
             let ((found, _), key) = self.by_age.range(start..).next()?;
@@ -156,9 +157,9 @@ impl<K: Copy + Ord> FairTable<K> {
     }
 }
 
-/// Returns whether a source with `larger` entries gives way to a source with `smaller` entries. The
-/// margin keeps two large sources, such as a carrier-grade NAT and a flooding host, from evicting
-/// each other's entries in turn.
+/// Returns whether a sender with `larger` entries in a full table must give one up to a sender with
+/// `smaller` entries, which takes more than twice as many. The margin keeps two large senders, such
+/// as a carrier-grade NAT and a flooding host, from evicting each other's entries in turn.
 const fn outweighs(larger: usize, smaller: usize) -> bool {
     larger > smaller.saturating_mul(2)
 }

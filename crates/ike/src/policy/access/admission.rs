@@ -40,13 +40,15 @@ impl Admission {
             || self.allowed_sources.iter().any(|it| it.contains(address))
     }
 
-    /// Returns a measure of how many outer addresses are allowed.
+    /// Returns the number of outer addresses from which a connection accepts peers, or `u128::MAX`
+    /// if it accepts all. Overlapping ranges are counted twice.
     pub(super) fn source_breadth(&self) -> u128 {
         let sizes = self.allowed_sources.iter().map(|range| range.span().saturating_add(1));
         sizes.reduce(u128::saturating_add).unwrap_or(u128::MAX)
     }
 
-    /// Returns whether every peer that meets the conditions of `other` meets these too.
+    /// Returns whether every peer that meets the group and outer address conditions of `other` also
+    /// meets those of `self`.
     pub(super) fn includes(&self, other: &Self) -> bool {
         let has_group = |group: &String| self.groups.contains(group);
         let has_source = |range| self.allowed_sources.iter().any(|own| own.covers(range));
@@ -62,16 +64,17 @@ impl Admission {
     }
 }
 
-/// An authenticated peer that is compared with the conditions of several connections.
+/// An authenticated peer whose groups and outer addresses are checked against the requirements of
+/// the connections that it might get.
 pub(super) struct Applicant<'a> {
     configured: &'a Groups,
     /// The outer address at which the peer began its login, and its current one.
     sources: [IpAddr; 2],
-    /// The peer's groups, which are looked up when the first connection requires one.
+    /// The user groups of the peer, which are looked up only once a connection requires a group.
     groups: OnceCell<Option<BTreeSet<String>>>,
 }
 
-/// A peer's identity with the evidence for it.
+/// A peer's IKE identity, with the method by which the peer proved it.
 pub(super) type Proven<'a> = (&'a Identity, &'a Evidence);
 
 impl<'a> Rules<'a> {
@@ -79,8 +82,8 @@ impl<'a> Rules<'a> {
         Applicant { configured: self.groups, sources, groups: OnceCell::new() }
     }
 
-    /// Returns the condition of `connection` that the responder at `source` does not meet, when we
-    /// have initiated the IKE SA.
+    /// Returns why `connection` refuses the responder of an IKE SA that we initiated: it is in no
+    /// required group, or its address `source` is not allowed. Returns `None` if neither applies.
     pub(crate) fn unmet_by_responder(
         &self,
         connection: &Connection,
@@ -100,8 +103,9 @@ impl Applicant<'_> {
         self.sources.iter().all(|source| connection.admission.allows_source(*source))
     }
 
-    /// Returns whether the peer is in a group of `connection`, or needs none. Returns `None` if
-    /// that is unknown, because the peer logged in below cluster feature level 17.
+    /// Returns whether the peer is in one of the user groups that `connection` requires, which is
+    /// true if it requires none. Returns `None` if the peer's groups are unknown, because it logged
+    /// in below cluster feature level 17.
     pub(super) fn is_in_group_of(&self, connection: &Connection, peer: Proven<'_>) -> Option<bool> {
         let wanted = &connection.admission.groups;
         if wanted.is_empty() {
@@ -110,7 +114,8 @@ impl Applicant<'_> {
         self.groups(peer).map(|own| wanted.iter().any(|group| own.contains(group)))
     }
 
-    /// Returns the condition of `connection` that the peer is known not to meet.
+    /// Returns why `connection` refuses the peer: it is known to be in none of the required user
+    /// groups, or its outer address is not allowed. Returns `None` if neither applies.
     pub(super) fn unmet(&self, connection: &Connection, peer: Proven<'_>) -> Option<Refusal> {
         if self.is_in_group_of(connection, peer) == Some(false) {
             return Some(Refusal::GroupMissing);
@@ -118,8 +123,9 @@ impl Applicant<'_> {
         (!self.is_at_source_of(connection)).then_some(Refusal::SourceForbidden)
     }
 
-    /// Returns the report for a peer that authenticated for the connections `skipped`, but does not
-    /// meet the conditions of any of them. Returns `None` if there are no such connections.
+    /// Returns the refusal to show to the operator for a peer that authenticated for the
+    /// connections `skipped`, but lacks the user group or outer address that each requires. Returns
+    /// `None` if there are no such connections.
     pub(super) fn report(
         &self,
         address: SocketAddr,
@@ -168,8 +174,9 @@ fn quoted<'a>(groups: impl IntoIterator<Item = &'a String>, separator: &str) -> 
 }
 
 impl IkeSa {
-    /// Returns the conditions of this SA's connection if they forbid the peer to move to `address`.
-    /// The review judges the peer's current address.
+    /// Returns the access conditions of this IKE SA's connection if they forbid the peer to move to
+    /// the outer address `address`. The peer's current address is not checked here, but when SAs
+    /// are checked against the configuration.
     pub(crate) fn forbids_source<'a>(
         &self,
         rules: &Rules<'a>,

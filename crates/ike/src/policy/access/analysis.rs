@@ -109,14 +109,16 @@ impl<'a> Audience<'a> {
         self.identity.as_ref().filter(|it| !matches!(it, Identity::Pattern(_)))
     }
 
-    /// Returns whether the meaning of `remote_id` changes at cluster feature level 15.
+    /// Returns whether the connection's `remote_id` matches other peers from cluster feature
+    /// level 15 on, because wildcards and prefixes in it are no longer taken literally.
     const fn is_reinterpreted(&self) -> bool {
         self.connection.previous_remote_id.is_some()
     }
 }
 
-/// Returns the positions of the connections with each exact identity, and under `None` those of all
-/// other connections. Two connections with different exact identities need no comparison.
+/// Groups the indices of the connections by their exact `remote_id`. Those with a pattern or no
+/// `remote_id` are under `None`. Connections with different exact identities share no peer, so they
+/// need not be compared.
 fn by_identity<'a>(all: &'a [Audience<'_>]) -> HashMap<Option<&'a Identity>, Vec<usize>> {
     let mut places: HashMap<_, Vec<usize>> = HashMap::new();
     for (place, audience) in all.iter().enumerate() {
@@ -140,7 +142,8 @@ pub fn shadowed_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
     hidden.collect()
 }
 
-/// Returns the connections that take peers from another one when the cluster reaches level 15.
+/// Returns the connections that some peers will get instead of their current one when the cluster
+/// reaches feature level 15, from which the most specific connection wins rather than the first.
 #[must_use]
 pub fn changed_by_level(
     connections: &[Connection],

@@ -41,7 +41,8 @@ pub(crate) struct Login {
     /// The peer's outer address when it began to log in; `None` if it logged in below cluster level
     /// 17.
     pub(crate) from: Option<IpAddr>,
-    /// Whether an owner has found that a certificate in the peer's path has expired.
+    /// Whether this or an earlier owner has found that a certificate in the peer's chain has
+    /// expired.
     pub(crate) has_expired: bool,
 }
 
@@ -61,8 +62,8 @@ pub(crate) enum Evidence {
         /// The user's name as the RADIUS server spells it, which accounting messages repeat.
         name: String,
         is_name_proven: bool,
-        /// The groups that the server named, in normal form; `None` if the peer logged in below
-        /// cluster level 17.
+        /// The user's groups according to the RADIUS server, trimmed and in lower case; `None` if
+        /// the peer logged in below cluster level 17.
         groups: Option<Vec<String>>,
     },
     /// The peer authenticated with EAP-TLS. The certificate path is missing if a cluster member of
@@ -86,7 +87,8 @@ impl Evidence {
         }
     }
 
-    /// Removes the facts that members below cluster level 17 cannot read.
+    /// Removes the peer's RADIUS groups and the details of its certificate's holder, which members
+    /// below cluster level 17 cannot read in an IKE SA record.
     pub(super) fn forget_groups(&mut self) {
         match self {
             Self::Certificate(path) | Self::Tls(Some(path)) => path.forget_holder(),
@@ -200,8 +202,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether `known` is the fingerprint of this connection's CAs or of any of its valid
-    /// keys.
+    /// Returns whether `known`, the credential fingerprint stored at a peer's login, matches this
+    /// connection's CAs or any of its valid pre-shared keys.
     pub(super) fn matches_fingerprint(&self, identity: &Identity, known: &SecretBytes) -> bool {
         match &self.remote_auth {
             RemoteAuth::Psk => self.keys().any(|(psk, _)| mark(psk, identity) == *known),
@@ -232,7 +234,8 @@ impl RecordWriter {
         self.optional(*at, Self::host);
     }
 
-    /// Writes the facts of a login that are recorded from cluster level 17 on.
+    /// Writes to an IKE SA record the login details that are stored from cluster level 17 on: the
+    /// peer's address, whether its certificate has expired, and its RADIUS groups.
     pub(crate) fn admission(&mut self, from: IpAddr, login: &Login) {
         self.host(from);
         self.writer.u8(login.has_expired.into());
@@ -263,7 +266,8 @@ impl RecordReader<'_> {
         Ok(Login { evidence, at, from: None, has_expired: false })
     }
 
-    /// Reads the facts of a login that are recorded from cluster level 17 on.
+    /// Reads from an IKE SA record the login details that are stored from cluster level 17 on: the
+    /// peer's address, whether its certificate has expired, and its RADIUS groups.
     pub(crate) fn admission(&mut self, login: &mut Login) -> Read<()> {
         (login.from, login.has_expired) = (Some(self.host()?), self.flag()?);
         let recorded = self.list(Self::text)?;

@@ -16,11 +16,12 @@ use crate::policy::config::Connection;
 use crate::policy::credentials::RemoteAuth;
 use crate::sa::{IkeSa, Phase};
 
-/// The period, in milliseconds, over which the timers for one expiry time are spread. All peers of
-/// a CA expire with it, and closing them in one turn would stall the controller.
+/// The period, in milliseconds, over which peers whose certificates expire at the same time are
+/// disconnected. All peers of a CA expire with it, and closing their SAs at once would stall the
+/// controller thread.
 const SPREAD_MS: u64 = 10_000;
-/// The longest time, in milliseconds, between two comparisons with the wall clock, which may be
-/// set in the meantime.
+/// The longest time, in milliseconds, between two checks of a peer's certificate expiry against the
+/// wall clock. The check is repeated because the clock may be adjusted.
 const RECHECK_MS: u64 = 3_600_000;
 
 impl Authenticated {
@@ -40,8 +41,9 @@ impl Authenticated {
 }
 
 impl IkeSa {
-    /// Starts the timer for the expiry of the peer's certificate path. Overdue timers are spread
-    /// only if `is_restored`, so that a peer cannot put its timer off by rekeying.
+    /// Starts the timer for the expiry of the peer's certificate chain. If that time has passed,
+    /// the timer fires at once, so that a peer cannot postpone it by rekeying. Only SAs restored
+    /// from their records (`is_restored`) get a delay, so that they do not all close together.
     pub(crate) fn watch_expiry(&mut self, cx: &SaContext<'_>, is_restored: bool) {
         let Some(expiry_unix_s) = self.authenticated.expiry_unix_s() else { return };
         let offset_ms = self.local_spi.0 % SPREAD_MS;

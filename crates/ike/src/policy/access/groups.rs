@@ -32,8 +32,8 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Creates the memberships from the groups of each local user, by the user's configured name,
-    /// and the certificate names and patterns of each group.
+    /// Creates the group memberships from two maps: each local user's configured name to the user's
+    /// groups, and each group to the certificate names and patterns that belong to it.
     #[must_use]
     pub fn new(
         mut of_users: BTreeMap<String, Vec<String>>,
@@ -48,8 +48,8 @@ impl Groups {
         Self { of_users, certificate_names, digest }
     }
 
-    /// Returns these groups together with the memberships in `other` of the users for whom `is_kept`
-    /// is true.
+    /// Returns a copy of these group memberships, extended by those that `other` has for the users
+    /// for whom `is_kept` is true.
     #[must_use]
     pub fn with_users_of(&self, other: &Self, is_kept: impl Fn(&str) -> bool) -> Self {
         let all = other.of_users.iter().filter(|(name, _)| is_kept(name)).chain(&self.of_users);
@@ -70,7 +70,8 @@ impl Groups {
         self.of_users.values().flatten().map(String::as_str).collect()
     }
 
-    /// Returns the groups of a peer, or `None` if its login did not record enough to know them.
+    /// Returns the user groups of an authenticated peer, or `None` if the RADIUS groups or
+    /// certificate names that determine them were not stored at its login.
     pub(super) fn of(&self, identity: &Identity, evidence: &Evidence) -> Option<BTreeSet<String>> {
         Some(match evidence {
             Evidence::Key => BTreeSet::new(),

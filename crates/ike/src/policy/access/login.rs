@@ -79,9 +79,9 @@ impl Responder {
         Ok(Some(Accepted { authenticated, connection: connection.clone(), key: 0 }))
     }
 
-    /// Aborts the unfinished logins of users whose password has changed. Even with the new
-    /// password, such a login would be disconnected, because its record has the configuration
-    /// revision under which it began.
+    /// Aborts the unfinished EAP logins of users whose password has changed. Even with the new
+    /// password, such a user would be disconnected afterwards, because the login's replicated
+    /// record names a configuration revision from before the change.
     pub(crate) fn end_logins_with_old_passwords(
         &mut self,
         settings: &Settings,

@@ -24,10 +24,11 @@ use crate::{IkeSpi, RecordFormat};
 pub enum Verdict {
     /// The IKE SA is still allowed by the configuration, and stays unchanged.
     Stays,
-    /// The SA moves to the named connection, which allows all of the peer's Child SAs and
-    /// addresses.
+    /// Under the new configuration, the IKE SA belongs to the named connection, which allows all of
+    /// the peer's Child SAs and addresses.
     Moves(String),
-    /// These Child SAs end, because they are outside the connection's selectors.
+    /// The IKE SA stays under the new configuration, but these Child SAs are deleted, because they
+    /// are outside the connection's traffic selectors.
     Loses(Vec<Spi>),
     /// The configuration no longer allows the IKE SA, so the SA and all its Child SAs are deleted.
     Ends,
@@ -69,8 +70,9 @@ impl AccessPolicy {
         &self.connections
     }
 
-    /// Returns the verdict that [`Ike::review`](crate::Ike::review) would give for a record, or
-    /// `None` if the record is not an established SA.
+    /// Previews whether this configuration would keep, move or end the IKE SA in a serialized
+    /// record, as [`Ike::review`](crate::Ike::review) would decide. Returns `None` if the record is
+    /// not an established SA.
     #[must_use]
     pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
         let Self { connections, index, users, user_names, groups, format } = self;
@@ -111,9 +113,9 @@ impl Rules<'_> {
         if outside.is_empty() { Verdict::Stays } else { Verdict::Loses(outside) }
     }
 
-    /// Returns the connection that the peer would get if it logged in now with the same evidence.
-    /// Its current connection wins against equally narrow ones, and any other connection must allow
-    /// all of the peer's Child SAs and addresses.
+    /// Returns the connection that an IKE SA's peer would get if it logged in now with the same
+    /// credentials. Its current connection wins against equally specific ones, and any other
+    /// connection must allow all of the peer's Child SAs and addresses.
     fn connection_by_evidence<'s>(
         &'s self,
         sa: &'s IkeSa,

@@ -22,14 +22,16 @@ use crate::policy::credentials::RemoteAuth;
 pub(super) struct Breadth {
     is_for_many_identities: bool,
     needs_no_group: bool,
-    /// The position in the file of a connection with groups, and otherwise 0. The order of such
-    /// connections ranks the groups of a peer that is in several, so a review follows it too.
+    /// The position in the configuration file of a connection that requires user groups, and
+    /// otherwise 0. A peer in several groups gets the earliest such connection, both at login and
+    /// when its SA is checked against a new configuration.
     group_rank: usize,
     identities: Identities,
     sources: u128,
     is_at_every_address: bool,
     /// Whether the connection trusts a root CA rather than only intermediate CAs, and the number of
-    /// CAs that it trusts.
+    /// CAs that it trusts. Of otherwise equal connections, a peer gets the one with the lower
+    /// value.
     cas: (bool, usize),
 }
 
@@ -66,15 +68,16 @@ impl Breadth {
         }
     }
 
-    /// Returns the breadth of the connection at this position in the file.
+    /// Returns the measure of how many peers a connection matches, by which connections are ranked.
+    /// `place` is the connection's position in the configuration file.
     fn at((place, connection): (usize, &Connection)) -> Self {
         let breadth = Self::of(connection);
         Self { group_rank: if breadth.needs_no_group { 0 } else { place }, ..breadth }
     }
 }
 
-/// An index of a list of connections, so that a review of many SAs does not search the whole list
-/// for each.
+/// An index of the configured connections by name and peer identity, so that checking many IKE SAs
+/// against the configuration does not search the whole list for each.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionIndex {
     breadths: Vec<Breadth>,
@@ -126,8 +129,8 @@ pub(super) enum Choice<'a, T> {
     /// The connection selected for the peer, with the result of checking the peer's authentication
     /// against it.
     Connection(&'a Connection, T),
-    /// The narrowest connection that accepts the peer is otherwise unsuitable. There is no fallback
-    /// to a broader connection.
+    /// The most specific connection that accepts the peer's authentication does not allow the IKE
+    /// SA's algorithms. The peer is refused, with no fallback to a less specific connection.
     Unsuitable,
     /// No configured connection accepts the peer's authentication.
     None,
@@ -161,8 +164,9 @@ impl Settings {
 }
 
 impl<'a> Rules<'a> {
-    /// Returns whether every member supports the rules of cluster feature level 15. Until then, a
-    /// peer gets the first matching connection in the file, as in earlier releases.
+    /// Returns whether the cluster has reached feature level 15, from which a peer gets the most
+    /// specific matching connection. Until then, it gets the first match in the file, as in earlier
+    /// releases.
     pub(super) fn is_current(&self) -> bool {
         self.format >= RecordFormat::Logins
     }
@@ -234,9 +238,10 @@ impl<'a> Rules<'a> {
         narrow.filter(|(_, it)| is_reached(it) && admits(it, identity, evidence)).collect()
     }
 
-    /// Returns whether a review would assign a certificate to a narrower connection than `chosen`.
-    /// That happens if the narrower connection trusts a CA on the verified path but refused the
-    /// login, for example because the peer left out an intermediate certificate.
+    /// Returns whether a peer with a certificate would be moved from `chosen` to a more specific
+    /// connection when its SA is next checked against the configuration. That happens if the other
+    /// connection trusts a CA in the verified chain but refused the login, for example because the
+    /// peer left out an intermediate certificate.
     pub(super) fn belongs_to_narrower(
         &self,
         proof: &'a Authenticated,

@@ -179,8 +179,8 @@ fn source_address_outside_the_selectors_is_rejected_and_the_payload_zeroed() {
     assert_eq!(receiver.open_transport(&mut again, outer()), Err(DropReason::Replayed));
 }
 
-/// Without this rule (RFC 4301 section 6.2), an SA for a single port could not carry path MTU
-/// errors.
+/// Checks that an ICMP error is accepted if the packet that it quotes matches the selectors
+/// (RFC 4301 section 6.2). Otherwise an SA for a single port could not carry path MTU errors.
 #[test]
 fn icmp_error_passes_if_the_quoted_packet_matches_the_selectors() {
     let web = TrafficSelector { protocol: 17, ports: (80, 80), ..TrafficSelector::host(COMMON) };

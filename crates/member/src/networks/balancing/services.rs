@@ -26,7 +26,8 @@ struct Service {
     /// The backends that got new flows under the previous owner. Without a result they count as
     /// having passed, or their flows would move to the backends that this member checks first.
     vouched: BTreeSet<TargetId>,
-    /// Whether backup targets got the new flows at the last review.
+    /// Whether the service's new flows went to its backup targets when its weights were last
+    /// computed.
     has_open_backup: bool,
     connections: BTreeMap<TargetId, ConnectionCount>,
     retention: Retention,
@@ -34,7 +35,8 @@ struct Service {
     /// The previous owner's weights, which apply until `trusted_until`.
     inherited: BTreeMap<TargetId, u32>,
     trusted_until: Nanos,
-    /// The time of the next review; zero if an input has changed.
+    /// The time at which the service's backend weights are next recomputed; zero if an input has
+    /// changed.
     due: Nanos,
 }
 
@@ -43,7 +45,7 @@ struct Service {
 pub(super) struct NamedServices {
     /// The services, in the order of the configuration and of `published`.
     services: Vec<(ServiceId, Service)>,
-    /// The condition of each target at the last review.
+    /// The health and drain state of each target when the services' weights were last computed.
     hosts: BTreeMap<TargetId, Condition>,
     published: Services,
     /// The time of the earliest timer of any service.
@@ -90,12 +92,13 @@ impl NamedServices {
         }
     }
 
-    /// Makes the next review cover every service.
+    /// Marks every service as due for recomputing its backend weights.
     pub(super) fn review_all(&mut self) {
         self.services.iter_mut().for_each(|(_, service)| service.due = Nanos::ZERO);
     }
 
-    /// Makes the next review cover the service of a backend. The ID of a target has no effect.
+    /// Marks the service of `backend` as due for recomputing its backend weights. A plain target
+    /// ID, which belongs to no named service, has no effect.
     pub(super) fn review_backend(&mut self, backend: TargetId) {
         let position = self.published.map.position(backend.0);
         if let Some((_, service)) = position.and_then(|(at, _)| self.services.get_mut(at)) {
@@ -165,8 +168,8 @@ impl NamedServices {
         self.due
     }
 
-    /// Reviews the services that are due or have a target whose condition has changed. Returns
-    /// whether the state of any backend has changed.
+    /// Recomputes the backend weights of the services that are due or have a target whose health or
+    /// drain state has changed. Returns whether the state of any backend has changed.
     pub(super) fn review(
         &mut self,
         config: &MemberConfig,
@@ -205,7 +208,8 @@ impl NamedServices {
     }
 }
 
-/// Returns whether two states of a service's backends are interchangeable.
+/// Returns whether each backend of a service has the same weight, the same rule for keeping its
+/// flows and the same flow counter in `before` and `after`.
 fn are_alike(before: &[BackendState], after: &[BackendState]) -> bool {
     let is_alike = |(one, other): (&BackendState, &BackendState)| {
         (one.weight, one.keeps) == (other.weight, other.keeps)
@@ -214,7 +218,7 @@ fn are_alike(before: &[BackendState], after: &[BackendState]) -> bool {
     before.iter().zip(after).all(is_alike)
 }
 
-/// The facts that the reviews of all services share.
+/// The inputs shared by all services when their backend weights are recomputed.
 struct Inputs<'a> {
     config: &'a MemberConfig,
     state: &'a State,
@@ -224,7 +228,8 @@ struct Inputs<'a> {
 }
 
 impl Service {
-    /// Returns a backend's condition, which is never better than that of its target.
+    /// Returns a target's health and drain state within one service, which is never better than the
+    /// target's overall state.
     fn condition(&self, inputs: &Inputs<'_>, backend: &Backend) -> Condition {
         let host = inputs.hosts.get(&backend.target).copied().unwrap_or(Condition::ABSENT);
         let deadline = inputs.state.drain_deadline(backend.id);

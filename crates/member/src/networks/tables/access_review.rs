@@ -11,8 +11,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 impl TablesKeeper {
-    /// Switches to the rules of a new configuration. Access rules apply to all SAs with the next
-    /// tables. Mapped prefixes follow in batches, because policies have to be replaced.
+    /// Switches to the access rules and NAT prefix mappings of a new configuration. The rules apply
+    /// to all SAs when the workers' tables are next published. The mappings follow in batches,
+    /// because security policies have to be replaced.
     pub(super) fn follow_rules(&mut self, book: Arc<RuleBook>, state: &State) {
         self.access.follow(book);
         for spi in self.held_back.iter().map(|held| held.sa.spi).collect::<Vec<_>>() {
@@ -21,13 +22,13 @@ impl TablesKeeper {
         self.review_some_access(state);
     }
 
-    /// Denies the traffic of connections whose current rules this member has not parsed yet,
-    /// because it becomes the owner while it still uses revision `used`.
+    /// Denies the traffic of connections whose current access rules this member has not parsed yet,
+    /// because it becomes the owner while it still uses configuration revision `used`.
     pub(crate) fn suspend_outdated_rules(&mut self, used: u64, state: &State) {
         self.access.suspend_outdated(used, state.settings());
     }
 
-    /// Reviews the next batch of Child SAs after a change of the configuration.
+    /// Applies changed access rules and NAT prefix mappings to the next batch of Child SAs.
     pub(super) fn review_some_access(&mut self, state: &State) {
         let Some(next) = self.access.sweep else { return };
         let mut rest = self.selectors.range((next, Bound::Unbounded)).map(|(spi, _)| *spi);

@@ -60,7 +60,8 @@ impl ConnectionTables {
         self.metrics.get(connection).copied().unwrap_or_default()
     }
 
-    /// Notes the differences from the tables that these tables will replace.
+    /// Determines which connections' security policies must be reordered, by comparing these
+    /// connection options with those of the previous configuration.
     pub(crate) fn compare_with(&mut self, before: &Self) {
         let names = before.metrics.keys().chain(self.metrics.keys());
         let changed = names.filter(|name| before.metrics.get(*name) != self.metrics.get(*name));

@@ -11,7 +11,8 @@ use std::net::IpAddr;
 const DAY_S: u64 = 24 * 3_600;
 
 impl Member {
-    /// Returns the steps about the peer of an IKE SA, or none if IKE has not loaded the SA yet.
+    /// Returns the lines of the `holdfast explain` output that describe the peer of an IKE SA, or
+    /// none if IKE has not loaded the SA yet.
     pub(super) fn peer_steps(&self, now: Nanos, spi: IkeSpi) -> Vec<Step> {
         let Some(sa) = self.ike.summary_of(spi) else { return Vec::new() };
         // A Child SA keeps the name of its first connection, but the IKE SA's connection decides.

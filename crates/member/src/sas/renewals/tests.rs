@@ -131,8 +131,8 @@ fn idle_sas_are_rekeyed_within_minutes_of_a_failover_with_jitter() {
     assert!(spread > (last_ms - first_ms) / 2, "{spread} ms");
 }
 
-/// Ten thousand peers after a takeover. Every third never answers, and the others answer after 20
-/// ms. Every fourth sends in the ambiguous zone at a random time.
+/// Simulates the rekeys of ten thousand peers after a failover. Every third never answers, and the
+/// others answer after 20 ms. Every fourth sends a possible replay at a random time.
 struct Crowd {
     renewals: Renewals,
     answers: BTreeMap<(Nanos, Subject), bool>,

@@ -3,10 +3,11 @@
 
 use crate::limits;
 
-/// Follows the oldest unfinished item of a numbered queue from one health review to the next.
+/// A detector of slow disk writes or log commits. It follows the oldest unfinished item from one
+/// periodic health evaluation to the next.
 ///
-/// Waiting is counted in reviews instead of time, so a member that was paused itself learns nothing
-/// from the pause.
+/// Waiting is counted in evaluations instead of time, so a member that was paused itself learns
+/// nothing from the pause.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Lag {
     /// The disk write or log entry that is being timed, unless nothing was issued since the last
@@ -70,7 +71,8 @@ impl Lag {
 mod tests {
     use super::*;
 
-    /// Returns the verdict at each review of a queue in which every item takes `takes` reviews.
+    /// Returns whether a queue counts as slow at each periodic health evaluation, if every item
+    /// takes `takes` evaluations to finish.
     fn verdicts(takes: u64, issued_every: u64) -> Vec<bool> {
         let mut lag = Lag::default();
         let review = |at: u64| {

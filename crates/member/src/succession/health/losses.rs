@@ -12,7 +12,8 @@ enum Presence {
     Heard(Nanos),
     /// The member announced a shutdown at about this time.
     Leaving(Nanos),
-    /// The member was found missing at this time, and the loss has not been attributed yet.
+    /// The member was found missing at this time. It is not yet decided whether that member or this
+    /// one lost its connection.
     Missing(Nanos),
     /// The member is still missing, and its disconnection has been counted.
     Gone,
@@ -54,8 +55,8 @@ impl Losses {
         }
     }
 
-    /// Finds the members that have gone silent, and attributes simultaneous losses to them or to
-    /// this member.
+    /// Finds the members that have gone silent, and counts a disconnection for each. If several
+    /// went silent at once and none remains, the disconnection counts for this member instead.
     pub(super) fn review(&mut self, now: Nanos, own: MemberId, exists: impl Fn(MemberId) -> bool) {
         self.presence.retain(|member, _| exists(*member));
         let is_old = |at: Nanos| now.ms_since(at) > limits::STATUS_MESSAGE_STALE_MS;

@@ -45,8 +45,8 @@ impl Schedule {
 }
 
 impl Health {
-    /// Returns when a round of probes is due apart from the regular ones, which go out with each
-    /// health review.
+    /// Returns when an extra round of health probes is due, in addition to the regular rounds that
+    /// go out with each periodic health evaluation.
     pub(super) fn extra_probes_due(&self) -> Option<Nanos> {
         let schedule = &self.schedule;
         if schedule.is_fast {
@@ -141,8 +141,8 @@ impl Health {
 }
 
 impl Succession {
-    /// Judges the probes so far and sends the next ones. A regular round is left out while fast
-    /// rounds run.
+    /// Evaluates the health probes so far and sends the next ones, if they are due. A regular round
+    /// is left out while probes are sent at the fast rate.
     pub(super) fn probe_when_due(
         &mut self,
         cx: &mut Context,

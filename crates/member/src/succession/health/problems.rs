@@ -86,8 +86,8 @@ impl Succession {
         }
     }
 
-    /// Reports silence that is not known to be this member's fault, because no other member is
-    /// answered either.
+    /// Reports a network whose health probes go unanswered for all members, so that this member is
+    /// not known to be at fault.
     fn network_problem(
         &self,
         cx: &Context,

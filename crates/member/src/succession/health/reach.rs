@@ -224,8 +224,8 @@ impl Reach {
         self.lost_since(scope, Nanos::ZERO).len() >= limits::HEALTH_PROBES_LOST
     }
 
-    /// Returns the lost health probes of the path that has lost most since `since` and since its
-    /// group's last answer.
+    /// Returns the send times of the lost health probes on the path in `scope` that has lost the
+    /// most, counting only probes after `since` and after the last answer on any of those paths.
     fn lost_since(&self, scope: Scope, since: Nanos) -> Vec<Nanos> {
         let answered = self.tracks(scope).filter_map(Track::answered).max();
         let after = since.max(answered.unwrap_or(Nanos::ZERO));
@@ -278,8 +278,8 @@ impl Reach {
         }
     }
 
-    /// Returns how many probes in a row a scope must lose to be silent. On a port that loses probes
-    /// to every member anyway, a short silence may be chance.
+    /// Returns how many health probes in a row a group of paths must lose to count as dead. On a
+    /// port that loses probes to every member anyway, a short silence may be chance.
     fn losses_for_silence(&self, scope: Scope) -> usize {
         let answered = self.tracks(scope).filter_map(Track::answered).max().unwrap_or(Nanos::ZERO);
         let more_for = |(path, small): (&Path, &Track)| {
@@ -329,11 +329,11 @@ impl Reach {
         }
     }
 
-    /// Returns whether the other members have lost so much less than this port that chance does not
-    /// explain it.
+    /// Returns whether the other members have lost so many fewer health probes than this port that
+    /// chance does not explain it.
     ///
-    /// A streak of another member is evidence by the number of probes that this port lost meanwhile
-    /// on a path of the same kind. Hosts are probed much less often than members, so the two kinds
+    /// The evidence is the number of probes that this port lost, on a path of the same kind, while
+    /// another member lost none. Hosts are probed much less often than members, so the two kinds
     /// must not be compared with each other.
     fn is_worse_than(&self, others: &[Answers]) -> bool {
         // After a loss this port asks its host twice as often as the others do. Where hosts are the
@@ -348,8 +348,8 @@ impl Reach {
         strong.sum::<usize>() >= (others.len() / 2 + 1) * limits::HEALTH_LOSS_EVIDENCE
     }
 
-    /// Returns how many probes an average one of the chosen paths lost during another member's
-    /// streak.
+    /// Returns how many health probes this port lost, on average over the chosen paths, during
+    /// another member's unbroken `streak` of answered probes.
     fn lost_during(&self, streak: Option<Streak>, is_chosen: impl Fn(Path) -> bool) -> usize {
         let Some(Streak { since, latest, .. }) = streak else { return 0 };
         let (mut lost, mut paths) = (0, 0);

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 pub(crate) struct HealthReport {
     /// The sender's best runs of answered health probes, on the outside and inside networks.
     pub(crate) answers: [Answers; 2],
-    /// The scopes in which the sender has ever seen each other member answered, outside and inside.
-    /// A member that restarts learns from this what used to work, so that a restart hides no fault.
+    /// The kinds of health probes (any, to hosts, full-size) for which the sender has ever seen
+    /// each other member get an answer, outside and inside. A member that restarts learns from this
+    /// what used to work, so that a restart hides no fault.
     pub(crate) worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
     /// Whether the sender suspects a network fault and asks all members to send health probes
     /// faster.
@@ -21,14 +22,16 @@ pub(crate) struct HealthReport {
     pub(crate) has_bgp: bool,
     /// A target passes the sender's health check.
     pub(crate) checks_pass: bool,
-    /// The members whose logs do not follow the sender's; only a leader names any.
+    /// The members whose Raft logs have stopped keeping up with the sender's; only a leader names
+    /// any.
     pub(crate) lagging: Vec<MemberId>,
     /// The members that the sender has repeatedly seen crash or disconnect, and how often.
     pub(crate) lost: Vec<(MemberId, u32)>,
 }
 
 impl HealthReport {
-    /// Moves all times from the sender's clock, on which the report was made at `theirs`, to ours.
+    /// Converts the times in another member's health report to this member's clock. The report was
+    /// made at `theirs` on the sender's clock, which corresponds to `ours`.
     pub(crate) fn rebase(&mut self, theirs: Nanos, ours: Nanos) {
         let moved = |at: Nanos| Nanos(ours.0.saturating_sub(theirs.since(at)));
         for streak in self.answers.iter_mut().flatten().flatten() {

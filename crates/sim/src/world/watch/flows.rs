@@ -15,18 +15,20 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The time in which the standbys of an undisturbed cluster must learn where the flows are after a
-/// change. The manual says "some tens of milliseconds".
+/// The time within which the standbys of a fault-free cluster must learn each flow's target after
+/// the services or the targets' health change. The manual says "some tens of milliseconds".
 const LEARN_MS: u64 = 100;
 
-/// The time after a disturbance in which a standby must have repeated a lost request for the flows.
+/// The time after a fault ends within which a standby must have repeated a lost request for the
+/// owner's list of flows and their targets.
 const CATCH_UP_MS: u64 = 300;
 
-/// The time after which a new owner first tells the standbys where its flows are.
+/// The time after a failover by which the new owner has first sent the standbys its list of flows
+/// and their targets.
 pub(crate) const FIRST_LIST_MS: u64 = 2_000 + LEARN_MS;
 
-/// The time for which a new owner places the flows that it has not seen by the previous owner's
-/// weights, less an allowance for clock drift.
+/// The time after a failover for which the new owner uses the previous owner's load-balancing
+/// weights to choose targets for flows that it has not seen, less an allowance for clock drift.
 const TRUSTED_MS: u64 = 990;
 
 /// A reason why an established flow may move to another target. `docs/services.md` names each.
@@ -36,20 +38,26 @@ pub enum Cause {
     TargetRemoved,
     /// The flow's port now belongs to another service, which does not list the flow's target.
     JoinedService,
-    /// The owner failed soon after a change, and the flow began after that change.
+    /// A flow may change its target because it began after a load-balancing change, and the owner
+    /// failed before the standbys had learned of that change.
     BeganAfterChange,
-    /// The owner failed soon after a service was added or removed.
+    /// A flow may change its target because the owner failed soon after a service was added or
+    /// removed.
     ServiceAddedOrRemoved,
-    /// The flow began after a change, and the owner failed within two seconds of taking over.
+    /// A flow may change its target because it began after a load-balancing change, and the owner
+    /// failed within two seconds of taking over.
     BeganUnderNewOwner,
-    /// The owner failed soon after a change of a service's ports or affinity, or soon after a target
-    /// left the default service.
+    /// A flow may change its target because the owner failed soon after a service's ports or
+    /// affinity changed, or soon after a target left the default (catch-all) service.
     SelectionChanged,
-    /// The new owner had restarted, and had not learned since then where the flows are.
+    /// A flow may change its target because the new owner had restarted and had not yet learned the
+    /// flows' targets.
     SuccessorRestarted,
-    /// The flow was silent for the first second after a failover, and a change was not learned.
+    /// A flow may change its target because it sent nothing in the first second after a failover,
+    /// and the new owner had not learned of a recent load-balancing change.
     SilentAfterFailover,
-    /// The flow's packets have arrived at several workers, each with a flow table of its own.
+    /// A flow may change its target because its packets have arrived at several workers, each with
+    /// a flow table of its own.
     SeveralWorkers,
 }
 
@@ -58,12 +66,13 @@ struct Flow {
     /// The port that the client uses.
     port: u16,
     target: u8,
-    /// The services that may have placed the flow. A flow that could move but stays on its target
-    /// does not show whether it was placed again.
+    /// The load-balancing services that may have chosen the flow's target. There can be several,
+    /// because the checker cannot tell whether a flow that kept its target was balanced again.
     services: BTreeSet<String>,
-    /// The last time at which the flow may have been placed.
+    /// The last time at which the load balancer may have chosen a target for the flow.
     placed: Nanos,
-    /// The numbers of failovers and of changes at the flow's last packet.
+    /// The total numbers of failovers and of configuration changes at the time of the flow's last
+    /// packet.
     seen: (u64, u64),
     worker: u32,
     has_several_workers: bool,
@@ -71,12 +80,14 @@ struct Flow {
     cause: Option<Cause>,
 }
 
-/// The changes that a standby may not have learned yet.
+/// The recent changes of services, weights or target health that a standby may not know yet, so
+/// that a failover may move flows to other targets.
 #[derive(Debug)]
 struct Unlearned {
     first: Nanos,
     last: Nanos,
-    /// The ports whose older flows a new owner may place differently too.
+    /// The destination ports for which a failover may also move flows that began before the
+    /// load-balancing change, each with the reason.
     ports: BTreeMap<u16, Cause>,
 }
 
@@ -98,7 +109,8 @@ pub(super) struct Flows {
     owner_since: Nanos,
     trusted_until: Nanos,
     unlearned: Option<Unlearned>,
-    /// The members that may know nothing about the flows.
+    /// The members that may not know the flows' targets, because they restarted or use another
+    /// configuration revision.
     uninformed: BTreeSet<MemberId>,
 }
 
@@ -114,12 +126,14 @@ impl Flows {
         self.uninformed.insert(member);
     }
 
-    /// Records a jump of the owner's clock, which ends its trust in the previous owner's weights.
+    /// Records a jump of the owner's clock, which ends the period after a failover in which the
+    /// owner balances unknown flows with the previous owner's weights.
     pub(super) fn note_clock_jump(&mut self, now: Nanos) {
         self.trusted_until = self.trusted_until.min(now);
     }
 
-    /// Records that the owner uses the revision `new` from now on.
+    /// Records that the owner switched from the configuration `old` to `new`, and notes which flows
+    /// may therefore move to another target.
     pub(super) fn follow(&mut self, now: Nanos, old: &Policy, new: &Policy) {
         self.changes += 1;
         if old.balances_like(new) {
@@ -170,7 +184,8 @@ impl Flows {
         (self.owner_since, self.trusted_until) = (now, now.plus_ms(TRUSTED_MS));
     }
 
-    /// Returns the reason why the owner may misplace a flow to `port` that it has not seen yet.
+    /// Returns the reason, if any, why a new owner may send an existing flow to `port` to another
+    /// target when it first sees that flow.
     fn cause_for_unseen(&self, now: Nanos, port: u16) -> Option<Cause> {
         let cause = self.unlearned.as_ref()?.ports.get(&port).copied();
         cause.or((now >= self.trusted_until).then_some(Cause::SilentAfterFailover))
@@ -184,8 +199,9 @@ impl Flows {
         }
     }
 
-    /// Expects the standbys to know where the flows are, once they have had the time to learn it.
-    /// The members in `behind` use another revision than the owner, and cannot learn it.
+    /// Stops tolerating flows that change their target in a failover, once the standbys have had
+    /// the time to learn the flows' targets. The members in `behind` use another configuration
+    /// revision than the owner, and cannot learn them.
     pub(super) fn settle(&mut self, now: Nanos, calm_since: Nanos, behind: BTreeSet<MemberId>) {
         let is_too_early = |unlearned: &Unlearned| {
             now < unlearned.last.plus_ms(LEARN_MS) || now.ms_since(self.owner_since) < FIRST_LIST_MS

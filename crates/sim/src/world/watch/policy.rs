@@ -7,7 +7,8 @@ use holdfast_cluster::SettingMap;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// The name of the default service.
+/// The name of the catch-all load-balancing service, which gets the traffic that no named service
+/// matches.
 pub(super) const DEFAULT: &str = "default";
 
 /// The connections that require a group, in the order of the configuration file.
@@ -68,8 +69,8 @@ impl Policy {
         self.texts.get(&format!("{kind}.{name}")).map(String::as_str)
     }
 
-    /// Returns the connection that a client's peer gets: the first that requires one of its user's
-    /// groups, or else the one without groups.
+    /// Returns the IKE connection that the cluster must select for a simulated client's peer: the
+    /// first that requires one of the user's groups, or else the connection that requires no group.
     pub(super) fn connection_of(&self, client: Ipv4Addr) -> &'static str {
         let [_, USERS_NETWORK, _, host] = client.octets() else { return PEERS };
         let groups = self.text("member_of", &format!("user{host}")).unwrap_or_default();
@@ -97,13 +98,15 @@ impl Policy {
         self.rules(connection).is_none_or(|rules| rules.split(' ').any(matches))
     }
 
-    /// Returns whether a connection has rules here, and was edited since the revision `earlier`.
+    /// Returns whether a connection has access rules in this configuration revision, and was edited
+    /// since the revision `earlier`.
     pub(super) fn has_edited_rules(&self, connection: &str, earlier: &Self) -> bool {
         self.rules(connection).is_some()
             && self.text("connection", connection) != earlier.text("connection", connection)
     }
 
-    /// Returns the service that gets new flows to this port. A target port has none.
+    /// Returns the load-balancing service that gets new flows to this port, or `None` if a service
+    /// translates its traffic to this port.
     pub(super) fn service_at(&self, port: u16) -> Option<&str> {
         if self.services.values().any(|service| service.target_port == Some(port)) {
             return None;

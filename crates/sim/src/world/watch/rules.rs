@@ -10,19 +10,21 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The time in which the owner of an undisturbed cluster must move a tunnel to the connection that
-/// its user's groups select. It covers a pause between access reviews, a commit, and the loading of
-/// the SAs after a failover.
+/// The time within which the owner of a fault-free cluster must reassign a tunnel to the IKE
+/// connection that its user's groups select. It covers the pause between two checks of the SAs
+/// against the configuration, a Raft commit, and the loading of the SAs after a failover.
 const MOVE_MS: u64 = 50;
 
-/// The longest time for which an owner forwards packets while it waits for a switchover. It moves no
-/// tunnel in that time (`docs/limits.md`).
+/// The longest time for which an owner forwards packets while it waits for a switchover. In that
+/// time it reassigns no tunnel to another IKE connection (`docs/limits.md`).
 const SWITCHOVER_MS: u64 = limits::HANDOVER_DRAIN_MS + limits::HANDOVER_OFFER_MS;
 
 /// The connections whose rules may apply to each client.
 #[derive(Debug)]
 pub(super) struct Rules {
-    /// Each client's connection, and the earlier ones that its tunnel may not have left yet.
+    /// For each client, the IKE connections whose access rules may apply: the one that the
+    /// configuration selects now, and earlier ones from which its tunnel may not have been
+    /// reassigned yet.
     connections: BTreeMap<Ipv4Addr, BTreeSet<&'static str>>,
     /// The time of the last change of the owner or of its revision.
     changed: Nanos,
@@ -36,7 +38,8 @@ impl Rules {
         Self { connections, changed: Nanos::ZERO, switchover_until: Nanos::ZERO }
     }
 
-    /// Records that the owner uses `policy` from now on.
+    /// Records that the owner now uses the configuration `policy`, which may assign clients to
+    /// other IKE connections.
     pub(super) fn follow(&mut self, now: Nanos, policy: &Policy) {
         self.changed = now;
         for (client, connections) in &mut self.connections {
@@ -52,7 +55,8 @@ impl Rules {
         (self.changed, self.switchover_until) = (now, now);
     }
 
-    /// Records a disk rollback, which may undo the moves of the users' tunnels.
+    /// Records a disk rollback, which may undo the reassignment of users' tunnels to other IKE
+    /// connections.
     pub(super) fn history_forked(&mut self, now: Nanos) {
         self.changed = now;
         let of_users = || GROUP_CONNECTIONS.into_iter().chain([USERS]);
@@ -63,7 +67,8 @@ impl Rules {
         }
     }
 
-    /// Forgets the earlier connections once the owner has had the time to move all tunnels.
+    /// Stops accepting the access rules of each client's previous IKE connections, once the owner
+    /// has had the time to reassign all tunnels.
     pub(super) fn settle(&mut self, now: Nanos, calm_since: Nanos, policy: &Policy) {
         if now >= calm_since.max(self.changed).max(self.switchover_until).plus_ms(MOVE_MS) {
             for (client, connections) in self.connections.iter_mut().filter(|it| it.1.len() > 1) {
@@ -72,8 +77,9 @@ impl Rules {
         }
     }
 
-    /// Returns whether an owner that uses `policy` may forward a client's packet to this port.
-    /// `unparsed` is the later revision that was active when the owner took over, if any.
+    /// Returns whether the access rules in `policy` let the owner forward a client's packet to this
+    /// port. `unparsed` is a newer configuration that was committed before the owner took over and
+    /// that it has not parsed yet; connections with rules that were edited in it must be blocked.
     pub(super) fn allow(
         &self,
         policy: &Policy,

@@ -11,10 +11,11 @@ use crate::topology::COMMON;
 use crate::wait::wait_until;
 use std::time::Duration;
 
-/// The IKE SA lifetime, which is longer than a test case runs after its rekey.
+/// The IKE SA lifetime of the OpenIKED test client, which rekeys when the lifetime expires. It is
+/// long enough that the test case ends before a second rekey is due.
 const IKE_LIFETIME_S: u64 = 40;
-/// The Child SA byte lifetime: more than the test requests need, less than [`OpenIked::rekey`]
-/// downloads.
+/// The Child SA lifetime of the OpenIKED test client, in bytes. The test's ordinary requests stay
+/// below it, and [`OpenIked::rekey`] forces a rekey by downloading more.
 const CHILD_LIFETIME_BYTES: u64 = 400 << 10;
 /// The connect timeout. OpenIKED initiates its first connection a few seconds after it starts.
 const TIMEOUT: Duration = Duration::from_secs(30);
