@@ -213,7 +213,7 @@ fn cli_status_output_always_fits_one_screen() {
 }
 
 #[test]
-fn status_lists_unready_sas_problems_and_the_next_action() {
+fn cli_status_lists_sas_not_ready_for_failover_problems_and_the_suggested_fix() {
     let ran = status_of(&samples::worst_status(5_000), &["status"]);
     assert_eq!(ran.exit, Exit::Degraded);
     for part in [

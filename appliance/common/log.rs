@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn log_filters_and_json_lines_use_the_released_module_names() {
+    fn log_filters_and_json_log_lines_keep_the_module_names_of_earlier_releases() {
         assert_eq!(name_of("holdfast::daemon::controller::events"), "holdfast::controller::events");
         assert_eq!(name_of("holdfast::agent"), "holdfast::target");
         let ((_, opened), (written, lines)) = (channel(), channel());

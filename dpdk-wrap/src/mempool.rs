@@ -72,7 +72,7 @@ impl Mempool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn pool_sizes_are_estimated_with_the_headroom_of_the_installed_dpdk() {
+    fn packet_headroom_constant_equals_the_mbuf_headroom_of_the_installed_dpdk() {
         assert_eq!(super::sys::RTE_PKTMBUF_HEADROOM as usize, holdfast_packet::HEADROOM);
     }
 }

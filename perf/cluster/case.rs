@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn benchmark_filter_events_selects_idle_rekey_switchover_and_kill_with_64_byte_packets() {
+    fn benchmark_filter_word_events_selects_the_idle_rekey_switchover_and_kill_cases() {
         let expected =
             ["idle", "rekey", "switchover", "kill"].map(|kind| format!("{kind},encrypt,64,1,2ms"));
         assert_eq!(select("events,encrypt,1,2ms").unwrap(), expected);

@@ -430,10 +430,10 @@ fn af_packet_ports_exchange_frames_over_a_veth_pair() {
 }
 
 #[test]
-fn stale_frames_are_sent_after_link_up_only_with_qdisc_bypass() {
+fn af_packet_port_sends_frames_queued_during_a_link_outage_only_with_qdisc_bypass() {
     let pairs = [("dw-a", "dw-b"), ("dw-c", "dw-d")];
     let Some(namespace) = Namespace::with_veths("dw-ring", &pairs) else { return };
-    let name = "stale_frames_are_sent_after_link_up_only_with_qdisc_bypass";
+    let name = "af_packet_port_sends_frames_queued_during_a_link_outage_only_with_qdisc_bypass";
     in_own_process_through(&namespace.prefix(), name, || {
         assert!(succeeds(&["tc", "qdisc", "add", "dev", "dw-a", "root", "pfifo"]), "a queue");
         let queued =

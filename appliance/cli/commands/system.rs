@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_the_majority_needs_neither_upgrades_nor_rolls_back() {
+    fn system_upgrade_and_rollback_are_refused_on_a_standby_needed_for_quorum() {
         let mut status =
             Status { role: Role::Standby.into(), ..crate::cli::tests::samples::status() };
         status.child_sas_ready = status.child_sas_total;

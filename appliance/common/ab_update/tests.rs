@@ -168,7 +168,7 @@ fn run_trial(ready: std::ops::Range<u64>) -> (u64, Verdict) {
 }
 
 #[test]
-fn a_trial_boot_passes_only_if_the_member_is_ready_in_time_and_stays_ready() {
+fn new_system_image_is_kept_only_if_the_member_becomes_ready_in_time_and_stays_ready() {
     assert_eq!(run_trial(90..u64::MAX), (100, Verdict::Keep));
     assert_eq!(run_trial(595..u64::MAX), (605, Verdict::Keep), "ready in time");
     assert_eq!(run_trial(0..0), (600, Verdict::RollBack));
@@ -188,7 +188,7 @@ fn machine() -> (tempfile::TempDir, Boot) {
 }
 
 #[test]
-fn appliance_rollback_requires_a_system_image_that_passed_its_trial_boot() {
+fn appliance_rolls_back_only_to_a_system_image_that_was_confirmed_as_working() {
     let (dir, boot) = machine();
     assert!(matches!(roll_back(&boot, None), Err(SystemError::NoOtherSystem)));
     let new = boot.current().unwrap().successor("0.2.0", &boot.entries().unwrap());

@@ -69,7 +69,7 @@ fn counter_names_and_descriptions_are_read_from_the_statistics_file() {
 }
 
 #[test]
-fn port_losses_are_counted_once_regardless_of_the_number_of_workers() {
+fn statistics_file_counts_nic_frame_losses_once_regardless_of_the_number_of_workers() {
     let (_directory, path) = segment_file();
     let writer = Writer::create(&path, 2).unwrap();
     writer.update_ports(&std::array::from_fn(|at| at as u64 + 1));

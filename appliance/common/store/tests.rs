@@ -285,7 +285,7 @@ fn opened(dir: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn an_sa_key_is_encrypted_on_disk_and_gone_after_a_checkpoint_without_it() {
+fn sa_key_is_encrypted_in_the_wal_and_erased_once_a_snapshot_without_it_replaces_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut with_key = batch(1, "");
     with_key.entries[0].data = Bytes::from_static(KEY);

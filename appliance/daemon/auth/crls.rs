@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn crl_download_blames_dns_and_not_the_server_for_a_slow_lookup() {
+    fn crl_download_error_names_dns_and_not_the_server_when_the_name_lookup_is_slow() {
         assert!(reason_of(Error::Timeout(Timeout::Resolve)).starts_with("DNS lookup failed"));
         assert!(reason_of(Error::Timeout(Timeout::Connect)).starts_with("the server"));
     }

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn radius_disconnect_port_that_is_in_use_is_a_problem_until_it_can_be_opened() {
+    fn radius_disconnect_port_in_use_is_reported_as_a_problem_until_it_can_be_opened() {
         let (_listener, _woken, port, problem) = listen();
         assert!(problem.contains(&format!("0.0.0.0:{port}: Address already")), "{problem}");
         assert!(std::net::UdpSocket::bind(("127.0.0.1", port)).is_err(), "the port is open");

@@ -331,7 +331,7 @@ fn dns_health_check_passes_only_on_a_matching_noerror_response() {
 }
 
 #[test]
-fn silence_passes_only_a_udp_health_check_without_an_expected_answer() {
+fn unanswered_udp_health_check_passes_only_if_no_expected_answer_is_configured() {
     let silent = UdpSocket::bind((HERE, 0)).unwrap();
     let port = silent.local_addr().unwrap().port();
     for (check, passes) in [

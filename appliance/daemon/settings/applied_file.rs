@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn config_file_edit_of_a_setting_that_differed_from_the_cluster_at_first_start_is_a_conflict() {
+    fn editing_a_config_file_setting_is_refused_if_it_never_matched_the_cluster_wide_value() {
         let dir = tempfile::tempdir().unwrap();
         let mut record = AppliedFile::load(dir.path(), 7);
         let (old, present) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "2"), ("b", "1")]));

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_number_grant_is_capped_at_the_maximum_size() {
+    fn one_allocation_of_esp_sequence_numbers_is_capped_at_the_maximum_size() {
         assert_eq!(extend_outbound(1, u64::MAX, false, FIRST), 1 + OUTBOUND_GRANT_PACKETS_MAX);
         assert_eq!(extend_outbound(1, u64::MAX, true, FIRST), 1 + OUTBOUND_GRANT_PACKETS_MAX_ESN);
         assert_eq!(extend_horizon(0, u64::MAX, true, FIRST), HORIZON_GRANT_PACKETS_MAX);

@@ -161,7 +161,7 @@ fn config_check_reports_ike_connections_that_cannot_work() {
 }
 
 #[test]
-fn config_check_fails_on_a_shadowed_connection_and_warns_if_a_peer_changes_connection() {
+fn config_check_fails_on_a_shadowed_connection_and_warns_if_an_upgrade_changes_a_peers_match() {
     let people = |name: &str, options: &str| {
         let network = "remote_ts = [\"10.7.0.0/24\"]";
         format!("[[connection]]\nname = \"{name}\"\nauth = \"radius\"\n{network}\n{options}\n")
@@ -250,7 +250,7 @@ fn a_remote_id_that_admits_every_peer_gets_a_warning() {
 }
 
 #[test]
-fn config_check_warns_if_remote_id_means_another_peer_below_feature_level_15() {
+fn config_check_warns_of_a_remote_id_that_older_cluster_feature_levels_parse_differently() {
     for (id, is_reported) in
         [("fqdn:a", true), ("keyid:#1234", true), ("keyid:a", false), ("@a", false)]
     {

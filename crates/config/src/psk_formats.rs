@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn whitespace_quotes_and_prefixes_are_also_tried_as_part_of_the_psk() {
+    fn psk_is_also_tried_literally_with_its_whitespace_quotes_and_encoding_prefix() {
         for (bytes, meant) in [
             (&b"ends in a blank \n"[..], &b"ends in a blank "[..]),
             (b"\"quoted\"\n", b"\"quoted\""),
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inline_psk_gets_the_same_interpretations_as_a_psk_file() {
+    fn inline_psk_is_tried_in_the_same_alternative_decodings_as_a_psk_file() {
         for (text, meant) in [
             ("0x616263", "abc"),
             ("0sYWJj", "abc"),
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn no_psk_interpretation_is_empty_and_invalid_encodings_get_a_warning() {
+    fn psk_never_decodes_to_an_empty_key_and_invalid_encodings_get_a_warning() {
         for bytes in [&b"\"\""[..], b"0x", b"0s", b"''\n", b"0s====", b"\xff\xfe\n\0"] {
             let readings = of_file(bytes);
             assert!(readings.others.iter().all(|other| !other.psk.is_empty()), "{bytes:?}");

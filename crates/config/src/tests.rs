@@ -241,7 +241,7 @@ fn omitted_daemon_config_options_get_their_defaults() {
 }
 
 #[test]
-fn dpdk_memory_and_rings_default_to_automatic_with_a_nic_and_memory_also_with_a_packet_rate() {
+fn dpdk_memory_and_ring_sizes_are_automatic_or_fixed_depending_on_device_and_packet_rate() {
     let sizes = |device: &str, dpdk: &str| {
         let text = example().replace("net_af_packet0,iface=out0", device);
         let lines: Vec<&str> = text.lines().filter(|line| !line.contains("# default")).collect();
@@ -684,7 +684,7 @@ fn a_key_file_that_others_may_read_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn an_ambiguous_psk_file_gets_a_warning_and_every_interpretation_is_accepted() {
+fn psk_file_with_a_byte_order_mark_and_quotes_gets_warnings_and_also_works_without_them() {
     let directory = tempfile::tempdir().unwrap();
     let text = example_in(directory.path());
     fs::write(directory.path().join("road.psk"), "\u{feff}\"swordfish\"\r\n").unwrap();
@@ -703,7 +703,7 @@ fn an_ambiguous_psk_file_gets_a_warning_and_every_interpretation_is_accepted() {
 }
 
 #[test]
-fn every_interpretation_of_the_previous_psk_stays_valid() {
+fn previous_psk_with_a_0x_prefix_is_accepted_both_as_text_and_hex_decoded() {
     let directory = tempfile::tempdir().unwrap();
     let text = example_in(directory.path()).replace("# previous_psk_file", "previous_psk_file");
     let old = directory.path().join("road-old.psk");

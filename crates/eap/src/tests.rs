@@ -248,7 +248,7 @@ fn eap_nak_switches_to_the_requested_method_only_if_it_is_offered() {
 }
 
 #[test]
-fn older_saved_eap_login_result_formats_omit_the_newer_fields() {
+fn eap_login_result_serialized_in_an_older_format_omits_the_newer_fields() {
     let terms = Authorization {
         idle_timeout_s: Some(60),
         session_timeout_s: Some(9),

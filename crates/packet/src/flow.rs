@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_fragment_has_the_ports_of_its_datagram() {
+    fn datagram_flow_key_taken_from_the_first_ipv4_fragment_has_the_ports() {
         let whole = udp_packet(4000, 80);
         let first = |packet: &[u8]| FlowKey::of_first_fragment(&ipv4::View::parse(packet).unwrap());
         let mut packet = whole.clone();

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn packet_without_a_fragment_header_is_not_a_fragment() {
+    fn ipv6_packet_without_a_fragment_header_is_not_parsed_as_a_fragment() {
         let packet = packet(100);
         assert_eq!(Fragment::of(&ipv6::View::parse(&packet).unwrap()), None);
     }

@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn upper_layer_is_parsed_only_in_the_first_fragment() {
+    fn ipv6_upper_layer_header_is_parsed_only_in_the_first_fragment() {
         let first = packet(FRAGMENT, &[&extension(PROTOCOL_UDP, 0, 0, 1)[..], b"udp"].concat());
         let view = View::parse(&first).unwrap();
         assert_eq!(view.payload(), b"udp");

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_next_hop_mtu_falls_back_to_the_next_plateau() {
+    fn icmp_error_without_a_next_hop_mtu_yields_the_next_lower_common_mtu() {
         let mtus = [1500, 1492, 700, 200].map(|len| report(0, &esp(len)).unwrap().mtu);
         assert_eq!(mtus, [1492, 1006, 576, 68]);
     }

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_lease_ignores_follower_promises_from_an_earlier_term() {
+    fn leader_lease_ignores_follower_acknowledgements_from_an_earlier_raft_term() {
         let mut lease = Lease::default();
         lease.echoed(7, MemberId(2), Nanos::from_ms(99), D);
         lease.renew(8, Nanos::from_ms(100), OWN, D, &voters(3));

@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn demo_report_marks_only_the_matching_guarantee_as_violated() {
+    fn each_kind_of_violation_fails_only_its_own_check_in_the_demo_report() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 9] = [
             (|r| r.kills[0].owner_after = Some(1), "a standby took over after every kill"),

@@ -100,7 +100,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         EXTENDED,
         "the window moves within a burst",
-        "burst_across_an_esn_wrap_is_checked_against_the_current_window",
+        "each_esp_packet_in_a_burst_across_an_esn_wrap_is_checked_against_the_updated_replay_window",
     ),
     (
         REPLAY,
@@ -110,7 +110,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         INBOUND,
         "a wrong high half is a forgery, not a replay",
-        "separate_integrity_rejects_replays_bit_flips_and_wrong_esn_high_bits",
+        "encrypt_then_mac_esp_rejects_replays_bit_flips_and_wrong_esn_high_bits",
     ),
     (WORKER, "copies in one burst pass once", "duplicates_within_one_burst_are_dropped_as_replays"),
     (

@@ -132,7 +132,7 @@ fn open_together(sa: &mut InboundSa, burst: &mut [Vec<u8>]) -> Vec<Result<(), Dr
 }
 
 #[test]
-fn burst_across_an_esn_wrap_is_checked_against_the_current_window() {
+fn each_esp_packet_in_a_burst_across_an_esn_wrap_is_checked_against_the_updated_replay_window() {
     let arrivals = [
         (5 * WRAP - 149, FINE),
         // From here on the window begins at 5 * WRAP - 50.

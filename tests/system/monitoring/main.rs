@@ -94,7 +94,7 @@ fn start_prometheus(watched: &MonitoredCluster) -> Process {
 }
 
 #[test]
-fn alerts_fire_for_outages_and_not_for_a_lost_exporter() {
+fn prometheus_alerts_report_real_outages_and_do_not_mistake_a_lost_exporter_for_one() {
     let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/monitoring/alerts.yml");
     run("promtool", &["test", "rules", cases]).expect("the rules pass their cases");
 }

@@ -31,7 +31,7 @@ fn next(queue: &mut Queue, now: Nanos) -> Option<String> {
 }
 
 #[test]
-fn hook_gets_a_role_change_before_queued_events_and_without_waiting() {
+fn hook_script_gets_an_active_standby_role_change_at_once_ahead_of_queued_events() {
     let mut queue = queue_of(&["leader_changed", "owner_failed"]);
     assert_eq!(next(&mut queue, NOW).unwrap(), "leader_changed");
     queue.push(Arc::new(event("ownership_taken")));
@@ -151,7 +151,7 @@ fn program(directory: &Path, name: &str, text: &str) {
 }
 
 #[test]
-fn backup_copies_and_hidden_files_are_not_hooks() {
+fn backup_copies_and_hidden_files_in_the_hook_directory_are_not_run_as_scripts() {
     let directory = tempfile::tempdir().unwrap();
     for name in ["x.sh", "x~", "x.dpkg-old", "x.dpkg-dist", "x.ucf-new", "x.bak", ".x.swp", "#x#"] {
         program(directory.path(), name, "");
@@ -253,7 +253,7 @@ fn serve(mut stream: UnixStream, events: &Mutex<Vec<Event>>, reports: &Sender<Se
 }
 
 #[test]
-fn a_hanging_hook_delays_no_other_and_an_outdated_hook_dies_with_its_children() {
+fn hanging_hook_script_delays_no_other_and_one_for_a_past_role_is_killed_with_its_children() {
     let moves = r#"[ "$HOLDFAST_EVENT" = ownership_taken ] || exit 0
         exec >pipe; cat; sleep 100 & echo "$HOLDFAST_EPOCH"; wait"#;
     let rig = Rig::start(&[("10-hangs", "exec sleep 100"), ("20-moves", moves)], 3_600);
@@ -280,7 +280,7 @@ fn role_change_hook_script_that_times_out_is_reported_until_it_succeeds() {
 }
 
 #[test]
-fn a_hook_that_fails_on_a_standby_is_reported_and_repeated_unless_it_exits_with_1() {
+fn hook_script_that_fails_on_a_standby_is_reported_and_retried_unless_its_exit_code_is_1() {
     let fails = |how| format!("[ $HOLDFAST_EVENT != ownership_lost ] || [ -e works ] || {how}");
     let [old, exits, dies] = ["exit 1", "exit 2", "kill -KILL $$"].map(fails);
     let rig = Rig::start(&[("old", &old), ("exits", &exits), ("dies", &dies)], 3_600);

@@ -42,7 +42,7 @@ fn assert_writes(edit: &Edit, expected: &[(&str, &str)]) {
 }
 
 #[test]
-fn cli_service_add_writes_its_options_and_names_backends_leaving_the_default_service() {
+fn cli_service_add_writes_its_options_and_names_backends_that_leave_the_catch_all_service() {
     let line = "web --address 198.51.100.7 --protocol tcp --port 443,8000-8010 --target web1=3 --check tcp:443";
     let edit = add(&settings(&[]), line).unwrap();
     let text = "name = 'web'\naddresses = ['198.51.100.7']\nprotocols = ['tcp']\n\
@@ -75,7 +75,7 @@ fn cli_service_add_changes_only_the_given_options_and_primary_or_backup_backends
 }
 
 #[test]
-fn cli_service_add_needs_a_flag_to_take_the_last_backends_out_of_the_default_service() {
+fn cli_service_add_needs_a_flag_to_take_the_last_backends_out_of_the_catch_all_service() {
     let (settings, line) = (settings(&[]), "web --target web1 --target web2");
     let refusal = add(&settings, line).unwrap_err().message;
     assert!(refusal.contains("last targets out of the default service (web1, web2)"), "{refusal}");

@@ -107,7 +107,7 @@ fn doctor_command_suggests_better_cpus_for_the_worker_threads() {
 }
 
 #[test]
-fn doctor_reports_missing_hugepages_unless_the_daemon_has_them() {
+fn doctor_command_reports_missing_hugepages_unless_the_running_daemon_already_uses_them() {
     let (machine, config) = (server(), two_workers(|_| {}));
     set_pages(&machine, [1_024, 32]);
     assert_advice(&machine, &config, "memory", "holdfast host prepare");
@@ -129,7 +129,7 @@ fn doctor_reports_missing_hugepages_unless_the_daemon_has_them() {
 }
 
 #[test]
-fn doctor_command_reports_small_nic_rings_and_too_few_buffers_for_held_packets() {
+fn doctor_command_reports_small_nic_rings_and_too_little_packet_buffer_memory() {
     let machine = server();
     let small = two_workers(|dpdk| dpdk.rx_descriptors = Some(512));
     assert_advice(&machine, &small, "rings", "remove rx_descriptors");
@@ -145,7 +145,7 @@ fn doctor_command_reports_small_nic_rings_and_too_few_buffers_for_held_packets()
 }
 
 #[test]
-fn doctor_reports_an_ena_without_write_combining() {
+fn doctor_command_reports_an_amazon_ena_nic_mapped_without_write_combining() {
     let (machine, config) = (server(), two_workers(|_| {}));
     let bars = "0x00000000febf4000 0x00000000febf7fff 0x0\n0x0 0x0 0x0\n0x00000000fe900000 0x00000000fe9fffff 0x0\n";
     for (file, text) in

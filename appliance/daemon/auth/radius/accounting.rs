@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn radius_accounting_records_carry_their_delay_and_supersede_interim_updates() {
+    fn radius_accounting_records_report_their_queueing_delay_and_replace_older_interim_updates() {
         let mut queue = AccountingQueue::default();
         queue.push(Nanos::ZERO, accounting("a", Status::Start));
         for (s, interim_s) in [(10, 10), (20, 20)] {

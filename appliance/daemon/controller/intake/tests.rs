@@ -136,7 +136,7 @@ fn sixteen_busy_workers_share_one_time_budget_per_controller_iteration() {
 }
 
 #[test]
-fn flood_of_punted_or_kernel_frames_takes_half_of_the_controllers_time() {
+fn flood_of_slow_path_or_tap_frames_takes_half_of_the_controller_threads_time() {
     let kernel = Machine { kernel_us: Some(60), ..Machine::default() };
     for mut machine in [flooded(20), flooded(300), flooded(8_000), kernel] {
         let mut intake = Intake::new();
@@ -148,7 +148,7 @@ fn flood_of_punted_or_kernel_frames_takes_half_of_the_controllers_time() {
 }
 
 #[test]
-fn punted_frames_with_follow_up_work_keep_cpu_use_below_real_time_throttling() {
+fn slow_path_frames_that_cause_later_work_keep_controller_cpu_below_real_time_throttling() {
     for follow_up in [100, 300] {
         let mut machine = Machine { follow_up, ..flooded(100) };
         let mut intake = Intake::new();

@@ -274,7 +274,7 @@ fn precomputed_config_rollback_is_used_and_equals_one_computed_on_demand() {
 }
 
 #[test]
-fn pending_config_change_already_trims_the_list_of_revoked_vpn_logins_to_its_limit() {
+fn list_of_revoked_vpn_logins_is_trimmed_to_its_limit_when_a_config_change_is_proposed() {
     let mut log = Log::new();
     log.change(vec![to("user.ann", "1")], 0);
     let mut settings = Settings::clone(log.state.settings());
@@ -287,7 +287,7 @@ fn pending_config_change_already_trims_the_list_of_revoked_vpn_logins_to_its_lim
 }
 
 #[test]
-fn revert_of_unconfirmed_config_changes_stops_at_a_confirmed_or_older_release_change() {
+fn automatic_config_rollback_keeps_changes_that_were_confirmed_or_made_by_an_older_release() {
     let endings: [fn(&mut Log); 4] = [
         |log| drop(log.apply(SettingsCommand::Confirm(2))),
         |log| log.change(vec![to("a", "3")], 0),

@@ -36,7 +36,7 @@ fn granted(state: &State) -> (u64, u64) {
 }
 
 #[test]
-fn maximum_sequence_number_grant_depends_on_the_cluster_feature_level() {
+fn largest_allocation_of_esp_sequence_numbers_depends_on_the_cluster_feature_level() {
     for (level, most) in [(level::ACCESS_RULES, 1 << 16), (level::LARGE_GRANTS, 1 << 22)] {
         let mut state = cluster_at(level);
         apply(&mut state, &exchange(vec![create()]));

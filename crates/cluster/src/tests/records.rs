@@ -57,7 +57,7 @@ fn sa_records_count_as_inherited_after_failover_until_the_new_active_node_adopts
 }
 
 #[test]
-fn adopting_an_sa_record_after_failover_changes_only_its_owner() {
+fn reassigning_an_sa_record_to_the_new_active_node_changes_only_its_owner() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);
@@ -79,7 +79,7 @@ fn sa_record_rewritten_by_the_new_active_node_belongs_to_it_immediately() {
 }
 
 #[test]
-fn deposed_active_node_cannot_adopt_sa_records() {
+fn deposed_active_node_cannot_reassign_sa_records_to_itself() {
     let (mut log, first) = with_children();
     let (second, third) = (owner(2, 1, 3), owner(3, 1, 4));
     log.take_ownership(second);
@@ -91,7 +91,7 @@ fn deposed_active_node_cannot_adopt_sa_records() {
 }
 
 #[test]
-fn concurrent_takeovers_have_one_winner_and_sa_records_are_adopted_once() {
+fn concurrent_takeovers_have_one_winner_and_sa_records_are_reassigned_to_it_once() {
     let (mut log, first) = with_children();
     let (second, competing) = (owner(2, 1, 3), owner(3, 1, 3));
     log.take_ownership(second);
@@ -187,7 +187,7 @@ fn marking_a_stale_or_unknown_sa_record_inactive_is_rejected() {
 }
 
 #[test]
-fn adopting_too_many_sa_records_in_one_log_command_is_rejected() {
+fn log_command_that_reassigns_too_many_sa_records_to_a_new_active_node_is_rejected() {
     let (mut log, first) = with_children();
     let second = owner(2, 1, 3);
     log.take_ownership(second);

@@ -259,7 +259,7 @@ fn settings_in_control_socket_requests_are_stored_with_one_plain_option_on_each_
 }
 
 #[test]
-fn broken_ca_entry_is_not_mistaken_for_a_member_local_config_section() {
+fn member_specific_config_sections_load_despite_a_broken_ca_entry() {
     let files = key_files();
     let path = files.path().join("holdfast.toml");
     for rest in ["[[ca]]\nname = \"cut", "[[ca]]\nname = \"no certificate\"\n"] {

@@ -54,7 +54,7 @@ fn service_ids_are_the_fnv_hash_of_the_name_except_for_the_default_service() {
 }
 
 #[test]
-fn backend_leaves_the_default_load_balanced_service_when_a_named_service_lists_it() {
+fn backend_listed_by_a_named_service_no_longer_gets_traffic_of_the_catch_all_service() {
     let in_default = |more: &str| {
         let targets = traffic(&format!("{more}{}", with_site(""))).targets;
         targets.iter().map(|it| it.in_default_service).collect::<Vec<_>>()
@@ -159,7 +159,7 @@ fn default_local_traffic_selectors_cover_all_service_addresses_with_few_prefixes
 }
 
 #[test]
-fn service_address_other_than_the_cluster_vip_clears_the_config_fault_for_vpn_clients() {
+fn config_check_accepts_a_vpn_address_pool_once_a_service_has_an_address_other_than_the_vip() {
     let member = MEMBER.replace("\"10.8.0.1\", ", "") + &pool("p", "10.9.0.0/24", "");
     let warnings =
         |more: &str| Config::parse(&(member.clone() + more), Path::new("/")).unwrap().warnings;

@@ -220,7 +220,7 @@ fn parser_accepts_exactly_the_value_ranges_in_the_option_reference() {
 }
 
 #[test]
-fn config_option_docs_derive_from_the_code_if_an_option_is_cluster_wide_or_needs_a_restart() {
+fn option_reference_takes_each_options_scope_and_need_for_a_restart_from_the_code() {
     let chapters = Program::Daemon.chapters();
     for (path, name, expected) in [
         ("addresses", "common", (true, true)),

@@ -702,7 +702,7 @@ fn import_suggests_a_metric_for_a_second_tunnel_to_the_same_network() {
 }
 
 #[test]
-fn import_reports_traffic_between_peers_where_local_ts_names_their_addresses() {
+fn config_import_warns_if_local_ts_covers_the_addresses_of_other_peers() {
     let hub = |local: &str| {
         two_sites(
             &format!("leftsubnet={local}; rightsubnet=10.2.0.0/16"),

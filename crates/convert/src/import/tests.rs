@@ -486,7 +486,7 @@ fn unsupported_ipsec_conf_connections_are_commented_out_with_a_reason() {
 }
 
 #[test]
-fn a_host_name_as_peer_address_is_imported_in_its_order() {
+fn config_import_keeps_peer_host_names_and_addresses_in_their_original_order() {
     let text = swanctl_with("remote_addrs = sun.example.org, 203.0.113.5", "start_action = start");
     let import = import_of(&[("swanctl.conf", &text)], false);
     let hosts = |import: &Import| format!("{:?}", accepted(import)[0].remote_addresses);

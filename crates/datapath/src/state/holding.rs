@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn search_for_deliverable_packets_in_an_sa_queue_covers_only_its_front_and_loses_none() {
+    fn reordering_a_long_queue_of_esp_packets_examines_only_its_front_and_keeps_every_packet() {
         let len = SEARCHED_PACKETS_MAX + 2;
         let mut queues = Queues::new(len, 1, 0);
         assert_eq!(queues.admit(spi(256), 2 * len, || 0), len);
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn per_sa_queue_with_few_deliverable_packets_is_searched_a_limited_number_of_times() {
+    fn rescans_of_an_out_of_order_esp_queue_are_limited_if_few_packets_are_ready_for_delivery() {
         let mut queues = Queues::new(BUDGET, 1, 0);
         fill(&mut queues, spi(256), 1);
         queues.note_reordered(spi(256));

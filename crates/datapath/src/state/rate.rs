@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_meter_does_not_count_a_backlog_as_a_burst() {
+    fn packets_that_piled_up_during_a_stall_do_not_inflate_the_packet_rate_estimate() {
         let mut meter = RateMeter::default();
         let start = Nanos::from_secs(5);
         (0..100).for_each(|ms| meter.add(1, start.plus_ms(ms)));

@@ -73,7 +73,7 @@ fn access_rules_apply_to_every_kind_of_sa() {
 }
 
 #[test]
-fn denied_packet_is_rejected_through_the_tunnel() {
+fn packet_denied_by_access_rules_gets_an_icmp_error_through_the_tunnel() {
     let mut bench = v6::bench();
     allow(&mut bench, &[udp_port(OWN.service, 80)]);
     let over_v6 = |port| frame::udp_packet_v6(v6::CLIENT, 4000, OWN.service, port, b"hello");
@@ -203,7 +203,7 @@ fn access_rules_find_the_ports_behind_ipv6_extension_headers() {
 }
 
 #[test]
-fn icmp_error_is_allowed_only_about_an_allowed_flow_and_is_never_rejected() {
+fn access_rules_pass_icmp_errors_about_allowed_flows_and_silently_drop_the_others() {
     let mut bench = Bench::new();
     let addresses = AddressRange::only(COMMON.into());
     let ping = TrafficSelector { protocol: 1, ports: TrafficSelector::ANY_PORT, addresses };
@@ -219,7 +219,7 @@ fn icmp_error_is_allowed_only_about_an_allowed_flow_and_is_never_rejected() {
 }
 
 #[test]
-fn sa_gets_the_access_rules_of_its_current_connection_and_none_without_one() {
+fn sa_follows_its_connections_access_rules_and_is_blocked_if_the_connection_is_unknown() {
     let mut bench = Bench::new();
     let reaches = |bench: &mut Bench| {
         bench.publish();

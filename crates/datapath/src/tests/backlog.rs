@@ -59,7 +59,7 @@ fn frames_held_during_switchover_are_dropped_when_the_port_stays_blocked() {
 }
 
 #[test]
-fn worker_receives_as_many_frames_as_it_releases_after_switchover_even_with_short_rx_bursts() {
+fn worker_keeps_receiving_while_it_drains_its_switchover_queue_even_with_short_rx_bursts() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Inside).limit_rx(32);
     deliver(&mut bench, KEPT..KEPT + 256);

@@ -196,7 +196,7 @@ fn esp_packets_queued_above_the_sequence_limit_wait_for_room_in_the_transmit_rin
 }
 
 #[test]
-fn held_esp_packets_are_dropped_on_release_when_the_port_stays_blocked() {
+fn esp_packets_queued_above_the_sequence_limit_are_dropped_if_the_transmit_ring_stays_full() {
     let mut bench = blocked_release();
     bench.now = bench.now.plus_ms(50);
     bench.poll();
@@ -265,7 +265,7 @@ fn queued_esp_packets_are_dropped_in_batches_if_no_buffer_is_free_to_deliver_the
 }
 
 #[test]
-fn request_to_raise_the_inbound_esp_sequence_limit_is_retried_early_only_at_the_limit() {
+fn request_for_a_higher_esp_sequence_limit_is_retried_quickly_only_once_the_limit_is_reached() {
     let requests_at_ms = |sent_before: u16| {
         let mut bench = begun();
         let first = requests(&mut bench, 0..sent_before);

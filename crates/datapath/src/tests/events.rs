@@ -193,7 +193,7 @@ fn worker_sleep_on_a_standby_does_not_lower_an_sas_packet_rate_estimate() {
 }
 
 #[test]
-fn worker_sleep_ended_by_a_packet_does_not_lower_an_sas_packet_rate_estimate() {
+fn packet_rate_estimate_of_an_sa_excludes_the_time_a_worker_slept_until_a_packet_woke_it() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 4);
     bench.poll();

@@ -94,7 +94,7 @@ fn flow_explanation_reports_sa_maglev_row_and_target() {
 }
 
 #[test]
-fn explain_shows_flow_staying_on_draining_target_and_leaving_removed_target() {
+fn flow_explanation_shows_a_flow_staying_on_a_draining_target_and_leaving_a_removed_one() {
     let mut bench = Bench::new();
     let first = predicted(&mut bench).target.unwrap();
     let others: Vec<u64> = (1..=3).filter(|id| *id != first).collect();

@@ -130,7 +130,7 @@ fn peer_with_prefix_nat_and_wide_selectors_cannot_send_from_another_peers_prefix
 }
 
 #[test]
-fn tcp_mss_of_a_mapped_prefix_is_clamped_to_its_own_tunnel_in_both_directions() {
+fn tcp_mss_with_prefix_nat_is_clamped_to_the_peers_own_tunnel_mtu_in_both_directions() {
     let (mut bench, _, mut peers) = two_partners();
     // A SYN whose SA is not found would be clamped as if for ESP in UDP.
     let sizes = [0_u8, 1].map(|n| {
@@ -149,7 +149,7 @@ fn tcp_mss_of_a_mapped_prefix_is_clamped_to_its_own_tunnel_in_both_directions() 
 }
 
 #[test]
-fn fragments_of_a_mapped_prefix_are_translated_in_both_directions() {
+fn prefix_nat_translates_fragments_in_both_directions() {
     let (mut bench, _, [mut peer, _]) = two_partners();
     let request = |source| frame::udp_packet(source, 7, COMMON, 80, &[3; 1_000]);
     let sealed: Vec<_> = cut(&request(HOST), 400).iter().rev().map(|it| peer.seal(it)).collect();
@@ -163,7 +163,7 @@ fn fragments_of_a_mapped_prefix_are_translated_in_both_directions() {
 }
 
 #[test]
-fn icmp_errors_about_a_mapped_prefix_have_the_addresses_that_their_receiver_knows() {
+fn prefix_nat_translates_the_addresses_in_icmp_errors_for_their_receiver() {
     let (mut bench, [sa, _], [mut peer, _]) = two_partners();
     publish(&mut bench, &[(&sa, map_to(0))], Some(&[udp_port(COMMON, 80)]));
 
@@ -204,7 +204,7 @@ fn prefix_nat_translates_a_reply_only_once_when_it_is_handed_to_another_worker()
 }
 
 #[test]
-fn ipv6_prefix_is_mapped_in_both_directions() {
+fn prefix_nat_translates_ipv6_addresses_in_both_directions() {
     let mut bench = v6::bench();
     let seen_as = Ipv6Addr::new(0xfd99, 0, 0, 1, 0, 0, 0, 0x10);
     let [peer, mapped] = [v6::CLIENT, seen_as].map(|host| AddressRange::prefix_v6(host, 64));

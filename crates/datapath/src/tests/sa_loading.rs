@@ -86,7 +86,7 @@ fn new_owner_serves_an_installed_sa_while_others_are_still_loading() {
 }
 
 #[test]
-fn held_frames_are_sent_in_order_once_their_sa_is_installed() {
+fn frames_queued_on_a_new_owner_are_sent_in_order_once_their_sa_is_installed() {
     let (mut bench, pairs) = filling(3);
     let mut peers: Vec<Peer> = pairs.iter().map(Peer::new).collect();
     for port in 1..=200 {
@@ -160,7 +160,7 @@ fn frames_held_without_an_ownership_lease_expire_unprocessed() {
 }
 
 #[test]
-fn held_frame_is_dropped_if_its_sa_is_loaded_too_late() {
+fn frame_queued_on_a_new_owner_is_dropped_if_its_sa_is_installed_too_late() {
     let (mut bench, pairs) = filling(1);
     bench.outbound(&[reply_to(0, 1)]);
     bench.now = bench.now.plus_ms(KEEP_MS);
@@ -231,7 +231,7 @@ fn held_frames_are_dropped_as_unknown_spi_once_the_sa_is_known_not_to_exist() {
 }
 
 #[test]
-fn missing_sas_are_still_requested_when_the_hold_queue_is_full() {
+fn worker_requests_missing_sas_even_if_the_queue_of_frames_waiting_for_sas_is_full() {
     let (mut bench, pairs) = filling(2);
     for port in 0..=HELD_FRAMES_MAX {
         bench.outbound(&[reply_to(0, port as u16)]);
@@ -288,7 +288,7 @@ fn worker_releases_held_frames_and_goes_idle_once_all_sas_are_loaded() {
 }
 
 #[test]
-fn worker_suspended_while_releasing_held_frames_forwards_the_rest() {
+fn worker_suspended_for_switchover_while_draining_its_frame_queue_forwards_the_rest() {
     let (mut bench, pairs) = filling(1);
     for port in 1..=600 {
         bench.outbound(&[reply_to(0, port)]);
@@ -329,7 +329,7 @@ fn held_frames_are_forwarded_when_another_member_becomes_owner() {
 }
 
 #[test]
-fn held_frames_released_without_an_ownership_lease_are_dropped_not_held_again() {
+fn frames_queued_during_switchover_are_dropped_if_it_ends_without_an_ownership_lease() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });

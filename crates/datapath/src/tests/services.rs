@@ -126,7 +126,7 @@ fn each_service_balances_over_its_own_targets_with_its_own_affinity() {
 }
 
 #[test]
-fn connections_stay_when_services_are_added_and_flows_leave_a_removed_backend() {
+fn flows_keep_their_backend_when_services_are_added_and_move_when_the_backend_is_removed() {
     let mut bench = Bench::new();
     let before = receivers(&mut bench, |port| segment(port, 53, ACK));
     let with_target_port = ServiceDefinition { target_port: Some(5_353), ..service(53, &[2]) };
@@ -170,7 +170,7 @@ fn existing_udp_flows_keep_their_backend_host_in_a_new_service_also_after_a_fail
 }
 
 #[test]
-fn udp_flows_move_to_the_default_service_when_their_port_is_removed_from_a_service() {
+fn udp_flows_move_to_the_catch_all_targets_when_their_port_is_removed_from_a_service() {
     let mut bench = Bench::new();
     configure(&mut bench, vec![service(53, &[1, 2])], &[2, 3]);
     let before = receivers(&mut bench, |port| datagram(port, 53));
@@ -336,7 +336,7 @@ fn packets_for_no_service_are_rejected_at_a_limited_rate() {
 }
 
 #[test]
-fn translated_backend_port_cannot_be_reached_directly_through_the_default_service() {
+fn peer_cannot_bypass_port_translation_by_sending_directly_to_the_backend_port() {
     let mut bench = Bench::new();
     let definition = ServiceDefinition { target_port: Some(8_080), ..service(80, &[1]) };
     configure(&mut bench, vec![definition], &[1]);

@@ -147,7 +147,7 @@ fn connection_selection_prefers_one_that_is_bound_to_a_single_vip_or_trusts_fewe
 }
 
 #[test]
-fn a_peer_cannot_reach_a_broader_connection_by_its_choice_of_algorithms() {
+fn peer_cannot_get_a_less_specific_connection_by_offering_other_ike_algorithms() {
     for kind in KINDS {
         let (client, name) = peer_for(kind);
         let mut config = gateway(&[kind, &format!("{kind} {name}")]);
@@ -169,7 +169,7 @@ fn user_names_match_remote_id_after_normalization() {
 }
 
 #[test]
-fn user_name_that_radius_did_not_confirm_gets_neither_its_connection_nor_a_broader_one() {
+fn user_is_refused_if_a_connection_requires_its_name_and_radius_did_not_confirm_the_name() {
     for (named, wanted) in [("radius eve", None), ("radius bob", Some("radius"))] {
         let config = gateway(&["radius", named]);
         let mut scene = Scene::new(config, device(laptop()), Directory::ProposesTls);

@@ -229,7 +229,7 @@ fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
 }
 
 #[test]
-fn wildcard_remote_id_grants_its_connections_addresses_only_in_an_upgraded_cluster() {
+fn peer_gets_an_inner_address_of_a_wildcard_remote_id_connection_only_after_the_upgrade() {
     for (format, expected) in
         [(RecordFormat::Accounts, vec![]), (RecordFormat::Newest, vec![inner(5)])]
     {
@@ -243,7 +243,7 @@ fn wildcard_remote_id_grants_its_connections_addresses_only_in_an_upgraded_clust
 }
 
 #[test]
-fn the_psk_of_a_wildcard_connection_does_not_prove_an_identity() {
+fn peer_with_a_wildcard_connections_psk_cannot_displace_a_live_peer_of_the_same_identity() {
     let mut shared = config();
     shared.connections = vec![for_domain("road", network(16))];
     let mut crowd = Crowd::new(shared);

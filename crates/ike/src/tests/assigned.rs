@@ -49,7 +49,7 @@ fn a_requested_free_pool_address_is_ignored_if_radius_assigns_addresses() {
 }
 
 #[test]
-fn a_user_whose_radius_assigned_address_is_in_use_gets_no_other() {
+fn user_gets_no_pool_address_if_a_live_peer_uses_the_one_that_radius_assigned() {
     let mut crowd = with_server(pool());
     assert_eq!(log_in(&mut crowd, "bob", at(1), assigning(5)), [inner(5)]);
     assert!(log_in(&mut crowd, "bob", at(2), assigning(5)).is_empty());
@@ -154,7 +154,7 @@ fn reserved_pool_addresses_go_only_to_users_for_whom_they_are_assigned_or_fixed(
 }
 
 #[test]
-fn radius_address_outside_the_pool_is_reported_and_replaced_unless_the_pool_reserves_some() {
+fn radius_address_outside_the_pool_is_replaced_unless_the_pool_reserves_addresses_for_users() {
     for (reserved, is_replaced) in [
         (vec![], true),
         (vec![range(1, 1)], true),

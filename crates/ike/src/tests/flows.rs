@@ -148,7 +148,7 @@ fn a_wrong_psk_fails_authentication_and_creates_no_sa() {
 }
 
 #[test]
-fn a_peer_may_authenticate_with_any_interpretation_of_the_psk() {
+fn a_peer_may_authenticate_with_any_accepted_decoding_of_the_configured_psk_text() {
     let reading = |psk: &[u8], reading| OtherKey { psk: psk.into(), reading };
     let mut ours = config();
     ours.connections[0].other_keys = vec![reading(b"\"quoted\"", "one"), reading(b"quoted", "two")];

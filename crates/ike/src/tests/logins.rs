@@ -260,7 +260,7 @@ fn without_a_radius_connection_only_non_password_eap_methods_are_relayed() {
 }
 
 #[test]
-fn first_eap_connection_decides_between_local_and_radius_login_until_the_cluster_upgrade() {
+fn first_eap_connection_in_the_file_decides_on_local_or_radius_login_in_an_old_cluster() {
     for (kinds, is_in) in [(["eap", "radius"], false), (["eap-tls", "radius"], true)] {
         let mut scene = Scene::new(gateway(&kinds), device(bob()), Directory::ProposesMschapv2);
         scene.pair.gateway.set_record_format(RecordFormat::Accounts);

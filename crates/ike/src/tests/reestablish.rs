@@ -185,7 +185,7 @@ fn a_peer_that_reconnects_during_reestablishment_keeps_its_new_ike_sa() {
 }
 
 #[test]
-fn ike_sa_reestablishment_retries_with_other_interpretations_of_the_psk() {
+fn ike_sa_reestablishment_retries_with_other_decodings_of_the_configured_psk_text() {
     let mut ours = config();
     ours.connections[0].psk = b"0x6162"[..].into();
     ours.connections[0].other_keys = vec![

@@ -103,7 +103,7 @@ fn sas_of_a_client_that_refuses_rekeys_are_kept_until_the_client_rekeys_them() {
 }
 
 #[test]
-fn rekey_that_a_client_refuses_after_a_failover_is_reported_as_left_to_the_client() {
+fn child_sa_is_kept_and_reported_if_a_client_refuses_to_rekey_it_after_a_failover() {
     for (stubborn, seed) in WAYS.into_iter().zip(1_410..) {
         let mut pair = connected(stubborn, seed);
         let (ike, child) = (the_ike_sa(&pair), the_child(&pair));

@@ -60,7 +60,7 @@ fn a_tunnel_survives_a_connection_rename_combined_with_a_psk_rotation() {
 /// Removing a connection is meant to remove its peers, so an unrelated connection must not adopt
 /// them.
 #[test]
-fn a_connection_with_another_psk_identity_or_subnet_does_not_adopt_a_tunnel() {
+fn tunnel_does_not_follow_a_connection_rename_if_the_psk_remote_id_or_subnet_differs() {
     let mut other_key = renamed();
     other_key.connections[0].psk = b"another key"[..].into();
     let mut other_peer = renamed();

@@ -169,7 +169,7 @@ fn debug_output_contains_no_ike_key_material() {
 }
 
 #[test]
-fn clearing_the_ike_endpoint_removes_its_sas_at_once_and_returns_them_for_later_drop() {
+fn clearing_the_ike_endpoint_removes_its_sas_at_once_and_lets_the_caller_free_them_later() {
     let mut pair = connected(33);
     assert_eq!(pair.gateway.sas().count(), 1);
     let forgotten = pair.gateway.clear();

@@ -91,7 +91,7 @@ fn a_restored_child_sa_that_the_peer_no_longer_has_is_replaced() {
 }
 
 #[test]
-fn a_restored_rekey_request_does_not_recreate_the_same_child_sa_keys() {
+fn rekey_request_restored_from_a_backup_does_not_recreate_the_same_child_sa_keys() {
     // The backup has an outstanding rekey request, which the peer answers afterwards.
     let mut pair = connected(870);
     let child = the_child(&pair);
@@ -135,7 +135,7 @@ fn peers_requests_with_higher_message_ids_are_answered_after_recovery_from_a_sta
 }
 
 #[test]
-fn failed_message_id_search_after_a_stale_restore_reports_the_message_ids_as_lost() {
+fn failure_to_find_the_peers_ike_message_id_after_restoring_outdated_records_is_reported() {
     let mut pair = connected(890);
     let copy = pair.committed.clone();
     ask(&mut pair, 200);
@@ -155,7 +155,7 @@ fn failed_message_id_search_after_a_stale_restore_reports_the_message_ids_as_los
 }
 
 #[test]
-fn repeated_stale_restores_send_identical_probes_for_the_peers_message_id() {
+fn restoring_outdated_sa_records_again_sends_identical_probes_for_the_peers_message_id() {
     let mut pair = connected(895);
     let copy = pair.committed.clone();
     let child = the_child(&pair);
@@ -206,7 +206,7 @@ fn message_id((_, datagram): &(bool, Datagram)) -> u32 {
 }
 
 #[test]
-fn restoring_stale_records_abandons_ike_sas_that_are_still_being_initiated() {
+fn restoring_outdated_sa_records_abandons_ike_sas_that_are_still_being_initiated() {
     let mut pair = connected(897);
     let old = the_ike_sa(&pair);
     pair.gateway.reestablish(pair.now, old).unwrap();

@@ -91,7 +91,7 @@ fn ask_in_vain(pair: &mut Pair) -> (Datagram, Spi) {
 }
 
 #[test]
-fn a_late_response_for_a_removed_child_sa_is_followed_by_a_delete() {
+fn resent_create_child_sa_response_is_followed_by_a_delete_if_the_child_sa_is_gone() {
     for (seed, taken_over) in [(5, false), (6, true)] {
         let mut pair = connected(seed);
         let (request, made) = ask_in_vain(&mut pair);
@@ -114,7 +114,7 @@ fn a_late_response_for_a_removed_child_sa_is_followed_by_a_delete() {
 }
 
 #[test]
-fn a_late_response_for_an_existing_child_sa_is_not_followed_by_a_delete() {
+fn resent_create_child_sa_response_is_not_followed_by_a_delete_if_the_child_sa_exists() {
     let mut pair = connected(7);
     ask_in_vain(&mut pair);
     pair.run_ms(1_000);

@@ -71,7 +71,7 @@ fn rfc_7634_chacha20_poly1305_test_vector_decrypts() {
 /// Checks RFC 4303 sections 3.4.3 and 2.2.1 for every combination of cipher and integrity
 /// algorithm.
 #[test]
-fn separate_integrity_rejects_replays_bit_flips_and_wrong_esn_high_bits() {
+fn encrypt_then_mac_esp_rejects_replays_bit_flips_and_wrong_esn_high_bits() {
     for composition in holdfast_crypto::Composition::all() {
         let parameters = parameters(AeadAlgorithm::Composed(composition), true);
         let next = (7 << 32) + 5;

@@ -144,7 +144,7 @@ fn esp_sequence_numbers_that_are_reserved_and_released_are_used_at_most_once() {
 }
 
 #[test]
-fn esp_encryption_stops_at_the_end_of_the_granted_sequence_range() {
+fn esp_encryption_stops_when_the_sequence_numbers_committed_for_the_sa_are_used_up() {
     let mut sa = sa(true, SequenceRange::new(10, 13));
     assert_eq!(drain(&mut sa), (vec![10, 11, 12], DropReason::RangeExhausted));
     sa.grant(SequenceRange::new(13, 15));

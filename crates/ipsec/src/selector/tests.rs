@@ -56,7 +56,7 @@ fn selector_ports_apply_only_to_protocols_that_have_ports() {
 /// Checks that narrowing omits selectors for an ICMP type, an SCTP port or OPAQUE ports. An SA with
 /// only such selectors would be established but could not carry any traffic.
 #[test]
-fn narrowing_omits_selectors_that_match_no_packet() {
+fn traffic_selector_narrowing_omits_selectors_that_match_no_packet() {
     const ICMP: u8 = 1;
     const SCTP: u8 = 132;
     let network = |protocol, ports| ts(protocol, ports, [10, 0, 0, 0], [10, 0, 0, 255]);
@@ -110,7 +110,7 @@ fn narrowing_keeps_the_trigger_packet_selector_unless_a_wider_one_covers_it() {
 }
 
 #[test]
-fn narrowing_limits_the_number_of_selectors() {
+fn traffic_selector_narrowing_limits_the_number_of_selectors() {
     let proposed: Vec<TrafficSelector> = (0..=u16::MAX)
         .step_by(2)
         .map(|port| ts(TCP, (port, port), [10, 0, 0, 1], [10, 0, 0, 1]))
@@ -217,7 +217,7 @@ proptest! {
     }
 
     #[test]
-    fn intersection_matches_packets_that_both_selectors_match(
+    fn traffic_selector_intersection_matches_packets_that_both_selectors_match(
         a in few_selectors(), b in few_selectors(), packet in few_packets(),
     ) {
         let common: Vec<TrafficSelector> = a.intersect(&b).into_iter().collect();

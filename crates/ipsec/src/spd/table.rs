@@ -72,7 +72,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn changing_a_published_spd_table_copies_only_one_shard() {
+    fn changing_a_cloned_security_policy_table_copies_only_one_shard() {
         let policy = Policy::new(1, &Arc::new(Selectors::default()), ());
         let mut table = Table::new();
         for n in 0..5_000 {

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_failed_login_is_not_shown_with_an_established_sa() {
+    fn status_of_an_established_ike_sa_omits_the_refusal_of_the_peers_earlier_failed_login() {
         let (mut peers, failed) = (RefusedPeers::default(), refused(1, Some("a")));
         peers.add(Nanos::from_secs(2), failed.clone());
         assert_eq!(peers.of_established(failed.peer, "a"), None);

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_ike_sas_after_our_own_initiation_are_always_closed() {
+    fn one_of_two_duplicate_ike_sas_is_always_closed_after_the_gateway_itself_initiated() {
         let mut duplicates = Duplicates::default();
         for at_s in [30, 60, 90, 120] {
             duplicates.note_initiation();

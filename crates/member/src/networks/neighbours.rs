@@ -642,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn unneeded_neighbours_are_cached_only_if_they_contact_us_and_are_evicted_first() {
+    fn neighbour_cache_adds_unneeded_hosts_only_if_they_contact_us_and_evicts_them_first() {
         let mut neighbours = owner_cache();
         assert_eq!(
             neighbours.learn(Nanos::ZERO, PEER, MAC, Evidence::Reply, false),

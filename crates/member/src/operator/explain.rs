@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn explain_resolves_the_same_flow_from_either_direction() {
+    fn explain_command_finds_the_same_flow_whichever_endpoint_is_given_first() {
         let (client, service) = ((CLIENT.into(), Some(40_000)), (SERVICE.into(), Some(443)));
         let name = |source, destination| FlowName { protocol: 6, source, destination };
         let flow =

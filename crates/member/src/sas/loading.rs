@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_sa_with_a_waiting_packet_is_loaded_immediately_and_only_once() {
+    fn failover_loading_queue_loads_an_sa_with_a_waiting_packet_immediately_and_only_once() {
         let busy = VecDeque::from([spi(300)]);
         let children = (256..2_000).map(spi).collect();
         let mut loading = Loading { busy, children, ..Loading::default() };

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_inbound_sequence_limit_is_topped_up_to_at_most_one_step_ahead_of_the_peer() {
+    fn uncommitted_inbound_sequence_limit_is_raised_at_most_one_reservation_beyond_the_peer() {
         assert_eq!(top_up_packets(500, 1_000, 1_250), 0);
         assert_eq!(top_up_packets(500, 1_000, 1_200), 300);
         assert_eq!(top_up_packets(500, 1_000, 400), 1_100);

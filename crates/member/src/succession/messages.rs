@@ -759,7 +759,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_release_sees_a_member_with_any_fault_as_not_ready() {
+    fn older_release_decodes_the_status_of_a_member_with_any_health_fault_as_not_ready() {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let mut fitness = FIT;
         fitness.faults.set(Fault::Disk, true);

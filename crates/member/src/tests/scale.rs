@@ -199,7 +199,7 @@ fn workers_are_told_to_forward_only_after_the_leader_lease_is_held_even_without_
 }
 
 #[test]
-fn an_sa_that_a_packet_waits_for_is_loaded_at_once() {
+fn after_failover_an_sa_is_loaded_at_once_if_a_worker_buffers_a_packet_for_it() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let first = installed(&worker_commands(&mut member));
@@ -264,7 +264,7 @@ fn handed_over_while_filling() -> [Vec<Output>; 2] {
 }
 
 #[test]
-fn handover_is_not_offered_while_sas_are_loading() {
+fn switchover_is_not_offered_to_a_standby_while_the_active_node_is_still_loading_sas() {
     let [filling, serving] = handed_over_while_filling();
     assert!(!offered(&filling) && offered(&serving));
     // With the mutation, `Serve` reaches the workers after they have stopped and reported their

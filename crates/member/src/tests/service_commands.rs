@@ -200,7 +200,7 @@ fn backend(service: u64, target: u64) -> TargetId {
 }
 
 #[test]
-fn service_list_and_status_show_a_failed_check_only_in_its_service() {
+fn failed_backend_health_check_is_shown_only_for_its_own_service_in_service_list_and_status() {
     let mut owner = Owner::new(vec![service(1, &[1, 4]), service(2, &[1])]);
     assert_eq!(owner.states(), ["2: up standby", "1: up"]);
     assert_eq!(owner.problems(), [""; 0], "an empty default service is no problem");

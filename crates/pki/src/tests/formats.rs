@@ -164,7 +164,7 @@ fn crls_in_der_and_pem_can_share_a_file_and_there_can_be_many() {
 }
 
 #[test]
-fn file_with_a_plain_pem_ca_yields_only_its_plain_pem_certificates() {
+fn nonstandard_certificate_encodings_are_ignored_in_a_file_that_has_a_standard_pem_ca() {
     let (root, issuing) = root_and_issuing();
     let leaf = alice().signed_by(&KeyPair::generate().unwrap(), &root.issuer).unwrap();
     for other in [

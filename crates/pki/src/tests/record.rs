@@ -28,7 +28,7 @@ fn stored_certificate_path_is_small_and_malformed_encodings_are_rejected() {
 }
 
 #[test]
-fn stored_certificate_path_has_the_peers_names_and_the_first_expiry_of_its_chain() {
+fn stored_certificate_path_has_the_peers_names_and_the_earliest_expiry_in_its_chain() {
     let until = |year| move |it: &mut CertificateParams| it.not_after = date_time_ymd(year, 1, 1);
     // The first of these years is 2030, and it belongs to each certificate in turn.
     for [of_root, of_issuing, of_leaf] in

@@ -222,7 +222,7 @@ fn a_partitioned_crl_covers_only_its_own_certificates() {
 }
 
 #[test]
-fn a_crl_for_ca_certificates_does_not_cover_peers() {
+fn crl_limited_to_ca_certificates_does_not_count_as_the_crl_for_peer_certificates() {
     let root = TestCa::root(ca_parameters("root"));
     let mut list = List::of(&root, &[]);
     list.extensions.push(extension(28, true, &[0x30, 3, 0x82, 1, 0xff]));
@@ -252,7 +252,7 @@ fn crls_that_cannot_be_applied_are_refused_with_the_reason() {
 }
 
 #[test]
-fn the_crl_of_a_new_ca_key_revokes_certificates_of_the_old_key_but_does_not_cover_them() {
+fn crl_of_a_new_ca_key_revokes_old_key_certificates_but_the_old_key_still_needs_its_own_crl() {
     let [old, new] = [(); 2].map(|()| TestCa::root(ca_parameters("root")));
     let both = trust(&[&old, &new], &[&crl(&old, &[]), &crl(&new, &[7])]);
     assert_eq!(verdicts(&both, &old), ONLY_7_REVOKED);

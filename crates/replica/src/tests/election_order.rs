@@ -31,7 +31,7 @@ fn replaced(network: &mut Network, owner: MemberId) -> (MemberId, u64) {
 }
 
 #[test]
-fn a_follower_that_hears_its_leader_need_not_wake_before_the_next_heartbeat() {
+fn raft_follower_needs_no_timer_wakeup_between_the_leaders_heartbeats() {
     let tick_ns = Timing::DEFAULT.tick_ns();
     for seed in 0..20 {
         let (mut network, owner) = settled(seed, Conditions::default());

@@ -198,7 +198,7 @@ fn heartbeat(sent: Nanos) -> Vec<u8> {
 }
 
 #[test]
-fn ticks_overdue_before_a_heartbeat_do_not_shorten_the_promise_not_to_vote() {
+fn stalled_raft_follower_waits_a_full_timeout_after_a_heartbeat_before_it_starts_an_election() {
     // The follower with the lowest rank stalls. It receives one heartbeat as it wakes up, and none
     // afterwards.
     let members = vec![ONE, TWO, THREE];

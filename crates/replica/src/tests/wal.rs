@@ -261,7 +261,7 @@ fn wal_recovery_refuses_a_damaged_or_missing_snapshot() {
 }
 
 #[test]
-fn wal_loses_nothing_in_a_crash_between_any_two_steps_of_a_start_or_a_checkpoint() {
+fn wal_loses_nothing_in_a_crash_between_any_two_file_operations_of_startup_or_compaction() {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);
     store(&mut disk, &mut writer, &batch(1, vec![entry(1, 1, 9), entry(2, 1, 9)], 2));

@@ -164,7 +164,7 @@ fn unchanged_or_failed_crl_download_keeps_the_last_crl_also_after_a_cluster_rest
 }
 
 #[test]
-fn new_owner_keeps_tunnels_but_holds_logins_until_it_has_parsed_the_replicated_crl() {
+fn new_owner_keeps_tunnels_but_delays_new_logins_until_it_has_parsed_the_replicated_crl() {
     for (serials, is_revoked) in [(PEER_SERIAL..4, true), (2..5, false)] {
         let mut world = with_first_crl();
         world.peers_mut()[0].set_ignoring_requests(false);

@@ -31,7 +31,7 @@ fn only_ike_spi(world: &World) -> u64 {
 }
 
 #[test]
-fn workers_know_the_established_ike_spi_after_a_rekey_and_a_failover() {
+fn ike_rate_limiter_recognizes_an_established_sa_after_a_rekey_and_a_failover() {
     let mut world = connected(Setup::default());
     let (first, old) = (owner(&world), only_ike_spi(&world));
     assert_eq!(limits_met(&mut world, old), [true, false]);

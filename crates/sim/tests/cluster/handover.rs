@@ -73,7 +73,7 @@ fn handover_with_thousands_of_sas_loses_no_packet() {
 }
 
 #[test]
-fn fast_flow_does_not_outrun_reserved_inbound_sequence_numbers_in_a_slow_disk_handover() {
+fn fast_flow_stays_within_reserved_inbound_sequence_numbers_in_a_switchover_with_slow_disks() {
     let mut world = connected(Setup::default());
     for member in [1, 2, 3].map(MemberId) {
         world.set_disk(member, DiskHealth::Slow(6_000));

@@ -91,7 +91,7 @@ fn an_owner_whose_port_passes_nothing_in_either_direction_is_replaced_within_a_s
 }
 
 #[test]
-fn an_owner_whose_port_is_slow_lossy_or_selective_is_replaced() {
+fn owner_whose_nic_port_delays_loses_or_filters_frames_is_replaced() {
     for (side, network) in PORTS {
         for (damage, ms, fault) in [
             (Damage::Delay(300_000), 1_000, Fault::Silent(side)),
@@ -210,7 +210,7 @@ fn members_on_isolated_switch_ports_are_healthy_and_still_fail_over() {
 }
 
 #[test]
-fn ownership_stays_when_all_targets_fail_and_return() {
+fn no_failover_happens_when_all_backends_fail_and_recover() {
     for mut world in [settled(), isolated()] {
         for ms in [130, 900, 2_470] {
             for on in [false, true] {
@@ -223,7 +223,7 @@ fn ownership_stays_when_all_targets_fail_and_return() {
 }
 
 #[test]
-fn ownership_stays_when_a_network_fails_for_all_members_and_status_says_so() {
+fn network_failure_at_all_members_causes_no_failover_and_is_shown_in_status() {
     let mut world = settled();
     for member in ALL {
         world.impair(member, Network::Outside, Some(Impairment::DEAD));
@@ -307,7 +307,7 @@ fn an_owner_with_a_stalled_or_very_slow_disk_is_replaced_within_three_seconds() 
 }
 
 #[test]
-fn the_owner_stays_and_is_not_blamed_when_other_disks_stall() {
+fn stalled_disks_of_other_members_cause_no_failover_and_are_not_blamed_on_the_owner() {
     for stalled in [&ALL[1..2], &ALL[1..], &ALL[..]] {
         let mut world = settled();
         stalled.iter().for_each(|member| world.set_disk(*member, DiskHealth::Stuck));
@@ -341,7 +341,7 @@ fn owner_is_replaced_if_its_link_passes_heartbeats_but_drops_log_entries() {
 }
 
 #[test]
-fn the_owner_stays_when_all_replication_links_are_too_slow() {
+fn no_failover_happens_when_all_replication_links_are_too_slow() {
     let mut world = settled();
     let slow = Impairment { damage: Damage::Delay(11_000), directions: Directions::Sending };
     ALL.into_iter().for_each(|member| world.impair(member, Network::Management, Some(slow)));
@@ -373,7 +373,7 @@ fn active_node_with_a_local_fault_like_lost_bgp_is_replaced_unless_all_nodes_hav
 }
 
 #[test]
-fn an_owner_is_replaced_when_health_checks_fail_there_and_pass_elsewhere() {
+fn owner_is_replaced_when_backend_health_checks_fail_on_it_but_pass_on_other_members() {
     let mut world = settled();
     let check = |world: &mut World, member, serves| {
         (1..=3).for_each(|id| {

@@ -220,7 +220,7 @@ fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
 }
 
 #[test]
-fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
+fn on_demand_tunnel_is_initiated_only_by_a_packet_from_a_backend() {
     let mut world = world(initiating(Start::OnTraffic));
     world.run_for_ms(TIMEOUT_MS);
     assert_eq!(world.peers()[0].sending(), None);
@@ -284,7 +284,7 @@ fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
 }
 
 #[test]
-fn both_ike_sas_stay_if_the_peer_initiates_after_every_delete_also_after_a_takeover() {
+fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_after_failover() {
     let mut world = up(initiating(Start::Now));
     // The peer has the first IKE SA a moment before the owner counts it.
     world.run_for_ms(100);

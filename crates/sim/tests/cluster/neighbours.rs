@@ -84,7 +84,7 @@ fn quiet() -> World {
 }
 
 #[test]
-fn a_target_keeps_its_traffic_beside_an_arp_proxy_and_the_conflict_is_reported() {
+fn backend_keeps_its_traffic_if_another_host_answers_arp_for_it_and_the_conflict_is_reported() {
     let mut world = quiet();
     let own = mac_in_use(&mut world);
     let moves =

@@ -198,7 +198,7 @@ fn udp_flows_leave_a_target_whose_service_is_down_and_do_not_come_back() {
 }
 
 #[test]
-fn first_target_to_recover_does_not_take_flows_of_targets_that_recover_soon_after() {
+fn after_all_backends_fail_the_first_to_recover_does_not_take_flows_of_those_recovering_soon() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
     for target in 1..=3 {

@@ -39,7 +39,7 @@ fn failover_prefers_a_standby_whose_sas_are_prepared() {
 }
 
 #[test]
-fn cluster_status_shows_each_members_unprepared_sas() {
+fn cluster_status_shows_the_sas_that_each_member_has_not_yet_prepared_for_failover() {
     let mut world = with_a_cold_member(Setup::default());
     let left = |world: &mut World, asked: u64| {
         let all = cluster_status(world, MemberId(asked)).members;
@@ -64,7 +64,7 @@ fn restarted_standby_regains_its_failover_priority_once_ready() {
 }
 
 #[test]
-fn unprepared_standby_takes_over_in_bounded_time_if_no_standby_is_ready() {
+fn standby_still_loading_its_sas_takes_over_in_bounded_time_if_no_standby_is_ready() {
     for seed in seeds(5) {
         // Only the unprepared member and a witness, which cannot own, remain.
         let mut world = with_a_cold_member(Setup { seed, witnesses: 1, ..Setup::default() });

@@ -30,7 +30,7 @@ fn flows(world: &mut World) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn flows_keep_their_backends_in_failovers_after_their_vip_leaves_the_default_service() {
+fn flows_keep_their_backends_in_failovers_after_their_vip_leaves_the_catch_all_service() {
     let mut world = configured(Setup { phones: true, ..Setup::default() });
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(5_000));

@@ -67,7 +67,7 @@ fn new_active_node_is_recorded_as_the_owner_of_every_replicated_sa_after_failove
 }
 
 #[test]
-fn adopted_sa_records_survive_repeated_failovers_and_restarts() {
+fn replicated_sas_pass_to_each_new_owner_across_repeated_failovers_and_restarts() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     let mut seen = Vec::new();
     for _ in 0..4 {
@@ -92,7 +92,7 @@ fn adopted_sa_records_survive_repeated_failovers_and_restarts() {
 /// an hour later, that node, no longer the backup, cleaned up and deleted the records of live
 /// tunnels.
 #[test]
-fn previous_owner_with_an_unreachable_peer_deletes_no_live_sa_record() {
+fn former_active_nodes_cleanup_for_an_unreachable_peer_does_not_delete_other_peers_sas() {
     // Relaxed timing keeps ten minutes of virtual time cheap.
     let mut world = connected(Setup { peers: 4, timing: Timing::RELAXED, ..Setup::default() });
     world.run_for_ms(500);
@@ -124,7 +124,7 @@ fn previous_owner_with_an_unreachable_peer_deletes_no_live_sa_record() {
 }
 
 #[test]
-fn no_sa_record_is_lost_if_new_owners_die_while_adopting_the_records() {
+fn no_replicated_sa_is_lost_if_new_owners_die_while_taking_over_the_sas() {
     for seed in seeds(20) {
         let mut world = connected(Setup { seed, peers: 6, members: 5, ..Setup::default() });
         world.run_for_ms(200);

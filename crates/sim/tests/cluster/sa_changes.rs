@@ -103,7 +103,7 @@ fn sa_rekey_replaces_all_sas_of_a_connection_without_packet_loss() {
 }
 
 #[test]
-fn refused_sa_close_names_the_owner_or_the_existing_sas() {
+fn error_of_a_refused_sa_close_command_names_the_active_node_or_lists_the_existing_sas() {
     let mut world = connected(Setup::default());
     let first = owner(&world);
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != first).unwrap();

@@ -79,7 +79,7 @@ fn take_over(world: &mut World) {
 }
 
 #[test]
-fn service_balances_by_weight_through_its_target_port_before_and_after_a_failover() {
+fn service_with_port_translation_balances_by_weight_before_and_after_a_failover() {
     let mut world = serving(Setup::default(), &[("service.echo", "7>8 t1 t2*5")]);
     let before = flows(&mut world);
     assert_eq!(backends(before.values()), "echo/t1 echo/t2");
@@ -108,7 +108,7 @@ fn udp_flows_keep_their_backends_when_a_new_service_claims_their_port_and_after_
 }
 
 #[test]
-fn target_that_leaves_the_default_service_just_after_a_switchover_gets_none_of_its_new_flows() {
+fn backend_removed_from_the_catch_all_service_right_after_switchover_gets_no_new_flows_of_it() {
     let mut world = serving(Setup::default(), &[]);
     let first = owner(&world);
     world.ask(first, OperatorRequest::handover(None));

@@ -165,7 +165,7 @@ fn removing_a_user_or_changing_the_password_disconnects_only_that_user() {
 }
 
 #[test]
-fn a_removed_user_who_ignores_the_delete_causes_no_stream_of_commits() {
+fn removed_user_who_ignores_the_ike_delete_request_causes_no_repeated_raft_commits() {
     let mut world = configured(Setup { users: true, ..Setup::default() });
     let at = owner(&world);
     world.peers_mut()[0].set_deaf(true);
@@ -184,7 +184,7 @@ fn ike_sas(world: &World, member: MemberId) -> Vec<IkeSpi> {
 }
 
 #[test]
-fn a_takeover_keeps_a_user_who_logged_in_again_after_a_password_change() {
+fn failover_keeps_the_session_of_a_user_who_logged_in_again_after_a_password_change() {
     for (level_max, restarts) in
         [(level::LEVEL, false), (level::LEVEL, true), (level::SAFE_OPERATIONS - 1, false)]
     {
@@ -210,7 +210,7 @@ fn a_takeover_keeps_a_user_who_logged_in_again_after_a_password_change() {
 }
 
 #[test]
-fn a_successor_cuts_off_a_user_whom_the_dead_owner_had_not_removed_yet() {
+fn new_owner_disconnects_a_removed_user_whom_the_dead_owner_had_not_disconnected_yet() {
     for (level_max, restarts) in [(level::LEVEL, true), (level::SAFE_OPERATIONS - 1, false)] {
         let mut world = configured(Setup { users: true, peers: 2, level_max, ..Setup::default() });
         let (first, standbys) = (owner(&world), others(&world));
@@ -237,7 +237,7 @@ fn a_successor_cuts_off_a_user_whom_the_dead_owner_had_not_removed_yet() {
 }
 
 #[test]
-fn a_rekey_of_the_ike_sa_does_not_save_a_user_who_is_being_cut_off() {
+fn removed_user_is_disconnected_even_if_the_ike_sa_is_rekeyed_during_the_removal() {
     for at_us in moments(6_000, 500) {
         let mut world = configured(Setup { users: true, ..Setup::default() });
         let wish = edit("user.user0", None);
@@ -614,7 +614,7 @@ fn large_config_is_forwarded_in_parts_and_survives_a_failover() {
 }
 
 #[test]
-fn large_config_is_dropped_if_the_owner_fails_between_its_parts() {
+fn config_change_split_over_several_raft_entries_is_dropped_if_the_owner_fails_midway() {
     let mut world = configured(Setup::default());
     let (first, other) = (owner(&world), others(&world)[0]);
     world.ask(first, OperatorRequest::ChangeSettings(Box::new(many_users(20_000))));

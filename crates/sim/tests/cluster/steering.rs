@@ -217,7 +217,7 @@ fn nic_steers_esp_to_the_right_worker_on_a_successor_with_more_workers() {
 }
 
 #[test]
-fn further_sas_of_one_peer_use_other_workers_also_after_a_rekey() {
+fn parallel_child_sas_of_one_peer_each_use_a_different_worker_also_after_a_rekey() {
     let mut world = connected(Setup { peers: 1, per_worker: true, ..setup(I40E) });
     for _ in 1..WORKERS {
         let now = world.now();

@@ -77,7 +77,7 @@ fn sa_that_cannot_be_rekeyed_is_deleted_at_its_byte_lifetime() {
 }
 
 #[test]
-fn a_fast_sender_of_large_packets_is_rekeyed_in_time_and_loses_none() {
+fn busy_sa_with_large_packets_is_rekeyed_before_its_byte_lifetime_ends_without_packet_loss() {
     let setup = Setup { child_lifetime_bytes: 20_000_000, ..Setup::default() };
     let mut world = large_packets(setup);
     let unanswered = |world: &World| world.peers()[0].requests() - world.peers()[0].answers();
@@ -97,7 +97,7 @@ fn a_fast_sender_of_large_packets_is_rekeyed_in_time_and_loses_none() {
 }
 
 #[test]
-fn an_sa_of_small_packets_survives_a_takeover_and_is_rekeyed_in_time() {
+fn sa_with_small_packets_survives_failover_and_is_rekeyed_before_its_byte_lifetime_ends() {
     let run_state = 5_000_000;
     // The strict policy does not rekey because of the takeover.
     let policy = TakeoverPolicy::Strict;

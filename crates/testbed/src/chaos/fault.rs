@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn chaos_schedule_keeps_a_partial_fault_for_longer_than_its_failover_limit() {
+    fn chaos_schedule_keeps_a_degraded_link_or_disk_for_longer_than_the_allowed_outage() {
         for turn in turns(3).iter().filter(|turn| turn.fault.is_partial()) {
             assert!(turn.fault.limit_ms(Profile::Default).is_some_and(|ms| ms < turn.duration_ms));
         }

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn chaos_report_passes_despite_harmless_tcp_resets_and_exempt_outages() {
+    fn chaos_test_passes_despite_resets_after_close_and_outages_unlimited_or_due_to_host_stalls() {
         let mut report = calm();
         report.tcp_resets_by_kind.by_target_after_close = 80;
         report.episodes = vec![episode(5_000.0, 0.0, None), episode(1_100.0, 200.0, Some(1_000))];
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn chaos_report_marks_only_the_matching_guarantee_as_violated() {
+    fn each_kind_of_violation_fails_only_its_own_check_in_the_chaos_test_report() {
         type Spoil = fn(&mut Report);
         let flaws: [(Spoil, &str); 8] = [
             (|r| r.tcp_resets_by_kind.while_open = 1, "no TCP reset of an open flow"),

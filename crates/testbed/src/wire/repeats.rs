@@ -243,7 +243,8 @@ mod tests {
     }
 
     #[test]
-    fn capture_analysis_flags_an_esp_sequence_number_with_other_bytes_or_sender() {
+    fn capture_analysis_flags_an_esp_sequence_number_reused_with_other_bytes_or_by_another_sender()
+    {
         for (sender, bytes) in [(FIRST, b"other"), (SECOND, b"bytes")] {
             let mut repeats = Repeats::default();
             repeats.record(at(1), FIRST, esp(5, 5), b"bytes");

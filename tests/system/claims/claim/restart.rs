@@ -271,7 +271,7 @@ fn claim_20_cluster_survives_a_hung_owner_and_a_one_way_partition() {
 const HIDE_DIRECTORY: [&str; 3] = ["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\""];
 
 #[test]
-fn claim_22_shipped_binaries_fail_over_on_bare_hosts() {
+fn claim_22_shipped_binaries_fail_over_on_hosts_without_the_source_or_build_tree() {
     // The medium holds two binaries, and the hosts see no source or build tree.
     let medium = tempfile::tempdir().expect("a directory");
     let built = programs();

@@ -18,7 +18,7 @@ fn rolling_upgrade_upgrades_the_active_node_last() {
 }
 
 #[test]
-fn image_upgrade_has_no_result_until_the_image_is_kept_or_rolled_back() {
+fn appliance_upgrade_result_is_undecided_until_the_new_system_image_is_kept_or_rolled_back() {
     let status = |state: &str| json!({ "systems": [{ "version": 1, "state": "kept" }, { "version": 2, "state": state }] });
     assert_eq!(outcome(&status("untried"), 2), None);
     assert_eq!(outcome(&status("trial"), 2), None);
@@ -158,7 +158,7 @@ esac
 }
 
 #[test]
-fn upgrade_refuses_an_appliance_whose_last_image_is_not_yet_confirmed() {
+fn rolling_upgrade_refuses_an_appliance_whose_system_image_is_not_yet_confirmed_as_working() {
     let (result, log) = upgraded_with("holdfast.system", &[]);
     assert!(result.unwrap_err().message.contains("still on trial"));
     assert!(!log.contains("system upgrade"), "{log}");

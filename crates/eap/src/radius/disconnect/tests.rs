@@ -50,7 +50,7 @@ fn disconnect(attributes: &[(u8, &[u8])]) -> Disposition {
 }
 
 #[test]
-fn disconnect_request_is_dropped_unless_a_configured_server_sent_it_recently() {
+fn radius_disconnect_request_is_dropped_unless_a_configured_server_sent_it_recently() {
     let good = request(1, DISCONNECT_REQUEST, &[EVE]);
     let dropped = |host, payload: &[u8]| match send(&mut receiver(), 0, host, payload) {
         Disposition::Drop(reason) => Some(reason),
@@ -76,7 +76,7 @@ fn disconnect_request_is_dropped_unless_a_configured_server_sent_it_recently() {
 }
 
 #[test]
-fn disconnect_request_that_selects_no_session_exactly_gets_a_nak_with_its_cause() {
+fn radius_disconnect_request_with_missing_or_invalid_attributes_gets_a_nak_with_error_cause() {
     let cases: [(&[Attribute], ErrorCause); 8] = [
         (&[], ErrorCause::MissingAttribute),
         (&[(NAS_IDENTIFIER, b"gateway"), (CLASS, b"staff")], ErrorCause::MissingAttribute),
