@@ -149,3 +149,10 @@ fn witness_does_not_stay_leader_when_its_successor_has_restarted() {
     let outcome = run(&Plan::new(4_500_457).keep(&[0, 4, 10, 14, 15, 18]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
+
+/// Regression: the end of a pause revived a killed daemon, whose crash had already been reported.
+#[test]
+fn simulated_daemon_that_is_killed_while_its_machine_is_paused_stays_dead() {
+    let outcome = run(&Plan::new(4_601_928).keep(&[0, 3, 6, 9]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}

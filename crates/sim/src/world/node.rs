@@ -323,7 +323,10 @@ impl Node {
             self.clock.stood_still(since, now);
         }
         self.paused = paused.then_some(now);
-        self.set_run_state(if paused { RunState::Frozen } else { RunState::Running });
+        // A daemon that was killed during the pause stays dead.
+        if self.run_state() != RunState::Dead {
+            self.set_run_state(if paused { RunState::Frozen } else { RunState::Running });
+        }
     }
 
     /// Returns whether the whole simulated machine is paused.
