@@ -156,3 +156,10 @@ fn simulated_daemon_that_is_killed_while_its_machine_is_paused_stays_dead() {
     let outcome = run(&Plan::new(4_601_928).keep(&[0, 3, 6, 9]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
+
+/// Regression: the check expected a rejected flow to return to its earlier target.
+#[test]
+fn flow_to_a_port_that_was_a_target_port_in_between_may_get_another_target() {
+    let outcome = run(&Plan::new(4_601_183).keep(&[40, 42]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}

@@ -38,6 +38,8 @@ pub enum Cause {
     TargetRemoved,
     /// The flow's port now belongs to another service, which does not list the flow's target.
     JoinedService,
+    /// The flow was rejected, because its port had become the target port of a service.
+    Rejected,
     /// A flow may change its target because it began after a load-balancing change, and the owner
     /// failed before the standbys had learned of that change.
     BeganAfterChange,
@@ -144,6 +146,9 @@ impl Flows {
         for flow in self.flows.values_mut() {
             if flow.services.iter().any(|it| it != DEFAULT && has_left(it, flow.target)) {
                 flow.cause = Some(Cause::TargetRemoved);
+            }
+            if new.service_at(flow.port).is_none() {
+                flow.cause = flow.cause.or(Some(Cause::Rejected));
             }
             let [before, after] = [old, new].map(|it| it.service_at(flow.port).unwrap_or(DEFAULT));
             if before != after {
