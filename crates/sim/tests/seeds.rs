@@ -163,3 +163,12 @@ fn flow_to_a_port_that_was_a_target_port_in_between_may_get_another_target() {
     let outcome = run(&Plan::new(4_601_183).keep(&[40, 42]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
+
+/// Regression: a client gave up an EAP login whose last request was lost in a failover, and logged
+/// in again. A replay of that request completed the old login, whose INITIAL_CONTACT deleted the
+/// IKE SA that the client was using.
+#[test]
+fn replayed_request_of_an_abandoned_eap_login_does_not_replace_the_newer_ike_sa() {
+    let outcome = run(&Plan::new(4_600_018).keep(&[0, 7, 8, 15, 16, 19, 22, 24]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}

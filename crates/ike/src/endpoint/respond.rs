@@ -12,6 +12,7 @@ use crate::exchanges::auth::{Accepted, FAILED, Stop};
 use crate::exchanges::eap::{SYNTAX, Stage};
 use crate::exchanges::message::Message;
 use crate::failover::counter_sync::{SyncState, SyncSupport};
+use crate::policy::config::Unique;
 use crate::sa::accounting::AccountingSession;
 use crate::sa::half_open::Request;
 use crate::sa::keys::Nonces;
@@ -143,6 +144,9 @@ impl Ike {
         mobike::agree(&mut sa, contents, &mut chain);
         if contents.notify(NotifyType::INITIAL_CONTACT).is_some() {
             sa.handle_initial_contact(&mut self.sa_context(now), &connection, since);
+            if connection.unique == Unique::Replace {
+                self.drop_superseded_logins(spi);
+            }
         }
         self.out.counters.established += 1;
         self.out.report_psk_interpretation(&connection, key);
@@ -159,6 +163,16 @@ impl Ike {
         sa.respond(&mut self.sa_context(now), message, &chain);
         self.sas.keep(&mut self.out, sa);
         Ok(())
+    }
+
+    /// Ends the EAP logins that a client gave up before it completed the login `spi` with
+    /// INITIAL_CONTACT. Otherwise a delayed or replayed last request could complete one of them,
+    /// whose own INITIAL_CONTACT would then delete the IKE SA that the client uses.
+    fn drop_superseded_logins(&mut self, spi: IkeSpi) {
+        for old in self.responder.half_open.superseded_by(spi) {
+            self.out.counters.count(Refusal::HalfOpenTimeout);
+            self.responder.drop_half_open(&self.settings, &mut self.out, old, Ending::Timeout);
+        }
     }
 
     /// Continues an EAP login with the RADIUS or TLS server's answer to an

@@ -329,6 +329,19 @@ impl HalfOpenTable {
         there.map(|(_, spi)| spi).any(|spi| self.sources.source_of(*spi).is_some())
     }
 
+    /// Returns the EAP logins that lack only their last request, have the same user, address and
+    /// port as the login `spi`, and have been waiting for longer.
+    pub(crate) fn superseded_by(&self, spi: IkeSpi) -> Vec<IkeSpi> {
+        let Some(new) = self.open.get(&spi) else { return Vec::new() };
+        let Some(user) = new.eap_user() else { return Vec::new() };
+        let there = self.by_request.range((new.remote, 0)..=(new.remote, u64::MAX));
+        there
+            .filter_map(|(_, other)| self.open.get(other))
+            .filter(|old| old.until < new.until && old.eap_user() == Some(user))
+            .map(|old| old.spi_r)
+            .collect()
+    }
+
     pub(crate) fn get(&self, spi: IkeSpi) -> Option<&HalfOpen> {
         self.open.get(&spi)
     }
@@ -462,6 +475,11 @@ impl HalfOpen {
     /// same IP address as the IKE_SA_INIT request, and otherwise that request's address and port.
     pub(crate) fn verified(&self, sender: SocketAddr) -> SocketAddr {
         if sender.ip() == self.remote.ip() { sender } else { self.remote }
+    }
+
+    /// Returns the user's name once EAP has succeeded.
+    fn eap_user(&self) -> Option<&str> {
+        Some(self.eap.as_ref()?.success()?.identity.as_str())
     }
 
     fn bytes(&self) -> usize {
