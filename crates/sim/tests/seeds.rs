@@ -172,3 +172,11 @@ fn replayed_request_of_an_abandoned_eap_login_does_not_replace_the_newer_ike_sa(
     let outcome = run(&Plan::new(4_600_018).keep(&[0, 7, 8, 15, 16, 19, 22, 24]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
+
+/// Regression: a restore from stale records left a peer with a Child SA that the cluster did not
+/// have. The peer rekeyed its IKE SA before it used that Child SA, and was never sent a Delete.
+#[test]
+fn child_sa_that_only_the_peer_has_is_deleted_after_an_ike_sa_rekey() {
+    let outcome = run(&Plan::new(4_600_214).keep(&[0, 1, 7, 13, 19, 20, 21, 29, 38]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}

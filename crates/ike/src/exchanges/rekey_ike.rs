@@ -243,6 +243,7 @@ impl IkeSa {
             cx.out.step.installed.push((new.local_spi, child.parameters.clone(), None));
             new.children.insert(spi, child);
         }
+        new.recovery.inherit(&self.recovery);
         if self.phase == Phase::Closing {
             new.start_closing();
         }

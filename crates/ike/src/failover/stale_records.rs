@@ -54,7 +54,8 @@ pub(crate) enum MessageIdState {
     /// sending empty requests with increasing IDs.
     Unknown,
     /// The Message ID that the peer expects was found after a restore from a stale record. The
-    /// Message ID of the peer's own next request is still unknown.
+    /// Message ID of the peer's own next request is still unknown, and the peer may have Child SAs
+    /// that the record lacks. An IKE SA rekey passes this state on.
     Recovered,
 }
 
@@ -85,10 +86,19 @@ impl Recovery {
         self.state == MessageIdState::Unknown
     }
 
-    /// Returns whether the Message IDs of the IKE SA are exact, because it was never restored from
-    /// a stale record.
+    /// Returns whether the state of the IKE SA is exact, because neither it nor an IKE SA that it
+    /// replaces was restored from a stale record.
     pub(crate) fn is_known(&self) -> bool {
         self.state == MessageIdState::Known
+    }
+
+    /// Remembers that the IKE SA which this one replaces was restored from a stale record. The peer
+    /// moves all its Child SAs to the new IKE SA, including those that the record lacked, and
+    /// [`Ike::notify_unknown_spi`](crate::Ike::notify_unknown_spi) must still delete them.
+    pub(crate) fn inherit(&mut self, old: &Self) {
+        if self.is_known() && !old.is_known() {
+            self.state = MessageIdState::Recovered;
+        }
     }
 
     /// Ends the search for the Message ID that the peer expects, and returns the lowest Message ID

@@ -91,6 +91,27 @@ fn a_restored_child_sa_that_the_peer_no_longer_has_is_replaced() {
 }
 
 #[test]
+fn child_sa_that_a_stale_record_lacks_is_deleted_even_after_an_ike_sa_rekey() {
+    let mut pair = connected(865);
+    let copy = pair.committed.clone();
+    let child = the_child(&pair);
+    pair.gateway.rekey_child(pair.now, child).unwrap();
+    pair.run_ms(500);
+    let lost = the_child(&pair);
+    put_back(&mut pair, copy);
+    let old = the_ike_sa(&pair);
+    pair.gateway.rekey_ike(pair.now, old).unwrap();
+    pair.run_ms(5_000);
+    pair.take_over();
+    let new = the_ike_sa(&pair);
+    assert_ne!(new, old);
+    assert!(pair.client.children().any(|theirs| theirs.outbound_spi == lost));
+    pair.gateway.notify_unknown_spi(pair.now, new, lost, false).unwrap();
+    pair.run_ms(1_000);
+    assert!(pair.client.children().all(|theirs| theirs.outbound_spi != lost));
+}
+
+#[test]
 fn rekey_request_restored_from_a_backup_does_not_recreate_the_same_child_sa_keys() {
     // The backup has an outstanding rekey request, which the peer answers afterwards.
     let mut pair = connected(870);
