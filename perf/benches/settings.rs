@@ -1,11 +1,12 @@
 //! Measures how long it takes to change one user or one connection of a large configuration, and how
 //! long the controllers are busy with it.
 //!
-//! Run it with `cargo bench --bench settings -- [--connections N] [--users N] [--mapped N]`.
-//! `--mapped` gives that many connections a `map_remote` prefix.
+//! Run it with `cargo bench --bench settings -- [--connections N] [--users N] [--mapped N]
+//! [--members N]`. `--mapped` gives that many connections a `map_remote` prefix. The members do
+//! their work at the same time, so use `--members 1` on a machine with fewer than four cores.
 //!
-//! Three real daemons run on loopback addresses with ports that carry no traffic, so the benchmark
-//! needs no privileges. A change lasts from the start of the `holdfast` command until all three
+//! Real daemons run on loopback addresses with ports that carry no traffic, so the benchmark
+//! needs no privileges. A change lasts from the start of the `holdfast` command until all
 //! members use the new revision.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
@@ -18,7 +19,6 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const MEMBERS: [u64; 3] = [1, 2, 3];
 /// The number of times that the benchmark measures each kind of configuration change.
 const RUNS: usize = 5;
 /// The timeout for the cluster's start and for each configuration change. It is long enough for an
@@ -44,8 +44,9 @@ impl Cluster {
     fn start(connections: u32, users: u32) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Self { directory, daemons: Vec::new(), revision: 1 };
-        holdfast::common::pki::init(&cluster.path("pki"), "bench", &MEMBERS).expect("certificates");
-        for member in MEMBERS {
+        holdfast::common::pki::init(&cluster.path("pki"), "bench", &members())
+            .expect("certificates");
+        for member in members() {
             let file = cluster.path(&format!("member-{member}.toml"));
             let text = configuration(member, connections, users);
             fs::write(&file, text).expect("a file");
@@ -63,8 +64,9 @@ impl Cluster {
         self.directory.path().join(name)
     }
 
-    fn logs(&self) -> [String; 3] {
-        MEMBERS.map(|it| fs::read_to_string(self.path(&format!("log-{it}"))).unwrap_or_default())
+    fn logs(&self) -> Vec<String> {
+        let read = |it| fs::read_to_string(self.path(&format!("log-{it}"))).unwrap_or_default();
+        members().into_iter().map(read).collect()
     }
 
     fn used_revision(&self, member: u64) -> Option<u64> {
@@ -77,7 +79,7 @@ impl Cluster {
 
     fn wait_for_revision(&self) {
         let start = Instant::now();
-        while !MEMBERS.iter().all(|member| self.used_revision(*member) == Some(self.revision)) {
+        while !members().iter().all(|member| self.used_revision(*member) == Some(self.revision)) {
             assert!(start.elapsed() < TIMEOUT, "no revision {}: {:#?}", self.revision, self.logs());
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -88,7 +90,8 @@ impl Cluster {
     /// thread, in milliseconds.
     fn change(&mut self, member: u64, arguments: &str) -> [f64; 2] {
         std::thread::sleep(PAUSE);
-        let (logged, start) = (self.logs().map(|log| log.len()), Instant::now());
+        let logged: Vec<usize> = self.logs().iter().map(String::len).collect();
+        let start = Instant::now();
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
         command.current_dir(self.path("")).arg("--socket").arg(format!("socket-{member}"));
         let output = command.args(arguments.split(' ')).output().expect("the command runs");
@@ -125,7 +128,7 @@ fn configuration(member: u64, connections: u32, users: u32) -> String {
          certificate = 'pki/member-{member}.pem'\nkey = 'pki/member-{member}.key'\n"
     );
     let peer = |id| format!("[[cluster.member]]\nid = {id}\naddress = '127.45.8.{id}:7000'\n");
-    text.extend(MEMBERS.map(peer));
+    text.extend(members().into_iter().map(peer));
     let mapped = option("--mapped", 0);
     text.extend((0..connections).map(|n| {
         let network = format!("{}.{}.0/24", n / 256, n % 256);
@@ -162,11 +165,15 @@ fn measure(connections: u32, users: u32) -> Vec<f64> {
             fs::write(cluster.path("secret"), secret).expect("a file");
             cluster.change(member, &command(n))
         };
-        let mut runs: Vec<_> = (0..RUNS).zip(MEMBERS.into_iter().cycle()).map(run).collect();
+        let mut runs: Vec<_> = (0..RUNS).zip(members().into_iter().cycle()).map(run).collect();
         runs.sort_by(|a, b| a[0].total_cmp(&b[0]));
         results.extend([runs[RUNS / 2][0], runs.iter().map(|run| run[1]).fold(0.0, f64::max)]);
     }
     results
+}
+
+fn members() -> Vec<u64> {
+    (1..=option("--members", 3).into()).collect()
 }
 
 fn option(name: &str, default: u32) -> u32 {
