@@ -63,6 +63,39 @@ pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spann
     None
 }
 
+const fn is_opening(kind: TokenKind) -> bool {
+    matches!(kind, TokenKind::Dot | TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket)
+}
+
+/// The counts of a TOML text that [`check_size`] limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Size {
+    tokens: usize,
+    openings: usize,
+}
+
+impl Size {
+    pub(super) fn of(text: &str) -> Self {
+        Source::new(text).lex().fold(Self::default(), |size, token| Self {
+            tokens: size.tokens.saturating_add(1),
+            openings: size.openings.saturating_add(is_opening(token.kind()).into()),
+        })
+    }
+
+    /// Returns the size of a TOML text after its lines `old` have been replaced with `new`.
+    pub(super) fn replacing(self, old: &str, new: &str) -> Self {
+        let (old, new) = (Self::of(old), Self::of(new));
+        Self {
+            tokens: self.tokens.saturating_add(new.tokens).saturating_sub(old.tokens),
+            openings: self.openings.saturating_add(new.openings).saturating_sub(old.openings),
+        }
+    }
+
+    pub(super) const fn is_within_limits(self) -> bool {
+        self.tokens <= TOKENS_MAX && self.openings <= OPENINGS_MAX
+    }
+}
+
 /// Refuses a text that would take the parser hundreds of times its size in memory.
 ///
 /// # Errors
@@ -70,11 +103,7 @@ pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spann
 pub(super) fn check_size(text: &str) -> Result<(), (usize, String)> {
     let mut openings = 0_usize;
     for (count, token) in Source::new(text).lex().enumerate() {
-        let opens = matches!(
-            token.kind(),
-            TokenKind::Dot | TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket
-        );
-        openings = openings.saturating_add(opens.into());
+        openings = openings.saturating_add(is_opening(token.kind()).into());
         let what = if openings > OPENINGS_MAX {
             format!("the file has more than {OPENINGS_MAX} tables and lists")
         } else if count > TOKENS_MAX {
