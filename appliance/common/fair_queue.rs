@@ -57,7 +57,7 @@ impl Turn {
 pub(crate) struct FairQueue<S> {
     percent: u64,
     /// The time at which the socket queue's CPU time allowance, which accrues steadily, covers all
-    /// work done so far, so that the next socket may be served.
+    /// work done so far. The next socket may be served from `SAVINGS_MS` before this time.
     paid_at: Nanos,
     /// The sources (such as client addresses) in round-robin order. Each source has at least one
     /// socket.

@@ -331,7 +331,8 @@ struct Staircase {
     is_over: bool,
     failures: u32,
     /// The number of runs that lost packets inside a member rather than in a full receive ring.
-    /// Such a run does not end early, so each one makes the search lower the rate in larger steps.
+    /// Such a run does not end early, so each one after the first doubles the steps by which the
+    /// search lowers the rate.
     drops: u32,
     last_failure: Option<Outcome>,
 }

@@ -25,9 +25,9 @@ use std::time::Duration;
 const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 /// The number of concurrent IKE negotiations. With more, the gateway would demand cookies.
 const AT_ONCE: usize = 24;
-/// The minimum time at the start of a traffic run in which a full receive ring does not count as
-/// packet loss, and the time per tunnel. Each run moves a worker to another CPU, whose caches are
-/// cold until every SA has had a packet.
+/// The minimum warm-up time at the start of a traffic run, during which the simulated receive ring
+/// does not fill, and the warm-up time per tunnel. The longer result applies. Each run moves a
+/// worker to another CPU, whose caches are cold until every SA has had a packet.
 const WARM_UP_NS: u64 = 10_000_000;
 const WARM_UP_NS_PER_TUNNEL: u64 = 1_000;
 /// The minimum warm-up time of a traffic run that decrypts. It is longer because inbound SAs start

@@ -20,7 +20,8 @@ const DRAIN: Duration = Duration::from_millis(300);
 /// generator stalls if no member polls for its packets.
 const STUCK: Duration = Duration::from_secs(20);
 /// The longest tolerated stall of the CPU that runs the members' controller threads. A longer stall
-/// can cost the owner its lease regardless of the traffic, so the benchmark repeats the run.
+/// can cost the owner its lease regardless of the traffic, so the benchmark does not blame Holdfast
+/// for the resulting loss and repeats the run.
 const CONTROL_STALL_MAX: Duration = Duration::from_millis(10);
 const WATCH_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -35,8 +35,9 @@ pub fn wait_for_previous_promise(
 }
 
 /// Returns how long a restarted daemon must wait because its previous process may have promised the
-/// Raft leader not to vote for another member. Returns 0 if that promise was no longer than under
-/// the current `timing`, because a member never votes for that long after a start.
+/// Raft leader not to vote for another member. Returns 0 if that promise was no longer than one
+/// under the current `timing`, because a member already waits that long after each start before it
+/// votes.
 fn remaining_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
     // Earlier releases did not record the duration.
     let unknown = if incarnation > 1 { Timing::RELAXED.promise_ns() } else { 0 };

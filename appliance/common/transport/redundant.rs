@@ -229,8 +229,8 @@ let registry = registry.try_clone().ok()?;
         *connected = now;
     }
 
-    /// Returns whether a socket to another member has data left to read or write, so that
-    /// [`Self::handle_unfinished`] must be called without waiting for a poll event.
+    /// Returns whether a read or write on a socket to another member stopped at its per-call byte
+    /// limit, so that [`Self::handle_unfinished`] must be called without waiting for a poll event.
     #[must_use]
     pub fn has_unfinished(&self) -> bool {
         self.all().any(Transport::has_unfinished)

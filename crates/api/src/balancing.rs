@@ -14,8 +14,8 @@ pub struct ServiceListRequest {
 /// A page of the load-balanced services.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ServiceList {
-    /// The load-balanced services: first the default service, for traffic that no named service
-    /// matches, then the named services by name.
+    /// The load-balanced services: first the default service, for traffic to its addresses that no
+    /// named service matches, then the named services by name.
     #[prost(message, repeated, tag = "1")]
     pub services: Vec<BalancedService>,
     /// The request for the next page, if there is one.
@@ -27,8 +27,8 @@ pub struct ServiceList {
 /// A load-balanced service with its targets.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct BalancedService {
-    /// The name of the load-balanced service; "default" for the service that gets the traffic that
-    /// no named service matches.
+    /// The name of the load-balanced service; "default" for the service that gets the traffic to
+    /// its addresses that no named service matches.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The addresses at which peers reach the service.

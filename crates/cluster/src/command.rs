@@ -18,7 +18,8 @@ pub enum Command {
     /// Makes a Raft leader the owner (the active node) of the cluster's virtual IP address. All ESP
     /// sequence numbers allocated earlier count as used, unless the previous owner recorded its
     /// final numbers in a switchover (a [settlement](crate::settlement)). This same entry gives
-    /// every Child SA a fresh range of outbound numbers and a higher limit for inbound numbers.
+    /// every Child SA a fresh range of outbound numbers and, where needed, a higher limit for
+    /// inbound numbers.
     TakeOwnership {
         /// The cluster member that becomes the active node, with its boot counter and Raft term.
         owner: Owner,

@@ -213,7 +213,7 @@ pub enum Refusal {
     )]
     NoSettingsChange,
     /// A chunk of a downloaded CRL was rejected because it is not the next chunk of the CRL that is
-    /// being replicated.
+    /// being replicated, or has the wrong size.
     #[error("a part of a downloaded CRL does not continue the parts before it")]
     CrlPartUnexpected,
     /// A field or a list in the log command exceeds its size limit.

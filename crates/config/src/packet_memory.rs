@@ -64,7 +64,8 @@ const MARGIN_MIN: u64 = 1_024;
 /// Without hugepages, DPDK does not let a buffer cross the boundary of a page of this size.
 const SMALL_PAGE_BYTES: u64 = 4_096;
 /// The maximum number of mbufs (64 MiB) in which all workers together may queue packets, if the
-/// pool does not use hugepages or AF_XDP registers it with the kernel once for each queue.
+/// pool is locked into ordinary memory instead of hugepages, or if AF_XDP registers it with the
+/// kernel once for each queue.
 const HOLDING_MODEST: u64 = 1 << 14;
 /// The memory for the drivers' own tables, in addition to a share that grows with the rings.
 const DRIVER_TABLES_BYTES: u64 = 64 << 20;
@@ -169,8 +170,9 @@ impl<'a> Demand<'a> {
         self.dpdk.cpus.get(..self.workers as usize).unwrap_or(&self.dpdk.cpus)
     }
 
-    /// Returns the packet rate per worker at which packets must be buffered without loss during a
-    /// Raft commit. It is `None` if no rate is configured and no port is a PCI NIC.
+    /// Returns the packet rate per worker up to which there should be enough mbufs for the packets
+    /// that wait for Raft commits or a switchover. It is `None` if no rate is configured and no
+    /// port is a PCI NIC.
     pub fn peak_pps(&self) -> Option<u32> {
         let default = WORKER_PPS_DEFAULT.min(MEMBER_PPS_DEFAULT / self.workers as u32);
         self.dpdk.peak_pps_per_worker.or_else(|| (!self.nics().is_empty()).then_some(default))
@@ -185,7 +187,7 @@ impl<'a> Demand<'a> {
         (5 * packets as usize).div_ceil(4)
     }
 
-    /// Returns whether the [`Self::held_wanted`] mbufs for queuing packets during a Raft commit
+    /// Returns whether the [`Self::held_wanted`] mbufs for queuing packets during a switchover
     /// exceed the fixed upper limit, so that more memory would not help.
     pub fn exceeds_holding_limit(&self) -> bool {
         self.held_wanted() as u64 * self.workers > self.holding_max(true)

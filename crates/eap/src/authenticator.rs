@@ -200,7 +200,8 @@ pub enum CertificateFault {
     Refused,
     /// The EAP-TLS handshake failed for a reason that has no more specific error.
     Tls,
-    /// The EAP-TLS handshake cannot continue, because the cluster member that started it is gone.
+    /// The EAP-TLS handshake cannot continue because its state is lost: another cluster member
+    /// started it, or it was evicted.
     Interrupted,
 }
 

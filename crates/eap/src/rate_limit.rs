@@ -81,7 +81,8 @@ impl Backoff {
     }
 
     /// Returns the priority of a wrong-password entry in a full [`Table`], which evicts the lowest
-    /// first. Each wrong password counts as if the last attempt were ten minutes more recent.
+    /// first. Each wrong password, up to `FREE_FOR_NAME` of them, counts as if the last attempt
+    /// were ten minutes more recent.
     fn rank(&self) -> u64 {
         self.last_attempt
             .ms()

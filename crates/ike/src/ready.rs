@@ -120,8 +120,9 @@ pub enum Outcome {
     /// be sent. If its Child SAs have received new packets, report that with
     /// [`Ike::report_alive`](crate::Ike::report_alive).
     Silent(IkeSpi),
-    /// A connection accepts several forms of its pre-shared key, such as the literal text and its
-    /// hexadecimal decoding, and a peer authenticated with one of them. Reported once.
+    /// A peer authenticated on a connection that accepts several pre-shared keys, such as the
+    /// literal text and its hexadecimal decoding, or the current and the previous key. Reported
+    /// once for each connection and key.
     PskInterpretationUsed {
         /// The name of the connection with whose pre-shared key the peer authenticated.
         connection: String,

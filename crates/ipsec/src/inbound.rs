@@ -365,8 +365,8 @@ impl InboundSa {
         self.horizon = self.horizon.max(horizon);
     }
 
-    /// Records the sequence number of an authentic packet that was dropped because it exceeds the
-    /// highest number that the cluster has committed as acceptable, for
+    /// Records the sequence number of an authentic packet that was queued or dropped because it
+    /// exceeds the highest number that the cluster has committed as acceptable, for
     /// [`highest_authenticated`](Self::highest_authenticated).
     pub fn record_above_horizon(&mut self, sequence: u64) {
         self.above_horizon = self.above_horizon.max(sequence);
@@ -397,9 +397,9 @@ impl InboundSa {
         self.floor
     }
 
-    /// Returns the highest sequence number of any authentic packet, even one that was dropped for
-    /// exceeding the limit that the cluster has committed. Without such a packet, returns the
-    /// highest number that a previous owner may have accepted.
+    /// Returns the highest sequence number of any authentic packet, even one that was queued or
+    /// dropped for exceeding the limit that the cluster has committed. Without any authentic
+    /// packet, returns the highest number that a previous owner may have accepted.
     ///
     /// If a peer's sequence numbers jump ahead, its packets pass again once the limit has been
     /// raised to this value.

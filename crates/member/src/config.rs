@@ -165,7 +165,7 @@ impl MemberConfig {
     }
 
     /// Returns the target that a backend ID (one target in one service) stands for, and the named
-    /// service. The service is `None` for the default service, which gets all other traffic.
+    /// service. The service is `None` for the default service.
     pub(crate) fn backend(&self, id: TargetId) -> Option<(&TargetConfig, Option<&ServiceConfig>)> {
         let target = |id: TargetId| self.targets().iter().find(|target| target.id == id);
         target(id).map(|target| (target, None)).or_else(|| {
@@ -420,8 +420,8 @@ impl Addresses {
         }
     }
 
-    /// Returns the addresses of the default service, which load-balances the traffic that no named
-    /// service matches.
+    /// Returns the addresses of the default service, which load-balances the traffic to these
+    /// addresses that no named service matches.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let first = [Some(IpAddr::from(self.service)), self.v6.map(|own| own.service.into())];
         first.into_iter().flatten().chain(self.more_services.iter().copied())
@@ -494,8 +494,8 @@ pub struct TargetConfig {
     /// The slow-start period. A target that becomes healthy gets a quarter of its share of new
     /// flows at once, and its full share after this time.
     pub slow_start_ms: u64,
-    /// Whether the target gets flows of the default service, that is, flows that no named service
-    /// matches.
+    /// Whether the target gets flows of the default service, that is, flows to that service's
+    /// addresses that no named service matches.
     pub in_default_service: bool,
 }
 

@@ -13,8 +13,8 @@ use holdfast_packet::{MacAddr, Side};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// The text of the log event and of the `status` problem while all targets fail their health checks
-/// and get new flows anyway (`fail_open`).
+/// The text of the log event and of the `status` problem while all reachable, undrained targets
+/// fail their health checks and get new flows anyway (`fail_open`).
 pub(crate) const FAILING_OPEN: &str = "every reachable, undrained target fails its health check, so all of them get new flows (fail_open)";
 
 /// The reason why flows must leave a target.
@@ -42,8 +42,8 @@ pub enum MemberEvent {
         child_sas: usize,
     },
     /// No majority of the members that elected this owner could confirm that its Raft log is
-    /// complete. The stored ESP sequence numbers may therefore be outdated, so every Child SA is
-    /// rekeyed.
+    /// complete. The stored ESP sequence numbers may therefore be outdated, so the keys of all
+    /// Child SAs are made unusable, and each Child SA is rekeyed.
     KeysSpent {
         /// The number of Child SAs that must be rekeyed because their stored sequence numbers may
         /// be outdated.

@@ -693,9 +693,9 @@ pub const HEALTH_PROBES_LOST_MAX: usize = 24;
 /// Probes in a row that must be answered before a silent port is healthy again.
 pub const HEALTH_PROBES_RECOVERED: u32 = 6;
 
-/// The number of consecutive health probes that gateways or targets must answer before a port that
-/// got no answers is healthy again. They are probed less often than members, so recovery takes
-/// about as long as with members.
+/// The number of consecutive health probes that hosts (gateways, targets or peers) must answer
+/// before a port that got no answers from them is healthy again. They are probed less often than
+/// members, so recovery takes about as long as with members.
 pub const HEALTH_HOST_PROBES_RECOVERED: u32 = 3;
 
 /// The number of health probes that a port must lose on an average path, while another member loses
@@ -745,8 +745,8 @@ pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 pub const HEALTH_LAPSE_MS: u64 = 25;
 
 /// The number of times that the ownership lease must expire between two periodic health evaluations
-/// to count as unstable, however briefly it expires. A lossy link causes many short expiries, and
-/// each of them drops packets.
+/// to count as a gap in the lease, however briefly it expires. A lossy link causes many short
+/// expiries, and each of them drops packets.
 pub const HEALTH_LEASE_EXPIRIES: u32 = 2;
 
 /// The number of periodic health evaluations for which the targets' checks must fail on this member

@@ -102,8 +102,8 @@ pub struct Replica {
     pub(crate) member_infos: BTreeMap<MemberId, MemberInfo>,
     /// Whether members or addresses changed since the last `Output::MembersChanged`.
     pub(crate) members_changed: bool,
-    /// The Raft term and index of the latest membership entry that this leader proposed on its own,
-    /// without an operator's command.
+    /// The Raft term and index of the latest membership entry that this leader proposed
+    /// automatically, such as one step of a requested membership change.
     pub(crate) membership_proposal: Option<(u64, u64)>,
     /// Whether the current Raft snapshot contains the list of cluster members.
     pub(crate) snapshot_has_members: bool,

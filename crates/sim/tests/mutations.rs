@@ -17,8 +17,8 @@ use holdfast_sim::{Mutation, Plan, run};
 /// The number of simulation seeds within which each injected bug (mutation) must be detected.
 const SEEDS: u64 = 500;
 
-/// Runs simulation seeds with the injected bug `mutation`, starting with the seed `known`. Returns
-/// the first seed whose first failure `wanted` accepts, and that failure.
+/// Runs simulations with the injected bug `mutation`: first the seed `known`, then all seeds from 1
+/// to `SEEDS`. Returns the first seed whose first failure `wanted` accepts, and that failure.
 fn first_failure(
     mutation: Mutation,
     known: u64,

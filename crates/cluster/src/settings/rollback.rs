@@ -23,9 +23,9 @@ impl PartialEq for PreparedRollback {
 impl Eq for PreparedRollback {}
 
 impl Settings {
-    /// Precomputes the automatic rollback of the latest configuration revision, if it is
-    /// unconfirmed, so that applying the rollback only exchanges pointers. Call this outside the
-    /// time-critical thread.
+    /// Precomputes the automatic rollback of the latest configuration revision, if it must be
+    /// confirmed by a deadline, so that applying the rollback only exchanges pointers. Call this
+    /// outside the time-critical thread.
     pub fn prepare_rollback(&self) {
         let is_timed = self.on_trial_s().is_some_and(|it| it != ChangeMetadata::UNTIL_CONFIRMED);
         if let Some(latest) = self.revisions.back().filter(|_| is_timed) {

@@ -21,7 +21,8 @@ const CONNECTION: &str = "connection.";
 const USER: &str = "user.";
 
 /// The number of configuration settings that can be parsed within a few milliseconds. A larger
-/// configuration is parsed incrementally, unless more than this many settings have changed.
+/// configuration may be parsed incrementally, if only connections and users have changed, and no
+/// more than this many.
 const FEW_SETTINGS: usize = 512;
 
 /// An incremental parser for successive revisions of the cluster-wide configuration. It holds the
@@ -34,9 +35,9 @@ pub struct Reader {
     measured: RefCell<Option<(SettingMap, Size)>>,
 }
 
-/// Returns the names of the settings that differ between two revisions of the configuration, or
-/// `None` unless they are only a few connections and users. In that case, all other entries have
-/// the same meaning in both revisions.
+/// Returns the names of the settings that differ between two revisions of the configuration, if
+/// they are only a few connections and users. All other entries then have the same meaning in both
+/// revisions. Returns `None` for any other change.
 #[must_use]
 pub fn changed_peers<'a>(
     before: &'a SettingMap,

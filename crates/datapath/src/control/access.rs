@@ -55,7 +55,8 @@ pub(crate) struct SaRules<'a> {
     pub(crate) allow: Option<&'a AllowList>,
     pub(crate) maps: &'a [PrefixMap],
     /// The SA's traffic selectors with the peer's addresses translated to those used on the inside
-    /// network. `None` until the SA's outbound policy is published to the workers.
+    /// network. `None` if the SA has no translation, or until its outbound policy is published to
+    /// the workers.
     pub(crate) mapped_selectors: Option<&'a Selectors>,
 }
 

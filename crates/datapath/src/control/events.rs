@@ -185,8 +185,8 @@ impl EventSink {
         self.backlog.is_empty()
     }
 
-    /// Passes memory from the worker to the controller, which frees it. Like [`EventSink::answer`],
-    /// this requires that no earlier reply still waits for room in the event ring.
+    /// Passes memory from the worker to the controller, which frees it. This counts as a call of
+    /// [`EventSink::answer`], and has the same conditions.
     pub(crate) fn retire(&mut self, retired: Retired) {
         self.answer(WorkerEvent::Retired(retired));
     }

@@ -30,8 +30,8 @@ pub struct Explanation {
     pub known: Option<FlowInfo>,
     /// The flow's slot in the Maglev load-balancing table, and the size of that table.
     pub row: (usize, usize),
-    /// The load-balanced service to which the flow's target belongs or, if the flow gets no target,
-    /// the service that matches its destination.
+    /// The load-balanced service of the backend that gets the flow or, if no backend does, the
+    /// service that matches the flow.
     pub service: Option<ServiceId>,
     /// The ID of the backend that would receive the flow's next packet.
     pub target: Option<u64>,

@@ -91,8 +91,9 @@ struct AddressServices {
     by_port: Vec<PortRange>,
     by_protocol: Vec<(u8, usize)>,
     everything: Option<usize>,
-    /// The index of the service that gets ICMP echo requests to this address. `None` if the default
-    /// service, which takes the flows that match no named service, also has this address.
+    /// The index of the service that gets ICMP packets to this address, such as pings, if no
+    /// service matches them. `None` if the default service, which then takes those packets, also
+    /// has this address.
     ping: Option<usize>,
     /// The port translations at this address: each protocol and port on which targets listen, as a
     /// [`port_key`], with the port that peers use instead.
@@ -157,7 +158,7 @@ pub struct ServiceMap {
 impl ServiceMap {
     /// Builds the index that finds a flow's named service by address, protocol and port. Equally
     /// specific services must not overlap. `default_addresses` are the addresses of the default
-    /// service, which takes all other flows, or none if that service has no targets.
+    /// service, which takes the remaining flows to them, or none if that service has no targets.
     #[must_use]
     pub fn new(definitions: Vec<ServiceDefinition>, default_addresses: &[IpAddr]) -> Self {
         let mut map = Self {

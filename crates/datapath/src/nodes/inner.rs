@@ -82,8 +82,8 @@ pub(crate) trait Inner: Key {
     fn prefetch_policy(&self, spd: &Spd<SaRef>);
     /// Returns the security policy that matches a flow; see [`Spd::lookup`].
     fn policy(&self, spd: &Spd<SaRef>) -> Option<SaRef>;
-    /// Returns the SA of a security policy that matches a flow and covers fewer addresses than
-    /// `addresses`; see [`Spd::lookup_narrower`].
+    /// Returns the SA of the best security policy for a flow, but only if that policy's remote
+    /// address range is smaller than `addresses`; see [`Spd::lookup_narrower`].
     fn narrower_policy(&self, spd: &Spd<SaRef>, addresses: &AddressRange) -> Option<SaRef>;
     /// For an ICMP error, returns the flow of the replies to the packet that it quotes; see
     /// [`FlowKey::reply_key_of_icmp_error`].

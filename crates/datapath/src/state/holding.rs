@@ -32,8 +32,9 @@ pub const HELD_PACKETS_MAX: usize = 1 << 22;
 const SEARCHED_PACKETS_MAX: usize = 1 << 14;
 
 /// The maximum number of unproductive searches of an SA's out-of-order packet queue after each rise
-/// of its sequence number limit. A search is unproductive if less than an eighth of the packets are
-/// within the limit. Otherwise a peer could order its packets so that each costs a whole search.
+/// of its sequence number limit. A search is unproductive if less than an eighth of the searched
+/// packets are within the limit. Without this maximum, a peer could order its packets so that each
+/// costs a whole search.
 const POOR_SEARCHES_MAX: u8 = 3;
 
 /// The number of counters that enforce the per-peer quota of waiting packets. Peers whose addresses

@@ -47,8 +47,9 @@ fn toeplitz(input: &[u8]) -> u32 {
 }
 
 impl Settings {
-    /// Returns the RSS hash that the NIC computes for ESP between these outer addresses, or `None`
-    /// if the NIC does not choose the receive queue for such packets by that hash.
+    /// Returns the RSS hash that the NIC computes for ESP on this path. Returns `None` if the NIC
+    /// does not choose the receive queue for such packets by that hash, or if the number of workers
+    /// is not a power of two.
     pub(crate) fn rss_hash(&self, path: Path, nat: Nat) -> Option<u32> {
         let (kinds, remote) = (self.config.hashed_esp, path.remote.ip());
         let ([v4, v6], ports) = match path.encapsulation(nat, self.config.nat_traversal_port) {

@@ -157,8 +157,8 @@ impl Responder {
 }
 
 impl Outbox {
-    /// Reports which decoding (such as text or hexadecimal) of an ambiguous pre-shared key a peer
-    /// uses, once per connection and decoding.
+    /// Reports which of a connection's alternative pre-shared keys a peer uses (a decoding such as
+    /// text or hexadecimal, or the previous key), once per connection and alternative.
     pub(crate) fn report_psk_interpretation(&mut self, connection: &Connection, key: usize) {
         let Some((_, reading)) = connection.keys().nth(key) else { return };
         if connection.other_keys.is_empty()

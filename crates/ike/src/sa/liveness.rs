@@ -29,7 +29,7 @@ const TRAFFIC_CHECK_MS: u64 = 250;
 /// within its user's device limit, that another peer needs.
 const ANSWER_MS: u64 = 2_000;
 /// The interval, in milliseconds, at which a liveness check is resent to a peer whose inner address
-/// another peer needs. The normal IKE retransmissions are sent too.
+/// or device slot another peer needs. The normal IKE retransmissions are sent too.
 const REPEAT_MS: u64 = 750;
 /// The time, in milliseconds from its start, for which an unanswered liveness check of a peer is
 /// reused by further logins that need the peer's inner address, instead of starting another.

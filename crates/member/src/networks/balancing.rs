@@ -49,8 +49,8 @@ impl SlowStart {
     }
 
     /// Returns how many quarters of its weight a target gets, as limited by slow start and its
-    /// reported load, and schedules the next increase. Returns `None` if the target may not get new
-    /// flows.
+    /// reported load, and schedules the next increase. Returns `None` if the target is unhealthy or
+    /// not eligible for new flows.
     fn quarters(&mut self, now: Nanos, target: &Condition) -> Option<u32> {
         if !target.serves() {
             self.opened.remove(&target.id);

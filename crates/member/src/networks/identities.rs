@@ -10,8 +10,8 @@ use holdfast_ipsec::{Selectors, Spd, Spi};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A map from each Child SA's traffic selectors to a digest of its peer's identity, for load
-/// balancing by identity.
+/// A map from each Child SA's traffic selectors to a digest of its peer's identity. Workers use it
+/// to share their flow tables among peers, and optionally for load balancing by identity.
 #[derive(Debug)]
 pub(super) struct Identities {
     seed: u64,

@@ -24,8 +24,8 @@ pub(super) struct Sweep {
     withdrawn: Withdrawn,
     /// IKE SAs of revoked users, which this member closes as soon as it is the owner.
     to_close: BTreeSet<IkeSpi>,
-    /// The IKE SAs that were created during a configuration change and seem to be forbidden by the
-    /// new configuration. They are checked again.
+    /// The IKE SAs whose records were written, for example during a configuration change, and that
+    /// the active configuration seems to forbid. They are checked again.
     suspects: BTreeSet<IkeSpi>,
     /// The time of the next batch of the search for forbidden SAs; `None` while there is no work.
     due: Option<Nanos>,

@@ -71,7 +71,8 @@ impl Succession {
 
     /// Returns the other members, best successor first: healthy members first, then those whose
     /// health probes have been answered, then by the operator's preference. The member that the
-    /// last handover failed with comes last, or it would be tried for ever.
+    /// last handover failed with comes last among equally healthy members, or it would be tried for
+    /// ever.
     pub(super) fn candidates(&self, cx: &Context, now: Nanos) -> Vec<MemberId> {
         let mut others: Vec<_> = by_preference(cx).filter(|id| *id != cx.config.id).collect();
         others.sort_by_key(|id| {

@@ -36,7 +36,8 @@ pub struct Owners {
     /// The number of times that the owner (active node) changed, according to the packet captures.
     pub changes: u64,
     /// The time during which two members acted as the owner (split brain). This excludes a previous
-    /// owner that only finished sending the packet burst during which its process was suspended.
+    /// owner that only finished sending the packet burst during which it was suspended or
+    /// preempted.
     pub owners_at_once_ms: f64,
     /// The number of frames that a previous owner (active node) sent late, to finish an interrupted
     /// burst.

@@ -58,8 +58,8 @@ struct Stream<'a, const ROUNDS: usize, const SEALS: bool> {
     key: &'a Schedule,
     counters: Counters,
     sum: Products,
-    /// The exponent of the GHASH key H by which the first block that is not yet hashed must be
-    /// multiplied.
+    /// The exponent `n` for the first block that is not yet hashed: GHASH multiplies that block by
+    /// its key H to the power of `n`.
     power: usize,
     /// The number of blocks that GHASH has yet to process, from the next group of vectors on.
     blocks: usize,

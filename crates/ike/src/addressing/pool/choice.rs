@@ -15,8 +15,8 @@ use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
 
 /// The number of unavailable address ranges that the search for a free pool address skips before it
-/// gives up. Consecutive leased addresses, a fixed address and a range that a Child SA holds each
-/// count as one, whatever their size.
+/// gives up. A run of consecutive leased addresses counts as one range, whatever its size, and so
+/// does a fixed address or a range that a Child SA holds.
 const SEARCH_STEPS_MAX: usize = 16_384;
 /// The maximum number of leased addresses that one login examines for dead peers when the address
 /// pool is full.

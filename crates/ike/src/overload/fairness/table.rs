@@ -157,9 +157,9 @@ impl<K: Copy + Ord> FairTable<K> {
     }
 }
 
-/// Returns whether a sender with `larger` entries in a full table must give one up to a sender with
-/// `smaller` entries, which takes more than twice as many. The margin keeps two large senders, such
-/// as a carrier-grade NAT and a flooding host, from evicting each other's entries in turn.
+/// Returns whether a sender with `larger` table entries must give way to a sender with `smaller`
+/// entries. It must if it has more than twice as many. The margin keeps two large senders, such as
+/// a carrier-grade NAT and a flooding host, from evicting each other's entries in turn.
 const fn outweighs(larger: usize, smaller: usize) -> bool {
     larger > smaller.saturating_mul(2)
 }

@@ -129,8 +129,9 @@ pub(super) enum Choice<'a, T> {
     /// The connection selected for the peer, with the result of checking the peer's authentication
     /// against it.
     Connection(&'a Connection, T),
-    /// The most specific connection that accepts the peer's authentication does not allow the IKE
-    /// SA's algorithms. The peer is refused, with no fallback to a less specific connection.
+    /// The most specific connection that accepts the peer's authentication fails the caller's other
+    /// conditions, for example because it forbids the IKE SA's algorithms. There is no fallback to
+    /// a less specific connection.
     Unsuitable,
     /// No configured connection accepts the peer's authentication.
     None,

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
     urgent: VecDeque<Subject>,
-    /// The SAs that are queued for an urgent post-failover rekey and have not been cancelled.
+    /// The SAs that are queued for an urgent post-failover rekey, synchronization or
+    /// re-establishment that has not been cancelled.
     hurried: BTreeSet<Subject>,
     planned: BTreeSet<(Nanos, Subject)>,
     planned_at: BTreeMap<Subject, Nanos>,
-    /// The post-failover SA rekeys in progress, with the time at which each stops counting against
-    /// the limit on concurrent rekeys.
+    /// The post-failover rekeys, synchronizations and re-establishments in progress, with the time
+    /// at which each stops counting against the limit on how many may run at once.
     outstanding: BTreeMap<Subject, Nanos>,
     next_round: Nanos,
 }

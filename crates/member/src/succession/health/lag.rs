@@ -3,8 +3,8 @@
 
 use crate::limits;
 
-/// A detector of slow disk writes or log commits. It follows the oldest unfinished item from one
-/// periodic health evaluation to the next.
+/// A detector of slow disk writes, log commits or replication to a member. It follows the oldest
+/// unfinished item from one periodic health evaluation to the next.
 ///
 /// Waiting is counted in evaluations instead of time, so a member that was paused itself learns
 /// nothing from the pause.

@@ -79,7 +79,8 @@ impl Rules {
 
     /// Returns whether the access rules in `policy` let the owner forward a client's packet to this
     /// port. `unparsed` is a newer configuration that was committed before the owner took over and
-    /// that it has not parsed yet; connections with rules that were edited in it must be blocked.
+    /// that it has not parsed yet. A connection that has access rules in `unparsed`, and any of
+    /// whose options differ from `policy`, must be blocked.
     pub(super) fn allow(
         &self,
         policy: &Policy,
