@@ -53,7 +53,7 @@ const SIGNALS: Token = Token(1);
 const GUE_TOKEN: Token = Token(2);
 const FIRST_LINK_TOKEN: usize = 16;
 
-/// The maximum number of socket events that the agent takes from one poll.
+/// The maximum number of socket events that a backend server's agent takes from one poll.
 const EVENTS_MAX: usize = 64;
 
 /// The interval at which the agent reports its health to the cluster members and writes the state

@@ -39,7 +39,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     pieces.filter_map(|piece| piece.split_once(')')).map(|(target, _)| target)
 }
 
-/// Returns the text outside code blocks.
+/// Returns the parts of a Markdown text that are outside fenced code blocks.
 fn prose(text: &str) -> String {
     text.split("```").step_by(2).collect()
 }

@@ -53,7 +53,8 @@ fn compile(directory: &Path) -> DescriptorPool {
     compiler.descriptor_pool()
 }
 
-/// A field of a Rust struct, or a variant of a Rust enum.
+/// A field of a Rust struct, or a variant of a Rust enum, in the form that is compared with a
+/// `.proto` file.
 #[derive(Clone, Default)]
 struct Field {
     /// The name of the Rust field or variant, in snake case.
@@ -61,7 +62,7 @@ struct Field {
     /// The field's label and type as in a `.proto` file, but with `message` or `enum` in place of a
     /// type's name.
     shape: String,
-    /// The name of the message, enum or oneof type that the field holds.
+    /// The name of the protobuf message, enum or oneof type that the Rust field holds.
     holds: Option<String>,
     /// The field's protobuf tag, or the `tags` list of a oneof, or the value of an enum's variant.
     tags: Vec<i64>,
@@ -224,13 +225,14 @@ impl Visit<'_> for RustTypes {
 /// A comparison of the prost types of one crate with its `.proto` files.
 struct Comparison {
     rust: RustTypes,
-    /// The pairs of a Rust type and a schema type that have been compared.
+    /// The pairs of a Rust type and a `.proto` type that have been compared.
     paired: BTreeSet<(String, String)>,
     differences: Vec<String>,
 }
 
 impl Comparison {
-    /// Returns the fields of the Rust type `name`, unless it was already compared with `schema`.
+    /// Returns the fields of the Rust type `name`, unless it was already compared with the `.proto`
+    /// type `schema`.
     fn pair(&mut self, name: &str, schema: &str) -> Option<Vec<Field>> {
         if !self.paired.insert((name.to_owned(), schema.to_owned())) {
             return None;
@@ -407,7 +409,7 @@ fn proto_check_reports_each_kind_of_mismatch_with_the_rust_types() {
     }
 }
 
-/// Decodes `bytes` with the schemas of a crate alone, and returns the text format of the message.
+/// Decodes `bytes` using only a crate's `.proto` files, and returns the text format of the message.
 fn decode(krate: &str, message: &str, bytes: &[u8]) -> String {
     let schemas = compile(&root().join("crates").join(krate));
     let message = schemas.get_message_by_name(message).expect("the schema has the message");

@@ -14,7 +14,8 @@ const PURE: &[&str] = &[
     "pki", "replica",
 ];
 
-/// Identifiers that a pure crate must not use outside its tests and examples.
+/// Identifiers for I/O, clocks and the like that a sans-I/O ("pure") crate must not use outside its
+/// tests and examples.
 const IMPURE_WORDS: &[&str] = &[
     "std::net::UdpSocket",
     "std::net::TcpStream",
@@ -96,8 +97,8 @@ fn worker_code_uses_no_blocking_calls() {
     }
 }
 
-/// The code that the controller thread, which holds the ownership lease, runs in addition to the
-/// pure crates.
+/// The paths of the source code that the controller thread, which holds the ownership lease, runs
+/// in addition to the sans-I/O ("pure") crates.
 const CONTROLLER_SOURCES: &[&str] = &[
     "appliance/common/clock.rs",
     "appliance/daemon/controller",

@@ -126,7 +126,8 @@ impl GueReceiver {
         });
     }
 
-    /// Processes a batch of received GUE datagrams. Returns `true` if more may be waiting.
+    /// Processes a batch of received GUE (Generic UDP Encapsulation) datagrams. Returns `true` if
+    /// more may be waiting.
     pub(super) fn receive(&mut self) -> bool {
         for _ in 0..DATAGRAMS_PER_TURN {
             match self.socket.recv_from(&mut self.buffer) {

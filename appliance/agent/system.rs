@@ -18,8 +18,8 @@ use std::process::{Command, Stdio};
 /// The name of the nftables table, which holds only the agent's rules.
 const TABLE: &str = "holdfast_target";
 
-/// The chain priority, which filters packets that must arrive in GUE before connection tracking
-/// sees them.
+/// The priority of the agent's nftables chain, chosen so that packets that must arrive in GUE are
+/// filtered before connection tracking sees them.
 const PRIORITY: &str = "raw";
 
 /// The `rp_filter` value for loose reverse path filtering, which only requires some route to the
@@ -45,7 +45,8 @@ impl<'a> Host<'a> {
         Self { config, own_routes: Vec::new(), pinned: None, announced_services: Vec::new() }
     }
 
-    /// Adds the missing return routes, sets up the TUN device and installs the nftables filter.
+    /// Prepares the backend server: adds the missing routes to the VPN peers' networks, sets up the
+    /// GUE TUN device and installs the nftables filter.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
         self.add_missing_routes(None)?;
         self.set_up_devices()?;

@@ -69,7 +69,7 @@ impl Answer {
         self
     }
 
-    /// Sets the exit code to [`Exit::Degraded`] unless `is_healthy`.
+    /// Sets the exit code of a CLI command's result to [`Exit::Degraded`] unless `is_healthy`.
     pub(super) fn degraded_unless(self, is_healthy: bool) -> Self {
         if is_healthy { self } else { self.with_exit(Exit::Degraded) }
     }
@@ -88,7 +88,7 @@ impl From<Fault> for Answer {
     }
 }
 
-/// The error of a failed command.
+/// The error of a failed `holdfast` CLI command.
 #[derive(Debug)]
 pub(super) struct Fault {
     /// The exit code with which the CLI process ends after a failed command.

@@ -97,9 +97,9 @@ pub struct Member {
 /// An IPv4 address with its subnet.
 #[derive(Debug, Clone, Copy)]
 pub struct InterfaceAddress {
-    /// The interface's own IPv4 address, without the prefix length.
+    /// The IPv4 address of a network interface, without the prefix length.
     pub address: Ipv4Addr,
-    /// The directly connected subnet.
+    /// The subnet that is directly connected to the network interface.
     pub network: Prefix,
 }
 
@@ -119,7 +119,7 @@ pub struct Connection {
     pub name: String,
     /// The IP prefixes that the IPsec peer uses inside the tunnel.
     pub inner: Vec<Prefix>,
-    /// The pre-shared key: one line of printable ASCII.
+    /// The IKE connection's pre-shared key: one line of printable ASCII.
     pub key: Zeroizing<String>,
 }
 

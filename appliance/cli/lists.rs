@@ -272,8 +272,8 @@ pub(super) fn repeat(
     Ok(Answer { text: String::new(), json: String::new(), notes: Vec::new(), ..answer })
 }
 
-/// Removes Child SAs whose IKE SA is not in the list. If `needed` is set, also removes IKE SAs that
-/// have no Child SA left.
+/// Removes from an SA listing the Child SAs whose IKE SA is not listed. If `needed` is set, also
+/// removes IKE SAs that have no Child SA left.
 pub(super) fn keep_related_sas(list: &mut SaList, needed: bool) {
     let ike_sas = list.ike_sas.iter().flat_map(|sa| [sa.initiator_spi, sa.responder_spi]);
     let ike_sas: BTreeSet<u64> = ike_sas.collect();
@@ -460,7 +460,7 @@ mod tests {
         assert_eq!(sorted("octets_in", addresses), [3, 2, 1]);
     }
 
-    /// A mock pipe whose reader closes it after `frames` flushes.
+    /// A mock output pipe whose reader closes it after `frames` flushes.
     struct Reader {
         frames: usize,
         read: Vec<u8>,

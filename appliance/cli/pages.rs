@@ -7,7 +7,8 @@ use holdfast_api::{EventsRequest, RequestKind, ResponseKind};
 /// cluster member's tables can fill, and only stops an endless response.
 pub(super) const PAGES_MAX: usize = 1 << 16;
 
-/// Returns the request for the next page, if `answer` is a list that has more pages.
+/// Returns the management API request for the next page, if the daemon's `answer` is a list that
+/// has more pages.
 pub(super) fn next(answer: &mut ResponseKind) -> Option<RequestKind> {
     match answer {
         ResponseKind::SaList(list) => list.next.take().map(RequestKind::SaList),
@@ -24,8 +25,8 @@ pub(super) fn next(answer: &mut ResponseKind) -> Option<RequestKind> {
     }
 }
 
-/// Appends `page` to `list`, taking all other fields from the newer page. Returns `None` if the
-/// page is of a different kind.
+/// Appends the next `page` of a paginated management API response to `list`, taking all other
+/// fields from the newer page. Returns `None` if the page is of a different kind.
 pub(super) fn append(list: ResponseKind, page: ResponseKind) -> Option<ResponseKind> {
     match (list, page) {
         (ResponseKind::SaList(mut list), ResponseKind::SaList(mut page)) => {

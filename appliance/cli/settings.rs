@@ -24,7 +24,8 @@ use zeroize::Zeroizing;
 /// change within a day never will.
 const DURATION_S_MAX: u64 = 24 * 3_600;
 
-/// The number of configured names that the error about an unknown name lists.
+/// The number of configured names that the CLI lists when it is asked for a configuration entry
+/// with an unknown name.
 const NAMES_SHOWN: usize = 20;
 
 /// The options of every command that changes the cluster-wide configuration.
@@ -118,7 +119,7 @@ pub(super) fn is_applied(
     Ok(preview(socket, request)?.changes.is_empty())
 }
 
-/// Returns the text of an entry as the cluster-wide configuration stores it.
+/// Returns the TOML text of a configuration entry, as the cluster-wide configuration stores it.
 pub(super) fn to_toml(entry: &Table) -> String {
     shared::text_of(&shared::setting(0, entry.clone())).to_owned()
 }

@@ -59,8 +59,8 @@ pub(crate) struct FairQueue<S> {
     /// The time at which the socket queue's CPU time allowance, which accrues steadily, covers all
     /// work done so far. The next socket may be served from `SAVINGS_MS` before this time.
     paid_at: Nanos,
-    /// The sources (such as client addresses) in round-robin order. Each source has at least one
-    /// socket.
+    /// The sources (such as client addresses) whose ready sockets wait to be served, in round-robin
+    /// order. Each source has at least one socket.
     sources: VecDeque<(S, VecDeque<Token>)>,
     queued: BTreeSet<Token>,
 }
@@ -71,7 +71,8 @@ impl<S: PartialEq> FairQueue<S> {
         Self { percent, paid_at: Nanos::ZERO, sources: VecDeque::new(), queued: BTreeSet::new() }
     }
 
-    /// Queues a ready socket for service, unless the socket is already queued.
+    /// Queues a ready socket to be served by the controller thread, unless the socket is already
+    /// queued.
     pub(crate) fn push(&mut self, source: S, token: Token) {
         if !self.queued.insert(token) {
             return;

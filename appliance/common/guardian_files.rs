@@ -94,8 +94,9 @@ pub struct GuardianHandle {
 }
 
 impl GuardianHandle {
-    /// Creates the locks through which the crash monitor detects a crash, for the process with the
-    /// random number `process`, and takes the calling thread's lock.
+    /// Creates the locks through which the crash monitor detects a crash of this daemon, and takes
+    /// the calling thread's lock. `process` is the random number that identifies this run of the
+    /// daemon.
     ///
     /// # Errors
     /// Returns any I/O error. The daemon can run without a guardian; a crash is then detected by

@@ -135,7 +135,7 @@ pub fn issue(dir: &Path, member: u64) -> Result<Vec<PathBuf>, PkiError> {
     issue_member(dir, &load_issuer(dir)?, None, member)
 }
 
-/// Loads the CA that [`init`] left in `dir`.
+/// Loads the certificate and key of the cluster's CA, which [`init`] wrote to `dir`.
 fn load_issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
     let key = KeyPair::from_pem(&read(&dir.join("ca.key"), ItemKind::Keys)?)?;
     Ok(Issuer::from_ca_cert_pem(&read(&dir.join("ca.pem"), ItemKind::Certificates)?, key)?)

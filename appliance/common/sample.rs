@@ -35,7 +35,7 @@ pub(crate) struct Sample {
     pub(crate) counters: Vec<Counter>,
     /// The reason why the daemon's memory-mapped statistics file could not be read.
     pub(crate) counters_problem: Option<String>,
-    /// Every connection that is configured or has SAs, by name. Empty if there are more than
+    /// Every IKE connection that is configured or has SAs, by name. Empty if there are more than
     /// [`CHILD_SAS_MAX`] Child SAs.
     pub(crate) connections: BTreeMap<String, Connection>,
     /// The recent events about changes of the owner (active node), such as failovers.
@@ -98,8 +98,9 @@ pub(crate) struct Sampler {
     seen: BTreeMap<u32, Traffic>,
     sums: BTreeMap<String, Connection>,
     cursor: EventCursor,
-    /// The names of the configured connections, cached until the configuration changes. With a
-    /// thousand connections, this request takes the controller longer than all the others.
+    /// The names of the configured IKE connections, cached until the configuration changes. With a
+    /// thousand connections, fetching them takes the daemon's controller longer than all other
+    /// monitoring requests.
     configured: Option<BTreeSet<String>>,
     /// The start time of the daemon process that supplied the cached connection names, in Unix
     /// milliseconds.

@@ -7,8 +7,8 @@ use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// A function that runs a service for the daemon at a control socket, until the process is
-/// terminated.
+/// A function that runs a helper service, such as the metrics exporter, for the daemon at the given
+/// control socket, until the process is terminated.
 pub type RunService = fn(&Path, ServiceCommand) -> Result<(), ServiceError>;
 
 /// A long-running service that the `holdfast` command starts, with its command-line arguments.

@@ -124,7 +124,8 @@ pub enum StoreError {
     Log {
         /// The data directory, which holds the member's replicated log.
         folder: PathBuf,
-        /// The write-ahead log's error, with the file and offset.
+        /// The error from the write-ahead log, which says in which file and at which offset it
+        /// occurred.
         source: WalError,
     },
 }
@@ -135,7 +136,8 @@ impl StoreError {
         move |source| Self::Io { path, source }
     }
 
-    /// Returns the error for a missing or corrupt file, after which the member must be replaced.
+    /// Returns the error for a missing or corrupt file in the data directory, after which the
+    /// cluster member must be replaced.
     const fn damaged(path: PathBuf, what: &'static str) -> Self {
         Self::Unusable { path, what, remedy: REPLACE_MEMBER_HINT }
     }
@@ -160,8 +162,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates the directory if necessary, locks it for `member`, increments the incarnation (boot
-    /// counter) and reads the log.
+    /// Creates the data directory if necessary, locks it for `member`, increments the incarnation
+    /// (boot counter) and reads the write-ahead log.
     ///
     /// # Errors
     /// Returns a [`StoreError`] if the directory is unusable. A refused log is left unchanged.
@@ -182,7 +184,8 @@ impl Store {
         Ok(Self { incarnation, recovered, torn_tail, writer, files, lock })
     }
 
-    /// Hands the data directory to a storage thread, which calls `wake` whenever it has a report.
+    /// Hands the data directory to a storage thread, which calls `wake` whenever it has a result to
+    /// report.
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
@@ -210,7 +213,7 @@ pub struct CheckReport {
     pub torn_tail: Option<TornTail>,
 }
 
-/// Reads and verifies the log of a stopped member, without changing it.
+/// Reads and verifies the write-ahead log of a stopped cluster member, without changing it.
 ///
 /// # Errors
 /// Returns a [`StoreError`] if the directory is in use, a file is missing or unreadable, or the log
@@ -237,12 +240,13 @@ pub fn check(dir: &Path) -> Result<CheckReport, StoreError> {
 /// The result of making a surviving member the only member of its cluster with [`force_quorum`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct ForcedQuorum {
-    /// The Raft log index from which the surviving member is the only member.
+    /// The Raft log index from which the surviving member is the cluster's only member after a
+    /// forced quorum.
     pub index: u64,
     /// The number of times that the cluster has been reduced to one surviving member after a loss
     /// of quorum, including this time.
     pub generation: u64,
-    /// The member IDs that can never be used again.
+    /// The member IDs that a forced quorum has retired, and that can never be used again.
     pub retired: Vec<u64>,
 }
 
@@ -331,7 +335,8 @@ fn claim_directory(dir: &Path, member: &str) -> Result<(), StoreError> {
     if dir.join(tag).exists() { Ok(()) } else { write_durably(dir, tag, text.as_bytes()) }
 }
 
-/// Refuses a data directory that belongs to another member ID. The cluster is not compared here.
+/// Refuses a data directory that belongs to another member ID. It does not check which cluster the
+/// directory belongs to.
 pub(crate) fn expect_member(dir: &Path, id: u64) -> Result<(), StoreError> {
     let wanted = format!("member {id}");
     match read_optional(dir, MEMBER)? {
@@ -381,7 +386,8 @@ fn read_incarnation(dir: &Path) -> Result<Option<u64>, StoreError> {
     text.trim_end().parse().map(Some).map_err(|_| StoreError::damaged(dir.join(INCARNATION), what))
 }
 
-/// Increments the boot counter, syncs it to disk and returns it.
+/// Increments the data directory's boot counter, which counts the daemon's starts, syncs it to disk
+/// and returns it.
 fn increment_incarnation(dir: &Path, log_exists: bool) -> Result<u64, StoreError> {
     let earlier = read_incarnation(dir)?;
     if earlier.is_none() && log_exists {

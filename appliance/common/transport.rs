@@ -96,14 +96,15 @@ const USER_TIMEOUT: Duration = Duration::from_millis(500);
 pub enum TransportEvent {
     /// A message from another cluster member arrived.
     Message {
-        /// The sender, as authenticated by its certificate.
+        /// The member that sent the message, as authenticated by its certificate.
         from: u64,
         /// The serialized message from the other member.
         bytes: Vec<u8>,
     },
     /// A member's guardian (crash monitor) has proved that a daemon process of that member is dead.
     Died {
-        /// The member, as authenticated by the guardian's certificate.
+        /// The member to which the guardian (crash monitor) belongs, as authenticated by the
+        /// guardian's certificate.
         member: u64,
         /// The random number that identifies the daemon process that has died.
         process: u64,

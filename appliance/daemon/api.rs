@@ -58,7 +58,8 @@ const SOCKETS: usize = 2;
 /// system.
 const CLIENTS_MAX: usize = 32;
 
-/// The share of the controller's time for control socket clients that may make changes.
+/// The percentage of the controller thread's time for serving control socket clients that have full
+/// access.
 const FULL_PERCENT: u64 = 20;
 
 /// The share of the controller's time for read-only clients of the control socket.
@@ -105,10 +106,11 @@ pub struct Server {
     evictions: u64,
     next_request: u64,
     next_client: u64,
-    /// The large requests that are not decoded yet, by ID. Each client has at most one.
+    /// The large control socket requests that are not decoded yet, by ID. Each client has at most
+    /// one.
     large: Vec<(u64, Vec<u8>)>,
-    /// The clock that measures the time spent on clients. Tests replace the clock with virtual
-    /// time.
+    /// The clock that measures the time spent on control socket clients. Tests replace the clock
+    /// with virtual time.
     clock: fn() -> Nanos,
 }
 
@@ -252,7 +254,8 @@ impl Server {
         self.answer_with_frame(now, request, frame(kind));
     }
 
-    /// Answers a request like [`Self::answer`], with a response that [`frame`] has encoded.
+    /// Answers a control socket request like [`Self::answer`], with a response that [`frame`] has
+    /// encoded.
     pub fn answer_with_frame(&mut self, now: Nanos, request: u64, frame: Vec<u8>) {
         let client = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
         let Some((&token, &Connection { access, .. })) = client else { return };

@@ -154,7 +154,8 @@ pub struct Parts {
     pub disconnects: DisconnectListener,
     /// The resolver of the peers' DNS names.
     pub resolver: Resolver,
-    /// The threads for key exchanges, certificates and EAP-TLS.
+    /// The background threads for IKE's public-key operations: key exchanges, certificates and
+    /// EAP-TLS.
     pub public_key: PublicKeyThreads,
     /// The threads that download and parse CRLs.
     pub crls: crate::daemon::auth::crls::CrlThreads,
@@ -187,7 +188,8 @@ pub struct Parts {
     pub log: Control,
 }
 
-/// The event loop that drives the [`Member`].
+/// The daemon's event loop, which drives the cluster member's state machine ([`Member`]) and
+/// performs its I/O.
 #[derive(Debug)]
 pub struct Controller {
     parts: Parts,
@@ -417,7 +419,8 @@ impl Controller {
         }
     }
 
-    /// Starts a switchover if this member is the owner, and schedules the exit.
+    /// Begins the daemon's shutdown: starts a switchover if this member is the owner (active node),
+    /// and schedules the exit.
     fn begin_shutdown(&mut self) {
         let now = clock::now();
         self.exit_at = Some(now.plus_ms(SHUTDOWN_TIMEOUT_MS));
@@ -626,8 +629,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Reports stalled workers to the member. A stall stops traffic, so it must be detected as fast
-    /// as a crashed member.
+    /// Reports stalled packet workers to the member's state machine. A stall stops traffic, so it
+    /// must be detected as fast as a crashed member.
     fn check_workers(&mut self, now: Nanos) -> Result<(), ControllerError> {
         for worker in 0..self.parts.workers.count() {
             let stalled = self.parts.workers.is_stuck(worker, now);

@@ -91,7 +91,8 @@ struct Subscriber {
 
 /// The state of the thread that runs all health checks.
 enum CheckThread {
-    /// No thread runs, because there are no health checks or no source address for them.
+    /// The health check thread is not running, because there are no health checks or no source
+    /// address for them.
     Unneeded,
     Running(RunnerHandle),
     /// The health check thread has ended or did not start, and is started again at this time.

@@ -26,7 +26,7 @@ const BUSY: &str = "too many names are waiting to be resolved";
 
 type Outcome = Result<Vec<IpAddr>, String>;
 
-/// A request to resolve a name.
+/// A request to resolve a peer's DNS name.
 #[derive(Debug)]
 struct Lookup {
     name: String,
@@ -71,7 +71,7 @@ impl Resolver {
         Ok(Self { lookups, results })
     }
 
-    /// Queues a lookup. `has_failed` says whether the previous lookup of this name failed.
+    /// Queues a DNS lookup. `has_failed` says whether the previous lookup of this name failed.
     pub fn resolve(&self, now: Nanos, name: String, has_failed: bool) {
         let lookup = Lookup { name, has_failed, until: now.plus_ms(LOOKUP_TIMEOUT_MS) };
         if let Err(refused) = self.lookups.try_send(lookup) {
@@ -94,7 +94,8 @@ fn ask_system(name: &str) -> Outcome {
     Ok(found.map(|address| address.ip()).collect())
 }
 
-/// Starts a thread for each lookup as the limits allow, until the [`Resolver`] is dropped.
+/// Starts a thread for each DNS lookup as the concurrency limits allow, until the [`Resolver`] is
+/// dropped.
 fn dispatch(
     inbox: &Receiver<Lookup>,
     resolve: impl Fn(&str) -> Outcome + Clone + Send + 'static,

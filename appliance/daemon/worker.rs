@@ -84,7 +84,8 @@ pub struct WorkerOptions {
     /// The locks that the workers hold while they live, so that their release proves to the crash
     /// monitor that the workers are dead. `None` without a crash monitor.
     pub locks: Option<&'static LifeLocks>,
-    /// The cluster's timers, so that a stuck worker is detected as quickly as a dead member.
+    /// The cluster's timer settings, which the worker watchdog uses so that a stuck worker is
+    /// detected as quickly as a dead member.
     pub timing: Timing,
     /// The callback that wakes the controller. A worker thread calls it for the first event after
     /// the controller last found none. It must return quickly.
@@ -165,7 +166,7 @@ pub struct WorkerSet {
     pub(crate) unsent_frames: u64,
 }
 
-/// The controller's state for one worker.
+/// The controller thread's rings, wake signals and watchdog for one packet-processing worker.
 #[derive(Debug)]
 struct Controls {
     rings: ControllerRings,
@@ -324,8 +325,8 @@ impl WorkerSet {
         workers.any(|(controls, thread)| controls.watch.is_late() && !thread.is_sleeping(now))
     }
 
-    /// Returns whether a worker has stopped polling and will not resume by itself. Call this on
-    /// every tick.
+    /// Returns whether a worker thread has stopped polling for packets and will not resume by
+    /// itself. Call this on every timer tick.
     pub fn is_stuck(&mut self, worker: u32, now: Nanos) -> bool {
         let thread = self.threads.get(worker as usize);
         if thread.is_some_and(|thread| thread.is_sleeping(now)) {

@@ -248,8 +248,8 @@ impl PacketPort for QueuePair {
 
 #[cfg(feature = "testing")]
 impl QueuePair {
-    /// Makes the queue behave as if its driver had agreed to [`crate::PortOptions::fast_free`],
-    /// which no virtual device offers.
+    /// Makes the NIC transmit queue behave as if its driver had agreed to
+    /// [`crate::PortOptions::fast_free`], which no virtual device offers.
     pub fn pretend_fast_free(&mut self) {
         self.tx.fast_free_pool = Some(self.pool);
     }

@@ -22,7 +22,8 @@ use holdfast_packet::{MacAddr, MemoryPort};
 use std::net::Ipv4Addr;
 use support::report::{self, Row};
 
-/// The number of objects to create of each kind, large enough to make shared overhead negligible.
+/// The number of objects of each kind that the memory benchmark creates, large enough to make
+/// shared overhead negligible.
 const MANY: u32 = 65_536;
 const WINDOWS: [u32; 3] = [64, 1024, 131_072];
 

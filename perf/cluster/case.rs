@@ -46,7 +46,7 @@ impl Direction {
     }
 }
 
-/// The length of the inner packets.
+/// The size of the inner (cleartext) packets in a cluster benchmark case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Size {
     Small,

@@ -70,7 +70,7 @@ pub(crate) struct Finding {
     /// their packet loss.
     pub(crate) discarded: u32,
     pub(crate) failed_switchovers: u32,
-    /// The number of times that the machine stalled the worker.
+    /// The number of times that the benchmark's machine stalled the packet-processing worker.
     pub(crate) stalls: u64,
     /// The total duration of the benchmark case's traffic runs.
     pub(crate) seconds: f64,

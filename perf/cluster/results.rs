@@ -105,7 +105,7 @@ fn cells(case: &Case, finding: &Finding) -> Vec<String> {
     }
 }
 
-/// Returns the line that is printed when a case has been measured.
+/// Returns the summary line that is printed when a benchmark case has been measured.
 pub(crate) fn line(case: &Case, finding: &Finding) -> String {
     let named = headings(case.kind).split(" | ").zip(cells(case, finding));
     let named = named

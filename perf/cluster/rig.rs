@@ -54,7 +54,8 @@ pub(crate) struct Rig {
     pub(crate) switch: Arc<Switch>,
     pub(crate) swarm: Swarm,
     pub(crate) cluster: Cluster,
-    /// The number of traffic runs started so far, which also identifies the latest run.
+    /// The number of traffic runs that the benchmark has started so far, which also identifies the
+    /// latest run.
     pub(crate) trials: u64,
     traffic: Arc<Mutex<Traffic>>,
     bare: Option<Bare>,
@@ -126,7 +127,7 @@ impl Rig {
         Ok(rig)
     }
 
-    /// Starts a member, which inherits the CPUs of this process.
+    /// Starts a cluster member for the benchmark, which inherits the CPUs of this process.
     pub(crate) fn start_member(&mut self, member: u8) -> Result {
         let launcher = self.switch.launcher(&self.library, member);
         Ok(self.cluster.start_wrapped(
@@ -163,7 +164,8 @@ impl Rig {
         self.settle().map(drop)
     }
 
-    /// Waits until every member could take over, and returns the owner.
+    /// Waits until every cluster member is ready for a failover, and returns the owner (active
+    /// node).
     pub(crate) fn settle(&mut self) -> Result<u8> {
         // The status lists only the first SAs, and after a failover the others may still wait for
         // their rekey.

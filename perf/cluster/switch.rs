@@ -65,7 +65,7 @@ pub(crate) struct Counts {
     /// number.
     pub(crate) misnumbered: u64,
     pub(crate) longest_gap_ns: u64,
-    /// The number of times that the machine took the CPU from the worker.
+    /// The number of times that the benchmarked worker thread lost its CPU.
     pub(crate) stalls: u64,
     pub(crate) stalled_ns: u64,
     pub(crate) longest_poll_ns: u64,
@@ -73,7 +73,7 @@ pub(crate) struct Counts {
     samples: u64,
     /// The time from the start of the traffic run until the last packet came out of the gateway.
     pub(crate) elapsed_ns: u64,
-    /// The page faults of the worker.
+    /// The number of page faults of the benchmarked worker thread.
     pub(crate) page_faults: u64,
     /// The time from the start of the traffic run until the worker's receive ring first overflowed,
     /// or 0 if it never did.

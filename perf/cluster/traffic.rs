@@ -44,7 +44,7 @@ impl Half {
     }
 }
 
-/// The current Child SA of a peer.
+/// The current Child SA of a peer that the benchmark emulates, in both directions.
 #[derive(Debug, Clone, Copy)]
 struct Tunnel {
     to_gateway: Half,

@@ -10,7 +10,7 @@ use holdfast_packet::Nanos;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 const PSK: &[u8] = b"a pre-shared key of the bench";
-/// The outer and inner addresses of the first peer.
+/// The outer and inner addresses of the benchmark's first simulated IKE peer.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
 const INSIDE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 0);
 
@@ -29,7 +29,7 @@ pub(crate) fn gateway() -> IkeConfig {
     config
 }
 
-/// One peer, which the gateway sees at `address`.
+/// One simulated IKEv2 peer, which the gateway sees at `address`.
 pub(crate) struct Peer {
     client: Client,
     address: IpAddr,
@@ -60,7 +60,7 @@ impl Peer {
         self.address
     }
 
-    /// Returns the peer's pending datagrams, addressed as the gateway receives them.
+    /// Returns the simulated peer's pending IKE datagrams, addressed as the gateway receives them.
     pub(crate) fn says(&mut self) -> Vec<Datagram> {
         let mut said = Vec::new();
         while let Some(ready) = self.client.poll_ready() {

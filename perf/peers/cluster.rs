@@ -46,7 +46,7 @@ struct Cluster {
     /// The messages in flight between the simulated members, as (sender, recipient, channel of the
     /// replication link, bytes).
     messages: VecDeque<(MemberId, MemberId, Lane, Vec<u8>)>,
-    /// The datagrams that the members have sent to peers.
+    /// The IKE datagrams that the benchmark's cluster members have sent to peers.
     sent: Vec<Datagram>,
 }
 
@@ -158,7 +158,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Delivers messages between members until none are left.
+    /// Delivers messages between the benchmark's cluster members until none are left.
     fn settle(&mut self) {
         for id in MEMBERS {
             self.call(id, |_, _| {});

@@ -33,7 +33,7 @@ pub(crate) const OTHER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 0xaa]);
 const UDP_PORTS: (u16, u16) = (udp::PORT_NAT_TRAVERSAL, 31_000);
 /// The source and destination port of the first flow. Further flows count up from this port.
 pub(crate) const PORT: u16 = 4444;
-/// The number of flows that differ only in the peer's port.
+/// The number of benchmark flows of one SA that differ only in the peer's port.
 const PORTS: u32 = 50_000;
 /// The IMIX packet sizes: seven small, four medium and one large.
 const IMIX: [usize; 12] = [64, 64, 64, 64, 64, 64, 64, 570, 570, 570, 570, 1420];
@@ -48,7 +48,7 @@ pub(crate) enum Size {
 }
 
 impl Size {
-    /// Returns the repeating sequence of packet sizes.
+    /// Returns the repeating sequence of packet sizes in the benchmark's traffic.
     fn order(self) -> Vec<usize> {
         match self {
             Self::Octets(bytes) => vec![bytes],
@@ -79,7 +79,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// The encapsulation of the packets. The outer header is always IPv4.
+/// The IPsec encapsulation of the benchmark's packets. The outer header is always IPv4.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tunnel {
     /// IPv4 in ESP.
@@ -92,7 +92,7 @@ pub(crate) enum Tunnel {
     Transport,
 }
 
-/// The traffic and SA parameters of a measurement.
+/// The traffic and SA parameters of one benchmark measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Load {
     pub(crate) algorithm: AeadAlgorithm,
@@ -106,9 +106,9 @@ pub(crate) struct Load {
     pub(crate) networks: bool,
     /// Whether the gateway has 256 named services, and the peers' connection has 100 access rules.
     pub(crate) services: bool,
-    /// The number of frames received per poll.
+    /// The number of frames that a benchmarked worker receives per poll.
     pub(crate) burst: usize,
-    /// The number of workers that the SAs are distributed over.
+    /// The number of workers that the benchmark's SAs are distributed over.
     pub(crate) workers: u32,
 }
 
@@ -116,7 +116,8 @@ pub(crate) struct Load {
 const WINDOW: u32 = 1024;
 
 impl Load {
-    /// Returns the default load: AES-128-GCM between single hosts, with one flow per SA.
+    /// Returns the default benchmark traffic: AES-128-GCM between single hosts, with one flow per
+    /// SA.
     pub(crate) const fn usual(size: Size, sas: u32) -> Self {
         Self {
             algorithm: AeadAlgorithm::Aes128Gcm16,
@@ -147,7 +148,8 @@ impl Load {
         }
     }
 
-    /// Returns the service address and the address of the client that reaches it through `sa`.
+    /// Returns the inner addresses of the benchmark's packets on SA number `sa`: the service's
+    /// address and the client's address.
     pub(crate) fn ends(&self, sa: u32) -> (Ipv4Addr, Ipv4Addr) {
         match self.tunnel {
             Tunnel::Transport => (COMMON, peer(sa)),
@@ -205,7 +207,7 @@ impl Load {
         ChildSaParameters { selectors: Selectors { local: remote, remote: local }, ..parameters }
     }
 
-    /// Returns the `n`th inner packet that the peers send.
+    /// Returns the `n`th inner packet that the IPsec peers send in a benchmark.
     pub(crate) fn peer_packet(&self, n: usize) -> Vec<u8> {
         let (sa, (peer_port, port), bytes) = self.packet(&self.size.order(), n);
         let (service, host) = self.ends(sa);
@@ -252,7 +254,7 @@ impl Load {
         frame::ipv4_packet(&ipv4::Repr::new(peer(sa), COMMON, protocol, 0), &[&udp, esp].concat())
     }
 
-    /// Returns the SA, the flow's ports and the size of packet `n`.
+    /// Returns the SA number, the flow's ports and the size of the benchmark's `n`th packet.
     fn packet(&self, order: &[usize], n: usize) -> (u32, (u16, u16), usize) {
         let (round, sa) = (n as u32 / self.sas, n as u32 % self.sas);
         let flow = round % (self.flows / self.sas).max(1);
@@ -267,12 +269,12 @@ fn address(base: Ipv4Addr, n: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(base.to_bits() + n)
 }
 
-/// Returns the outer address of the peer of `sa`.
+/// Returns the outer address of the peer of the benchmark's SA number `sa`.
 pub(crate) fn peer(sa: u32) -> Ipv4Addr {
     address(Ipv4Addr::new(100, 64, 0, 0), sa)
 }
 
-/// Returns the address of the host behind the peer of `sa`.
+/// Returns the address of the host behind the peer of the benchmark's SA number `sa`.
 pub(crate) fn host(sa: u32) -> Ipv4Addr {
     address(Ipv4Addr::new(10, 0, 0, 5), sa << 8 & 0x00ff_ff00)
         .to_bits()
@@ -285,7 +287,7 @@ pub(crate) fn over_v6(host: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(0xfd00 << 112 | u128::from(host.to_bits()))
 }
 
-/// A sequence of frames stored contiguously.
+/// A sequence of benchmark frames, stored contiguously in one buffer.
 pub(crate) struct Frames {
     bytes: Vec<u8>,
     ends: Vec<usize>,

@@ -15,7 +15,7 @@ use std::path::Path;
 pub(crate) struct Row {
     pub(crate) direction: Option<&'static str>,
     pub(crate) aead: Option<&'static str>,
-    /// The packet size in bytes, or `imix`.
+    /// The benchmark case's packet size in bytes, or `imix` for a mix of sizes.
     pub(crate) size: Option<String>,
     pub(crate) sas: Option<u32>,
     pub(crate) flows: Option<u32>,
@@ -45,7 +45,8 @@ const FIELDS: usize = 19;
 pub(crate) const PAIRED: &str = "the median (and quartiles) of the ratios within each round";
 
 impl Row {
-    /// Adds the statistics of `runs`, which holds the cycles per packet of each run.
+    /// Adds to this result row the statistics of `runs`, which holds the cycles per packet of each
+    /// benchmark run.
     pub(crate) fn timed(self, implementation: &str, runs: Vec<f64>, tsc: Tsc) -> Self {
         let cycles = spread(runs);
         let workers = f64::from(self.workers.unwrap_or(1));
@@ -57,12 +58,13 @@ impl Row {
         }
     }
 
-    /// Adds a result that is not in cycles per packet.
+    /// Adds to this benchmark result row a measured value whose unit is not cycles per packet.
     pub(crate) fn counted(self, what: &str, value: f64, unit: &'static str) -> Self {
         Self { what: Some(what.to_owned()), value: Some(value), unit: Some(unit), ..self }
     }
 
-    /// Returns the names and values of the fields in column order. NaN becomes null in JSON.
+    /// Returns the names and values of this benchmark result's fields in column order. NaN becomes
+    /// null in JSON.
     fn fields(&self) -> [(&'static str, Value); FIELDS] {
         let rounded = |figure: Option<f64>| json!(figure.map(|f| (f * 100.0).round() / 100.0));
         let cycles = |at: usize| rounded(self.cycles.map(|cycles| cycles[at]));
@@ -96,7 +98,8 @@ impl Row {
         as_text(&found.expect("a field of that name").1)
     }
 
-    /// Formats the minimum and median cycles for a table cell.
+    /// Formats the minimum and median CPU cycles per packet for a cell of a benchmark results
+    /// table.
     pub(crate) fn cycles(&self) -> String {
         let both = self.cycles.iter().flatten().take(2).filter(|cycles| cycles.is_finite());
         both.map(|cycles| format!("{cycles:.0}")).collect::<Vec<_>>().join(" / ")
@@ -119,13 +122,14 @@ impl Row {
         ratio_cell(self.ratio.map(|[low, median, high]| [high, median, low].map(f64::recip)))
     }
 
-    /// Formats the packet rate, followed by the cycles, for a table cell.
+    /// Formats the packet rate, followed by the CPU cycles per packet, for a cell of a benchmark
+    /// results table.
     pub(crate) fn mpps(&self) -> String {
         format!("{:.1} ({})", self.mpps_p50.unwrap_or(f64::NAN), self.cycles())
     }
 }
 
-/// Prints text fields as they are, and numeric fields as `name=value`.
+/// Prints a benchmark result's text fields as they are, and numeric fields as `name=value`.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let words = self.fields().into_iter().filter_map(|(name, value)| match value {
@@ -145,20 +149,21 @@ fn as_text(value: &Value) -> String {
     }
 }
 
-/// Returns the minimum, median and maximum of `runs`.
+/// Returns the minimum, median and maximum of the benchmark measurements in `runs`.
 pub(crate) fn spread(mut runs: Vec<f64>) -> [f64; 3] {
     runs.sort_by(f64::total_cmp);
     let at = |index: usize| runs.get(index).copied().unwrap_or(f64::NAN);
     [at(0), at(runs.len() / 2), at(runs.len().saturating_sub(1))]
 }
 
-/// Returns the median of `runs`.
+/// Returns the median of the benchmark measurements in `runs`.
 pub(crate) fn median(runs: Vec<f64>) -> f64 {
     spread(runs)[1]
 }
 
-/// Returns the index of the implementation with the lowest median cycles. Choosing it once, rather
-/// than in each round, keeps noise from favouring a program that has many modes.
+/// Returns the index of the benchmarked implementation with the lowest median cycles per packet.
+/// Choosing it once, rather than in each round, keeps noise from favouring a program that has many
+/// modes.
 pub(crate) fn fastest(implementations: &[Vec<f64>]) -> usize {
     let medians = implementations.iter().cloned().map(median).enumerate();
     medians.min_by(|a, b| a.1.total_cmp(&b.1)).expect("there is an implementation").0

@@ -11,8 +11,9 @@ const SERVICES: u16 = 256;
 /// The number of access rules. Half of them name services, and the others name networks.
 const RULES: u16 = 100;
 
-/// Adds the services and the access rules to `tables`. The measured flows belong to the first
-/// service, and a rule that names this service allows them.
+/// Adds the named services and access rules of a large installation to a benchmarked worker's
+/// `tables`. The measured flows belong to the first service, and a rule that names this service
+/// allows them.
 pub(crate) fn add_to(tables: &mut Tables, load: &Load) {
     let id = |n: u16| ServiceId(u64::from(n) + 1);
     let service = |n: u16| ServiceDefinition {

@@ -18,7 +18,7 @@ pub(crate) const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 254);
 pub(crate) const INSIDE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
 const TARGETS: u64 = 3;
 
-/// The direction of the traffic through the worker.
+/// The direction of the benchmark traffic through the worker: encryption or decryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Encrypt,
@@ -33,7 +33,8 @@ impl Direction {
         }
     }
 
-    /// Returns the side on which packets arrive.
+    /// Returns the side (inside or outside) on which the benchmark's packets arrive in this
+    /// direction.
     pub(crate) const fn from(self) -> Side {
         match self {
             Self::Encrypt => Side::Inside,
@@ -41,7 +42,8 @@ impl Direction {
         }
     }
 
-    /// Returns the metric that counts successfully processed packets.
+    /// Returns the worker metric that counts the packets that were encrypted or decrypted in this
+    /// direction.
     pub(crate) const fn metric(self) -> Metric {
         match self {
             Self::Encrypt => Metric::Sealed,

@@ -12,7 +12,7 @@ use std::fmt;
 /// multiple of the IMIX sequence's length, and this many small packets fit in the L2 cache.
 const PACKETS: usize = 1920;
 
-/// The parameters of one line of the results table.
+/// A benchmark case: the traffic direction and load for one line of the results table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) direction: Direction,
@@ -20,8 +20,8 @@ pub(crate) struct Case {
 }
 
 impl Case {
-    /// Returns all cases: both directions, both key sizes and all packet sizes, with 1 and with
-    /// 1,000 SAs.
+    /// Returns all benchmark cases: encryption and decryption, both key sizes and all packet sizes,
+    /// with 1 and with 1,000 SAs.
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for direction in [Direction::Encrypt, Direction::Decrypt] {
@@ -37,7 +37,7 @@ impl Case {
         all
     }
 
-    /// Returns the case with the given name.
+    /// Returns the benchmark case with the given name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::all().into_iter().find(|case| case.to_string() == name)
     }
@@ -56,7 +56,7 @@ impl Case {
         Row { window: row.window.filter(|_| checks_replays), ..row }
     }
 
-    /// Returns the frames that the program under test receives.
+    /// Returns the Ethernet frames that the benchmarked program receives in this benchmark case.
     pub(crate) fn frames(&self) -> Vec<Vec<u8>> {
         let frames = match self.direction {
             Direction::Encrypt => Frames::plain(&self.load),
@@ -65,7 +65,7 @@ impl Case {
         (0..self.packets()).map(|n| frames.get(n % frames.len()).to_vec()).collect()
     }
 
-    /// Returns the inner packets of [`Self::frames`].
+    /// Returns the plaintext IP packets in the benchmark case's [`Self::frames`].
     pub(crate) fn inner_packets(&self) -> Vec<Vec<u8>> {
         match self.direction {
             Direction::Encrypt => {

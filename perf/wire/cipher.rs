@@ -15,8 +15,8 @@ const SPI_AT: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
 const IV_AT: usize = SPI_AT + 8;
 const PAYLOAD_AT: usize = IV_AT + 8;
 
-/// A buffer of an odd number of cache lines, so that the buffers of a burst use different cache
-/// sets.
+/// A packet buffer that spans an odd number of cache lines, so that the buffers of a burst use
+/// different cache sets.
 #[derive(Clone)]
 #[repr(align(64))]
 struct Buffer([u8; 37 * 64]);
@@ -24,7 +24,7 @@ struct Buffer([u8; 37 * 64]);
 /// The keys and encrypted frames with which a benchmark case times AES-GCM alone.
 pub(crate) struct Cipher {
     direction: Direction,
-    /// The key and the salt of each SA.
+    /// The AES-GCM key and the salt of each SA in the benchmark case.
     sas: Vec<(AeadKey, [u8; 4])>,
     frames: Frames,
     buffers: Vec<Buffer>,
@@ -60,8 +60,8 @@ impl Cipher {
         std::thread::scope(|scope| report::median(scope.spawn(slice).join().expect("it ends")))
     }
 
-    /// Times the burst that starts with frame `first`. Copying the frames and building the job
-    /// descriptors are not timed.
+    /// Times AES-GCM on the burst of ESP packets that starts with frame `first`. Copying the frames
+    /// and building the job descriptors are not timed.
     fn burst(&mut self, first: usize) -> Duration {
         let Self { sas, frames, .. } = self;
         let jobs = self.buffers.iter_mut().zip(first..frames.len()).map(|(buffer, n)| {
@@ -106,8 +106,9 @@ fn job<'a>((key, salt): &'a (AeadKey, [u8; 4]), frame: &'a mut [u8]) -> SealJob<
     SealJob { key, nonce, aad: &headers[SPI_AT..IV_AT], data, tag }
 }
 
-/// Returns, for each received ESP frame, the change in its tag when the lowest bit of its sequence
-/// number flips. `pace.c` derives the tag for any other number from it.
+/// Returns, for each ESP frame that a benchmark case receives, the change in its AES-GCM tag when
+/// the lowest bit of its sequence number flips. `pace.c` derives the tag for any other number from
+/// it.
 pub(crate) fn tag_changes(case: &Case) -> Vec<u8> {
     if case.direction == Direction::Encrypt {
         return Vec::new();

@@ -23,11 +23,13 @@ pub(crate) const COMMAND: &str = "device";
 /// forwards frames between the ports.
 pub(crate) const WORKER: &str = "holdfast";
 pub(crate) const PORTS_ALONE: &str = "ports alone";
-/// Packet memory for the replayed frames, those being processed and the drivers' rings.
+/// The benchmark's DPDK packet memory in MiB, for the replayed frames, those being processed and
+/// the drivers' rings.
 const MEMORY_MB: u32 = 128;
 const BUFFERS: u32 = 16_383;
 
-/// Starts the process for [`WORKER`] or [`PORTS_ALONE`].
+/// Starts the benchmark's child process that runs Holdfast's worker ([`WORKER`]) or the forwarding
+/// baseline ([`PORTS_ALONE`]).
 pub(crate) fn start(name: &'static str, replay: &Replay<'_>) -> Program {
     let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
     command.args([
@@ -40,7 +42,7 @@ pub(crate) fn start(name: &'static str, replay: &Replay<'_>) -> Program {
     Program::start(name, command.env("LD_PRELOAD", replay.built.join("pace.so")), replay)
 }
 
-/// Runs the process with the arguments that [`start`] puts after [`COMMAND`].
+/// Runs the benchmark's child process with the arguments that [`start`] puts after [`COMMAND`].
 pub(crate) fn run(arguments: &[String]) -> ! {
     let [name, case, source, cpu] = arguments else {
         panic!("unexpected arguments: {arguments:?}")

@@ -10,10 +10,10 @@ use std::process::Command;
 
 /// The number of packet buffers, as in the setup behind the published `ipsec-secgw` results.
 const BUFFERS: &str = "32768";
-/// The port mask that enables both ports.
+/// The `ipsec-secgw` port mask that enables both network ports.
 const PORTS: &str = "0x3";
-/// The number of entries in the gateway's SA cache. With 1,000 SAs, the default of 128 would miss
-/// on every packet.
+/// The number of entries in the SA cache of DPDK's `ipsec-secgw`. With 1,000 SAs, the default of
+/// 128 would miss on every packet.
 const SA_CACHE: &str = "1024";
 
 /// A mode in which `ipsec-secgw` passes packets to the cipher.
@@ -23,8 +23,8 @@ pub(crate) struct Mode {
     sa_options: &'static str,
 }
 
-/// The modes to measure: a crypto device's queues, DPDK's IPsec library with those queues, and the
-/// same library with synchronous calls.
+/// The modes of DPDK's `ipsec-secgw` to benchmark: a crypto device's queues, DPDK's IPsec library
+/// with those queues, and the same library with synchronous calls.
 pub(crate) const MODES: [Mode; 3] = [
     Mode { name: "ipsec-secgw", arguments: &[], sa_options: "" },
     Mode { name: "ipsec-secgw -l", arguments: &["-l"], sa_options: "" },
@@ -56,8 +56,8 @@ impl Mode {
     }
 }
 
-/// Returns the versions of DPDK and ipsec-mb in the gateway, if `implementation` is one of its
-/// modes.
+/// Returns the versions of DPDK and ipsec-mb in the `ipsec-secgw` build, if `implementation` is one
+/// of its modes.
 pub(crate) fn version(implementation: &str, replay: &Replay<'_>) -> Option<String> {
     MODES.iter().any(|mode| mode.name == implementation).then(|| {
         let text = fs::read_to_string(replay.built.join("version"));

@@ -6,11 +6,11 @@ use crate::pace::{Feed, Program, Replay};
 use crate::support::clock::Tsc;
 use crate::support::report::{self, Row};
 
-/// The default number of measurement windows for each program and load.
+/// The default number of latency measurement windows for each benchmarked program and load level.
 pub(crate) const ROUNDS: usize = 31;
 const LOADS_PERCENT: [u32; 3] = [10, 50, 90];
-/// The length of a measurement window. Each window starts with an empty queue, so a stall of the
-/// machine affects only one window.
+/// The length of a latency measurement window in microseconds. Each window starts with an empty
+/// queue, so a stall of the machine affects only one window.
 const WINDOW_US: f64 = 100_000.0;
 
 /// Returns the 50th and 99th latency percentiles of each program at each load. Each value is the
@@ -51,7 +51,8 @@ pub(crate) fn measure(
     rows
 }
 
-/// Renders a table with a line for each program and a column for each load and percentile.
+/// Renders a Markdown table of latencies, with a line for each benchmarked program and a column for
+/// each load and percentile.
 pub(crate) fn markdown(rows: &[Row]) -> String {
     let cell = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
     let table = report::table(rows, &["direction", "size", "implementation"], "what", cell);

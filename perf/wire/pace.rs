@@ -20,7 +20,7 @@ pub(crate) const PASSES: usize = 16;
 /// The DPDK null device to which every benchmarked program transmits.
 pub(crate) const SINK: &str = "net_null1,no-rx=1";
 
-/// A mode of delivering frames as fast as a program accepts them.
+/// A mode in which a benchmarked program is fed frames as fast as it accepts them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Feed {
     /// The benchmarked program receives full bursts of frames that are still in the CPU cache.
@@ -47,7 +47,7 @@ pub(crate) struct Replay<'a> {
     pub(crate) directory: &'a Path,
     /// The directory with the output of `perf/wire/build`.
     pub(crate) built: &'a Path,
-    /// The CPU on which everything is timed.
+    /// The CPU on which every benchmarked program is timed.
     pub(crate) cpu: usize,
 }
 

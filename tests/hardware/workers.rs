@@ -37,7 +37,7 @@ use own_process::{Namespace, in_own_process, in_own_process_through, is_child, s
 const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 const PINGS: u32 = 50;
-/// The timeout for an event on a busy machine.
+/// The time for which a test waits for an expected condition, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]
@@ -232,7 +232,7 @@ fn overflow_a_queue(set: &mut WorkerSet) {
     assert_eq!(set.port_statistics(Side::Outside).rx_missed, 0);
 }
 
-/// Refreshes the ports' state until `seen` is true.
+/// Polls the state of the DPDK ports until `seen` returns true, and fails the test on timeout.
 fn wait_for(what: &str, set: &mut WorkerSet, seen: impl Fn(&WorkerSet) -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !seen(set) {

@@ -169,7 +169,7 @@ const OTHER_ALGORITHMS: [Algorithm; 4] = [
 #[derive(Debug, Clone, Copy)]
 struct Case {
     algorithm: Algorithm,
-    /// Whether the outer header is IPv6.
+    /// Whether the ESP packets of this test case have an outer IPv6 header.
     over_v6: bool,
     /// Whether the inner packets are IPv6. In transport mode, this equals `over_v6`.
     inner_v6: bool,

@@ -29,9 +29,9 @@ use std::time::Duration;
 /// The service addresses that the targets (backend servers) serve in addition to the common address
 /// (the cluster VIP).
 const SERVICES: [Ipv4Addr; 2] = [Ipv4Addr::new(203, 0, 113, 8), Ipv4Addr::new(203, 0, 113, 9)];
-/// A DNS server on the inside network.
+/// The address of a DNS server on the inside network of the remote access tests.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
-/// The router on the inside network, and a host beyond it.
+/// The addresses of the router on the testbed's inside network, and of a host beyond that router.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const BEYOND: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 99);
 /// The configuration of the clients' address pool.

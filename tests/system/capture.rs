@@ -23,8 +23,8 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The number of connections, kept low so that packets never arrive faster than a worker copies
-/// them.
+/// The number of connections made during the capture test, kept low so that packets never arrive
+/// faster than a worker copies them.
 const CONNECTIONS: u32 = 4;
 /// An SPI that no SA uses.
 const UNKNOWN_SPI: u32 = 0x0101_0101;

@@ -99,7 +99,8 @@ fn expect_no_repeat(outside: &OutsideAnalysis) {
     assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{output:#?}");
 }
 
-/// The idle time after each switchover, during which a lost probe would be noticed.
+/// The time that the test waits after each switchover, during which a lost probe packet would be
+/// noticed.
 const AFTER_HANDOVER: Duration = Duration::from_secs(1);
 
 /// Makes the owner (active node) hand over to a member of its choice. Returns the time of the
@@ -318,8 +319,8 @@ fn crash_monitor_reports_a_crashed_active_node_but_not_a_frozen_one() {
 /// owner: before that member replies, while ownership is transferred, and afterwards.
 const STOPPED_AFTER_MS: [u64; 5] = [0, 5, 10, 20, 40];
 
-/// Makes `before` hand over to `to`, and stops the process of `to` after `after_ms`. Returns the
-/// response that the operator gets.
+/// Requests a switchover from member `before` to member `to`, and suspends the process of `to`
+/// after `after_ms`. Returns the response that the operator gets.
 fn hand_over_to_one_that_stops(
     setup: &mut TestSetup,
     before: u8,

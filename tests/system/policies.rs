@@ -20,7 +20,8 @@ use holdfast_testbed::wait::{sleep_for, wait_until};
 use std::fs;
 use std::time::Duration;
 
-/// Builds a connected test setup in which a download takes about `download_s` seconds.
+/// Builds a test cluster with a connected VPN client, in which a download takes about `download_s`
+/// seconds.
 fn setup_with_download(settings: &str, download_s: u64) -> Result<TestSetup, TestbedError> {
     let bytes = 8 << 20;
     TestPlan {

@@ -39,7 +39,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const LARGE_BYTES: u64 = 24 << 20;
 const LIMIT_BYTES_PER_S: u64 = 3 << 20;
 
-/// Builds a test setup with the given delivery mode and connects the client.
+/// Builds a test cluster that delivers packets to its backend servers as `delivery` specifies, and
+/// connects the VPN client.
 fn connected(delivery: Delivery) -> Result<TestSetup, TestbedError> {
     TestPlan {
         large_file_bytes: LARGE_BYTES,

@@ -34,8 +34,8 @@ fn new_cluster(directory: &Path, words: &str) -> Ran {
     Ran { exit, out: text(out), stderr: text(stderr) }
 }
 
-/// Creates a cluster `lab` in a temporary directory, and returns both directories and the command's
-/// output.
+/// Runs `holdfast cluster new` for a cluster `lab` in a temporary directory. Returns that
+/// directory, its subdirectory `lab` and the command's output.
 fn lab(words: &str) -> (tempfile::TempDir, PathBuf, Ran) {
     let home = tempfile::tempdir().unwrap();
     let lab = home.path().join("lab");

@@ -181,7 +181,7 @@ fn with_groups(mut entry: Table, groups: Vec<String>) -> Table {
     entry
 }
 
-/// Returns the groups in the text of a user's entry.
+/// Returns the `groups` option from the TOML text of a VPN user's configuration entry.
 fn groups_in(text: &str) -> Vec<String> {
     let groups = toml::from_str::<Table>(text).ok().and_then(|mut entry| entry.remove("groups"));
     groups.and_then(|groups| groups.try_into().ok()).unwrap_or_default()

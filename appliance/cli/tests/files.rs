@@ -54,7 +54,8 @@ fn host_commands_derive_kernel_arguments_and_steps_from_the_configuration() {
     assert_eq!(json["done"], false);
 }
 
-/// Writes a configuration whose key file does not exist and whose data directory is in `directory`.
+/// Writes a configuration whose pre-shared key file does not exist and whose data directory is in
+/// `directory`.
 fn configuration_with_deleted_key(directory: &Path) -> String {
     configuration(directory, |text| {
         assert!(text.contains("\"/var/lib/holdfast\""));

@@ -61,7 +61,8 @@ fn argument_row(argument: &Arg) -> String {
     format!("| {short}`{name}` | {default} | {} |\n", cell(&notes.join(" ")))
 }
 
-/// Returns a command's description, usage, arguments, examples and exit codes.
+/// Returns a CLI command's description, usage, arguments, examples and exit codes for the command
+/// reference.
 fn description(command: &Command, is_program: bool) -> String {
     let about = command.get_long_about().or_else(|| command.get_about()).unwrap();
     let mut text = format!("{}\n\n", sentence(&about.to_string()));

@@ -5,7 +5,7 @@
 
 use std::str;
 
-/// The number of bytes at the end of the file that are searched for the trailer.
+/// The number of bytes at the end of a system image file that are searched for the trailer.
 pub(crate) const TRAILER_BYTES_MAX: u64 = 256;
 /// The first two words of a system image's trailer line: the file type and the format version.
 const KIND: [&str; 2] = ["holdfast-system", "1"];

@@ -56,8 +56,8 @@ const ROOT: &str = "root=PARTLABEL=";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) slot: Slot,
-    /// The remaining and the past boot attempts, or `None` once the system is kept (marked as
-    /// good).
+    /// The remaining and the past boot attempts, or `None` once the boot entry's system image is
+    /// kept (marked as good).
     pub(crate) tries: Option<(u32, u32)>,
     /// A counter that increases with each system installed on the appliance. The latest
     /// installation boots, even if it is an older release.

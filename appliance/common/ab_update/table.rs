@@ -9,16 +9,18 @@ const MIB: u64 = 2_048;
 /// the new sizes that the kernel must be informed of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PartitionSplit {
-    /// The new partition table, as input for sfdisk.
+    /// The partition table after the system partition is split in two, as input for sfdisk.
     pub(crate) table: String,
-    /// The number and the size in sectors of the shrunk partition.
+    /// The number and the size in sectors of the system partition after it is shrunk to make room
+    /// for a second one.
     pub(crate) first: (u32, u64),
-    /// The number, the first sector and the size in sectors of the new partition.
+    /// The number, the first sector and the size in sectors of the second system partition, which
+    /// is split off from the first.
     pub(crate) second: (u32, u64, u64),
 }
 
-/// Splits the running system's partition into two halves. Fails if `system_bytes` do not fit into
-/// one half.
+/// Splits the running system's partition into two halves for A/B updates. Fails if `system_bytes`
+/// do not fit into one half.
 pub(crate) fn split_partition(dump: &str, system_bytes: u64) -> Result<PartitionSplit, String> {
     const UNPARSABLE: &str = "the output of `sfdisk --dump` cannot be parsed";
     let name = format!("name=\"{}\"", Slot::First.label());

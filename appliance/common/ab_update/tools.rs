@@ -45,8 +45,8 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), SystemError> {
     durable::sync_dir(dir).map_err(|error| SystemError::file(dir, error))
 }
 
-/// Passes the first `length` bytes of `from` to `take`, and returns their SHA-256 digest in
-/// hexadecimal.
+/// Reads the first `length` bytes of the file `from` from the disk, passes them to `take`, and
+/// returns their SHA-256 digest in hexadecimal.
 fn read_and_hash(
     from: &Path,
     length: u64,

@@ -39,7 +39,7 @@ const HINT_BYTES: usize = 16;
 /// The CA certificates that a cluster's members trust for mutual TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct CaSet {
-    /// The trusted CAs; at least one.
+    /// The CA certificates that are trusted for TLS within the cluster; at least one.
     trusted: Vec<CertificateDer<'static>>,
     /// The cluster's original CA certificate, from which all members derive the same seeds for
     /// hashing, such as for load balancing. It stays the same when the CA is replaced.

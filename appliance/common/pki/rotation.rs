@@ -46,7 +46,8 @@ impl CredentialFiles {
         read_all([&self.ca, &self.certificate, &self.key].map(PathBuf::as_path))
     }
 
-    /// Checks that the contents of the CA, certificate and key files can be used together.
+    /// Checks that the contents of a member's or target's CA, certificate and key files can be used
+    /// together.
     fn check(&self, contents: &[Zeroizing<String>; 3]) -> Result<Credentials, PkiError> {
         let paths = [&self.ca, &self.certificate, &self.key].map(PathBuf::as_path);
         Credentials::from_pem(paths, contents.each_ref().map(|text| text.as_bytes()))

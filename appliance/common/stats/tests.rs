@@ -22,7 +22,8 @@ fn packets(segment: &Segment, reason: DropReason) -> u64 {
     reasons.iter().find(|found| found.name == reason.name()).unwrap().packets
 }
 
-/// Overwrites one 64-bit word of a valid statistics file and returns the reader's error.
+/// Overwrites one 64-bit word of a valid statistics file, and returns the error from reading that
+/// file.
 fn read_with_word(at: usize, value: u64) -> String {
     let (_directory, path) = segment_file();
     Writer::create(&path, 1).unwrap();

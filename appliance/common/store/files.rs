@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The suffix of a file that is still being written.
+/// The name suffix of a file in the data directory that is still being written.
 pub(super) const TEMPORARY_SUFFIX: &str = ".new";
 
 /// The data directory and the write-ahead log segment that is being appended to.

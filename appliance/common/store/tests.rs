@@ -273,7 +273,7 @@ fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|window| window == wanted)
 }
 
-/// Returns the log's content, decrypted with the key from the data directory.
+/// Returns the content of the Raft log on disk, decrypted with the key from the data directory.
 fn opened(dir: &Path) -> Vec<u8> {
     let key = seal_key(dir, true).unwrap();
     let names = log_files(dir).unwrap();

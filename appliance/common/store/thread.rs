@@ -69,7 +69,7 @@ pub enum StorageReport {
     DiskSpace(Result<(), String>),
     /// The batch of log writes with this number and all earlier batches are on the disk.
     Persisted(u64),
-    /// The disk failed; nothing more will be stored.
+    /// The disk that holds the replicated log failed; nothing more will be stored.
     Failed(String),
 }
 
@@ -299,7 +299,8 @@ impl DiskSpace {
     }
 }
 
-/// The storage thread's ends of its channels.
+/// The storage thread's ends of the channels that connect it to the controller and snapshot
+/// threads.
 struct Channels {
     received: Receiver<WriteBatch>,
     report: RingSender<StorageReport>,

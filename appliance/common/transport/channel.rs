@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
 
-/// The maximum number of bytes read from one socket at a time.
+/// The maximum number of bytes that one call reads from a TLS connection's socket.
 pub(super) const READ_BUDGET_BYTES: usize = 1024 * 1024;
 
 /// The maximum number of bytes written to one socket at a time. Without it, sending to a fast
@@ -21,7 +21,7 @@ const WRITE_BUDGET_BYTES: usize = 256 * 1024;
 pub(crate) enum CloseReason {
     /// The peer closed the connection, or the network failed.
     Lost(io::Error),
-    /// The connection was refused because of a TLS or protocol error.
+    /// The TLS connection was refused because of a TLS or protocol error.
     Refused(Refusal),
 }
 
@@ -59,7 +59,8 @@ pub(crate) struct Channel {
     /// The messages that wait to be sent on a TLS connection. The first may be partly sent.
     queue: VecDeque<MessageBytes>,
     queued_bytes: usize,
-    /// The encoder that splits the first queued message into frames, with its progress.
+    /// The encoder that splits the first message in the TLS connection's send queue into frames,
+    /// and tracks how much of it was passed to TLS.
     frames: FrameEncoder,
     limits: QueueLimits,
     dropped: u64,
@@ -171,7 +172,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Hands queued bytes to TLS until its buffer is full.
+    /// Passes bytes from the connection's send queue to the TLS library until its buffer is full.
     fn feed_tls(&mut self) -> io::Result<()> {
         while let Some(first) = self.queue.front() {
             while let Some(rest) = self.frames.rest(first) {

@@ -82,7 +82,7 @@ impl FrameEncoder {
 #[derive(Debug)]
 pub(super) struct Assembler {
     received: Vec<u8>,
-    /// Payloads of earlier frames of the message that is being received.
+    /// The payloads of the earlier length-prefixed frames of the message that is being received.
     message: Vec<u8>,
     message_bytes_max: usize,
 }

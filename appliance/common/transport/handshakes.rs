@@ -85,8 +85,8 @@ struct Shared {
 pub(crate) struct Handshakes(Arc<Shared>);
 
 impl Handshakes {
-    /// Listens on `address`. `token` becomes ready in `registry` when [`Self::pop`] has a
-    /// connection.
+    /// Starts the TLS handshake thread, which listens on `address`. `token` becomes ready in
+    /// `registry` when [`Self::pop`] has a connection.
     pub(super) fn start(
         kind: &'static str,
         address: SocketAddr,
@@ -162,8 +162,8 @@ struct Acceptor {
     poll: Poll,
     tls: Arc<ServerConfig>,
     members: BTreeSet<IpAddr>,
-    /// The unfinished handshakes, at most [`IncomingLimits::unidentified`]. Tokens count up, so the
-    /// oldest comes first.
+    /// The unfinished TLS handshakes, at most [`IncomingLimits::unidentified`]. Their poll tokens
+    /// count up, so the oldest comes first.
     table: BTreeMap<Token, Incoming>,
     last_token: usize,
     member_queue: FairQueue<IpAddr>,

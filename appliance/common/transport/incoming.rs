@@ -26,7 +26,7 @@ pub(crate) struct IncomingLimits {
     pub(crate) unidentified: usize,
     /// The timeout for the TLS handshake, and separately for the client's first message.
     pub(crate) greeting_timeout_ms: u64,
-    /// The limits of each connection's send queue.
+    /// The limits of the send queue of each incoming TLS connection.
     pub(crate) queue: QueueLimits,
     /// The maximum message length before a client has identified itself.
     pub(crate) message_bytes: usize,

@@ -130,7 +130,8 @@ let registry = registry.try_clone().ok()?;
         missing
     }
 
-    /// Returns the days until the certificates of this member and the connected members expire.
+    /// Returns, for this cluster member and each connected member, the days until its TLS
+    /// certificate expires.
     #[must_use]
     pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
         let mut days = BTreeMap::new();

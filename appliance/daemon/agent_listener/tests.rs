@@ -55,7 +55,8 @@ impl Fixture {
         Self { poll, listener, links, events: Vec::new() }
     }
 
-    /// Runs the member's listener and the target agent until `done` returns true.
+    /// Runs the cluster member's agent listener and the backend server's agent until `done` returns
+    /// true.
     fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let start = Instant::now();
         let mut events = Events::with_capacity(16);
@@ -144,7 +145,8 @@ fn an_agent_with_a_members_or_another_targets_certificate_is_refused() {
 }
 
 impl Fixture {
-    /// Connects from another loopback address than the target's.
+    /// Connects to the member's agent listener from a loopback address that is not the backend
+    /// server's.
     fn connect_from_other_address(&self) -> TcpStream {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();

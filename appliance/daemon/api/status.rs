@@ -69,7 +69,7 @@ pub struct Context<'a> {
     pub commits: (u64, u64),
     /// The numbers of acknowledged, refused and dropped RADIUS Disconnect-Requests.
     pub disconnects: [u64; 3],
-    /// The workers, which provide the ports' loss counters.
+    /// The packet-processing workers, which provide the counters of frames lost at the NIC ports.
     pub workers: &'a WorkerSet,
     /// The IKE counters, such as established SAs, rekeys and refused messages.
     pub ike: &'a IkeCounters,

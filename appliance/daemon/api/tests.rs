@@ -330,8 +330,8 @@ impl Daemon {
     }
 }
 
-/// Returns a request handler that spends `us` microseconds of virtual time on each request before
-/// it answers.
+/// Returns a handler for control socket requests that spends `us` microseconds of virtual time on
+/// each request before it answers.
 fn working(us: u64) -> impl FnMut(&mut Server, u64, RequestKind) {
     move |server, id, kind| {
         VIRTUAL_TIME.set(virtual_now().plus_us(us));

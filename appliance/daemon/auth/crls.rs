@@ -18,16 +18,19 @@ use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Error, Timeout};
 
-/// The time limit for a whole download. The largest CRL needs about 2.5 Mbit/s.
+/// The time limit for a whole CRL download. The largest CRL needs about 2.5 Mbit/s.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for resolving a name. The system's resolver needs more than 15 s if a DNS server
 /// drops AAAA queries, and longer if another DNS server is dead.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(45);
-/// The time limit for connecting, so that a dead server delays the other URLs only briefly.
+/// The time limit for connecting to a CRL server, so that a dead server delays the other URLs only
+/// briefly.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of redirects. Content delivery networks use one or two.
+/// The maximum number of HTTP redirects in a CRL download. Content delivery networks use one or
+/// two.
 const REDIRECTS_MAX: u32 = 5;
-/// The size limit of a response, which leaves room for the largest CRL as PEM.
+/// The size limit of the HTTP response in a CRL download, which leaves room for the largest CRL as
+/// PEM.
 const RESPONSE_BYTES_MAX: u64 = CRL_BYTES_MAX as u64 * 3 / 2;
 /// The CA certificates that the host trusts, as Debian's `ca-certificates` package provides them.
 const SYSTEM_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
@@ -96,7 +99,7 @@ fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String>
     body.map_err(reason_of)
 }
 
-/// Returns the reason for a failed download, for the operator.
+/// Returns the reason for a failed CRL download, for the operator.
 fn reason_of(error: Error) -> String {
     match error {
         Error::StatusCode(status) => format!("the server answered with HTTP status {status}"),

@@ -64,11 +64,11 @@ pub struct TlsServer {
     /// so the limit on concurrent handshakes bounds this queue.
     runnable: FairQueue<IkeSpi, PendingRequest>,
     answers: VecDeque<(IkeSpi, Answer)>,
-    /// The current time, as most recently passed in by the caller.
+    /// The current time, as most recently passed to the EAP-TLS server by its caller.
     now: Nanos,
 }
 
-/// An EAP-TLS request from IKE that has not been answered yet.
+/// A request from the IKE engine for an EAP-TLS handshake step that has not been answered yet.
 #[derive(Debug)]
 struct PendingRequest {
     peer: SocketAddr,

@@ -89,8 +89,8 @@ impl PublicKeyThreads {
         }
     }
 
-    /// Makes EAP-TLS use the CAs of these connections, and these certificates, for all later
-    /// requests.
+    /// Makes the EAP-TLS server trust the CAs of `connections` and present the certificates in
+    /// `credentials`, for all later requests.
     pub fn configure_tls(&self, connections: Vec<Connection>, credentials: Vec<Arc<Credential>>) {
         let _sent = self.tls.send(TlsMessage::Configure(connections, credentials));
     }

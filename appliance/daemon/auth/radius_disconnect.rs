@@ -32,7 +32,8 @@ const PACKET_BYTES_MAX: usize = 4_096;
 /// The maximum number of datagrams that the thread for RADIUS Disconnect-Requests reads from one
 /// socket before it sends pending responses.
 const DATAGRAMS_PER_TURN: usize = 64;
-/// The interval between attempts to open a port that is in use, in milliseconds.
+/// The interval between attempts to open a port for RADIUS Disconnect-Requests that is in use, in
+/// milliseconds.
 const BIND_RETRY_MS: u64 = 1_000;
 /// The minimum interval between two log lines about datagrams that were dropped for the same
 /// reason, in milliseconds. Anyone who can reach the port can cause them.
@@ -111,7 +112,8 @@ impl DisconnectListener {
         Ok(listener)
     }
 
-    /// Opens the `disconnect_port` of each server, and closes all other ports.
+    /// Opens each RADIUS server's `disconnect_port` to receive Disconnect-Requests, and closes the
+    /// listener's other ports.
     pub fn set_servers(&self, servers: Vec<Server>) {
         self.send(Command::Configure(servers));
     }
@@ -231,7 +233,8 @@ impl Listening {
         }
     }
 
-    /// Handles a batch of datagrams from one socket, and returns whether the socket is drained.
+    /// Handles a batch of datagrams from one socket for RADIUS Disconnect-Requests, and returns
+    /// whether the socket is drained.
     fn read(&mut self, local: SocketAddr) -> bool {
         let mut buffer = [0; PACKET_BYTES_MAX];
         for _ in 0..DATAGRAMS_PER_TURN {
@@ -299,7 +302,8 @@ impl Listening {
     }
 }
 
-/// Returns the local address at which requests from `server` arrive.
+/// Returns the local wildcard address on which to listen for Disconnect-Requests from the RADIUS
+/// server `server`.
 fn wildcard(server: IpAddr, port: u16) -> SocketAddr {
     match server {
         IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, port).into(),

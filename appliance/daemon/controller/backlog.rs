@@ -56,7 +56,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Appends a command for the workers to the queue.
+    /// Appends a command to the controller's queue of commands for the worker threads.
     pub(super) fn push(&mut self, pending: PendingCommand) {
         if let PendingCommand::Command(_, command) = &pending
             && let Some(lane) = lane_of(command)
@@ -71,8 +71,8 @@ impl Backlog {
         self.commands.push_back(pending);
     }
 
-    /// Queues a frame that the host's kernel sent through a TAP interface. Such a frame depends on
-    /// no command.
+    /// Queues for transmission a frame that the host's kernel sent through a TAP interface. Such a
+    /// frame need not wait for any earlier worker command.
     pub(super) fn push_from_kernel(&mut self, side: Side, frame: Box<[u8]>) {
         let frames = self.frames.entry(KERNEL_SENDER).or_default();
         let has_dropped = frames.push(Lane::Kernel, WorkerCommand::Transmit { side, frame });
@@ -132,7 +132,7 @@ impl Backlog {
         self.commands.is_empty() && self.frames.values().all(FrameQueues::is_empty)
     }
 
-    /// Returns whether IKE frames are made faster than the workers send them.
+    /// Returns whether outgoing IKE frames are queued faster than the worker threads can send them.
     pub(super) fn is_ike_congested(&self) -> bool {
         let released: usize = self.frames.values().map(|frames| frames.waiting(Lane::Ike)).sum();
         released + self.queued_frames[Lane::Ike as usize] >= IKE_CONGESTED

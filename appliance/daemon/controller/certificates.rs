@@ -22,7 +22,8 @@ pub(super) struct CertificateReader {
     report: Sender<ReloadResult>,
     results: Receiver<ReloadResult>,
     in_progress: usize,
-    /// The reason why the certificate files were refused when they were last read.
+    /// The reason why this member's cluster certificate files were refused when they were last
+    /// read.
     pub(super) problem: Option<String>,
 }
 

@@ -5,7 +5,7 @@ use std::io;
 /// A fatal error that ended the daemon's controller thread.
 #[derive(Debug, thiserror::Error)]
 pub enum ControllerError {
-    /// A system call that the event loop depends on has failed.
+    /// A system call that the controller's event loop depends on has failed.
     #[error("the controller thread cannot continue because a system call failed: {0}")]
     Io(#[from] io::Error),
     /// The member cannot continue, but a restart may help.

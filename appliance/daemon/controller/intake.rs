@@ -96,10 +96,10 @@ trait Work {
 pub(super) struct Intake {
     /// The index of the worker thread whose events the controller handles next.
     next_worker: u32,
-    /// The end of the last event loop iteration that found worker events.
+    /// The end of the controller's last event loop iteration that found events from worker threads.
     last_event_at: Option<Nanos>,
-    /// The time of the controller's next poll for worker events, while events do not wake the
-    /// controller.
+    /// The time of the controller's next poll for events from worker threads, while those events do
+    /// not wake the controller.
     poll_at: Option<Nanos>,
     queues: [Queue; QUEUES],
     allowance: Allowance,
@@ -123,7 +123,8 @@ struct Allowance {
     credit_ns: i64,
     credited_at: Nanos,
     paused_until: Option<Nanos>,
-    /// The start of the current load measurement window, and the CPU time at that moment.
+    /// The start of the current window for measuring the controller thread's load, and that
+    /// thread's CPU time at that moment.
     window: (Nanos, Nanos),
 }
 
@@ -174,7 +175,8 @@ impl Intake {
         Ok(())
     }
 
-    /// Decides whether the next worker event wakes the controller or waits for a poll.
+    /// Decides whether the next event from a worker thread wakes the controller thread or waits
+    /// until the controller polls for it.
     fn await_events<W: Work>(&mut self, work: &mut W, has_taken: bool) {
         let now = work.now();
         self.poll_at = if has_taken {

@@ -121,7 +121,7 @@ impl KernelPorts {
         }
     }
 
-    /// Returns whether [`Self::frames`] may have frames to read.
+    /// Returns whether [`Self::frames`] may have frames to read from a TAP interface.
     pub fn has_unread(&self) -> bool {
         self.ports.iter().flatten().any(|port| port.has_more)
     }

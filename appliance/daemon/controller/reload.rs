@@ -69,7 +69,8 @@ struct Waiter {
     is_served: bool,
 }
 
-/// The state of applying the edits in this member's configuration file.
+/// The progress of applying edits of this member's configuration file to the cluster-wide
+/// configuration.
 #[derive(Debug, Default)]
 pub(super) struct FileEdits {
     stage: Stage,

@@ -15,7 +15,8 @@ use std::net::SocketAddr;
 const TEMPORARY_LEVEL_S_MAX: u32 = 24 * 3_600;
 
 impl Controller {
-    /// Moves newly queued events into the event log.
+    /// Moves newly queued events into the daemon's event log, together with the current ownership
+    /// epoch.
     pub(super) fn record_events(&mut self) {
         let owner = self.parts.member.state().owner();
         self.history.drain_queue(owner.map_or(0, |owner| owner.epoch.0));

@@ -34,7 +34,8 @@ pub(super) struct StatusParser {
 }
 
 impl StatusParser {
-    /// Parses the next bytes of the response, and returns the final status once it is complete.
+    /// Parses the next bytes of the HTTP response to a health check, and returns the final status
+    /// once it is complete.
     pub(super) fn parse(&mut self, bytes: &[u8]) -> io::Result<Option<u16>> {
         for byte in bytes {
             self.parsed_bytes += 1;

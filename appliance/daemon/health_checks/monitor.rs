@@ -20,7 +20,8 @@ pub(super) enum CheckReport {
 #[derive(Debug, Default)]
 pub(super) struct TargetMonitor {
     debouncer: HealthDebouncer,
-    /// Whether the previous health check could be run; `None` before the first check.
+    /// Whether this member was able to run the target's previous health check; `None` before the
+    /// first check.
     could_run: Option<bool>,
 }
 
@@ -54,7 +55,7 @@ pub(super) struct HealthDebouncer {
 }
 
 impl HealthDebouncer {
-    /// Records the result of a check, and returns the target's health if it has changed.
+    /// Records the result of a health check, and returns the target's health if it has changed.
     pub(super) fn record(&mut self, served: bool) -> Option<bool> {
         if self.is_healthy == Some(served) {
             self.contrary_results = 0;

@@ -64,7 +64,7 @@ enum Transport {
 struct Connection {
     stream: TcpStream,
     exchange: Exchange,
-    /// The time at which the connection was established.
+    /// The time at which the health check's TCP connection was established.
     connected: Option<Instant>,
     received_bytes: usize,
 }
@@ -141,8 +141,9 @@ impl Probe {
         self.deadline
     }
 
-    /// Does the I/O that is possible now, and returns the outcome once there is one. The socket is
-    /// read before the deadline is applied, so that a delay on this member does not fail a target.
+    /// Does the health check's I/O that is possible now, and returns the outcome once there is one.
+    /// The socket is read before the deadline is applied, so that a delay on this member does not
+    /// fail a target.
     pub(super) fn advance(&mut self, now: Instant) -> Option<Result<(), Failure>> {
         let outcome = match &mut self.transport {
             Transport::Udp { socket, expected } => expected.receive(socket),
@@ -189,7 +190,7 @@ impl Transport {
     }
 }
 
-/// Opens a socket and starts to connect it to the target.
+/// Opens a non-blocking socket for a health check and starts to connect it to the target.
 fn open(kind: Type, own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure> {
     let socket =
         Socket::new(Domain::IPV4, kind.nonblocking(), None).map_err(local("open a socket"))?;

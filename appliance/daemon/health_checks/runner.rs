@@ -65,7 +65,7 @@ impl RunnerHandle {
         Ok(Self { commands, messages, waker })
     }
 
-    /// Replaces the checks that the thread runs.
+    /// Replaces the set of health checks that the health check thread runs.
     pub(super) fn set_checks(&self, checks: Checks) {
         self.command(Some(checks));
     }

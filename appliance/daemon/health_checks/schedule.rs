@@ -31,7 +31,7 @@ const DATAGRAM_GAP: Duration = Duration::from_millis(5);
 /// The number that identifies a health check for as long as it is configured.
 pub(super) type CheckId = usize;
 
-/// A health check of one address.
+/// A health check of one target (backend server) address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TargetCheck {
     pub(super) address: Ipv4Addr,
@@ -53,7 +53,7 @@ impl TargetCheck {
 pub(super) enum Outcome {
     Passed,
     Failed,
-    /// The check failed with an error from the network: for UDP, an ICMP error.
+    /// The health check failed with an error from the network: for UDP, an ICMP error.
     Refused,
 }
 
@@ -63,8 +63,8 @@ pub(super) enum Outcome {
 enum Lane {
     Quick,
     Slow,
-    /// The UDP health checks of this host that depend on its rate-limited ICMP errors, or may use
-    /// them up. They start one by one.
+    /// The queue for the UDP health checks of one target host that depend on its rate-limited ICMP
+    /// errors, or may use them up. These checks start one by one.
     Paced(Ipv4Addr),
 }
 
@@ -136,7 +136,7 @@ impl Schedule {
         self.candidates().map(|(_, starts, _)| starts).min()
     }
 
-    /// Marks the check that has been due the longest as running, and returns it.
+    /// Marks the health check that has been due the longest as running, and returns it.
     pub(super) fn start_next(&mut self, now: Instant) -> Option<(CheckId, &TargetCheck)> {
         let (_, _, lane) = self.candidates().filter(|(_, starts, _)| *starts <= now).min()?;
         let queue = self.queues.get_mut(&lane)?;

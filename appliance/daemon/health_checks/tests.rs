@@ -60,8 +60,8 @@ fn serve(answer: &'static str) -> u16 {
     port
 }
 
-/// Serves one TLS handshake of `version` with a certificate for `names`, and returns the
-/// listening port.
+/// Starts a mock backend server that serves one TLS handshake of `version` with a certificate for
+/// `names`, and returns its port.
 fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion) -> u16 {
     let names: Vec<_> = names.iter().map(ToString::to_string).collect();
     let created = rcgen::generate_simple_self_signed(names).unwrap();
@@ -362,7 +362,8 @@ fn udp_health_check_fails_on_port_unreachable_and_on_an_unexpected_answer() {
     }
 }
 
-/// Returns a service whose only backend is the target with the ID 1.
+/// Returns a load-balanced test service with the health check `check` and one backend, the target
+/// with the ID 1.
 fn service(id: u64, check: Check) -> ServiceConfig {
     let (id, target) = (ServiceId(id), TargetId(1));
     let backend = Backend { id: Backend::id_of(id, target), target, weight: 1, is_backup: false };

@@ -49,7 +49,8 @@ impl HostMonitor {
         self.0.has_bgp.load(Ordering::Relaxed)
     }
 
-    /// Returns whether this process could not open a file at the last check.
+    /// Returns whether this process was out of file descriptors when the host monitoring thread
+    /// last checked.
     #[must_use]
     pub fn is_out_of_descriptors(&self) -> bool {
         self.0.is_out_of_descriptors.load(Ordering::Relaxed)

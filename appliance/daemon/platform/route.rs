@@ -73,8 +73,8 @@ const LOCAL_ADDRESS: u16 = 2;
 #[derive(Debug)]
 pub(crate) struct RouteKeeper {
     commands: Sender<RouteCommand>,
-    /// A guard whose drop ends the thread that maintains the address, and then the thread that
-    /// maintains the routes.
+    /// A guard whose drop ends the thread that maintains the TAP interface's IP address, and then
+    /// the thread that maintains the kernel routes to the cluster VIPs.
     _alive: Sender<()>,
 }
 

@@ -45,8 +45,8 @@ struct Record {
 pub(super) struct AppliedFile {
     path: PathBuf,
     seed: u64,
-    /// The digests of the applied settings, or `None` if the configuration file has never been
-    /// applied.
+    /// The digests of the settings last applied from the configuration file, or `None` if the file
+    /// has never been applied.
     record: Option<Record>,
 }
 

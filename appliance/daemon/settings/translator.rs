@@ -21,11 +21,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of configuration requests that may be queued for each control socket. Each of its
-/// clients has at most one open request.
+/// The number of requests to show or change the configuration that may be queued for each control
+/// socket. Each of the socket's clients has at most one open request.
 const JOBS_MAX: usize = 64;
-/// The number of settings per millisecond of the pause that the redacting thread takes after it has
-/// processed a configuration. The minimum pause is one millisecond.
+/// The thread that hides secrets in a configuration pauses afterwards for one millisecond per this
+/// many settings, and for at least one millisecond.
 const SETTINGS_PER_MS: usize = 256;
 
 /// An operator's request to show or change the cluster-wide configuration, in which secrets must be
@@ -34,20 +34,23 @@ const SETTINGS_PER_MS: usize = 256;
 pub enum Job {
     /// Prepare the cluster-wide configuration for display to an operator.
     Show {
-        /// The member's reply, which contains the configuration to show.
+        /// The reply of the member's state machine, which contains the configuration to show to the
+        /// operator.
         reply: Box<SettingsReply>,
         /// Whether secrets are shown in clear text instead of as digests.
         with_keys: bool,
     },
-    /// Encode the preview of a large configuration change as a response to the operator.
+    /// A job that encodes the preview of a large configuration change as a response to the
+    /// operator.
     ShowPlan(api::SettingsPlan),
     /// Parse an operator's configuration change, and replace each digest that stands for a secret
     /// by that secret from the given current settings.
     Change(api::ChangeSettings, Arc<Settings>),
-    /// Decode a large request to change the configuration, and then process it like
+    /// A job that decodes a large request to change the configuration, and then processes it like
     /// [`Job::Change`].
     Decode(Vec<u8>, Arc<Settings>),
-    /// Compute the edits for a configuration change whose secrets are already in clear text.
+    /// A job that computes the edits for a configuration change whose secrets are already in clear
+    /// text.
     Prepare(SettingsRequest, Arc<Settings>),
 }
 
@@ -185,12 +188,12 @@ mod tests {
     use super::*;
     use crossbeam::channel::unbounded;
 
-    /// The ID of the only request on the operator socket. All other requests are on the read-only
-    /// socket.
+    /// The ID of the test's only configuration request on the operator's control socket. All other
+    /// requests are on the read-only control socket.
     const ROOT: u64 = u64::MAX;
 
-    /// Queues configuration requests in order, and returns the IDs of the refused requests and of
-    /// the first `count` results.
+    /// Queues requests for the thread that hides secrets in the configuration, in order. Returns
+    /// the IDs of the refused requests and of the first `count` results.
     fn run(
         requests: impl Iterator<Item = u64>,
         is_open: impl Fn(u64, u64) -> bool,

@@ -65,8 +65,8 @@ pub(super) enum PortWakeup {
     Unsupported,
     /// The ports can wake a sleeping worker when a frame arrives.
     Supported,
-    /// A port ended the last sleep. If the next poll finds nothing, the port may keep waking the
-    /// worker spuriously, as happens when its interface is down.
+    /// A port woke the worker thread from its last sleep. If the next poll finds nothing, the port
+    /// may keep waking the worker spuriously, as happens when its interface is down.
     JustWoke,
 }
 

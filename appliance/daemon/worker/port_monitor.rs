@@ -49,7 +49,7 @@ pub(super) struct PortSnapshot {
 
 /// The queries for a port's link state and statistics, which may block for a long time.
 pub(super) trait PortQueries {
-    /// Returns whether the port has become unusable for this process. Never blocks.
+    /// Returns whether the NIC port has become unusable for this process. Never blocks.
     fn is_lost(&self) -> bool;
     /// Returns whether a NIC port's link is up.
     fn link_up(&self) -> bool;

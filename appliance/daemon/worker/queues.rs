@@ -25,9 +25,9 @@ const EVIDENCE_SPAN_MS: u64 = 200;
 const SUSPICION_EXPIRES_MS: u64 = 1_500;
 /// The time without new evidence after which a NIC queue no longer counts as dead.
 const VERDICT_EXPIRES_MS: u64 = 10_000;
-/// The time after an overload for which a port's frame losses are blamed on the overload and not on
-/// a dead queue. Another thread reads the port's counters, so they show a loss later than the
-/// workers' counters show its cause.
+/// The time after a worker's overload for which a NIC port's frame losses are blamed on the
+/// overload and not on a dead queue. Another thread reads the port's counters, so they show a loss
+/// later than the workers' counters show its cause.
 const OVERLOAD_REMEMBERED_MS: u64 = 500;
 
 /// One worker thread's receive and transmit counters for one NIC port, since the start.
@@ -35,7 +35,7 @@ const OVERLOAD_REMEMBERED_MS: u64 = 500;
 pub(super) struct QueueCounts {
     pub(super) polls: u64,
     pub(super) received: u64,
-    /// A counter that grows while frames are queuing for the worker on any of its ports.
+    /// A counter that grows while frames are queuing for the worker thread on any of its NIC ports.
     pub(super) busy: u64,
     pub(super) sent: u64,
     pub(super) refused: u64,
@@ -57,8 +57,8 @@ pub(super) struct QueueWatch {
     /// The evidence, for each worker, that its transmit or its receive queue on the NIC is dead.
     queues: Vec<[Suspicion; 2]>,
     pool: Suspicion,
-    /// The time until which the port's frame losses are blamed on a busy or descheduled worker, and
-    /// not on a dead queue.
+    /// The time until which the NIC port's frame losses are blamed on a busy or descheduled worker,
+    /// and not on a dead NIC queue.
     overloaded_until: Nanos,
 }
 

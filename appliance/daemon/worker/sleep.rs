@@ -20,7 +20,8 @@ pub(super) struct Sleep {
     /// An eventfd that is written only while the thread sleeps, so that commands do not each cost a
     /// system call.
     eventfd: OwnedFd,
-    /// One descriptor per port that is readable while a frame waits, or none at all.
+    /// One file descriptor per network port, which is readable while a received frame waits. Empty
+    /// if frames cannot interrupt the worker's sleep.
     ports: Vec<OwnedFd>,
 }
 
@@ -48,8 +49,8 @@ impl Sleep {
         }
     }
 
-    /// Sleeps for at most `time`. With `watching`, a readable port also ends the sleep. Returns
-    /// whether a port did.
+    /// Puts the worker thread to sleep for at most `time`. With `watching`, a frame on a network
+    /// port also ends the sleep. Returns whether a frame did.
     pub(super) fn sleep_for(&self, time: Duration, watching: bool) -> bool {
         let fd = |at: usize| {
             let port = at.checked_sub(1).and_then(|port| self.ports.get(port));

@@ -106,8 +106,9 @@ impl History {
         sums
     }
 
-    /// Returns the per-second rates of the counters that `of` extracts, multiplied by `factor`. The
-    /// largest get their own curves, and the rest are summed.
+    /// Returns graph curves for the status page: the per-second rates of the counters that `of`
+    /// extracts from each sample, multiplied by `factor`. The largest get their own curves, and the
+    /// rest are summed.
     fn rates(&self, factor: f64, of: impl Fn(&Point) -> BTreeMap<String, u64>) -> Vec<Curve> {
         let mut curves: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         let pairs = self.points.iter().zip(self.points.iter().skip(1));

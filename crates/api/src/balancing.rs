@@ -11,14 +11,14 @@ pub struct ServiceListRequest {
     pub after: Option<String>,
 }
 
-/// A page of the load-balanced services.
+/// One page of the control API's paginated list of load-balanced services.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct ServiceList {
     /// The load-balanced services: first the default service, for traffic to its addresses that no
     /// named service matches, then the named services by name.
     #[prost(message, repeated, tag = "1")]
     pub services: Vec<BalancedService>,
-    /// The request for the next page, if there is one.
+    /// The request for the next page of the list of load-balanced services, if there is one.
     #[prost(message, optional, tag = "2")]
     #[serde(skip)]
     pub next: Option<ServiceListRequest>,

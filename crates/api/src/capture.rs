@@ -61,7 +61,7 @@ pub struct CapturePage {
     /// The cluster member's current time, in Unix nanoseconds.
     #[prost(uint64, tag = "5")]
     pub now_unix_ns: u64,
-    /// The maximum number of bytes that are kept of each packet.
+    /// The maximum number of bytes that the capture keeps of each packet.
     #[prost(uint32, tag = "6")]
     pub snap_len: u32,
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// keeps. Further pages are left for the next call.
 const EVENT_PAGES_MAX: usize = 1_000;
 
-/// Returns the path of the read-only socket, which is next to the main socket:
+/// Returns the path of the daemon's read-only management socket, which is next to the main socket:
 /// `holdfast.sock.read`.
 #[must_use]
 pub fn readers_socket(socket: &Path) -> PathBuf {
@@ -32,7 +32,7 @@ pub enum ClientError {
     Connect {
         /// The path of the daemon's control socket.
         path: PathBuf,
-        /// The operating system's error from connecting to the socket.
+        /// The operating system's error from connecting to the daemon's control socket.
         source: io::Error,
     },
     /// The connection to the daemon's control socket broke, or the response timed out.

@@ -11,10 +11,10 @@ pub struct RefreshCrls {}
 /// The state of the CRL from one configured URL. Times are Unix milliseconds, and 0 if unknown.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Crl {
-    /// The name of the `[[ca]]` section that has the URL.
+    /// The name of the `[[ca]]` section that has the CRL's download URL.
     #[prost(string, tag = "1")]
     pub ca: String,
-    /// The configured URL.
+    /// The configured URL from which the CRL is downloaded.
     #[prost(string, tag = "2")]
     pub url: String,
     /// The issuer of the CRL in use; empty before the first download.
@@ -32,20 +32,20 @@ pub struct Crl {
     /// The time at which the CRL expires.
     #[prost(uint64, tag = "7")]
     pub next_update_unix_ms: u64,
-    /// The time of the last successful download. A standby knows only the last download that
+    /// The time of the CRL's last successful download. A standby knows only the last download that
     /// changed the CRL.
     #[prost(uint64, tag = "8")]
     pub last_success_unix_ms: u64,
-    /// The time of the next download; 0 on a standby.
+    /// The time of the CRL's next download; 0 on a standby.
     #[prost(uint64, tag = "9")]
     pub next_download_unix_ms: u64,
-    /// The number of failed downloads since the last successful download; 0 on a standby.
+    /// The number of failed CRL downloads since the last successful download; 0 on a standby.
     #[prost(uint32, tag = "10")]
     pub failures: u32,
-    /// The reason why the last download failed; empty after a success and on a standby.
+    /// The reason why the last CRL download failed; empty after a success and on a standby.
     #[prost(string, tag = "11")]
     pub error: String,
-    /// Whether a download is requested or running, or its result is not in use yet.
+    /// Whether a CRL download is requested or running, or its result is not in use yet.
     #[prost(bool, tag = "12")]
     pub in_progress: bool,
 }

@@ -10,7 +10,7 @@ pub struct DialsRequest {}
 /// A request for a later page of [`Dials`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MoreDialsRequest {
-    /// The name of the connection after which the page begins.
+    /// The name of the IKE connection after which the requested page of the connection list begins.
     #[prost(string, tag = "1")]
     pub after: String,
 }
@@ -32,7 +32,7 @@ pub struct Dials {
     /// One entry for each IKE connection that the cluster can initiate.
     #[prost(message, repeated, tag = "1")]
     pub dials: Vec<Dial>,
-    /// The request for the next page, if this page is full.
+    /// The request for the next page of IKE connections, if this page is full.
     #[prost(message, optional, tag = "2")]
     #[serde(skip)]
     pub next: Option<MoreDialsRequest>,

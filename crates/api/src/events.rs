@@ -9,7 +9,7 @@ pub struct EventsRequest {
     /// Selects only events with a number above this value; 0 for all stored events.
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// Selects only events at or after this time, in Unix milliseconds.
+    /// Selects only event log entries at or after this time, in Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub since_unix_ms: u64,
 }
@@ -36,7 +36,7 @@ pub struct Event {
     /// The event's sequence number, counted from 1 since the daemon started.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The time of the event, in Unix milliseconds.
+    /// The time of the logged event, in Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
     /// The severity of the logged event: `error`, `warn` or `info`.
@@ -52,7 +52,7 @@ pub struct Event {
     /// the event; 0 if it was unknown.
     #[prost(uint64, tag = "6")]
     pub epoch: u64,
-    /// The event's structured fields, by name.
+    /// The logged event's structured fields, by name.
     #[prost(btree_map = "string, string", tag = "7")]
     pub fields: std::collections::BTreeMap<String, String>,
 }

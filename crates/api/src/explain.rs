@@ -17,13 +17,15 @@ pub struct ExplainRequest {
     /// The source port of the flow whose handling is to be explained, if known.
     #[prost(uint32, optional, tag = "3")]
     pub source_port: Option<u32>,
-    /// The address of the other end of the flow; empty for the service address.
+    /// The address of the other end of the flow whose handling is to be explained; empty for the
+    /// load-balanced service address.
     #[prost(string, tag = "4")]
     pub destination: String,
     /// The destination port of the flow whose handling is to be explained, if known.
     #[prost(uint32, optional, tag = "5")]
     pub destination_port: Option<u32>,
-    /// The packet length in bytes, without the Ethernet header; 0 if unspecified.
+    /// The packet length of the flow whose handling is to be explained, in bytes and without the
+    /// Ethernet header; 0 if unspecified.
     #[prost(uint32, tag = "6")]
     pub length: u32,
 }
@@ -65,7 +67,8 @@ pub struct Explanation {
     /// The path of packets from the target (backend server) to the peer.
     #[prost(message, optional, tag = "11")]
     pub to_peer: Option<Journey>,
-    /// The name of the service that the flow belongs to; empty if there is none.
+    /// The name of the load-balanced service that the explained flow belongs to; empty if there is
+    /// none.
     #[prost(string, tag = "12")]
     pub service: String,
 }

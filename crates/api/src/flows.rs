@@ -6,16 +6,17 @@ use serde::Serialize;
 /// A request for one page of a [`FlowList`]. Each page contains the request for the next page.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FlowListRequest {
-    /// The maximum number of flows on all pages together; 0 for no limit.
+    /// The maximum number of flows to list on all pages of a flow table listing together; 0 for no
+    /// limit.
     #[prost(uint64, tag = "1")]
     pub limit: u64,
-    /// The index of the first worker whose flows are listed.
+    /// The index of the first worker thread whose flows this page of the flow list covers.
     #[prost(uint32, tag = "2")]
     pub worker: u32,
     /// The position in the first listed worker's flow table at which the page starts.
     #[prost(uint32, tag = "3")]
     pub place: u32,
-    /// The number of flows on the previous pages.
+    /// The number of flows on the previous pages of the flow list.
     #[prost(uint64, tag = "4")]
     pub listed: u64,
 }
@@ -33,7 +34,8 @@ pub struct FlowList {
     /// list.
     #[prost(uint32, repeated, tag = "3")]
     pub silent_workers: Vec<u32>,
-    /// The request for the next page, if there are more flows and the limit has not been reached.
+    /// The request for the next page of the flow list, if there are more flows and the limit has
+    /// not been reached.
     #[prost(message, optional, tag = "4")]
     #[serde(skip)]
     pub next: Option<FlowListRequest>,
@@ -50,10 +52,10 @@ pub struct Flow {
     /// The flow's IP protocol: "tcp", "udp", "icmp" or the protocol's number.
     #[prost(string, tag = "1")]
     pub protocol: String,
-    /// Source address and port inside the tunnel.
+    /// The flow's source address and port inside the tunnel.
     #[prost(string, tag = "2")]
     pub source: String,
-    /// Destination address and port inside the tunnel.
+    /// The flow's destination address and port inside the tunnel.
     #[prost(string, tag = "3")]
     pub destination: String,
     /// The name of the target (backend server) that serves the flow.

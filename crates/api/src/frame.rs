@@ -1,7 +1,8 @@
 //! The framing of management API messages on a stream socket: each message has a length prefix.
 
-/// The maximum size of a message that either side accepts, which is enough for the largest
-/// configuration (21 MiB with digests for its secrets) and the names in its history (32 MiB).
+/// The maximum size of a management API message that either side accepts, which is enough for the
+/// largest configuration (21 MiB with digests for its secrets) and the names in its history (32
+/// MiB).
 pub const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const PREFIX_BYTES: usize = 4;
@@ -32,14 +33,14 @@ pub fn encode_frame(message: &impl prost::Message) -> Result<Vec<u8>, FrameError
     Ok(frame)
 }
 
-/// A buffer that reassembles frames from chunks of any size.
+/// A buffer that reassembles length-prefixed management API messages from chunks of any size.
 #[derive(Debug, Default)]
 pub struct FrameReader {
     bytes: Vec<u8>,
     /// The number of bytes at the front of `bytes` that were consumed. Removing them after each
     /// message would take quadratic time.
     consumed: usize,
-    /// The number of bytes of a skipped message that have not arrived yet.
+    /// The number of bytes of a discarded management API message that have not arrived yet.
     to_skip: usize,
 }
 
@@ -51,7 +52,7 @@ impl FrameReader {
         self.bytes.extend_from_slice(bytes.get(skipped..).unwrap_or_default());
     }
 
-    /// Returns the next message if it has arrived completely.
+    /// Returns the next management API message if it has arrived completely.
     ///
     /// # Errors
     /// [`FrameError::TooLong`]. The caller should close the connection, because the following bytes

@@ -43,7 +43,8 @@ pub enum RequestKind {
     /// Cancels the membership change that is in progress.
     #[prost(message, tag = "51")]
     CancelMemberChange(CancelMemberChange),
-    /// Requests a summary of the state of the member and its cluster.
+    /// Requests a summary of the state of the cluster member that receives the request, and of its
+    /// cluster.
     #[prost(message, tag = "1")]
     Status(StatusRequest),
     /// Lists the security associations.
@@ -97,7 +98,7 @@ pub enum RequestKind {
     /// Confirms the last configuration change, so that it is not rolled back.
     #[prost(message, tag = "102")]
     ConfirmSettings(ConfirmSettings),
-    /// Applies the edits in the cluster member's local configuration file.
+    /// Reloads the cluster member's configuration file, and applies the edits that were made in it.
     #[prost(message, tag = "132")]
     ReloadSettings(ReloadSettings),
     /// Closes or rekeys security associations.
@@ -133,7 +134,8 @@ pub enum RequestKind {
     /// Lists the load-balanced services.
     #[prost(message, tag = "190")]
     ServiceList(ServiceListRequest),
-    /// Drains a target in one service, or returns it to that service.
+    /// Drains a target (backend server) in one load-balanced service, so that it gets no new flows
+    /// there, or returns it to that service.
     #[prost(message, tag = "191")]
     ServiceDrain(ServiceDrain),
 }
@@ -196,7 +198,7 @@ impl RequestKind {
         }
     }
 
-    /// Returns whether the request is read-only; see [`AccessLevel::Read`].
+    /// Returns whether the management API request is read-only; see [`AccessLevel::Read`].
     #[must_use]
     pub const fn only_reads(&self) -> bool {
         matches!(self.access_level(), AccessLevel::Read)
@@ -222,7 +224,7 @@ pub struct ChangeMembers {
 /// The ID, address and role of a member that is to be added to the cluster.
 #[derive(Clone, PartialEq, Message)]
 pub struct NewMember {
-    /// The member's ID, which must never have been used in this cluster.
+    /// The ID of the member to add, which must never have been used in this cluster.
     #[prost(uint64, tag = "1")]
     pub member: u64,
     /// The address on which the cluster member listens for the other members.

@@ -44,9 +44,9 @@ pub struct ChangeSas {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum SaChange {
-    /// Replaces each SA with a successor that has new keys.
+    /// Replaces each selected SA with a successor that has new keys.
     Rekey = 0,
-    /// Deletes the SAs on both sides.
+    /// Deletes the selected SAs on both the gateway and the peer.
     Close = 1,
 }
 

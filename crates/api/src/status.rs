@@ -37,7 +37,7 @@ pub struct Status {
     /// in microseconds; 0 if it has no lease.
     #[prost(uint64, tag = "7")]
     pub lease_left_us: u64,
-    /// This member's view of the cluster.
+    /// The state of the cluster, as the responding member sees it.
     #[prost(message, optional, tag = "8")]
     pub cluster: Option<ClusterStatus>,
     /// Number of IKE SAs.
@@ -87,7 +87,7 @@ pub struct Status {
     /// The free space on the disk that holds the replicated log, in bytes.
     #[prost(uint64, tag = "152")]
     pub disk_free_bytes: u64,
-    /// The number of log entries committed since the daemon started.
+    /// The number of Raft log entries committed since the daemon started.
     #[prost(uint64, tag = "153")]
     pub commits: u64,
     /// The total commit latency of the `commits`, in microseconds. It is measured from when this
@@ -184,7 +184,7 @@ pub struct DropReason {
     /// The name of the reason for dropping packets.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The number of packets dropped for this reason.
+    /// The number of packets that the gateway dropped for this drop reason.
     #[prost(uint64, tag = "2")]
     pub packets: u64,
     /// A one-sentence explanation of why the packets are dropped.

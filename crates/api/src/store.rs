@@ -58,7 +58,7 @@ pub enum RecordReadiness {
     /// The replicated SA record was written by a previous owner (active node). The current owner
     /// has not taken the SA over yet.
     Inherited = 1,
-    /// The SA of the replicated record is being re-established.
+    /// The SA that the replicated record describes is being re-established with the peer.
     Pending = 2,
     /// The record's SA could be neither taken over nor re-established. The record is kept for a
     /// limited time.
@@ -134,7 +134,7 @@ pub struct StoreList {
     /// The ID of the responding cluster member.
     #[prost(uint64, tag = "2")]
     pub member: u64,
-    /// The index of the last log entry that this response reflects.
+    /// The index of the last Raft log entry that this list of SA records reflects.
     #[prost(uint64, tag = "3")]
     pub applied_index: u64,
     /// The number of log entries that this cluster member knows to be committed but has not applied
@@ -172,7 +172,7 @@ pub struct StoreList {
     /// A page of replicated SA records: first IKE SAs, then Child SAs with their relations.
     #[prost(message, repeated, tag = "14")]
     pub records: Vec<StoreRecord>,
-    /// Whether the store has more SA records than the response lists.
+    /// Whether the replicated store has more SA records than this response lists.
     #[prost(bool, tag = "15")]
     pub truncated: bool,
     /// The counts of rejected changes to the replicated SA records since this member started, by

@@ -7,7 +7,7 @@ use serde::Serialize;
 #[derive(Clone, PartialEq, Message)]
 pub struct TargetListRequest {}
 
-/// The list of all targets (backends).
+/// The API response that lists all load-balancing targets (backend servers).
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct TargetList {
     /// The targets (backend servers), in the order of the configuration.

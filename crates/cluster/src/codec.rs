@@ -25,11 +25,11 @@ use prost::Message;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// An error in encoding or decoding a command or a snapshot.
+/// An error in encoding or decoding a Raft log command or a snapshot of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// The data was written by a newer release. Upgrade this member before the others use new
-    /// features.
+    /// The Raft log entry or snapshot was written by a newer release. Upgrade this member before
+    /// the others use new features.
     #[error(
         "the data was written by a newer release (format {found}; this release reads up to format {known}): upgrade this member"
     )]
@@ -62,7 +62,7 @@ pub enum CodecError {
 }
 
 impl Command {
-    /// Encodes the command as a log entry. The result contains keys and is zeroized on drop.
+    /// Encodes the command as a Raft log entry. The result contains keys and is zeroized on drop.
     ///
     /// # Errors
     /// Returns [`CodecError::TooLarge`] if the command does not fit into one entry.

@@ -11,9 +11,9 @@ use std::net::IpAddr;
 /// A command to the cluster's state machine, which is one entry of the replicated Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A log command that changes nothing. It is a new leader's first entry.
+    /// A Raft log command that changes nothing. It is a new leader's first entry.
     Noop,
-    /// Changes the membership or the cluster's feature level.
+    /// Changes the cluster's membership or its feature level.
     Members(MemberCommand),
     /// Makes a Raft leader the owner (the active node) of the cluster's virtual IP address. All ESP
     /// sequence numbers allocated earlier count as used, unless the previous owner recorded its
@@ -34,8 +34,8 @@ pub enum Command {
         /// The cluster member that becomes the active node, with its boot counter and Raft term.
         owner: Owner,
     },
-    /// Records the changes of one IKE exchange. No message of that exchange is sent until this is
-    /// applied.
+    /// Records the changes that one IKE exchange made to the SAs. No message of that exchange is
+    /// sent until this Raft log command is applied.
     Ike {
         /// The active node that ran the IKE exchange.
         owner: Owner,
@@ -46,7 +46,7 @@ pub enum Command {
     AdoptRecords {
         /// The active node that now runs the inherited SAs.
         owner: Owner,
-        /// The previously active node to which the SA records belonged.
+        /// The previously active node to which the SA records belonged before the failover.
         from: Owner,
         /// The local SPIs of the IKE SAs to reassign to the new active node. Together with
         /// `children`, there may be at most [`crate::limits::ADOPTED_MAX`].
@@ -72,8 +72,8 @@ pub enum Command {
     Grant {
         /// The active node that will use the granted ESP sequence numbers.
         owner: Owner,
-        /// The requests for sequence numbers, one per Child SA and direction. Each item succeeds or
-        /// fails independently.
+        /// The requests for more ESP sequence numbers, one per Child SA and direction. Each request
+        /// succeeds or fails independently.
         grants: Vec<GrantItem>,
     },
     /// Sets the secret from which the keys for authenticated GUE delivery to targets are derived.
@@ -90,8 +90,8 @@ pub enum Command {
     Settle {
         /// The active node that stopped processing packets for a switchover.
         owner: Owner,
-        /// The final state of each Child SA that carried packets. The items of several entries
-        /// accumulate.
+        /// The final sequence number state of each Child SA that carried packets. The lists from
+        /// several Raft log entries accumulate.
         items: Vec<SettleItem>,
         /// Whether this is the last log entry with final sequence numbers for the switchover, so
         /// that the next takeover can rely on it.
@@ -143,7 +143,8 @@ pub enum StateChange {
         /// The configuration revision under which the peer began to log in; see
         /// [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
         login_revision: u64,
-        /// The fields that a newer release added to the record.
+        /// The fields that a newer release added to the SA's record, and that this release does not
+        /// know.
         unknown_fields: UnknownFields,
     },
     /// Removes an IKE SA together with the Child SAs that still belong to it
@@ -165,7 +166,8 @@ pub enum StateChange {
         /// The Child SA of the same connection that this one replaces, if the peer initiated the
         /// rekey and may not have installed the new SA yet (RFC 7296 section 2.8).
         replaces: Option<Spi>,
-        /// The fields that a newer release added to the record.
+        /// The fields that a newer release added to the SA's record, and that this release does not
+        /// know.
         unknown_fields: UnknownFields,
     },
     /// Allocates extra ESP sequence numbers to a new Child SA, so that it can carry a fast flow at
@@ -187,7 +189,7 @@ pub enum StateChange {
         inbound_spi: Spi,
         /// The peer's new address, in the same address family as before.
         remote: IpAddr,
-        /// The ESP encapsulation to use for the new address.
+        /// The ESP encapsulation to use for the peer's new address.
         encapsulation: Encapsulation,
     },
     /// Removes both directions of one Child SA.
@@ -201,8 +203,9 @@ pub enum StateChange {
 }
 
 impl StateChange {
-    /// Returns the feature level that every member must support before this change may be written.
-    /// The opaque state of an IKE SA needs no higher level than the Child SAs recorded with it.
+    /// Returns the feature level that every cluster member must support before this change to the
+    /// SA records may be written to the Raft log. The opaque state of an IKE SA needs no higher
+    /// level than the Child SAs recorded with it.
     fn level(&self) -> u32 {
         let parameters = match self {
             Self::PutChildSa { parameters, .. } => parameters,
@@ -246,7 +249,8 @@ pub struct GrantItem {
     pub spi: Spi,
     /// The traffic direction for which ESP sequence numbers are requested.
     pub direction: Direction,
-    /// The amount of sequence numbers requested. It is capped by the limits in [`crate::numbers`].
+    /// The number of ESP sequence numbers requested. It is capped by the limits in
+    /// [`crate::numbers`].
     pub packets: u32,
     /// The bytes of inner packets that the SA had carried in this direction, across all owners, at
     /// the time of the request. It is 0 if the SA has no byte lifetime.

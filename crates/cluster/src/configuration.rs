@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 pub struct Configuration {
     /// The cluster members that vote in Raft.
     pub voters: BTreeSet<MemberId>,
-    /// The previous voters, while the configuration is joint.
+    /// The previous Raft voters, while a membership change is in joint consensus.
     pub outgoing: BTreeSet<MemberId>,
     /// The members that receive the log but do not vote.
     pub learners: BTreeSet<MemberId>,
-    /// The members that become learners when the joint configuration ends.
+    /// The members that become Raft learners (non-voting members) when joint consensus ends.
     pub learners_next: BTreeSet<MemberId>,
-    /// Whether the leader ends the joint configuration automatically.
+    /// Whether the Raft leader ends the joint consensus of a membership change automatically.
     pub auto_leave: bool,
 }
 
@@ -41,13 +41,14 @@ impl Configuration {
         !self.outgoing.is_empty()
     }
 
-    /// Returns whether `member` is a current or outgoing Raft voter.
+    /// Returns whether `member` is a Raft voter in the current or, during a membership change, the
+    /// outgoing configuration.
     #[must_use]
     pub fn is_voter(&self, member: MemberId) -> bool {
         self.voters.contains(&member) || self.outgoing.contains(&member)
     }
 
-    /// Returns whether `member` is a voter or a learner.
+    /// Returns whether `member` is a Raft voter or learner.
     #[must_use]
     pub fn contains(&self, member: MemberId) -> bool {
         self.is_voter(member)

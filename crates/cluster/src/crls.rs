@@ -8,7 +8,7 @@ use crate::{CodecError, Refusal, limits, wire};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A change of the downloaded CRLs.
+/// A Raft log command that changes the cluster's downloaded certificate revocation lists (CRLs).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrlCommand {
     /// Adds one chunk of the CRL that was downloaded from a URL. A first chunk discards any CRL
@@ -36,7 +36,7 @@ pub enum CrlCommand {
 pub struct CrlOrigin {
     /// The hash of the CA key that signed the CRL.
     pub signer: [u8; 16],
-    /// The time of the download, in seconds since 1970.
+    /// The time at which the CRL was downloaded, in seconds since 1970.
     pub unix_s: u64,
 }
 
@@ -139,7 +139,8 @@ impl Crls {
         self.version
     }
 
-    /// Checks that a CRL of `bytes` bytes may replace the CRL of `url`.
+    /// Checks that a CRL of `bytes` bytes may replace the CRL of `url` within the limits on
+    /// replicated CRLs.
     ///
     /// # Errors
     /// Returns the limit that the CRL would exceed.
@@ -283,7 +284,8 @@ mod tests {
         state.apply(state.applied() + 1, &Command::TakeOwnership { owner });
     }
 
-    /// Applies a command of the current owner after a round trip through the codec.
+    /// Applies a CRL command of the current owner (active node) to the replicated state, after
+    /// encoding and decoding it.
     fn apply(state: &mut State, command: Option<CrlCommand>) -> Vec<Effect> {
         let command = Command::Crl { owner: state.owner().unwrap(), command: command.unwrap() };
         assert_eq!(command.level(), level::SERVICES);

@@ -11,8 +11,8 @@
 
 use sha2::{Digest as _, Sha256};
 
-/// A replicated record that contributes to the state hash, which is the sum of all records'
-/// digests.
+/// A record that contributes to the hash of the cluster's replicated state, which is the sum of all
+/// records' digests.
 pub(crate) trait Digest<K> {
     /// Returns a digest of the record's name and contents.
     fn digest(&self, name: K) -> u64;
@@ -23,8 +23,8 @@ pub(crate) trait Digest<K> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mixer(u64);
 
-/// Odd constants with balanced bits, from the digits of the golden ratio and of the square root
-/// of 2.
+/// The hash function's constants, which are odd and have balanced bits. They come from the digits
+/// of the golden ratio and of the square root of 2.
 const START: u64 = 0x9e37_79b9_7f4a_7c15;
 const STEP: u64 = 0x6a09_e667_f3bc_c909;
 
@@ -41,7 +41,7 @@ impl Mixer {
         Self(folded.wrapping_add(self.0.rotate_left(29)).wrapping_add(START))
     }
 
-    /// Mixes in `bytes` and their length.
+    /// Mixes `bytes` and their length into the hash.
     #[must_use]
     pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
         let (words, rest) = bytes.as_chunks::<8>();
@@ -55,7 +55,8 @@ impl Mixer {
     }
 }
 
-/// Returns the first eight bytes of the SHA-256 of all parts, each prefixed with its length.
+/// Returns the first eight bytes of the SHA-256 of the concatenated `parts`, each prefixed with its
+/// length.
 pub(crate) fn sha256_words(parts: &[&[u8]]) -> u64 {
     let mut hash = Sha256::new();
     for part in parts {

@@ -16,7 +16,7 @@ pub enum Effect {
         /// The previously active node, if there was one.
         previous: Option<Owner>,
     },
-    /// The record of an IKE SA was created or replaced.
+    /// The replicated record of an IKE SA was created or replaced.
     IkeChanged(IkeSpi),
     /// An IKE SA was removed.
     IkeRemoved(IkeSpi),
@@ -26,7 +26,7 @@ pub enum Effect {
     ChildMoved {
         /// The inbound SPI of the affected Child SA.
         spi: Spi,
-        /// The Child SA's new IKE SA.
+        /// The IKE SA to which the Child SA has moved.
         ike: IkeSpi,
     },
     /// A Child SA's peer has a new address or port, which is in the SA's parameters. Its sequence
@@ -42,11 +42,11 @@ pub enum Effect {
         /// earlier.
         range: SequenceRange,
     },
-    /// The limit for inbound sequence numbers was raised.
+    /// The limit up to which a Child SA may accept inbound ESP sequence numbers was raised.
     HorizonMoved {
         /// The inbound SPI of the affected Child SA.
         spi: Spi,
-        /// The highest sequence number that may be accepted.
+        /// The highest inbound ESP sequence number that the Child SA may accept.
         horizon: u64,
     },
     /// SA records were reassigned from a previously active node to the current one.
@@ -58,7 +58,8 @@ pub enum Effect {
     },
     /// The active node marked an SA as inactive, or as active again.
     Held {
-        /// The identifier of the affected IKE SA or Child SA record.
+        /// The identifier of the replicated IKE SA or Child SA record that was marked as inactive
+        /// or as active again.
         record: RecordName,
         /// The reason why the SA is inactive and the time for which its record is kept, or `None`
         /// if the SA is active.
@@ -87,8 +88,8 @@ pub enum Effect {
     SettingsChanged,
     /// The latest configuration was confirmed and will not be rolled back.
     SettingsConfirmed,
-    /// The log command, or one of its items, was rejected. Every replica rejects it in the same
-    /// way.
+    /// A command in the Raft log, or one of the changes in it, was rejected. Every replica rejects
+    /// it in the same way.
     Refused(Refusal),
 }
 
@@ -98,7 +99,7 @@ pub enum Refusal {
     /// The command was rejected because its proposer is not the cluster's active node.
     #[error("the change came from {claimed}, which is not the current owner: {}", current.map_or("there is no owner".to_owned(), |owner| format!("the owner is {owner}")))]
     NotOwner {
-        /// The node that the rejected command names as the active node.
+        /// The node that the rejected Raft log command names as the active node.
         claimed: Owner,
         /// The node that is currently active in the cluster.
         current: Option<Owner>,
@@ -160,8 +161,8 @@ pub enum Refusal {
     /// The removal would leave no member that can own the common address.
     #[error("member {0} cannot be removed: it is the last member that can own the common address")]
     LastFullMember(MemberId),
-    /// The change would exceed [`limits::MEMBERS_MAX`], or the number of removed IDs that can be
-    /// remembered.
+    /// The membership change would exceed [`limits::MEMBERS_MAX`], or the number of removed member
+    /// IDs that can be remembered.
     #[error("the cluster already has the maximum of {} members", limits::MEMBERS_MAX)]
     TooManyMembers,
     /// The command names an IKE SA that is not in the replicated state.
@@ -178,7 +179,8 @@ pub enum Refusal {
     SequenceSpaceExhausted {
         /// The inbound SPI of the affected Child SA.
         spi: Spi,
-        /// The direction whose sequence numbers are exhausted.
+        /// The direction (inbound or outbound) in which the Child SA's ESP sequence numbers are
+        /// exhausted.
         direction: Direction,
     },
     /// The limit on the number of IKE SAs is reached.
@@ -187,7 +189,8 @@ pub enum Refusal {
     /// The limit on the number of Child SAs is reached.
     #[error("the limit of {} Child SAs is reached", limits::CHILD_SAS_MAX)]
     TooManyChildSas,
-    /// The limit on the number of draining targets is reached.
+    /// The limit on the number of targets (backend servers) that are draining at the same time is
+    /// reached.
     #[error(
         "no more than {} targets can be draining at the same time",
         limits::DRAINING_TARGETS_MAX

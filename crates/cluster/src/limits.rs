@@ -134,7 +134,7 @@ impl SettingsLimits {
         revisions_bytes: REVISIONS_BYTES_MAX,
     };
 
-    /// Returns the limits of a cluster at this feature level.
+    /// Returns the size limits of the replicated configuration at this cluster feature level.
     #[must_use]
     pub const fn at(level: u32) -> &'static Self {
         if level >= crate::level::SERVICES { &Self::LARGE } else { &Self::SMALL }

@@ -110,7 +110,7 @@ impl Membership {
         self.processes.get(&member).copied()
     }
 
-    /// Returns the membership change in progress.
+    /// Returns the change of the cluster's membership that is in progress, if any.
     #[must_use]
     pub fn change(&self) -> Option<MemberChange> {
         self.change
@@ -132,7 +132,8 @@ impl Membership {
         Vec::new()
     }
 
-    /// Records the members of the configuration file in the log. Only the first call has an effect.
+    /// Records the cluster's initial members, from the configuration file, in the replicated state.
+    /// Only the first call has an effect.
     fn record_all(&mut self, members: &[(MemberId, MemberRecord)]) -> Vec<Effect> {
         if self.configuration.is_some() {
             return Vec::new();
@@ -246,8 +247,8 @@ impl Membership {
         vec![Effect::MembersChanged]
     }
 
-    /// Makes `survivor` the only member. `first` lists the configured members, which a new log may
-    /// not have recorded yet.
+    /// Makes `survivor` the cluster's only member. `first` lists the configured members, which a
+    /// new Raft log may not have recorded yet.
     fn force(&mut self, survivor: MemberId, first: &[MemberId]) {
         let before = self.configuration.take().unwrap_or_default().members();
         let known = self.records.keys().chain(first).copied().chain(before);
@@ -261,7 +262,7 @@ impl Membership {
     }
 }
 
-/// A command that changes the membership state.
+/// A Raft log command that changes the cluster's membership or feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberCommand {
     /// Raises the cluster's feature level to a level that every member supports.
@@ -304,7 +305,8 @@ impl State {
         }
     }
 
-    /// Applies the entry at `index`, which changed the Raft configuration to `configuration`.
+    /// Applies the Raft log entry at `index`, which changed the Raft configuration (voters and
+    /// learners) to `configuration`.
     pub fn configure(&mut self, index: u64, configuration: Configuration) -> Vec<Effect> {
         if !self.advance_applied(index) {
             return Vec::new();

@@ -19,7 +19,7 @@ pub enum Mutation {
     /// A bug injected in simulations: a leader keeps its lease when it asks a new active node to
     /// campaign.
     LeaseKeptOnTransfer,
-    /// A bug injected in simulations: a write counts as stored before it is synced.
+    /// A bug injected in simulations: a write to the Raft log counts as stored before it is synced.
     PersistedEarly,
     /// A bug injected in simulations: member 2 skips some committed Raft log entries.
     EntrySkipped,
@@ -112,7 +112,8 @@ pub enum Mutation {
     SilenceIgnored,
     /// A bug injected in simulations: a member that loses a share of its probes stays healthy.
     LossIgnored,
-    /// A bug injected in simulations: a member whose writes do not finish stays healthy.
+    /// A bug injected in simulations: a member whose disk writes do not finish still counts as
+    /// healthy.
     StalledDiskIgnored,
     /// A bug injected in simulations: a leader that cannot commit or keep its lease does not step
     /// down.

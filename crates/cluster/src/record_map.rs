@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// of a shared chunk to a few microseconds.
 const CHUNK_MAX: usize = 128;
 
-/// The number of records by which the capacity of a chunk of the record map grows.
+/// The number of SA records by which a chunk of the copy-on-write record map grows its capacity.
 const GROWTH: usize = 8;
 
 /// A copy-on-write map of SA records by name. Records can be modified in place only through
@@ -37,8 +37,8 @@ struct Chunk<K, V> {
     records: Vec<V>,
 }
 
-/// The position of a key in the chunks of the record map, or the position at which it would be
-/// inserted.
+/// The position of a key in the chunked, ordered map of SA records, or the position at which it
+/// would be inserted.
 #[derive(Clone, Copy)]
 struct Place {
     chunk: usize,
@@ -56,7 +56,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         self.len
     }
 
-    /// Returns the sum of the digests of all records in the map.
+    /// Returns the map's digest: the sum of the hashes of all its SA records.
     pub(crate) fn digest(&self) -> u64 {
         self.digest
     }
@@ -74,8 +74,8 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         Records { chunks: self.chunks.iter(), names: [].iter(), records: [].iter(), left: self.len }
     }
 
-    /// Returns the records whose name is greater than `name`, which need not exist. `None` returns
-    /// all records.
+    /// Returns the SA records whose key is greater than `name`, which need not exist. `None`
+    /// returns all records.
     pub(crate) fn after(&self, name: Option<K>) -> impl Iterator<Item = (K, &V)> {
         let behind = self.chunks.partition_point(|(first, _)| Some(*first) <= name);
         // The preceding chunk may also hold greater names.
@@ -87,7 +87,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         records.skip_while(move |(found, _)| Some(*found) <= name)
     }
 
-    /// Inserts a record into the map and returns the record that it replaced.
+    /// Inserts an SA record under the key `name`, and returns the record that it replaced.
     pub(crate) fn insert(&mut self, name: K, record: V) -> Option<V> {
         let added = record.digest(name);
         let place = match self.find(name) {
@@ -117,7 +117,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         None
     }
 
-    /// Removes the record with the key `name` from the map, and returns it.
+    /// Removes the SA record with the key `name`, and returns it.
     pub(crate) fn remove(&mut self, name: K) -> Option<V> {
         let place = self.find(name).ok()?;
         let (first, chunk) = self.chunks.get_mut(place.chunk)?;
@@ -136,7 +136,7 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         Some(record)
     }
 
-    /// Modifies a record if it exists, and returns the result of `change`.
+    /// Calls `change` on the SA record with the key `name`, if it exists, and returns the result.
     pub(crate) fn update<R>(&mut self, name: K, change: impl FnOnce(&mut V) -> R) -> Option<R> {
         let place = self.find(name).ok()?;
         let record = self.record_mut(place)?;
@@ -147,7 +147,8 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         Some(returned)
     }
 
-    /// Calls `change` on every record in the map, and updates the map's digest.
+    /// Calls `change` on every SA record in the map, and recomputes the map's digest (the sum of
+    /// the records' hashes).
     pub(crate) fn update_all(&mut self, mut change: impl FnMut(&mut V)) {
         let mut digest = 0u64;
         for (_, chunk) in &mut self.chunks {
@@ -191,8 +192,8 @@ impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
         }
     }
 
-    /// Merges a chunk with the next chunk if both together are small. This keeps the number of
-    /// chunks proportional to the number of records.
+    /// Merges a chunk of the SA record map with the next chunk if both together are small. This
+    /// keeps the number of chunks proportional to the number of records.
     fn merge(&mut self, at: usize) {
         let len = |at: usize| self.chunks.get(at).map_or(CHUNK_MAX, |(_, chunk)| chunk.len());
         if len(at) + len(at + 1) > CHUNK_MAX / 2 {
@@ -231,7 +232,8 @@ fn insert<T>(list: &mut Vec<T>, at: usize, value: T) {
 }
 
 impl<K: Copy + Ord, V: Clone + Digest<K> + PartialEq> PartialEq for RecordMap<K, V> {
-    /// Compares the records only, because chunk boundaries depend on the history of changes.
+    /// Compares two maps by their SA records only, because the division into chunks depends on the
+    /// history of changes.
     fn eq(&self, other: &Self) -> bool {
         self.digest == other.digest && self.len == other.len && self.iter().eq(other.iter())
     }
@@ -245,7 +247,7 @@ impl<K: Copy + Ord + fmt::Debug, V: Clone + Digest<K> + fmt::Debug> fmt::Debug f
     }
 }
 
-/// An iterator over all records of the record map, in key order.
+/// An iterator over all SA records of a copy-on-write record map, in key order.
 #[derive(Debug)]
 pub(crate) struct Records<'a, K, V> {
     chunks: std::slice::Iter<'a, (K, Arc<Chunk<K, V>>)>,
@@ -283,7 +285,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     impl<K: Copy + Ord, V: Clone + Digest<K>> RecordMap<K, V> {
-        /// Recomputes the digest from scratch, to test the incremental digest.
+        /// Sums the hashes of all SA records in the map from scratch, to test the incrementally
+        /// updated sum.
         pub(crate) fn recomputed(&self) -> u64 {
             self.iter().fold(0, |sum, (name, record)| sum.wrapping_add(record.digest(name)))
         }

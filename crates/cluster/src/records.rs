@@ -93,7 +93,7 @@ pub struct ChildRecord {
     pub parameters: Arc<ChildSaParameters>,
     /// The IKE SA to which the Child SA belongs.
     pub ike: IkeSpi,
-    /// The first outbound sequence number granted to the current owner.
+    /// The first outbound ESP sequence number granted to the current owner (active node).
     pub outbound_start: u64,
     /// The exclusive end of all outbound sequence numbers ever granted. It never decreases.
     pub outbound_high: u64,
@@ -122,7 +122,7 @@ pub struct ChildRecord {
     pub replaces: Option<Spi>,
     /// The creation order: of two Child SAs for the same traffic, the one with the higher value is
     /// newer. It is 0 if the record came from an older release's snapshot, so it is not part of the
-    /// digest.
+    /// digest by which members compare their replicated state.
     pub order: u64,
     /// The protobuf fields of the Child SA record that a newer release wrote and this release does
     /// not know.
@@ -131,7 +131,8 @@ pub struct ChildRecord {
     /// any. The sequence numbers do not depend on this field: they belong to the current owner from
     /// its takeover entry on.
     pub ownership: RecordOwnership,
-    /// The digest of the Child SA's negotiated parameters.
+    /// The digest of the Child SA's negotiated parameters, for comparing the members' replicated
+    /// state.
     pub(crate) fixed: u64,
 }
 
@@ -338,7 +339,7 @@ impl RecordOwnership {
     }
 }
 
-/// The reason why an SA is inactive, and the time for which its record is kept.
+/// The reason why an SA is inactive, and the time for which its replicated record is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
     /// Whether the active node is still trying to re-establish the SA.
@@ -355,9 +356,9 @@ pub struct Hold {
 /// The state of an owner's attempts to re-establish an inactive SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldKind {
-    /// The SA is being re-established.
+    /// The SA is inactive while the active node re-establishes it.
     Pending,
-    /// The SA could be neither resumed nor re-established.
+    /// The SA is inactive because the active node could neither resume nor re-establish it.
     Failed,
 }
 

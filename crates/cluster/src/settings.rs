@@ -148,8 +148,9 @@ pub struct Proposal {
     /// The proposed edits to the cluster-wide configuration, by their position.
     edits: SharedMap<usize, SettingEdit>,
     outcome: Outcome,
-    /// The index of the proposal's last log entry, which distinguishes it from other proposals for
-    /// the same revision. It is `None` until that entry is applied.
+    /// The index of the last Raft log entry of the proposed configuration change, which
+    /// distinguishes it from other proposals for the same revision. It is `None` until that entry
+    /// is applied.
     pub number: Option<u64>,
     /// The note, time and confirmation rules of the configuration change.
     pub metadata: ChangeMetadata,
@@ -222,7 +223,8 @@ pub struct Settings {
     /// Whether the latest configuration revision awaits confirmation.
     is_on_trial: bool,
     revisions: VecDeque<Revision>,
-    /// The unconfirmed revisions before the latest one, which are rolled back together with it.
+    /// The unconfirmed configuration revisions before the latest one, which are rolled back
+    /// together with it.
     earlier_trial: Option<EarlierTrial>,
     revocations: Revocations,
     rollback: PreparedRollback,
@@ -520,7 +522,7 @@ impl Settings {
         extends.then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
 
-    /// Activates the edited configuration `outcome` as the next revision.
+    /// Makes the edited settings in `outcome` the next revision of the cluster-wide configuration.
     fn adopt(&mut self, outcome: Outcome, metadata: ChangeMetadata, most: &SettingsLimits) {
         let Outcome { active, undo, revocations } = outcome;
         self.earlier_trial = self.trial_extended_by(&metadata);

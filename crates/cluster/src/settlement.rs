@@ -45,9 +45,10 @@ use holdfast_ipsec::{ReplaySnapshot, Spi};
 pub struct SettleItem {
     /// The Child SA's inbound SPI.
     pub spi: Spi,
-    /// The lowest unused outbound sequence number.
+    /// The lowest outbound ESP sequence number that the Child SA had not used when its owner
+    /// (active node) stopped.
     pub outbound_next: u64,
-    /// The final inbound replay window.
+    /// The Child SA's inbound replay window at the time its owner (active node) stopped.
     pub edge: ReplaySnapshot,
 }
 
@@ -106,7 +107,7 @@ impl State {
     }
 
     /// Records the final sequence numbers of one Child SA for a switchover, and returns `false` if
-    /// it contradicts the record. An item for a deleted Child SA is ignored.
+    /// they contradict the SA's replicated record. Numbers for a deleted Child SA are ignored.
     fn settle_child(&mut self, item: &SettleItem) -> bool {
         let fits = self.children.update(item.spi, |child| {
             let fits = child.can_have_stopped_at(item);

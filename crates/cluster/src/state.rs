@@ -215,8 +215,8 @@ impl State {
         Ok(vec![Effect::OwnerChanged { owner: claimed, previous }])
     }
 
-    /// Applies all changes of one exchange atomically. A partly recorded exchange would leave a
-    /// successor with message IDs that do not match its SAs.
+    /// Applies all changes of one IKE exchange to the SA records atomically. A partly recorded
+    /// exchange would leave the next active node with message IDs that do not match its SAs.
     fn change_all(
         &mut self,
         owner: Owner,
@@ -637,8 +637,8 @@ impl State {
         self.held.iter().filter_map(move |name| Some((*name, hold(name)?)))
     }
 
-    /// Returns the number of inactive SAs that are being re-established, and the number that have
-    /// failed.
+    /// Returns the number of inactive SAs that are being re-established, and the number of inactive
+    /// SAs that have failed.
     #[must_use]
     pub fn held_counts(&self) -> (usize, usize) {
         (self.held.len().saturating_sub(self.failed), self.failed)

@@ -580,8 +580,8 @@ fn any_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// If `honest`, rewrites a command to come from the current owner. Most random commands would
-/// otherwise be rejected.
+/// If `honest`, rewrites a state machine command to come from the current owner (active node). Most
+/// randomly generated commands would otherwise be rejected.
 fn by_present_owner(state: &State, command: Command, honest: bool) -> Command {
     let Some(present) = state.owner().filter(|_| honest) else { return command };
     match command {

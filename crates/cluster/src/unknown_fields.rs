@@ -26,7 +26,7 @@ struct Parts {
 }
 
 impl UnknownFields {
-    /// No unknown fields, as in every record that this release creates.
+    /// An empty set of unknown protobuf fields, as in every record that this release creates.
     pub const NONE: Self = Self(None);
 
     /// Returns whether the record has no protobuf fields that this release does not know.

@@ -363,7 +363,8 @@ pub(crate) struct SettleItem {
     pub(crate) settled: Option<Settled>,
 }
 
-/// The final sequence number state of a Child SA in a switchover.
+/// The final outbound ESP sequence number and anti-replay state of a Child SA in a switchover (a
+/// planned change of the active node).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Settled {
     #[prost(uint64, tag = "1")]
@@ -668,7 +669,7 @@ pub(crate) struct SettingsChange {
     pub(crate) is_whole: bool,
     #[prost(message, optional, tag = "4")]
     pub(crate) metadata: Option<ChangeMetadata>,
-    /// For a proposal in a snapshot, the index of its last log entry.
+    /// For a proposed configuration change in a Raft snapshot, the index of its last log entry.
     #[prost(uint64, tag = "5")]
     pub(crate) number: u64,
 }

@@ -38,13 +38,15 @@ pub struct AgentConfig {
     /// The options for receiving authenticated GUE packets, or `None` if packets arrive
     /// unencapsulated.
     pub gue: Option<GueConfig>,
-    /// The health checks whose results the agent reports to the owner.
+    /// The health checks whose results the backend agent reports to the cluster's owner (active
+    /// node).
     pub health: HealthChecks,
     /// The link to the cluster member that runs on this backend server's own host, if there is one.
     pub local: Option<LocalDelivery>,
     /// The backend agent's log level and log format.
     pub log: Log,
-    /// The faults and warnings about values that were accepted but may be mistakes, in file order.
+    /// The faults and warnings about values in the backend agent's configuration file that were
+    /// accepted but may be mistakes, in file order.
     pub warnings: Vec<Warning>,
 }
 
@@ -58,12 +60,13 @@ pub struct TargetNetwork {
     pub inside: Ipv4Addr,
     /// This host's IPv4 router, if the inside address is in another network.
     pub gateway: Option<Ipv4Addr>,
-    /// This host's IPv6 router, if the inside address is in another network.
+    /// The backend server's IPv6 router, if the cluster's inside address is in another network.
     pub gateway_v6: Option<Ipv6Addr>,
     /// The cluster's IPv6 inside address, which is the next hop for IPv6 replies, if IPv6 is
     /// served.
     pub inside_v6: Option<Ipv6Addr>,
-    /// The service addresses of this host, which may include the common address.
+    /// The load-balanced addresses that this backend server serves, which may include the common
+    /// address (cluster VIP).
     pub service: Vec<IpAddr>,
     /// The peers' inner networks. Packets from these networks must arrive through the cluster.
     pub protected: Vec<Network>,
@@ -72,9 +75,9 @@ pub struct TargetNetwork {
 /// An IPv4 or IPv6 prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
-    /// The first address of the network.
+    /// The first address of the IP network.
     pub address: IpAddr,
-    /// The prefix length.
+    /// The prefix length of the IP network, in bits.
     pub length: u8,
 }
 
@@ -124,7 +127,8 @@ pub struct LocalDelivery {
 }
 
 impl AgentConfig {
-    /// Reads and validates a file. Paths in the file are relative to its directory.
+    /// Reads and validates a backend agent's configuration file. Paths in the file are relative to
+    /// its directory.
     ///
     /// # Errors
     /// Returns every problem in the file, or the reason why it cannot be read.
@@ -132,7 +136,7 @@ impl AgentConfig {
         Self::of_file(path, &super::text::read(path)?)
     }
 
-    /// Validates `text`, which was read from the file at `path`.
+    /// Validates the backend agent's configuration `text`, which was read from the file at `path`.
     ///
     /// # Errors
     /// Returns every problem in the text.
@@ -142,7 +146,8 @@ impl AgentConfig {
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Parses and validates the text of a file. Paths in the text are relative to `directory`.
+    /// Parses and validates the text of a backend agent's configuration file. Paths in the text are
+    /// relative to `directory`.
     ///
     /// # Errors
     /// Returns every problem in the text, in file order.
@@ -277,7 +282,8 @@ fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
     Ok(Network { address, length })
 }
 
-/// Reads `[gue]`. Returns `Some(None)` if the section has `require = false`.
+/// Reads the `[gue]` section of a backend agent's configuration. Returns `Some(None)` if the
+/// section has `require = false`.
 fn gue(s: Section<'_, '_>) -> Option<Option<GueConfig>> {
     let require = s.required("require", flag);
     let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));

@@ -6,8 +6,8 @@
 /// A configuration section or option that has two accepted names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Alias {
-    /// The configuration section that has the aliased option. It is empty if the alias names a
-    /// section.
+    /// The configuration section that contains an option with two accepted names. It is empty if
+    /// the two names are those of a section.
     pub(super) section: &'static str,
     /// The original name of the configuration option, which every release reads.
     pub(super) released: &'static str,

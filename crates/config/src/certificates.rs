@@ -29,7 +29,7 @@ const DAY_S: u64 = 24 * 3_600;
 /// The option that replaces a private key with its digest in the output of `holdfast config show`.
 pub(crate) const KEY_DIGEST: &str = "key_digest";
 
-/// The gateway's credentials and the CAs that authenticate peers.
+/// The gateway's own certificates and keys, and the CAs that authenticate IKE peers.
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
     pub(super) credentials: Vec<Arc<Credential>>,
@@ -37,7 +37,7 @@ pub(super) struct Certificates {
     has_credential: bool,
     /// Whether a problem has already been reported for a credential or CA.
     is_faulty: bool,
-    /// The index of each `[[authority]]` in `store`, by name.
+    /// The index in the CA store (`store`) of each configured CA entry, by the entry's name.
     cas: BTreeMap<String, usize>,
     /// All CAs and CRLs, parsed once for all connections.
     pub(super) store: Arc<CaStore>,

@@ -48,7 +48,8 @@ fn assert_found(found: &[String], kind: &str, words: &str) {
     assert!(found.iter().any(fits), "no {kind} with {words:?} in {found:#?}");
 }
 
-/// Returns the errors in the member's file with `more` at its end, each with its fix.
+/// Appends `more` to the test configuration file, and returns the resulting errors, each with its
+/// suggested fix.
 fn errors(more: &str) -> Vec<String> {
     let problems = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).err();
     problems.iter().flatten().map(|it| format!("{}; {}", it.what, it.remedy)).collect()

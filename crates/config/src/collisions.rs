@@ -25,7 +25,8 @@ const RADIUS_SERVER: &str = "a RADIUS server";
 const COMMON_ADDRESS: &str = "a common address";
 const SERVICE_ADDRESS: &str = "a service address";
 
-/// The hosts and networks that the configuration names, each with its description.
+/// The hosts and networks that the configuration names, each with its description. Address pools
+/// and traffic selectors are checked for collisions with them.
 struct LocalAddresses {
     hosts: BTreeMap<IpAddr, String>,
     inside: Vec<AddressRange>,

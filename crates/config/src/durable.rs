@@ -6,13 +6,15 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// The kind of failure that a replaced file must survive.
+/// The kind of failure that an atomically replaced file must survive: a power failure or only a
+/// process crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Survives {
-    /// The file and its directory are synced to disk.
+    /// The replaced file and its directory are synced to disk, so that the file survives a power
+    /// failure.
     PowerFailure,
-    /// Nothing is synced. This is for files that describe a running process, whose writer must not
-    /// wait for the disk.
+    /// The replaced file is not synced to disk. This is for files that describe a running process,
+    /// whose writer must not wait for the disk.
     ProcessCrash,
 }
 

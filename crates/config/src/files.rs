@@ -26,8 +26,8 @@ pub const STATE_BYTES_MAX: u64 = MIB;
 /// snapshot.
 pub const BULK_BYTES_MAX: u64 = 1_024 * MIB;
 
-/// The first buffer for a stream of unknown length. Keys fit into it, so no copy of a key is left
-/// behind by growth.
+/// The initial buffer size for reading a stream of unknown length. Secret keys fit into it, so no
+/// reallocation leaves a copy of a key in freed memory.
 const STREAM_BUFFER_BYTES: u64 = 64 * KIB;
 /// The permission bits that a secret must not have: any access for other users, and write access
 /// for the group.

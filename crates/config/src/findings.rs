@@ -10,7 +10,8 @@ const ERRORS_MAX: usize = 100;
 /// The maximum number of non-fatal faults, and separately of warnings, that are listed for a
 /// configuration file: more than anybody reads.
 const WARNINGS_MAX: usize = 8_192;
-/// The number of bytes that are kept from each end of a long message, which quotes a long value.
+/// The number of bytes that are kept from each end of a configuration problem's message when it is
+/// too long because it quotes a long value.
 const MESSAGE_END_BYTES: usize = 500;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -122,7 +122,8 @@ pub struct Config {
     pub traffic: Option<Traffic>,
     /// The `[log]` configuration section: the log level and the output format.
     pub log: Log,
-    /// The faults and warnings about values that were accepted but may be mistakes, in file order.
+    /// The faults and warnings about configuration values that were accepted but may be mistakes,
+    /// in file order.
     pub warnings: Vec<Warning>,
 }
 

@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 /// The length of the prefix of an IPv4-mapped IPv6 address, in bits (RFC 4291, 2.5.5.2).
 const MAPPED_BITS: u8 = 96;
 
-/// Checks every string in the file for control characters and IPv4-mapped addresses.
+/// Checks every string in the configuration file for control characters and IPv4-mapped addresses.
 pub(super) fn check(table: &DeTable<'_>, problems: &Problems<'_>) {
     for (key, value) in table {
         check_value(key.get_ref(), value.get_ref(), value.span().start, problems);

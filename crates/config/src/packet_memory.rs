@@ -67,7 +67,8 @@ const SMALL_PAGE_BYTES: u64 = 4_096;
 /// pool is locked into ordinary memory instead of hugepages, or if AF_XDP registers it with the
 /// kernel once for each queue.
 const HOLDING_MODEST: u64 = 1 << 14;
-/// The memory for the drivers' own tables, in addition to a share that grows with the rings.
+/// The DPDK memory for the NIC drivers' own tables, in addition to a share that grows with the NIC
+/// rings.
 const DRIVER_TABLES_BYTES: u64 = 64 << 20;
 /// The least memory that DPDK is started with, in MiB. It is also the lower limit of
 /// `dpdk.memory_mb`.
@@ -83,7 +84,7 @@ pub struct Demand<'a> {
     dpdk: &'a Dpdk,
 }
 
-/// The memory that DPDK is started with.
+/// The size and page type of the packet memory that DPDK is started with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Allocation {
     /// The total size of DPDK's packet memory in MiB.
@@ -146,7 +147,7 @@ impl<'a> Demand<'a> {
         Self::new([&traffic.outside, &traffic.inside], traffic.local.as_ref(), &traffic.dpdk).ok()
     }
 
-    /// Checks that the smallest pools fit into an explicit `dpdk.memory_mb`.
+    /// Checks that the smallest mbuf pools fit into an explicit `dpdk.memory_mb`.
     ///
     /// # Errors
     /// Returns [`TooLittleMemory`] with the amount that is needed.
@@ -216,7 +217,8 @@ impl<'a> Demand<'a> {
         mebibytes(queues / 3 * 4 + DRIVER_TABLES_BYTES + holding).next_multiple_of(2)
     }
 
-    /// Returns the MiB of hugepages that the member should have on the machine at `root`.
+    /// Returns the MiB of hugepages that a cluster member should have for its packet memory, on the
+    /// machine whose file system root is `root`.
     pub fn wanted_mb(&self, root: &Path) -> u32 {
         self.dpdk.memory_mb.unwrap_or_else(|| {
             // A rate that the operator has asked for justifies more of the RAM than a default does.
@@ -240,8 +242,8 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// Decides which memory DPDK takes. `free_mb` returns the usable hugepages of a node or of the
-    /// whole machine.
+    /// Decides how much packet memory DPDK takes, and from which pages. `free_mb` returns the
+    /// usable hugepages of a NUMA node or of the whole machine.
     pub fn allocate(&self, root: &Path, free_mb: impl Fn(Option<u16>) -> u32) -> Allocation {
         if self.dpdk.hugepages == Hugepages::Off || free_mb(None) < self.hugepages_min_mb() {
             return Allocation { memory_mb: self.small_pages_mb(), pages: Pages::Small };
@@ -301,8 +303,8 @@ impl<'a> Demand<'a> {
         (spare as usize).clamp(MARGIN_MIN as usize, HELD_PACKETS_MAX)
     }
 
-    /// Returns the receive and transmit ring sizes of a device. Its driver may lower them to its
-    /// limits.
+    /// Returns the receive and transmit ring sizes of a DPDK network device. Its driver may lower
+    /// them to its limits.
     pub fn rings_of(&self, device: &Device, halvings: u32) -> [u16; 2] {
         self.rings(if device.nics().next().is_some() { halvings } else { HALVINGS_MAX })
     }
@@ -322,8 +324,8 @@ impl<'a> Demand<'a> {
         topology::nodes_of_nics(root, &self.nics(), self.cpus())
     }
 
-    /// Divides packet memory among NUMA nodes. A node without the pools needs only what the driver
-    /// of its NIC allocates.
+    /// Divides packet memory among NUMA nodes. A node without the mbuf pools needs only what the
+    /// driver of its NIC allocates.
     fn divide(&self, memory_mb: u32, nodes: &[u16]) -> Vec<(u16, u32)> {
         let count = nodes.len() as u32;
         let other_mb = (mebibytes(self.drivers_bytes(memory_mb)) / count) & !1;
@@ -331,7 +333,8 @@ impl<'a> Demand<'a> {
         nodes.iter().copied().zip(shares.chain(std::iter::repeat(other_mb))).collect()
     }
 
-    /// Returns the part of the memory that is left to the drivers for their descriptors and tables.
+    /// Returns the part of DPDK's packet memory that is left to the NIC drivers for their
+    /// descriptors and tables.
     fn drivers_bytes(&self, memory_mb: u32) -> u64 {
         let ample = DRIVER_TABLES_BYTES + self.pools_bytes(self.in_use(0), 0, true) / 3;
         ample.min((u64::from(memory_mb) << 20) / 4)
@@ -349,8 +352,8 @@ impl<'a> Demand<'a> {
         self.dpdk.memory_mb.unwrap_or_else(automatic)
     }
 
-    /// Returns the MiB to take without hugepages. The automatic size is small, because DPDK touches
-    /// every page at the start and vfio limits the number of mappings.
+    /// Returns the MiB of packet memory that DPDK takes without hugepages. The automatic size is
+    /// small, because DPDK touches every page at the start and vfio limits the number of mappings.
     fn small_pages_mb(&self) -> u32 {
         self.dpdk.memory_mb.unwrap_or_else(|| {
             let with_holding = |_| self.in_use(HALVINGS_MAX) + self.holding_wanted(false);

@@ -32,7 +32,7 @@ pub struct Warning {
     /// Whether the configuration value is certainly a mistake. If so, `holdfast config check`
     /// fails, but a member still starts.
     pub is_fault: bool,
-    /// Whether `holdfast status` reports the fault while this configuration is in force.
+    /// Whether `holdfast status` reports this warning while the configuration is in force.
     pub is_in_status: bool,
 }
 

@@ -208,8 +208,8 @@ fn without_line_end(bytes: &[u8]) -> &[u8] {
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
-/// Returns whether the bytes look like text in an encoding other than UTF-8. A key of 32 random
-/// bytes nearly always contains a control character.
+/// Returns whether the bytes of a pre-shared key look like text in an encoding other than UTF-8. A
+/// key of 32 random bytes nearly always contains a control character.
 fn seems_typed(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_err() && !bytes.iter().any(u8::is_ascii_control)
 }

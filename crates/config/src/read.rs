@@ -29,7 +29,8 @@ pub(super) struct At<T> {
 pub(super) struct Section<'p, 'i> {
     /// The TOML keys that lead to this table. The path is empty for the root table.
     path: Vec<&'static str>,
-    /// Whether the table is an entry of an array of tables, such as `[[target]]`.
+    /// Whether this configuration section is an entry of a TOML array of tables, such as
+    /// `[[target]]`.
     repeated: bool,
     offset: usize,
     table: &'p DeTable<'i>,
@@ -73,7 +74,8 @@ impl<'p, 'i> Section<'p, 'i> {
         self.problems
     }
 
-    /// Returns the name under which the alias table lists the options of this section.
+    /// Returns the name that identifies this configuration section in the table of alternative
+    /// option names (aliases).
     fn kind(&self) -> &'static str {
         match self.path[..] {
             [] => "",

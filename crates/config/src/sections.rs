@@ -77,7 +77,8 @@ struct KnownServices<'a> {
     names: Option<BTreeSet<&'a str>>,
 }
 
-/// The byte offsets of the values that checks across sections refer to in their messages.
+/// The byte offsets in the configuration file of the values that consistency checks across sections
+/// refer to in their messages.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     /// Whether the text is a proposed cluster-wide configuration whose member-specific sections may
@@ -102,7 +103,7 @@ pub(super) struct Offsets {
 /// The directory and the permissions of the file from which a configuration text was read.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin<'a> {
-    /// The directory that relative paths are resolved against.
+    /// The directory that relative paths in the configuration file are resolved against.
     pub(super) directory: &'a Path,
     /// Whether every user of the machine can read or write the configuration file.
     pub(super) is_world_accessible: bool,
@@ -488,7 +489,7 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     })
 }
 
-/// Splits addresses by IP version. The IPv4 list is `None` if `addresses` is `None`.
+/// Splits configured IP addresses by IP version. The IPv4 list is `None` if `addresses` is `None`.
 fn by_version(addresses: Option<Vec<IpAddr>>) -> (Option<Vec<Ipv4Addr>>, Vec<Ipv6Addr>) {
     let (mut v4, mut v6) = (Vec::new(), Vec::new());
     let is_given = addresses.is_some();
@@ -526,7 +527,8 @@ fn addresses_v6(
     None
 }
 
-/// Reads the IPv6 common address, with its required network and its optional gateway.
+/// Reads the IPv6 common address (cluster VIP) from the configuration, with its required network
+/// and its optional gateway.
 fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     let address = || parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::100");
     let common = s.optional("common_ipv6", address());

@@ -43,18 +43,20 @@ pub fn service_id(name: &str) -> ServiceId {
 pub(super) struct Defaults<'a> {
     pub(super) addresses: Option<&'a Addresses>,
     pub(super) affinity: Affinity,
-    /// The targets, or `None` if an error in one of them has been reported.
+    /// The configured targets (backend servers), or `None` if an error in one of them has been
+    /// reported.
     pub(super) targets: Option<&'a [TargetConfig]>,
 }
 
-/// One entry of a service's `targets`.
+/// One backend server in the `targets` list of a `[[service]]` entry.
 struct Listed {
     name: String,
     weight: Option<u32>,
     is_backup: bool,
 }
 
-/// Parses all services, and checks the limits on their total size.
+/// Parses all `[[service]]` entries of the configuration, and checks the limits on their total
+/// size.
 pub(super) fn read(
     file: &Section<'_, '_>,
     defaults: &Defaults<'_>,

@@ -84,7 +84,7 @@ impl Drop for Document {
 }
 
 impl Document {
-    /// Reads a file that [`Config::load`] accepts.
+    /// Reads a member's configuration file that [`Config::load`] accepts.
     ///
     /// # Errors
     /// Fails if the file, or a key file that it names, cannot be read or split into settings.
@@ -97,8 +97,8 @@ impl Document {
         })
     }
 
-    /// Splits the text of a file into local sections and cluster-wide settings. Paths are relative
-    /// to `folder`.
+    /// Splits the text of a configuration file into local sections and cluster-wide settings. Paths
+    /// are relative to `folder`.
     ///
     /// # Errors
     /// Returns the first problem that prevents the split. [`Config::parse`] reports all problems.
@@ -176,7 +176,7 @@ impl Document {
         Ok(std::mem::take(&mut document.shared))
     }
 
-    /// Returns the cluster-wide settings in the file.
+    /// Returns the cluster-wide settings in the configuration file.
     #[must_use]
     pub const fn settings(&self) -> &SettingMap {
         &self.shared
@@ -336,8 +336,8 @@ fn of_kind<'a>(settings: &'a SettingMap, kind: &str) -> BTreeMap<(u64, &'a str),
     entries.collect()
 }
 
-/// Returns the TOML text of a setting. Invalid UTF-8, which this program never writes, gives an
-/// empty string.
+/// Returns the TOML text of a cluster-wide configuration setting. Invalid UTF-8, which this program
+/// never writes, gives an empty string.
 #[must_use]
 pub fn text_of(setting: &Setting) -> &str {
     std::str::from_utf8(setting.text().as_bytes()).unwrap_or_default()
@@ -407,7 +407,7 @@ fn problem(text: &str, offset: usize, what: &str) -> Problem {
     Problem { line, column, what: what.to_owned(), remedy: String::new() }
 }
 
-/// Zeroizes all strings in a table. They may be secrets, and tables are not wiped on drop.
+/// Zeroizes all strings in a TOML table. They may be secrets, and tables are not wiped on drop.
 pub(super) fn wipe_table(table: &mut Table) {
     for (_, value) in table.iter_mut() {
         wipe(value);

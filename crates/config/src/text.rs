@@ -96,7 +96,8 @@ impl Size {
     }
 }
 
-/// Refuses a text that would take the parser hundreds of times its size in memory.
+/// Refuses a configuration text that would take the TOML parser hundreds of times its size in
+/// memory.
 ///
 /// # Errors
 /// Returns the offset at which a limit is exceeded, and a message.

@@ -139,8 +139,8 @@ impl AeadKey {
         }
     }
 
-    /// Prefetches the part of the key that a short packet needs, so that the cache misses for the
-    /// keys of a burst overlap.
+    /// Prefetches the part of the expanded AEAD key that a short packet needs, so that the cache
+    /// misses for the keys of a burst overlap.
     ///
     /// Call this between other work: a CPU has a limited number of prefetches in flight, and stalls
     /// on further ones.

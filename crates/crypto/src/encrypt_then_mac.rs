@@ -42,7 +42,7 @@ enum Keys {
 }
 
 enum Cipher {
-    /// The key that encrypts the data, and the key that generates IVs.
+    /// AES-CBC, with the key that encrypts the data and the key that generates IVs.
     Cbc(CbcKey, Box<BlockCipher>),
     Ctr(SecretBytes, [u8; CTR_NONCE_LEN]),
 }

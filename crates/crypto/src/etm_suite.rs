@@ -147,7 +147,7 @@ impl<K> EtmPacket<'_, K> {
         Some(Parts { header, iv, data, icv })
     }
 
-    /// Marks the packet as rejected and zeroes everything from the IV on.
+    /// Marks the encrypt-then-MAC packet as rejected and zeroes everything from the IV on.
     pub(crate) fn refuse(&mut self) {
         self.ok = false;
         self.bytes.get_mut(self.iv_offset..).unwrap_or_default().fill(0);

@@ -13,18 +13,18 @@ use crate::encrypt_then_mac::{self, EtmPacket};
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
 
-/// A packet to encrypt and authenticate in place.
+/// An AEAD job: one packet to encrypt and authenticate in place.
 #[derive(Debug)]
 pub struct SealJob<'a> {
     /// The SA's expanded key for encrypting this packet.
     pub key: &'a AeadKey,
     /// The AEAD nonce, which must never repeat under this key.
     pub nonce: [u8; NONCE_LEN],
-    /// Bytes that are authenticated but not encrypted.
+    /// The AEAD's associated data, which is authenticated but not encrypted.
     pub aad: &'a [u8],
-    /// The plaintext, which is replaced by the ciphertext.
+    /// The packet's plaintext, which is replaced by the ciphertext.
     pub data: &'a mut [u8],
-    /// The buffer that receives the authentication tag.
+    /// The buffer that receives the packet's AEAD authentication tag.
     pub tag: &'a mut [u8; TAG_LEN],
 }
 
@@ -42,16 +42,17 @@ impl SealJob<'_> {
     }
 }
 
-/// A packet to verify and decrypt in place.
+/// An AEAD job: one packet to verify and decrypt in place.
 #[derive(Debug)]
 pub struct OpenJob<'a> {
     /// The SA's expanded key for decrypting this packet.
     pub key: &'a AeadKey,
-    /// The nonce that the packet was encrypted with.
+    /// The AEAD nonce that the packet was encrypted with.
     pub nonce: [u8; NONCE_LEN],
-    /// Bytes that are authenticated but not encrypted.
+    /// The AEAD's associated data, which is authenticated but not encrypted.
     pub aad: &'a [u8],
-    /// The ciphertext, which is replaced by the plaintext, or by zeroes if authentication fails.
+    /// The packet's ciphertext, which is replaced by the plaintext, or by zeroes if authentication
+    /// fails.
     pub data: &'a mut [u8],
     /// The authentication tag (ICV) that came with the packet.
     pub tag: &'a [u8; TAG_LEN],

@@ -16,7 +16,7 @@ pub enum Level {
     Vaes256,
     /// This crate's 128-bit SIMD kernels, for CPUs without VAES (AES-NI, PCLMULQDQ, AVX).
     Aesni,
-    /// The `aes-gcm` crate and other portable crates.
+    /// The cipher implementation that uses the `aes-gcm` crate and other portable crates.
     Portable,
 }
 

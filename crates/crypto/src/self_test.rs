@@ -18,11 +18,11 @@ const NONCE: [u8; 12] = *b"holdfastTEST";
 /// The self-test's data lengths: around the block size, and up to that of a typical frame. Length 0
 /// tests GMAC.
 const DATA_LENS: &[usize] = &[0, 1, 15, 16, 17, 64, 255, 1420];
-/// The data lengths that the self-test uses to reach every variant of the kernels that process four
-/// packets at once, for both 256-bit and 512-bit vectors.
+/// The data lengths with which the cipher self-test reaches every variant of the SIMD routines that
+/// process four packets at once, for both 256-bit and 512-bit vectors.
 pub(crate) const BURST_LENS: &[usize] = &[21, 32, 40, 52, 64, 68, 84, 100, 132, 196, 260];
-/// The self-test's burst size: four packets that are processed together, and one that is processed
-/// alone.
+/// The cipher self-test's burst size: four packets that are processed together, and one that is
+/// processed alone.
 const BURST: usize = 5;
 /// The lengths of ESP's AAD in bytes: the SPI and a 32-bit or 64-bit sequence number (RFC 4106,
 /// section 5).
@@ -54,8 +54,8 @@ pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
     compositions::etm_suites_work(level)
 }
 
-/// The same key expanded for the reference implementation (`parts`) and for the implementation
-/// under test (`whole`).
+/// One self-test key, expanded both for the reference cipher and for the AEAD implementation under
+/// test.
 struct Key {
     reference: BlockCipher,
     tested: AeadKey,
@@ -96,7 +96,8 @@ struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Creates self-test packet `number` of an SA. The AADs of all packets begin with the same SPI.
+    /// Creates packet `number` of an SA for the cipher self-test. The AADs of all packets begin
+    /// with the same SPI.
     fn new(key: &'a Key, number: u8, len: usize, aad_len: usize) -> Self {
         let mut nonce = NONCE;
         xor(&mut nonce, &[number; 12]);

@@ -50,7 +50,8 @@ fn packet(random: &mut ChaCha8Rng) -> Packet {
     Packet { nonce, aad: random_bytes(random, aad_len), plain: random_bytes(random, len) }
 }
 
-/// Encrypts the packet with OpenSSL, and returns the ciphertext followed by the tag.
+/// Encrypts a test packet with OpenSSL's AEAD `cipher`, and returns the ciphertext followed by the
+/// tag.
 fn sealed_by_openssl(cipher: Cipher, secret: &[u8], packet: &Packet) -> Vec<u8> {
     let Packet { nonce, aad, plain } = packet;
     let mut tag = [0; 16];

@@ -127,7 +127,8 @@ pub fn tap(filter: CaptureFilter, snap_len: usize, slots: usize) -> (Tap, Captur
     (Tap { filter, free, full, spares: Vec::with_capacity(slots), counts }, reader)
 }
 
-/// The worker's end of a packet capture.
+/// The worker's end of a packet capture, which passes copies of matching packets to the operator's
+/// reader.
 pub struct Tap {
     filter: CaptureFilter,
     free: RingReceiver<Box<Captured>>,
@@ -145,7 +146,7 @@ impl fmt::Debug for Tap {
     }
 }
 
-/// The operator's end of a packet capture.
+/// The operator's end of a packet capture, which receives the packets that a worker has copied.
 pub struct CaptureReader {
     full: RingReceiver<Box<Captured>>,
     free: RingSender<Box<Captured>>,
@@ -279,7 +280,7 @@ impl Tap {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Processes a received burst while a capture is running.
+    /// Processes a burst of received packets while a packet capture is running.
     #[cold]
     pub(crate) fn dispatch_tapped(
         &mut self,
@@ -310,8 +311,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Processes one packet with the callback, and passes its captured copy to the tap together
-    /// with the outcome.
+    /// Processes one packet with the callback, and passes its captured copy to the packet capture
+    /// together with what happened to the packet.
     pub(crate) fn watch(
         &mut self,
         context: &Context<'_>,

@@ -180,7 +180,7 @@ mod tests {
     const OUTSIDE: Option<VlanId> = VlanId::new(100);
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
-    /// Builds a frame with an optional 802.1Q tag whose last byte is `last`.
+    /// Builds an Ethernet frame that has an optional 802.1Q tag and ends with the byte `last`.
     fn frame(tag: Option<u16>, last: u8) -> Vec<u8> {
         let tag = tag.map_or(Vec::new(), |id| [[0x81, 0], id.to_be_bytes()].concat());
         [&[7; 12][..], &tag, &[8, 0, last]].concat()

@@ -89,7 +89,7 @@ pub struct WorkerParts<P: Port> {
     pub tables: TablesReader,
     /// The worker's counters. No other thread may write to them.
     pub counters: Arc<Counters>,
-    /// The worker's number and its rings to the other workers.
+    /// The worker's number and the rings on which it exchanges packets with the other workers.
     pub handoff: Handoff<P::Buf>,
     /// The cipher implementation that encrypts and decrypts bursts.
     pub aead: Box<dyn AeadBurst>,
@@ -120,8 +120,8 @@ pub struct PollResult {
     /// Whether the worker passed frames (such as IKE or ARP) to the controller, which should then
     /// check its punt rings.
     pub punts_pushed: bool,
-    /// Whether the worker must be ready for traffic, because the lease is valid or a handover is in
-    /// progress.
+    /// Whether the worker must be ready for traffic, because the ownership lease is valid or a
+    /// switchover is in progress.
     pub is_active: bool,
 }
 
@@ -181,7 +181,8 @@ pub(crate) struct Nodes<P: Port> {
     /// of owner.
     pub(crate) parking: Parking<P::Buf>,
     pub(crate) backlog: Backlog,
-    /// The number of buffers in which packets may be held; see [`WorkerLimits::held`].
+    /// The number of buffers in which the worker may hold packets that have to wait; see
+    /// [`WorkerLimits::held`].
     pub(crate) holding_budget: usize,
     /// A `Suspend` command for a switchover, postponed until the worker has delivered all queued
     /// packets that are within their SA's sequence number limit. Later commands wait behind it.
@@ -196,7 +197,7 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) load: Load,
     pub(crate) handover: Handover<P::Buf>,
     pub(crate) aead: Box<dyn AeadBurst>,
-    /// The mask of the low SPI bits that identify the worker.
+    /// The mask of the low SPI bits that identify the worker that handles an SA.
     pub(crate) spi_mask: u32,
     pub(crate) unknown_spi: RateLimit,
     pub(crate) awaited: RateLimit,
@@ -262,8 +263,8 @@ impl<P: Port> Worker<P> {
         self.nodes.io.local_port_mut()
     }
 
-    /// Writes to the memory in which packets wait, so that a burst that has to wait causes no page
-    /// faults.
+    /// Writes to the memory in which the worker holds waiting packets, so that a burst that has to
+    /// wait causes no page faults.
     pub fn prefault_holding_memory(&mut self) {
         self.nodes.above_horizon.prefault();
         self.nodes.parking.prefault();
@@ -344,9 +345,9 @@ impl<P: Port> Worker<P> {
         taken + usize::from(nodes.flow_review.is_running())
     }
 
-    /// Returns the time at which the last poll checked the ownership lease before sending its last
-    /// burst, if it did. A caller that polls again at once may pass it as `now` and save a reading
-    /// of the clock: the lease is checked again before the next burst anyway.
+    /// Returns the time at which the worker's last poll checked the ownership lease before sending
+    /// its last burst, if it did. A caller that polls again at once may pass it as `now` and save a
+    /// reading of the clock: the lease is checked again before the next burst anyway.
     pub fn sent_at(&self) -> Option<Nanos> {
         self.nodes.io.sent_at()
     }

@@ -194,8 +194,8 @@ struct Bench {
     worker: Worker<PoolPort>,
     controls: Controls,
     peer: OutboundSa,
-    /// Frames from a target: to the client over IPv4 and IPv6, to an address without a policy, and
-    /// with a TTL of 1.
+    /// Test frames from a target (backend server): to the client over IPv4 and IPv6, to an address
+    /// without a policy, and with a TTL of 1.
     replies: [Vec<u8>; 4],
     heard: u64,
 }
@@ -260,8 +260,9 @@ impl Bench {
         frame::ethernet_frame(OUTSIDE_MAC, OTHER_MAC, &packet)
     }
 
-    /// Queues the input for poll `n`: an IPv4 packet of a new or known flow and its replay, an IPv6
-    /// packet, occasionally a packet whose TTL expires, and four packets from a target.
+    /// Queues the test packets for the worker's poll number `n`: an IPv4 packet of a new or known
+    /// flow and its replay, an IPv6 packet, occasionally a packet whose TTL expires, and four
+    /// packets from a target.
     fn provide(&mut self, n: u64) {
         let port = 1_000 + (n % 5_000) as u16;
         let mut packet = frame::udp_packet(CLIENT, port, COMMON, 80, b"hello");
@@ -288,8 +289,8 @@ impl Bench {
         }
     }
 
-    /// Queues every command that carries heap memory, and the commands that make the worker return
-    /// memory to the controller.
+    /// Queues every worker command that carries heap memory, and the commands that make the worker
+    /// return memory to the controller.
     fn queue_all_commands(&mut self, n: u64) {
         let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"");
         let flow = Flow::V4(FlowKey::parse(&packet).expect("a datagram"));
@@ -339,7 +340,7 @@ fn spi(spi: u32) -> Spi {
     Spi::new(spi).expect("not reserved")
 }
 
-/// Splits `packet` into fragments of at most 400 bytes.
+/// Splits the IPv4 packet `packet` into fragments of at most 400 bytes.
 fn cut(packet: &[u8]) -> Vec<Vec<u8>> {
     let packet = ipv4::View::parse(packet).expect("a packet");
     let emit = |piece: fragment::FragmentRef<'_>| {

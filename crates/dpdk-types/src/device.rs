@@ -12,7 +12,7 @@ use std::str::FromStr;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Device {
     name: String,
-    /// The index of the port among the ports of the device.
+    /// The index of the DPDK port among the ports of its NIC.
     number: u16,
     arguments: String,
     is_virtual: bool,

@@ -237,15 +237,15 @@ pub(crate) enum Stage {
         msk: SecretBytes,
     },
     Relayed(Relay),
-    /// The conversation uses EAP-TLS. `is_begun` is whether the TLS handshake has started.
+    /// The EAP conversation uses EAP-TLS. `is_begun` is whether the TLS handshake has started.
     Certificate {
         is_begun: bool,
     },
 }
 
 impl Authenticator {
-    /// Starts a conversation, and returns it with the Identity request to send. `default_identity`
-    /// is used as the name if the peer sends an empty identity, as Android does.
+    /// Starts an EAP conversation, and returns it with the Identity request to send.
+    /// `default_identity` is used as the name if the peer sends an empty identity, as Android does.
     #[must_use]
     pub fn begin(offer: Offer, default_identity: &str, identifier: u8) -> (Self, Vec<u8>) {
         let new = Self {
@@ -357,7 +357,8 @@ impl Authenticator {
         }
     }
 
-    /// Processes the answer of a RADIUS server, or of the local TLS server, to a [`Reply::Ask`].
+    /// Continues the EAP conversation with the answer of a RADIUS server, or of the local TLS
+    /// server, to a [`Reply::Ask`].
     pub fn handle_answer(&mut self, answer: Answer) -> Reply {
         match answer {
             // An accounting response cannot answer an Access-Request.
@@ -496,8 +497,8 @@ impl Authenticator {
         self.ask_server(Relay::default(), &response, random)
     }
 
-    /// Relays a response to the RADIUS server, unless the response shows that a local method should
-    /// handle the peer.
+    /// Relays the peer's EAP response to the RADIUS server, unless the response shows that a local
+    /// method should handle the peer.
     fn relayed(
         &mut self,
         relay: Relay,

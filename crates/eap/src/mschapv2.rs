@@ -80,7 +80,7 @@ impl PasswordHash {
         &self.0
     }
 
-    /// Returns the dummy password hash that is used for an unknown user.
+    /// Returns the dummy password hash that is used for an unknown user in MSCHAPv2.
     pub(crate) fn dummy() -> Self {
         Self(SecretBytes::new(vec![0; 16]))
     }

@@ -21,7 +21,8 @@ pub fn normal_name(name: &str) -> String {
 pub struct UserNames(BTreeMap<String, String>);
 
 impl UserNames {
-    /// Indexes `names`. Of several names with one normal form, the last one is kept.
+    /// Indexes the user names `names` by their normalized form. Of several names with the same
+    /// form, the last one is kept.
     pub fn new<'a>(names: impl IntoIterator<Item = &'a String>) -> Self {
         Self(names.into_iter().map(|name| (normal_name(name), name.clone())).collect())
     }

@@ -32,7 +32,7 @@ pub struct Question {
     /// The RADIUS conversation to continue; `None` for the first request, which can go to any
     /// server.
     pub conversation: Option<Conversation>,
-    /// Whether the response is for the local TLS server instead of a RADIUS server.
+    /// Whether the peer's EAP response is for the local TLS server instead of a RADIUS server.
     pub is_for_tls: bool,
 }
 
@@ -55,7 +55,7 @@ pub enum Answer {
         /// The RADIUS conversation that the peer's next EAP response will belong to.
         conversation: Conversation,
     },
-    /// The server accepted the peer (Access-Accept).
+    /// The authentication server accepted the peer (Access-Accept).
     Accept {
         /// The EAP master session key (MSK), if the server sent one when it accepted the peer.
         msk: Option<SecretBytes>,
@@ -64,7 +64,7 @@ pub enum Answer {
         /// The authorization attributes that the RADIUS server granted to the accepted peer.
         terms: Authorization,
     },
-    /// The server rejected the peer (Access-Reject).
+    /// The authentication server rejected the peer (Access-Reject).
     Reject,
     /// The local TLS server rejected the peer.
     TlsRejected(CertificateFault),

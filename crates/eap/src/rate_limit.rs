@@ -59,7 +59,7 @@ type Name = [u8; 20];
 /// The first address of an IP prefix, which identifies a source of login attempts.
 type Prefix = u128;
 
-/// The recent wrong passwords for a name, and the resulting delay.
+/// The recent wrong passwords for a user name, and the resulting delay of login responses.
 #[derive(Clone, Copy, Debug, Default)]
 struct Backoff {
     /// The number of wrong passwords since the last correct one. It is reset after `RESET_AFTER_MS`
@@ -110,8 +110,8 @@ impl Budget {
 struct Site {
     /// The token bucket that is charged for the first wrong password of each user name.
     names: Budget,
-    /// The token bucket that is charged for the wrong passwords of a user name beyond the first
-    /// `FREE`.
+    /// The token bucket that is charged for a site's wrong passwords for one user name beyond the
+    /// first `FREE`.
     repeats: Budget,
 }
 

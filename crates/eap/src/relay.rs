@@ -9,7 +9,8 @@ use crate::radius::Conversation;
 /// The state of an EAP conversation that is relayed to a RADIUS server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Relay {
-    /// The RADIUS server's side of the conversation; `None` until the server has answered.
+    /// The state of the relayed EAP login's conversation with the RADIUS server; `None` until the
+    /// server has answered.
     pub(crate) conversation: Option<Conversation>,
     /// The EAP type of the RADIUS server's last request.
     pub(crate) method: u8,

@@ -38,8 +38,8 @@ const OFFERS: [(Offer, Option<Offer>); 9] = [
     (Offer::Certificates, Some(Offer::PasswordsOrRelay)),
     (Offer::Certificates, Some(Offer::Relay)),
 ];
-/// The capacity reserved for a serialized conversation, so that the buffer never reallocates and
-/// leaves copies of keys in memory.
+/// The capacity reserved for a serialized EAP conversation, so that the buffer never reallocates
+/// and leaves copies of keys in memory.
 const CAPACITY: usize = 2_048;
 
 /// The newest format of a saved [`Success`] that every cluster member can read.
@@ -105,7 +105,7 @@ impl Authenticator {
         SecretBytes::new(out)
     }
 
-    /// Restores a conversation that this or another process has [saved](Self::save).
+    /// Restores an EAP conversation that this or another process has [saved](Self::save).
     ///
     /// # Errors
     /// [`EapError::State`] if the data cannot be parsed.
@@ -224,12 +224,14 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
     Ok(Success { packet, identity, msk, terms, proof })
 }
 
-/// Appends a length-prefixed field of `N` bytes, or an empty field for `None`.
+/// Appends a length-prefixed field of `N` bytes to serialized EAP state, or an empty field for
+/// `None`.
 fn put_optional<const N: usize>(out: &mut Vec<u8>, bytes: Option<[u8; N]>) {
     put(out, bytes.as_ref().map_or(&[][..], |bytes| &bytes[..]));
 }
 
-/// Reads a length-prefixed field of `N` bytes. Returns `None` for an empty field.
+/// Reads a length-prefixed field of `N` bytes from serialized EAP state. Returns `None` for an
+/// empty field.
 fn optional<const N: usize>(reader: &mut Reader<'_>) -> Result<Option<[u8; N]>, EapError> {
     match reader.length_prefixed()? {
         [] => Ok(None),

@@ -13,7 +13,7 @@ use crate::{EapError, Received, TlsFragments};
 /// RFC 5216 does not allow.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The name in the peer's Identity response.
+    /// The name in the test peer's EAP Identity response.
     pub identity: String,
     /// The name in the peer's MSCHAPv2 response, which may include a domain.
     pub name: String,
@@ -42,8 +42,8 @@ pub struct Progress {
 enum Step {
     #[default]
     NoMethod,
-    /// The peer has sent a response with this MS-CHAPv2-ID, and expects this authenticator
-    /// response.
+    /// The test peer has sent an MSCHAPv2 response with this MS-CHAPv2-ID, and expects this
+    /// authenticator response.
     Responded(u8, String),
     Acknowledged,
     GaveUp,

@@ -9,8 +9,8 @@ fn users(name: &str) -> Option<User> {
     (name == "User").then(|| User { name: name.into(), password: PasswordHash::of("clientPass") })
 }
 
-/// Runs a conversation to its end, restoring it from the saved state in each round, and returns all
-/// replies.
+/// Runs an EAP conversation to its end, restoring it from the saved state in each round, and
+/// returns all replies.
 fn converse(offer: Offer, peer: &mut Peer) -> Vec<Reply> {
     let (mut ours, mut request) = Authenticator::begin(offer, "10.0.0.7", 254);
     let mut replies = Vec::new();
@@ -170,8 +170,8 @@ fn peer_that_declines_mschapv2_is_relayed_to_radius_if_configured() {
     assert_eq!(success.terms.session_timeout_s, Some(60));
 }
 
-/// Returns an authenticator that has received the identity and was then saved and restored, and its
-/// next request.
+/// Returns an EAP authenticator that has received the peer's identity and was then saved and
+/// restored, and its next request.
 fn named(offer: Offer, other: Option<Offer>) -> (Authenticator, Vec<u8>) {
     let (ours, request) = Authenticator::begin(offer, "", 0);
     let mut ours = ours.with_fallback(other);
@@ -335,9 +335,9 @@ fn mschapv2_success_and_failure_repeat_the_id_of_the_response() {
     }
 }
 
-/// Runs a conversation to its end, each round from the saved state. The RADIUS server checks
-/// passwords by MSCHAPv2, and proposes TLS to a peer with a certificate. Its Access-Accept has
-/// `user_name` and `terms`.
+/// Runs an EAP conversation to its end, restoring the authenticator from its saved state in each
+/// round. The RADIUS server checks passwords by MSCHAPv2, and proposes TLS to a peer with a
+/// certificate. Its Access-Accept has `user_name` and `terms`.
 fn log_in(
     (mut ours, mut request): (Authenticator, Vec<u8>),
     mut peer: Peer,

@@ -116,8 +116,8 @@ impl TlsFragments {
 mod tests {
     use super::*;
 
-    /// Sends `bytes` from one side to the other, and returns the received data and the number of
-    /// messages.
+    /// Sends `bytes` through EAP-TLS fragmentation and reassembly, and returns the received data
+    /// and the number of messages.
     fn across(bytes: &[u8]) -> (Vec<u8>, usize) {
         let (mut ours, mut theirs) = (TlsFragments::default(), TlsFragments::default());
         ours.send(bytes.to_vec());

@@ -200,7 +200,8 @@ impl Session {
         }
     }
 
-    /// Returns the client's IKE message with some plaintext bytes changed, or truncated.
+    /// Returns the client's IKE message with some plaintext bytes changed, or truncated, as the
+    /// fuzzer's input directs.
     fn change(&mut self, datagram: &Datagram, input: &mut Input<'_>) -> Option<Vec<u8>> {
         let edits = input.piece();
         self.client.tamper(&datagram.payload, |content| {
@@ -223,8 +224,8 @@ impl Session {
             .handle_datagram(self.now, &Datagram { local: None, local_port, remote, payload });
     }
 
-    /// Commits the gateway's changes, and returns its outgoing datagrams as the client would
-    /// receive them.
+    /// Commits the fuzzed gateway's IKE state changes, and returns its outgoing datagrams as the
+    /// client would receive them.
     fn poll_gateway(&mut self) -> Vec<Datagram> {
         let mut all = Vec::new();
         while let Some(ready) = self.gateway.poll_ready() {

@@ -168,14 +168,14 @@ impl Ike {
         [self.sas.deadline(), begun, withheld, half_open].into_iter().flatten().min()
     }
 
-    /// Returns the next batch of record changes to commit and datagrams to send afterwards, if
-    /// there is one.
+    /// Returns the next batch of changes to replicated SA records to commit, and of IKE datagrams
+    /// to send afterwards, if there is one.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         self.ready.pop_front()
     }
 
-    /// Returns whether the caller has output to poll: changes and datagrams, an event, or a
-    /// public-key job for an IKE SA that we are initiating.
+    /// Returns whether the IKE state machine has output for its caller to poll: SA record changes
+    /// and datagrams, an event, or a public-key job for an IKE SA that we are initiating.
     #[must_use]
     pub fn has_output(&self) -> bool {
         !(self.ready.is_empty() && self.out.outcomes.is_empty() && self.initiator.jobs.is_empty())
@@ -378,8 +378,8 @@ impl Ike {
         SaContext { now, settings, random, out, sas, half_open: &responder.half_open, initiator }
     }
 
-    /// Takes an IKE SA out of the table, applies `change`, puts the SA back, and emits the
-    /// resulting record changes and datagrams as one batch.
+    /// Takes an IKE SA out of the table of SAs, applies `change`, puts the SA back, and emits the
+    /// resulting changes to replicated records and datagrams as one batch.
     fn update(
         &mut self,
         now: Nanos,

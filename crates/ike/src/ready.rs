@@ -111,7 +111,7 @@ pub enum Outcome {
         /// The address of the peer that is logging in, at which the peer has been shown to receive
         /// packets.
         peer: SocketAddr,
-        /// The EAP response to send to the RADIUS or TLS server.
+        /// The IKE peer's EAP response, to be passed on to the RADIUS or EAP-TLS server.
         question: Box<Question>,
     },
     /// An accounting event for the session of a RADIUS-authenticated user.
@@ -193,7 +193,8 @@ pub enum Outcome {
         /// The reason why the peer refused the Child SA.
         reason: Refusal,
     },
-    /// An attempt to replace an IKE SA has failed. The old IKE SA is unchanged.
+    /// An attempt to replace an IKE SA through a new handshake has failed. The old IKE SA is
+    /// unchanged.
     NotReestablished {
         /// The local SPI of the IKE SA that could not be replaced.
         old: IkeSpi,
@@ -202,10 +203,12 @@ pub enum Outcome {
     },
 }
 
-/// The record changes and datagrams that are collected while the IKE endpoint processes one input.
+/// The changes to replicated SA records, and the datagrams to send, that the IKE state machine
+/// collects while it processes one input.
 #[derive(Debug, Default)]
 pub(crate) struct Step {
-    /// The IKE SAs to serialize once the input has been processed.
+    /// The IKE SAs whose records must be serialized once the IKE state machine has processed its
+    /// current input.
     pub(crate) dirty: BTreeSet<IkeSpi>,
     pub(crate) deleted: BTreeSet<IkeSpi>,
     pub(crate) installed: Vec<(IkeSpi, ChildSaParameters, Option<Spi>)>,

@@ -53,7 +53,8 @@ const SELECTORS_MAX: usize = 4_096;
 /// The local and remote UDP endpoints of an IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Path {
-    /// Our address, or `None` for the first cluster VIP of the peer's IP version.
+    /// The gateway's address for an IKE SA, or `None` for the first cluster VIP of the peer's IP
+    /// version.
     pub(crate) local: Option<IpAddr>,
     /// The gateway's UDP port for an IKE SA.
     pub(crate) local_port: u16,
@@ -77,7 +78,7 @@ impl Path {
         })
     }
 
-    /// Returns a NAT keepalive datagram between these UDP endpoints.
+    /// Returns a NAT keepalive datagram between an IKE SA's local and remote UDP endpoints.
     pub(crate) fn keepalive(self) -> Datagram {
         let Self { local, local_port, remote } = self;
         Datagram { local, local_port, remote, payload: vec![KEEPALIVE] }
@@ -159,7 +160,7 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Creates an installed Child SA that replaces no other SA.
+    /// Creates a Child SA in the installed state that is not the result of a rekey.
     pub(crate) const fn new(
         parameters: ChildSaParameters,
         group: Option<Group>,
@@ -209,7 +210,7 @@ pub(crate) enum StaleSpi {
 /// A rekey by the peer of an SA that we are also rekeying (RFC 7296 sections 2.8.1 and 2.8.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Collision<T> {
-    /// The SA that the peer's simultaneous rekey created.
+    /// The new SA that the peer created by rekeying an SA at the same time as we did.
     pub(crate) made: T,
     /// The lower of the two nonces in the peer's simultaneous rekey, which decides which new SA is
     /// kept.

@@ -95,8 +95,8 @@ fn the_child(pair: &Pair) -> Spi {
     children[0]
 }
 
-/// Asserts that both ends have the same SAs and keys, and that the gateway has committed all its
-/// SAs.
+/// Asserts that the test client and the gateway have the same SAs and keys, and that the gateway
+/// has committed all its SAs.
 fn assert_agreement(pair: &mut Pair) {
     let of_client: Vec<_> = pair.client.children().cloned().collect();
     let committed = &pair.committed.children;

@@ -55,7 +55,8 @@ impl Golden {
         gateway
     }
 
-    /// Restores the record of an established IKE SA, and checks its peer and its Child SA.
+    /// Restores an established IKE SA from a record that an earlier release wrote, and checks its
+    /// peer and its Child SA.
     fn restore_established(&self, version: u8) -> Ike {
         let gateway = self.restore(config(), version, 0);
         let sa = gateway.sas().next().expect("the IKE SA is restored");

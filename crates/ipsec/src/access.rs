@@ -22,19 +22,19 @@ impl ServiceId {
 /// One entry of a connection's `allow` list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AccessRule {
-    /// Allows the flows that the load balancer assigns to this service.
+    /// An access rule that allows the flows that the load balancer assigns to this service.
     Service(ServiceId),
     /// Allows packets whose destination address, protocol and destination port match the selector.
     Network(TrafficSelector),
 }
 
-/// The ID by which workers find the rules of an SA's connection. It is a hash of the connection's
-/// name, and is neither stored nor sent to other members.
+/// The ID by which workers find the access rules of an SA's connection. It is a hash of the
+/// connection's name, and is neither stored nor sent to other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(u64);
 
 impl ConnectionId {
-    /// Returns the ID of the connection with this name.
+    /// Returns the ID of the configured IKE connection with this name, which is a hash of the name.
     #[must_use]
     pub fn of(name: &str) -> Self {
         // Only operators choose the names, so the hash needs no secret key.
@@ -45,18 +45,20 @@ impl ConnectionId {
     }
 }
 
-/// An `allow` list, arranged so that a search examines only the rules that can match.
+/// A connection's access rules (its `allow` list), arranged so that a search examines only the
+/// rules that can match.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AllowList {
-    /// The allowed services, in ascending order.
+    /// The load-balanced services that the access rules allow, in ascending order.
     services: Vec<ServiceId>,
-    /// The allowed networks, ordered by first address. Each is paired with the highest address that
-    /// it or an earlier network contains, which tells a backward search when to stop.
+    /// The networks that the access rules allow, ordered by first address. Each is paired with the
+    /// highest address that it or an earlier network contains, which tells a backward search when
+    /// to stop.
     networks: Vec<(TrafficSelector, IpAddr)>,
 }
 
 impl AllowList {
-    /// Compiles the rules of a connection.
+    /// Compiles the access rules of an IKE connection into a searchable list.
     #[must_use]
     pub fn new(rules: &[AccessRule]) -> Self {
         let (mut services, mut networks) = (Vec::new(), Vec::new());
@@ -76,8 +78,8 @@ impl AllowList {
         Self { services, networks }
     }
 
-    /// Returns a rule that allows a flow from a peer, if there is any. `service` returns the
-    /// service to which the load balancer assigns the flow.
+    /// Returns an access rule that allows a flow from an IPsec peer, if there is any. `service`
+    /// returns the service to which the load balancer assigns the flow.
     pub fn rule_for(
         &self,
         flow: &Flow,
@@ -106,26 +108,28 @@ const fn last_address(network: &TrafficSelector) -> IpAddr {
     }
 }
 
-/// The access rules and mapped prefixes of one connection.
+/// The access rules and NAT prefix mappings of one IKE connection.
 #[derive(Debug, Default)]
 pub struct ConnectionRules {
-    /// The destinations that peers may reach, or `None` if only the selectors limit them.
+    /// The destinations that the connection's peers may reach, or `None` if only the traffic
+    /// selectors limit them.
     pub allow: Option<Arc<AllowList>>,
-    /// The translations of the peers' networks.
+    /// The NAT prefix mappings that translate the networks of the connection's peers.
     pub maps: Box<[PrefixMap]>,
 }
 
 /// The access rules and mapped prefixes of all connections of one configuration.
 #[derive(Debug, Default)]
 pub struct RuleBook {
-    /// Every connection in the order of its ID, including the connections without rules.
+    /// The access rules and NAT prefix mappings of every IKE connection, sorted by connection ID,
+    /// including the connections that have none.
     connections: Vec<(ConnectionId, ConnectionRules)>,
     has_rules: bool,
 }
 
 impl RuleBook {
-    /// Compiles the rules of all connections, each given as its name, its `allow` list and its
-    /// mapped prefixes. Connections with equal `allow` lists share one compiled list.
+    /// Compiles the access rules of all IKE connections, each given as its name, its `allow` list
+    /// and its mapped prefixes. Connections with equal `allow` lists share one compiled list.
     pub fn new<'a>(
         connections: impl IntoIterator<Item = (&'a str, Option<&'a [AccessRule]>, &'a [PrefixMap])>,
     ) -> Self {
@@ -143,7 +147,8 @@ impl RuleBook {
         Self { connections, has_rules }
     }
 
-    /// Returns the rules of a connection, or `None` if the configuration has no such connection.
+    /// Returns the access rules and NAT prefix mappings of an IKE connection, or `None` if the
+    /// configuration has no such connection.
     #[must_use]
     pub fn get(&self, connection: ConnectionId) -> Option<&ConnectionRules> {
         let at = self.connections.binary_search_by_key(&connection, |(id, _)| *id).ok()?;
@@ -160,7 +165,8 @@ impl RuleBook {
 /// The number of denied packets that an SA may answer with an ICMP error at once. An application
 /// that tries several addresses and ports learns of each refusal.
 const REJECTION_BURST: u64 = 50;
-/// The sustained interval between the ICMP errors about an SA's denied packets: 20 per second.
+/// The sustained interval between the ICMP errors about an SA's packets that access rules deny: 20
+/// per second.
 const REJECTION_INTERVAL_MS: u64 = 50;
 
 /// The rate limit on ICMP errors about one SA's denied packets.
@@ -171,7 +177,8 @@ pub(crate) struct RejectionBudget {
 }
 
 impl RejectionBudget {
-    /// Takes one ICMP error from the budget, and returns whether one was left.
+    /// Takes one ICMP error from an SA's rate limit on errors about denied packets, and returns
+    /// whether one was left.
     pub(crate) fn take(&mut self, now: Nanos) -> bool {
         let restored = self.restored.max(now).plus_ms(REJECTION_INTERVAL_MS);
         let is_left = restored <= now.plus_ms(REJECTION_BURST * REJECTION_INTERVAL_MS);

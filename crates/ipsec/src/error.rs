@@ -5,8 +5,8 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IpsecError {
-    /// The peer, or a corrupt record, gave an SPI in the reserved range 0 to 255 (RFC 4303 section
-    /// 2.1).
+    /// The peer, or a corrupt SA record, gave an SPI in the reserved range 0 to 255 (RFC 4303
+    /// section 2.1).
     #[error("SPI {0} is one of the reserved values 0 to 255")]
     ReservedSpi(u32),
     /// The local key derivation, or a corrupt record, gave a key of the wrong length.
@@ -15,7 +15,7 @@ pub enum IpsecError {
         /// The key length that the algorithm requires in bytes, including the salt (RFC 4106
         /// section 8.1).
         wanted: usize,
-        /// The length of the key material that was given, in bytes.
+        /// The length of the key material that was given for the SA, in bytes.
         got: usize,
     },
 }

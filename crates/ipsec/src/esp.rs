@@ -60,8 +60,8 @@ impl Layout {
         }
     }
 
-    /// Splits a packet into its SPI and sequence number, and its encrypted part. Returns `None` if
-    /// the length is invalid.
+    /// Splits an ESP packet into its SPI and sequence number, and its encrypted part. Returns
+    /// `None` if the length is invalid.
     pub(crate) fn split(self, esp: &mut [u8]) -> Option<Parts<'_>> {
         let encrypted = esp.len().checked_sub(self.header_len + self.icv_len)?;
         // The alignment is always a power of two.
@@ -140,7 +140,7 @@ impl Aad {
         Self { bytes, width }
     }
 
-    /// Returns the AAD bytes.
+    /// Returns the bytes of an ESP packet's additional authenticated data (AAD).
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         let len = if self.width == Width::Esn { 12 } else { 8 };
@@ -176,10 +176,11 @@ impl Fields {
     }
 }
 
-/// The IV, the encrypted part and the ICV of a packet.
+/// The IV, the encrypted part and the ICV of an ESP packet.
 pub(crate) type Split<'a> = (&'a [u8; 8], &'a mut [u8], &'a mut [u8; ICV_LEN]);
 
-/// Splits an ESP packet so that the encrypted part can be modified in place.
+/// Splits an ESP packet into its IV, its encrypted part and its ICV, so that the encrypted part can
+/// be modified in place.
 #[inline]
 pub(crate) fn split_mut(esp: &mut [u8]) -> Option<Split<'_>> {
     let (iv, rest) = esp.get_mut(SPI_AND_SEQUENCE_LEN..)?.split_first_chunk_mut()?;

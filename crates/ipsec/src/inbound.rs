@@ -83,7 +83,8 @@ const _: () = assert!(std::mem::offset_of!(InboundSa, width) < 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, packets) == 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, pair_v6) == 128);
 
-/// The IP versions for which an SA has fast-path selectors.
+/// The IP versions for which an SA has its traffic selectors in the compact form that the fast path
+/// matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PairV6 {
     /// The SA has no IPv6 fast-path selectors.
@@ -276,8 +277,8 @@ impl InboundSa {
         if self.is_too_old_below_floor(sequence) { Err(DropReason::TooOld) } else { Ok(()) }
     }
 
-    /// Completes the processing of a packet after its job has run. `authentic` is the job's `ok`
-    /// field.
+    /// Completes the processing of an inbound ESP packet after its decryption job has run.
+    /// `authentic` is the job's `ok` field.
     ///
     /// Updates the replay window, strips ESP and TFC padding, and checks the traffic selectors.
     ///
@@ -344,7 +345,8 @@ impl InboundSa {
         }
     }
 
-    /// Prepares and decrypts a single ESP packet. Also returns whether the packet is authentic.
+    /// Runs the checks before decryption on a single ESP packet, and decrypts it. Also returns
+    /// whether the packet is authentic.
     fn open_first(&self, esp: &mut [u8]) -> Result<(Opening, bool), DropReason> {
         if self.has_separate_integrity() {
             let opening = self.prepare_separate(EtmLayout::of(self), esp)?;
@@ -385,7 +387,7 @@ impl InboundSa {
         self.window.export()
     }
 
-    /// Returns the horizon: the highest sequence number that may be accepted.
+    /// Returns the inbound SA's horizon: the highest ESP sequence number that it may accept.
     #[must_use]
     pub const fn horizon(&self) -> u64 {
         self.horizon
@@ -486,7 +488,7 @@ impl InboundSa {
         self.bytes
     }
 
-    /// Returns the full sequence number for the transmitted low 32 bits.
+    /// Returns the full ESP sequence number for the low 32 bits that a packet carries.
     #[inline]
     fn sequence(&self, low: u32) -> Result<u64, DropReason> {
         match self.width {

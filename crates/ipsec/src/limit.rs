@@ -20,7 +20,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Returns true if the SA has neither a rate limit nor a limit on its share of a worker.
+    /// Returns true if the SA has neither a rate limit nor a limit on its share of a busy worker's
+    /// packets.
     #[must_use]
     pub const fn is_unlimited(&self) -> bool {
         self.bytes_per_s == 0 && self.share_percent == 0
@@ -40,7 +41,8 @@ pub struct Limiter {
     /// The time at which the bytes that the SA has passed so far would all have been sent at its
     /// maximum rate. Packets are refused while this is more than one burst in the future.
     paid_until: Nanos,
-    /// The timestamp of the worker poll whose packets are being counted against the SA's share.
+    /// The timestamp of the worker poll whose packets are being counted against the limit on the
+    /// SA's share of a busy worker.
     poll: Nanos,
     taken: usize,
 }
@@ -88,8 +90,8 @@ impl Limiter {
 mod tests {
     use super::*;
 
-    /// Returns the number of bytes admitted in one second when packets of `packet_bytes` bytes
-    /// arrive much faster than the limit.
+    /// Returns the number of bytes that an SA's rate limiter admits in one second when packets of
+    /// `packet_bytes` bytes arrive much faster than the limit.
     fn passed_in_a_second(limits: Limits, packet_bytes: u64) -> u64 {
         let mut limiter = Limiter::new(limits);
         let mut passed = 0;

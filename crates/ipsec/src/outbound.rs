@@ -100,8 +100,8 @@ impl OutboundSa {
         matches!(self.path, ProcessingPath::AeadTunnel)
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in
-    /// having a separate integrity algorithm.
+    /// Returns whether the SA would qualify for the [standard fast path](Self::is_fast_path) except
+    /// that it has a separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn is_etm_fast_path(&self) -> bool {
@@ -209,8 +209,8 @@ impl OutboundSa {
         Some(self.range.take_up_to(packets))
     }
 
-    /// Returns unused sequence numbers to the SA. Only the remainder of the most recent reservation
-    /// can be reused; other numbers are discarded.
+    /// Returns reserved but unused ESP sequence numbers to the outbound SA. Only the remainder of
+    /// the most recent reservation can be reused; other numbers are discarded.
     pub fn release_sequence_numbers(&mut self, mut numbers: SequenceRange) {
         if numbers.end() == self.range.next() {
             self.packets = self.packets.saturating_sub(numbers.len());
@@ -387,13 +387,13 @@ impl OutboundSa {
         self.spi
     }
 
-    /// Returns the source address of the outer header.
+    /// Returns the source address of the outer IP header of the SA's packets.
     #[must_use]
     pub const fn local(&self) -> IpAddr {
         self.local
     }
 
-    /// Returns the destination address of the outer header.
+    /// Returns the destination address of the outer IP header of the SA's packets.
     #[must_use]
     pub const fn remote(&self) -> IpAddr {
         self.remote
@@ -472,7 +472,7 @@ fn set_next_header(esp: &mut [u8], next_header: u8) {
 pub struct Sealing(Aad);
 
 impl Sealing {
-    /// Returns the packet's sequence number.
+    /// Returns the outbound ESP packet's sequence number.
     #[must_use]
     #[inline]
     pub fn sequence(&self) -> u64 {

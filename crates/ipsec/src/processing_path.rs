@@ -14,8 +14,8 @@ pub(crate) enum ProcessingPath {
     Composed,
     /// The fast path for transport mode with an AEAD and no rate limits.
     Transport,
-    /// The general path, for an SA with rate limits or mapped prefixes, or for transport mode with
-    /// a separate integrity algorithm.
+    /// The general packet processing path, as opposed to the fast paths. It is for an SA with rate
+    /// limits or NAT prefix mappings, or for transport mode with a separate integrity algorithm.
     General,
 }
 

@@ -32,9 +32,9 @@ pub enum Replay {
 pub struct ReplayWindow {
     right_edge: u64,
     packets: u64,
-    /// The bitmap of accepted sequence numbers, as a ring of 64-bit blocks. Storing the blocks
-    /// inside the SA instead, or aligning them to pairs of cache lines, was measured and is no
-    /// faster.
+    /// The replay window's bitmap of accepted sequence numbers, as a ring of 64-bit blocks. Storing
+    /// the blocks inside the SA instead, or aligning them to pairs of cache lines, was measured and
+    /// is no faster.
     blocks: Box<[u64]>,
 }
 
@@ -46,7 +46,8 @@ impl ReplayWindow {
         Self::with_edge(window_packets, 0)
     }
 
-    /// Creates a window in which every number up to and including `edge` counts as seen.
+    /// Creates an anti-replay window in which every sequence number up to and including `edge`
+    /// counts as seen.
     ///
     /// The size is clamped to [`WINDOW_PACKETS_MIN`]..=[`WINDOW_PACKETS_MAX`] and rounded up to
     /// whole blocks.

@@ -320,8 +320,8 @@ impl Selectors {
         ranges.filter(|range| range.contains(address)).min_by_key(AddressRange::span)
     }
 
-    /// Returns the [span](AddressRange::span) of the narrowest remote range that contains
-    /// `address`.
+    /// Returns the [span](AddressRange::span) of the narrowest address range in the remote traffic
+    /// selectors that contains `address`.
     pub(crate) fn remote_span(&self, address: IpAddr) -> Option<u128> {
         self.narrowest_remote_range(address).map(|range| range.span())
     }

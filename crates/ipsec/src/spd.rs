@@ -41,7 +41,8 @@ struct Policy<A: Address, T> {
     /// The policy's position in the order of all policies, which is also its unique ID. Higher is
     /// newer.
     priority: u64,
-    /// The fast-path form of the selectors, if there is one. Otherwise `selectors` is searched.
+    /// The security policy's traffic selectors in the form for fast matching, if they have one.
+    /// Otherwise `selectors` is searched.
     pair: Option<A::Pair>,
     selectors: Arc<Selectors>,
     value: T,

@@ -14,7 +14,7 @@ const FIRST_UNRESERVED: u32 = 256;
 pub struct Spi(NonZeroU32);
 
 impl Spi {
-    /// The largest SPI.
+    /// The largest valid SPI value, 2^32 - 1.
     pub const MAX: Self = Self(NonZeroU32::MAX);
 
     /// Creates an SPI.

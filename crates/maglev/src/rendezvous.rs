@@ -29,7 +29,8 @@ static LOGARITHMS: [u64; 257] = {
     table
 };
 
-/// Returns `-log2(draw / 2^64)` with [`FRACTION_BITS`] fractional bits.
+/// Returns `-log2(draw / 2^64)` for rendezvous hashing, as a fixed-point number with
+/// [`FRACTION_BITS`] fractional bits.
 fn negative_logarithm(draw: u64) -> u64 {
     let zeros = (draw | 1).leading_zeros();
     let mantissa = (draw | 1) << zeros;

@@ -77,8 +77,8 @@ pub struct Traffic {
     pub addresses: Addresses,
     /// The MAC addresses of this member's ports.
     pub port_macs: PortMacs,
-    /// This member's own addresses, which it answers for and sends queries from regardless of who
-    /// the owner is.
+    /// This member's own IP addresses, which it answers for and sends queries from regardless of
+    /// which member is the owner (active node).
     pub own: MemberAddresses,
     /// The ID of the virtual router whose MAC addresses are used for the floating addresses; `None`
     /// to use the ports' MAC addresses.
@@ -114,7 +114,7 @@ pub struct SharedConfig {
     pub credentials: Vec<Arc<Credential>>,
     /// All configured CAs, including those that no connection trusts.
     pub cas: Arc<holdfast_pki::CaStore>,
-    /// The IKE connections.
+    /// The configured IKE connections, which are the same on all cluster members.
     pub connections: Vec<Connection>,
     /// The digest of each connection's configuration, if the daemon has already computed them with
     /// [`crate::connection_digests`]. Otherwise [`crate::Basis::prepare`] computes them all.
@@ -148,7 +148,7 @@ impl MemberConfig {
         self.traffic.is_none()
     }
 
-    /// Returns the IKE connections. A witness has none.
+    /// Returns the configured IKE connections. A witness (a member that only votes) has none.
     pub(crate) fn connections(&self) -> &[Connection] {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.ike.connections)
     }

@@ -12,7 +12,8 @@ use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Replica;
 use std::collections::VecDeque;
 
-/// The member's configuration, its place in the cluster, and its queue of outputs.
+/// The context that all components of a cluster member share: its configuration, its place in the
+/// cluster, and its queue of outputs.
 ///
 /// A component's method takes the context, and takes any other component that it needs as a
 /// separate argument. Its signature therefore shows which state it can change.
@@ -106,7 +107,7 @@ impl Outputs {
         self.push(Output::SendMember { to, lane: message.lane(), bytes: message.encode().into() });
     }
 
-    /// Queues a frame for transmission. Any worker could send it.
+    /// Queues a command for worker 0 to transmit a frame. Any worker could send it.
     pub(crate) fn transmit(&mut self, side: Side, frame: Box<[u8]>) {
         self.command(0, WorkerCommand::Transmit { side, frame });
     }

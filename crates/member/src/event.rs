@@ -72,7 +72,7 @@ pub enum MemberEvent {
     },
     /// The Raft leader changed.
     LeaderChanged {
-        /// The Raft term.
+        /// The current Raft election term.
         term: u64,
         /// The new Raft leader, if known.
         leader: Option<MemberId>,
@@ -281,7 +281,8 @@ pub enum MemberEvent {
         /// The earlier owner, with its epoch, whose SA records were reassigned to the current
         /// owner.
         from: Owner,
-        /// The number of SA records that were reassigned from an earlier owner to the current one.
+        /// The number of replicated SA records that were reassigned from an earlier owner (active
+        /// node) to the current one.
         records: usize,
     },
     /// Every replicated SA record has been reassigned to the current owner, so a successor will
@@ -430,7 +431,7 @@ pub enum MemberEvent {
     CrlDownloadFailed {
         /// The name of the `[[ca]]` section that has the URL.
         ca: String,
-        /// The configured URL.
+        /// The configured URL for downloading the CRL.
         url: String,
         /// The reason why the download failed or its CRL was refused.
         reason: String,
@@ -485,7 +486,8 @@ pub enum MemberEvent {
         /// The number of requested IKE exchanges that had not begun when another member took over.
         left: usize,
     },
-    /// The members' local files were not adopted as the shared configuration.
+    /// The cluster members' local configuration files were not adopted as the cluster-wide
+    /// configuration.
     SettingsRefused {
         /// The reason why the members' local files did not become the cluster-wide configuration.
         reason: String,
@@ -497,7 +499,8 @@ pub enum MemberEvent {
 pub enum LossCause {
     /// This member is no longer the Raft leader.
     Leadership,
-    /// Another member took over, and its replicated state replaced this member's.
+    /// Another member took over as the owner (active node), and its replicated state replaced this
+    /// member's.
     Superseded,
 }
 

@@ -33,15 +33,16 @@ use std::ops::Bound;
 /// The status of a connection that the gateway can initiate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitiatorStatus {
-    /// The connection's name.
+    /// The name of the configured IKE connection.
     pub connection: String,
     /// The configured trigger for initiating the IKE connection.
     pub start: Start,
     /// Whether the connection is down, being initiated or established.
     pub state: InitiatorState,
-    /// The peer address of the current or next attempt, or the name that is resolved for it.
+    /// The peer address of the current or next attempt to initiate the connection, or the DNS name
+    /// that is resolved for it.
     pub address: Option<PeerAddress>,
-    /// The DNS name whose failed lookup ended the last attempt.
+    /// The DNS name whose failed lookup ended the last attempt to initiate the IKE connection.
     pub unresolved: Option<String>,
     /// The reason why the last attempt to initiate the connection failed.
     pub refusal: Option<Refusal>,
@@ -55,7 +56,7 @@ struct StartRequest {
     until: Nanos,
 }
 
-/// The state of all connections that the gateway can initiate.
+/// The state of all IKE connections that the gateway can initiate.
 #[derive(Debug, Default)]
 pub(crate) struct Initiator {
     connections: BTreeMap<String, ConnectionInitiator>,
@@ -145,7 +146,8 @@ impl Initiator {
         page.map(|(name, entry)| reply_of(name, entry)).collect()
     }
 
-    /// Resets the initiator state when this member becomes the owner.
+    /// Resets the state for initiating IKE connections when this member becomes the owner (active
+    /// node).
     pub(crate) fn begin_ownership(&mut self, cx: &mut Context, now: Nanos) {
         let previous = std::mem::replace(self, Self::new(now, &cx.config, self.seed));
         cx.out.push(Output::Discard(Discarded::new("initiator state", previous)));
@@ -371,7 +373,7 @@ impl Initiator {
         Ok(())
     }
 
-    /// Returns the reason why a connection cannot be started.
+    /// Returns the reason why the IKE connection `name` cannot be initiated.
     fn start_refusal(&self, cx: &Context, name: &str) -> Failure {
         let known = cx.config.connection(name);
         if self.connections.contains_key(name) {

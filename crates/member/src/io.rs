@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub enum Input {
     /// A message from another member, with the `bytes` of that member's [`Output::SendMember`].
     MemberMessage {
-        /// The sender, as authenticated by the transport.
+        /// The cluster member that sent the message, as authenticated by the transport.
         from: MemberId,
         /// The encoded message between two cluster members.
         bytes: Vec<u8>,
@@ -29,7 +29,7 @@ pub enum Input {
     /// A member's guardian (crash monitor) proved that the member's process is dead and will never
     /// send again.
     MemberDied {
-        /// The member, as authenticated by the transport.
+        /// The cluster member whose process died, as authenticated by the transport.
         member: MemberId,
         /// The random ID of the process; see [`crate::Member::process`].
         process: u64,
@@ -45,7 +45,7 @@ pub enum Input {
     Persisted(u64),
     /// The disk failed: nothing after the last [`Input::Persisted`] will be stored.
     StorageFailed(String),
-    /// A worker reported an event.
+    /// A packet worker thread reported an event to the control plane.
     Worker {
         /// The worker's index.
         worker: u32,
@@ -85,16 +85,18 @@ pub enum Input {
     },
     /// A target's agent sent a message, connected or disconnected.
     Target {
-        /// The target, as authenticated by the transport.
+        /// The target (backend server) whose agent this input comes from, as authenticated by the
+        /// transport.
         target: TargetId,
         /// The message or connection change from the target's agent.
         event: TargetEvent,
     },
     /// The daemon has parsed the cluster-wide configuration that [`Output::ReadSettings`] gave it.
     SettingsRead {
-        /// The reason why the member asked the daemon to parse this configuration.
+        /// The reason why the member's state machine asked the daemon to parse the cluster-wide
+        /// configuration.
         purpose: ReadingPurpose,
-        /// The parsed configuration, or the reason why this member cannot use it.
+        /// The parsed cluster-wide configuration, or the reason why this member cannot use it.
         outcome: Result<Box<PreparedConfig>, String>,
     },
     /// A RADIUS server answered the request in [`Output::AskServer`], or timed out.
@@ -133,20 +135,23 @@ pub enum Input {
     },
 }
 
-/// An action that the I/O shell must perform. Outputs of the same kind must be performed in order.
+/// An action that a member's state machine asks its I/O shell (the daemon or the simulator) to
+/// perform. Outputs of the same kind must be performed in order.
 #[derive(Debug)]
 pub enum Output {
     /// Send a message to another cluster member. The message may be lost, but must not be changed.
     SendMember {
         /// The cluster member that the message is addressed to.
         to: MemberId,
-        /// The connection to use, so that a snapshot does not delay heartbeats.
+        /// Which of the connections to the other member carries the message, so that a Raft
+        /// snapshot does not delay heartbeats.
         lane: Lane,
         /// The encoded message between two cluster members.
         bytes: MessageBytes,
     },
-    /// Write and sync the batch, then report [`Input::Persisted`] with its number. A snapshot in
-    /// the batch may still need to be encoded or read; see [`holdfast_replica::SnapshotData`].
+    /// Write the Raft log batch to disk and sync it, then report [`Input::Persisted`] with its
+    /// number. A snapshot in the batch may still need to be encoded or read; see
+    /// [`holdfast_replica::SnapshotData`].
     Persist(WriteBatch),
     /// Send a command to one worker. If the worker's ring is full, the I/O shell queues this
     /// command and those after it.
@@ -185,7 +190,8 @@ pub enum Output {
     /// Parse the shared configuration outside the time-critical thread, then answer with
     /// [`Input::SettingsRead`].
     ReadSettings {
-        /// The reason for parsing the configuration, to be returned with the result.
+        /// The reason why the member needs the cluster-wide configuration parsed, which the daemon
+        /// returns with the result.
         purpose: ReadingPurpose,
         /// The configuration texts, which contain secret keys.
         settings: SettingMap,
@@ -211,7 +217,8 @@ pub enum Output {
     Disconnected {
         /// The number of the RADIUS Disconnect-Request that is answered.
         ticket: u64,
-        /// `Ok` if sessions matched and their end is committed, or else the cause for the NAK.
+        /// The answer to a RADIUS Disconnect-Request: `Ok` if sessions matched and their end is
+        /// committed, or else the cause for the Disconnect-NAK.
         outcome: Result<(), ErrorCause>,
     },
     /// Resolve a peer's DNS name on another thread, then answer with [`Input::NameResolved`]. One
@@ -219,12 +226,14 @@ pub enum Output {
     ResolveName {
         /// The DNS name.
         name: String,
-        /// Whether the previous lookup failed, so that this one may be slow too.
+        /// Whether the previous DNS lookup of the peer's name failed, so that this one may be slow
+        /// too.
         has_failed: bool,
     },
     /// Send accounting data for a user's session to the RADIUS servers.
     Account(Box<Accounting>),
-    /// Drop the value outside the time-critical thread.
+    /// Drop a large value on another thread, so that freeing it does not delay the time-critical
+    /// control thread.
     Discard(Discarded),
     /// Write an event to the daemon's log.
     Event(MemberEvent),

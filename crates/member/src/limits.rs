@@ -52,12 +52,12 @@ pub const TARGET_CHECK_STANDBY_MS: u64 = 3_000;
 /// targets. A full neighbour cache takes four seconds.
 pub const NEXT_HOPS_PER_MESSAGE: usize = 1_024;
 
-/// The time for which a new owner trusts the previous owner's view of the targets. It is longer
-/// than [`UNANSWERED_MAX`] unanswered probes take.
+/// The time for which a new owner trusts the previous owner's view of the targets' health. It is
+/// longer than [`UNANSWERED_MAX`] unanswered probes take.
 pub const TARGETS_TRUSTED_MS: u64 = 1_000;
 
-/// The deadline of a drain is compared with the system clock at least this often, because the clock
-/// may be set.
+/// The longest interval at which the deadline for draining a target is compared with the system
+/// clock, because the clock may be set.
 pub const DRAIN_REVIEW_S: u64 = 10;
 
 /// When a target recovers after all were down, the other targets have this long to recover before
@@ -81,7 +81,7 @@ pub const CONFLICT_MS: u64 = 3 * NEXT_HOP_CHECK_MS;
 /// The maximum number of IP address conflicts that `holdfast status` lists.
 pub const CONFLICTS_SHOWN: usize = 8;
 
-/// The minimum interval between requests for an unresolved address.
+/// The minimum interval between requests for the MAC address of an unresolved next hop.
 pub const RESOLVE_RETRY_MS: u64 = 200;
 
 /// The interval at which the next hops of known peers are resolved again. Their traffic also
@@ -235,7 +235,8 @@ pub const SYNC_GRACE_MS: (u64, u64) = (1_000, 2_000);
 /// for more, the SA is rekeyed.
 pub const SKIPPED_PACKETS_MAX: u64 = 1 << 24;
 
-/// The window after a takeover in which IKE SAs are re-established.
+/// The time window after a failover in which the new owner re-establishes the IKE SAs of idle Child
+/// SAs, if their takeover policy asks for that.
 pub const REESTABLISH_MS: (u64, u64) = (0, 1_000);
 
 /// The window after a takeover in which idle SAs are rekeyed, spread evenly by jitter.
@@ -558,8 +559,8 @@ pub const LOAD_MARGIN_PERCENT: u32 = 10;
 /// log entry was lost.
 pub const MARK_SECRET_RETRY_MS: u64 = 1_000;
 
-/// The number of outputs that the caller may leave unfetched before frames from the workers are
-/// dropped unread.
+/// The number of outputs of the member's state machine that the daemon may leave unfetched before
+/// frames from the workers are dropped unread.
 pub const OUTPUTS_MAX: usize = 65_536;
 
 /// The maximum number of propose-and-apply rounds per call. In a single-member cluster, each round
@@ -673,8 +674,8 @@ pub const HEALTH_PROBES_KEPT: usize = 60;
 /// which it is while they include both lost and answered probes.
 pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 
-/// The number of consecutive lost probes after which a port is silent. With fewer, a short outage
-/// would look like a dead port.
+/// The number of consecutive lost health probes after which a network port counts as dead (silent).
+/// With fewer, a short outage would look like a dead port.
 pub const HEALTH_PROBES_LOST: usize = 6;
 
 /// The number of additional health probes that must be lost before a port counts as dead, for each
@@ -686,11 +687,12 @@ pub const HEALTH_PROBES_PER_GAP: usize = 3;
 /// [`HEALTH_PROBES_PER_GAP`].
 pub const HEALTH_GAPS_REMEMBERED_MS: u64 = 1_000;
 
-/// The most health probes that must be lost in a row before a port counts as dead, however lossy
-/// the port is.
+/// The upper limit on the number of consecutive lost health probes that it takes for a network port
+/// to count as dead, however lossy the port is.
 pub const HEALTH_PROBES_LOST_MAX: usize = 24;
 
-/// Probes in a row that must be answered before a silent port is healthy again.
+/// The number of consecutive health probes that must be answered before a network port that got no
+/// answers is healthy again.
 pub const HEALTH_PROBES_RECOVERED: u32 = 6;
 
 /// The number of consecutive health probes that hosts (gateways, targets or peers) must answer
@@ -704,7 +706,7 @@ pub const HEALTH_HOST_PROBES_RECOVERED: u32 = 3;
 /// the size of their majority.
 pub const HEALTH_LOSS_EVIDENCE: usize = 7;
 
-/// The share of lost probes from which a port is lossy.
+/// The percentage of lost health probes from which a network port counts as lossy.
 pub const HEALTH_LOSS_PERCENT: usize = 10;
 
 /// The number of repeated gaps in health probe replies, summed over all paths, that distinguishes
@@ -717,7 +719,7 @@ pub const HEALTH_HOSTS_MAX: usize = 3;
 /// The number of Child SAs whose peers are considered as hosts to probe, if there is no gateway.
 pub const HEALTH_PEERS_LOOKED_AT: usize = 16;
 
-/// The minimum interval between probes to a host that answers.
+/// The minimum interval between health probes to a neighbouring host that answers them.
 pub const HEALTH_HOST_PAUSE_MS: u64 = 200;
 
 /// The pause between probes to hosts that have never answered one.
@@ -749,8 +751,9 @@ pub const HEALTH_LAPSE_MS: u64 = 25;
 /// expiries, and each of them drops packets.
 pub const HEALTH_LEASE_EXPIRIES: u32 = 2;
 
-/// The number of periodic health evaluations for which the targets' checks must fail on this member
-/// and pass on another before this member is blamed. Members notice a dead service up to 2 s apart.
+/// The number of periodic health evaluations for which the targets' health checks must fail on this
+/// member and pass on another before this member counts as faulty. Members notice a dead service up
+/// to 2 s apart.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 
 /// The longest time after its start for which a standby waits for its first health check results.

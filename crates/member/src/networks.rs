@@ -33,7 +33,8 @@ pub(crate) struct Networks {
     /// the owner.
     announcer: Option<Announcer>,
     defence: Defence,
-    /// The time until which further conflicts over this member's own addresses are not reported.
+    /// The time until which further conflicts with other hosts over this member's own IP addresses
+    /// are not reported.
     next_conflict_report: Nanos,
     next_hop_review: Nanos,
     /// The time of the next multicast group membership report.
@@ -88,23 +89,24 @@ impl Networks {
         }
     }
 
-    /// Starts resolving the next hop to a peer.
+    /// Starts resolving the MAC address of the next hop to an IPsec peer.
     pub(crate) fn want_next_hop(&mut self, now: Nanos, hop: IpAddr) {
         self.outside.want(now, hop, Interest::NextHop);
     }
 
-    /// Starts resolving a neighbour for which a worker has a packet.
+    /// Starts resolving the MAC address of a neighbour for which a worker thread has a packet.
     pub(crate) fn resolve_neighbour(&mut self, now: Nanos, side: Side, address: IpAddr) {
         self.on(side).want(now, address, Interest::Wanted);
     }
 
-    /// Keeps resolving an inside host that the owner reported, so that the next owner already knows
-    /// the host.
+    /// Keeps resolving the MAC address of an inside host that the owner (active node) reported, so
+    /// that the next owner already knows the host.
     fn keep_host(&mut self, now: Nanos, host: IpAddr) {
         self.inside.want(now, host, Interest::NextHop);
     }
 
-    /// Returns the routes to the inside destinations other than the service addresses.
+    /// Returns the routes to the destinations on the inside network other than the load-balanced
+    /// service addresses.
     pub(crate) fn inside_routes(&self, addresses: &Addresses) -> InsideRoutes {
         let (hosts, gateway) = (addresses.inside_hosts, addresses.inside_gateway);
         let is_open = hosts.is_some() || gateway.is_some();
@@ -118,7 +120,7 @@ impl Networks {
         self.next_hop_review = now;
     }
 
-    /// Returns the MAC address of an outside next hop, if known.
+    /// Returns the MAC address of a next hop on the outside network, if known.
     pub(crate) fn next_hop(&self, hop: IpAddr) -> Option<MacAddr> {
         self.outside.mac(hop)
     }
@@ -138,7 +140,8 @@ impl Networks {
         self.inside.is_up(address)
     }
 
-    /// Returns whether every needed neighbour has been resolved or found unresponsive.
+    /// Returns whether every needed neighbour on the outside and inside networks has a known MAC
+    /// address or was found unresponsive.
     pub(crate) fn are_resolved(&self) -> bool {
         self.outside.is_resolved() && self.inside.is_resolved()
     }
@@ -157,7 +160,8 @@ impl Networks {
         }
     }
 
-    /// Returns the time of the next neighbour query, report or expiry.
+    /// Returns the time of the next ARP or neighbour discovery query, review of next hops,
+    /// multicast membership report or path MTU expiry.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let questions = [self.outside.next_due(), self.inside.next_due()];
         let memory = [Some(self.next_hop_review), Some(self.groups_due), self.paths.due()];
@@ -170,7 +174,8 @@ impl Networks {
         self.announcer.as_ref().map(Announcer::due).into_iter().chain(self.defence.due()).min()
     }
 
-    /// Returns the number of frames that wait for a next hop, outside and inside.
+    /// Returns the numbers of frames that wait for a next hop's MAC address on the outside and on
+    /// the inside network.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn held(&self) -> [usize; 2] {
         [self.outside.held(), self.inside.held()]
@@ -181,7 +186,7 @@ impl Networks {
         self.paths.mtu(peer)
     }
 
-    /// Returns all learned path MTUs.
+    /// Returns all learned path MTUs by IP address.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn path_mtus(&self) -> BTreeMap<IpAddr, u16> {
         self.paths.mtus()

@@ -41,8 +41,8 @@ use targets::TargetReply;
 pub enum OperatorRequest {
     /// An operator's API request as it arrived on the control socket.
     Api(RequestKind),
-    /// A change of the shared configuration, or its preview. The I/O shell has replaced the digests
-    /// in it with the keys that they stand for.
+    /// A change of the cluster-wide configuration, or its preview. The daemon's I/O layer has
+    /// replaced the digests in it with the secret keys that they stand for.
     ChangeSettings(Box<SettingsRequest>),
 }
 
@@ -60,8 +60,8 @@ impl OperatorRequest {
 /// knows: its connections, its counters, the Unix time and the keys for digests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperatorReply {
-    /// A change was made. Its operation ID is the index of its log entry, the new revision of the
-    /// configuration, or the epoch of the new ownership.
+    /// The change that the operator requested was made. Its operation ID is the index of its log
+    /// entry, the new revision of the configuration, or the epoch of the new ownership.
     Done(Done),
     /// The operator's request was refused, or it failed.
     Refused(Failure),
@@ -69,7 +69,7 @@ pub enum OperatorReply {
     Response(ResponseKind),
     /// The reply to `holdfast status`.
     Status(Box<StatusReply>),
-    /// The status of the replication and the members.
+    /// The status of Raft replication and of the cluster members.
     ClusterStatus(Box<ClusterStatusReply>),
     /// The status of the load-balancing targets, in ID order.
     TargetList(Vec<TargetReply>),
@@ -79,12 +79,12 @@ pub enum OperatorReply {
     Initiators(Vec<InitiatorStatus>),
     /// A page of the replicated SA records.
     StoreList {
-        /// The page of replicated SA records, without the start time of the ownership.
+        /// The page of replicated SA records, without the time at which the active node took over.
         list: Box<StoreList>,
         /// The time at which this member learned of the current owner.
         owner_since: Option<Nanos>,
     },
-    /// The shared configuration.
+    /// The reply that carries the cluster-wide configuration.
     Settings {
         /// The cluster-wide configuration, which contains secret keys.
         reply: Box<SettingsReply>,
@@ -254,7 +254,8 @@ impl Outputs {
 }
 
 impl Context {
-    /// Refers the operator to the owner, unless this member is the owner.
+    /// Fails with an error that refers the operator to the owner (active node), unless this member
+    /// is the owner.
     pub(crate) fn require_owner(&self) -> Result<(), Failure> {
         if self.is_owner() { Ok(()) } else { Err(self.not_owner()) }
     }

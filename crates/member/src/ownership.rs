@@ -86,7 +86,8 @@ impl Ownership {
         }
     }
 
-    /// Returns whether this member's ownership claim still has to be proposed.
+    /// Returns whether this member's claim to become the owner (active node) still has to be
+    /// proposed to the Raft log.
     pub(crate) const fn wants_proposal(&self) -> bool {
         matches!(self.stance, OwnershipState::Claiming { proposed: false, .. })
     }
@@ -106,7 +107,8 @@ impl Ownership {
         self.suspicion.connection_lost(now, member);
     }
 
-    /// Publishes the end of the lease to the workers, if it changed.
+    /// Tells the packet workers when the ownership lease, which allows them to forward traffic,
+    /// ends, if that time has changed.
     pub(crate) fn publish_lease(&mut self, out: &mut Outputs, until: Nanos) {
         if self.lease_published != until {
             self.lease_published = until;
@@ -208,7 +210,8 @@ impl Member {
         }
     }
 
-    /// Gives up the ownership or claim: first the lease, then everything that depends on it.
+    /// Stops this member from being, or claiming to be, the owner (active node). Gives up the lease
+    /// first, then everything that depends on it.
     pub(crate) fn relinquish(&mut self, now: Nanos, cause: LossCause) {
         self.settings.forget_change(&mut self.cx);
         let before = std::mem::replace(&mut self.cx.ownership.stance, OwnershipState::Standby);

@@ -70,7 +70,7 @@ pub(crate) struct Sas {
     accounts: Accounts,
     renewals: Renewals,
     activity: Activity,
-    /// The SAs to remove from the workers once tables without them are published.
+    /// The SAs to remove from the workers once forwarding tables without them are published.
     removals: BTreeSet<Spi>,
     unknown_spis: UnknownSpis,
     /// Whether the workers are still being given Child SAs after a failover, and so buffer frames
@@ -111,7 +111,8 @@ impl Sas {
         self.grants.answered(spi, direction);
     }
 
-    /// Schedules SAs for removal from the workers once the tables no longer refer to them.
+    /// Schedules SAs for removal from the workers once the published forwarding tables no longer
+    /// refer to them.
     pub(crate) fn remove_once_published(&mut self, gone: BTreeSet<Spi>) {
         self.removals.extend(gone);
     }
@@ -132,7 +133,7 @@ impl Sas {
         self.adoption.set_expected_owners(changes, owner, state);
     }
 
-    /// Notes that a proposed log entry of this ownership changes `records`.
+    /// Notes that a Raft log entry that this active node proposed changes the SA records `records`.
     pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
         self.adoption.proposed(id, records);
     }
@@ -144,12 +145,14 @@ impl Sas {
         self.grants.postpone(now);
     }
 
-    /// Forgets the SA activity seen so far, because it dates from before this member's restart.
+    /// Forgets which SAs were seen to be active, because it dates from before this member's
+    /// restart.
     pub(crate) fn forget_activity(&mut self) {
         self.activity = Activity::default();
     }
 
-    /// Schedules the Child SAs of all records to be prepared for a takeover.
+    /// Schedules all replicated Child SAs to be prepared, so that this member can take over as the
+    /// active node.
     pub(crate) fn begin_warming(&mut self, state: &State) {
         self.warming.begin(state);
     }
@@ -164,7 +167,7 @@ impl Sas {
         self.warming.due()
     }
 
-    /// Returns whether the Child SAs are prepared for a takeover.
+    /// Returns whether this member has prepared the Child SAs for taking over as the active node.
     pub(crate) fn are_warm(&self) -> bool {
         self.warming.is_warm()
     }
@@ -179,12 +182,14 @@ impl Sas {
         self.loading.reload_ike_sas(state);
     }
 
-    /// Returns whether the workers and the IKE engine have all recorded SAs.
+    /// Returns whether the workers and the IKE engine have loaded all SAs from the replicated
+    /// records.
     pub(crate) fn are_loaded(&self) -> bool {
         self.loading.is_done()
     }
 
-    /// Returns the number of Child SAs and IKE SAs that are not loaded yet.
+    /// Returns the number of Child SAs and IKE SAs that the workers and the IKE engine have yet to
+    /// load from the replicated records.
     pub(crate) fn left_to_load(&self) -> usize {
         self.loading.left()
     }
@@ -206,7 +211,7 @@ impl Sas {
         self.renewals.passed_ambiguous_zone(spi);
     }
 
-    /// Returns whether a Child SA's packets can be distinguished from replays after the takeover.
+    /// Returns whether a Child SA's packets can be distinguished from replays after a failover.
     pub(crate) fn continuity(&self, spi: Spi) -> Continuity {
         self.renewals.continuity(spi)
     }
@@ -264,8 +269,8 @@ impl Sas {
         cx.out.event(MemberEvent::SaRemoved { spi });
     }
 
-    /// Deliberately breaks invariant 2 ("commit before use") for
-    /// [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
+    /// Deliberately breaks invariant 2 ("commit before use") by using uncommitted ESP sequence
+    /// numbers, for [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
     pub(crate) fn use_uncommitted(&mut self, cx: &mut Context, grants: &[GrantItem]) {
         for item in grants.iter().filter(|item| item.direction == Direction::Outbound) {
             let Some(child) = cx.replica.state().child(item.spi) else { continue };
@@ -440,8 +445,8 @@ impl Sas {
         }
     }
 
-    /// Proposes the sequence number grants that are due. Returns `false` if the log accepts no
-    /// proposals now.
+    /// Proposes the grants of ESP sequence numbers that are due. Returns `false` if the Raft log
+    /// accepts no proposals now.
     pub(crate) fn propose_grants(&mut self, cx: &mut Context, now: Nanos, owner: Owner) -> bool {
         let grants = self.grants.batch(now);
         if !grants.is_empty() {
@@ -461,7 +466,7 @@ impl Sas {
         true
     }
 
-    /// Removes from the workers the SAs that their tables no longer refer to.
+    /// Removes from the workers the SAs that their forwarding tables no longer refer to.
     pub(crate) fn remove_from_workers(&mut self, cx: &mut Context) {
         for spi in std::mem::take(&mut self.removals) {
             cx.out.command(spi.worker(cx.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
@@ -471,7 +476,7 @@ impl Sas {
 }
 
 impl Member {
-    /// Returns when the owner next has work to do for its SAs.
+    /// Returns when the owner (active node) next has work to do for its SAs.
     pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
         let Sas { loading, grants, adoption, renewals, .. } = &self.sas;
         let settling = self.succession.is_settling();

@@ -46,11 +46,11 @@ use prepare::{Basis, PreparedConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The reason for refusing a change that is based on an earlier revision.
+/// The error message for refusing a configuration change that is based on an outdated revision.
 const OVERTAKEN: &str =
     "someone else changed the configuration while this change was being prepared";
 
-/// The reason for parsing a configuration.
+/// The purpose for which a member has a version of the cluster-wide configuration parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadingPurpose {
     /// An operator wants a preview of a change.
@@ -60,7 +60,7 @@ pub enum ReadingPurpose {
     },
     /// The configuration to parse is the proposed change with this number.
     Proposal(u64),
-    /// The configuration is the active revision with this number.
+    /// The configuration to parse is the active revision with this number.
     InForce(u64),
 }
 
@@ -76,10 +76,11 @@ pub(crate) struct Verdict {
 /// The party that awaits the result of a configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Requester {
-    /// An operator of this member, with a remark that is appended to the answer if the change
-    /// succeeds.
+    /// An operator of this member requested the configuration change. The remark is appended to the
+    /// answer if the change succeeds.
     Operator(u64, String),
-    /// Another member, on behalf of its operator, with that member's request number.
+    /// Another member requested the configuration change on behalf of its operator, under that
+    /// member's request number.
     Member(MemberId, u64),
     /// No operator waits for the configuration change, as when the cluster imports the members'
     /// local files.
@@ -123,12 +124,13 @@ struct Change {
     generation: u64,
     /// The reason why the proposed configuration change is being withdrawn.
     reason: Option<String>,
-    /// The change's edits, until all of them are proposed.
+    /// The edits of the configuration change, until all of them are proposed to the Raft log.
     parts: Option<Parts>,
 }
 
 impl Change {
-    /// Answers the requester, and frees the remaining edits outside the time-critical thread.
+    /// Answers the requester of the configuration change, and frees the change's remaining edits
+    /// outside the time-critical thread.
     fn end(self, out: &mut Outputs, outcome: Result<Done, Failure>) {
         if let Some(parts) = self.parts {
             parts.discard(out);
@@ -137,7 +139,7 @@ impl Change {
     }
 }
 
-/// This member's non-replicated state about the shared configuration.
+/// This member's local, non-replicated state for managing the cluster-wide configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
     started: Nanos,
@@ -178,7 +180,7 @@ pub(crate) struct Keeper {
 }
 
 impl Keeper {
-    /// Creates the state of a member that starts with `config`.
+    /// Creates the configuration management state of a member that starts with `config`.
     pub(crate) fn new(now: Nanos, config: &MemberConfig) -> Self {
         let used = config.settings_generation;
         let import = (used == 0).then(|| Edited::of_file(&config.file_settings));
@@ -234,8 +236,8 @@ impl Keeper {
 }
 
 impl Member {
-    /// Asks the I/O shell to parse new configurations and, on the owner, advances changes in
-    /// progress.
+    /// Asks the daemon to parse new versions of the cluster-wide configuration and, on the owner
+    /// (active node), advances configuration changes in progress.
     pub(crate) fn advance_settings(&mut self, now: Nanos) {
         self.settings.expire_forwarded(&mut self.cx, now);
         self.settings.forwarded.send_part(&mut self.cx, now);
@@ -273,7 +275,8 @@ impl Member {
         }
     }
 
-    /// Handles a configuration that the I/O shell has parsed.
+    /// Handles a version of the cluster-wide configuration that the daemon has parsed for this
+    /// member.
     pub(crate) fn on_settings_read(
         &mut self,
         now: Nanos,
@@ -310,7 +313,7 @@ impl Member {
     }
 }
 
-/// Asks the I/O shell to parse and prepare a configuration.
+/// Asks the daemon to parse and prepare a version of the cluster-wide configuration.
 fn ask_to_read(cx: &mut Context, purpose: ReadingPurpose, settings: SettingMap) {
     if let Some(basis) = Basis::of(cx) {
         cx.out.push(Output::ReadSettings { purpose, settings, basis });
@@ -318,7 +321,8 @@ fn ask_to_read(cx: &mut Context, purpose: ReadingPurpose, settings: SettingMap) 
 }
 
 impl Keeper {
-    /// Frees the settings that the state machine has replaced, outside the time-critical thread.
+    /// Frees the cluster-wide configuration that the replicated state machine has replaced, outside
+    /// the time-critical thread.
     fn discard_superseded(&mut self, cx: &mut Context) {
         let settings = cx.replica.state().settings();
         if !Arc::ptr_eq(settings, &self.held) {
@@ -653,8 +657,8 @@ impl Keeper {
         }
     }
 
-    /// Fails the pending change when this member loses ownership. The next owner decides the
-    /// proposal's outcome.
+    /// Fails the pending configuration change when this member stops being the owner (active node).
+    /// The next owner decides the proposal's outcome.
     pub(crate) fn forget_change(&mut self, cx: &mut Context) {
         if let Some(change) = self.change.take() {
             let refused = Failure {
@@ -684,7 +688,7 @@ fn shortened(mut note: String) -> String {
 /// The replicated configuration, and this member's use of it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SettingsReply {
-    /// The settings, the change in progress and the earlier revisions.
+    /// The cluster-wide configuration, with its change in progress and its earlier revisions.
     pub settings: Arc<Settings>,
     /// The configuration revision that this member uses; 0 for its own file.
     pub used: u64,
@@ -692,8 +696,9 @@ pub struct SettingsReply {
     pub problem: Option<String>,
     /// The changed configuration sections that take effect at this member's next start.
     pub at_next_start: Vec<String>,
-    /// The contents of this member's local file, while there is no replicated configuration.
+    /// The settings in this member's local configuration file, while there is no replicated
+    /// configuration.
     pub of_file: SettingMap,
-    /// The names of the settings that the operator asked to see, if not all are wanted.
+    /// The names of the configuration settings that the operator asked to see, or `None` for all.
     pub only: Option<Vec<String>>,
 }

@@ -35,13 +35,13 @@ pub trait SteeredNic {
     /// Returns the NIC's RSS capabilities.
     fn rss_limits(&self) -> RssLimits;
 
-    /// Sets the RSS key.
+    /// Sets the NIC's RSS hash key.
     ///
     /// # Errors
     /// Returns the driver's refusal.
     fn set_rss_key(&mut self, key: &[u8]) -> Result<(), Self::Error>;
 
-    /// Sets the whole redirection table.
+    /// Sets the NIC's whole RSS redirection table.
     ///
     /// # Errors
     /// Returns the driver's refusal.
@@ -55,12 +55,12 @@ pub trait SteeredNic {
 /// The kinds of ESP that a NIC delivers to the right worker after [`steer`] has programmed it.
 #[derive(Debug)]
 pub struct Steering<E> {
-    /// The kinds of ESP that flow rules steer by SPI.
+    /// The kinds of ESP packets that the NIC's flow rules steer to a receive queue by SPI.
     pub by_spi: EspKinds,
     /// The kinds of ESP that no flow rule steers, but whose queue IKE can predict from the RSS
     /// hash: the value for [`holdfast_ike::IkeConfig::hashed_esp`].
     pub by_hash: EspKinds,
-    /// The driver's refusal of the RSS key or table.
+    /// The error with which the NIC driver refused the RSS key or redirection table, if it did.
     pub refusal: Option<E>,
 }
 

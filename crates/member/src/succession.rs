@@ -37,8 +37,8 @@ use holdfast_cluster::MemberId;
 use holdfast_datapath::PortMacs;
 use holdfast_packet::{Nanos, Side};
 
-/// The number of log entries that a successor may lack when a switchover starts. Leadership moves
-/// only once it has them.
+/// The number of Raft log entries that the designated new owner (active node) may lack when a
+/// switchover starts. Leadership moves only once it has them.
 const HANDOVER_LAG_MAX: u64 = 256;
 
 /// The health of this member and the others, and the state of any switchover.
@@ -60,7 +60,7 @@ pub(crate) struct Succession {
     /// reports itself ready to take over.
     first_checks_until: Nanos,
     awaits_checks: bool,
-    /// Whether an owner has sent its list of neighbours.
+    /// Whether an owner (active node) has sent this member its list of network neighbours.
     has_neighbour_list: bool,
     /// The health last reported to the other members, and the time of the next report.
     fitness_sent: Option<Fitness>,
@@ -69,8 +69,8 @@ pub(crate) struct Succession {
     configs: ConfigComparison,
     /// The time of the next check whether another member should be the owner.
     next_review: Nanos,
-    /// The earliest time at which an owner that still serves may hand over, to a preferred member
-    /// or for a partial fault.
+    /// The earliest time at which an owner (active node) that still works may start a switchover,
+    /// to fail back to a preferred member or because of a partial fault.
     next_optional_handover: Nanos,
     /// The number of switchovers that have failed since the last successful switchover.
     failed_handovers: u32,
@@ -78,7 +78,7 @@ pub(crate) struct Succession {
     traffic_seen: u64,
     last_traffic: Nanos,
     storage_failure: Option<StorageFailure>,
-    /// The member that the last handover failed with.
+    /// The cluster member that was to take over in the last failed switchover.
     failed_successor: Option<MemberId>,
     /// The time since which this leader's disk or replication link has kept it from serving.
     trouble_since: Option<Nanos>,
@@ -122,7 +122,7 @@ impl Succession {
         self.configs.update(config, peers)
     }
 
-    /// Records that a worker stopped or resumed polling.
+    /// Records in this member's health that a packet worker thread stopped or resumed polling.
     pub(crate) fn note_worker(&mut self, worker: u32, stalled: bool) {
         self.health.set_worker(worker, stalled);
     }
@@ -145,14 +145,14 @@ impl Succession {
         }
     }
 
-    /// Returns whether this member's port on a side works well enough to judge whether its
-    /// neighbours answer.
+    /// Returns whether this member's outside or inside port (`side`) works well enough to judge
+    /// whether the hosts on that network answer.
     pub(crate) fn hears_neighbours(&self, side: Side) -> bool {
         let deaf = [Fault::Silent(side), Fault::HostsSilent(side)];
         self.health.is_up(side) && !deaf.into_iter().any(|it| self.health.faults().contains(it))
     }
 
-    /// Records that an owner has sent its list of neighbours.
+    /// Records that an owner (active node) has sent this member its list of network neighbours.
     pub(crate) const fn note_neighbour_list(&mut self) {
         self.has_neighbour_list = true;
     }
@@ -204,12 +204,14 @@ impl Succession {
         self.others.fitness(now, member)
     }
 
-    /// Returns the number of Child SAs that another member last reported as not yet prepared.
+    /// Returns the number of Child SAs that another cluster member last reported as not yet
+    /// prepared for a takeover.
     pub(crate) fn unready_sas_of(&self, member: MemberId) -> u64 {
         self.others.unready_sas(member)
     }
 
-    /// Returns whether a member runs a release that does not send its neighbours to the standbys.
+    /// Returns whether a cluster member runs an earlier release, which does not send its list of
+    /// network neighbours to the standbys.
     pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
         self.others.is_of_earlier_release(member)
     }
@@ -219,8 +221,8 @@ impl Succession {
         self.others.all_port_macs()
     }
 
-    /// Updates this member's probes and its count of lost members from another member's status
-    /// message.
+    /// Updates this member's link health probes, and its count of how often each member was lost,
+    /// from another member's status message.
     fn note_health_of(
         &mut self,
         cx: &Context,

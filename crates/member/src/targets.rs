@@ -15,21 +15,22 @@ use holdfast_datapath::Placement;
 use holdfast_packet::Nanos;
 use std::sync::Arc;
 
-/// The state of this member's communication with the targets, and the placement of their flows.
+/// The state of this member's communication with the targets (backend servers), and the placement
+/// of their flows.
 #[derive(Debug)]
 pub(crate) struct Targets {
     notices: Announcements,
     mark_secret: MarkSecret,
     placements: Placements,
     overflows: Overflows,
-    /// A digest of the service addresses that the targets were told.
+    /// A digest of the service addresses that were announced to the targets (backend servers).
     addresses_digest: u64,
     stale_drains: stale_drains::StaleDrains,
 }
 
 impl Targets {
-    /// Creates the state with no target connected. The seed must be fresh at every start, because a
-    /// secret is derived from it.
+    /// Creates the state for communicating with the targets (backend servers), with none connected.
+    /// The seed must be fresh at every start, because a secret is derived from it.
     pub(crate) fn new(config: &MemberConfig, seed: &[u8; 32]) -> Self {
         Self {
             notices: Announcements::new(config.targets()),
@@ -41,7 +42,7 @@ impl Targets {
         }
     }
 
-    /// Replaces the configured targets. Targets that remain keep their state.
+    /// Replaces the configured targets (backend servers). Targets that remain keep their state.
     pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
         self.notices.set_targets(now, targets);
     }
@@ -63,7 +64,8 @@ impl Targets {
         self.notices.end();
     }
 
-    /// Returns the time at which the next announcement is due or a target's report expires.
+    /// Returns the time at which the next announcement of the active node to a target (backend
+    /// server) is due, or a target's health report expires.
     pub(crate) fn due(&self) -> Option<Nanos> {
         self.notices.due()
     }
@@ -74,7 +76,7 @@ impl Targets {
         self.placements.due()
     }
 
-    /// Returns a target's eligibility and weight for new flows.
+    /// Returns whether a target (backend server) may get new flows, and with which weight.
     pub(crate) fn eligibility(&self, target: TargetId) -> Eligibility {
         self.notices.eligibility(target)
     }

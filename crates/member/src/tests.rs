@@ -30,7 +30,8 @@ fn next_moment(member: &Member, now: Nanos) -> Nanos {
     member.next_deadline().unwrap().max(now)
 }
 
-/// Returns a member with one IKE SA and one Child SA for each number.
+/// Returns a cluster member whose stored state has one IKE SA and one Child SA for each of
+/// `numbers`.
 fn member_of(numbers: impl Iterator<Item = u32>) -> Member {
     Member::new(config(), disk_of(u32::MAX, numbers), [3; 32], Nanos::from_secs(1)).unwrap()
 }

@@ -21,7 +21,7 @@ pub struct NoRoom;
 /// through the same code. Bytes added to the packet are not cleared; the caller must overwrite
 /// them.
 pub trait PacketBuf: Send {
-    /// Returns the packet's bytes.
+    /// Returns the bytes of the packet in the buffer, without headroom and tailroom.
     fn bytes(&self) -> &[u8];
     /// Returns the packet's bytes for modification in place.
     fn bytes_mut(&mut self) -> &mut [u8];

@@ -15,7 +15,7 @@ impl Sum {
         Self(0)
     }
 
-    /// Adds `bytes`, padding a trailing odd byte with zero.
+    /// Adds `bytes` to the Internet checksum, padding a trailing odd byte with zero.
     ///
     /// The loop adds 32 bits at a time. This is correct because 2^16 is 1 modulo 2^16 - 1, so the
     /// upper and lower words have the same weight once the sum is folded.

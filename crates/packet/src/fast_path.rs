@@ -27,9 +27,9 @@ pub struct FastPathHeader {
     pub len: u16,
     /// The type of service byte: DSCP and ECN.
     pub tos: u8,
-    /// The time to live.
+    /// The IPv4 header's time to live (TTL).
     pub ttl: u8,
-    /// The IP protocol number of the payload.
+    /// The IP protocol number of the IPv4 packet's payload.
     pub protocol: u8,
     /// The source IPv4 address of the packet.
     pub source: Ipv4Addr,

@@ -12,11 +12,11 @@ use crate::{PackedFlowV6, ethernet};
 /// headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FastPathHeaderV6 {
-    /// The packet length in bytes, without link-layer padding.
+    /// The length of the IPv6 packet in bytes, without link-layer padding.
     pub len: u16,
-    /// The hop limit.
+    /// The IPv6 header's hop limit.
     pub hop_limit: u8,
-    /// The packet's flow key.
+    /// The addresses, protocol and ports that identify the IPv6 packet's flow.
     pub flow: PackedFlowV6,
 }
 

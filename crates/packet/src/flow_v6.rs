@@ -28,7 +28,7 @@ pub struct FlowKeyV6 {
 pub enum Flow {
     /// An IPv4 flow key.
     V4(FlowKey),
-    /// An IPv6 flow key.
+    /// The flow key (5-tuple) of an IPv6 packet.
     V6(FlowKeyV6),
 }
 
@@ -123,9 +123,9 @@ impl FlowKeyV6 {
         Some(Self::new(packet, ports))
     }
 
-    /// Returns the key of the original packet, including ports, given its first fragment. Returns
-    /// `None` if the fragment is too short to contain the ports (RFC 7112 requires all headers to
-    /// be in the first fragment).
+    /// Returns the flow key of a fragmented IPv6 packet, including ports, given its first fragment.
+    /// Returns `None` if the fragment is too short to contain the ports (RFC 7112 requires all
+    /// headers to be in the first fragment).
     #[must_use]
     pub fn of_first_fragment(packet: &ipv6::View<'_>) -> Option<Self> {
         Some(Self::new(packet, ports(packet.protocol(), packet.payload())?))
@@ -263,7 +263,7 @@ impl PackedFlowV6 {
         address_of(c, d)
     }
 
-    /// Returns the IP protocol number.
+    /// Returns the flow's IP protocol number.
     #[must_use]
     #[inline]
     pub const fn protocol(&self) -> u8 {

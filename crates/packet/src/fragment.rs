@@ -211,7 +211,7 @@ mod tests {
         Ok(Fragments::of(&view, mtu)?.map(emit).collect())
     }
 
-    /// Reassembles the payload from fragments that are in order.
+    /// Reassembles the payload from IPv4 fragments that are in order.
     fn joined(fragments: &[Vec<u8>]) -> Vec<u8> {
         let mut payload = Vec::new();
         for (number, fragment) in fragments.iter().enumerate() {

@@ -128,19 +128,22 @@ pub enum Repr<'a> {
         /// The ICMPv6 Destination Unreachable code, such as [`CODE_NO_ROUTE`] or
         /// [`CODE_PROHIBITED`].
         code: u8,
-        /// The start of the original packet, cut so that the error fits in the minimum IPv6 MTU.
+        /// The start of the packet that caused the ICMPv6 error, cut so that the error fits in the
+        /// minimum IPv6 MTU.
         packet: &'a [u8],
     },
     /// A Packet Too Big error (RFC 4443, 3.2).
     PacketTooBig {
-        /// The MTU of the next hop, in bytes.
+        /// The MTU of the next hop, in bytes, as a Packet Too Big error reports it.
         mtu: u32,
-        /// The start of the original packet, cut so that the error fits in the minimum IPv6 MTU.
+        /// The start of the packet that caused the ICMPv6 error, cut so that the error fits in the
+        /// minimum IPv6 MTU.
         packet: &'a [u8],
     },
     /// A Time Exceeded error: the packet's hop limit ran out.
     TimeExceeded {
-        /// The start of the original packet, cut so that the error fits in the minimum IPv6 MTU.
+        /// The start of the packet that caused the ICMPv6 error, cut so that the error fits in the
+        /// minimum IPv6 MTU.
         packet: &'a [u8],
     },
 }

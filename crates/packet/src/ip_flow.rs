@@ -13,7 +13,7 @@ pub trait IpFlow: Copy + Eq + Debug {
     type Packed: Copy;
     /// An IP packet of this version with validated headers.
     type View<'a>: Copy;
-    /// The parsed fields of an IP header of this version.
+    /// The parsed fields of the IPv4 or IPv6 header, depending on the flow key's IP version.
     type Repr: Copy;
     /// The length of an IP header without options or extension headers, in bytes.
     const HEADER_LEN: usize;
@@ -67,7 +67,7 @@ pub trait IpFlow: Copy + Eq + Debug {
     ) -> Result<(), WireError>;
 }
 
-/// Generates the trait items whose code is identical for IPv4 and IPv6.
+/// Generates the items of the `IpFlow` trait whose code is identical for IPv4 and IPv6.
 macro_rules! same_for_both {
     ($version:ident) => {
         type View<'a> = $version::View<'a>;

@@ -245,7 +245,7 @@ pub struct Repr {
     pub source: Ipv6Addr,
     /// The destination address of the IPv6 header.
     pub destination: Ipv6Addr,
-    /// The IP protocol number of the payload.
+    /// The IP protocol number of the IPv6 packet's payload.
     pub protocol: u8,
     /// The payload length in bytes. Values above 65,535 are written as 65,535.
     pub payload_len: usize,

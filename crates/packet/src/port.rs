@@ -136,7 +136,7 @@ impl MemoryPort {
         room
     }
 
-    /// Removes and returns all frames sent so far, oldest first.
+    /// Removes and returns all frames that this in-memory port has sent so far, oldest first.
     pub fn take_sent(&mut self) -> Vec<Vec<u8>> {
         self.sent.drain(..).map(HeapBuf::into_vec).collect()
     }

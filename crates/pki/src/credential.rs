@@ -171,7 +171,8 @@ impl Credential {
     }
 }
 
-/// Compares only the certificates, because a certificate determines its private key.
+/// Compares two credentials only by their certificates, because a certificate determines its
+/// private key.
 impl PartialEq for Credential {
     fn eq(&self, other: &Self) -> bool {
         self.digests == other.digests

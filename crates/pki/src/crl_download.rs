@@ -13,20 +13,20 @@ use std::sync::Arc;
 /// The options of one `[[ca]]` section for downloading its CRLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrlUrls {
-    /// The name of the `[[ca]]` section.
+    /// The name of the `[[ca]]` section whose CRLs are downloaded.
     pub ca: String,
-    /// The URLs, each of which serves one CRL.
+    /// The CRL download URLs of a `[[ca]]` section, each of which serves one CRL.
     pub urls: Vec<String>,
-    /// The longest interval between two downloads of a URL, in seconds.
+    /// The longest interval between two downloads of the CRL at one URL, in seconds.
     pub refresh_s: u32,
 }
 
 /// The configuration of one CRL URL, merged from all `[[ca]]` sections that name the URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CrlSource {
-    /// The name of the first `[[ca]]` section that names the URL.
+    /// The name of the first `[[ca]]` section that names this CRL URL.
     pub ca: String,
-    /// The longest interval between two downloads, in seconds.
+    /// The longest interval between two downloads of the CRL, in seconds.
     pub refresh_s: u32,
     signers: BTreeSet<KeyHash>,
 }
@@ -42,10 +42,10 @@ impl CrlSource {
 /// The reason why a downloaded CRL is not used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CrlRefusal {
-    /// The response is not a CRL that Holdfast supports.
+    /// The downloaded file is not a CRL that Holdfast supports.
     #[error("{0}")]
     Unusable(PkiError),
-    /// The response holds more than one CRL.
+    /// The downloaded file holds more than one CRL.
     #[error("the response contains more than one CRL")]
     Several,
     /// The CRL exceeds the size limit for one CRL.
@@ -53,7 +53,7 @@ pub enum CrlRefusal {
     TooLarge {
         /// The size of the CRL as DER.
         bytes: usize,
-        /// The limit in MiB.
+        /// The size limit that the downloaded CRL exceeds, in MiB.
         mib_max: usize,
     },
     /// No certificate of the `[[ca]]` section has signed the CRL, which has this issuer name.
@@ -75,7 +75,7 @@ pub enum CrlRefusal {
 }
 
 impl CrlRefusal {
-    /// Returns the suggested fix, for the operator.
+    /// Returns the suggested fix for a refused CRL download, for the operator.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
@@ -219,7 +219,7 @@ impl CaStore {
         self.cas_of_url(url).next().is_some()
     }
 
-    /// Returns the DER certificates of the `[[ca]]` sections that name `url`.
+    /// Returns the DER certificates of the `[[ca]]` sections that download a CRL from `url`.
     #[must_use]
     pub fn certificates_of_url(&self, url: &str) -> Vec<Vec<u8>> {
         self.cas_of_url(url).map(|it| it.der.clone()).collect()

@@ -76,7 +76,7 @@ pub enum PkiError {
     /// A file contains too many certificates, keys or other encoded items.
     #[error("the file contains more than 4096 certificates, keys or CRLs")]
     TooManyItems,
-    /// None of the certificates in the file matches the private key.
+    /// None of the certificates in the certificate file matches the private key.
     #[error("the private key does not match any of the certificates")]
     KeyMismatch,
     /// The certificate is not a CA certificate.

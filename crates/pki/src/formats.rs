@@ -160,7 +160,8 @@ struct Found<'a> {
     /// encoding are ignored. The rest of the file is then searched only for CRLs, and its errors
     /// are ignored.
     has_plain_ca: bool,
-    /// Whether a TRUSTED CERTIFICATE was left out because it is marked as rejected.
+    /// Whether a TRUSTED CERTIFICATE section of a PEM file was left out because its trust settings
+    /// mark it as rejected.
     has_rejected: bool,
     /// Whether the data is a downloaded CRL, so that every DER value in it is treated as a CRL. A
     /// server must not make the gateway open a PKCS#12 bundle, whose key derivation can take
@@ -181,7 +182,8 @@ impl Found<'_> {
         }
     }
 
-    /// Extracts the items of a whole file, which is given both as bytes and as text.
+    /// Extracts the certificates, keys or CRLs from the whole content of a file, which is given
+    /// both as bytes and as text.
     fn add_file(&mut self, bytes: &[u8], text: &str) -> Result<(), PkiError> {
         if text.contains(BEGIN) {
             self.add_mixed(bytes)

@@ -29,7 +29,8 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Records the names in `leaf`, and the earliest expiry in `chain`, which includes `leaf`.
+    /// Records the names in the certificate `leaf`, and the earliest expiry in the certificate path
+    /// `chain`, which includes `leaf`.
     pub(crate) fn new(leaf: &Certificate, chain: &[&Certificate]) -> Self {
         let is_subject = |name: &&Name| matches!(name, Name::Subject(_));
         let principal = leaf.principal.clone().filter(|name| name.contains('@')).map(Name::Email);

@@ -85,8 +85,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Records the issuer and serial number of `certificate`. The `issuer` certificate may be
-    /// unknown.
+    /// Creates one link of a stored certificate path from the issuer and serial number of
+    /// `certificate`. The `issuer` certificate may be unknown.
     pub(crate) fn new(certificate: &Certificate, issuer: Option<&Certificate>) -> Self {
         let key_id = issuer.and_then(|issuer| issuer.key_id.as_deref());
         let key_id = key_id.or(certificate.issuer_key_id.as_deref());
@@ -115,8 +115,8 @@ impl CertificatePath {
         Self { links: links.take(LINKS_MAX).collect(), subject: None, holder: Some(holder) }
     }
 
-    /// Returns the names in the peer's certificate and the expiry of the path, or `None` if the
-    /// path was stored in version 1.
+    /// Returns the names in the peer's certificate and the expiry of the certificate path, or
+    /// `None` if the path was stored in format version 1, which lacks them.
     #[must_use]
     pub const fn holder(&self) -> Option<&Holder> {
         self.holder.as_ref()

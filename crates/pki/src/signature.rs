@@ -245,8 +245,8 @@ impl Scheme {
     }
 }
 
-/// Returns an AlgorithmIdentifier under the OID 1.2.840.113549.1.1. `end` is the last OID byte
-/// followed by the parameters.
+/// Returns a DER AlgorithmIdentifier for RSA, under the PKCS#1 OID 1.2.840.113549.1.1. `end` is the
+/// last OID byte followed by the parameters.
 fn rsa_identifier(end: &[u8]) -> Vec<u8> {
     let length = 10 + end.len() as u8;
     let start = [0x30, length, 6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1];

@@ -26,10 +26,10 @@ const LEARNED_MAX: usize = 256;
 pub struct CaEntry {
     pub(crate) certificates: Vec<Certificate>,
     pub(crate) crls: Vec<Arc<Crl>>,
-    /// The CRLs that were found in the certificate files. They revoke certificates and have no
-    /// other effect.
+    /// The CRLs that were found in the CA certificate files. They revoke the certificates that they
+    /// list and have no other effect.
     pub(crate) embedded_crls: Vec<Arc<Crl>>,
-    /// The reason why a CRL among the certificates cannot be applied.
+    /// The reason why a CRL that was found in a CA certificate file cannot be applied.
     embedded_error: Option<PkiError>,
     /// Whether a peer is refused if no CRL covers its certificate.
     pub(crate) requires_crl: bool,

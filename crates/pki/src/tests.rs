@@ -91,7 +91,7 @@ fn alice_name() -> Name {
     Name::Dns("Alice.example.org".to_owned())
 }
 
-/// A shared RSA key, because generating one is slow.
+/// An RSA key that the tests share, because generating one is slow.
 static RSA_KEY: LazyLock<String> = LazyLock::new(|| {
     let key = PKey::from_rsa(Rsa::generate(2_048).unwrap()).unwrap();
     String::from_utf8(key.private_key_to_pem_pkcs8().unwrap()).unwrap()

@@ -42,7 +42,7 @@ pub struct Trust {
 pub struct Presented<'a> {
     /// The peer's DER certificates, its own certificate first.
     pub certificates: &'a [&'a [u8]],
-    /// The identity that the peer claims.
+    /// The identity that the IKE peer claims to have.
     pub name: &'a Name,
     /// The authentication method in the peer's AUTH payload.
     pub method: u8,

@@ -20,7 +20,7 @@ const UNCOMMITTED_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// is not a witness has two: one when it is healthy and one when it is not.
 pub(crate) const RANK_MAX: u64 = 4 * MEMBERS_MAX as u64;
 
-/// The thresholds for log compaction.
+/// The thresholds at which the Raft log is compacted into a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
     /// The number of Raft log entries after which a snapshot is taken.
@@ -28,8 +28,8 @@ pub struct Compaction {
     /// The bytes of Raft log entries after which a snapshot is taken, if this limit is reached
     /// first.
     pub bytes: u64,
-    /// The number of compacted entries that stay in memory for slightly lagging followers. Their
-    /// size is limited to `bytes`.
+    /// The number of compacted Raft log entries that stay in memory for slightly lagging followers.
+    /// Their size is limited to `bytes`.
     pub retained_entries: u64,
     /// The time after which a deleted SA key is erased from all Raft log and snapshot files. A key
     /// counts as deleted when its SA is deleted or when a log entry containing it is overwritten.
@@ -56,7 +56,7 @@ impl Default for Compaction {
 /// The configuration of one Raft replica of the cluster state.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member's ID.
+    /// This cluster member's ID.
     pub id: MemberId,
     /// The IDs of all members, including this one. Must be the same on every member.
     pub members: Vec<MemberId>,
@@ -74,7 +74,7 @@ pub struct Config {
     pub release: String,
     /// The election timing. Must be the same on every member.
     pub timing: Timing,
-    /// The boot counter of this member.
+    /// The boot counter of this cluster member, which increases at each start of its daemon.
     pub incarnation: Incarnation,
     /// A random number chosen at startup. It distinguishes two processes with the same boot
     /// counter.
@@ -89,7 +89,7 @@ pub struct Config {
     /// Whether the cluster's feature level rises only on an operator's command. Setting this on any
     /// one member is enough. An upgrade can be rolled back until the level is raised.
     pub manual_level_raise: bool,
-    /// The thresholds for log compaction.
+    /// The thresholds at which the Raft log is compacted into a snapshot.
     pub compaction: Compaction,
 }
 
@@ -141,7 +141,7 @@ pub enum ReplicaError {
          {last}: its disk lost data; empty its data directory and add the member under a new ID"
     )]
     LogLost {
-        /// The commit index from the leader, which this member had acknowledged.
+        /// The commit index from the Raft leader, which this member had acknowledged.
         commit: u64,
         /// The index of the last entry in the local log.
         last: u64,
@@ -157,7 +157,7 @@ pub enum ReplicaError {
     /// A Raft snapshot cannot be decoded.
     #[error("cannot read the snapshot at log entry {index}: {error}")]
     Snapshot {
-        /// The index of the last entry that the snapshot covers.
+        /// The index of the last Raft log entry that the snapshot covers.
         index: u64,
         /// The reason why the log entry or snapshot cannot be decoded.
         error: CodecError,
@@ -197,16 +197,18 @@ pub enum ReplicaError {
 /// The reason why a Raft proposal was rejected. A rejected proposal is not written to the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This member is not the leader. Proposals are never forwarded, so they are never duplicated.
+    /// This member is not the Raft leader. Proposals are never forwarded, so they are never
+    /// duplicated.
     #[error("this member is not the leader{}", leader.map_or(String::new(), |id| format!(" (member {id} is)")))]
     NotLeader {
-        /// The current leader, if known.
+        /// The current Raft leader, if known.
         leader: Option<MemberId>,
     },
     /// The proposed command names an active node other than this process in this Raft term.
     #[error("the change was prepared under an earlier ownership and is no longer valid")]
     OtherOwner,
-    /// A leadership transfer is in progress, or too many entries are uncommitted. Retry later.
+    /// A Raft leadership transfer is in progress, or too many log entries are uncommitted. Retry
+    /// later.
     #[error("a switchover is in progress, or too many changes are waiting to be replicated")]
     Busy,
     /// The proposed command is too large for one log entry.
@@ -220,7 +222,7 @@ pub enum ProposeError {
     Level {
         /// The cluster feature level that the proposed command needs.
         needed: u32,
-        /// The feature level that all members are known to support.
+        /// The feature level (data format version) that all cluster members are known to support.
         cluster: u32,
     },
     /// The Raft replica has halted after an error, and accepts no more proposals.
@@ -231,7 +233,7 @@ pub enum ProposeError {
 /// The reason why a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// Only the leader can transfer leadership.
+    /// This member is not the Raft leader, and only the leader can transfer leadership.
     #[error("this member is not the leader")]
     NotLeader,
     /// The target of the leadership transfer is not another voting member.

@@ -134,13 +134,14 @@ impl Replica {
         is_news && waits && !self.promise.is_active(now)
     }
 
-    /// Advances the election timer to at least `ticks`.
+    /// Advances the Raft election timer's elapsed time to at least `ticks`.
     fn advance_election_timer(&mut self, ticks: u64) {
         let elapsed = &mut self.node.raft.election_elapsed;
         *elapsed = usize::try_from(ticks).unwrap_or(usize::MAX).max(*elapsed);
     }
 
-    /// Returns whether the sender of a message is a process that recently died.
+    /// Returns whether the sender of a Raft message is a daemon process that is known to have
+    /// crashed recently.
     pub(crate) fn is_from_dead_process(&self, now: Nanos, sender: Process) -> bool {
         sender.number != 0 && self.deaths.contains_process(now, sender.member, sender.number)
     }

@@ -44,8 +44,8 @@ impl Replica {
         }
     }
 
-    /// Returns the first index at which the leader's entry conflicts with a locally committed
-    /// entry.
+    /// Returns the first index at which the leader's Raft log entry conflicts with a locally
+    /// committed entry.
     fn first_conflict(&self, message: &Message) -> Option<u64> {
         let log = &self.node.raft.raft_log;
         let differs = |index: u64, term: u64| {

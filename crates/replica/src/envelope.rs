@@ -34,10 +34,12 @@ const FLAG_REGISTERED: u8 = 2;
 
 /// The protobuf extension field of a Raft message for the sender's `MemberInfo`.
 const MEMBER_INFO_FIELD: u32 = 1_000;
-/// The extension field for the random number that identifies the sender's process.
+/// The protobuf extension field of a Raft message for the random number that identifies the
+/// sender's process.
 const PROCESS_FIELD: u32 = 1_001;
 
-/// The extension field of a pre-vote response for the last term in which the sender does not vote.
+/// The protobuf extension field of a Raft pre-vote response for the last term in which the sender
+/// does not vote.
 const FORGOTTEN_FIELD: u32 = 1_002;
 
 /// The protobuf keys (field number and length-delimited wire type) of a Raft message's snapshot and
@@ -62,8 +64,8 @@ const _: () = assert!(
         <= ENVELOPE_BYTES_MAX
 );
 
-/// The size from which a message is parsed without copying its content. Appends are always smaller,
-/// which matters because their entries would otherwise keep one shared buffer alive.
+/// The size from which a Raft message is parsed without copying its content. Appends are always
+/// smaller, which matters because their entries would otherwise keep one shared buffer alive.
 const SHARED_BYTES_MIN: usize = 8 * 1024 * 1024;
 
 /// The reason why a message from another member was rejected.
@@ -72,7 +74,8 @@ pub enum MessageError {
     /// The message from another member is shorter than the header or longer than the limit.
     #[error("the replication message has an invalid length in bytes ({0})")]
     Length(usize),
-    /// The message has another format version, so its sender runs an incompatible release.
+    /// The message from another cluster member has another format version, so its sender runs an
+    /// incompatible release.
     #[error(
         "the message has format {0}, and this release reads formats up to {VERSION}; \
          upgrade the member with the older release (`holdfast cluster status` shows every member's release)"
@@ -121,7 +124,7 @@ pub(crate) struct MemberInfo {
     /// The address on which the member listens for other members.
     #[prost(string, tag = "52")]
     pub(crate) address: String,
-    /// The member's boot counter.
+    /// The cluster member's boot counter, which increases at each start of its daemon.
     #[prost(uint64, tag = "53")]
     pub(crate) incarnation: u64,
     /// The random number that identifies the member's process, or 0 for older releases.
@@ -133,7 +136,8 @@ pub(crate) struct MemberInfo {
     /// The crashed processes of other members that caused this member to start an election.
     #[prost(message, repeated, tag = "56")]
     pub(crate) deaths: Vec<Death>,
-    /// Whether the member handles crash reports.
+    /// Whether the cluster member's release handles reports that another member's process has
+    /// crashed.
     #[prost(bool, tag = "57")]
     pub(crate) supports_crash_reports: bool,
     /// Whether the member, as a Raft candidate, skips the terms in which a restarted member refuses
@@ -143,7 +147,8 @@ pub(crate) struct MemberInfo {
 }
 
 impl MemberInfo {
-    /// Returns the identity of the sender's process, unless its release does not send it.
+    /// Returns the identity of the daemon process that sent the Raft message, unless its release
+    /// does not send it.
     pub(crate) fn process_identity(&self) -> Option<ProcessIdentity> {
         let Self { incarnation, process, .. } = *self;
         (process != 0).then_some(ProcessIdentity { incarnation: Incarnation(incarnation), process })
@@ -176,10 +181,10 @@ pub(crate) struct Envelope {
     pub(crate) promise_ns: u64,
     /// The random number that identifies the sender's process, or 0 for older releases.
     pub(crate) process: u64,
-    /// The last term in which the sender does not vote, because it may have forgotten an earlier
-    /// vote. It is 0 if there is no such term.
+    /// The last Raft term in which the sender does not vote, because it may have forgotten an
+    /// earlier vote. It is 0 if there is no such term.
     pub(crate) forgotten_until: u64,
-    /// The information that the sender advertises about itself.
+    /// The information that the Raft message's sender advertises about itself.
     pub(crate) member_info: Option<MemberInfo>,
     pub(crate) message: Message,
 }

@@ -121,8 +121,8 @@ use holdfast_cluster::{Configuration, MemberId, Mutation, mutated};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// One process of a member, identified by the random number that it chose at startup. The number is
-/// 0 for older releases, which do not send it.
+/// One run of a cluster member's daemon process, identified by the random number that it chose at
+/// startup. The number is 0 for older releases, which do not send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) member: MemberId,

@@ -282,7 +282,8 @@ impl Replica {
         Err(())
     }
 
-    /// Outputs the other members' addresses if they have changed.
+    /// Reports the other cluster members' addresses as an output of the Raft replica, if they have
+    /// changed.
     pub(crate) fn announce_others(&mut self) {
         if !std::mem::take(&mut self.members_changed) {
             return;

@@ -36,7 +36,8 @@ impl MessageBytes {
         self.len() == 0
     }
 
-    /// Appends `most` bytes starting at offset `at` to `piece`, or fewer if the message ends first.
+    /// Appends `most` bytes of the encoded Raft message, starting at offset `at`, to `piece`, or
+    /// fewer if the message ends first.
     pub fn copy_piece(&self, at: usize, most: usize, piece: &mut Vec<u8>) {
         let end = at.saturating_add(most);
         let head = self.head.len();

@@ -62,7 +62,8 @@ pub enum Output {
         /// The IDs of removed members, whose connections must be rejected.
         retired: BTreeSet<MemberId>,
     },
-    /// Drop an obsolete state or log outside the time-critical thread, because dropping it is slow.
+    /// Drop an obsolete replicated state or Raft log outside the time-critical thread, because
+    /// dropping it is slow.
     Discard(Superseded),
     /// The Raft replica has stopped permanently. The caller must terminate the process.
     Halted(ReplicaError),
@@ -139,7 +140,7 @@ pub enum EntryKind {
 /// One entry of the Raft log, as it is stored on disk.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// The term in which the entry was proposed.
+    /// The Raft term in which the log entry was proposed.
     pub term: u64,
     /// The entry's index in the Raft log.
     pub index: u64,
@@ -213,8 +214,8 @@ pub struct WriteBatch {
     pub must_sync: bool,
     /// A snapshot with its following entries, which replaces the whole Raft log on disk.
     pub checkpoint: Option<Checkpoint>,
-    /// The entries to append. An entry that conflicts with a stored entry replaces that entry and
-    /// all later ones.
+    /// The Raft log entries to append. An entry that conflicts with a stored entry replaces that
+    /// entry and all later ones.
     pub entries: Vec<LogEntry>,
     /// The Raft hard state to store after the batch's log entries.
     pub hard_state: Option<HardState>,

@@ -50,7 +50,7 @@ struct PendingWrite {
 struct Stored {
     batch: Option<WriteBatch>,
     changes_vote: bool,
-    /// The snapshot from the leader, if the Ready contained one.
+    /// The snapshot from the Raft leader, if the raft-rs `Ready` contained one.
     snapshot: Option<SnapshotImage>,
 }
 
@@ -69,7 +69,7 @@ impl Writes {
         !self.pending.is_empty()
     }
 
-    /// Returns whether a received snapshot is not stored yet.
+    /// Returns whether a snapshot received from the Raft leader is not on disk yet.
     pub(crate) fn snapshot_pending(&self) -> bool {
         self.pending.iter().any(|write| write.snapshot.is_some())
     }
@@ -207,7 +207,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Replaces the state with the state from a leader's snapshot.
+    /// Replaces the replicated state with the state from a Raft leader's snapshot.
     fn replace_state(&mut self, image: &SnapshotImage) -> Result<(), ()> {
         let index = image.index;
         let state = match image.data.take_restored() {
@@ -337,7 +337,7 @@ impl Replica {
         }
     }
 
-    /// Replaces this member's stored log and its state with a snapshot.
+    /// Replaces this member's stored Raft log and its replicated state with a snapshot.
     pub(crate) fn reset_to_snapshot(&mut self, image: SnapshotImage, hard_state: HardState) {
         let number = self.writes.next_number();
         // Pending writes belong to the discarded log.

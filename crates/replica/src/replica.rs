@@ -55,7 +55,7 @@ pub struct MemberProgress {
     pub voter: bool,
 }
 
-/// A snapshot that was sent to a member and is not acknowledged yet.
+/// A Raft snapshot that was sent to a member and is not acknowledged yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentSnapshot {
     /// The time at which the Raft snapshot was sent or delivered to the follower.
@@ -95,12 +95,13 @@ pub struct Replica {
     pub(crate) writes: Writes,
     pub(crate) outputs: VecDeque<Output>,
     pub(crate) snapshots_sent: BTreeMap<MemberId, SentSnapshot>,
-    /// The time of the oldest deletion of an SA key that may still be in a log file on disk.
+    /// The time of the oldest deletion of an SA key that may still be in a Raft log file on disk.
     pub(crate) keys_cleared: Option<Nanos>,
     pub(crate) configuration: Configuration,
     /// The latest information that each other member advertised about itself.
     pub(crate) member_infos: BTreeMap<MemberId, MemberInfo>,
-    /// Whether members or addresses changed since the last `Output::MembersChanged`.
+    /// Whether the cluster's members or their addresses changed since the last
+    /// `Output::MembersChanged`.
     pub(crate) members_changed: bool,
     /// The Raft term and index of the latest membership entry that this leader proposed
     /// automatically, such as one step of a requested membership change.
@@ -114,7 +115,8 @@ pub struct Replica {
     /// Whether this member has committed entries that its leader lacks; see
     /// [`crate::divergence`].
     pub(crate) diverged: bool,
-    /// Whether this run of the daemon was recorded in the Raft log at the last check.
+    /// Whether the Raft log recorded this daemon process as the one running this member, when that
+    /// was last checked.
     pub(crate) was_registered: bool,
     /// The number of times that the Raft log recorded another daemon process under this member's ID
     /// in place of this process, which indicates a duplicate.
@@ -298,8 +300,9 @@ impl Replica {
         Ok(envelope)
     }
 
-    /// Returns whether a message must be dropped before raft-rs sees it. This keeps the member from
-    /// voting while a leader's lease may depend on it, including for a short time after startup.
+    /// Returns whether a Raft message must be dropped before raft-rs sees it. This keeps the member
+    /// from voting while a leader's lease may depend on it, including for a short time after
+    /// startup.
     fn must_ignore(&self, now: Nanos, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
@@ -548,7 +551,8 @@ impl Replica {
         }
     }
 
-    /// Marks a delivered snapshot as finished once its receiver has acknowledged it.
+    /// Marks the transfer of a delivered Raft snapshot as finished once its receiver has
+    /// acknowledged it.
     fn acknowledged(&mut self, member: MemberId) {
         if self.snapshots_sent.get(&member).is_some_and(|sent| sent.delivered) {
             self.snapshots_sent.remove(&member);

@@ -36,7 +36,7 @@ enum Source {
     Origin(Box<Origin>),
     /// The snapshot that was received from the leader still has to be decoded.
     Received,
-    /// The result of decoding a received snapshot, which the replica has not taken yet.
+    /// The result of decoding a received Raft snapshot, which the replica has not taken yet.
     Restored(Box<Result<State, CodecError>>),
     /// The snapshot needs no further encoding or decoding.
     Done,
@@ -44,7 +44,8 @@ enum Source {
 
 struct Origin {
     frozen: Frozen,
-    /// The previous snapshot. Zeroizing it is slow too, so the encoding thread drops it.
+    /// The previous Raft snapshot. Zeroizing its keys is slow, so the thread that encodes the new
+    /// snapshot drops it.
     _superseded: Option<SnapshotData>,
 }
 
@@ -110,8 +111,8 @@ impl SnapshotData {
         }
     }
 
-    /// Takes the decoded state of a received snapshot, decoding it now if necessary. Call this only
-    /// once.
+    /// Takes the replicated state out of a received Raft snapshot, decoding it now if necessary.
+    /// Call this only once.
     pub(crate) fn take_restored(&self) -> Result<State, CodecError> {
         self.restore()?;
         match std::mem::replace(&mut *self.0.source(), Source::Done) {

@@ -16,16 +16,16 @@ use std::collections::{BTreeSet, VecDeque};
 pub(crate) struct LogStore {
     hard_state: RaftHardState,
     members: ConfState,
-    /// The index and term of the entry just before the first entry in `entries`.
+    /// The index and term of the Raft log entry just before the first entry in `entries`.
     before: (u64, u64),
     entries: VecDeque<Entry>,
-    /// The total bytes of the entries after the snapshot.
+    /// The total size in bytes of the Raft log entries after the latest snapshot.
     bytes_since_snapshot: u64,
-    /// The snapshot's log position and the Raft configuration at that position.
+    /// The latest Raft snapshot's log position, and the Raft configuration at that position.
     snapshot: SnapshotMetadata,
-    /// The snapshot's content, or `None` once it is on disk and no member needs it.
+    /// The Raft snapshot's content, or `None` once it is on disk and no member needs it.
     data: Option<SnapshotData>,
-    /// The size of the snapshot's content in bytes at the time it was freed from memory.
+    /// The size of the Raft snapshot's content in bytes at the time it was freed from memory.
     data_len: u64,
     /// Whether a member needs a new snapshot, because none is available or the current one is too
     /// old for it.
@@ -79,7 +79,7 @@ impl LogStore {
         self.snapshot.index
     }
 
-    /// Returns the size of the snapshot, once it is encoded.
+    /// Returns the size of the Raft snapshot in bytes, once it is encoded.
     pub(crate) fn snapshot_bytes(&self) -> Option<u64> {
         match &self.data {
             Some(data) => data.ready().map(|bytes| bytes.len() as u64),
@@ -87,7 +87,7 @@ impl LogStore {
         }
     }
 
-    /// Returns whether there is no snapshot content in memory to send.
+    /// Returns whether there is no Raft snapshot content in memory to send to a follower.
     pub(crate) fn is_snapshot_released(&self) -> bool {
         self.data.is_none()
     }
@@ -119,8 +119,9 @@ impl LogStore {
         self.hard_state = hard_state.clone();
     }
 
-    /// Appends entries. A conflicting entry is replaced, and all later entries are dropped. Returns
-    /// whether that happened, in which case the dropped entries are still readable on disk.
+    /// Appends entries to the in-memory Raft log. A conflicting entry is replaced, and all later
+    /// entries are dropped. Returns whether that happened, in which case the dropped entries are
+    /// still readable on disk.
     pub(crate) fn append(&mut self, entries: &[Entry]) -> bool {
         let before = self.replaced;
         for entry in entries {
@@ -152,7 +153,8 @@ impl LogStore {
         metadata
     }
 
-    /// Restarts the log at a received or recovered snapshot, and returns the previous contents.
+    /// Restarts the in-memory Raft log at a received or recovered snapshot, and returns the log's
+    /// previous contents.
     pub(crate) fn install(&mut self, metadata: SnapshotMetadata, data: SnapshotData) -> Superseded {
         self.before = (metadata.index, metadata.term);
         self.hard_state.term = self.hard_state.term.max(metadata.term);
@@ -164,7 +166,7 @@ impl LogStore {
         Superseded::log(entries.into(), self.data.replace(data))
     }
 
-    /// Returns the current snapshot, if its content is still in memory.
+    /// Returns the current Raft snapshot, if its content is still in memory.
     pub(crate) fn image(&self) -> Option<SnapshotImage> {
         let (index, term) = (self.snapshot.index, self.snapshot.term);
         Some(SnapshotImage { index, term, data: self.data.clone()? })
@@ -175,13 +177,14 @@ impl LogStore {
         self.members = members;
     }
 
-    /// Returns whether a new snapshot was requested, and clears the request.
+    /// Returns whether a new Raft snapshot was requested, and clears the request.
     pub(crate) fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }
 
-    /// Stores a snapshot of this member's own state and drops the entries that it covers. The last
-    /// `retained` entries (at most `retained_bytes`) are kept for slightly lagging followers.
+    /// Stores a snapshot of this member's own state and drops the Raft log entries that it covers.
+    /// The last `retained` entries (at most `retained_bytes`) are kept for slightly lagging
+    /// followers.
     ///
     /// The first entry of the log is always dropped. This forces a joining member to start from a
     /// snapshot, which it needs because no entry records the initial voters.

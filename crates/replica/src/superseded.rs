@@ -7,7 +7,8 @@ use raft::eraftpb::Entry;
 use std::fmt;
 use zeroize::Zeroize;
 
-/// An obsolete state or log that contains many keys and only needs to be dropped.
+/// A replicated state or Raft log that a snapshot has replaced. It contains many keys and only
+/// needs to be dropped.
 ///
 /// Zeroizing 100,000 keys takes longer than a tick, so drop this outside the time-critical thread.
 pub struct Superseded(What);

@@ -36,7 +36,7 @@ fn settled(seed: u64, conditions: Conditions) -> (Network, MemberId) {
     (network, owner)
 }
 
-/// Returns all members except `id`.
+/// Returns the IDs of all simulated cluster members except `id`.
 fn others(network: &Network, id: MemberId) -> Vec<MemberId> {
     network.members().into_iter().filter(|other| *other != id).collect()
 }

@@ -41,7 +41,8 @@ pub const SEGMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub struct WalKey(AeadKey);
 
 impl WalKey {
-    /// Creates a key from 256 bits, which must be random and must not be used for anything else.
+    /// Creates the write-ahead log's encryption key from 256 bits, which must be random and must
+    /// not be used for anything else.
     #[must_use]
     pub fn new(key: &[u8; 32]) -> Self {
         Self(AeadKey::aes_256(key))
@@ -66,10 +67,11 @@ pub enum WalError {
         file: String,
         /// The byte offset of the corruption in the write-ahead log file.
         offset: u64,
-        /// The description of the integrity check that the log file failed.
+        /// The description of the integrity check that the write-ahead log file failed.
         what: &'static str,
     },
-    /// The checksums match but decryption fails: the key is wrong, or the bytes were forged.
+    /// The checksums of a write-ahead log file match, but decryption fails: the key is wrong, or
+    /// the bytes were forged.
     #[error(
         "{file} cannot be decrypted at byte {offset}: the file was written with a different key, or it was tampered with"
     )]

@@ -10,10 +10,11 @@ use holdfast_packet::Nanos;
 use holdfast_replica::Timing;
 use std::net::Ipv4Addr;
 
-/// The interval between a peer's requests during `Action::Rush`.
+/// The interval between a simulated peer's requests during the fault `Action::Rush`.
 const RUSH_US: u64 = 200;
 
-/// The longest time for which a login runs before the owner is killed.
+/// The longest time for which a simulated peer's login runs before the simulation kills the owner
+/// (active node).
 const LOGIN_MS: u64 = 100;
 
 impl Run<'_> {
@@ -122,7 +123,7 @@ impl Run<'_> {
         }
     }
 
-    /// Reverts a fault that [`Self::act`] applied.
+    /// Reverts a simulated fault that [`Self::act`] applied.
     pub(crate) fn undo(&mut self, fault: &Fault) {
         let victim = self.hit.get(&fault.number).copied();
         let interval_us = self.plan.interval_us;
@@ -233,7 +234,7 @@ impl Run<'_> {
         }
     }
 
-    /// Saves copies of these members' disks for a later rollback.
+    /// Saves copies of these simulated members' disks, so that they can be rolled back later.
     fn copy_disks(&mut self, fault: usize, ids: Vec<MemberId>) {
         let copies = ids.into_iter().map(|id| (id, self.world.copy_disk(id))).collect();
         self.copies.insert(fault, copies);
@@ -274,7 +275,8 @@ impl Run<'_> {
         }
     }
 
-    /// Replaces `leaving` with a new member, as an operator would.
+    /// Replaces the member `leaving` of the simulated cluster with a new member, as an operator
+    /// would.
     fn replace(&mut self, leaving: MemberId) {
         let Some(owner) = self.world.owner() else { return };
         let last = self.world.nodes().map(|(id, _)| id.0).max().unwrap_or(0);

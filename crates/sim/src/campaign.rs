@@ -134,8 +134,8 @@ pub fn campaign(campaign: Campaign, progress: impl Fn(&Report, Duration)) -> Rep
     report
 }
 
-/// Runs the seeds of a campaign in order, one at a time, and returns the first that fails, with its
-/// failure.
+/// Runs the simulation seeds of a campaign in order, one at a time, and returns the first that
+/// fails, with its failure.
 #[must_use]
 pub fn first_catch(campaign: Campaign) -> Option<(u64, String)> {
     let mut seeds = (0..campaign.seeds).map(|number| campaign.first.wrapping_add(number));

@@ -78,9 +78,11 @@ fn note(number: usize) -> String {
 /// The pending and completed configuration changes of the simulated operators.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// The pending requests: the member, the request ID and the number of the change.
+    /// The pending configuration requests of the simulated operators: the member, the request ID
+    /// and the number of the change.
     asked: Vec<(MemberId, u64, usize)>,
-    /// The configuration revisions that took effect, with the number of the change.
+    /// The configuration revisions that took effect, each with the number of the simulated change
+    /// that produced it.
     done: Vec<(u64, usize)>,
 }
 

@@ -60,7 +60,8 @@ impl FaultGenerator {
         faults
     }
 
-    /// Adds a combination of faults that rarely occurs at random in the right order.
+    /// Adds to a simulation run a combination of faults that rarely occurs at random in the right
+    /// order.
     fn combination(&mut self, at_us: u64, faults: &mut Vec<Fault>) {
         let mut add = |at_us, lasts_us, action| {
             faults.push(Fault { number: 0, at_us, lasts_us, action });
@@ -102,7 +103,8 @@ impl FaultGenerator {
         }
     }
 
-    /// Adds a handover or a kill, and a second fault while the new owner is still loading its SAs.
+    /// Adds a switchover or a kill of the owner (active node) to a simulation run, and a second
+    /// fault while the new owner is still loading its SAs.
     pub(crate) fn while_filling(&mut self, at_us: u64, faults: &mut Vec<Fault>) {
         let first =
             if self.random.chance(700) { Action::Handover(None) } else { Action::KillOwner };

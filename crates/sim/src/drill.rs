@@ -29,8 +29,8 @@ pub enum Drill {
     /// A simulator scenario in which a crash report arrives after a new process of the same member
     /// has become the owner.
     LateDeath,
-    /// A simulator scenario in which a new owner is asked to hand over while its workers are still
-    /// loading SAs.
+    /// A simulator scenario in which a new owner (active node) is asked for a switchover while its
+    /// workers are still loading SAs.
     HandoverWhileLoading,
     /// A simulator scenario in which a member requests Raft votes at about the time when the
     /// voters' promises not to vote, on which the owner's lease rests, expire or are lost.

@@ -55,8 +55,8 @@ const TIMEOUT_MS: u64 = 10_000;
 /// A simulated line-rate scenario's result, or the reason why it could not be run.
 type Outcome<T = ()> = Result<T, String>;
 
-/// A scenario with one tunnel at 10 Mpps. Unless stated, the outbound packets are the targets'
-/// answers.
+/// A simulated scenario with one tunnel at 10 Mpps, which checks that replication costs no packets.
+/// Unless stated, the outbound packets are the targets' answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OneTunnel {
     /// A line-rate scenario in which the traffic starts at its full rate after a silence, and then
@@ -78,7 +78,8 @@ pub enum OneTunnel {
     /// A line-rate scenario in which the owner is killed, the new owner keeps the SA without a
     /// rekey (the `strict` policy), and the traffic then starts at its full rate.
     IdleAfterStrictFailover,
-    /// The owner is killed, and the outage is compared with an idle cluster's.
+    /// A line-rate scenario in which the owner (active node) is killed, and the outage is compared
+    /// with an idle cluster's.
     Kill,
 }
 
@@ -164,7 +165,8 @@ pub struct ManySas {
     pub frame_packets: u16,
     /// The time in which the simulated SAs start sending, one after another.
     pub ramp_ms: u64,
-    /// The duration of the steady traffic. The traffic after the switchover lasts half as long.
+    /// The duration of the steady traffic in the line-rate simulation with many SAs. The traffic
+    /// after the switchover lasts half as long.
     pub steady_ms: u64,
 }
 

@@ -19,13 +19,14 @@ use holdfast_packet::Nanos;
 /// The timeline of one outage, in nanoseconds after the owner was killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Outage {
-    /// The time at which the successor became leader.
+    /// The time in a simulated failover at which the successor became the Raft leader.
     pub elected_ns: u64,
-    /// The time at which the successor owned and announced the address.
+    /// The time in a simulated failover at which the successor owned and announced the cluster VIP.
     pub owned_ns: u64,
     /// The send time of the first request that was answered after the simulated failover.
     pub asked_ns: u64,
-    /// The time at which the first reply arrived, which is the length of the outage.
+    /// The time in a simulated failover at which the first reply arrived, which is the length of
+    /// the outage.
     pub answered_ns: u64,
     /// Whether the members had crash monitors, which confirm a death before the lease expires.
     pub has_crash_monitor: bool,

@@ -19,7 +19,8 @@ use std::fmt;
 /// Simulated faults begin within this time after the tunnels are established.
 pub(crate) const SAFETY_MS: u64 = 1_200;
 
-/// The time reserved for killing the owner of an undisturbed cluster, before other faults begin.
+/// The simulated time reserved for killing the owner of an undisturbed cluster, before other faults
+/// begin.
 const CALM_US: u64 = 300_000;
 
 /// The maximum time to install an SA in a worker, which is one heartbeat interval.
@@ -29,7 +30,7 @@ const LOAD_US_MAX: u64 = 5_000;
 /// is chosen so that the seeds in regression tests get none and still reproduce their scenarios.
 const GUARDIANS: u64 = 0x6775_6172_6400_113e;
 
-/// The number of messages in the longest login, which is the password login.
+/// The number of IKE messages in the longest login, which is the password login.
 const LOGIN_MESSAGES: u64 = 14;
 
 /// The minimum number of peers in simulations with slow SA installation, so that a new owner needs
@@ -63,9 +64,9 @@ pub enum Action {
     CutOwnerTo(MemberId),
     /// Nothing passes between the owner and this member on the management network.
     PartOwnerFrom(MemberId),
-    /// All members except the owner and this member are restarted immediately.
+    /// All simulated members except the owner and this member are restarted immediately.
     RestartOthers(MemberId),
-    /// Both directions between this member and all others are cut.
+    /// The simulator cuts both directions between this member and all other members.
     Isolate(MemberId),
     /// The simulator cuts the owner off from all other members.
     IsolateOwner,
@@ -124,7 +125,7 @@ pub enum Action {
     Replace(MemberId),
     /// A peer sends, but receives nothing from the cluster.
     Deaf(usize),
-    /// A peer reconnects after this many milliseconds without a reply.
+    /// A simulated peer reconnects after this many milliseconds without a reply.
     Impatient(usize, u64),
     /// A peer's NAT assigns it new ports.
     Remap(usize),
@@ -132,11 +133,13 @@ pub enum Action {
     Login(usize, u64),
     /// An operator changes the configuration at a member.
     Configure(MemberId, Change),
-    /// An operator replaces the services, the access rules and the groups at the owner.
+    /// A simulated operator replaces the load-balanced services, the access rules and the user
+    /// groups at the active node.
     Set(Settings),
-    /// Each client replaces half of its flows.
+    /// Each simulated client replaces half of its flows with new ones.
     NewFlows,
-    /// These targets fail the health check of the service `echo` for a while.
+    /// These simulated targets (backend servers) fail the health check of the service `echo` for a
+    /// while.
     FailChecks(Vec<u8>),
     /// A simulated member takes a long time to parse the current cluster-wide configuration.
     StallParser(MemberId),
@@ -168,7 +171,7 @@ impl Difference {
 /// A simulated fault or action with its start time and duration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// The fault's number in the plan, for `--keep`.
+    /// The fault's number in the simulation plan, by which the option `--keep` selects it.
     pub number: usize,
     /// The simulated fault's start time, counted from when the tunnels are established.
     pub at_us: u64,
@@ -193,13 +196,15 @@ pub struct Plan {
     pub seed: u64,
     /// The parameters of the simulated cluster.
     pub setup: Setup,
-    /// Microseconds between two requests of each peer.
+    /// The interval between two requests of each simulated peer, in microseconds.
     pub interval_us: u64,
-    /// The services, access rules and groups that the cluster gets before the peers connect.
+    /// The services, access rules and groups that the simulated cluster gets before the peers
+    /// connect.
     pub settings: Settings,
     /// The faults to inject into the simulation, sorted by start time.
     pub faults: Vec<Fault>,
-    /// The scripted failure scenario (drill) that runs afterwards on a separate cluster.
+    /// The scripted failure scenario (drill) that runs on a separate simulated cluster after the
+    /// plan's faults.
     pub drill: Option<Drill>,
 }
 
@@ -259,8 +264,8 @@ impl Plan {
         plan
     }
 
-    /// Returns whether the plan rolls back disks, so that the cluster may lose IKE SAs that its
-    /// peers still have.
+    /// Returns whether the simulation plan rolls back disks, so that the cluster may lose IKE SAs
+    /// that its peers still have.
     pub(crate) fn loses_history(&self) -> bool {
         let goes_back =
             |fault: &Fault| matches!(fault.action, Action::PutBack(_) | Action::PutAllBack);
@@ -334,7 +339,7 @@ fn plan_logins(setup: Setup) -> Setup {
     Setup { logins, ..setup }
 }
 
-/// Returns one or two logins per peer during which the owner is killed.
+/// Returns simulated faults that kill the active node during one or two logins per peer.
 fn interrupted_logins(setup: &Setup, start_us: u64) -> Vec<Fault> {
     let mut random = Prng::new(setup.seed ^ 0x6469_6573_206e_6f77);
     let peers = usize::from(setup.peers);
@@ -348,8 +353,8 @@ fn interrupted_logins(setup: &Setup, start_us: u64) -> Vec<Fault> {
     (0..count).map(&mut draw).collect()
 }
 
-/// Returns faults that kill a member and make its next process the owner while the crash report may
-/// still be in flight.
+/// Returns simulated faults that kill a member and make its next process the owner while the crash
+/// report may still be in flight.
 fn returning_owner(setup: &Setup, start_us: u64) -> Vec<Fault> {
     let mut random = Prng::new(setup.seed ^ 0x6261_636b_2061_6761);
     let member = MemberId(1 + random.below(setup.members));
@@ -362,15 +367,16 @@ fn returning_owner(setup: &Setup, start_us: u64) -> Vec<Fault> {
     ]
 }
 
-/// Returns whether clients use IPv6 and whether tunnels use IPv6. Each is true in one plan in four.
+/// Returns whether clients use IPv6 and whether tunnels use IPv6. Each is true in one simulation
+/// plan in four.
 fn plan_ipv6(seed: u64) -> (bool, bool) {
     let mut random = Prng::new(seed ^ 0x6270_7636_6f75_7473);
     let mut is_drawn = || random.chance(250);
     (is_drawn(), is_drawn())
 }
 
-/// Returns one or two requests by the first peer for extra Child SAs, for plans with several
-/// workers.
+/// Returns one or two requests by the first simulated peer for extra Child SAs, for simulation
+/// plans with several workers.
 fn more_children(seed: u64, start_us: u64) -> Vec<Fault> {
     let mut random = Prng::new(seed ^ 0x6d6f_7265_2053_4173);
     let count = 1 + random.below(2);
@@ -405,14 +411,15 @@ fn changes(setup: &Setup, start_us: u64, last: usize) -> Vec<Fault> {
     (last..last + count).map(&mut draw).collect()
 }
 
-/// Returns the time to install an SA in a worker, which is 0 in three plans out of four.
+/// Returns the simulated time to install an SA in a worker, which is 0 in three simulation plans
+/// out of four.
 fn plan_load_us(seed: u64) -> u64 {
     let mut random = Prng::new(seed ^ 0x6669_6c6c_696e_6721);
     if random.chance(250) { 200 + random.below(LOAD_US_MAX) } else { 0 }
 }
 
-/// Returns the default policy for most plans, and otherwise a policy with quick failback to
-/// member 3.
+/// Returns the default policy for choosing the active node for most simulation plans, and otherwise
+/// a policy with quick failback to member 3.
 fn succession(random: &mut Prng) -> SuccessionPolicy {
     if random.chance(900) {
         return SuccessionPolicy::default();

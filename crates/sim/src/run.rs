@@ -27,8 +27,8 @@ pub const LIVENESS_MS: u64 = 8_000;
 /// to which a new owner drops packets as possible replays.
 const COUNTING_US: u64 = 1_000;
 
-/// The peers' dead peer timeout in plans where only the peer can detect the problem: its NAT ports
-/// changed during a failover, or the cluster lost its state.
+/// The simulated peers' dead peer timeout in simulation plans where only the peer can detect the
+/// problem: its NAT ports changed during a failover, or the cluster lost its state.
 const DEAD_PEER_MS: u64 = 2_000;
 
 /// The time without faults that must precede a kill for its outage to be measured.
@@ -46,11 +46,14 @@ pub struct Outcome {
     pub trace_hash: u64,
     /// The number of simulation steps.
     pub steps: u64,
-    /// The number of times that a member took over the address from an earlier owner.
+    /// The number of times that a simulated member took over the cluster VIP from an earlier owner
+    /// (active node).
     pub takeovers: u64,
-    /// Virtual outages of the unplanned takeovers in an otherwise healthy cluster.
+    /// The outages, in simulated time, that unplanned failovers caused in an otherwise healthy
+    /// cluster.
     pub outages: Vec<Outage>,
-    /// The amount of work that the checks of services and access rules have done.
+    /// The numbers of cases that the simulator's checks of load balancing and access rules have
+    /// covered.
     pub services: ServiceCounts,
     /// The members' events and final states, in human-readable form.
     pub log: Vec<String>,
@@ -76,9 +79,10 @@ pub(crate) struct Run<'a> {
     /// The pending starts and ends of simulated faults, sorted by time and then by insertion order.
     events: BTreeMap<(Nanos, usize), Event>,
     scheduled: usize,
-    /// The member that each fault affected, by fault number.
+    /// The member that each simulated fault affected, by fault number.
     pub(crate) hit: BTreeMap<usize, MemberId>,
-    /// The disk copies that each rollback fault will restore, by fault number.
+    /// The copies of members' disks that each simulated disk rollback will restore, by fault
+    /// number.
     pub(crate) copies: BTreeMap<usize, Vec<(MemberId, Disk)>>,
     pub(crate) failures: Vec<String>,
     pub(crate) changes: Changes,
@@ -91,7 +95,7 @@ pub(crate) struct Run<'a> {
     outages: Vec<Outage>,
 }
 
-/// Runs the simulation that a plan describes.
+/// Runs one cluster simulation with the setup and faults in `plan`.
 #[must_use]
 pub fn run(plan: &Plan) -> Outcome {
     run_all(plan, false)
@@ -234,7 +238,8 @@ impl<'a> Run<'a> {
             && self.world.peers().iter().all(Peer::is_connected)
     }
 
-    /// Records the outage of the last kill if a peer received a reply before the next fault event.
+    /// Records the outage that the last kill of the simulated owner (active node) caused, if a peer
+    /// received a reply before the next fault event.
     fn note_outage(&mut self) {
         let Some(killed) = self.killed.take() else { return };
         self.outages.extend(Outage::since(&self.world, killed, self.plan.setup.guardians));

@@ -15,7 +15,7 @@ const PLAIN_PER_MILLE: u64 = 200;
 /// One in this many simulation runs partitions its owners from the other members while their
 /// reserved ESP sequence numbers run low.
 const CUT_OFF_EVERY: u64 = 25;
-/// One in this many plans makes voters lose their recorded votes.
+/// One in this many simulation plans makes Raft voters lose their recorded votes.
 const FORGETTING_EVERY: u64 = 25;
 
 /// Returns the scripted series of faults for a simulation plan, which may be empty.
@@ -75,7 +75,8 @@ struct Series {
 }
 
 impl Series {
-    /// Adds a simulated fault that begins `in_us` after the start of the round.
+    /// Adds a simulated fault that begins `in_us` after the start of the current round of the fault
+    /// series.
     fn add(&mut self, in_us: u64, lasts_us: u64, action: Action) {
         self.faults.push(Fault { number: 0, at_us: self.at_us + in_us, lasts_us, action });
     }
@@ -179,7 +180,8 @@ impl Series {
         }
     }
 
-    /// Performs repeated handovers and replays all packets after each handover.
+    /// Schedules repeated switchovers of the active node in the simulation, each followed by
+    /// replays of all packets.
     fn handovers(&mut self) {
         for _ in 0..7 {
             self.add(0, 0, Action::Handover(None));
@@ -212,7 +214,8 @@ impl Series {
         }
     }
 
-    /// Replaces a member while disks are slow, and disturbs the owner during the change.
+    /// Schedules simulated faults that replace a cluster member while disks are slow, and disturb
+    /// the owner (active node) during the change.
     fn replaced(&mut self) {
         for _ in 0..2 {
             let (member, slow_us) = (self.member(), self.between(2_000, 40_000));

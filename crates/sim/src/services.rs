@@ -15,7 +15,7 @@ use std::fmt;
 /// their scenarios.
 const SALT: u64 = 0x7365_7276_6900_5ee9;
 
-/// The number of plans per thousand that get services.
+/// The number of simulation plans per thousand that get load-balanced services.
 const PER_MILLE: u64 = 200;
 
 /// The login names of the first and the third simulated peer.
@@ -104,8 +104,9 @@ impl Draw<'_> {
         self.set("reversed", None);
     }
 
-    /// Randomly chooses a service's targets, and sometimes its ports and its affinity. The last
-    /// target is never chosen, so that it remains for traffic that matches no named service.
+    /// Randomly chooses a simulated load-balanced service's targets (backends), and sometimes its
+    /// ports and its affinity. The last target is never chosen, so that it remains for traffic that
+    /// matches no named service.
     fn service(&mut self, name: &str, ports: &[&str]) {
         let name = format!("service.{name}");
         let drawn =
@@ -133,8 +134,8 @@ impl Draw<'_> {
         self.settings.0.values_mut().flatten().for_each(|text| *text = text.replace(" other", ""));
     }
 
-    /// Draws a connection's rules. Port 13 is always allowed, so every peer can show that its tunnel
-    /// works.
+    /// Randomly chooses a simulated connection's access rules. Port 13 is always allowed, so every
+    /// peer can show that its tunnel works.
     fn rules(&mut self, connection: &str) {
         let mut text = "10.77.0.0/16".to_owned();
         if connection == "users" || self.random.chance(850) {

@@ -90,7 +90,7 @@ use watch::Watch;
 /// The number of simulation steps between two runs of the expensive invariant checks.
 const INSPECT_STEPS: u64 = 512;
 
-/// The longest interval between two polls of a worker, so that its timers run.
+/// The longest interval between two polls of a simulated worker, so that its timers run.
 const HOUSEKEEPING_US: u64 = 1_000;
 
 /// The interval at which a member receives its workers' packet counts, as it does in the daemon.
@@ -101,8 +101,8 @@ enum Event {
     Message {
         from: MemberId,
         to: MemberId,
-        /// The receiver's boot count at the time of sending. A restarted receiver does not get the
-        /// message.
+        /// The receiving member's boot count when the simulated message was sent. A restarted
+        /// receiver does not get the message.
         boots: u64,
         lane: Lane,
         bytes: Vec<u8>,
@@ -139,13 +139,13 @@ pub struct World {
     setup: Setup,
     now: Nanos,
     random: Prng,
-    /// A separate random generator for crash monitors, so that enabling them does not change other
-    /// random choices.
+    /// A separate random generator for the simulated crash monitors, so that enabling them does not
+    /// change other random choices.
     crash_monitors: Prng,
     queue: BTreeMap<(Nanos, u64), Event>,
     queued: u64,
     config: MemberConfig,
-    /// Changes to the configuration files of individual members.
+    /// Changes to the configuration files of individual simulated members.
     edits: BTreeMap<MemberId, fn(&mut MemberConfig)>,
     nodes: BTreeMap<MemberId, Node>,
     /// The members that joined after the simulation began.
@@ -159,12 +159,13 @@ pub struct World {
     inside: Lan,
     /// The directions of the management network that drop all messages.
     cut: BTreeSet<(MemberId, MemberId)>,
-    /// The extra delay of each slow direction of the management network, in microseconds.
+    /// The extra delay of each slow direction of the simulated management network, in microseconds.
     slow: BTreeMap<(MemberId, MemberId), u64>,
     weather: BTreeMap<Network, Weather>,
-    /// The partial failures of ports and replication links.
+    /// The injected partial failures of the simulated members' ports and replication links.
     impaired: BTreeMap<(MemberId, Network), Impairment>,
-    /// Whether frames on the outside network are recorded in `recorded` for a later replay.
+    /// Whether frames on the simulated outside network are recorded in `recorded` for a later
+    /// replay.
     recording: bool,
     recorded: Vec<Vec<u8>>,
     checks: Checks,
@@ -274,7 +275,7 @@ impl World {
         own
     }
 
-    /// Returns the current virtual time.
+    /// Returns the simulation's current virtual time.
     #[must_use]
     pub fn now(&self) -> Nanos {
         self.now
@@ -319,7 +320,8 @@ impl World {
         self.steps
     }
 
-    /// Returns a hash of all events in order. The same setup and the same calls give the same hash.
+    /// Returns a hash of all simulation events in order. The same setup and the same calls give the
+    /// same hash.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.trace.hash()

@@ -71,7 +71,8 @@ macro_rules! assert_detected_as {
     };
 }
 
-/// The text of a liveness failure, which occurs when lost state leaves peers stuck.
+/// A part of the simulator's message for a liveness failure, which occurs when lost state leaves
+/// peers stuck.
 const STUCK: &str = "ms after healing";
 
 assert_detected! {

@@ -26,7 +26,8 @@ const SNAP_WHOLE_FRAME: &str = "2048";
 /// frames in blocks, a second apart on a quiet link, and the last block is lost when the capture
 /// stops.
 const IMMEDIATE: &str = "--immediate-mode";
-/// The kernel buffer of each capture: about one second of traffic on the busiest link.
+/// The size in KiB of each packet capture's kernel buffer: about one second of traffic on the
+/// busiest link.
 const BUFFER_KIB: &str = "16384";
 
 /// The direction of the packets to capture on a device.

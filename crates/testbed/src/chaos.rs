@@ -71,7 +71,8 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 const BEFORE_MS: u64 = 50;
 /// The interval between two checks of the members' status during a partial fault.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
-/// The size of each download. A download takes several seconds, so that faults occur while it runs.
+/// The size of each download in the chaos test. A download takes several seconds, so that faults
+/// occur while it runs.
 const DOWNLOAD_BYTES: u64 = 4 << 20;
 const DOWNLOAD_BYTES_PER_S: u64 = 512 << 10;
 
@@ -162,7 +163,8 @@ struct Reaction {
 struct Round {
     // Drop order matters: processes must stop before their namespaces are removed.
     captures: Captures,
-    /// The prober that sends large probes through the first client's tunnel.
+    /// The chaos test's traffic source that sends large probe packets through the first client's
+    /// tunnel.
     service: Prober,
     clients: Vec<Client>,
     replayer: UnauthenticatedHost,

@@ -33,7 +33,7 @@ const AFTER_KILL_MS: u64 = 10_000;
 /// The time by which the measurement window starts before the owner is killed, so that the window
 /// includes the start of the outage.
 const BEFORE_KILL_MS: u64 = 50;
-/// The idle time before the download, used to measure the baseline.
+/// The idle time before the failover demo starts its download, used to measure the baseline.
 const BASELINE: Duration = Duration::from_secs(3);
 /// The time that the demo waits before it restarts the cluster member that it killed.
 const RESTART_AFTER: Duration = Duration::from_secs(4);
@@ -70,7 +70,7 @@ pub struct DemoOptions {
     pub download_bytes: u64,
     /// Whether the demo adds two VPN clients: one with a password and one with a certificate.
     pub clients: bool,
-    /// Whether to save captures and logs.
+    /// Whether to save the demo's packet captures and logs.
     pub keep: bool,
     /// The output directory for the demo's chart and for any saved packet captures and logs.
     pub output: PathBuf,
@@ -88,14 +88,14 @@ impl DemoOptions {
 struct Event {
     at: Timestamp,
     text: String,
-    /// Whether the time comes from a packet capture. Other events are noticed by polling, and
-    /// therefore late.
+    /// Whether the time of this event in the demo's timeline comes from a packet capture. Other
+    /// events are noticed by polling, and therefore late.
     is_captured: bool,
 }
 
 /// A receiver for the progress messages that a long test run prints.
 pub trait Progress {
-    /// Reports one line of progress.
+    /// Reports one line about the progress of a test run.
     fn report_line(&mut self, line: &str);
 }
 
@@ -342,7 +342,8 @@ impl<'a> DemoRun<'a> {
         Ok((at, kill))
     }
 
-    /// Copies captures and logs to the output directory, and returns the paths of the captures.
+    /// Copies the demo's packet captures and logs to the output directory, and returns the paths of
+    /// the captures.
     fn save_files(&self) -> Result<Vec<String>, TestbedError> {
         self.testbed.save_files(&self.options.output)
     }

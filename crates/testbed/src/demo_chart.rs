@@ -326,7 +326,8 @@ fn draw_zooms(out: &mut String, chart: &ChartData<'_>) {
     }
 }
 
-/// Draws a histogram of the probe replies around a kill. `place` is `(left, width)`.
+/// Draws an SVG histogram of the UDP echo replies around the time at which the demo killed the
+/// active node. `place` is `(left, width)`.
 fn draw_zoom(
     out: &mut String,
     chart: &ChartData<'_>,
@@ -373,7 +374,8 @@ const COLUMNS: usize = 72;
 const ROWS: usize = 6;
 /// The block characters that fill a terminal cell in steps of one eighth, for drawing bars.
 const EIGHTHS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// The milliseconds per character in the terminal chart's detail view of a failover.
+/// The milliseconds that one character stands for in the detail view of a failover in the demo's
+/// text chart.
 const ZOOM_MS: u64 = 5;
 const ZOOM_BEFORE_MS: u64 = 50;
 
@@ -442,7 +444,8 @@ fn kill_marks(chart: &ChartData<'_>) -> String {
     marks.into_iter().collect()
 }
 
-/// Draws the probe replies around a kill, one character per `ZOOM_MS` milliseconds.
+/// Draws the UDP echo replies around the time at which the demo killed the active node, one
+/// character per `ZOOM_MS` milliseconds.
 fn zoom(chart: &ChartData<'_>, kill: Timestamp) -> String {
     let counts = chart.answers_after(kill.minus_ms(ZOOM_BEFORE_MS), ZOOM_MS, COLUMNS);
     let mut drawn: Vec<char> = counts

@@ -32,8 +32,8 @@ pub enum TestbedError {
         what: String,
         /// The time that the testbed waited before it timed out, in milliseconds.
         waited_ms: u64,
-        /// The latest available explanation for a timeout, including its leading separator, or an
-        /// empty string.
+        /// The latest available explanation of why the testbed's wait timed out, with a leading
+        /// separator for the error message, or an empty string.
         hint: String,
     },
     /// A program refused a request or gave a response that the testbed does not understand.

@@ -25,20 +25,20 @@ const HEAD_LIMIT_BYTES: usize = 8192;
 /// merged, to keep the log of a long download small.
 const RECORD_INTERVAL_NS: u64 = 1_000_000;
 
-/// The maximum number of connections opened to reach a specific target. With four targets, each has
-/// a one-in-four chance.
+/// The maximum number of HTTP connections that a download opens to reach a specific target (backend
+/// server). With four targets, each has a one-in-four chance.
 const CONNECTIONS_MAX: usize = 200;
 
 /// The progress, checksum and outcome of one HTTP download through the tunnel.
 #[derive(Debug, Clone, Default)]
 pub struct DownloadLog {
-    /// The cumulative number of body bytes received, over time.
+    /// The cumulative number of HTTP body bytes received, over time.
     pub progress: Vec<(Timestamp, u64)>,
-    /// The response's `Content-Length`.
+    /// The HTTP response's `Content-Length`.
     pub announced_bytes: u64,
-    /// The SHA-256 of the received body, in hexadecimal.
+    /// The SHA-256 of the downloaded HTTP body, in hexadecimal.
     pub sha256: String,
-    /// The name of the target that served the download.
+    /// The name of the target (backend server) that served the HTTP download.
     pub target: String,
     /// The error that ended the HTTP download early, if any.
     pub failure: Option<String>,
@@ -50,15 +50,15 @@ impl DownloadLog {
         self.progress.last().map_or(0, |&(_, total)| total)
     }
 
-    /// Returns the download's longest time without progress that overlaps the window from `from` to
-    /// `to`.
+    /// Returns the HTTP download's longest time without progress that overlaps the window from
+    /// `from` to `to`.
     pub fn longest_stall_ms(&self, from: Timestamp, to: Timestamp) -> f64 {
         let Some(&(end, _)) = self.progress.last() else { return to.ms_since(from) };
         let end = if self.failure.is_some() { to } else { to.min(end) };
         longest_gap(self.progress.iter().map(|&(at, _)| at), from, end).0
     }
 
-    /// Returns the number of body bytes received by `at`.
+    /// Returns the number of HTTP body bytes that the download had received by the time `at`.
     pub fn bytes_at(&self, at: Timestamp) -> u64 {
         let after = self.progress.partition_point(|&(when, _)| when <= at);
         after.checked_sub(1).and_then(|i| self.progress.get(i)).map_or(0, |&(_, total)| total)
@@ -80,7 +80,8 @@ pub struct Download {
 }
 
 impl Download {
-    /// Starts fetching the large file from the common address, from within `namespace`.
+    /// Starts an HTTP download of the large test file from the common address (cluster VIP), from
+    /// within `namespace`.
     ///
     /// # Errors
     /// Fails if the thread cannot start.
@@ -88,7 +89,7 @@ impl Download {
         Self::start_from(namespace, None)
     }
 
-    /// Starts fetching the large file from `server`.
+    /// Starts an HTTP download of the large test file from `server`.
     ///
     /// # Errors
     /// Fails if the thread cannot start.
@@ -96,8 +97,8 @@ impl Download {
         Self::begin(namespace, server, None)
     }
 
-    /// Starts fetching the large file from the target `wanted`, or from any target if it is `None`.
-    /// Connections that reach another target are closed and retried.
+    /// Starts an HTTP download of the large test file from the target `wanted`, or from any target
+    /// if it is `None`. Connections that reach another target are closed and retried.
     ///
     /// # Errors
     /// Fails if the thread cannot start.
@@ -127,12 +128,12 @@ impl Download {
         self.shared.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the download has ended, successfully or not.
+    /// Returns whether the HTTP download has ended, successfully or not.
     pub fn is_done(&self) -> bool {
         self.shared.done.load(Ordering::Acquire)
     }
 
-    /// Waits for the download to end and returns its record.
+    /// Waits for the HTTP download to end and returns its progress log and outcome.
     ///
     /// # Errors
     /// Fails if the download thread failed.
@@ -159,8 +160,8 @@ fn fetch_large(
     result
 }
 
-/// Opens connections until one reaches the wanted target. The source port determines which target a
-/// connection reaches.
+/// Opens HTTP connections until one reaches the wanted target (backend server). The source port
+/// determines which target a connection reaches.
 fn connect_to_target(
     server: SocketAddrV4,
     wanted: Option<&str>,
@@ -227,7 +228,7 @@ struct Head {
     target: String,
 }
 
-/// Reads once, retrying if a signal interrupts the read.
+/// Reads once from `stream`, retrying if a signal interrupts the read.
 fn read_some(stream: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     loop {
         match stream.read(buffer) {
@@ -237,7 +238,7 @@ fn read_some(stream: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// Reads the response head and the first body bytes that came with it.
+/// Reads the HTTP response headers and the first body bytes that came with them.
 fn read_head(stream: &mut impl Read) -> io::Result<(Head, Vec<u8>)> {
     let mut received = Vec::new();
     let mut buffer = [0u8; 2048];

@@ -104,7 +104,7 @@ impl Ike {
 /// The start of an ESP packet (RFC 4303; RFC 4106 for the IV).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Esp {
-    /// Security parameters index.
+    /// The security parameters index (SPI) of the captured ESP packet.
     pub spi: u32,
     /// The low 32 bits of a captured ESP packet's sequence number.
     pub sequence: u32,

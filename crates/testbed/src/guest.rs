@@ -59,7 +59,7 @@ pub enum Location {
 }
 
 impl Location {
-    /// Returns the address of the guest's own interface.
+    /// Returns the address of the network interface of the VPN client's virtual machine.
     pub const fn own_address(self) -> Ipv4Addr {
         match self {
             Self::Outside(address) => address,
@@ -67,7 +67,8 @@ impl Location {
         }
     }
 
-    /// Returns the guest's address as seen on the outside network.
+    /// Returns the address of the VPN client's virtual machine as seen on the outside network,
+    /// after any NAT.
     pub const fn outer_address(self) -> Ipv4Addr {
         let (Self::Outside(address) | Self::BehindNat(address)) = self;
         address
@@ -277,7 +278,7 @@ impl Guest {
     }
 }
 
-/// Returns the command line of a guest's kernel.
+/// Returns the command line of the user-mode Linux kernel that hosts a VPN client in tests.
 fn kernel(name: &str, dir: &Path) -> [String; 14] {
     let dir = dir.display();
     [

@@ -22,7 +22,7 @@ use std::fmt::Write;
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// The timeout for a gateway to start.
+/// The timeout for a gateway in the IKE handshake benchmark to start.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of peers that connect to warm the gateway up before the IKE handshake benchmark
 /// starts timing.
@@ -67,13 +67,14 @@ impl Gateway {
 pub struct Round {
     /// The gateway (Holdfast or strongSwan) whose IKE handshake rate was measured.
     pub gateway: Gateway,
-    /// The number of peers that connected during the timed period.
+    /// The number of peers that connected during the timed part of a handshake benchmark round.
     pub peers: usize,
-    /// Handshakes per second of wall-clock time.
+    /// The number of IKE handshakes per second of wall-clock time.
     pub per_second: f64,
     /// CPU time per handshake, in microseconds, summed over all members.
     pub cpu_us_each: f64,
-    /// The growth of the responding process's resident memory, in bytes per peer.
+    /// The growth of the IKE responder's resident memory during a benchmark round, in bytes per
+    /// peer.
     pub resident_octets_each: f64,
 }
 
@@ -90,7 +91,7 @@ pub struct HandshakeOptions {
     pub gateways: Vec<Gateway>,
 }
 
-/// Runs all rounds, and calls `report` with each result.
+/// Runs all rounds of the IKE handshake benchmark, and calls `report` with each result.
 ///
 /// # Errors
 /// Fails if a gateway does not start or stops accepting peers.

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-/// The address of the unauthenticated host on the outside network.
+/// The address of the unauthenticated test host on the outside network.
 pub const OUTSIDE_HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 66);
 /// The address of the unauthenticated host on the inside network.
 pub const INSIDE_HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 66);
@@ -60,7 +60,7 @@ pub struct UnauthenticatedHost {
 }
 
 impl UnauthenticatedHost {
-    /// Attaches the host to the outside network.
+    /// Attaches the unauthenticated test host to the outside network.
     ///
     /// # Errors
     /// Fails if the namespace or link cannot be created.
@@ -86,7 +86,7 @@ pub struct InsideUnauthenticatedHost {
 }
 
 impl InsideUnauthenticatedHost {
-    /// Attaches the host to the inside network.
+    /// Attaches the unauthenticated test host to the inside network.
     ///
     /// # Errors
     /// Fails if the namespace or link cannot be created.
@@ -159,7 +159,7 @@ fn ipv4_between(source: Ipv4Addr, to: Ipv4Addr, protocol: u8, payload: &[u8]) ->
     packet
 }
 
-/// Builds a UDP packet to the common address, without a checksum.
+/// Builds a UDP packet to the common address (the cluster VIP), without a checksum.
 pub fn udp(source: SocketAddrV4, port: u16, payload: &[u8]) -> Vec<u8> {
     ipv4(*source.ip(), PROTOCOL_UDP, &udp_header(source, port, payload))
 }
@@ -181,7 +181,7 @@ fn udp_header(source: SocketAddrV4, port: u16, payload: &[u8]) -> Vec<u8> {
 pub enum Kind {
     /// An IKE message, on UDP port 500 or 4500.
     Ike,
-    /// ESP, with or without UDP.
+    /// An ESP packet, with or without UDP encapsulation.
     Esp,
 }
 
@@ -190,7 +190,7 @@ pub enum Kind {
 pub struct Message {
     /// Whether the captured packet is an IKE message or an ESP packet.
     pub kind: Kind,
-    /// The whole IPv4 packet, for an exact replay.
+    /// The whole captured IPv4 packet, for an exact replay.
     pub packet: Vec<u8>,
     /// The IKE message or ESP packet, without the IP and UDP headers.
     pub content: Vec<u8>,
@@ -232,7 +232,7 @@ fn parse_udp(datagram: &[u8]) -> Option<(Kind, &[u8])> {
     }
 }
 
-/// A full-length capture of the client's packets that can be read while it runs.
+/// A full-length capture of the VPN client's packets, which can be read while it runs.
 #[derive(Debug)]
 pub struct ClientCapture {
     file: PathBuf,
@@ -240,7 +240,7 @@ pub struct ClientCapture {
 }
 
 impl ClientCapture {
-    /// Starts capturing at the far end of the client's link.
+    /// Starts capturing the VPN client's packets at the far end of its network link.
     ///
     /// # Errors
     /// Fails if tcpdump does not start listening.
@@ -277,7 +277,8 @@ impl ClientCapture {
         Ok(Self { file, tcpdump })
     }
 
-    /// Returns the client's messages of one kind so far, in order.
+    /// Returns the VPN client's IKE messages or ESP packets (`kind`) that were captured so far, in
+    /// order.
     ///
     /// # Errors
     /// Fails if the capture is unreadable and no message was found.

@@ -54,8 +54,9 @@ impl Link {
         format!("m{member}-{suffix}")
     }
 
-    /// Returns the length above which the fault that drops large frames drops a frame on this link.
-    /// It is lower on the management link, because members rarely send each other full-size frames.
+    /// Returns the frame length above which the injected fault "drop large frames" affects this
+    /// link. It is lower on the management link, because members rarely send each other full-size
+    /// frames.
     fn large_bytes(self) -> u16 {
         if self == Self::Management { 300 } else { 1_000 }
     }

@@ -16,7 +16,7 @@ use crate::wire::{OutsideAnalysis, Sender, Tap};
 use std::fs;
 use std::net::Ipv4Addr;
 
-/// One of the testbed's networks.
+/// One of the testbed's networks: outside, inside or management.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Network {
     /// The outside network, which leads to the IPsec peers.
@@ -42,8 +42,8 @@ pub struct FinishedLinkCaptures {
 }
 
 impl LinkCaptures {
-    /// Starts the captures. `clients` is the number of clients, including the testbed's default
-    /// client.
+    /// Starts a packet capture on every testbed link. `clients` is the number of clients, including
+    /// the testbed's default client.
     ///
     /// # Errors
     /// Fails if a capture does not start.
@@ -80,7 +80,7 @@ impl LinkCaptures {
     }
 }
 
-/// Returns the network, sender and far-end device of every link.
+/// Returns the network, sender and far-end device of every testbed link.
 fn links_of(testbed: &Testbed, clients: u8) -> Vec<(Network, Sender, String)> {
     let clients = (1..=clients).map(|n| (Network::Outside, Sender::Client, far_end(n)));
     let members = (1..).take(testbed.topology.members.len()).flat_map(|n| {
@@ -103,7 +103,7 @@ fn links_of(testbed: &Testbed, clients: u8) -> Vec<(Network, Sender, String)> {
 }
 
 impl FinishedLinkCaptures {
-    /// Analyses the captures of the outside network.
+    /// Analyses the packet captures of the testbed's outside network.
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
@@ -117,7 +117,8 @@ impl FinishedLinkCaptures {
         self.taps.iter().filter(move |(of, _)| *of == wire).map(|(_, tap)| tap)
     }
 
-    /// Returns the packets between clients and services on one network, in time order.
+    /// Returns the captured packets between clients and services on one testbed network, in time
+    /// order.
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
@@ -132,7 +133,7 @@ impl FinishedLinkCaptures {
         Ok(packets)
     }
 
-    /// Returns the raw bytes of all capture files of one sender on one network.
+    /// Returns the raw bytes of all packet capture files of one sender on one testbed network.
     ///
     /// # Errors
     /// Fails if a file cannot be read.
@@ -146,7 +147,7 @@ impl FinishedLinkCaptures {
     }
 
     /// Returns the times and captured lengths of the frames that `sender` sent to `destination` on
-    /// one network.
+    /// one testbed network.
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
@@ -175,21 +176,21 @@ impl FinishedLinkCaptures {
 pub struct InnerPacket {
     /// The time at which the frame was captured.
     pub at: Timestamp,
-    /// The host that sent the frame.
+    /// The testbed host that sent the captured frame.
     pub sender: Sender,
-    /// The destination MAC address.
+    /// The destination MAC address of the captured frame.
     pub to: [u8; 6],
-    /// The client's inner address.
+    /// The VPN client's address inside the tunnel, as seen in the captured packet.
     pub client: Ipv4Addr,
-    /// Whether the packet is from the client rather than a reply to it.
+    /// Whether the captured packet is from the VPN client rather than a reply to it.
     pub from_client: bool,
-    /// Whether the packet is a TCP segment.
+    /// Whether the captured packet is a TCP segment.
     pub tcp: bool,
     /// Whether the packet was GUE-encapsulated.
     pub marked: bool,
 }
 
-/// The /16 prefix of the clients' inner addresses.
+/// The /16 prefix of the addresses that the testbed's VPN clients use inside their tunnels.
 const INNER_NETWORK: [u8; 2] = [10, 77];
 /// The UDP port of GUE-encapsulated packets.
 const GUE_PORT: [u8; 2] = 6080_u16.to_be_bytes();
@@ -212,7 +213,8 @@ impl InnerPacket {
     }
 }
 
-/// Returns the client's address, and whether the client sent the packet.
+/// Returns the VPN client's inner address in a captured packet, and whether the client sent the
+/// packet.
 fn ends(packet: &Ipv4) -> Option<(Ipv4Addr, bool)> {
     let is_client = |address: Ipv4Addr| address.octets().starts_with(&INNER_NETWORK);
     match (packet.source, packet.destination) {

@@ -120,7 +120,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Builds the testbed and establishes the tunnel.
+    /// Builds the load test's cluster and hosts, and establishes the VPN client's tunnel.
     ///
     /// # Errors
     /// Fails if the testbed fails or Holdfast does not start.
@@ -226,7 +226,8 @@ impl Lab {
         })
     }
 
-    /// Starts the generator and waits until its first packets have passed through the tunnel.
+    /// Starts the load test's packet generator and waits until its first packets have passed
+    /// through the tunnel.
     fn start_generator(&self, load: &Load) -> Result<Generator, TestbedError> {
         let host = self.sender(load.direction);
         // Resolve the next hop first, or packets waiting for ARP would overflow the neighbour
@@ -247,7 +248,7 @@ impl Lab {
         packet_count(self.sender(direction), CountPoint::Departure)
     }
 
-    /// Waits until packets stop arriving, and returns the received counts.
+    /// Waits until the load test's packets stop arriving, and returns how many each receiver got.
     fn wait_for_silence(
         &self,
         direction: LoadDirection,

@@ -31,7 +31,7 @@ const EMULATOR: &str = "qemu-system-x86_64";
 const FIRMWARE: &str = "/usr/share/ovmf/OVMF.fd";
 /// The size of the virtual machine's disk. Like a real disk, the disk is larger than the image.
 const DISK: &str = "8G";
-/// The size of the second disk, which is used to transfer files.
+/// The size of the virtual machine's second disk, which is used to copy files into the machine.
 const TRANSFER_DISK: &str = "512M";
 /// The kernel options of the emulated machine. They disable CPU mitigations, which only slow an
 /// emulated CPU down, trust the TSC, which is the host's, and disable systemd's watchdogs, whose
@@ -39,7 +39,8 @@ const TRANSFER_DISK: &str = "512M";
 const KERNEL: &str = "mitigations=off tsc=reliable systemd.service_watchdogs=no";
 /// The PCI slot of the management NIC.
 const MANAGEMENT_SLOT: u8 = 2;
-/// The timeout for the VM, which takes minutes to boot on half a core.
+/// The timeout for waiting on the emulated virtual machine, which takes minutes to boot on half a
+/// core.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A running virtual machine, which is powered off on drop.
@@ -173,8 +174,8 @@ impl Machine {
         self.serve_as(testbed, &text, "")
     }
 
-    /// Restarts the member with `configuration`, after running the script `nics` to prepare the
-    /// NICs.
+    /// Restarts the cluster member in the virtual machine with `configuration`, after running the
+    /// script `nics` to prepare the NICs.
     fn serve_as(
         &self,
         testbed: &Testbed,
@@ -199,7 +200,7 @@ impl Machine {
         monitor::send_command(&self.monitor, &command).map(drop)
     }
 
-    /// Makes the physical functions reset the virtual functions of `nic`.
+    /// Makes the virtual machine's SR-IOV physical functions reset the virtual functions of `nic`.
     ///
     /// # Errors
     /// Fails if the machine does not run the command.
@@ -233,7 +234,7 @@ impl Machine {
         self.slots.iter().flatten().copied().filter(move |slot| slot.model == nic)
     }
 
-    /// Waits until the machine accepts SSH logins.
+    /// Waits until the virtual machine accepts SSH logins.
     ///
     /// # Errors
     /// Fails on timeout, or if QEMU has exited.
@@ -256,8 +257,8 @@ impl Machine {
         visitor.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Copies a file to the path `there` on the machine. The copy goes through a second disk,
-    /// because the emulated NIC is slow.
+    /// Copies a file to the path `there` on the virtual machine. The copy goes through a second
+    /// disk, because the emulated NIC is slow.
     ///
     /// # Errors
     /// Fails if the login fails or there is not enough space.
@@ -276,7 +277,7 @@ impl Machine {
         self.run(testbed, &script).map(drop)
     }
 
-    /// Returns the SSH command line for logging in to the machine.
+    /// Returns the SSH command line for logging in to the virtual machine.
     fn ssh_command(&self) -> Vec<String> {
         let words = format!("{} root@{}", self.ssh(), management_address(self.number));
         words.split(' ').map(str::to_owned).collect()
@@ -330,7 +331,7 @@ impl Machine {
     }
 }
 
-/// Writes the machine's management network configuration and its authorized SSH key.
+/// Writes the virtual machine's management network configuration and its authorized SSH key.
 fn write_access(dir: &Path, key: &Path, number: u8) -> Result<(), TestbedError> {
     let path = key.display().to_string();
     run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &path])?;

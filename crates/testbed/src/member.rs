@@ -41,7 +41,7 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Returns the paths of the binaries in `dir`.
+    /// Returns the paths of the Holdfast binaries in `dir`.
     pub fn in_dir(dir: &Path) -> Self {
         Self {
             holdfastd: dir.join("holdfastd"),

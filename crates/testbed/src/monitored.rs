@@ -114,7 +114,7 @@ impl MonitoredCluster {
         Ok(Self { exporters, downloads, client, peers, swarm, cluster, testbed })
     }
 
-    /// Returns the only namespace from which the exporters are reachable.
+    /// Returns the only network namespace from which the Prometheus exporters are reachable.
     ///
     /// # Errors
     /// Fails if that namespace does not exist.
@@ -153,7 +153,8 @@ impl MonitoredCluster {
         Ok(())
     }
 
-    /// Kills and restarts the owner. Returns the new owner once every member is healthy.
+    /// Kills and restarts the test cluster's owner (active node). Returns the new owner once every
+    /// member is healthy.
     ///
     /// # Errors
     /// Fails if no member takes over or the killed member does not rejoin.
@@ -170,7 +171,7 @@ impl MonitoredCluster {
         self.cluster.wait_until_warm(TIMEOUT)
     }
 
-    /// Returns the last log lines of the first client and the members.
+    /// Returns the last log lines of the first VPN client and of the test cluster's members.
     pub fn log_tail(&self) -> String {
         let tunnels = self.swarm.established();
         let (client, members) = (self.client.log_tail(10), self.cluster.log_tail(20));

@@ -5,7 +5,7 @@ use crate::namespace::Namespace;
 use crate::process::run_with_input;
 use std::fmt::Write;
 
-/// The direction of the packets to drop.
+/// The direction (received or sent) of the packets that a testbed host's packet filter drops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FilterDirection {
     /// The packet filter drops packets that the host receives.
@@ -39,7 +39,7 @@ pub fn add_drop_rule(
     run_with_input("ip", &arguments, &rules).map(drop)
 }
 
-/// Removes the rules called `name`.
+/// Removes the nftables drop rules called `name` from `host`.
 ///
 /// # Errors
 /// Fails if there are no such rules.

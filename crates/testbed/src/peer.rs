@@ -27,7 +27,7 @@ pub const GATEWAY_IDENTITY: &str = "holdfast.example";
 /// The testbed's pre-shared key, which protects nothing real.
 pub const PRE_SHARED_KEY: &str = "for the test bed only, of no value";
 
-/// The directories that swanctl expects, even if they are empty.
+/// The configuration directories that swanctl expects, even if they are empty.
 const SWANCTL_DIRS: &[&str] = &[
     "x509", "x509ca", "x509ocsp", "x509aa", "x509ac", "x509crl", "pubkey", "private", "rsa",
     "ecdsa", "bliss", "pkcs8", "pkcs12", "conf.d",
@@ -40,7 +40,8 @@ const PLUGINS: &str = "random nonce aesni aes sha1 sha2 md5 mgf1 hmac kdf gcm cc
 /// The ESP implementation that charon uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Esp {
-    /// charon's own implementation: tunnel mode only, always UDP-encapsulated.
+    /// The user-space ESP implementation of strongSwan's charon daemon: tunnel mode only, always
+    /// UDP-encapsulated.
     UserSpace,
     /// The strongSwan client uses the Linux kernel's ESP implementation.
     Kernel,
@@ -55,7 +56,7 @@ pub struct Connection {
     pub child_settings: String,
     /// The pre-shared key the client uses.
     pub pre_shared_key: String,
-    /// The client's IKE identity.
+    /// The strongSwan client's IKE identity.
     pub identity: String,
     /// The client's address inside the tunnel.
     pub inner: Ipv4Addr,
@@ -76,7 +77,7 @@ impl Default for Connection {
     }
 }
 
-/// Additional settings for the charon daemon.
+/// Additional settings for strongSwan's IKE daemon, charon.
 #[derive(Debug, Clone, Default)]
 pub struct Daemon {
     /// Additional strongSwan plugins for charon to load, separated by spaces.
@@ -174,7 +175,7 @@ impl StrongSwan {
         })
     }
 
-    /// Runs swanctl against this instance.
+    /// Runs swanctl against this strongSwan instance.
     ///
     /// # Errors
     /// Fails if swanctl reports a failure.
@@ -217,7 +218,7 @@ impl StrongSwan {
         self.swanctl(&["--rekey", "--ike", "home"])
     }
 
-    /// Ends the connection with a DELETE.
+    /// Ends the strongSwan client's IKE SA with a DELETE.
     ///
     /// # Errors
     /// Fails if the peer does not answer.

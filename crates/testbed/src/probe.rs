@@ -19,7 +19,7 @@ pub const PROBE_INTERVAL: Duration = Duration::from_millis(1);
 const LATE_LIMIT: Duration = Duration::from_millis(20);
 /// The length in bytes of a UDP echo probe's payload: its number, followed by padding.
 const PROBE_BYTES: usize = 32;
-/// The length of a large probe, which nearly fills the client's tunnel device.
+/// The length of a large UDP echo probe, which nearly fills the client's tunnel device.
 const LARGE_PROBE_BYTES: usize = 1_300;
 /// The interval between two UDP echo probes that nearly fill the tunnel's MTU.
 const LARGE_PROBE_INTERVAL: Duration = Duration::from_millis(5);
@@ -32,7 +32,7 @@ const NICENESS: i32 = -10;
 /// The send times of all UDP echo probes and the arrival times of their replies.
 #[derive(Debug, Clone, Default)]
 pub struct ProbeLog {
-    /// The send time of each probe, indexed by probe number.
+    /// The send time of each UDP echo probe, indexed by probe number.
     pub sent: Vec<Timestamp>,
     /// The probe number and arrival time of each reply, in order of arrival.
     pub answers: Vec<(u32, Timestamp)>,
@@ -79,9 +79,9 @@ impl ProbeLog {
         }
     }
 
-    /// Returns the longest time in the window without service, in milliseconds, and the part of
-    /// that time in which the machine did not even run the prober. Unlike [`Self::outage`], this
-    /// counts heavy loss as no service.
+    /// Returns the longest time between `from` and `to` in which UDP echo probes found no service,
+    /// in milliseconds, and the part of that time in which the machine did not even run the prober.
+    /// Unlike [`Self::outage`], this counts heavy loss as no service.
     pub fn without_service(&self, from: Timestamp, to: Timestamp) -> (f64, f64) {
         let mut answers = self.answers.clone();
         answers.sort_unstable();
@@ -152,7 +152,7 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// Starts probing `server` from `namespace`.
+    /// Starts sending UDP echo probes to `server` from `namespace`.
     ///
     /// # Errors
     /// Fails if the thread cannot start.
@@ -172,7 +172,8 @@ impl Prober {
         Self::start_with(namespace, server, interval, PROBE_BYTES)
     }
 
-    /// Starts probing `server` with large probes, which notice a path that drops only large frames.
+    /// Starts probing `server` with large UDP echo probes, which notice a path that drops only
+    /// large frames.
     ///
     /// # Errors
     /// Fails if the thread cannot start.
@@ -200,17 +201,17 @@ impl Prober {
         }
     }
 
-    /// Returns the number of probe replies so far.
+    /// Returns the number of replies to UDP echo probes so far.
     pub fn answered(&self) -> u64 {
         self.shared.answered.load(Ordering::Relaxed)
     }
 
-    /// Returns a copy of the probes' send and reply times so far.
+    /// Returns a copy of the UDP echo probes' send and reply times so far.
     pub fn log(&self) -> ProbeLog {
         self.shared.with_log(|log| log.clone())
     }
 
-    /// Stops the prober and returns its record.
+    /// Stops sending UDP echo probes and returns their send and reply times.
     ///
     /// # Errors
     /// Fails if a prober thread failed.
@@ -316,8 +317,8 @@ mod tests {
         Timestamp::default().plus_ms(ms)
     }
 
-    /// Returns a log of one probe per millisecond for a second. Probes sent during `silent` get no
-    /// reply.
+    /// Returns a log of one UDP echo probe per millisecond for a second. Probes sent during
+    /// `silent` get no reply.
     fn log(silent: std::ops::Range<u64>) -> ProbeLog {
         let sent: Vec<Timestamp> = (0..1000).map(at).collect();
         let answers = (0..1000u64)

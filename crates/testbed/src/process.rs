@@ -97,7 +97,7 @@ pub(crate) fn in_parallel<I: Send, T: Send>(
     })
 }
 
-/// A background process in a namespace, which is killed on drop.
+/// A background process that the testbed runs in a network namespace, and that is killed on drop.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -151,7 +151,7 @@ impl Process {
         &self.log
     }
 
-    /// Returns whether the process is still running.
+    /// Returns whether the testbed's background process is still running.
     pub fn is_running(&mut self) -> bool {
         if self.ended.is_none() {
             self.ended = self.child.try_wait().ok().flatten();

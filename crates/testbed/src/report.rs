@@ -41,7 +41,7 @@ pub struct Report {
     /// The download results of the demo's additional VPN clients, if any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<Client>,
-    /// The number of short connections that each target served.
+    /// The number of the demo's short HTTP connections that each target (backend server) served.
     pub connections_per_target: BTreeMap<String, u64>,
     /// The number of the demo's short HTTP connections through the tunnel that failed.
     pub connections_failed: u64,
@@ -70,9 +70,10 @@ pub struct Report {
     pub esp_from_non_owner: u64,
     /// ESP packets seen on the outside network.
     pub esp_packets: u64,
-    /// Frames that the captures missed. If this is not 0, the other counters may be too low.
+    /// The number of frames that the demo's packet captures missed. If this is not 0, the report's
+    /// other counters may be too low.
     pub capture_dropped_frames: u64,
-    /// The paths of the saved captures.
+    /// The paths of the packet capture files that the demo saved.
     pub pcap: Vec<String>,
     /// The path of the demo's SVG chart.
     pub svg: String,
@@ -90,34 +91,39 @@ pub struct Kill {
     /// The time at which the demo killed the owner (active node), in seconds after the first UDP
     /// echo probe.
     pub at_s: f64,
-    /// The longest gap between replies to a 1 kHz UDP echo prober within 10 s of the kill.
+    /// The longest gap between replies to 1 kHz UDP echo probes within 10 s of killing the owner
+    /// (active node).
     pub outage_ms: f64,
-    /// The owner before the kill, according to gratuitous ARP.
+    /// The owner (active node) before the demo killed a member, according to gratuitous ARP.
     pub owner_before: Option<u8>,
-    /// The owner after the kill, according to gratuitous ARP.
+    /// The owner (active node) after the demo killed a member, according to gratuitous ARP.
     pub owner_after: Option<u8>,
-    /// The number of the member that was killed.
+    /// The number of the cluster member that the demo killed to cause a failover.
     pub killed: u8,
     /// The number of UDP echo probes that were sent within 10 s of killing the owner (active node).
     pub probes_sent: u64,
     /// The number of UDP echo probes that were sent within 10 s of killing the owner (active node)
     /// and were never answered.
     pub probes_lost: u64,
-    /// The longest gap between sent probes, which shows stalls of the machine itself.
+    /// The longest gap between sent UDP echo probes, which shows stalls of the test machine itself.
     pub longest_send_gap_ms: f64,
-    /// The time from the kill to the new owner's first gratuitous ARP on the outside network.
+    /// The time from killing the owner (active node) to the new owner's first gratuitous ARP on the
+    /// outside network.
     pub announced_after_ms: Option<f64>,
-    /// The time from the kill to the new owner's first ESP packet on the outside network.
+    /// The time from killing the owner (active node) to the new owner's first ESP packet on the
+    /// outside network.
     pub first_esp_after_ms: Option<f64>,
     /// The longest time for which the HTTP download made no progress during this failover.
     pub longest_stall_ms: f64,
     /// The number of bytes that had been downloaded when the owner (active node) was killed.
     pub download_bytes: u64,
-    /// IKE_SA_INIT and IKE_AUTH exchanges within 10 s of the kill.
+    /// The number of IKE_SA_INIT and IKE_AUTH exchanges within 10 s of killing the owner (active
+    /// node).
     pub ike_negotiations: u64,
-    /// CREATE_CHILD_SA exchanges that the new owner initiated within 10 s of the kill.
+    /// The number of CREATE_CHILD_SA exchanges that the new owner (active node) initiated within 10
+    /// s after the previous owner was killed.
     pub child_renewals: u64,
-    /// The time from the kill until the killed member had restarted and caught up.
+    /// The time from killing a cluster member until that member had restarted and caught up.
     pub rejoined_after_ms: Option<f64>,
 }
 
@@ -137,15 +143,15 @@ pub struct Baseline {
 pub struct Download {
     /// The number of bytes that the HTTP download received.
     pub bytes: u64,
-    /// Whether the SHA-256 of the received data is correct.
+    /// Whether the data received in the demo's HTTP download has the correct SHA-256 hash.
     pub sha256_ok: bool,
-    /// TCP resets on the client's tunnel device, in either direction.
+    /// The number of TCP resets seen on the VPN client's tunnel device, in either direction.
     pub tcp_resets: u64,
     /// The longest time for which the HTTP download made no progress during any failover.
     pub longest_stall_ms: f64,
-    /// The duration of the download.
+    /// The duration of the demo's HTTP download, in seconds.
     pub seconds: f64,
-    /// The target that served the download.
+    /// The target (backend server) that served the demo's HTTP download.
     pub target: String,
     /// The error that ended the HTTP download early, if any.
     pub failure: Option<String>,
@@ -171,12 +177,12 @@ pub struct Machine {
     pub cpu_model: String,
     /// The Linux kernel release of the machine that took the measurements.
     pub kernel: String,
-    /// The one-minute load average at the end of the run.
+    /// The machine's one-minute load average at the end of the demo.
     pub load_1min: f64,
 }
 
 impl Machine {
-    /// Describes the current machine and its load.
+    /// Describes the current machine and its CPU load for the demo's report.
     pub fn current() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let cpu_info = read("/proc/cpuinfo");
@@ -199,14 +205,16 @@ impl Machine {
 pub struct Check {
     /// The text of the guarantee that the test run checks.
     pub promise: String,
-    /// The measured result that shows whether a guarantee held.
+    /// The result that the test run measured, which shows whether the cluster kept the checked
+    /// guarantee.
     pub found: String,
     /// Whether the cluster kept the checked guarantee during the test run.
     pub kept: bool,
 }
 
 impl Check {
-    /// Creates a check from a guarantee, the measured result and the verdict.
+    /// Creates a test report's entry from the text of a guarantee, the measured result and whether
+    /// the guarantee held.
     pub fn new(check: impl Into<String>, found: impl Into<String>, kept: bool) -> Self {
         Self { promise: check.into(), found: found.into(), kept }
     }

@@ -52,20 +52,23 @@ const PORT_IKE: u16 = 500;
 const NON_ESP_MARKER: [u8; 4] = [0; 4];
 /// The poll timeout of the event loop that runs the emulated IPsec peers.
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
-/// The timeout after which a negotiation restarts. Half-open SAs are lost when their owner dies.
+/// The timeout after which an emulated peer restarts its IKE negotiation. Half-open SAs are lost
+/// when the active node dies.
 const NEGOTIATION_TIMEOUT_MS: u64 = 5_000;
 /// The time without a newly established SA after which the swarm of emulated peers fails.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the members' `[[connection]]` table for the swarm, to be appended to another
-/// connection's options. DPD is off and lifetimes are long, so the SAs stay idle.
+/// Returns the members' `[[connection]]` table for the swarm of emulated IPsec peers, to be
+/// appended to another connection's options. DPD is off and lifetimes are long, so the SAs stay
+/// idle.
 pub fn connection_table() -> String {
     let mut text = String::from("\n[[connection]]\nname = \"swarm\"\n");
     let _ = writeln!(text, "psk = \"{SWARM_KEY}\"\nremote_ts = [\"{INNER_PREFIX}\"]");
     text + "liveness_s = 0\nchild_lifetime_s = 86400\nike_lifetime_s = 86400\n"
 }
 
-/// Returns one `[[connection]]` table for each of the first `count` peers.
+/// Returns one `[[connection]]` configuration table for each of the first `count` emulated IPsec
+/// peers.
 pub fn single_connections(count: usize) -> String {
     let mut text = String::new();
     for index in 0..count {
@@ -83,7 +86,7 @@ fn identity(index: usize) -> String {
     format!("swarm-{index}@holdfast.example")
 }
 
-/// Returns the address of a peer inside its tunnel.
+/// Returns the address of an emulated IPsec peer inside its tunnel.
 pub fn inner(index: usize) -> Ipv4Addr {
     Ipv4Addr::from(INNER_NETWORK | u32::try_from(index).unwrap_or(u32::MAX))
 }
@@ -126,7 +129,8 @@ pub struct Swarm {
 }
 
 impl Swarm {
-    /// Attaches the swarm's host to the outside network, without starting any negotiation.
+    /// Attaches the host of the emulated IPsec peers to the outside network, without starting any
+    /// negotiation.
     ///
     /// # Errors
     /// Fails if the namespace or the thread cannot be created.
@@ -165,7 +169,7 @@ impl Swarm {
         Ok(Self { shared, thread: Some(thread), _namespace: namespace })
     }
 
-    /// Connects peers until `count` of them are established.
+    /// Connects emulated IPsec peers until `count` of them are established.
     ///
     /// # Errors
     /// Fails on interruption, or if no SA has been added for a while. The error includes the number
@@ -203,7 +207,7 @@ impl Swarm {
         })
     }
 
-    /// Returns the number of peers with an established SA.
+    /// Returns the number of emulated IPsec peers with an established SA.
     pub fn established(&self) -> usize {
         self.shared.established.load(Ordering::Relaxed)
     }
@@ -227,7 +231,8 @@ struct Peers {
     by_spi: HashMap<u64, usize>,
     timeouts: BTreeSet<(Nanos, usize)>,
     timeout_of: Vec<Option<Nanos>>,
-    /// The start times of negotiations that may be incomplete, oldest first.
+    /// The start times of the emulated peers' IKE negotiations that may be incomplete, oldest
+    /// first.
     started: VecDeque<(Nanos, usize)>,
     in_progress: usize,
     concurrency: usize,
@@ -400,8 +405,8 @@ impl Peers {
         }
     }
 
-    /// Sends a peer's pending messages, and records its next timeout and whether it is established.
-    /// A peer that has failed reconnects.
+    /// Sends an emulated peer's pending IKE messages, and records its next timeout and whether it
+    /// is established. A peer that has failed reconnects.
     fn settle(&mut self, index: usize) {
         let now = self.now();
         let Some(client) = self.clients.get_mut(index) else { return };

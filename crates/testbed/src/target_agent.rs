@@ -84,7 +84,8 @@ impl TargetAgents {
         Ok(Self { programs: programs.clone(), dir, agents })
     }
 
-    /// Prepares the agent on a member's host. Its number follows the numbers of the other targets.
+    /// Prepares the `holdfast-target` agent of a target that runs on a cluster member's host. That
+    /// target's number follows the numbers of the other targets.
     fn on_member(
         cluster: &Cluster,
         programs: &Programs,
@@ -247,7 +248,7 @@ impl TargetAgents {
         words.collect()
     }
 
-    /// Adds the agents' last log lines to a timeout error.
+    /// Adds the last log lines of the `holdfast-target` agents to a timeout error.
     pub fn add_logs_to_error(&self, error: TestbedError) -> TestbedError {
         match error {
             TestbedError::Timeout { what, waited_ms, .. } => {

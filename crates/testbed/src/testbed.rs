@@ -220,7 +220,8 @@ impl Testbed {
     }
 }
 
-/// Returns the name for the saved copy of a file. Only captures and logs are saved, never keys.
+/// Returns the name under which a copy of a testbed file is saved. Only packet captures and logs
+/// are saved, never keys.
 fn saved_name(source: &Path, path: &Path) -> Option<String> {
     let dir = source.file_name()?.to_str()?;
     let name = path.file_name()?.to_str()?;
@@ -252,7 +253,7 @@ pub struct FinishedCaptures {
 }
 
 impl Captures {
-    /// Stops all captures.
+    /// Stops all packet captures of the testbed.
     ///
     /// # Errors
     /// Fails if the completeness of a capture cannot be determined.
@@ -273,7 +274,7 @@ impl Captures {
 }
 
 impl FinishedCaptures {
-    /// Returns the number of frames that the kernel dropped from the captures.
+    /// Returns the number of frames that the kernel dropped from the testbed's packet captures.
     pub fn dropped_frames(&self) -> u64 {
         let taps = self.outside.iter().chain(&self.inside).map(|tap| tap.file.dropped_frames);
         taps.sum::<u64>() + self.tunnel.as_ref().map_or(0, |file| file.dropped_frames)

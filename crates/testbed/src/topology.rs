@@ -96,7 +96,7 @@ pub const MEMBER_TARGET_DEVICE: &str = "target";
 /// end.
 pub const LOCAL_DEVICES: [&str; 2] = ["hflocal0", "hflocal1"];
 
-/// The address of a guest behind a NAT.
+/// The private IP address of a test virtual machine (guest) behind a NAT.
 pub const PRIVATE: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 7);
 /// The default gateway of a guest behind a NAT. See [`PRIVATE`].
 pub const PRIVATE_GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 1);

@@ -207,8 +207,8 @@ impl Drop for Echo {
     }
 }
 
-/// Sends one datagram to the echo server and waits for the reply. Must run in the target's
-/// namespace.
+/// Sends one datagram to a target's UDP echo server and waits for the reply. Must run in that
+/// target's network namespace.
 fn echoes() -> io::Result<()> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect(SocketAddrV4::new(COMMON, ECHO_PORT))?;

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
-/// The sender of a frame, identified by the port on which the frame entered the network.
+/// The sender of a captured frame, identified by the port on which the frame entered the test
+/// network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sender {
     /// The frame's sender is the IPsec client.
@@ -36,7 +37,7 @@ impl fmt::Display for Sender {
     }
 }
 
-/// A capture file and the sender of its frames.
+/// A packet capture file and the testbed host that sent its frames.
 #[derive(Debug, Clone)]
 pub struct Tap {
     /// The host that sent the frames in a capture file.
@@ -61,7 +62,8 @@ pub struct IkeMessage {
     pub at: Timestamp,
     /// The host that sent the captured IKE message.
     pub sender: Sender,
-    /// The peer's address: the endpoint that is not the common address.
+    /// The peer's address in a captured IKE message: the endpoint that is not the common address
+    /// (cluster VIP).
     pub peer: Ipv4Addr,
     /// The IKE header.
     pub header: Ike,
@@ -76,7 +78,7 @@ pub struct OutsideAnalysis {
     /// The number of packets that were captured in cleartext although they should have been inside
     /// the tunnel.
     pub clear_packets: u64,
-    /// Cleartext packets that members sent.
+    /// The number of cleartext packets that cluster members sent on the outside network.
     pub clear_packets_of_members: u64,
     /// The number of packets that targets (backend servers) sent on the outside network.
     pub target_packets: u64,
@@ -125,7 +127,8 @@ impl OutsideAnalysis {
         }
     }
 
-    /// Sorts the events from different capture files by time.
+    /// Sorts the IKE messages, address announcements and ESP packets from different capture files
+    /// by time.
     pub fn sort(&mut self) {
         self.ike.sort();
         self.announcements.sort();
@@ -159,13 +162,15 @@ impl OutsideAnalysis {
         }
     }
 
-    /// Returns the owner of the common address at `at`, according to the captured announcements.
+    /// Returns the member that owned the common address (cluster VIP) at the time `at`, according
+    /// to the captured announcements.
     pub fn owner_at(&self, at: Timestamp) -> Option<u8> {
         let after = self.announcements.partition_point(|a| a.at <= at);
         after.checked_sub(1).and_then(|i| self.announcements.get(i)).map(|a| a.member)
     }
 
-    /// Returns the ownership changes: the first announcement of each new owner.
+    /// Returns the changes of the owner (active node): the first captured gratuitous ARP of each
+    /// new owner.
     pub fn ownership(&self) -> Vec<Announcement> {
         let mut changes: Vec<Announcement> = Vec::new();
         for announcement in &self.announcements {
@@ -185,7 +190,8 @@ impl OutsideAnalysis {
         foreign.count() as u64
     }
 
-    /// Counts the ESP packets that members sent while they were not the owner.
+    /// Counts the captured ESP packets that cluster members sent while they were not the owner
+    /// (active node).
     pub fn esp_from_non_owner(&self) -> u64 {
         let foreign = self.esp_of_member.iter().map(|(&member, times)| {
             times.iter().filter(|&&at| self.owner_at(at) != Some(member)).count() as u64
@@ -193,7 +199,8 @@ impl OutsideAnalysis {
         foreign.sum()
     }
 
-    /// Counts the IKE_SA_INIT and IKE_AUTH exchanges with a message in the window, from any sender.
+    /// Counts the IKE_SA_INIT and IKE_AUTH exchanges with a message captured between `from` and
+    /// `to`, from any sender.
     pub fn negotiations(&self, from: Timestamp, to: Timestamp) -> u64 {
         let fresh = self
             .window(from, to)
@@ -204,8 +211,8 @@ impl OutsideAnalysis {
         exchanges.len() as u64
     }
 
-    /// Counts the CREATE_CHILD_SA exchanges that `member` initiated in the window. Retransmissions
-    /// count once.
+    /// Counts the CREATE_CHILD_SA exchanges that `member` initiated between `from` and `to`.
+    /// Retransmissions count once.
     pub fn rekeys_by(&self, member: u8, from: Timestamp, to: Timestamp) -> u64 {
         let requests = self.window(from, to).filter(|message| {
             message.sender == Sender::Member(member)
@@ -238,13 +245,14 @@ impl OutsideAnalysis {
         times.get(times.partition_point(|&time| time < at)).copied()
     }
 
-    /// Returns the IKE messages in a time window.
+    /// Returns the IKE messages that were captured between `from` and `to`.
     pub fn window(&self, from: Timestamp, to: Timestamp) -> impl Iterator<Item = &IkeMessage> {
         self.ike.iter().filter(move |message| message.at >= from && message.at <= to)
     }
 }
 
-/// Returns whether a frame goes from one member's port to another member's port.
+/// Returns whether a captured frame goes from one cluster member's network port to another member's
+/// port.
 fn is_forwarded(sender: Sender, frame: &[u8]) -> bool {
     let to_member = frame.first_chunk().is_some_and(is_member_mac);
     matches!(sender, Sender::Member(_)) && to_member
@@ -277,14 +285,15 @@ pub struct InsideAnalysis {
     /// The number of reply packets that the targets (backend servers) sent to the clients' inner
     /// network.
     pub replies: u64,
-    /// Replies that were not addressed to a member's port, and so bypassed the owner.
+    /// The number of backend replies that were not addressed to a cluster member's network port,
+    /// and so bypassed the owner (active node).
     pub replies_bypassing_members: u64,
     /// The number of reply packets that each target (backend server) sent.
     pub replies_per_target: BTreeMap<u8, u64>,
 }
 
 impl InsideAnalysis {
-    /// Reads the captures of the targets' ports.
+    /// Reads the packet captures of the network ports of the targets (backend servers).
     ///
     /// # Errors
     /// Fails if a file cannot be read.

@@ -129,7 +129,8 @@ impl Packets {
         Self { buffers: vec![0; BURST * BUFFER_STRIDE], templates }
     }
 
-    /// Refills the buffers for burst `number` and returns each packet with the index of its SA.
+    /// Refills the cipher benchmark's buffers for burst `number`, and returns each packet with the
+    /// index of its SA.
     fn burst(&mut self, number: usize) -> impl Iterator<Item = (usize, &mut [u8])> {
         let templates = &self.templates;
         self.buffers.chunks_mut(BUFFER_STRIDE).enumerate().map(move |(at, room)| {
@@ -363,8 +364,8 @@ impl Options {
         }
     }
 
-    /// Returns whether the run covers all ciphers, sizes and numbers of SAs, and includes ipsec-mb.
-    /// Only such a run may replace the stored results.
+    /// Returns whether this benchmark run covers all ciphers, packet sizes and numbers of SAs, and
+    /// includes the ipsec-mb library. Only such a run may replace the stored results.
     fn is_all(&self) -> bool {
         self.only.is_empty() && self.sizes == SIZES && self.sas == SAS && !self.ipsec_mb.is_empty()
     }

@@ -26,7 +26,8 @@ pub(crate) const POLL_US: u64 = 5;
 const SNAP_LEN: usize = 1_600;
 const SLOTS: usize = 2_621;
 
-/// An AEAD stub that performs no cryptography, so that only the graph's own cost is measured.
+/// An AEAD stub that performs no cryptography, so that the benchmark measures only the rest of the
+/// packet processing.
 pub(crate) struct NoAead;
 
 impl AeadBurst for NoAead {
@@ -67,7 +68,8 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// Creates the worker, installs its SAs and warms it up until it has seen every flow once.
+    /// Creates the data plane worker to benchmark, installs its SAs and warms it up until it has
+    /// seen every flow once.
     pub(crate) fn new(
         direction: Direction,
         load: &Load,
@@ -118,7 +120,7 @@ impl Bench {
         }
     }
 
-    /// Starts a packet capture in the worker, with a reader that always keeps up.
+    /// Starts a packet capture in the benchmarked worker, with a reader that always keeps up.
     pub(crate) fn capture(&mut self, filter: CaptureFilter) {
         let (tap, reader) = tap(filter, SNAP_LEN, SLOTS);
         self.command(WorkerCommand::Capture(Some(Box::new(tap))));
@@ -141,9 +143,9 @@ impl Bench {
         tsc.cycles((0..rounds).map(|_| self.round()).sum()) / (rounds * PACKETS_PER_ROUND) as f64
     }
 
-    /// Returns the cycles per packet of a run's median round. All buffers of the run are filled
-    /// first, and `evict` then empties the caches. The worker's own state is cached again during
-    /// the first few rounds.
+    /// Performs one benchmark run with cold CPU caches, and returns the cycles per packet of its
+    /// median round. All packet buffers are filled first, and `evict` then empties the caches. The
+    /// worker's own state is cached again during the first few rounds.
     pub(crate) fn cold_run(&mut self, evict: impl FnOnce(), tsc: Tsc) -> f64 {
         let packets = ROUNDS_PER_RUN * PACKETS_PER_ROUND;
         self.pool.resize_with(packets, PooledBuf::empty);

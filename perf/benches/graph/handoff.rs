@@ -33,12 +33,13 @@ const ROUNDS_PER_RUN: usize = 30;
 /// an SA, at either worker. Consecutive packets of one SA would be cheaper to process.
 const FEW_SAS: u32 = 8;
 
-/// The distribution of arriving packets over the workers.
+/// The way in which the handoff benchmark distributes arriving packets over its two workers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Arrival {
     /// Each packet arrives at the worker that holds its SA.
     AtSaWorker,
-    /// Packets arrive at either worker, so half of them must be handed off.
+    /// Packets arrive at either of two workers, so half of them must be handed off to the worker
+    /// that holds their SA.
     AtEitherWorker,
 }
 
@@ -86,8 +87,8 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
     }
 }
 
-/// Runs the workers on `processors` CPUs and returns the results of each run, averaged over the
-/// CPUs.
+/// Runs the benchmark of packet handoff between workers on `processors` CPUs. Returns the cycles
+/// per packet of each run, averaged over the CPUs.
 fn measure(
     direction: Direction,
     load: &Load,
@@ -131,7 +132,7 @@ fn measure(
     (0..runs).map(|run| [0, 1, 2].map(|at| mean(run, at))).collect()
 }
 
-/// The state shared between the benchmark's threads.
+/// The state shared between the threads that benchmark the handoff of packets between workers.
 #[derive(Default)]
 struct Shared {
     processors: usize,
@@ -235,7 +236,8 @@ struct WorkerBench {
     sas: u32,
     /// The index of the first frame that the next benchmark round sends to the worker.
     next: usize,
-    /// The value that the worker's packet counter reaches at the end of the current round.
+    /// The value that the worker's packet counter reaches at the end of the current benchmark
+    /// round.
     wanted: u64,
     now: Nanos,
     pool: Vec<PooledBuf>,

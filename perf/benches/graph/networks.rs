@@ -9,9 +9,11 @@ use crate::support::frames::{Load, Size};
 use crate::support::setup::Direction;
 use holdfast_crypto::{AeadBurst, Engine};
 
-/// The numbers of peers to measure. Each peer has one SA and one policy.
+/// The numbers of IPsec peers with which the benchmark runs. Each peer has one SA and one security
+/// policy.
 const PEERS: [u32; 3] = [1_000, 5_000, 50_000];
-/// The AEAD implementations: with and without cryptography.
+/// The AEAD implementations that the benchmark runs with: the real one, and one that skips the
+/// cryptography.
 const AEADS: [fn() -> Box<dyn AeadBurst>; 2] = [|| Box::new(Engine), || Box::new(NoAead)];
 
 /// Compares the cost of encryption for peers whose traffic selector is one host with the cost for

@@ -3,7 +3,7 @@
 
 use holdfast_packet::{ArrayVec, BURST, MacAddr, NoRoom, PacketBuf, Port};
 
-/// The headroom in bytes, as in a DPDK mbuf.
+/// The free space before the data in a packet buffer, in bytes, as in a DPDK mbuf.
 const HEADROOM: usize = 128;
 /// The total buffer size in bytes, as in a DPDK mbuf of the default size.
 const BUFFER_SIZE: usize = 2048 + HEADROOM;
@@ -33,7 +33,7 @@ impl PooledBuf {
         }))
     }
 
-    /// Copies `frame` into the buffer, as a NIC would.
+    /// Copies `frame` into this packet buffer, as a receiving NIC would.
     fn fill(&mut self, frame: &[u8]) {
         let block = &mut *self.0;
         block.start = HEADROOM;
@@ -41,7 +41,7 @@ impl PooledBuf {
         block.data[block.start..block.end].copy_from_slice(frame);
     }
 
-    /// Prefetches the cache lines that [`touch`](Self::touch) writes to.
+    /// Prefetches the cache lines of this packet buffer that [`touch`](Self::touch) writes to.
     pub(crate) fn prefetch_all(&self) {
         self.prefetch();
         for line in SHORT_LINES {
@@ -102,12 +102,14 @@ impl PacketBuf for PooledBuf {
 /// The frames that a port receives or transmits in one call.
 type Burst = ArrayVec<PooledBuf, BURST>;
 
-/// A port that never waits for a NIC. It moves whole bursts, as a driver moves arrays of pointers.
+/// An in-memory network port for benchmarks, which never waits for a NIC. It moves whole bursts, as
+/// a driver moves arrays of pointers.
 pub(crate) struct LoopPort {
     mac: MacAddr,
-    /// The bursts waiting to be received. The last element is received next.
+    /// The bursts of frames that wait to be received from the in-memory port. The last element is
+    /// received next.
     waiting: Vec<Burst>,
-    /// The maximum number of frames in a received burst.
+    /// The maximum number of frames in a burst that is received from the in-memory port.
     burst: usize,
     sent: Vec<Burst>,
 }
@@ -135,7 +137,8 @@ impl LoopPort {
         }
     }
 
-    /// Prepares the queued frames to be received in the order in which they were queued.
+    /// Prepares the in-memory port's queued frames to be received in the order in which they were
+    /// queued.
     pub(crate) fn ready(&mut self) {
         self.waiting.reverse();
     }

@@ -15,9 +15,9 @@ use std::sync::Barrier;
 use std::thread;
 
 const SAS: [u32; 5] = [1, 100, 1_000, 10_000, 100_000];
-/// The numbers of flows to measure with a single SA.
+/// The numbers of flows that the scaling benchmark measures with a single SA.
 const FLOWS: [u32; 4] = [1_000, 100_000, 1_000_000, 4_000_000];
-/// The numbers of SAs per worker to measure with more than one worker.
+/// The numbers of SAs per worker that the scaling benchmark measures with more than one worker.
 const SAS_PER_WORKER: [u32; 2] = [1, 1_000];
 
 /// The parameters of one measurement in the scaling benchmark.
@@ -65,8 +65,8 @@ fn measure(case: &Case, options: &Options, tsc: Tsc) -> Vec<Row> {
         .collect()
 }
 
-/// Runs all workers concurrently and returns the cycles per packet of each run, averaged over the
-/// workers.
+/// Runs all workers of a benchmark case concurrently and returns the cycles per packet of each run,
+/// averaged over the workers.
 fn run_concurrently(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64> {
     let barrier = Barrier::new(case.workers);
     let work = &|cpu: usize| {

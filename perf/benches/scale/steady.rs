@@ -86,7 +86,8 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     ]
 }
 
-/// Staggers the SAs so that they do not all run low on sequence numbers at the same time.
+/// Staggers the benchmark's SAs so that they do not all run low on sequence numbers at the same
+/// time.
 fn stagger(known: &mut BTreeMap<Spi, Sa>) {
     for (at, sa) in known.values_mut().enumerate() {
         let share = at as u64 % 97;

@@ -240,8 +240,8 @@ impl Lab {
         ask(&self.near, Side::Inside, NEAR, INSIDE)
     }
 
-    /// Checks that the machine hands over when either link goes down, and is eligible again when
-    /// the link returns.
+    /// Checks that the emulated machine gives up the active role when its outside or inside link
+    /// goes down, and is eligible again when the link returns.
     fn lose_links(&self, nic: NicModel) -> Tried {
         for side in [Side::Outside, Side::Inside] {
             self.own()?;
@@ -323,7 +323,8 @@ impl Lab {
         self.wait_for(&command.join(" "), || host.run(&command).is_ok())
     }
 
-    /// Retries a command until it succeeds, because the machine may be too busy to accept a login.
+    /// Retries a command until it succeeds, because the emulated machine may be too busy to accept
+    /// a login.
     fn retry(&self, mut command: impl FnMut() -> Result<(), TestbedError>) -> Tried {
         let mut last = Ok(());
         let obeyed = self.wait_for("the machine to obey", || {
@@ -337,7 +338,7 @@ impl Lab {
         wait_until(what, TIMEOUT, || Ok(condition().then_some(()))).map_err(text)
     }
 
-    /// Prints the logs of the machine and of the other cluster members.
+    /// Prints the logs of the emulated machine and of the other cluster members.
     fn print_logs(&self) {
         let journal =
             "journalctl --no-pager -u holdfastd -u holdfast-host | tail -40; dmesg | tail";

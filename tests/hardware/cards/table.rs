@@ -3,7 +3,8 @@
 use holdfast_testbed::machine::NicModel;
 use std::fmt;
 
-/// The checks that are run with each NIC, which are also the column headings.
+/// The names of the checks that the hardware test runs with each NIC model, which are also the
+/// column headings of its results table.
 pub(crate) const CHECKS: [&str; 8] = [
     "started",
     "both directions",
@@ -23,7 +24,7 @@ pub(crate) enum CheckResult {
     NotTried(&'static str),
 }
 
-/// The results of all checks for one NIC.
+/// A row of the hardware test's results table: the results of all checks for one NIC model.
 pub(crate) struct Row(pub(crate) NicModel, pub(crate) [CheckResult; CHECKS.len()]);
 
 impl From<Result<(), String>> for CheckResult {

@@ -29,7 +29,8 @@ use std::time::Duration;
 const MACHINE: u8 = 3;
 /// The path in the emulated appliance to which a release is uploaded for an upgrade.
 const FILE: &str = "/var/tmp/holdfast.system";
-/// The startup timeout. With half a core, the emulated machine takes minutes to boot and catch up.
+/// The timeout for the appliance's disk image to start as a cluster member. With half a core, the
+/// emulated machine takes minutes to boot and catch up.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[test]

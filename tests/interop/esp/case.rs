@@ -105,7 +105,8 @@ impl Case {
         }
     }
 
-    /// Builds a UDP packet of `len` bytes (at least 48) from or to the peer.
+    /// Builds the cleartext UDP packet for an ESP test, of `len` bytes (at least 48), from or to
+    /// the peer.
     pub(crate) fn inner(&self, len: usize, from_peer: bool) -> Vec<u8> {
         if self.mode.is_v6() {
             let (src, dst) = (PEER_V6, Ipv6Addr::LOCALHOST);

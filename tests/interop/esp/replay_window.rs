@@ -54,8 +54,8 @@ impl Model {
     }
 }
 
-/// Returns sequence numbers in order of arrival, relative to the start of the SA, each with a flag
-/// for a forged packet.
+/// Returns the ESP sequence numbers for the replay window test in order of arrival, relative to the
+/// start of the SA, each with a flag for a forged packet.
 fn arrivals(window: u64) -> Vec<(u64, bool)> {
     let honest = [
         1,

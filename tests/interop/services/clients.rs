@@ -16,15 +16,15 @@ use std::time::Duration;
 /// The number of flows that a client opens to a service. That many flows practically never miss one
 /// of two targets.
 const FLOWS: usize = 24;
-/// The time after which a request counts as lost.
+/// The time after which a test client's request through its tunnel counts as lost.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The kind of a client's authentication and inner address.
+/// The way in which a strongSwan test client authenticates and gets its inner address.
 #[derive(Clone, Copy)]
 pub(crate) enum Login {
     /// A user with a RADIUS password and an address from a pool.
     User,
-    /// A partner with a pre-shared key and the network 192.168.1.0/24.
+    /// A site-to-site test client with a pre-shared key and the network 192.168.1.0/24.
     Partner,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Starts the client on a new host, without connecting.
+    /// Starts the strongSwan test client on a new host, without connecting.
     pub(crate) fn start(&self, testbed: &Testbed, number: u8) -> Result<Peer, TestbedError> {
         let host = join(testbed, number)?;
         if matches!(self.login, Login::Partner) {
@@ -138,7 +138,7 @@ pub(crate) fn ask(host: &Namespace, server: SocketAddrV4) -> (BTreeSet<String>, 
     })
 }
 
-/// Returns the body of the page `/who`.
+/// Requests the page `/who` from `server` over HTTP, and returns its body.
 fn get(server: SocketAddrV4) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(server), REQUEST_TIMEOUT)?;
     stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;

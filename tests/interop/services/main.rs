@@ -53,8 +53,9 @@ const CLIENTS: [Client; 4] = [
     },
 ];
 
-/// Returns the tables that the test adds to each member's configuration. The selectors of every
-/// connection cover all services, so only `allow` separates the clients.
+/// Returns the TOML tables that the test adds to each member's configuration. The selectors of
+/// every connection cover all services, so only the `allow` lists decide which services each client
+/// reaches.
 fn settings() -> String {
     format!(
         r#"

@@ -13,16 +13,16 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// The name that each DNS server resolves to the address of its own host.
+/// The DNS name that each test DNS server resolves to the address of its own host.
 pub(crate) const DNS_NAME: &str = "who.holdfast.example";
 pub(crate) const RADIUS_ADDRESS: Ipv4Addr = target_management_address(1);
 pub(crate) const RADIUS_SECRET: &str = "of-the-test";
 /// The password of both RADIUS users.
 pub(crate) const PASSWORD: &str = "wonderland";
 
-/// The running servers, which stop on drop.
+/// The web and DNS servers that the test runs on the targets (backends). They stop on drop.
 pub(crate) struct Servers {
-    /// The web servers, in the order of the targets.
+    /// The nginx processes, in the order of the targets (backend servers) that run them.
     pub(crate) nginx: Vec<Process>,
     _dnsmasq: Vec<Process>,
     _radius: Process,
@@ -54,7 +54,7 @@ fn write_file(dir: &Path, name: &str, text: &str) -> Result<String, TestbedError
     Ok(path.display().to_string())
 }
 
-/// Starts a server with its log in `dir`, and waits until the server logs `ready`.
+/// Starts a test server process with its log in `dir`, and waits until the server logs `ready`.
 fn start_server(
     host: &Namespace,
     dir: &Path,

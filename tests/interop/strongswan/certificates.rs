@@ -70,7 +70,7 @@ impl<'a> TestCa<'a> {
         Self { dir, issuer }
     }
 
-    /// Issues a certificate and writes `name.pem` and `name.key`.
+    /// Issues a certificate from the test CA, and writes `name.pem` and `name.key`.
     pub(super) fn issue(&self, name: &str, identity: SanType, key: &KeyPair, number: u64) {
         let mut parameters = named(name);
         parameters.subject_alt_names = vec![identity];

@@ -39,7 +39,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 /// The options for building the cluster, backend servers and clients of an end-to-end test.
 #[derive(Clone)]
 pub(crate) struct TestPlan {
-    /// The number of cluster members and targets.
+    /// The numbers of cluster members and of targets (backend servers) in the testbed.
     pub(crate) size: Size,
     /// The witnesses: members that vote but never become the owner (active node).
     pub(crate) witnesses: Vec<u8>,
@@ -52,7 +52,8 @@ pub(crate) struct TestPlan {
     pub(crate) limit_bytes_per_s: u64,
     /// Extra lines for each client's `[[connection]]` table in the cluster members' configuration.
     pub(crate) settings: String,
-    /// The connection settings of the first client. The other clients use the defaults.
+    /// The IKE connection settings of the test's first VPN client. The other clients use the
+    /// defaults.
     pub(crate) connection: Connection,
     /// The settings of the first VPN client's strongSwan daemon.
     pub(crate) daemon: Daemon,

@@ -86,7 +86,7 @@ impl TestSetup {
         Takeover { at, from: owner, to }
     }
 
-    /// Returns the log of `member`.
+    /// Returns the text of the log file of the test cluster's `member`.
     pub(crate) fn log_of(&self, member: u8) -> String {
         fs::read_to_string(self.cluster.log(member)).unwrap_or_default()
     }
@@ -203,7 +203,7 @@ impl Takeover {
         }
     }
 
-    /// Returns the first IKE message to or from a client after the failure.
+    /// Returns the first captured IKE message to or from a client after the active node failed.
     pub(crate) fn first_ike<'a>(
         &self,
         outside: &'a OutsideAnalysis,

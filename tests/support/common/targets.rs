@@ -103,7 +103,8 @@ impl TestSetup {
         });
     }
 
-    /// Counts the frames on one link that match `filter` while the download makes progress.
+    /// Counts the frames on one testbed link that match the capture `filter` while the test's
+    /// download makes progress.
     pub(crate) fn frames_on(
         &self,
         link: &str,
@@ -124,7 +125,8 @@ impl TestSetup {
         frames
     }
 
-    /// Returns the targets' neighbor entries for the inside address, which decide where replies go.
+    /// Returns the backend servers' neighbor table entries for the cluster's inside address, which
+    /// decide where replies go.
     pub(crate) fn neighbor_entries(&self) -> BTreeSet<String> {
         let targets = self.testbed.topology.targets.iter();
         let neighbour = |target: &holdfast_testbed::namespace::Namespace| {

@@ -41,8 +41,9 @@ pub(crate) fn is_child() -> bool {
 pub(crate) struct Namespace(String);
 
 impl Namespace {
-    /// Creates a namespace with these veth pairs up and no background traffic. Prints a notice and
-    /// returns `None` if namespaces cannot be created. Creates nothing in a test's child process.
+    /// Creates a network namespace with these veth pairs up and no background traffic. Prints a
+    /// notice and returns `None` if namespaces cannot be created. Creates nothing in the child
+    /// process that runs a test's body.
     pub(crate) fn with_veths(name: &str, pairs: &[(&str, &str)]) -> Option<Self> {
         if is_child() {
             return Some(Self(String::new()));

@@ -37,7 +37,8 @@ use std::{fs, io};
 /// The hostile host's own address, and the client's address that it spoofs.
 const OWN: SocketAddrV4 = SocketAddrV4::new(OUTSIDE_HOST, 4500);
 const CLIENT: SocketAddrV4 = SocketAddrV4::new(CLIENT_OUTER, 4500);
-/// The inner source ports of packets that must be delivered, and of packets that must not.
+/// The inner source ports that mark the test packets that the gateway must deliver, and those that
+/// it must drop.
 const VALID_PORT: u16 = 20_077;
 const FORBIDDEN_PORT: u16 = 20_078;
 /// The number of packets that the test sends for each kind of bad input.
@@ -48,7 +49,7 @@ const BATCH_LEN: usize = 32;
 const TOLERATED_GAP_MS: f64 = 300.0;
 /// The minimum fraction of probe packets that must be answered while bad input arrives.
 const ANSWERED_MIN: f64 = 0.95;
-/// The timeout for one reply.
+/// The time that the bad input test waits for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const IKE_HEADER_LEN: usize = 28;
 const IKE_SA_INIT: u8 = 34;
@@ -83,7 +84,8 @@ fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
     fixture.expect_only_valid_deliveries();
 }
 
-/// A connected client, and a hostile host that can capture its traffic.
+/// A test fixture with a connected VPN client, and an unauthenticated host that can capture the
+/// client's traffic.
 struct Fixture {
     scapy: Scapy,
     random: Prng,
@@ -397,8 +399,8 @@ impl Fixture {
         println!("{} packets delivered, each once", delivered.len());
     }
 
-    /// Sends `packets` from the hostile host, and waits until the sum of the owner's drop counters
-    /// for `reasons` has risen by the number of packets.
+    /// Sends `packets` from the test's unauthenticated host, and waits until the sum of the active
+    /// node's drop counters for `reasons` has risen by the number of packets.
     fn send_and_expect_drops(
         &self,
         what: &str,

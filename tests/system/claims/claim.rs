@@ -44,7 +44,7 @@ fn c1(setup: &TestSetup) -> Download {
     download
 }
 
-/// Waits until the download makes progress.
+/// Waits until the test download has received more than another 256 KiB.
 fn expect_progress(setup: &TestSetup, download: &Download) {
     let goal = download.bytes() + (256 << 10);
     setup.wait_for("the download to go on", |_| download.bytes() > goal);

@@ -41,7 +41,8 @@ const CLI: &str = env!("CARGO_BIN_EXE_holdfast");
 const TIMEOUT: Duration = Duration::from_secs(30);
 const KEY: &str = "swordfish-swordfish";
 
-/// Three members and an optional fourth, which share a directory and each have a loopback address.
+/// A test cluster of three daemons and an optional fourth, which share a temporary directory and
+/// each have a loopback address.
 struct Cluster {
     dir: tempfile::TempDir,
     network: u8,

@@ -39,7 +39,8 @@ impl Cluster {
         file
     }
 
-    /// Returns the whole configuration, including secrets.
+    /// Returns the whole cluster-wide configuration as `config export` writes it, including
+    /// secrets.
     fn export(&self, member: u8, name: &str) -> String {
         let file = self.path(name);
         let (code, output) = self.run_cli(member, &["config", "export", file.to_str().unwrap()]);
@@ -155,8 +156,9 @@ fn services_are_added_drained_previewed_and_removed_without_a_restart() {
     assert_eq!(web(), None);
 }
 
-/// Checks that a broken file is reported, and that a section deleted from the file is removed by a
-/// reload but not by a restart. The member's file must contain `lease`, the second connection.
+/// Checks that a broken configuration file is reported, and that a section deleted from the file is
+/// removed by a reload but not by a restart. The member's file must contain `lease`, the second
+/// connection.
 fn a_damaged_file_is_reported_and_only_a_reload_removes(
     cluster: &mut Cluster,
     member: u8,

@@ -60,7 +60,7 @@ impl Trunk {
     }
 }
 
-/// Starts a program and waits until it prints "ready".
+/// Starts a test program in the network namespace `host`, and waits until it prints "ready".
 fn start_ready(
     host: &Namespace,
     name: &str,

@@ -39,7 +39,7 @@ pub(super) struct Packet<'a> {
     /// interfaces were described.
     pub(super) interface: u32,
     pub(super) unix_ns: u64,
-    /// True for a sent packet, false for a received packet.
+    /// Whether the captured packet was sent rather than received.
     pub(super) sent: bool,
     /// The packet's original length in bytes, before the capture truncated it.
     pub(super) len: u32,
@@ -55,7 +55,7 @@ pub(super) struct Statistics {
     pub(super) ended_unix_ns: u64,
     /// The number of packets that matched the capture filter.
     pub(super) wanted: u64,
-    /// The number of matching packets that the capture missed.
+    /// The number of packets that matched the capture filter but that the capture missed.
     pub(super) missed: u64,
     /// The number of captured packets written to the pcapng file.
     pub(super) written: u64,
@@ -164,8 +164,8 @@ impl Blocks {
         self.0.extend_from_slice(bytes);
     }
 
-    /// Pads the buffer to a multiple of four bytes. This also aligns the current block, because
-    /// every block starts aligned.
+    /// Pads the pcapng buffer to a multiple of four bytes. This also aligns the current block,
+    /// because every block starts aligned.
     fn pad(&mut self) {
         self.0.resize(self.0.len().next_multiple_of(4), 0);
     }

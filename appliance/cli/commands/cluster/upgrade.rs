@@ -172,7 +172,7 @@ fn stopped(fault: &Fault, member: &Member, done: &[u64]) -> Fault {
     )
 }
 
-/// The state of one rolling upgrade.
+/// The state of one rolling upgrade of all cluster members over SSH.
 struct Upgrade<'a> {
     wanted: &'a UpgradeArguments,
     /// The file name of the package or system image.

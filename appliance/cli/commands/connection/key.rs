@@ -15,7 +15,8 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use toml::Table;
 
-/// The options that hold the digests of a connection's current and previous keys.
+/// The configuration options that hold the digests of an IKE connection's current and previous
+/// pre-shared keys.
 const CURRENT_DIGEST: &str = "psk_digest";
 const PREVIOUS_DIGEST: &str = "former_psk_digest";
 

@@ -30,7 +30,8 @@ const CONFIRMED_MS: u64 = 200;
 const SILENCE_MS: u64 = 1_000;
 /// The time that a hook script gets after SIGTERM to release its locks, before it is killed.
 const GRACE_MS: u64 = 200;
-/// The interval at which the hook directory is reread and skipped events are logged.
+/// The interval at which the directory of hook scripts is reread and the events that scripts
+/// skipped are logged.
 const REVIEW_MS: u64 = 1_000;
 
 /// A message to the thread that starts and kills hook scripts.

@@ -166,7 +166,7 @@ fn notes(before: &BTreeSet<&String>, after: &BTreeSet<&String>) -> Vec<String> {
 }
 
 impl NewService {
-    /// Writes the options on the command line into the service's entry.
+    /// Writes the options on the command line into the load-balanced service's configuration entry.
     fn write_to(&self, entry: &mut Table) -> Result<(), Fault> {
         entry.retain(|option, _| !self.unset.iter().any(|unset| unset == option));
         let list = |items: &[String]| {

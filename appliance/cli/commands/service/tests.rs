@@ -16,7 +16,8 @@ struct Add {
     service: NewService,
 }
 
-/// Returns a configuration with the targets web1 and web2, and these further settings.
+/// Returns a test configuration with the targets (backend servers) web1 and web2, and these further
+/// settings.
 fn settings(more: &[(&str, &str)]) -> Settings {
     let targets = [("target.web1", "name = 'web1'"), ("target.web2", "name = 'web2'")];
     let settings = targets.iter().chain(more).map(|(name, text)| Setting {

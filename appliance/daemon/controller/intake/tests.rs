@@ -14,19 +14,22 @@ const PROBE: PuntClass = PuntClass::KnownNeighbour(Side::Inside);
 struct Machine {
     now: Nanos,
     cpu: Nanos,
-    /// The CPU time that one worker event takes, if the event rings are full.
+    /// The CPU time that the simulated controller needs to handle one event from a worker, if the
+    /// test keeps the workers' event rings full.
     event_us: Option<u64>,
-    /// The number of events that wait at the first simulated worker, unless the rings are full.
+    /// The number of events that the first simulated worker has queued for the controller, unless
+    /// the test keeps all event rings full.
     single_events: u64,
     /// Whether the next worker event wakes the simulated controller.
     is_listening: bool,
-    /// The classes of punted frames whose rings are full on every worker, with the cost of one
-    /// frame.
+    /// The classes of frames that every simulated worker floods the controller with, each with the
+    /// time that the controller needs for one frame.
     floods: Vec<(PuntClass, u64)>,
-    /// The CPU time that one batch of kernel frames takes, if the kernel never stops sending.
+    /// The CPU time that the simulated controller needs for one batch of frames from the host's
+    /// kernel, if the kernel never stops sending.
     kernel_us: Option<u64>,
-    /// The later work that each punted frame causes, as a percentage of the time that handling the
-    /// frame takes.
+    /// The later work that each frame punted by a worker causes for the simulated controller, as a
+    /// percentage of the time that handling the frame takes.
     follow_up: u64,
     /// The class and arrival time of a probe frame that the last worker has queued for the
     /// controller. The test measures how long a flood delays that frame.
@@ -187,8 +190,8 @@ fn controller_thread_sets_no_polling_timer_while_worker_threads_are_idle() {
     assert_eq!(intake.deadline(), None);
 }
 
-/// Raises 400 simulated worker events, `interval_us` apart. Returns how many of them woke the
-/// controller, and the most that waited at once.
+/// Makes a simulated worker queue 400 events for the controller, `interval_us` apart. Returns how
+/// many of them woke the controller, and the most that waited at once.
 fn wake_ups(interval_us: u64) -> (u64, u64) {
     let (mut machine, mut intake) = (Machine::default(), Intake::new());
     let Ok(()) = intake.turn(&mut machine);

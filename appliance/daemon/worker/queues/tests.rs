@@ -18,7 +18,8 @@ impl Port {
         port
     }
 
-    /// Simulates 100 ms on a port, in which every worker polls once and `change` happens.
+    /// Simulates 100 ms on a NIC port, in which every worker polls once and `change` edits the
+    /// sample that the dead-queue detector sees.
     fn step(&mut self, change: impl Fn(&mut Sample)) -> Option<u32> {
         self.now = self.now.plus_ms(100);
         self.sample.workers.iter_mut().for_each(|worker| worker.polls += 1);

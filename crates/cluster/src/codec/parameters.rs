@@ -85,8 +85,9 @@ fn key_to_wire(key: &SaKey) -> wire::Key {
     wire::Key { key_bits, key: Some(secret_to_wire(&key.key_and_salt())), encryption, integrity }
 }
 
-/// Returns the cipher's transform ID, its key length in bits, and the integrity algorithm's
-/// transform ID. AES-GCM is encoded as 0 for compatibility with the original format.
+/// Returns an ESP cipher's transform ID, its key length in bits, and the integrity algorithm's
+/// transform ID, for a Child SA's record. AES-GCM is encoded as 0 for compatibility with the
+/// record's original format.
 const fn algorithm_to_wire(algorithm: AeadAlgorithm) -> (u32, u32, u32) {
     const ENCR_AES_CBC: u32 = 12;
     const ENCR_AES_CTR: u32 = 13;

@@ -86,8 +86,8 @@ impl Settings {
         Ok(Arc::clone(state.settings()))
     }
 
-    /// Encodes the configuration state. Returns `None` while it is empty, so that older releases
-    /// can read the snapshot.
+    /// Encodes the replicated configuration state. Returns `None` while it is empty, so that older
+    /// releases can read the snapshot.
     pub(crate) fn to_wire(&self) -> Option<wire::Settings> {
         let proposal = self.proposal.as_ref().map(|proposal| wire::SettingsChange {
             generation: proposal.generation,

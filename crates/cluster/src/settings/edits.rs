@@ -4,12 +4,13 @@ use super::{Setting, SettingEdit, SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
 use std::collections::BTreeMap;
 
-/// The gap between the ranks of adjacent list entries, which leaves room for insertions.
+/// The gap between the sort keys (ranks) of adjacent entries in a configuration list, which leaves
+/// room for insertions.
 const RANK_STEP: u64 = 1 << 20;
 
 impl Settings {
-    /// Returns the edits that turn the active settings into `wanted`, including the order of its
-    /// lists.
+    /// Returns the edits that turn the active cluster-wide configuration into `wanted`, including
+    /// the order of its lists.
     #[must_use]
     pub fn diff_to(&self, wanted: &SettingMap) -> Vec<SettingEdit> {
         let gone = self.active.keys().filter(|name| !wanted.contains_key(*name));
@@ -37,8 +38,8 @@ impl Settings {
         edits
     }
 
-    /// Returns the edits that set the named settings to these texts, or remove them for `None`. New
-    /// list entries are appended.
+    /// Returns the edits that set the named configuration settings to these texts, or remove them
+    /// for `None`. New list entries are appended.
     #[must_use]
     pub fn edits_for(
         &self,

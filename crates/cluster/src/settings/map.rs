@@ -9,11 +9,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum number of entries in a chunk. It limits the copy of a chunk to a few microseconds.
+/// The maximum number of entries in one chunk of a copy-on-write `SharedMap`. It limits the time
+/// for copying a chunk to a few microseconds.
 const CHUNK_MAX: usize = 128;
 
-/// The contribution of one entry to the totals that its map keeps: size in bytes, digest and
-/// highest list position.
+/// The contribution of one entry, such as a configuration setting, to the totals that a `SharedMap`
+/// keeps: size in bytes, digest and highest list position.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Weight {
     pub(super) bytes: usize,
@@ -21,9 +22,11 @@ pub struct Weight {
     pub(super) rank: u64,
 }
 
-/// A value of a [`SharedMap`] with keys of type `K`.
+/// A value of a [`SharedMap`] with keys of type `K`, which contributes to the map's totals, such as
+/// its size in bytes.
 pub trait Weighed<K>: Clone {
-    /// Returns this entry's contribution to the totals that its map keeps, such as size and digest.
+    /// Returns this entry's contribution to the totals that a `SharedMap` keeps of its entries,
+    /// such as their size and the digest of their contents.
     fn weight(&self, key: &K) -> Weight;
 }
 
@@ -32,7 +35,8 @@ type Chunk<K, V> = Arc<Vec<(K, V)>>;
 /// An ordered map that is cheap to clone and to change.
 #[derive(Clone)]
 pub struct SharedMap<K, V> {
-    /// The entries in order. No chunk is empty.
+    /// The map's key-value pairs in key order, in chunks that clones of the map share. No chunk is
+    /// empty.
     chunks: Arc<Vec<Chunk<K, V>>>,
     len: usize,
     /// The map's totals: the sums of its entries' sizes and digests, and the highest list position
@@ -47,13 +51,13 @@ impl<K, V> Default for SharedMap<K, V> {
 }
 
 impl<K, V> SharedMap<K, V> {
-    /// Creates an empty map.
+    /// Creates an empty `SharedMap`.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns the number of entries.
+    /// Returns the number of key-value pairs in the map.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
@@ -69,23 +73,23 @@ impl<K, V> SharedMap<K, V> {
         self.totals
     }
 
-    /// Returns the entries in the order of their keys.
+    /// Returns the map's key-value pairs in the order of their keys.
     #[must_use]
     pub fn iter(&self) -> Entries<'_, K, V> {
         Entries { chunks: self.chunks.iter(), entries: [].iter() }
     }
 
-    /// Returns the keys in order.
+    /// Returns the map's keys in ascending order.
     pub fn keys(&self) -> impl Iterator<Item = &K> + Clone {
         self.iter().map(|(key, _)| key)
     }
 
-    /// Returns the values in the order of their keys.
+    /// Returns the map's values in the order of their keys.
     pub fn values(&self) -> impl Iterator<Item = &V> + Clone {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Returns the value for a key.
+    /// Returns the value that the map stores under `key`, if there is one.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -94,7 +98,7 @@ impl<K, V> SharedMap<K, V> {
         Some(&self.chunks.get(chunk)?.get(at.ok()?)?.1)
     }
 
-    /// Returns whether the map has a key.
+    /// Returns whether the map has an entry for `key`.
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
@@ -102,7 +106,8 @@ impl<K, V> SharedMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// Returns the chunk for a key, and the position at which the key is or would be inserted.
+    /// Returns the index of the map's chunk for `key`, and the position in that chunk at which the
+    /// key is or would be inserted.
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> (usize, Result<usize, usize>)
     where
         K: Borrow<Q>,
@@ -116,7 +121,7 @@ impl<K, V> SharedMap<K, V> {
 }
 
 impl<K: Clone + Ord, V: Weighed<K>> SharedMap<K, V> {
-    /// Inserts an entry, and returns the value that it replaced.
+    /// Inserts a key-value pair into the map, and returns the value that it replaced.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Weight { bytes, digest, rank } = value.weight(&key);
         self.len += 1;
@@ -146,7 +151,7 @@ impl<K: Clone + Ord, V: Weighed<K>> SharedMap<K, V> {
         }
     }
 
-    /// Removes an entry, and returns its value.
+    /// Removes the map's entry for `key`, and returns its value.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
@@ -167,7 +172,7 @@ impl<K: Clone + Ord, V: Weighed<K>> SharedMap<K, V> {
         Some(self.subtract(removed))
     }
 
-    /// Inserts an entry, or removes it if `value` is `None`.
+    /// Stores `value` under `key` in the map, or removes the key if `value` is `None`.
     pub(super) fn set(&mut self, key: &K, value: Option<V>) -> Option<V> {
         match value {
             Some(value) => self.insert(key.clone(), value),
@@ -175,7 +180,7 @@ impl<K: Clone + Ord, V: Weighed<K>> SharedMap<K, V> {
         }
     }
 
-    /// Keeps only the entries for which `keeps` returns true.
+    /// Keeps only the map's key-value pairs for which `keeps` returns true.
     pub fn retain(&mut self, mut keeps: impl FnMut(&K, &V) -> bool) {
         for (key, value) in &self.clone() {
             if !keeps(key, value) {
@@ -211,18 +216,18 @@ impl<K: Clone + Ord, V: Weighed<K>> SharedMap<K, V> {
 }
 
 impl<V> SharedMap<String, V> {
-    /// Returns the entries whose names begin with `prefix`, without visiting the others.
+    /// Returns the map's entries whose keys begin with `prefix`, without visiting the others.
     pub fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a V)> {
         self.runs(prefix).flatten().map(|(name, value)| (name, value))
     }
 
-    /// Counts the entries whose names begin with `prefix`, a chunk at a time.
+    /// Counts the map's entries whose keys begin with `prefix`, a chunk at a time.
     #[must_use]
     pub fn count_prefix(&self, prefix: &str) -> usize {
         self.runs(prefix).map(<[_]>::len).sum()
     }
 
-    /// Returns the part of each chunk in which the names begin with `prefix`.
+    /// Returns the part of each of the map's sorted chunks in which the keys begin with `prefix`.
     fn runs<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a [(String, V)]> {
         let matches = move |(name, _): &(String, V)| name.starts_with(prefix);
         let (first, Ok(at) | Err(at)) = self.find(prefix);
@@ -301,7 +306,8 @@ impl<K: Borrow<Q>, Q: Ord + ?Sized, V> std::ops::Index<&Q> for SharedMap<K, V> {
 }
 
 impl<K: PartialEq, V: PartialEq> PartialEq for SharedMap<K, V> {
-    /// Compares the entries only, because the chunks depend on the history of changes.
+    /// Compares only the entries of two maps, because their division into chunks depends on the
+    /// history of changes.
     fn eq(&self, other: &Self) -> bool {
         (self.len, self.totals.digest) == (other.len, other.totals.digest)
             && (Arc::ptr_eq(&self.chunks, &other.chunks) || self.iter().eq(other))

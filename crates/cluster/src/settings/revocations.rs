@@ -40,7 +40,7 @@ impl Revocations {
         }
     }
 
-    /// Forgets the oldest revocations until at most `most` remain.
+    /// Forgets the oldest revocations of VPN users' logins until at most `most` remain.
     pub(super) fn trim(&mut self, most: usize) {
         let oldest = self.by_age.keys().take(self.by_age.len().saturating_sub(most));
         for user in oldest.map(|(_, user)| user.0.clone()).collect::<Vec<_>>() {
@@ -48,7 +48,8 @@ impl Revocations {
         }
     }
 
-    /// Mixes the revocations into the digest of the configuration state.
+    /// Mixes the revocations of VPN users' logins into the hash of the replicated configuration
+    /// state.
     pub(super) fn mix_into(&self, mixer: Mixer) -> Mixer {
         // Earlier releases mix in each revocation, and never have more than their limit.
         if self.by_user.len() > SettingsLimits::SMALL.revocations {

@@ -35,7 +35,7 @@ impl Settings {
         }
     }
 
-    /// Returns the result of rolling back all unconfirmed revisions up to `latest`.
+    /// Returns the result of rolling back all unconfirmed configuration revisions up to `latest`.
     pub(super) fn rollback_outcome(&self, latest: &Revision) -> Outcome {
         match self.rollback.0.get() {
             Some((_, outcome)) => outcome.clone(),

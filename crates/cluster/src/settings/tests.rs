@@ -28,7 +28,8 @@ impl Log {
         Self { state, spares_users: false, is_tracked: true }
     }
 
-    /// Encodes and decodes the command, then applies it.
+    /// Passes a configuration command through Raft log encoding and decoding, then applies it to
+    /// the replicated state.
     fn apply(&mut self, command: SettingsCommand) -> Vec<Effect> {
         let command = Command::Settings { owner: OWNER, command };
         let read = Command::decode(&command.encode().unwrap()).unwrap();

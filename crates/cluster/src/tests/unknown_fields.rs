@@ -10,7 +10,8 @@ use prost::encoding::{DecodeContext, WireType};
 const NEWS: &[u8] = &[0xa2, 0x38, 3, b'n', b'e', b'w', 0xa8, 0x38, 0x96, 0x01];
 const MORE: &[u8] = &[0xa2, 0x38, 4, b'm', b'o', b'r', b'e'];
 
-/// Returns an entry as a newer release would write it, with unknown fields in its records.
+/// Returns a Raft log entry as a newer release would write it, with unknown fields in its SA
+/// records.
 fn entry_of_a_later_release(owner: Owner) -> Vec<u8> {
     let command = Command::Ike {
         owner,

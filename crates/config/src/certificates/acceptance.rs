@@ -10,7 +10,8 @@ use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
 use holdfast_pki::{ChainProblem, Credential, Name, Trust};
 use std::sync::Arc;
 
-/// Checks the credentials against the gateway's identities and the connections that present them.
+/// Checks the gateway's certificates against its IKE identities and the connections that present
+/// them.
 pub(crate) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let showing = traffic.connections.iter().zip(&places.connections);
     let showing: Vec<_> = showing.filter(|(it, _)| shows_certificate(it)).collect();
@@ -79,7 +80,8 @@ impl Check<'_, '_> {
         self.own.iter().any(|identity| has_identity(credential, identity))
     }
 
-    /// Checks the names in the certificates, and returns whether any of them is a gateway identity.
+    /// Checks the names in the gateway's certificates, and returns whether any of them is one of
+    /// its IKE identities.
     fn identities(&self, offset: usize) -> bool {
         let has_names = self.credentials().any(|it| self.has_our_name(it));
         let is_wild = |it: &&Credential| it.names().first().is_some_and(is_wildcard);

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
-/// A certificate, key or CRL, which an entry gives either inline or as a file name.
+/// A certificate, key or CRL, which a `[[credential]]` or `[[ca]]` configuration entry gives either
+/// inline or as a file name.
 #[derive(Clone, Copy)]
 pub(super) struct Item {
     as_text: &'static str,
@@ -137,7 +138,8 @@ fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 
-/// Replaces the files that `entry` names by their content as plain PEM, and removes the passphrase.
+/// Replaces the certificate, key and CRL files that the configuration entry `entry` names by their
+/// content as plain PEM, and removes the passphrase.
 ///
 /// # Errors
 /// A file cannot be read. Content that cannot be converted is kept, and parsing the entry reports

@@ -13,8 +13,8 @@ const EXAMPLE: &str = include_str!("../example.toml");
 const CRL_URL: &str = "crl_url = \"http://ca.example.org/ca.crl\"";
 const OUR_NAMES: &str = "local_id = [\"198.51.100.100\", \"vpn.example.org\"]";
 
-/// Returns the example file with its certificate sections uncommented and with mutual certificate
-/// authentication.
+/// Returns the example configuration file with its certificate sections uncommented and with mutual
+/// certificate authentication.
 fn example() -> String {
     let mut text = String::new();
     let mut is_meant = false;

@@ -50,7 +50,8 @@ log = {}
 "#;
 
 impl Program {
-    /// Returns the debug form of the parsed configuration, without the checks across sections.
+    /// Parses `text` as this program's configuration, without the checks across sections, and
+    /// returns the result's `Debug` output.
     fn parse(self, text: &str) -> Result<String, Vec<Problem>> {
         let origin = Origin {
             directory: Path::new("/nowhere"),
@@ -72,7 +73,8 @@ impl Program {
 }
 
 impl Chapter {
-    /// Parses the sample file with one option of this section set or removed.
+    /// Parses a sample configuration file in which the option `name` of this section is set to
+    /// `value`, or removed for `None`.
     fn parse_with(&self, name: &str, value: Option<Value>) -> Result<String, Vec<Problem>> {
         let sample = if self.program == Program::Daemon { DAEMON } else { AGENT };
         let certificates = match self.path() {
@@ -127,8 +129,8 @@ fn for_each_option(check: impl Fn(&Chapter, &Row)) {
     }
 }
 
-/// Returns the valid option names that the parser lists in its error for an unknown option that
-/// resembles none of them.
+/// Returns the valid option names that the configuration parser lists in its error about the
+/// made-up option `xyzzy`.
 fn known_names(problems: &[Problem]) -> BTreeSet<&str> {
     let unknown = problems.iter().find(|it| it.what.contains("\"xyzzy\""));
     let names = unknown.and_then(|it| it.remedy.strip_prefix("valid names are "));
@@ -249,8 +251,8 @@ fn toml_blocks(page: &str) -> Vec<(usize, String)> {
     blocks
 }
 
-/// Returns the mistakes in an example's configuration sections at `path`, and in the sections
-/// within them.
+/// Returns the mistakes in the sections at `path` of a configuration example from the manual,
+/// including nested sections.
 fn section_mistakes(chapters: &[Chapter], path: &str, sections: &Value) -> Vec<String> {
     let find = |path: &str| chapters.iter().find(|chapter| chapter.path() == path);
     let Some(chapter) = find(path) else {

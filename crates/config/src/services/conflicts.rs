@@ -10,7 +10,8 @@ use holdfast_member::{ServiceConfig, TargetConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Adds a problem for each contradiction that involves a named service.
+/// Reports a configuration error for each conflict of a named load-balanced service with another
+/// service, the targets or `[addresses]`.
 pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let names = config.services.iter().map(|it| it.name.as_str());
     unique(names, &places.services, "service name", problems);
@@ -96,8 +97,9 @@ fn check_mapped_ports(config: &Traffic, service: &ServiceConfig, problem: &impl 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PortUse {
     address: IpAddr,
-    /// The protocol, or `None` for all. A service that names protocols or ports takes precedence
-    /// over one that does not, so the two do not conflict.
+    /// The IP protocol for which a load-balanced service uses the ports, or `None` for all. A
+    /// service that names protocols or ports takes precedence over one that does not, so the two do
+    /// not conflict.
     protocol: Option<u8>,
     ports: Option<(u16, u16)>,
     is_target_port: bool,

@@ -20,7 +20,7 @@ const KEY_TRIALS_MAX: usize = 1_024;
 
 /// The directories in which strongSwan or libreswan looks for certificates, keys and CRLs.
 pub(super) struct Directories {
-    /// The directories with end-entity certificates.
+    /// The directories in which strongSwan or libreswan looks for end-entity certificates.
     pub(super) hosts: Vec<PathBuf>,
     pub(super) keys: Vec<PathBuf>,
     pub(super) cas: Vec<PathBuf>,
@@ -51,7 +51,7 @@ impl Directories {
 pub(super) struct CertificateNames {
     pub(super) subject: DistinguishedName,
     pub(super) issuer: DistinguishedName,
-    /// The subject and the alternative names.
+    /// The certificate's subject and subject alternative names, as IKE identities.
     pub(super) names: Vec<Identity>,
 }
 
@@ -339,7 +339,8 @@ impl Certificates {
     }
 }
 
-/// Returns the file name without its extension, with a number appended if that name is taken.
+/// Derives a configuration name from an imported file's name: drops the extension, and appends a
+/// number if the name is among `known`.
 fn new_name<'a>(path: &Path, known: impl Iterator<Item = &'a str> + Clone) -> String {
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let stem = stem.unwrap_or_else(|| "certificate".to_owned());

@@ -35,7 +35,7 @@ pub(super) struct Files {
     bytes: u64,
     /// The first size limit that the imported files exceeded. Nothing is read after that.
     exceeded: Option<ImportError>,
-    /// The items that were not imported, each with the reason.
+    /// The parts of the source configuration that were not imported, each with the reason.
     pub(super) left_out: Vec<String>,
 }
 
@@ -47,8 +47,8 @@ impl Files {
         text.map_err(|source| ImportError::Unreadable { path: path.to_owned(), source })
     }
 
-    /// Returns an error if the imported files exceeded a size limit, because the result would then
-    /// lack an unknown part.
+    /// Returns an error if the imported configuration files exceeded a size limit, because the
+    /// result would then lack an unknown part.
     pub(super) fn within_limits(&mut self) -> Result<(), ImportError> {
         self.exceeded.take().map_or(Ok(()), Err)
     }

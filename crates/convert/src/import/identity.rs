@@ -187,8 +187,8 @@ pub(super) const fn address_of(identity: &Identity) -> Option<IpAddr> {
     }
 }
 
-/// Returns the identity in Holdfast's notation, or `None` if the text would not parse back to the
-/// same identity.
+/// Returns an IKE identity in the notation of Holdfast's configuration, or `None` if the text would
+/// not parse back to the same identity.
 pub(super) fn written(identity: &Identity) -> Option<String> {
     let text = match identity {
         Identity::Ipv4(address) => Ipv4Addr::to_string(address),

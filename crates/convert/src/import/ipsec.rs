@@ -313,8 +313,8 @@ impl Conn<'_> {
         IdentityMatch::of(id.strip_prefix('%').filter(|_| !is_keyword).unwrap_or(id))
     }
 
-    /// Returns the identity of an end without `leftid` or `rightid`, which is the value of `left`
-    /// or `right`.
+    /// Returns the IKE identity of an `ipsec.conf` connection's end that has no `leftid` or
+    /// `rightid`. The identity comes from the value of `left` or `right`.
     fn identity_of_host(&self, hosts: &str) -> IdentityMatch {
         match hosts.parse::<IpAddr>() {
             Ok(address) if !address.is_unspecified() => {

@@ -59,10 +59,12 @@ enum When {
 
 #[derive(Debug, Clone, Copy)]
 enum Effect {
-    /// The importer translates the option, and reports the values that it cannot translate.
+    /// The importer translates the strongSwan or libreswan option, and reports the values that it
+    /// cannot translate.
     Translated,
-    /// The option does not affect which peers are admitted, what they can reach or whether they can
-    /// connect, beyond what [`super::defaults`] reports for all connections.
+    /// Leaving the strongSwan or libreswan option out of the import does not affect which peers are
+    /// admitted, what they can reach or whether they can connect, beyond what [`super::defaults`]
+    /// reports for all connections.
     Harmless,
     /// Leaving the option out of the import admits no additional peers, but the operator may miss
     /// its effect.

@@ -19,8 +19,8 @@ use std::net::IpAddr;
 /// The maximum total number of peers of all imported connections. A connection has a peer for each
 /// pre-shared key that it can use, so there may be far more peers than connections.
 const PEERS_MAX: usize = 2 * CONNECTIONS_MAX;
-/// The maximum size of the subnets and comments of all generated sections, which are repeated for
-/// each pre-shared key of a connection.
+/// The maximum size of the subnets and comments of all `[[connection]]` sections that the importer
+/// generates, which are repeated for each pre-shared key of a connection.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 /// The maximum number of pairs of a local and a remote subnet that the importer examines when it
 /// merges connections. With more pairs, it assumes that the merge allows additional traffic.
@@ -36,14 +36,17 @@ pub(super) type Tunnel = (BTreeSet<String>, BTreeSet<String>);
 /// A `[[connection]]` section that the importer generates.
 pub(super) struct Section {
     pub(super) name: String,
-    /// The indexes of the source connections that this section was generated from.
+    /// The indexes of the imported connections from which this `[[connection]]` section was
+    /// generated.
     pub(super) sources: Vec<usize>,
-    /// The value of `remote_id`. Without it, every peer that authenticates is admitted.
+    /// The value of `remote_id`, the IKE identity that a generated connection requires of its
+    /// peers. Without it, every peer that authenticates is admitted.
     pub(super) remote: Option<String>,
     pub(super) psk: Option<SecretBytes>,
     /// The authentication methods of the gateway and of its peers.
     pub(super) methods: (AuthMethod, AuthMethod),
-    /// The CAs that issue the peers' certificates. An empty list means all of them.
+    /// The CAs that issue the certificates of a generated connection's peers. An empty list means
+    /// all of them.
     pub(super) cas: Vec<String>,
     /// The user groups that may use the generated connection. A peer must be in at least one of
     /// them.
@@ -54,7 +57,8 @@ pub(super) struct Section {
     /// The pool from which the generated connection's peers get virtual IP addresses. It replaces
     /// `remote_ts`.
     pub(super) pool: Option<String>,
-    /// The local traffic selectors, as prefixes. An empty list means the default.
+    /// The local traffic selectors of a generated connection, as prefixes. An empty list means the
+    /// default.
     pub(super) local_ts: Vec<String>,
     pub(super) remote_ts: Vec<String>,
     pub(super) options: Options,
@@ -68,7 +72,8 @@ pub(super) struct Section {
     tunnels: Vec<Tunnel>,
 }
 
-/// Everything by which Holdfast selects a connection for a peer.
+/// The criteria, such as identity and authentication method, by which Holdfast selects a connection
+/// for a peer.
 type PeerSelection = (Option<String>, Option<Vec<u8>>, AuthMethod, Vec<String>, BTreeSet<String>);
 
 impl Section {
@@ -109,8 +114,8 @@ impl Section {
         (remote, psk, self.methods.1, self.cas.clone(), groups)
     }
 
-    /// Returns the restrictions on peers that are lost in the import. Their `left` or `right`
-    /// prefix is removed, so that connections with swapped sides compare equal.
+    /// Returns the original gateway's restrictions on peers that the import loses. Their `left` or
+    /// `right` prefix is removed, so that connections with swapped sides compare equal.
     fn conditions(&self) -> impl Iterator<Item = &str> {
         self.dropped.iter().map(|it| it.trim_start_matches("left").trim_start_matches("right"))
     }

@@ -42,11 +42,11 @@ impl Protocol {
 pub(super) struct Proposals {
     /// The usable proposals in Holdfast's notation. An empty list means the defaults.
     pub(super) taken: Vec<String>,
-    /// The algorithms that Holdfast does not support.
+    /// The algorithms in the imported proposals that Holdfast does not support.
     pub(super) missing: Vec<String>,
     /// Whether Holdfast supports none of the imported IKE or ESP proposals.
     pub(super) none_supported: bool,
-    /// The policy for extended sequence numbers (ESN), if the list specifies one.
+    /// The policy for extended sequence numbers (ESN), if the imported proposal list specifies one.
     pub(super) esn: Option<Esn>,
 }
 
@@ -70,7 +70,8 @@ enum Kind {
     Additional,
 }
 
-/// The supported algorithms: the kind, Holdfast's name, and the names in other programs.
+/// The IKE and ESP algorithms that can be imported. Each entry has the algorithm's kind, its name
+/// in Holdfast, and its names in strongSwan and libreswan.
 const KNOWN: &[(Kind, &str, &[&str])] = &[
     (
         Kind::Aead,
@@ -224,7 +225,8 @@ impl AlgorithmsByKind {
         }
     }
 
-    /// Returns the proposal in Holdfast's notation. AEAD ciphers get a separate proposal.
+    /// Returns an imported IKE or ESP proposal in Holdfast's notation. AEAD ciphers get a separate
+    /// proposal.
     fn written(&self, protocol: Protocol) -> Vec<String> {
         const GROUPS: &[&str] =
             &["curve25519", "ecp256", "ecp384", "ecp521", "modp3072", "modp4096", "modp2048"];

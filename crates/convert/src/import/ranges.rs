@@ -8,9 +8,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// The addresses of a traffic selector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Addresses {
-    /// The outer address of the tunnel endpoint (`dynamic`).
+    /// The outer address of the tunnel endpoint, which an imported traffic selector writes as
+    /// `dynamic`.
     OfEnd,
-    /// An explicit address range.
+    /// An explicit address range in an imported traffic selector.
     Range(AddressRange),
 }
 
@@ -18,7 +19,7 @@ pub(super) enum Addresses {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Selector {
     pub(super) addresses: Addresses,
-    /// Whether the selector is restricted to a protocol or port.
+    /// Whether the imported traffic selector is restricted to a protocol or port.
     pub(super) has_protocol_or_port: bool,
 }
 

@@ -80,7 +80,8 @@ fn user_name(identity: &Identity) -> Option<String> {
     identity::written(identity).and_then(|name| name.rsplit('\\').next().map(str::to_owned))
 }
 
-/// Returns the steps that write a certificate and its key from libreswan's NSS database to a file.
+/// Returns instructions for the operator on how to export a certificate and its key from
+/// libreswan's NSS database to a file.
 fn nss_export(nickname: &str) -> String {
     let nickname = nickname.replace('\'', "'\\''");
     format!(
@@ -283,7 +284,7 @@ impl Resources {
         }
     }
 
-    /// Finds the CAs that issue the peers' certificates.
+    /// Finds the CAs that issue the peer certificates of an imported connection.
     fn trust(&mut self, source: &mut Source, own: Option<&GatewayCertificate>, files: &mut Files) {
         if self.certificates.cas.is_empty() {
             let what = "no CA certificate for the peers was found: add a [[ca]], and uncomment \

@@ -26,7 +26,8 @@ pub(super) fn report(sections: &mut [Section], resources: &Resources) {
     }
 }
 
-/// The first imported connection with each `remote_ts`.
+/// A map from each set of remote traffic selectors (`remote_ts`) to the first imported connection
+/// that has it.
 type Primaries<'a> = BTreeMap<BTreeSet<&'a String>, &'a Section>;
 
 /// Returns the importer's remark for a connection that has the `remote_ts` of an earlier

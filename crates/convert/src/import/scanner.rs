@@ -89,8 +89,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Returns the length of a string in typographic quotes that starts here and ends on the same
-    /// line.
+    /// Returns the length of a string in typographic quotes that starts at the scanner's position
+    /// and ends on the same line.
     fn typographic(&self) -> Option<usize> {
         let closing = match self.peek()? {
             '“' | '„' | '”' => ['”', '“'],

@@ -48,8 +48,8 @@ impl Dialect {
         )
     }
 
-    /// Returns the program (strongSwan or libreswan) that more of the file's options and values are
-    /// specific to, or `None` in a tie.
+    /// Detects whether an `ipsec.conf` is for strongSwan or libreswan, by which of them more of its
+    /// options and values are specific to. Returns `None` in a tie.
     pub(super) fn of(sections: &Sections) -> Option<Self> {
         let mut signs: BTreeSet<(&str, bool)> = sections
             .lines()

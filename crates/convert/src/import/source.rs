@@ -106,13 +106,13 @@ pub(super) struct Options {
     pub(super) liveness_s: Option<u64>,
     pub(super) replay_window: Option<u64>,
     pub(super) start: Start,
-    /// The peer's addresses, at which the gateway can initiate.
+    /// The peer's addresses, to which the gateway can initiate the imported connection.
     pub(super) remote_addresses: Vec<PeerAddress>,
     pub(super) per_subnet_pair: bool,
 }
 
 impl Options {
-    /// Combines the Child SA options of `child` with the IKE SA options of `self`.
+    /// Combines the imported Child SA options of `child` with the IKE SA options of `self`.
     pub(super) fn add_child(&mut self, child: Self) {
         let own = std::mem::take(self);
         *self = Self {
@@ -211,12 +211,13 @@ pub(super) struct End {
     /// default.
     pub(super) is_named: bool,
     pub(super) method: AuthMethod,
-    /// The files of this end's own certificates.
+    /// The certificate files with which this end of the imported connection authenticates.
     pub(super) certificates: Vec<String>,
     /// The CAs, by file or subject, that may issue the certificate of this end of the imported
     /// connection.
     pub(super) cas: Vec<String>,
-    /// Whether this end's certificate must have the same issuer as the gateway's.
+    /// Whether the certificate of this end of the imported connection must have the same issuer as
+    /// the gateway's.
     pub(super) has_our_issuer: bool,
     /// The user groups that this end of the imported connection is restricted to. Membership in one
     /// of them is enough.
@@ -234,7 +235,7 @@ pub(super) struct End {
 /// identity.
 #[derive(Debug, Clone)]
 pub(super) enum Uniqueness {
-    /// The default of `uniqueids` in an `ipsec.conf`.
+    /// The uniqueness policy comes from the default of `uniqueids` in an `ipsec.conf`.
     Implied,
     /// The option of the imported file that set the uniqueness policy, with its value.
     Written(String),
@@ -255,11 +256,13 @@ pub(super) struct Source {
     /// The identities in the gateway's certificate, which become local IKE identities if the
     /// imported connection has none or has one that the certificate does not contain.
     pub(super) certificate_identities: Vec<String>,
-    /// The CAs that issue the peers' certificates. An empty list means all CAs.
+    /// The CAs that issue the certificates of the imported connection's peers. An empty list means
+    /// all CAs.
     pub(super) cas: Vec<String>,
     /// Notes for the operator about imported settings that have no equivalent in Holdfast.
     pub(super) remarks: Vec<String>,
-    /// The ways in which Holdfast allows peers more than the original gateway did.
+    /// The ways in which the imported connection is more permissive in Holdfast than it was on the
+    /// original gateway.
     pub(super) wider: Vec<String>,
     /// The conditions on peers that the original gateway checked and Holdfast does not.
     pub(super) dropped: Vec<String>,
@@ -305,8 +308,8 @@ impl Source {
         self.options.per_subnet_pair = false;
     }
 
-    /// Copies the peer's known addresses into the options. Without any, the peer must initiate, and
-    /// a remark says so if the option `key` asked the gateway to initiate.
+    /// Copies the peer's known addresses into the imported connection's options. Without any, the
+    /// peer must initiate, and a remark says so if the option `key` asked the gateway to initiate.
     pub(super) fn find_peer(&mut self, key: &str) {
         self.options.remote_addresses.clone_from(&self.remote.hosts);
         if self.remote.hosts.is_empty() {
@@ -583,7 +586,7 @@ impl Source {
         Some(self.bounded(key, value, LIFETIME_S_MIN, LIFETIME_S_MAX))
     }
 
-    /// Reads the Child SA lifetimes and the size of the anti-replay window.
+    /// Reads the Child SA lifetimes and the anti-replay window size from an imported configuration.
     pub(super) fn limit_child(
         &mut self,
         get: OptionLookup<'_>,
@@ -608,7 +611,8 @@ impl Source {
 /// A function that looks up an option in a section of the imported file.
 type OptionLookup<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
 
-/// The option names for each Child SA limit, in order of precedence.
+/// The names of the imported options that set each Child SA limit (such as the lifetime), in order
+/// of precedence.
 pub(super) struct Limits {
     pub(super) time: &'static [&'static str],
     pub(super) bytes: &'static [&'static str],

@@ -11,8 +11,8 @@ use std::path::Path;
 /// The maximum nesting depth of `swanctl.conf` sections. Real files use four levels, and each level
 /// uses stack space.
 const NESTED_MAX: usize = 32;
-/// The overhead that each section or option counts against [`EXPANDED_BYTES_MAX`], in addition to
-/// its text.
+/// The overhead that each `swanctl.conf` section or option counts against [`EXPANDED_BYTES_MAX`],
+/// in addition to its text.
 const ENTRY_BYTES: usize = 64;
 
 /// A `swanctl.conf` section with its options and subsections, in file order.
@@ -26,7 +26,7 @@ pub(super) struct Section {
     references: Vec<String>,
 }
 
-/// A map that keeps the order in which its names were added.
+/// A map with string keys that keeps the order in which the keys were added.
 #[derive(Clone, Default)]
 struct Ordered<T> {
     entries: Vec<(String, T)>,
@@ -77,7 +77,8 @@ impl Section {
         self.values.put(key, value);
     }
 
-    /// Copies the options and subsections of `other` that this section does not set itself.
+    /// Copies the options and subsections of `other` that this `swanctl.conf` section does not set
+    /// itself.
     pub(super) fn inherit(&mut self, other: Self) {
         for (key, value) in other.values.entries {
             if self.values.get(&key).is_none() {

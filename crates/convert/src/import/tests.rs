@@ -596,7 +596,8 @@ secrets {
 }
 "#;
 
-/// Creates a directory with the files of a gateway that uses certificates.
+/// Creates a temporary directory with the `swanctl.conf`, certificates and keys of a strongSwan
+/// gateway to import.
 fn people() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     for (name, text) in [

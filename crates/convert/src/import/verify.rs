@@ -59,8 +59,9 @@ struct Finding {
     is_fatal: bool,
 }
 
-/// Turns each imported section that the configuration check refuses into a comment, and adds the
-/// warnings to the others. Findings that belong to no connection are returned.
+/// Turns each section imported from strongSwan or libreswan that the configuration check refuses
+/// into a comment, and adds the warnings to the others. Findings that belong to no connection are
+/// returned.
 pub(super) fn verify(
     sections: &mut [Section],
     resources: &mut Resources,

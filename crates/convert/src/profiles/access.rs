@@ -20,7 +20,7 @@ pub struct ProfileOptions {
     /// The server name or address that clients connect to, instead of the one derived from the
     /// settings.
     pub server: Option<String>,
-    /// The user whom the profile is for, if the connection serves several users.
+    /// The user whom the VPN client profile is for, if the connection serves several users.
     pub user: Option<String>,
     /// Whether to include the pre-shared key in the profile.
     pub with_key: bool,
@@ -55,7 +55,7 @@ pub struct ClientSettings {
     pub(super) server: String,
     /// The gateway's IKE identity.
     pub(super) identity: Identity,
-    /// The certificates that the gateway may present for that identity.
+    /// The certificates that the gateway may present to the VPN client for its IKE identity.
     shown: Vec<CertificateInfo>,
     /// The UDP port for NAT traversal, if it is not 4500.
     pub(super) port: Option<u16>,

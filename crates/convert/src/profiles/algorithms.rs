@@ -19,14 +19,17 @@ pub(super) const fn cbc(mode: BlockMode, integrity: IntegrityAlgorithm) -> AeadA
 #[derive(Debug)]
 pub(super) struct SupportedAlgorithms {
     pub(super) encryption: &'static [(IkeEncryption, &'static str)],
-    /// The hashes for the PRF, and for integrity with a cipher that is not an AEAD.
+    /// The hashes that the VPN client supports for the PRF, and for integrity with a cipher that is
+    /// not an AEAD.
     pub(super) hashes: &'static [(PrfAlgorithm, &'static str)],
     pub(super) groups: &'static [(Group, &'static str)],
-    /// The ESP algorithms, each with the client's names for its cipher and its integrity algorithm.
+    /// The ESP algorithms that the VPN client supports, each with the client's names for its cipher
+    /// and its integrity algorithm.
     pub(super) esp: &'static [(AeadAlgorithm, [&'static str; 2])],
 }
 
-/// The algorithms that were selected for a VPN client, by the client's names.
+/// The algorithms that were selected for a VPN client, under the names that the client uses for
+/// them.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SelectedAlgorithms {
     pub(super) encryption: &'static str,
@@ -38,7 +41,7 @@ pub(super) struct SelectedAlgorithms {
 }
 
 impl SupportedAlgorithms {
-    /// Returns the client's most preferred algorithms that `connection` accepts.
+    /// Returns the VPN client's most preferred algorithms that `connection` accepts.
     pub(super) fn shared_with(
         &self,
         connection: &Connection,

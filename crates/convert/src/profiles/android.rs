@@ -8,7 +8,7 @@ use holdfast_ike::IkeEncryption;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-/// The algorithms that Android offers. They are not configurable.
+/// The algorithms that Android's built-in VPN client offers. They are not configurable.
 const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
     encryption: &[
         (GCM_256, ""),

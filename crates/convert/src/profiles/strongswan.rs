@@ -54,7 +54,7 @@ fn about(access: &ClientSettings, name: &str) -> String {
     text
 }
 
-/// Returns the client's `swanctl.conf`.
+/// Returns the `swanctl.conf` for a strongSwan VPN client.
 pub(super) fn swanctl(access: &ClientSettings) -> Zeroizing<String> {
     let ClientSettings { connection, server, identity, .. } = access;
     let name = swanctl::section(&connection.name);
@@ -123,7 +123,8 @@ fn user_authentication<'a>(
     }
 }
 
-/// Returns the value of `vips`, which requests an address of each IP version that the pool has.
+/// Returns the value of the `swanctl.conf` option `vips`, which requests a virtual IP address of
+/// each IP version that the connection's address pool has.
 fn vips(connection: &Connection) -> Option<String> {
     let ranges = &connection.pool.as_ref()?.ranges;
     let has = |is_v4: bool| ranges.iter().any(|it| matches!(it, AddressRange::V4(..)) == is_v4);

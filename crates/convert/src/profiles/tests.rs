@@ -29,7 +29,7 @@ name = "web1"
 address = "192.0.2.11"
 "#;
 
-/// Returns cluster-wide settings with one connection.
+/// Returns a cluster-wide test configuration with one IKE connection.
 fn settings(name: &str, connection: &str, certificate: &str) -> SettingMap {
     let name = toml::Value::from(name);
     let text = format!(

@@ -173,6 +173,7 @@ fn encrypt_then_mac_matches_portable_code_at_every_length() {
     }
 }
 
+/// Compares the SIMD AES-CBC and HMAC code with the portable code, for many keys of one algorithm.
 /// The AVX-512 kernels need many packets with the same algorithms, which a random mix rarely has.
 #[test]
 fn cbc_hmac_matches_portable_code_with_many_keys_of_one_algorithm() {
@@ -210,7 +211,7 @@ fn encrypt_then_mac_matches_portable_code_in_mixed_bursts() {
     }
 }
 
-/// The vector is number 3 of RFC 3686 section 6, with 36 bytes.
+/// Checks AES-CTR against test vector 3 of RFC 3686 section 6, which has 36 bytes.
 #[test]
 fn aes_ctr_matches_rfc_3686_vector() {
     let key = hex::decode("7691BE035E5020A8AC6E618529F9A0DC").expect("hex");

@@ -19,7 +19,8 @@ impl<'k> Keyed<'k> for OpenJob<'k> {
     }
 }
 
-/// Implements the [`Job`] items that are identical for encryption and decryption jobs.
+/// Implements the items of the [`Job`] trait that are identical for encrypting and decrypting a
+/// packet.
 macro_rules! same_for_both {
     () => {
         type Key = AeadKey;

@@ -61,8 +61,8 @@ fn keys(level: Level, composition: Composition) -> Result<[EtmKey; 2], CryptoErr
     }
 }
 
-/// Encrypts or decrypts the self-test's packets with the callback `what`, alternating between the
-/// keys. Returns each packet's `ok` flag.
+/// Encrypts or decrypts the AES-CBC with HMAC self-test's packets with the callback `what`,
+/// alternating between the two keys. Returns each packet's `ok` flag.
 fn run(keys: &[EtmKey; 2], packets: &mut [Vec<u8>], what: fn(&mut [EtmPacket<'_>])) -> Vec<bool> {
     let packets = packets.iter_mut().zip(keys.iter().cycle()).zip(1..);
     let mut packets: Vec<EtmPacket<'_>> = packets

@@ -4,8 +4,9 @@
 //! With intrinsics, the compiler runs all AES rounds on one vector before the next, spills round
 //! keys to the stack, and only then starts GHASH.
 
-/// Runs one inner AES round on all named vectors, followed by the instructions in `$more`. `$load`
-/// is the instruction that broadcasts a round key to every block of a register.
+/// Runs one inner AES round on the SIMD vectors named in the macro call, followed by the
+/// instructions in `$more`. `$load` is the instruction that broadcasts a round key to every block
+/// of a register.
 macro_rules! inner_round {
     (
         $class:ident $load:literal, $keys:ident, $round:ident, [$($vector:ident)*],
@@ -30,8 +31,8 @@ macro_rules! inner_round {
 }
 pub(super) use inner_round;
 
-/// Runs one inner AES round on all named vectors, and computes the two products of
-/// [`multiply_halves`].
+/// Runs one inner AES round on the SIMD vectors named in the macro call, and computes the two
+/// carry-less products of [`multiply_halves`] for GHASH.
 macro_rules! inner_round_and_products {
     (
         $class:ident $load:literal, $keys:ident, $round:ident, [$($vector:ident)*],

@@ -188,7 +188,7 @@ pub(super) fn load_short(from: &[u8]) -> __m128i {
     _mm_cvtsi64_si128(bytes.cast_signed())
 }
 
-/// Stores as many leading bytes of `block` as fit into the slice.
+/// Stores as many leading bytes of the SIMD register `block` as fit into the slice `into`.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn store_short(into: &mut [u8], block: __m128i) {

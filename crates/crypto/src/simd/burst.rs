@@ -34,8 +34,8 @@ pub(super) trait Lockstep: Width {
     /// [`LAYOUTS`], or `None` if such packets must be processed one by one.
     fn layout(data_len: usize) -> Option<u8>;
 
-    /// Processes leading jobs in groups of four while they have the key, lengths and SPI in
-    /// `same_sa`. Returns the number of jobs processed.
+    /// Encrypts or decrypts the leading AES-GCM packets of `jobs` in groups of four while they have
+    /// the key, lengths and SPI in `same_sa`. Returns the number of jobs processed.
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
@@ -45,13 +45,14 @@ pub(super) trait Lockstep: Width {
         jobs: &mut [J],
     ) -> usize;
 
-    /// Processes four jobs whose data lengths are in the same range (`layout`).
+    /// Encrypts or decrypts four AES-GCM packets whose data lengths are in the same range
+    /// (`layout`).
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
     unsafe fn run_four<J: Job>(keys: Keys<'_>, layout: u8, jobs: [&mut J; LOCKSTEP]);
 
-    /// Processes one job of any length that GCM allows.
+    /// Encrypts or decrypts one packet of any length that AES-GCM allows.
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
@@ -196,8 +197,8 @@ fn class<W: Lockstep, J: Job>(job: &J) -> Option<Class> {
     Some(Class { size, layout })
 }
 
-/// Processes leading jobs in groups of four while they share key, lengths and SPI. Returns the
-/// number of jobs processed.
+/// Encrypts or decrypts the leading AES-GCM packets of `jobs` in groups of four while they share
+/// key, lengths and SPI. Returns the number of jobs processed.
 ///
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).

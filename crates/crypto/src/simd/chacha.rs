@@ -51,7 +51,8 @@ impl ChaChaKey {
         Some(own)
     }
 
-    /// Encrypts in place if `seals` is set, and otherwise decrypts. Returns the computed tag.
+    /// Encrypts `data` in place with ChaCha20-Poly1305 if `seals` is set, and otherwise decrypts.
+    /// Returns the computed tag.
     pub(crate) fn run(
         &self,
         seals: bool,
@@ -227,8 +228,8 @@ fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; BAT
     kept
 }
 
-/// Writes the computed tag, or compares it with the received tag. Returns `false` if verification
-/// fails.
+/// Writes a packet's computed Poly1305 tag, or compares it with the received tag. Returns `false`
+/// if verification fails.
 #[inline(always)]
 fn write_or_verify_tag<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
     if let Some(place) = job.tag_mut() {
@@ -260,7 +261,7 @@ impl Lanes {
         self.states.set_nonce(lane, job.nonce());
     }
 
-    /// XORs the ChaCha20 key stream into the data of all packets listed in `order`.
+    /// XORs the ChaCha20 key stream into the data of each packet of `jobs` that `order` lists.
     #[target_feature(enable = "avx2")]
     fn add_streams<J: Job>(&mut self, jobs: &mut [J], order: &[u64]) {
         // The job index and data offset of each lane's block.

@@ -192,8 +192,8 @@ enum Operation {
     /// Carry-less multiplication. The immediate operand selects the halves to multiply.
     Product(u8),
     /// An instruction that broadcasts a 16-byte block to a whole vector. The CPU supports it, but
-    /// it occurs between all AES rounds, and emulating it too saves another SIGILL for the
-    /// instructions that follow.
+    /// it occurs between the emulated VAES rounds, and emulating it too saves another SIGILL trap
+    /// for the instructions that follow.
     Broadcast,
 }
 
@@ -313,8 +313,8 @@ impl Instruction {
     }
 }
 
-/// Returns the value of the emulated instruction's second source operand and the length of its
-/// encoding in bytes.
+/// Returns the value of an emulated x86 vector instruction's second source operand, and the length
+/// of its encoding in bytes.
 fn second(
     frame: &mut Frame<'_>,
     prefix: &Prefix,

@@ -209,7 +209,7 @@ impl CbcHmac {
         Some(Self { schedule, kind })
     }
 
-    /// Makes the key behave as on a CPU without SHA-NI.
+    /// Makes this AES-CBC and HMAC key behave as on a CPU without the SHA instructions (SHA-NI).
     #[cfg(test)]
     pub(crate) const fn forget_sha(&mut self) {
         self.kind.has_sha = false;

@@ -46,8 +46,8 @@ impl GcmKey {
         }
     }
 
-    /// Returns the AES-GCM key for the kernels of vector width `W`, if it was expanded for them and
-    /// has not been halved.
+    /// Returns the AES-GCM key for the SIMD kernels of vector width `W`, if it was expanded for
+    /// them and has not been halved by dropping the higher powers of the GHASH key.
     #[inline(always)]
     pub(crate) fn of<W: Width>(&self) -> Option<Key<'_, W>> {
         match (&self.0, W::LANES) {

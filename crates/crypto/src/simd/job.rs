@@ -23,7 +23,7 @@ pub(crate) trait Expanded {
 
 /// A packet to encrypt or decrypt in place.
 pub(crate) trait Job {
-    /// Whether the job encrypts rather than decrypts.
+    /// Whether this type of cipher job encrypts its packet rather than decrypts it.
     const SEALS: bool;
     /// The type of the AEAD key with which the packet is encrypted or decrypted.
     type Key: Expanded;
@@ -33,19 +33,19 @@ pub(crate) trait Job {
     fn data_len(&self) -> usize;
     /// Returns the AAD length in bytes.
     fn aad_len(&self) -> usize;
-    /// Returns the packet's key, nonce, AAD and data.
+    /// Returns the key, nonce, AAD and data of the packet to encrypt or decrypt.
     fn parts(&mut self) -> (&Self::Key, &[u8; NONCE_LEN], &[u8], &mut [u8]);
     /// Returns the packet's AEAD nonce.
     fn nonce(&self) -> &[u8; NONCE_LEN];
-    /// Returns the bytes that are authenticated but not encrypted.
+    /// Returns the packet's additional authenticated data (AAD), which is not encrypted.
     fn aad(&self) -> &[u8];
-    /// Returns the data to encrypt or decrypt.
+    /// Returns the part of the packet that is to be encrypted or decrypted.
     fn data(&self) -> &[u8];
     /// Returns the data to encrypt or decrypt in place.
     fn data_mut(&mut self) -> &mut [u8];
-    /// Returns the received tag, when decrypting.
+    /// Returns the packet's received authentication tag, when decrypting.
     fn tag(&self) -> &[u8; TAG_LEN];
-    /// Returns the buffer for the tag, or `None` when decrypting.
+    /// Returns the buffer for the packet's authentication tag, or `None` when decrypting.
     fn tag_mut(&mut self) -> Option<&mut [u8; TAG_LEN]>;
     /// Records whether the packet's tag is valid, and wipes the data if it is not.
     fn opened(&mut self, ok: bool);
@@ -53,13 +53,14 @@ pub(crate) trait Job {
     fn run_portable(&mut self);
 }
 
-/// An encryption or decryption job whose key reference can be held while the job is modified.
+/// A packet to encrypt or decrypt (a job) whose key can stay borrowed while the job is modified.
 pub(crate) trait Keyed<'k>: Job<Key: 'k> {
-    /// Returns the SA's key without borrowing the job.
+    /// Returns the key for encrypting or decrypting this packet, without borrowing `self`.
     fn key_ref(&self) -> &'k Self::Key;
 }
 
-/// Writes the computed tag, or compares it with the received tag.
+/// Writes a packet's computed authentication tag when encrypting, or compares it with the received
+/// tag when decrypting.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn finish<J: Job>(job: &mut J, tag: __m128i) {

@@ -10,11 +10,11 @@ pub(super) struct Keys<'a, V, const SAME: bool, const B: usize = BLOCKS> {
     /// The number of AES rounds.
     pub(super) rounds: usize,
     pub(super) schedules: [&'a Schedule<B>; LOCKSTEP],
-    /// The part of the GCM tag that all four packets share if they belong to one SA (`SAME`),
-    /// repeated in every block. Otherwise zero.
+    /// The part of the GCM tag that four packets processed together share if they belong to one SA
+    /// (`SAME`), repeated in every block of the SIMD vector. Otherwise zero.
     pub(super) tag: V,
-    /// The GHASH multiplier for the last eight AAD bytes if the packets belong to one SA (`SAME`),
-    /// placed in the upper half of a block.
+    /// The GHASH multiplier for the last eight AAD bytes, if four packets processed together belong
+    /// to one SA (`SAME`). It is placed in the upper half of a 16-byte block.
     pub(super) aad_power: V,
 }
 
@@ -28,7 +28,7 @@ impl<'a, V: Copy, const SAME: bool, const B: usize> Keys<'a, V, SAME, B> {
         Self { rounds: size.round_keys() - 1, schedules, tag, aad_power }
     }
 
-    /// Returns the AES-GCM key schedule of one of the four packets.
+    /// Returns the AES-GCM key schedule of one of four packets that are processed together.
     #[inline(always)]
     pub(super) fn schedule(&self, packet: usize) -> &Schedule<B> {
         self.schedules[packet % LOCKSTEP]

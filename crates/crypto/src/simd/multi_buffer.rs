@@ -20,7 +20,8 @@ pub(super) fn keep_lanes_busy(steps: impl Iterator<Item = usize>, least: usize) 
     all >= least * most
 }
 
-/// Loads the 64 bytes at offset `from`, padded with zeroes beyond the end of the slice.
+/// Loads the 64 bytes at offset `from` of `bytes` into a 512-bit vector, padded with zeroes beyond
+/// the end of the slice.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn row(bytes: &[u8], from: usize) -> __m512i {

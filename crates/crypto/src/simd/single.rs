@@ -101,7 +101,8 @@ struct Stream<'a> {
     rounds: usize,
     /// The GCM nonce with a zero counter, XOR-ed with the first round key.
     nonce: __m128i,
-    /// The byte-reversed GHASH blocks that come before and after the data.
+    /// The byte-reversed GHASH blocks that come before and after a packet's data: the AAD and the
+    /// lengths.
     aad: __m128i,
     lengths: __m128i,
 }
@@ -192,8 +193,8 @@ impl<'a> Stream<'a> {
         _mm_xor_si128(hash, mask)
     }
 
-    /// Encrypts or decrypts the first group of blocks of a packet. Returns the mask for the tag and
-    /// the blocks to hash.
+    /// Encrypts or decrypts the first group of blocks of an AES-GCM packet. Returns the mask for
+    /// the authentication tag and the blocks for GHASH.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn first_group<const SEALS: bool>(&self, head: &mut [u8]) -> (__m128i, [__m128i; GROUP]) {

@@ -10,11 +10,11 @@ use super::blocks::prefetch_l1;
 
 const LINE: usize = 64;
 
-/// The length of the start of a packet that is already cached, because the caller has read the
-/// headers.
+/// The number of bytes at the start of a packet that need no prefetching, because reading the
+/// headers has already brought them into the CPU cache.
 const HEADERS_LEN: usize = LINE;
 
-/// The maximum number of cache lines that are prefetched at once.
+/// The maximum number of cache lines of packet data that are prefetched at once.
 const LINES_AT_ONCE: usize = 10;
 
 /// The offset at which the part of a packet that [`prefetch_head`] prefetches ends, in bytes.

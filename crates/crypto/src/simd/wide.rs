@@ -72,8 +72,8 @@ macro_rules! for_layout {
 // Declared here because the module uses the macro above.
 pub(super) mod compact_keys;
 
-/// The indices of the four-packet kernels, each for one range of data lengths. Four longer packets
-/// would not fit in the registers.
+/// The indices of the AES-GCM kernels that process four packets at once, each for one range of data
+/// lengths. Four longer packets would not fit in the registers.
 const ONE_VECTOR: u8 = 0;
 const AND_A_BLOCK: u8 = 1;
 const AND_TWO_BLOCKS: u8 = 2;
@@ -83,8 +83,8 @@ const PART_OF_THREE: u8 = 5;
 const PART_OF_FOUR: u8 = 6;
 const FOUR_AND_A_BLOCK: u8 = 7;
 
-/// The index of the four-packet kernel for each number of data blocks, where the last block may be
-/// partial.
+/// A table that selects the AES-GCM kernel for four packets at once by their number of data blocks,
+/// where the last block may be partial.
 static LAYOUTS: [u8; 18] = {
     let mut table = [PART_OF_FOUR; 18];
     let mut blocks = 0;
@@ -175,8 +175,8 @@ fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
     finish(job, tag);
 }
 
-/// Encrypts or decrypts a job with `key`, the full schedule that was rebuilt from the job's
-/// half-size key.
+/// Encrypts or decrypts one packet with `key`, the full AES-GCM key schedule that was rebuilt from
+/// the half of it that the job's key stores.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_with_key<J: Job>(key: &Key<'_, Wide>, job: &mut J, upcoming: Upcoming) {

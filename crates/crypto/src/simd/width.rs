@@ -54,16 +54,16 @@ pub(super) fn has_vector_aes() -> bool {
     has
 }
 
-/// A borrowed key schedule for the kernels of width `W`. It can only exist on a CPU that supports
-/// their instructions.
+/// A borrowed AES-GCM key schedule for the SIMD kernels of vector width `W`. It can only exist on a
+/// CPU that supports their instructions.
 pub(crate) struct Key<'a, W> {
     pub(super) size: Size,
     pub(super) schedule: &'a Schedule,
     width: PhantomData<W>,
 }
 
-/// A borrowed half-size key schedule for the [`Wide`] kernels. It can only exist on a CPU that
-/// supports their instructions.
+/// A borrowed AES-GCM key schedule for the [`Wide`] kernels that stores only the lower powers of
+/// the GHASH key. It can only exist on a CPU that supports their instructions.
 #[derive(Clone, Copy)]
 pub(crate) struct HalfKey<'a> {
     pub(super) size: Size,

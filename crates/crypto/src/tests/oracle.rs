@@ -23,7 +23,7 @@ const BURST_MAX: usize = 96;
 const KEYS: usize = 5;
 /// The number of guard bytes before and after a packet, which must not change.
 const GUARD: usize = 64;
-/// The algorithms that have SIMD kernels in this crate.
+/// The AEAD algorithms that have SIMD implementations in this crate.
 const TESTED: &[AeadAlgorithm] = &[
     AeadAlgorithm::Aes128Gcm16,
     AeadAlgorithm::Aes192Gcm16,
@@ -76,7 +76,7 @@ struct Packet {
     start: usize,
     len: usize,
     tag: [u8; 16],
-    /// Whether a bit is flipped before the packet is decrypted.
+    /// Whether the test flips a bit before it decrypts the packet, to simulate a forgery.
     forged: bool,
 }
 
@@ -189,7 +189,7 @@ fn open_tested(keys: &[Pair], packets: &mut [Packet]) -> Vec<bool> {
     jobs.iter().map(|job| job.ok).collect()
 }
 
-/// Flips one random bit in the data, AAD, tag or nonce.
+/// Flips one random bit in a test packet's data, AAD, tag or nonce.
 fn forge(rng: &mut ChaCha8Rng, packet: &mut Packet) {
     let (len, aad_len) = (packet.len, packet.aad.len());
     let bit = below(rng, 8 * (len + aad_len + 16 + 12));

@@ -43,13 +43,14 @@ impl Mapping {
 /// or that now belongs to a different configured connection than when it was installed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SaException {
-    /// The SA's current connection, which replaces the connection that the SA was installed with.
+    /// The configured connection whose access rules now apply to the SA, instead of the connection
+    /// that the SA was installed with.
     pub connection: ConnectionId,
-    /// The translation of the SA's remote addresses, if any.
+    /// The address translation (prefix NAT) of the networks behind the SA's peer, if any.
     pub mapping: Option<Mapping>,
 }
 
-/// The rules that apply to the packets of one inbound SA.
+/// The access rules and address translations that apply to the packets of one inbound SA.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SaRules<'a> {
     pub(crate) allow: Option<&'a AllowList>,
@@ -72,8 +73,8 @@ impl SaRules<'_> {
 pub struct AccessTable {
     is_enforced: bool,
     book: Arc<RuleBook>,
-    /// The rules of the previous configuration. They hold for the SAs of a renamed or removed
-    /// connection until these SAs have moved or ended.
+    /// The access rules of the previous configuration. They hold for the SAs of a renamed or
+    /// removed connection until these SAs have moved to another connection or ended.
     previous: Option<Arc<RuleBook>>,
     /// The connections whose access rules may be outdated. Their packets are denied until the next
     /// configuration is loaded.
@@ -104,7 +105,8 @@ impl AccessTable {
         self.previous = None;
     }
 
-    /// Denies all packets of these connections until the next configuration.
+    /// Makes the access rules deny all packets of these IPsec connections until the next
+    /// configuration is loaded.
     pub fn suspend(&mut self, connections: BTreeSet<ConnectionId>) {
         self.is_enforced |= !connections.is_empty();
         self.suspended = Arc::new(connections);

@@ -10,7 +10,7 @@ pub enum Affinity {
     /// No affinity: each flow is balanced independently.
     #[default]
     Connection,
-    /// Flows from the same inner source address go to the same target.
+    /// The load balancer sends flows from the same inner source address to the same target.
     Peer,
     /// Flows from the same authenticated peer identity go to the same target, whichever addresses
     /// the peer has now or later.
@@ -20,9 +20,9 @@ pub enum Affinity {
 /// The identity of the peer behind a Child SA's remote addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The SA's inbound SPI.
+    /// The inbound SPI of the Child SA whose peer has this identity.
     pub spi: Spi,
-    /// A digest of the peer's identity.
+    /// A digest of the peer's identity, for load balancing with identity affinity.
     pub identity: u32,
 }
 

@@ -19,7 +19,7 @@ pub enum WorkerCommand {
     InstallOutbound {
         /// The ID of the SA pair: its inbound SPI.
         id: Spi,
-        /// The SA, with its first range of sequence numbers.
+        /// The outbound SA to install, with its first range of sequence numbers.
         sa: Box<OutboundSa>,
     },
     /// Remove the inbound SA with this SPI from the worker.
@@ -28,9 +28,10 @@ pub enum WorkerCommand {
     RemoveOutbound(Spi),
     /// Let an outbound SA use a further range of sequence numbers, which the cluster has committed.
     Grant {
-        /// The inbound SPI of the SA pair whose outbound SA gets the sequence numbers.
+        /// The inbound SPI of the SA pair whose outbound SA gets a further range of sequence
+        /// numbers.
         id: Spi,
-        /// The sequence numbers that the SA may use.
+        /// The further range of sequence numbers that the outbound SA may use.
         range: SequenceRange,
     },
     /// Accept inbound sequence numbers up to this committed limit (the horizon).
@@ -53,9 +54,9 @@ pub enum WorkerCommand {
     /// Replace the rate limiters of an SA pair. The previous limiters are returned as
     /// [`Retired::Limiters`].
     Limit {
-        /// The inbound SPI of the SA pair whose limits change.
+        /// The inbound SPI of the SA pair whose rate limits change.
         id: Spi,
-        /// The limiters of the inbound and the outbound SA; `None` for no limit.
+        /// The new rate limiters of the inbound and the outbound SA; `None` for no limit.
         limiters: [Option<Box<Limiter>>; 2],
     },
     /// Remove all SAs and flows, because this member has stopped being the owner (active node) or
@@ -66,7 +67,7 @@ pub enum WorkerCommand {
     Transmit {
         /// The port (outside or inside) to send the frame on.
         side: Side,
-        /// The whole frame with its Ethernet header.
+        /// The frame that the worker is to send, with its Ethernet header.
         frame: Box<[u8]>,
     },
     /// Stop decrypting and encrypting, forward frames to another member, and report each SA's final
@@ -81,9 +82,10 @@ pub enum WorkerCommand {
         /// The time at which the worker stops forwarding frames to the next owner.
         until: Nanos,
     },
-    /// Forward arriving frames unprocessed to another member.
+    /// Forward arriving frames unprocessed to another cluster member during a switchover.
     Forward {
-        /// The MAC addresses of the member to which arriving frames are forwarded.
+        /// The MAC addresses of the cluster member to which the worker forwards arriving frames
+        /// during a switchover.
         to: PortMacs,
         /// The time at which the worker stops forwarding frames to the other member.
         until: Nanos,
@@ -93,13 +95,14 @@ pub enum WorkerCommand {
     Pass {
         /// The port (outside or inside) on which the frame arrived and is forwarded.
         side: Side,
-        /// The whole frame with its Ethernet header.
+        /// The frame to forward to the next owner (active node), with its Ethernet header.
         frame: Box<[u8]>,
     },
     /// Queue arriving frames instead of dropping them, because this member is about to become the
     /// owner (active node).
     Hold {
-        /// The time at which frames that are still queued for the change of owner are dropped.
+        /// The time at which the worker drops the frames that it still holds for the change of
+        /// owner (active node).
         until: Nanos,
     },
     /// Process traffic for the installed SAs. Queue other frames, space permitting, until their SA
@@ -176,7 +179,7 @@ pub enum WorkerEvent {
     Punt {
         /// The port (outside or inside) on which the frame arrived.
         side: Side,
-        /// The whole frame with its Ethernet header.
+        /// The frame that the worker passes to the controller, with its Ethernet header.
         frame: Box<[u8]>,
     },
     /// An outbound SA has less than half of its reserved range of sequence numbers left. Repeated
@@ -219,7 +222,8 @@ pub enum WorkerEvent {
         /// The SPI of the inbound SA that received a packet that the previous owner may already
         /// have accepted.
         spi: Spi,
-        /// The packet's sequence number. The peer's next packets have higher numbers.
+        /// The sequence number of the ESP packet that the previous owner may already have accepted.
+        /// The peer's next packets have higher numbers.
         sequence: u64,
     },
     /// An inbound SA accepted its first packet. This shows that the peer has the SA, and that its
@@ -249,7 +253,7 @@ pub enum WorkerEvent {
     /// The flow table evicted an established TCP connection, or had no room for one. This event is
     /// rate-limited.
     FlowTableFull,
-    /// An ESP packet has an unknown SPI. This event is rate-limited.
+    /// The worker received an ESP packet with an unknown SPI. This event is rate-limited.
     UnknownSpi {
         /// The unknown SPI in the ESP packet.
         spi: u32,
@@ -276,15 +280,15 @@ pub enum WorkerEvent {
         /// The neighbour's IP address, to be resolved with ARP or neighbour discovery.
         address: IpAddr,
     },
-    /// Memory that the worker no longer needs. The controller only has to drop it.
+    /// Memory that the packet worker no longer needs. The controller thread only has to free it.
     Retired(Retired),
     /// The final sequence number state of SAs after [`WorkerCommand::Suspend`]. The report may span
     /// several events.
     Stopped {
         /// The ID of the `Suspend` command that this report of final sequence numbers answers.
         number: u64,
-        /// The final sequence number state of the SA pairs that carried packets. A pair may be
-        /// reported twice, with the same values.
+        /// The final sequence number state of the SA pairs that carried packets before the worker
+        /// was suspended. A pair may be reported twice, with the same values.
         sas: Vec<StoppedSa>,
         /// Whether this event completes the worker's report of final sequence numbers.
         last: bool,
@@ -295,11 +299,13 @@ pub enum WorkerEvent {
         /// a switchover.
         frames: u64,
     },
-    /// The answer to [`WorkerCommand::ListFlows`]: the flows of a small piece of the table.
+    /// The answer to [`WorkerCommand::ListFlows`]: the flows of a small piece of the worker's flow
+    /// table.
     Flows {
         /// The request ID from the command to list flows.
         request_id: u64,
-        /// The listed flows. The list may be empty even if more of the table follows.
+        /// The flows in one piece of the worker's flow table. The list may be empty even if more of
+        /// the table follows.
         flows: Vec<FlowInfo>,
         /// The flow table position at which the listing continues, or `None` at the end.
         next: Option<u32>,
@@ -308,7 +314,7 @@ pub enum WorkerEvent {
     Explained {
         /// The request ID from the command to predict a flow's handling.
         request_id: u64,
-        /// The predicted handling of the flow's packets.
+        /// The worker's prediction of how it would handle the packets of the queried flow.
         explanation: Box<Explanation>,
     },
     /// The reply to [`WorkerCommand::CountSas`]. Entries for pairs that are not on this worker are
@@ -336,16 +342,17 @@ pub struct StoppedSa {
 /// free memory.
 #[derive(Debug)]
 pub enum Retired {
-    /// A removed, replaced or refused inbound SA.
+    /// An inbound SA that the worker removed, replaced or refused, and returns to be freed.
     Inbound(Box<InboundSa>),
-    /// A removed, replaced or refused outbound SA.
+    /// An outbound SA that the worker removed, replaced or refused, and returns to be freed.
     Outbound(Box<OutboundSa>),
     /// The buffer of a frame from the control thread, after the worker has sent or refused the
     /// frame.
     Frame(Box<[u8]>),
     /// The worker's end of a packet capture that was stopped or replaced.
     Tap(Box<Tap>),
-    /// The replaced rate limiters of an SA pair, or the new ones if the pair is not installed.
+    /// The rate limiters that the worker returns to be freed: the replaced ones of an SA pair, or
+    /// the new ones if the pair is not installed.
     Limiters([Option<Box<Limiter>>; 2]),
 }
 
@@ -415,7 +422,7 @@ impl Refused {
         *count = count.saturating_add(1);
     }
 
-    /// Returns the total number of rejected packets.
+    /// Returns the total number of packets that the inbound SA rejected.
     pub fn total(self) -> u64 {
         [self.replayed, self.forged, self.other].map(u64::from).iter().sum()
     }

@@ -94,9 +94,9 @@ pub(crate) struct EventSink {
 /// did not poll or queued them. Counting them as a burst would overestimate their SA's packet rate.
 #[derive(Debug, Clone, Copy, Default)]
 struct PacketBacklog {
-    /// The time over which the packets of a backlog arrived, in nanoseconds.
+    /// The time over which the packets of a worker's backlog arrived, in nanoseconds.
     age_ns: u64,
-    /// The time by which all packets of the backlog will have been processed.
+    /// The time by which the worker will have processed all packets of its backlog.
     until: Nanos,
 }
 
@@ -114,7 +114,8 @@ impl EventSink {
         }
     }
 
-    /// Records that the packets processed next have been accumulating since `since`.
+    /// Records, for packet rate estimates, that the packets that the worker processes next have
+    /// been accumulating since `since`.
     #[inline]
     pub(crate) fn note_backlog(&mut self, since: Nanos, now: Nanos) {
         let age_ns = now.since(since);
@@ -123,7 +124,7 @@ impl EventSink {
         }
     }
 
-    /// Returns the time, in nanoseconds, over which the packets that are now being processed
+    /// Returns the time, in nanoseconds, over which the packets that the worker is now processing
     /// accumulated, or 0 if they did not wait.
     pub(crate) fn backlog_age_ns(&self, now: Nanos) -> u64 {
         if now < self.packet_backlog.until { self.packet_backlog.age_ns } else { 0 }
@@ -144,8 +145,8 @@ impl EventSink {
         }
     }
 
-    /// Ends a poll after which no traffic is expected, so that the following sleep is not mistaken
-    /// for a time in which packets accumulated unprocessed.
+    /// Ends a worker's poll after which no traffic is expected, so that packet rate estimates do
+    /// not mistake the following sleep for a time in which packets accumulated unprocessed.
     #[inline]
     pub(crate) const fn rest(&mut self) {
         self.polled = Nanos::ZERO;
@@ -202,7 +203,8 @@ impl EventSink {
         }
     }
 
-    /// Copies a frame to the controller. The copy is the only allocation on the path of a packet.
+    /// Copies a frame from a worker to the controller thread. The copy is the only allocation on
+    /// the path of a packet.
     ///
     /// # Errors
     /// The drop reason, if the source has used up its share of the class; nothing is copied then.

@@ -35,7 +35,8 @@ pub struct Explanation {
     pub service: Option<ServiceId>,
     /// The ID of the backend that would receive the flow's next packet.
     pub target: Option<u64>,
-    /// The inside next hop, if the destination is not a service address.
+    /// The flow's next hop on the inside network, if its destination is not a load-balanced service
+    /// address.
     pub via: Option<Ipv4Addr>,
     /// The largest packet that reaches the target or inside next hop unfragmented, or the reason
     /// why packets from the peer are dropped.
@@ -45,7 +46,8 @@ pub struct Explanation {
 }
 
 impl Explanation {
-    /// An empty prediction of a flow's handling, for the worker to overwrite.
+    /// An empty prediction of how a flow's packets would be handled, for a packet worker to fill
+    /// in.
     pub const BLANK: Self = Self {
         sa: None,
         pair: None,

@@ -98,11 +98,12 @@ pub(crate) struct Sent {
 /// One worker's ends of the two rings that it shares with another worker.
 struct Link<B> {
     outgoing: Producer<HandoffPacket<B>>,
-    /// An upper bound on the number of packets in `outgoing`. Reading the exact number would fetch
-    /// a cache line from the receiver's core.
+    /// An upper bound on the number of packets in `outgoing`, the ring to the other worker. Reading
+    /// the exact number would fetch a cache line from that worker's core.
     queued: usize,
     incoming: Consumer<HandoffPacket<B>>,
-    /// The other worker's bit mask of senders that have queued packets for it.
+    /// The bit mask in which workers signal to the other worker that they have queued packets for
+    /// it.
     doorbell: Doorbell,
 }
 

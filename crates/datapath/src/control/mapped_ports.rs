@@ -25,7 +25,8 @@ impl Tables {
         self.mapped(service, |mapped| mapped.port == port).map(|mapped| mapped.served)
     }
 
-    /// Returns the service port that is mapped to the targets' port `served`, if any.
+    /// Returns the port that peers connect to for a service whose targets (backends) listen on port
+    /// `served`, if any.
     fn port_of(&self, service: IpAddr, served: u16) -> Option<u16> {
         self.mapped(service, |mapped| mapped.served == served).map(|mapped| mapped.port)
     }

@@ -24,13 +24,14 @@ impl MemberAddresses {
         self.v4.get(side.index()).copied().flatten()
     }
 
-    /// Returns the member's IPv6 address on `side`.
+    /// Returns the cluster member's own IPv6 address on the outside or inside network (`side`).
     #[must_use]
     pub fn v6_on(&self, side: Side) -> Option<Ipv6Addr> {
         self.v6.get(side.index()).copied().flatten()
     }
 
-    /// Returns whether `address` is this member's own address on `side`.
+    /// Returns whether `address` is this cluster member's own address on the outside or inside
+    /// network (`side`).
     #[must_use]
     pub fn has(&self, side: Side, address: IpAddr) -> bool {
         match address {
@@ -39,7 +40,8 @@ impl MemberAddresses {
         }
     }
 
-    /// Returns whether the member has no address of its own.
+    /// Returns whether the cluster member has no IP address of its own on the outside or inside
+    /// network.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -185,8 +185,8 @@ impl PuntSender {
 #[derive(Debug)]
 pub(crate) struct PuntReceiver {
     rings: Vec<RingReceiver<Box<[u8]>>>,
-    /// The number of frames pushed to all punt rings together, so that one comparison with the
-    /// number popped shows whether all rings are empty.
+    /// The total number of frames pushed to a worker's rings to the control thread (punt rings), so
+    /// that one comparison with the number popped shows whether all rings are empty.
     pushed: Arc<AtomicUsize>,
     popped: Cell<usize>,
 }

@@ -57,7 +57,7 @@ impl<T> Shared<T> {
 /// The producer's end of a ring.
 pub struct RingSender<T> {
     shared: Arc<Shared<T>>,
-    /// Makes the type `Send` but not `Sync`.
+    /// Makes the ring's sender `Send` but not `Sync`.
     one_thread: PhantomData<Cell<()>>,
 }
 
@@ -101,7 +101,7 @@ impl<T> RingSender<T> {
 /// The consumer's end of a ring.
 pub struct RingReceiver<T> {
     shared: Arc<Shared<T>>,
-    /// Makes the type `Send` but not `Sync`.
+    /// Makes the ring's receiver `Send` but not `Sync`.
     one_thread: PhantomData<Cell<()>>,
 }
 

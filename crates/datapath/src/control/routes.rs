@@ -7,7 +7,8 @@ use holdfast_packet::MacAddr;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// The inside destinations that peers may reach besides the services. The default allows none.
+/// The destinations on the inside (protected) network that IPsec peers may reach besides the
+/// load-balanced services. The default allows none.
 #[derive(Debug, Clone, Default)]
 pub struct InsideRoutes {
     /// The inside (protected) network, if peers may reach its hosts directly.
@@ -26,7 +27,7 @@ impl InsideRoutes {
         self.hosts.is_none() && self.gateway.is_none()
     }
 
-    /// Returns the inside next hop for `destination`.
+    /// Returns the next hop on the inside network for a decrypted packet to `destination`.
     fn next_hop(&self, destination: IpAddr) -> Result<Ipv4Addr, DropReason> {
         let on_link = self.hosts.filter(|hosts| hosts.contains(destination));
         match (destination, on_link, self.gateway) {

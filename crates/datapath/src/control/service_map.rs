@@ -11,7 +11,7 @@ use std::net::IpAddr;
 /// The definition of a named service, as far as the workers need it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceDefinition {
-    /// The ID of the service.
+    /// The ID of the load-balanced service.
     pub id: ServiceId,
     /// The addresses at which peers reach the service.
     pub addresses: Vec<IpAddr>,
@@ -21,7 +21,7 @@ pub struct ServiceDefinition {
     pub ports: Vec<(u16, u16)>,
     /// The port on which the targets listen, if it differs from the service's only port.
     pub target_port: Option<u16>,
-    /// The affinity by which the service's new flows are balanced.
+    /// The affinity setting by which the service's new flows are load-balanced over its targets.
     pub affinity: Affinity,
     /// Two IDs for each of the service's targets: the backend ID, which identifies the target
     /// within this service, and the target's own ID.
@@ -84,8 +84,8 @@ struct PortRange {
     service: usize,
 }
 
-/// The services at one address, as positions in [`ServiceMap::definitions`]. The fields are in
-/// order of precedence, and the lists are sorted.
+/// The load-balanced services at one IP address, as positions in [`ServiceMap::definitions`]. The
+/// fields are in order of precedence, and the lists are sorted.
 #[derive(Debug, Default)]
 struct AddressServices {
     by_port: Vec<PortRange>,
@@ -138,7 +138,7 @@ fn sorted_get<K: Ord + Copy, V: Copy>(pairs: &[(K, V)], key: K) -> Option<V> {
     pairs.get(at).map(|(_, value)| *value)
 }
 
-/// The named services, indexed by address and port and by backend ID.
+/// The load balancer's named services, indexed by address and port and by backend ID.
 #[derive(Debug, Default)]
 pub struct ServiceMap {
     definitions: Vec<ServiceDefinition>,
@@ -195,8 +195,9 @@ impl ServiceMap {
         Self { definitions, ..map }
     }
 
-    /// Returns the [digest](Self::digest) of the map that [`Self::new`] would build. Members of
-    /// different releases compare it, so the function must never change.
+    /// Returns the [digest](Self::digest) of the map of load-balanced services that [`Self::new`]
+    /// would build. Cluster members of different releases compare it, so the function must never
+    /// change.
     #[must_use]
     pub fn digest_of(definitions: &[ServiceDefinition], default_addresses: &[IpAddr]) -> u64 {
         let bits = |address: &IpAddr| match address {
@@ -225,13 +226,14 @@ impl ServiceMap {
         hasher.finish() | 1
     }
 
-    /// Returns a digest of the services, which is 0 if there is no named service.
+    /// Returns a digest of the load balancer's service definitions, which is 0 if there is no named
+    /// service.
     #[must_use]
     pub const fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Returns the named services.
+    /// Returns the definitions of the load balancer's named services.
     #[must_use]
     pub fn definitions(&self) -> &[ServiceDefinition] {
         &self.definitions
@@ -244,7 +246,8 @@ impl ServiceMap {
         self.backends.get(&backend).copied()
     }
 
-    /// Returns the position of the named service that a flow towards the services belongs to.
+    /// Returns the index of the named load balancer service that matches a flow's destination
+    /// address, protocol and port.
     #[must_use]
     #[inline]
     pub fn find(&self, flow: &Flow) -> Option<usize> {

@@ -33,9 +33,10 @@ pub struct BackendState {
 /// The named services and the states of their backends. Cloning copies two pointers.
 #[derive(Debug, Clone, Default)]
 pub struct Services {
-    /// The definitions of the services.
+    /// The definitions of the load-balanced services.
     pub map: Arc<ServiceMap>,
-    /// The states of each service's backends, in the order of the definitions.
+    /// The states of each load-balanced service's backends, in the order of the service
+    /// definitions.
     pub backends: Arc<[Arc<[BackendState]>]>,
 }
 
@@ -69,7 +70,7 @@ impl Services {
         backends.map(|((id, _), state)| (*id, state.weight)).filter(|(_, weight)| *weight > 0)
     }
 
-    /// Returns the state of the backend with this ID.
+    /// Returns the state of the load balancer backend with this ID.
     #[must_use]
     pub fn backend(&self, id: u64) -> Option<&BackendState> {
         let (service, position) = self.map.position(id)?;

@@ -11,13 +11,15 @@ use std::sync::Arc;
 pub struct Siblings(BTreeMap<Spi, Arc<[SaRef]>>);
 
 impl Siblings {
-    /// Adds a group of interchangeable SAs, with at most one SA per worker.
+    /// Adds a group of SAs that protect the same traffic (RFC 9611), with at most one SA per
+    /// worker.
     pub fn insert(&mut self, family: impl Into<Arc<[SaRef]>>) {
         let family = family.into();
         self.0.extend(family.iter().map(|sa| (sa.spi, Arc::clone(&family))));
     }
 
-    /// Returns the group of `sa`, including `sa` itself, or an empty slice if it is in no group.
+    /// Returns the group of per-worker SAs that protect the same traffic as `sa`, including `sa`
+    /// itself, or an empty slice if it is in no group.
     #[must_use]
     pub fn group_of(&self, sa: SaRef) -> &[SaRef] {
         self.0.get(&sa.spi).map_or(&[], |family| family)

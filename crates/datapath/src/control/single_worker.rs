@@ -30,12 +30,13 @@ pub struct Controls {
     pub events: EventReceiver,
     /// The publisher of the worker's lookup tables, which are initially empty.
     pub publisher: TablesPublisher,
-    /// The ownership lease, initially unset.
+    /// The lease until whose expiry the worker may forward traffic as the active node; initially
+    /// unset.
     pub lease: LeaseCell,
 }
 
 impl<P: Port> WorkerParts<P> {
-    /// Creates the parts of a single worker, and the controller's handles to it.
+    /// Creates the parts of a member's only packet worker, and the control thread's handles to it.
     ///
     /// The worker's clock is frozen, so only the time passed to a poll can end a lease. A caller
     /// that uses threads replaces it with the real clock.
@@ -67,9 +68,9 @@ impl<P: Port> WorkerParts<P> {
 }
 
 impl Tables {
-    /// Creates the tables of an owner with one SA pair and one target, and with the MAC addresses
-    /// of peer and target resolved. The tunnel runs over IPv4, and its local address is also the
-    /// service address.
+    /// Creates the worker lookup tables of an active node with one SA pair and one target
+    /// (backend), and with the MAC addresses of peer and target resolved. The tunnel runs over
+    /// IPv4, and its local address is also the service address.
     pub fn single_tunnel(
         sa: &ChildSaParameters,
         outside_mac: MacAddr,

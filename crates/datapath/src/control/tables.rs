@@ -22,7 +22,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The location of a policy's outbound SA.
+/// A reference to a security policy's outbound SA: its packet worker and the ID of its SA pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaRef {
     /// The index of the packet worker on which the SA is installed.
@@ -32,8 +32,8 @@ pub struct SaRef {
 }
 
 impl SaRef {
-    /// A pseudo-SA for packets to one of the [`MemberAddresses`]. No SA protects such packets,
-    /// whatever other policies match.
+    /// A pseudo-SA for packets to one of the cluster members' own addresses ([`MemberAddresses`]).
+    /// No SA protects such packets, whatever other security policies match.
     pub const MEMBER: Self = Self { worker: u32::MAX, spi: Spi::MAX };
 }
 
@@ -515,9 +515,9 @@ impl Prefix {
 #[derive(Debug, Default)]
 pub struct TablesPublisher {
     rings: Vec<RingSender<Arc<Tables>>>,
-    /// Every version of the tables that a worker may still read, newest last. Besides the newest,
-    /// each reader accounts for at most its current version and [`GENERATIONS_WAITING_MAX`] queued
-    /// ones.
+    /// Every version of the lookup tables that a worker may still read, newest last. Besides the
+    /// newest, each worker accounts for at most its current version and [`GENERATIONS_WAITING_MAX`]
+    /// queued ones.
     held: Vec<Arc<Tables>>,
     /// Whether some worker has not been sent the newest lookup tables because its ring was full.
     behind: bool,

@@ -43,9 +43,9 @@ pub(crate) fn passes_unchanged<K: Key>(tables: &Tables, sa: &InboundSa, flow: K)
     })
 }
 
-/// Translates the source of the packet that `sa` has decrypted in `esp`, and checks that the
-/// resulting address does not belong to another peer. Returns the access rules that the packet
-/// still has to pass, if any.
+/// Applies prefix NAT to the source address of the packet that `sa` has decrypted in `esp`, and
+/// checks that the resulting address does not belong to another peer. Returns the access rules that
+/// the packet still has to pass, if any.
 #[inline(never)]
 pub(crate) fn map_source<'a>(
     tables: &'a Tables,
@@ -72,7 +72,8 @@ pub(crate) fn map_source<'a>(
     Ok(rules.allow)
 }
 
-/// Applies `translate` to the inner packet in `esp`, and updates the packet's flow key.
+/// Applies the address translation `translate` to the decrypted inner packet in `esp`, and updates
+/// the packet's flow key.
 fn rewrite<F: IpFlow>(
     opened: &mut Opened<F>,
     esp: &mut [u8],
@@ -194,7 +195,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Returns the rule that allows a flow on the SA `spi`, or `None` if no rules apply to the SA.
+    /// Returns the access rule that allows a flow on the SA `spi`, or `None` if no access rules
+    /// apply to the SA.
     pub(crate) fn explain_rules(
         &self,
         tables: &Tables,

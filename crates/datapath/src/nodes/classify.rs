@@ -99,7 +99,8 @@ impl InnerPacket {
 /// The classification of a frame received on the outside (peer-facing) port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FromOutside {
-    /// An ESP packet and its SPI.
+    /// A frame from the outside port that carries ESP, with the SPI and the position of the ESP
+    /// packet.
     Esp(u32, EspAt),
     /// A fragment addressed to the common address (cluster VIP).
     Fragment,
@@ -333,8 +334,8 @@ pub(crate) fn from_inside(frame: &[u8], tables: &Tables, lease: LeaseState) -> F
     verdict.unwrap_or_else(FromInside::Drop)
 }
 
-/// Checks that a frame from the target on this host should be forwarded. The host has a static
-/// neighbour entry for the inside address, so it needs no ARP or ND replies.
+/// Checks that a frame from the target (backend server) on this host should be forwarded. The host
+/// has a static neighbour entry for the cluster's inside address, so it needs no ARP or ND replies.
 pub(crate) fn from_local(frame: &[u8], tables: &Tables) -> Result<(), DropReason> {
     let ethernet = ethernet::View::parse(frame).map_err(|_| DropReason::Runt)?;
     if ethernet.ether_type() == TYPE_ARP {

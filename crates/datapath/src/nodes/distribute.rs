@@ -34,7 +34,7 @@ enum Delivery<B> {
     Frame(B),
     /// The packet was queued for the target (backend) on this host.
     Delivered,
-    /// The packet was set aside for fragmentation.
+    /// The decrypted packet was set aside to be fragmented before it goes to its target.
     Aside,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Passed<B, K = PackedFlow> {
 }
 
 impl<B: PacketBuf> Passed<B> {
-    /// Creates the slow path entry for the decrypted, unfragmented packet in `buf`.
+    /// Wraps the decrypted, unfragmented packet in `buf` for the load balancer's slow path.
     pub(crate) fn whole(buf: B, flow: FlowKey) -> Self {
         let is_icmp = flow.protocol == ipv4::PROTOCOL_ICMP;
         let icmp = if is_icmp { ipv4::View::parse(buf.bytes()).ok() } else { None };
@@ -74,10 +74,10 @@ struct ForwardingKey<K> {
 pub(crate) struct DecryptedPackets<B, K = PackedFlow> {
     packets: ArrayVec<B, BURST>,
     forwarding_keys: Runs<ForwardingKey<K>>,
-    /// The flow table hash of the connection of each run of packets.
+    /// The flow table hash for each run of consecutive decrypted packets of one connection.
     hashes: ArrayVec<u64, BURST>,
-    /// The addresses and ports in the headers of those packets that are load-balanced by another
-    /// flow, such as ICMP errors, in packet order.
+    /// The addresses and ports in the packets' own headers, in packet order, for those packets that
+    /// are load-balanced as part of another flow, such as ICMP errors.
     flows: ArrayVec<K, BURST>,
 }
 
@@ -124,7 +124,7 @@ impl<B, K: Inner> DecryptedPackets<B, K> {
         self.hashes.push(connection.quick_hash(seed));
     }
 
-    /// Returns the decrypted packets in the order in which they were added.
+    /// Returns the burst's decrypted packets in the order in which they were added.
     pub(crate) fn inner_packets(&mut self) -> &mut [B] {
         &mut self.packets
     }
@@ -173,7 +173,8 @@ impl<P: Port> Nodes<P> {
         self.distribute_held_fragments(context);
     }
 
-    /// Sends each inner packet to the target of its connection, and leaves `onward` empty.
+    /// Sends each decrypted packet in `onward` to the target (backend) of its connection, and
+    /// leaves `onward` empty.
     #[inline(never)]
     pub(crate) fn distribute<K: Inner>(
         &mut self,
@@ -273,8 +274,9 @@ impl<P: Port> Nodes<P> {
         K::parts(self).connections.flows.lookup(hash, &connection.words(), context.now)
     }
 
-    /// Sends packets to a known target as long as they need only an Ethernet header, and adds them
-    /// to `count`. Returns the first packet that needs more processing, unchanged.
+    /// Sends decrypted packets to their flow's known target (backend) as long as they need only an
+    /// Ethernet header, and adds their number to `count`. Returns the first packet that needs more
+    /// processing, unchanged.
     #[inline(always)]
     fn hop<K: Inner>(
         &mut self,
@@ -305,7 +307,7 @@ impl<P: Port> Nodes<P> {
         None
     }
 
-    /// Clamps the MSS of a SYN to fit the tunnel that the replies will use.
+    /// Clamps the MSS of a decrypted TCP SYN to fit the IPsec tunnel that the replies will use.
     #[cold]
     pub(crate) fn clamp_request<K: Inner>(
         &mut self,

@@ -11,8 +11,8 @@ use holdfast_packet::Port;
 /// load-balanced services have changed.
 #[derive(Debug, Default)]
 pub(crate) struct FlowReview {
-    /// The digest of the service definitions against which the latest scan of the flow tables
-    /// checks the flows.
+    /// The digest of the load balancer's service definitions against which the worker's latest scan
+    /// of its flow tables checks the flows.
     digest: u64,
     /// The index of the flow table set (bucket) that is checked next against changed service
     /// definitions, or `None` if the scan is complete.

@@ -27,7 +27,7 @@ use holdfast_packet::{
 pub(crate) trait IpFragment {
     /// Returns the fragment's length in bytes, including headers.
     fn len(&self) -> usize;
-    /// Writes the fragment to the start of `into`. Returns `None` if `into` is too short.
+    /// Writes the IP fragment to the start of `into`. Returns `None` if `into` is too short.
     fn emit(&self, into: &mut [u8]) -> Option<()>;
 }
 
@@ -55,7 +55,7 @@ impl IpFragment for fragment_v6::FragmentRef<'_> {
 /// burst.
 const SET_ASIDE_MAX: usize = BURST;
 
-/// Packets set aside for fragmentation, in order.
+/// A list of packets that are too long to send and wait for IP fragmentation, in order.
 pub(crate) type SetAside<B> = ArrayVec<TooLong<B>, SET_ASIDE_MAX>;
 
 /// A packet that is to be fragmented.
@@ -79,14 +79,14 @@ impl<B> TooLong<B> {
     }
 }
 
-/// The destination of a packet's fragments.
+/// The destination of a packet's IP fragments: a peer's tunnel or a target (backend server).
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FragmentDestination {
-    /// The fragments are encrypted for a peer. Whether the original packet came from a port or from
-    /// another worker determines which SAs they may use.
+    /// The IP fragments are encrypted for a peer. Whether the original packet came from a port or
+    /// from another worker determines which SAs they may use.
     Tunnel(PackedFlow, InnerPacket, Origin),
-    /// The IPv4 fragments go to a target. Holds the packet's flow and the connection by which it is
-    /// load-balanced.
+    /// The IPv4 fragments go to a target (backend server). Holds the packet's flow and the flow key
+    /// by which it is load-balanced.
     Target(PackedFlow, PackedFlow),
     /// The IPv6 fragments go to a target. Holds the flow, the load-balanced connection and the
     /// fragment identification.
@@ -94,8 +94,8 @@ pub(crate) enum FragmentDestination {
 }
 
 impl FragmentDestination {
-    /// Returns the length of the link header in front of the packet, which the next processing
-    /// stage removes.
+    /// Returns the length of the link header in front of the packet to be fragmented, which the
+    /// next processing stage removes.
     const fn link_len(&self) -> usize {
         match self {
             Self::Tunnel(..) => ethernet::HEADER_LEN,
@@ -127,8 +127,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Fragments and sends the packets that were set aside. Drops packets that may not be
-    /// fragmented.
+    /// Fragments and sends the packets that were set aside as too long for their tunnel or target.
+    /// Drops packets that may not be fragmented.
     #[cold]
     pub(crate) fn fragment_and_send(&mut self, context: &Context<'_>) {
         for packet in std::mem::take(&mut self.too_long) {
@@ -203,8 +203,8 @@ impl<P: Port> Nodes<P> {
         self.distribute(context, &mut burst);
     }
 
-    /// Allocates a buffer and writes `piece` at offset `link_len`. Counts a drop and returns `None`
-    /// if no buffer is available.
+    /// Allocates a packet buffer and writes the IP fragment `piece` at offset `link_len`. Counts a
+    /// drop and returns `None` if no buffer is available.
     pub(crate) fn buffer_of(
         &mut self,
         context: &Context<'_>,

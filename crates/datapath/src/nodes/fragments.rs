@@ -35,7 +35,8 @@ pub(crate) const WAITING_MAX: usize = 128;
 /// Reordering in the network takes less, and buffers are scarce.
 pub(crate) const HOLD_TIMEOUT_MS: u64 = 500;
 
-/// A datagram whose first fragment has been seen.
+/// A fragmented IP datagram whose first fragment has been seen, with the connection that it belongs
+/// to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Known<K> {
     pub(crate) datagram: K,
@@ -56,7 +57,8 @@ struct Waiting<B, K> {
 pub(crate) struct FragmentTable<B, K> {
     known: Box<[[Option<Known<K>>; WAYS]]>,
     waiting: VecDeque<Waiting<B, K>>,
-    /// Datagrams whose first fragment arrived in this burst while fragments were waiting.
+    /// The IP datagrams whose first fragment arrived in this packet burst while out-of-order
+    /// fragments were being held.
     begun: ArrayVec<K, BURST>,
 }
 
@@ -101,7 +103,8 @@ impl<B, K: Key> FragmentTable<B, K> {
         self.begun.retain(|datagram| *datagram != new.datagram);
     }
 
-    /// Returns the connection of a datagram whose first fragment has been seen.
+    /// Returns the connection that a fragmented IP datagram belongs to, if its first fragment has
+    /// been seen and the entry has not timed out.
     pub(crate) fn connection(&mut self, datagram: &K, now: Nanos, seed: u64) -> Option<K> {
         let mut known = self.set(datagram, seed)?.iter_mut().flatten();
         let known = known.find(|known| known.datagram == *datagram)?;
@@ -181,7 +184,8 @@ impl<P: Port> Nodes<P> {
         Ok(Some(Passed { buf, flow, connection }))
     }
 
-    /// Forwards the held fragments whose first fragment was in the burst just distributed.
+    /// Forwards the held IP fragments whose datagram's first fragment was in the packet burst that
+    /// was just load-balanced.
     #[inline]
     pub(crate) fn distribute_held_fragments(&mut self, context: &Context<'_>) {
         if !self.v4.fragments.begun.is_empty() {

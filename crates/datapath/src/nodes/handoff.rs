@@ -29,7 +29,8 @@ use holdfast_packet::{BURST, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, et
 /// A burst of packets of one kind, such as ESP, that other workers handed off to this worker.
 struct HandoffBurst<B> {
     kind: Kind,
-    /// The version of the lookup tables that the sending workers used.
+    /// The version of the shared lookup tables that the workers used when they handed off these
+    /// packets.
     generation: u64,
     packets: ArrayVec<B, BURST>,
     /// The sending worker's SPD lookup result for each handed-off packet, if these are cleartext
@@ -55,8 +56,8 @@ impl<P: Port> Nodes<P> {
         self.spi_mask != 0 && origin == Origin::Port
     }
 
-    /// Returns the worker that an SPI identifies, if that is an existing worker other than this
-    /// one.
+    /// Returns the worker whose index is encoded in an SPI, if that is an existing worker other
+    /// than this one.
     #[inline]
     pub(crate) fn other_worker_of(&self, spi: u32) -> Option<u32> {
         let worker = spi & self.spi_mask;
@@ -179,8 +180,8 @@ impl<P: Port> Nodes<P> {
         bundle.policy_matches.clear();
     }
 
-    /// Encrypts packets using the sending worker's policy lookup results, which must still be
-    /// valid.
+    /// Encrypts packets that another worker handed off, using that worker's SPD lookup results,
+    /// which must still be valid.
     fn encrypt_with_policy_matches<K: Inner>(
         &mut self,
         context: &Context<'_>,

@@ -48,19 +48,19 @@ const UNKNOWN_SPI_INTERVAL_MS: u64 = 10;
 /// An inbound ESP packet in the pipeline. `buf` is `None` once the packet has left the pipeline.
 #[derive(Debug)]
 pub(crate) struct InboundPacket<B> {
-    /// The buffer, trimmed to the ESP packet.
+    /// The received frame's buffer, trimmed to the ESP packet.
     buf: Option<B>,
     /// The offset of the ESP packet in its original frame.
     start: u16,
     /// The ECN field of the outer header.
     ecn: u8,
-    /// The result of the SA's checks before decryption.
+    /// The result of the checks that the inbound SA runs on the ESP packet before decryption.
     opening: Result<Opening, DropReason>,
     authentic: bool,
 }
 
 impl<B> InboundPacket<B> {
-    /// Returns the packet's buffer, unless the packet has left the pipeline.
+    /// Returns the ESP packet's buffer, unless the packet has already left the inbound pipeline.
     pub(crate) const fn buf(&self) -> Option<&B> {
         self.buf.as_ref()
     }
@@ -133,8 +133,8 @@ impl<B: PacketBuf> InboundPacket<B> {
         std::mem::replace(self, left)
     }
 
-    /// Takes the buffer and restores the outer headers, but not any bytes that followed the ESP
-    /// packet.
+    /// Takes an inbound ESP packet's buffer and restores the frame's outer headers, but not any
+    /// bytes that followed the ESP packet.
     fn take_frame(&mut self) -> Option<B> {
         let mut buf = self.buf.take()?;
         buf.prepend(usize::from(self.start)).ok()?;

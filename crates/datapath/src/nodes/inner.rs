@@ -27,12 +27,12 @@ const TCP_FLAGS_AT: usize = 13;
 /// The TCP flags (SYN, FIN and RST) that the flow table tracks.
 const OPENS_OR_CLOSES: u8 = tcp::FLAG_SYN | tcp::FLAG_FIN | tcp::FLAG_RST;
 
-/// A worker's flow state for one IP version.
+/// A worker's flow table, fragment table and related caches for one IP version.
 #[derive(Debug)]
 pub(crate) struct Connections<B, K: Key> {
     pub(crate) flows: FlowTable<K>,
     pub(crate) hops: TargetHeaders,
-    /// Fragments from peers, each with its flow.
+    /// The table of IP fragments from VPN peers, each stored with its flow.
     pub(crate) fragments: FragmentTable<(B, K), K>,
     /// The rate limiter for the events that report that the flow table has no room for established
     /// connections.
@@ -41,7 +41,8 @@ pub(crate) struct Connections<B, K: Key> {
 }
 
 impl<B, K: Key> Connections<B, K> {
-    /// Creates empty flow and fragment tables for `flows` flows and allocates all of their memory.
+    /// Creates a worker's empty fragment table and a flow table for `flows` flows, and allocates
+    /// all of their memory.
     pub(crate) fn new(flows: usize) -> Self {
         Self {
             flows: FlowTable::new(flows),
@@ -114,7 +115,7 @@ pub(crate) trait Inner: Key {
     }
     /// Returns whether routers may fragment a packet.
     fn may_be_fragmented(packet: &[u8]) -> bool;
-    /// Parses a packet into its flow and its [`InnerPacket`] metadata.
+    /// Parses an inner (cleartext) IP packet into its flow key and its [`InnerPacket`] metadata.
     fn parse_packet(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason>;
     /// Returns the key of a fragment's datagram and, for the first fragment, its connection.
     /// Returns `None` if the packet is malformed or a first fragment is too short to hold the

@@ -24,7 +24,7 @@ use holdfast_packet::ipv6::{self, PROTOCOL_ICMPV6};
 use holdfast_packet::{MacAddr, PackedFlowV6, PacketBuf, Port, Side, ethernet, icmpv6, ndp};
 use std::net::Ipv6Addr;
 
-/// The classification of an IPv6 frame from inside.
+/// The classification of an IPv6 frame that was received from the inside network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FromInside {
     Outbound(PackedFlowV6, InnerPacket),
@@ -56,7 +56,8 @@ fn classify(
     InnerPacket::of_v6(&packet).map(|(flow, inner)| FromInside::Outbound(flow, inner))
 }
 
-/// Returns the MAC address for one of our IPv6 addresses.
+/// Returns the MAC address that belongs to one of this member's IPv6 addresses on the network
+/// `side`.
 fn mac_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
     let tables = context.tables;
     let port = tables.port_mac(side);
@@ -66,8 +67,8 @@ fn mac_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Handles an IPv6 frame from inside, or returns the packet if it is to be encrypted. `own`
-    /// holds our addresses.
+    /// Handles an IPv6 frame from the inside network, or returns the packet if it is to be
+    /// encrypted. `own` holds this member's addresses.
     #[inline(never)]
     pub(crate) fn inside_v6(
         &mut self,

@@ -55,10 +55,12 @@ impl Guard {
 /// A port and the burst that is queued for transmission on it.
 struct Queue<P: Port> {
     port: P,
-    /// The side of the port, or `None` for the port to the target on this host.
+    /// The network side (outside or inside) of the port, or `None` for the port to the target on
+    /// this host.
     side: Option<Side>,
     outgoing: ArrayVec<P::Buf, BURST>,
-    /// Whether frames that the port refuses are kept for the next flush; see [`Io::retry_refused`].
+    /// Whether frames that the network port refuses to transmit are kept for the next flush; see
+    /// [`Io::retry_refused`].
     retries: bool,
 }
 
@@ -119,8 +121,8 @@ impl<P: Port> Queue<P> {
         self.outgoing.clear();
     }
 
-    /// Queues a frame just after a transmit attempt. If the queue is still full, first drops the
-    /// frames in it, which the port has refused.
+    /// Queues a frame for transmission just after an attempt to flush the queue. If the queue is
+    /// still full, first drops the frames in it, which the port has refused.
     fn push_after_flush(&mut self, frame: P::Buf, counters: &Counters) {
         if self.outgoing.is_full() {
             self.drop_all(counters);
@@ -146,7 +148,8 @@ fn prefetch_received<B: PacketBuf>(buf: &B) -> u64 {
     buf.packet_len() as u64
 }
 
-/// The port to the target on this member's own host.
+/// The network port, with its transmit queue, to the target (backend server) on this member's own
+/// host.
 struct LocalQueue<P: Port> {
     queue: Queue<P>,
     /// The MAC address of the host's end of the local port.
@@ -171,23 +174,25 @@ impl<P: Port> Io<P> {
         Self { outside, inside, local: None, counters, guard, tap: None }
     }
 
-    /// Adds the port to the target on this host. `mac_address` is the MAC address of the host's
-    /// end.
+    /// Adds the network port to the target (backend server) on this host. `mac_address` is the MAC
+    /// address of the host's end.
     pub(crate) fn set_local(&mut self, port: P, mac_address: MacAddr) {
         self.local = Some(LocalQueue { queue: Queue::new(port, None), mac_address });
     }
 
-    /// Returns the MAC address of the host's end of the local port, if there is a local port.
+    /// Returns the MAC address of the host's end of the port to the backend server on this host, if
+    /// there is such a port.
     pub(crate) fn local_mac(&self) -> Option<MacAddr> {
         self.local.as_ref().map(|local| local.mac_address)
     }
 
-    /// Returns the MTU of the port to the target on this host, or 0 if there is no such port.
+    /// Returns the MTU of the port to the target (backend server) on this host, or 0 if there is no
+    /// such port.
     pub(crate) fn local_mtu(&self) -> usize {
         self.local.as_ref().map_or(0, |local| local.queue.port.mtu().into())
     }
 
-    /// Receives one burst from the target on this host.
+    /// Receives one burst of frames from the target (backend server) on this host.
     pub(crate) fn rx_local(&mut self, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let received = self.local.as_mut().map_or(0, |local| local.queue.port.rx(into));
         if received > 0 {
@@ -196,7 +201,8 @@ impl<P: Port> Io<P> {
         received
     }
 
-    /// Queues a frame for the target on this host, fragmenting it if it exceeds the port's MTU.
+    /// Queues a frame for the target (backend server) on this host, fragmenting it if it exceeds
+    /// the port's MTU.
     pub(crate) fn send_local(&mut self, frame: P::Buf) {
         let Some(LocalQueue { queue, .. }) = &mut self.local else {
             return self.counters.drop_packet(DropReason::NoTarget);
@@ -211,8 +217,8 @@ impl<P: Port> Io<P> {
         queue.push_after_flush(frame, &self.counters);
     }
 
-    /// Fragments a packet for the target on this host, or drops it if its sender forbids
-    /// fragmentation.
+    /// Fragments a packet for the target (backend server) on this host, or drops it if its sender
+    /// forbids fragmentation.
     #[cold]
     fn send_local_fragments(&mut self, frame: &P::Buf, mtu: usize) {
         let whole =
@@ -241,12 +247,14 @@ impl<P: Port> Io<P> {
         Some(buf)
     }
 
-    /// Returns the port to the target on this host, for tests to exchange frames with.
+    /// Returns the port to the target (backend server) on this host, for tests to exchange frames
+    /// with.
     pub(crate) fn local_port_mut(&mut self) -> Option<&mut P> {
         self.local.as_mut().map(|local| &mut local.queue.port)
     }
 
-    /// Starts, replaces or stops the packet capture, and returns the previous tap.
+    /// Starts, replaces or stops the packet capture, and returns the previous capture's tap, which
+    /// copies the packets.
     pub(crate) fn set_tap(&mut self, tap: Option<Box<Tap>>) -> Option<Box<Tap>> {
         std::mem::replace(&mut self.tap, tap)
     }
@@ -257,7 +265,8 @@ impl<P: Port> Io<P> {
         self.tap.is_some()
     }
 
-    /// Returns the capture tap and the current time, if a capture is running.
+    /// Returns the tap that copies packets for a packet capture, and the current time, if a capture
+    /// is running.
     pub(crate) fn tap(&mut self) -> Option<(&mut Tap, Nanos)> {
         self.tap.as_deref_mut().map(|tap| (tap, (self.guard.clock)()))
     }
@@ -269,8 +278,8 @@ impl<P: Port> Io<P> {
         self.guard.read_at.set(None);
     }
 
-    /// Returns the time of the last lease check before a transmission in this poll, if there was
-    /// one.
+    /// Returns the time of the last check of the ownership lease before a transmission in the
+    /// worker's current poll, if there was one.
     pub(crate) fn sent_at(&self) -> Option<Nanos> {
         self.guard.read_at.get()
     }
@@ -285,12 +294,14 @@ impl<P: Port> Io<P> {
         }
     }
 
-    /// Returns whether refused frames for the targets are retried; see [`Self::retry_refused`].
+    /// Returns whether frames that the ports to the backend servers refuse to transmit are retried;
+    /// see [`Self::retry_refused`].
     pub(crate) const fn is_retrying(&self) -> bool {
         self.inside.retries
     }
 
-    /// Returns whether refused frames on the outside port are retried; see [`Self::retry_refused`].
+    /// Returns whether frames that the outside port refuses to transmit are retried; see
+    /// [`Self::retry_refused`].
     pub(crate) const fn is_retrying_outside(&self) -> bool {
         self.outside.retries
     }
@@ -302,7 +313,8 @@ impl<P: Port> Io<P> {
             || self.local.as_ref().is_some_and(|local| !local.queue.outgoing.is_empty())
     }
 
-    /// Records that some frames queued in this poll need a valid lease to be sent.
+    /// Records that some frames queued in the worker's current poll need a valid ownership lease to
+    /// be sent.
     pub(crate) fn mark_leased(&mut self) {
         self.guard.leased = true;
     }

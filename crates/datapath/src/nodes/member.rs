@@ -6,7 +6,8 @@ use holdfast_packet::ethernet::{self, TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::{PacketBuf, Port, Side, ipv4, ipv6, ndp};
 
 impl<P: Port> Nodes<P> {
-    /// Handles a packet addressed to this member itself, and returns any other frame to the caller.
+    /// Handles a packet addressed to this cluster member's own IP address, and returns any other
+    /// frame to the caller.
     pub(crate) fn for_this_member(
         &mut self,
         context: &Context<'_>,

@@ -14,9 +14,9 @@ use crate::nodes::inbound::InboundPacket;
 use holdfast_packet::{PacketBuf, ethernet, ipv4, ipv6, udp};
 use std::net::{IpAddr, SocketAddr};
 
-/// Returns the UDP source of the packet in `accepted` whose sequence number is `newest`, or `None`
-/// if it was not UDP-encapsulated. The matching inner packets are at the end of `inner`, and each
-/// followed `header_len` bytes of ESP header.
+/// Returns the UDP source of the ESP packet in `accepted` whose sequence number is `newest`, or
+/// `None` if it was not UDP-encapsulated. The matching inner packets are at the end of `inner`, and
+/// each followed `header_len` bytes of ESP header.
 pub(crate) fn source_of_newest<B: PacketBuf>(
     accepted: &[InboundPacket<B>],
     inner: &mut [B],

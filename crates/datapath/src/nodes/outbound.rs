@@ -81,7 +81,8 @@ impl<B, K: Inner> OutboundBurst<B, K> {
         self.flows.extend(flow, 1);
     }
 
-    /// Adds a packet and prefetches its policy, which loads while the next packets are classified.
+    /// Adds a packet to the outbound burst and prefetches its IPsec policy, which loads while the
+    /// next packets are classified.
     #[inline(always)]
     pub(crate) fn push_and_prefetch(
         &mut self,
@@ -111,11 +112,11 @@ impl<B, K: Inner> OutboundBurst<B, K> {
 }
 
 /// Runs of consecutive packets that use the same SA, each with the SA's table slot. The slot is
-/// `None` for packets that have left the pipeline.
+/// `None` for packets that have left the outbound processing pipeline.
 pub(crate) type Places = Runs<Option<Place>>;
 
 impl<P: Port> Nodes<P> {
-    /// Encrypts and sends a burst, and leaves it empty.
+    /// Encrypts and sends a burst of outbound packets as ESP, and leaves the burst empty.
     pub(crate) fn outbound<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -133,8 +134,8 @@ impl<P: Port> Nodes<P> {
         self.protect::<K>(context, &named, outgoing, origin);
     }
 
-    /// Encrypts and sends packets with the SAs in `named`, which their policies selected, and
-    /// leaves `outgoing` empty.
+    /// Encrypts and sends packets with the SAs in `named`, which the packets' IPsec policies
+    /// selected, and leaves `outgoing` empty.
     #[inline]
     pub(crate) fn protect<K: Inner>(
         &mut self,
@@ -181,7 +182,8 @@ impl<P: Port> Nodes<P> {
         })
     }
 
-    /// Looks up the SA table slot of the SA that each packet's policy selected.
+    /// Looks up where the SA that each outbound packet's IPsec policy selected is stored in the SA
+    /// table.
     #[inline(never)]
     fn find_outbound(
         &mut self,
@@ -466,7 +468,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends the encrypted packets, and returns unused sequence numbers to their SAs.
+    /// Sends the ESP packets of an outbound burst, and returns unused sequence numbers to their
+    /// SAs.
     #[inline(always)]
     pub(crate) fn send_numbered(
         &mut self,
@@ -481,7 +484,8 @@ impl<P: Port> Nodes<P> {
         self.send_sealed(context, outgoing);
     }
 
-    /// Returns unused sequence numbers to their SAs.
+    /// Gives the ESP sequence numbers that an outbound burst took but did not use back to their
+    /// SAs.
     #[cold]
     fn release_sequence_numbers(&mut self, places: &Places, numbers: &mut [SequenceRange]) {
         for (place, numbers) in places.keys().zip(numbers) {
@@ -491,7 +495,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends the encrypted packets and drops the packets of the burst that could not be encrypted.
+    /// Sends the ESP packets of an outbound burst, and drops its packets that could not be
+    /// encrypted.
     #[inline(never)]
     fn send_sealed(
         &mut self,

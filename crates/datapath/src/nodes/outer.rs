@@ -95,7 +95,8 @@ impl OuterRules {
         Self { kept, set }
     }
 
-    /// Returns the variable outer header fields for a packet.
+    /// Returns the outer IP header fields that vary between the ESP packets of an SA, for one
+    /// packet.
     #[inline]
     pub(crate) const fn of_packet(self, inner: TosAndDf, sequence: u64) -> PerPacket {
         PerPacket { tos_and_df: TosAndDf(inner.0 & self.kept | self.set), number: sequence as u16 }
@@ -103,7 +104,8 @@ impl OuterRules {
 }
 
 impl FlowLabel {
-    /// Returns the outer flow label for a packet whose own label is `inner`.
+    /// Returns the flow label of the outer IPv6 header for a tunnelled packet whose own label is
+    /// `inner`.
     pub(crate) const fn of(self, spi: Spi, inner: u32) -> u32 {
         match self {
             // Fold the SPI, which distinguishes a peer's SAs, into 20 bits.
@@ -148,12 +150,13 @@ pub(crate) struct Outer {
     /// packets. It is in wire order.
     sum: [u8; 2],
     id: Spi,
-    /// The port's MTU minus the path MTU, in bytes.
+    /// The network port's MTU minus the path MTU to the SA's peer, in bytes.
     mtu_reduction: u16,
-    /// The header template; for IPv6, only the Ethernet header. The IPv4 length, type of service
-    /// and flags are 0, and the identification is that of sequence number 0.
+    /// The template of the headers in front of an SA's ESP packets; for IPv6, only the Ethernet
+    /// header. The IPv4 length, type of service and flags are 0, and the identification is that of
+    /// sequence number 0.
     bytes: [u8; LEN_MAX],
-    /// The length of the headers in front of ESP.
+    /// The length of the outer headers in front of the ESP header, in bytes.
     len: u8,
     is_v6: bool,
 }
@@ -172,7 +175,8 @@ impl Outer {
         Self { generation: u64::MAX, sum: [0; 2], id, mtu_reduction: 0, bytes, len, is_v6 }
     }
 
-    /// Returns the SPI that identifies the SA pair.
+    /// Returns the SPI that identifies the pair of inbound and outbound SAs that this outer header
+    /// template belongs to.
     pub(crate) const fn id(&self) -> Spi {
         self.id
     }
@@ -207,8 +211,8 @@ impl Outer {
         self.len as usize
     }
 
-    /// Rebuilds the header template for a new version of the lookup tables. `mtu_reduction` is the
-    /// port's MTU minus the path MTU, in bytes.
+    /// Rebuilds an SA's outer header template for a new version of the workers' lookup tables.
+    /// `mtu_reduction` is the port's MTU minus the path MTU, in bytes.
     pub(crate) fn renew(
         &mut self,
         generation: u64,

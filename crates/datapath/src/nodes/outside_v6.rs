@@ -24,7 +24,8 @@ use holdfast_packet::{PacketBuf, Port, Side, ethernet, icmpv6, ipv4, ndp, udp};
 /// The classification of an IPv6 frame from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FromOutsideV6 {
-    /// An ESP packet and its SPI.
+    /// An IPv6 frame from the outside port that carries ESP, with the SPI and the position of the
+    /// ESP packet.
     Esp(u32, EspAt),
     /// An IPv6 fragment addressed to the common address (cluster VIP).
     Fragment,

@@ -59,7 +59,7 @@ struct HeldFragment<B> {
 struct Partial<B> {
     name: Flow,
     since: Nanos,
-    /// The fragments, sorted by offset and without overlaps.
+    /// The IP fragments of the datagram received so far, sorted by offset and without overlaps.
     fragments: ArrayVec<HeldFragment<B>, FRAGMENTS_MAX>,
     /// Whether any fragment was marked ECN Congestion Experienced (RFC 3168, 5.3).
     congested: bool,
@@ -70,10 +70,10 @@ struct Partial<B> {
 enum Progress {
     Waiting,
     Complete,
-    /// The fragment is a duplicate.
+    /// The IP fragment duplicates one that is already held for reassembly.
     Repeated,
-    /// The fragment conflicts with the others, or the datagram has too many fragments or is too
-    /// long.
+    /// The IP fragment conflicts with others of its datagram, or the datagram has too many
+    /// fragments or is too long.
     Broken(DropReason),
 }
 
@@ -117,7 +117,7 @@ impl<B> Partial<B> {
 /// The datagrams that one worker is reassembling.
 #[derive(Debug)]
 pub(crate) struct Reassembly<B> {
-    /// The incomplete datagrams, oldest first.
+    /// The IP datagrams whose reassembly is incomplete, oldest first.
     partials: Vec<Partial<B>>,
     buffers: usize,
 }
@@ -251,7 +251,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Joins the fragments into one packet, using the headers of the first fragment.
+    /// Joins the IP fragments of a complete datagram into one packet, using the headers of the
+    /// first fragment.
     fn join(&mut self, context: &Context<'_>, whole: Partial<P::Buf>) -> Option<P::Buf> {
         let joined = self.joined(&whole);
         if joined.is_some() {

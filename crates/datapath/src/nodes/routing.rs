@@ -112,8 +112,8 @@ impl<P: Port> Nodes<P> {
         Ok(true)
     }
 
-    /// Sends a rate-limited ICMP unreachable error if `reason` calls for one, and returns `reason`
-    /// as the drop reason.
+    /// Sends a rate-limited ICMP unreachable error about a packet that cannot be routed if `reason`
+    /// calls for one, and returns `reason` as the drop reason.
     fn refuse(
         &mut self,
         context: &Context<'_>,

@@ -71,8 +71,8 @@ impl<P: Port> Nodes<P> {
         self.send_some(context, places, outgoing);
     }
 
-    /// Holds a fragment for a transport mode SA until its packet is reassembled, then sends that
-    /// packet in a burst of its own.
+    /// Holds an outbound IP fragment for a transport mode SA until its packet is reassembled, then
+    /// sends that packet in a burst of its own.
     fn join_for_transport<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -205,7 +205,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends a frame in fragments no longer than `mtu`.
+    /// Sends the IP packet in `buf` as fragments no longer than `mtu`.
     fn send_fragmented(
         &mut self,
         context: &Context<'_>,

@@ -19,7 +19,7 @@ impl Nested {
         Arc::make_mut(&mut self.0).insert((wide, narrow));
     }
 
-    /// Removes the records of nested address ranges that involve an SA in `gone`.
+    /// Forgets each pair of SAs with nested address ranges in which either SA is in `gone`.
     pub fn remove(&mut self, gone: &BTreeSet<Spi>) {
         let is_gone = |(wide, narrow): &(Spi, Spi)| gone.contains(wide) || gone.contains(narrow);
         if self.0.iter().any(is_gone) {

@@ -11,8 +11,8 @@ use holdfast_packet::ethernet::{self, HEADER_LEN};
 #[derive(Debug)]
 pub(crate) struct TargetHeaders {
     generation: u64,
-    /// The version of the lookup tables in which the targets of the Ethernet header cache last
-    /// changed.
+    /// The version of the worker's shared lookup tables in which the targets (backends) of this
+    /// Ethernet header cache last changed.
     targets_generation: u64,
     version: u64,
     headers: Vec<Option<[u8; HEADER_LEN]>>,

@@ -21,7 +21,8 @@ const LEVELS: usize = 4;
 /// The size of the hash table of per-sender counters in one rate limiter.
 const COUNTERS: usize = 4_096;
 
-/// The rate limits of one class of frames for the controller.
+/// The limits on the rate at which workers pass one class of received frames to the controller
+/// thread.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Allowance {
     /// The sustained rate at which all sources together may send frames to the controller, per
@@ -42,8 +43,8 @@ pub(crate) struct Allowance {
 pub(crate) struct Source([u16; LEVELS]);
 
 impl Source {
-    /// Hashes the values that identify a sender at each level of aggregation: an address, and a
-    /// port, MAC address or SPI.
+    /// Hashes the values that identify a frame's sender for the rate limiter, at each level of
+    /// aggregation: an address, and a port, MAC address or SPI.
     pub(crate) fn new(secret: u64, levels: [(u128, u64); LEVELS]) -> Self {
         let mut level = 0_u64;
         Self(levels.map(|(address, rest)| {
@@ -63,7 +64,8 @@ pub(crate) struct FairShare {
     /// oldest first.
     places: VecDeque<Source>,
     counters: Vec<u16>,
-    /// The time at which the oldest admitted frame may stop counting against the burst allowance.
+    /// The time at which the oldest frame that the rate limiter admitted may stop counting against
+    /// its burst size.
     next_release: Nanos,
 }
 

@@ -26,7 +26,7 @@ pub const WAYS: usize = 8;
 pub const FLOWS: usize = 1 << 18;
 /// The idle timeout of a TCP flow: two hours and four minutes, as RFC 5382 requires of NATs.
 pub const TCP_IDLE_S: u64 = 7_440;
-/// The idle timeout of all other flows (RFC 4787 recommends five minutes).
+/// The idle timeout of flows other than TCP in the flow table (RFC 4787 recommends five minutes).
 pub const OTHER_IDLE_S: u64 = 300;
 /// The number of targets that a flow table can distinguish. The table is cleared when this limit
 /// would be exceeded. A target counts once for each of its services, and removed targets count too.
@@ -77,9 +77,9 @@ const fn idle_ticks(idle_s: u64) -> u32 {
 /// The number of IPv4 flow keys in one cache line.
 const WAYS_PER_LINE: usize = WAYS / 2;
 
-/// Returns the first slot of the half of a flow table set (hash bucket) that a flow prefers. The
-/// keys of that half share a cache line. The choice uses a hash bit that selects neither the slot's
-/// tag nor the set, unless the table has more than 2^52 flows.
+/// Returns the first slot of the half of a flow table set (hash bucket) in which a flow with this
+/// hash is preferably stored. The keys of that half share a cache line. The choice uses a hash bit
+/// that selects neither the slot's tag nor the set, unless the table has more than 2^52 flows.
 #[inline]
 const fn preferred(hash: u64) -> usize {
     (hash >> 55) as usize % 2 * WAYS_PER_LINE
@@ -98,9 +98,9 @@ const ONES: u64 = 0x0101_0101_0101_0101;
 /// A word with the highest bit of every byte set, for comparing eight flow table tags at once.
 const TOPS: u64 = 0x8080_8080_8080_8080;
 
-/// The slots of a set whose tag may match, as the top bit of each byte. The lowest match is exact,
-/// but higher ones may be false positives (S. Anderson, "Bit twiddling hacks": finding a zero
-/// byte), so keys must be compared.
+/// The slots of a flow table set (hash bucket) whose one-byte tag may match a flow's hash, as the
+/// top bit of each byte. The lowest match is exact, but higher ones may be false positives (S.
+/// Anderson, "Bit twiddling hacks": finding a zero byte), so keys must be compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Ways(u64);
 
@@ -124,7 +124,7 @@ struct Set<K: Key> {
     targets: [u16; WAYS],
     /// For each flow of a flow table set, the [`close_time`] of the peer's last FIN or RST, or 0.
     closed: [u8; WAYS],
-    /// The 5-tuple of each flow in the set, as [`Key::words`].
+    /// The 5-tuple of each flow in the flow table set (hash bucket), as [`Key::words`].
     keys: [K::Words; WAYS],
 }
 
@@ -163,13 +163,13 @@ impl<K: Key> Set<K> {
         self.idle(way, now) > idle_ticks(idle_s)
     }
 
-    /// Returns the ticks since the flow in a slot was last seen.
+    /// Returns the clock ticks since the flow in a flow table slot was last seen.
     #[inline]
     fn idle(&self, way: usize, now: Nanos) -> u32 {
         self.seen.get(way).map_or(0, |seen| ticks(now).wrapping_sub(*seen))
     }
 
-    /// Returns the cost of evicting the flow in a slot.
+    /// Returns the cost of evicting the flow in a flow table slot.
     fn eviction_cost(&self, way: usize, now: Nanos) -> EvictionCost {
         let (Some(&seen), Some(&closed)) = (self.seen.get(way), self.closed.get(way)) else {
             return EvictionCost::Brief;
@@ -197,13 +197,13 @@ impl<K: Key> Set<K> {
 /// The meaning of a packet for connection tracking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// A TCP SYN.
+    /// The packet is a TCP SYN, which opens a tracked connection.
     Opens,
-    /// A TCP FIN or RST.
+    /// The packet is a TCP FIN or RST, which closes a tracked connection.
     Closes,
-    /// Any other TCP segment.
+    /// The packet is a TCP segment without SYN, FIN or RST, which continues a tracked connection.
     Continues,
-    /// A packet of another protocol, or an ICMP error about the flow.
+    /// The packet belongs to a protocol other than TCP, or is an ICMP error about the flow.
     Datagram,
 }
 
@@ -221,14 +221,16 @@ pub struct FlowInfo {
     pub is_brief: bool,
 }
 
-/// The outcome of [`FlowTable::insert`].
+/// The outcome of [`FlowTable::insert`]: whether the new flow was stored, and what was evicted for
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inserted {
     /// No eviction was needed: a flow table slot was free or held an expired flow.
     Room,
     /// An unexpired flow was evicted because the flow table set was full.
     Evicted,
-    /// The evicted flow was an established TCP connection.
+    /// The flow that was evicted from the flow table for the new flow was an established TCP
+    /// connection.
     EvictedEstablished,
     /// The new flow was not remembered, because it may evict no flow of its flow table set.
     Refused,
@@ -248,13 +250,14 @@ impl TargetNumber {
 #[derive(Debug)]
 pub(crate) struct FlowTable<K: Key = PackedFlow> {
     sets: Vec<Set<K>>,
-    /// The peer of the flow in each flow table slot. It is kept apart from the sets, because no
-    /// lookup reads it.
+    /// The IPsec peer of the flow in each flow table slot. It is kept apart from the table's sets
+    /// (hash buckets), because no lookup reads it.
     peers: Vec<[u32; WAYS]>,
     shares: Shares,
     /// The target IDs, indexed by [`TargetNumber`]. The full capacity is preallocated.
     targets: Vec<u64>,
-    /// The target numbers, sorted by their IDs. The full capacity is preallocated.
+    /// The flow table's compact indices of the targets (backends), sorted by target ID. The full
+    /// capacity is preallocated.
     numbers: Vec<u16>,
     /// The number of changes to the flow table's list of target IDs, which invalidate the cached
     /// Ethernet headers.
@@ -360,7 +363,8 @@ impl<K: Key> FlowTable<K> {
         &self.targets
     }
 
-    /// Remembers `target` for a flow of `peer` that [`lookup`](Self::lookup) did not find.
+    /// Stores the backend `target` in the flow table for a flow of `peer` that
+    /// [`lookup`](Self::lookup) did not find.
     pub(crate) fn insert(
         &mut self,
         key: &K,
@@ -464,9 +468,9 @@ impl<K: Key> FlowTable<K> {
         next < self.sets.len()
     }
 
-    /// Records a SYN, FIN or RST of a known connection. Returns false for a SYN after the end of
-    /// the connection: it opens a new connection with the same ports, which is to be
-    /// [inserted](Self::insert).
+    /// Records a SYN, FIN or RST of a TCP connection in the flow table. Returns false for a SYN
+    /// after the end of the connection: it opens a new connection with the same ports, which is to
+    /// be [inserted](Self::insert).
     pub(crate) fn track(&mut self, key: &K, hash: u64, role: Role) -> bool {
         let at = self.index(hash);
         let Some(set) = self.sets.get_mut(at) else { return false };
@@ -545,7 +549,7 @@ mod tests {
     use proptest::prelude::*;
     use std::net::Ipv4Addr;
 
-    /// Returns the ID of a known flow's target.
+    /// Returns the ID of the target (backend) that the flow table has for a flow.
     fn target(table: &mut FlowTable, hash: u64, key: &PackedFlow, now: Nanos) -> Option<u64> {
         table.lookup(hash, &key.words(), now).and_then(|number| table.target(number))
     }

@@ -143,8 +143,8 @@ pub(crate) struct Queues<T> {
     /// The index from which the slots of the packet queues have never been used. Such slots are
     /// free, but are not in the free list.
     unused_from: usize,
-    /// The queued packets that were dropped but whose buffers are not freed yet. They count in
-    /// `len`.
+    /// The packets that were dropped from the per-SA queues but whose buffers are not freed yet.
+    /// They count in `len`.
     discarded: Ends,
     len: usize,
     queues: SpiTable<Queue>,
@@ -408,7 +408,8 @@ mod tests {
         Spi::new(value).unwrap()
     }
 
-    /// Queues packets of an SA until it is refused, and returns how many were admitted.
+    /// Adds packets to an SA's queue of held packets until no more are admitted, and returns their
+    /// number.
     fn fill(queues: &mut Queues<usize>, spi: Spi, share: usize) -> usize {
         let room = queues.admit(spi, BUDGET - queues.len(), || share);
         let count = queues.extend(spi, 0..room);

@@ -57,8 +57,9 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Records a burst from `side` that contains packets of a rate-limited SA. If the worker is
-    /// busy, returns the number of packets in this poll, from which the SA's share is computed.
+    /// Records a burst from `side` that contains packets of a rate-limited SA. If the worker thread
+    /// is busy, returns the number of packets in its current poll, from which the SA's share of the
+    /// worker is computed.
     #[cold]
     pub(crate) fn observe(&mut self, counters: &Counters, side: Side, len: usize) -> Option<usize> {
         let (start, now) = (self.window_start, Sample::of(counters));

@@ -225,7 +225,7 @@ mod tests {
         frame::udp_packet(CLIENT, 4000, COMMON, 80, payload)
     }
 
-    /// Encapsulates `inner` and returns the UDP payload.
+    /// Encapsulates the packet `inner` in GUE and returns the outer UDP payload.
     fn marked(inner: &[u8], epoch: u64) -> Vec<u8> {
         let mut buf = HeapBuf::with_room(inner, MARK_OVERHEAD, 0);
         marker(epoch).put(&mut buf, 0x1234).unwrap();

@@ -47,7 +47,8 @@ pub(crate) enum Parked<B> {
 }
 
 impl<B> Parked<B> {
-    /// Returns the held packet's buffer, unless the packet was copied into compact storage.
+    /// Returns the buffer of a packet that waits in a worker's queue, unless the packet was copied
+    /// out of it into compact storage.
     #[inline]
     pub(crate) const fn buffer(&self) -> Option<&B> {
         match self {
@@ -66,7 +67,8 @@ struct Cell([u8; CELL_BYTES]);
 #[derive(Debug)]
 pub(crate) struct Parking<B> {
     cells: Vec<Cell>,
-    /// The storage cells whose held packets were released, with the most recent one last.
+    /// The free cells of the storage for copies of waiting packets, with the most recently freed
+    /// cell last.
     free: Vec<u32>,
     spare: Vec<B>,
 }

@@ -24,9 +24,9 @@ pub struct Placement {
 /// A packet of a flow that is not in the worker's flow table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
-    /// The flow, in the direction from the peer to the service.
+    /// The packet's flow, in the direction from the VPN peer to the load-balanced service.
     pub(crate) flow: Flow,
-    /// Whether the packet may be the first of its connection.
+    /// Whether the packet may be the first of its flow, and so open a new connection.
     pub(crate) opens: bool,
 }
 

@@ -9,7 +9,7 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::Spd;
 use holdfast_packet::{BURST, PacketBuf, ethernet};
 
-/// Looks up the policy of each flow and appends its SA to `named`.
+/// Looks up the security policy of each outbound flow and appends its SA to `named`.
 #[inline(never)]
 pub(crate) fn policies<K: Inner, B: PacketBuf>(
     context: &Context<'_>,

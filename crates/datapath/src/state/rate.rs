@@ -11,7 +11,8 @@ const SHORTEST_MS: u64 = 5;
 /// The idle time after which the previous estimate of an SA's packet rate is discarded.
 const FORGET_MS: u64 = 1_000;
 
-/// A moving average of the packet rate, in which the last window has half of the weight.
+/// A moving average of an SA's packet rate, in which the last measurement window has half of the
+/// weight.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RateMeter {
     window_start: Nanos,
@@ -20,7 +21,8 @@ pub(crate) struct RateMeter {
 }
 
 impl RateMeter {
-    /// Counts packets towards the rate estimate, starting a new window if the current one is over.
+    /// Counts packets towards an SA's packet rate estimate, starting a new measurement window if
+    /// the current one is over.
     #[inline]
     pub(crate) fn add(&mut self, packets: u32, now: Nanos) {
         if self.window_is_over(now) {
@@ -57,9 +59,9 @@ impl RateMeter {
         self.packets = 0;
     }
 
-    /// Returns the greater of the average and the current window's rate, so that a fast start is
-    /// seen before the first window ends. The window's packets are assumed to have taken at least
-    /// `backlog_age_ns` to arrive.
+    /// Returns the greater of an SA's average packet rate and its rate in the current measurement
+    /// window, so that a fast start is seen before the first window ends. The window's packets are
+    /// assumed to have taken at least `backlog_age_ns` to arrive.
     pub(crate) fn pps(&self, now: Nanos, backlog_age_ns: u64) -> u64 {
         let running = Self { packets: without_newest_burst(self.packets), ..*self };
         u64::from(self.rate_pps)
@@ -106,7 +108,8 @@ impl RequestBackoff {
         (1..RESEND_LIMIT_MS / 2).contains(&self.wait_ms)
     }
 
-    /// Records that a request for sequence numbers was sent, and schedules the retry.
+    /// Records that a worker's request for more ESP sequence numbers was sent, and schedules the
+    /// retry.
     pub(crate) fn asked(&mut self, now: Nanos) {
         let longer_ms = self.wait_ms.saturating_mul(2).min(RESEND_LIMIT_MS);
         self.wait_ms = longer_ms.max(RESEND_MS);

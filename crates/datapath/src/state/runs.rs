@@ -11,8 +11,8 @@
 use arrayvec::ArrayVec;
 use holdfast_packet::BURST;
 
-/// A burst grouped into runs of consecutive packets with the same key, such as an SPI, each as the
-/// key and a packet count.
+/// A run-length encoding of a burst of packets. Each run of consecutive packets with the same key,
+/// such as an SPI, is stored as the key and a packet count.
 #[derive(Debug)]
 pub(crate) struct Runs<K>(ArrayVec<(K, u32), BURST>);
 

@@ -260,10 +260,11 @@ pub(crate) struct Outbound {
     pub(crate) sa: Box<OutboundSa>,
     rate: RateMeter,
     request_backoff: RequestBackoff,
-    /// The sequence number at which more numbers are requested; see [`outbound_request_threshold`].
+    /// The ESP sequence number at which the outbound SA asks the cluster for more numbers; see
+    /// [`outbound_request_threshold`].
     request_threshold: u64,
     end_raised: bool,
-    /// The outer headers for the SA's packets.
+    /// The outer headers that are put on the outbound SA's ESP packets.
     pub(crate) outer: Outer,
 }
 
@@ -333,7 +334,7 @@ impl Outbound {
             && self.request_backoff.is_due(now)
     }
 
-    /// Returns whether more sequence numbers should be requested now.
+    /// Returns whether the outbound SA should ask the cluster for more ESP sequence numbers now.
     #[inline]
     fn wants_more(&self, now: Nanos) -> bool {
         self.sa.range().next() >= self.request_threshold
@@ -355,7 +356,8 @@ impl Outbound {
         }
     }
 
-    /// Reports, once per SA, that the sequence number space is exhausted.
+    /// Reports to the controller, once per SA, that the outbound ESP sequence numbers are
+    /// exhausted.
     fn note_end(&mut self, events: &mut EventSink, counters: &Counters) {
         if !self.end_raised {
             self.end_raised =
@@ -374,7 +376,8 @@ fn outbound_request_threshold(sa: &OutboundSa) -> u64 {
     sa.range().next().saturating_add(ordinary.div_ceil(2))
 }
 
-/// The next positions to clear in the inbound and outbound SA tables.
+/// The progress of emptying a worker's SA tables step by step: the next positions to clear in the
+/// inbound and the outbound table.
 #[derive(Debug, Clone, Copy, Default)]
 struct Cursors {
     inbound: usize,

@@ -106,8 +106,8 @@ impl<T> SpiTable<T> {
         self.at_mut(self.find(spi.get())?)
     }
 
-    /// Inserts `value` and returns the previous value for `spi`, if any. Returns `value` as the
-    /// error if the table is full.
+    /// Inserts `value` into the SA table and returns the previous value for `spi`, if any. Returns
+    /// `value` as the error if the table is full.
     pub(crate) fn insert(&mut self, spi: Spi, value: T) -> Result<Option<T>, T> {
         match self.slot_of(spi.get()) {
             Ok(at) => {
@@ -190,8 +190,8 @@ impl<T> SpiTable<T> {
         }
     }
 
-    /// Returns the slot of `spi`, or as the error the free slot where it would go. A free slot
-    /// always exists. SPI 0 is never found.
+    /// Returns the slot of `spi` in the SA table's hash index, or as the error the free slot where
+    /// it would go. A free slot always exists. SPI 0 is never found.
     #[inline]
     fn slot_of(&self, spi: u32) -> Result<usize, usize> {
         let mut at = self.home(spi);

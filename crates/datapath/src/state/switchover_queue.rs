@@ -42,9 +42,9 @@ const ASKED_SLOTS: usize = 256;
 /// The SA, not yet installed on a new owner, that a queued frame waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// The inbound SA for an ESP packet from `source`.
+    /// The queued frame waits for the inbound SA of an ESP packet from `source`.
     Inbound { spi: Spi, source: IpAddr },
-    /// The outbound SA of the pair that a policy selected.
+    /// The queued frame waits for the outbound SA of the SA pair that a security policy selected.
     Outbound { id: Spi },
 }
 
@@ -302,7 +302,8 @@ impl<B> HeldFrames<B> {
         count
     }
 
-    /// Returns the time at which the oldest frame that is ready for processing was queued.
+    /// Returns the time at which the oldest frame was queued, among the frames that were held
+    /// during a change of owner and are ready for processing.
     pub(crate) fn arrived_since(&self) -> Option<Nanos> {
         self.arrived.front().map(|frame| frame.since)
     }

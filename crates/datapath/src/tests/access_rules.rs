@@ -23,7 +23,8 @@ fn book(connections: &[(&str, Option<&[AccessRule]>)]) -> Arc<RuleBook> {
     Arc::new(RuleBook::new(connections.iter().map(|(name, allow)| (*name, *allow, &[][..]))))
 }
 
-/// Gives the connection of the test SAs these rules. The connection `free` has none.
+/// Sets the access rules of the IKE connection that the test SAs belong to. The connection `free`
+/// has no rules.
 pub(super) fn allow(bench: &mut Bench, rules: &[AccessRule]) {
     bench.tables.access = AccessTable::new(book(&[("test", Some(rules)), ("free", None)]));
     bench.publish();

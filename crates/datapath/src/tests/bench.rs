@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-/// The number of buffers in which a test worker can hold packets.
+/// The number of buffers in which a test worker can keep packets waiting.
 const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
 /// The number of packets of one peer that a test worker can keep waiting.
 pub(super) const HELD_PER_PEER_MAX: usize = HELD_PACKETS / 2;
@@ -383,7 +383,7 @@ impl Bench {
         self.worker = worker.with_local(MemoryPort::new(mac, MTU), mac_address);
     }
 
-    /// Publishes the fixture's `tables` to the worker as a new version.
+    /// Publishes the test fixture's lookup tables (`tables`) to the worker as a new version.
     pub(super) fn publish(&mut self) {
         self.tables.generation += 1;
         self.publisher.publish(Arc::new(self.tables.clone()));

@@ -166,7 +166,8 @@ fn held_esp_packets_within_the_committed_sequence_limit_are_released_before_swit
     assert!(bench.events().iter().any(is_report));
 }
 
-/// Polls until the worker has no more work, and returns the ports that reached the targets.
+/// Polls until the worker has no more work, and returns the ports of the packets that reached the
+/// targets.
 fn drain(bench: &mut Bench) -> Vec<u16> {
     let mut released = Vec::new();
     while bench.worker.has_work() {

@@ -7,7 +7,7 @@ use holdfast_packet::{Nanos, Side, arp, frame, icmp, ipv4, ndp};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// The drop reasons that other test modules cover.
+/// The packet drop reasons that have no test scenario here because other test modules cover them.
 const NOT_HERE: &[DropReason] = &[
     DropReason::HandoffFull,     // needs two workers: in `workers`
     DropReason::FragmentOverlap, // takes two packets at least: in `reassembly`
@@ -17,8 +17,8 @@ const NOT_HERE: &[DropReason] = &[
 
 type Scenario = (DropReason, fn(&mut Bench));
 
-/// One scenario per drop reason. Each drops exactly one packet, either in the next poll or in a
-/// poll of its own.
+/// One test scenario per packet drop reason. Each makes the worker drop exactly one packet, either
+/// in its next poll or in a poll that the scenario runs itself.
 const SCENARIOS: &[Scenario] = &[
     (DropReason::Runt, |bench| bench.receive(Side::Outside, &[0; 13])),
     (DropReason::NotUnicast, |bench| {
@@ -320,8 +320,8 @@ const SCENARIOS: &[Scenario] = &[
     }),
 ];
 
-/// Repeats a frame, faster than any rate limit and to a controller that keeps up, until one is
-/// dropped.
+/// Sends the worker the same frame until it drops one. The frames come faster than any rate limit
+/// allows, and the worker's events are drained as by a controller that keeps up.
 fn flood(bench: &mut Bench, frame: &[u8]) {
     while bench.drops().is_empty() {
         bench.receive(Side::Outside, frame);
@@ -417,7 +417,8 @@ fn esp_with_a_reserved_spi_is_dropped_as_unknown_spi() {
 
 const INSIDE_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1);
 
-/// Enables IPv6 and delivers `packet` from a target.
+/// Enables IPv6 on the worker under test, and delivers `packet` from a target (backend server) to
+/// its inside port.
 fn from_inside_v6(bench: &mut Bench, packet: &[u8]) {
     bench.tables.v6 = Some(crate::AddressesV6 { inside: INSIDE_V6, service: INSIDE_V6 });
     bench.publish();
@@ -445,8 +446,8 @@ fn echo_request() -> icmp::Repr<'static> {
     icmp::Repr::EchoRequest { identifier: 1, sequence: 1, data: b"" }
 }
 
-/// Delivers a fragment addressed to the common address. `place` is the IPv4 flags and fragment
-/// offset field.
+/// Delivers an IPv4 fragment for the cluster VIP to the outside port of the worker under test.
+/// `place` is the IPv4 flags and fragment offset field.
 fn outside_fragment(bench: &mut Bench, identification: u16, place: u16, len: usize) {
     let header =
         ipv4::Repr { identification, ..ipv4::Repr::new(PEER, COMMON, ipv4::PROTOCOL_ESP, 0) };
@@ -456,7 +457,8 @@ fn outside_fragment(bench: &mut Bench, identification: u16, place: u16, len: usi
     bench.receive(Side::Outside, &from_peer(&packet));
 }
 
-/// Delivers a non-first fragment through the tunnel, without the first fragment of its datagram.
+/// Sends the worker under test an ESP packet that carries a non-first IPv4 fragment, without the
+/// first fragment of its datagram.
 fn deliver_orphan_fragment(bench: &mut Bench, identification: u16) {
     let mut packet = request(1);
     packet[4..6].copy_from_slice(&identification.to_be_bytes());

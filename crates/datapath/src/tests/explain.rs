@@ -36,7 +36,7 @@ fn packet(len: usize, to_client: bool) -> Vec<u8> {
     }
 }
 
-/// Asserts that one direction of the flow behaves as `predicted` predicts.
+/// Asserts that one direction of the test flow is handled as the worker predicted in `predicted`.
 ///
 /// With `Ok(longest)`, a packet of that length passes whole and a packet one byte longer is
 /// fragmented. With `Err(reason)`, a packet is dropped for that reason.
@@ -58,8 +58,8 @@ fn assert_as_explained(
     }
 }
 
-/// Requests the worker's prediction of how the flow is handled, checks it against packets in both
-/// directions, and returns it.
+/// Requests the worker's prediction of how it handles the test flow, checks it against packets in
+/// both directions, and returns it.
 fn predicted(bench: &mut Bench) -> Explanation {
     let explanation = explain(bench, flow(PORT));
     assert_eq!(explain(bench, flow(PORT)), explanation, "asking changes nothing");

@@ -63,8 +63,9 @@ fn bench() -> Bench {
     bench
 }
 
-/// Floods one side and checks that every legitimate frame reaches a controller that keeps up, that
-/// the flood is limited, and that each frame that is not punted is counted under `reason`.
+/// Floods one port with frames for the control thread. Checks that every legitimate frame reaches a
+/// control thread that keeps up, that the flood is rate-limited, and that each dropped frame is
+/// counted under `reason`.
 #[track_caller]
 fn assert_survives(
     mut bench: Bench,

@@ -14,7 +14,8 @@ fn long_reply(payload_len: usize) -> Vec<u8> {
     frame::udp_packet(COMMON, 80, CLIENT, 4000, &payload)
 }
 
-/// Returns the fragments of a request from `port`, each at most 500 bytes long.
+/// Returns the IPv4 fragments, each at most 500 bytes long, of a client's UDP request from source
+/// port `port`.
 fn request_fragments(port: u16, identification: u16, payload_len: usize) -> Vec<Vec<u8>> {
     let header =
         ipv4::Repr { identification, ..ipv4::Repr::new(CLIENT, COMMON, ipv4::PROTOCOL_UDP, 0) };
@@ -29,7 +30,8 @@ fn request_fragments(port: u16, identification: u16, payload_len: usize) -> Vec<
     fragment::Fragments::of(&view, 500).unwrap().map(emit).collect()
 }
 
-/// Sends an unfragmented request from `port` and returns the MAC address of its target.
+/// Sends an unfragmented request from source port `port` through the tunnel, and returns the MAC
+/// address of the target (backend) that gets it.
 fn target_of(bench: &mut Bench, port: u16) -> MacAddr {
     let sealed = bench.peer.seal(&request(port));
     destination(&bench.inbound(&[sealed])[0])

@@ -33,8 +33,8 @@ impl Tunnel {
         Self { number, peer: Peer::new(&parameters) }
     }
 
-    /// Sends TCP segments with these flags in one burst, and returns the target of the last
-    /// segment.
+    /// Sends TCP segments with these flags through the test tunnel in one burst, and returns the
+    /// target (backend) of the last segment.
     fn send(&mut self, bench: &mut Bench, port: u16, flags: &[u8]) -> MacAddr {
         // Each connection comes from another host, so that no peer is recognized by its address.
         let source = Ipv4Addr::new(10, 77, self.number, port as u8);

@@ -11,15 +11,15 @@ fn suspend(bench: &Bench) {
     bench.command(WorkerCommand::Suspend { number: 7, to: OTHER, until: Nanos::MAX });
 }
 
-/// Polls often enough for a suspended worker to report all its SAs.
+/// Polls a worker that was suspended for a switchover often enough for it to report all its SAs.
 fn poll_some(bench: &mut Bench) {
     for _ in 0..4 {
         bench.poll();
     }
 }
 
-/// Returns the SAs in the worker's `Stopped` events, which report final sequence numbers, and
-/// whether the last of these events has arrived.
+/// Returns the SAs, with their final sequence numbers, that the worker reported in `Stopped` events
+/// for a switchover, and whether the last of these events has arrived.
 fn report(bench: &Bench) -> (Vec<StoppedSa>, bool) {
     let mut all = Vec::new();
     let mut ended = false;

@@ -8,7 +8,8 @@ use holdfast_ipsec::{AddressRange, Encapsulation, Selectors, TrafficSelector};
 use holdfast_packet::{Side, ethernet, frame, icmp, icmpv6, ipv4, ipv6};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The endpoints of one flow, and a router that no traffic selector covers.
+/// The client and service addresses of a test flow, and the address of a router that no traffic
+/// selector covers.
 #[derive(Clone, Copy)]
 struct Ends {
     client: IpAddr,

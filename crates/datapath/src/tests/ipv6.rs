@@ -70,7 +70,7 @@ pub(super) fn after_a_hop(packet: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// Returns the IPv6 packet in `frame`.
+/// Returns the IPv6 packet in the Ethernet `frame`.
 pub(super) fn inner_of(frame: &[u8]) -> Vec<u8> {
     let link = ethernet::View::parse(frame).unwrap();
     assert_eq!(link.ether_type(), ethernet::TYPE_IPV6);
@@ -233,7 +233,8 @@ fn duplicate_address_probe_is_answered_and_conflicting_advertisement_is_punted()
     assert_eq!(punted(&mut bench), claim);
 }
 
-/// Returns the inside frame punted to the controller, and panics unless there is exactly one.
+/// Returns the frame from the inside network that the test worker passed up to the controller, and
+/// panics unless there is exactly one.
 fn punted(bench: &mut Bench) -> Vec<u8> {
     let events = bench.other_events();
     let [WorkerEvent::Punt { side: Side::Inside, frame }] = events.as_slice() else {

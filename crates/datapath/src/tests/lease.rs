@@ -6,7 +6,8 @@ use crate::{DropReason, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::{Encapsulation, OutboundSa, SequenceRange};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp};
 
-/// Queues one of each kind of packet that an owner would answer, forward or send.
+/// Queues at the test worker one of each kind of packet that an owner (active node) would answer,
+/// forward or send.
 fn queue_all_packet_kinds(bench: &mut Bench) {
     let sealed = bench.peer.seal(&request(1));
     bench.receive(Side::Outside, &sealed);

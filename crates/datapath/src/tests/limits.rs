@@ -6,7 +6,7 @@ use holdfast_ipsec::{Encapsulation, InboundSa, Limits, OutboundSa, SequenceRange
 use holdfast_packet::{BURST, Side, frame};
 use std::net::Ipv4Addr;
 
-/// The longest burst of the ixgbe driver.
+/// The most frames that DPDK's ixgbe NIC driver returns in one burst.
 const SHORT_BURST: usize = 32;
 
 /// Returns a test worker whose SA pair has the given rate limits.
@@ -28,8 +28,8 @@ fn limit(mut bench: Bench, limits: Limits) -> Bench {
     bench
 }
 
-/// Offers a full burst in each direction in one poll, and returns how many packets pass from the
-/// peer and to the peer.
+/// Gives the test worker a full burst of packets in each direction in one poll, and returns how
+/// many from the peer and how many to the peer it forwards.
 fn passed(bench: &mut Bench) -> [usize; 2] {
     for port in 0..BURST as u16 {
         let sealed = bench.peer.seal(&request(port));
@@ -89,8 +89,8 @@ fn forged_packets_do_not_count_against_the_rate_limit() {
     assert_eq!(bench.inbound(&[sealed]).len(), 1);
 }
 
-/// Returns how many packets of the limited SA pass in each of 20 polls, while `offered` packets
-/// arrive on `side`.
+/// Returns how many packets of a rate-limited SA the test worker forwards in each of 20 polls,
+/// while `offered` packets arrive on `side`.
 fn passed_per_poll(bench: &mut Bench, side: Side, offered: usize) -> Vec<usize> {
     bench.worker.port_mut(side).limit_rx(SHORT_BURST);
     let poll = |_| match side {

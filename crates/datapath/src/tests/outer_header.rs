@@ -35,7 +35,8 @@ fn bench(over_v6: bool, encapsulation: Encapsulation, rules: TunnelRules) -> Ben
     bench
 }
 
-/// Returns a UDP packet to the client with the given header fields.
+/// Returns a UDP reply from the service to the test client, with the DSCP, ECN and TTL or hop limit
+/// in `header`.
 fn reply_with(header: Header, is_v6: bool) -> Vec<u8> {
     let Header { dscp, ecn, hops } = header;
     if is_v6 {

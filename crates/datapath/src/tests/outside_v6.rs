@@ -328,8 +328,8 @@ fn invalid_ipv6_packets_are_dropped_with_the_right_reason() {
     assert_eq!(bench.dropped(DropReason::NotIpv4), 1, "IPv6 is not configured outside");
 }
 
-/// Covers hop-by-hop options, destination options, and a routing header with no segments left (RFC
-/// 8200, 4.1).
+/// Checks that ESP is accepted after these IPv6 extension headers: hop-by-hop options, destination
+/// options, and a routing header with no segments left (RFC 8200, 4.1).
 #[test]
 fn extension_headers_before_esp_are_accepted() {
     const HEADERS: [u8; 3] = [0, 60, 43];

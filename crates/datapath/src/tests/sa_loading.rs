@@ -9,8 +9,8 @@ use std::net::Ipv4Addr;
 
 const KEEP_MS: u64 = 100;
 
-/// Returns a new owner that has the policies of `pairs` SA pairs but none of the SAs, and the
-/// parameters of these pairs.
+/// Returns the test setup of a new active node's worker that has the policies of `pairs` SA pairs
+/// but none of the SAs, and the parameters of these pairs.
 fn filling(pairs: u32) -> (Bench, Vec<ChildSaParameters>) {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 4_096);
     let pairs: Vec<_> = (0..pairs).map(|n| parameters(n, Encapsulation::Esp)).collect();
@@ -59,7 +59,7 @@ fn source_ports(frames: &[Vec<u8>]) -> Vec<u16> {
     frames.iter().map(|frame| u16::from_be_bytes([frame[34], frame[35]])).collect()
 }
 
-/// Decrypts replies and returns their UDP destination ports.
+/// Decrypts ESP frames as `peer` and returns their inner UDP destination ports.
 fn opened_ports(peer: &mut Peer, frames: &[Vec<u8>]) -> Vec<u16> {
     let inner = frames.iter().map(|frame| peer.open(frame).unwrap());
     inner.map(|packet| u16::from_be_bytes([packet[22], packet[23]])).collect()

@@ -13,8 +13,8 @@ const DATAGRAMS: u16 = 24;
 /// A path MTU at which a packet of 1000 bytes is split into three fragments.
 const PATH_MTU: usize = 500;
 
-/// Returns workers that are reachable over both IP versions. Only their own SAs are installed, and
-/// no policies.
+/// Returns test workers that are reachable over both IP versions. Each has only its own share of
+/// `sas` installed, and no security policies.
 fn workers(sas: &[ChildSaParameters]) -> Vec<Bench> {
     let start = |handoff| {
         let mut bench = Bench::bare(handoff, 4_096);
@@ -69,7 +69,8 @@ fn scatter(benches: &mut [Bench], side: Side, packet: &[u8], identification: u16
     }
 }
 
-/// Checks that nothing was dropped, and returns how many workers have reassembled datagrams.
+/// Checks that no test worker dropped a packet, and returns how many workers have reassembled IP
+/// datagrams.
 fn reassembling_workers(benches: &[Bench]) -> usize {
     benches.iter().for_each(|bench| assert!(bench.drops().is_empty(), "{:?}", bench.drops()));
     benches.iter().filter(|bench| bench.metric(Metric::Reassembled) > 0).count()

@@ -19,8 +19,8 @@ fn to_peer(payload: &[u8]) -> Vec<u8> {
     frame::udp_packet(COMMON, 80, PEER, 4000, payload)
 }
 
-/// Returns `packet` with the header fields of `header`, except for the lengths, addresses and
-/// protocol.
+/// Returns the IPv4 `packet` with the header fields of `header`, but with its own lengths,
+/// addresses and protocol.
 fn behind(header: ipv4::Repr, packet: &[u8]) -> Vec<u8> {
     let own = ipv4::Repr::parse(packet).unwrap();
     let ipv4::Repr { source, destination, protocol, .. } = own;

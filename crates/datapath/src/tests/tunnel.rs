@@ -7,8 +7,8 @@ use holdfast_packet::{Side, checksum, frame, icmp, ipv4};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// Sends a packet with the given header fields and returns the DSCP, ECN and DF bit of the outer
-/// IPv4 header.
+/// Sends a packet with the given inner header fields through the tunnel, and returns the DSCP, ECN
+/// and DF bit of the outer IPv4 header.
 fn outer_of(rules: TunnelRules, dscp: u8, ecn: u8, dont_fragment: bool) -> (u8, u8, bool) {
     let mut bench = Bench::new();
     bench.tables.tunnel = rules;

@@ -55,7 +55,8 @@ fn numbered(packet: impl Fn(u16, &[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
     (0..BURST as u8).map(|number| packet(u16::from(number % FLOWS), &[number])).collect()
 }
 
-/// Returns the indices of each flow's packets, in order of arrival.
+/// Groups test packets by flow, and returns the indices that each flow's packets carry, in order of
+/// arrival.
 fn order<'a>(packets: impl Iterator<Item = &'a Vec<u8>>) -> BTreeMap<FlowKey, Vec<u8>> {
     let mut flows: BTreeMap<FlowKey, Vec<u8>> = BTreeMap::new();
     for packet in packets {

@@ -30,7 +30,7 @@ pub struct Accounting {
     pub user_name: String,
     /// The user's outer address, as reported to RADIUS accounting (Calling-Station-Id).
     pub calling_station: String,
-    /// The Class attributes from the Access-Accept.
+    /// The Class attributes from the RADIUS Access-Accept, which accounting messages repeat.
     pub class: Vec<Vec<u8>>,
     /// The user's inner IPv4 address, as reported to RADIUS accounting.
     pub address: Option<Ipv4Addr>,

@@ -63,7 +63,7 @@ pub struct Server {
     /// Whether the operator guarantees that the RADIUS server accepts a login only under the user's
     /// real name.
     pub trust_user_name: bool,
-    /// The local UDP port at which the server may send Disconnect-Requests, if it may.
+    /// The local UDP port at which the RADIUS server may send Disconnect-Requests, if it may.
     pub disconnect_port: Option<u16>,
 }
 
@@ -88,7 +88,7 @@ impl Server {
 pub struct Origin {
     /// The peer's outer address (Calling-Station-Id).
     pub calling_station: String,
-    /// The session ID, which is also used in accounting (Acct-Session-Id).
+    /// The ID of the peer's session, which is also used in RADIUS accounting (Acct-Session-Id).
     pub session_id: String,
 }
 
@@ -100,7 +100,7 @@ pub struct Datagram {
     pub socket: u8,
     /// The address of the RADIUS server that sends or receives the datagram.
     pub server: SocketAddr,
-    /// The RADIUS packet.
+    /// The encoded RADIUS packet, which is the datagram's UDP payload.
     pub payload: Vec<u8>,
 }
 

@@ -101,13 +101,13 @@ impl fmt::Display for ErrorCause {
 /// The reason why a datagram on the port for RADIUS Disconnect-Requests gets no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dropped {
-    /// The sender is not a RADIUS server that may use this port.
+    /// The sender is not a RADIUS server that may send Disconnect-Requests to this port.
     UnknownSource,
     /// The datagram is not a well-formed Disconnect-Request or CoA-Request.
     Malformed,
     /// The Request Authenticator or the Message-Authenticator is wrong.
     WrongSecret,
-    /// The Event-Timestamp is too far from our clock.
+    /// The Event-Timestamp of the RADIUS Disconnect-Request is too far from our clock.
     Stale,
     /// The RADIUS server has exceeded the limit on its recent or unanswered Disconnect-Requests.
     TooMany,
@@ -130,29 +130,31 @@ impl fmt::Display for Dropped {
 /// A response to a Disconnect-Request or a CoA-Request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The local address at which the request arrived, and from which the response must be sent.
+    /// The local address at which the RADIUS Disconnect-Request or CoA-Request arrived, and from
+    /// which the response must be sent.
     pub local: SocketAddr,
     /// The address and port from which the RADIUS server sent the request.
     pub to: SocketAddr,
-    /// The RADIUS packet.
+    /// The encoded RADIUS response to a Disconnect-Request or CoA-Request.
     pub payload: Vec<u8>,
 }
 
 /// The action that the caller must take for a datagram on the port for RADIUS Disconnect-Requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disposition {
-    /// Close the matching sessions, and pass the ticket to [`DisconnectServer::conclude`].
+    /// Close the VPN sessions that the RADIUS Disconnect-Request matches, and pass the ticket to
+    /// [`DisconnectServer::conclude`].
     Disconnect(u64, SessionFilter),
     /// Refuse the RADIUS request by sending this NAK.
     Refuse(Response, ErrorCause),
-    /// The request is a retransmission. Send the response again, if there is one yet.
+    /// The RADIUS request is a retransmission. Send the response again, if there is one yet.
     Repeat(Option<Response>),
     /// Drop the RADIUS datagram without a response.
     Drop(Dropped),
 }
 
-/// The source port, the identifier and the authenticator, by which a server's retransmission is
-/// recognized (RFC 5080 section 2.2.2).
+/// The source port, the identifier and the authenticator of a RADIUS Disconnect-Request, by which
+/// its retransmission is recognized (RFC 5080 section 2.2.2).
 type RequestKey = (u16, u8, [u8; 16]);
 
 /// The recent Disconnect-Requests of one RADIUS server, kept to recognize retransmissions.
@@ -246,8 +248,8 @@ impl DisconnectServer {
         }
     }
 
-    /// Returns the ACK or NAK for a pending request. Returns `None` if the ticket is unknown, or if
-    /// the request's Proxy-State attributes leave no room in the response.
+    /// Returns the ACK or NAK for a pending RADIUS Disconnect-Request. Returns `None` if the ticket
+    /// is unknown, or if the request's Proxy-State attributes leave no room in the response.
     pub fn conclude(&mut self, ticket: u64, outcome: Result<(), ErrorCause>) -> Option<Response> {
         let request = self.pending.remove(&ticket)?;
         let history = self.histories.get_mut(&request.from.ip());

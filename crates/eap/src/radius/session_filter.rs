@@ -37,7 +37,7 @@ pub struct Session<'a> {
     pub peer: IpAddr,
     /// The user's outer address at the login, if it was recorded.
     pub login_peer: Option<IpAddr>,
-    /// The user's pool addresses.
+    /// The inner addresses that the VPN user got from an address pool.
     pub addresses: &'a [IpAddr],
 }
 
@@ -87,7 +87,7 @@ impl SessionFilter {
         &self.attributes
     }
 
-    /// Returns whether the session matches every attribute.
+    /// Returns whether a user's session matches every attribute of the RADIUS Disconnect-Request.
     #[must_use]
     pub fn matches(&self, session: &Session<'_>) -> bool {
         let v6 = || {

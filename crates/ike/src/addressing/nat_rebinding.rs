@@ -36,8 +36,8 @@ impl IkeSa {
         }
     }
 
-    /// Returns the path to move to after an ESP packet from `remote`, if the move is allowed. See
-    /// [`Ike::update_peer_address`](crate::Ike::update_peer_address).
+    /// Returns the network path to which the IKE SA should move after an ESP packet from `remote`,
+    /// if the move is allowed. See [`Ike::update_peer_address`](crate::Ike::update_peer_address).
     pub(crate) fn rebound_path(
         &self,
         now: Nanos,

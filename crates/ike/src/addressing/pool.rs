@@ -56,7 +56,8 @@ pub(crate) enum Leased {
     Waits,
 }
 
-/// A peer that has authenticated for a connection with a pool. Its IKE SA is not in the table yet.
+/// A peer that has authenticated for a connection with an address pool. Its IKE SA is not yet in
+/// the table of IKE SAs.
 #[derive(Clone, Copy)]
 struct Login<'a> {
     sa: &'a IkeSa,

@@ -30,7 +30,7 @@ pub const RSS_KEY: [u8; 52] = [
 pub struct EspKinds {
     /// Whether the set includes plain ESP (IP protocol 50), for IPv4 and for IPv6.
     pub plain: [bool; 2],
-    /// Whether the set includes ESP in UDP (RFC 3948), for IPv4 and for IPv6.
+    /// Whether the set of ESP packet types includes ESP in UDP (RFC 3948), for IPv4 and for IPv6.
     pub in_udp: [bool; 2],
 }
 

@@ -7,19 +7,19 @@ use super::Malformed;
 pub(crate) struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
-    /// Creates a cursor at the start of `bytes`.
+    /// Creates a reader of IKE message fields at the start of `bytes`.
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// Reads the next `len` bytes.
+    /// Reads the next `len` bytes of the IKE data being parsed.
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
         let (taken, rest) = self.0.split_at_checked(len).ok_or(Malformed::Truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    /// Reads the next `N` bytes as an array.
+    /// Reads the next `N` bytes of the IKE data being parsed, as an array.
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed::Truncated)?;
         self.0 = rest;
@@ -42,28 +42,28 @@ impl<'a> Cursor<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// Reads all remaining bytes.
+    /// Reads all remaining bytes of the IKE data being parsed.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
-    /// Returns the number of unread bytes.
+    /// Returns the number of unread bytes in the IKE data being parsed.
     pub(crate) const fn remaining(&self) -> usize {
         self.0.len()
     }
 
-    /// Returns whether all bytes have been read.
+    /// Returns whether all bytes of the IKE data being parsed have been read.
     pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns an error unless all bytes have been read.
+    /// Returns an error unless all bytes of the IKE data being parsed have been read.
     pub(crate) const fn finish(&self) -> Result<(), Malformed> {
         if self.is_empty() { Ok(()) } else { Err(Malformed::Length) }
     }
 }
 
-/// A buffer to which big-endian fields are appended.
+/// A buffer that serializes IKE data by appending big-endian fields.
 #[derive(Debug, Default)]
 pub(crate) struct Writer(Vec<u8>);
 

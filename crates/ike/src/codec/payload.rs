@@ -211,7 +211,7 @@ impl<'a> Payloads<'a> {
         require(self.id_i, PayloadType::ID_I)
     }
 
-    /// Returns the body of IDr.
+    /// Returns the body of an IKE message's IDr (responder identification) payload.
     pub(crate) fn id_r(&self) -> Result<&'a [u8], Malformed> {
         require(self.id_r, PayloadType::ID_R)
     }

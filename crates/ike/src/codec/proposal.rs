@@ -58,7 +58,7 @@ impl TransformType {
     /// The first of the seven Additional Key Exchange types (RFC 9370 section 2.2.1).
     pub(crate) const ADDKE1: Self = Self(6);
 
-    /// Returns whether this is an Additional Key Exchange type.
+    /// Returns whether this IKEv2 transform type is one of the Additional Key Exchange types.
     pub(crate) const fn is_additional(self) -> bool {
         matches!(self.0, 6..=12)
     }
@@ -69,7 +69,7 @@ impl TransformType {
 pub(crate) struct Transform {
     /// The transform type, such as encryption or PRF.
     pub(crate) kind: TransformType,
-    /// The transform ID, whose meaning depends on the type.
+    /// The IKEv2 transform ID, whose meaning depends on the transform type.
     pub(crate) id: u16,
     /// The key length in bits, if the transform has a Key Length attribute.
     pub(crate) key_bits: Option<u16>,
@@ -116,8 +116,8 @@ impl Transform {
 /// A proposal of an IKEv2 SA payload, either offered in a request or chosen in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proposal {
-    /// The proposal number, starting at 1. A response repeats the number of the offer that it
-    /// accepts.
+    /// The number of the proposal in an IKEv2 SA payload, starting at 1. A response repeats the
+    /// number of the offer that it accepts.
     pub(crate) number: u8,
     /// The protocol that the proposal is for, such as IKE or ESP, or `None` if it is unknown.
     pub(crate) protocol: Option<Protocol>,
@@ -225,7 +225,7 @@ impl Proposal {
         self.transforms.iter().filter(move |transform| transform.kind == kind && !transform.foreign)
     }
 
-    /// Returns whether the proposal has any transform of this type.
+    /// Returns whether the IKEv2 proposal has any transform of this type.
     pub(crate) fn mentions(&self, kind: TransformType) -> bool {
         self.transforms.iter().any(|transform| transform.kind == kind)
     }

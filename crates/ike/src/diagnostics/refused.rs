@@ -40,7 +40,7 @@ pub struct RefusedPeer {
 pub enum Remark {
     /// The gateway refused a peer's IKE request, which should be reported to the operator.
     Refused(RefusedPeer),
-    /// Two peers at different addresses use the same identity.
+    /// Two peers at different addresses use the same IKE identity.
     DuplicateIdentity {
         /// The IKE identity that two peers at different addresses both use.
         identity: Identity,
@@ -205,7 +205,7 @@ impl IkeSa {
         cx.out.remark(Remark::Refused(self.refusal(reason, shortened(offered), accepted)));
     }
 
-    /// Returns the report for a refusal of this IKE SA's peer.
+    /// Returns the report that tells the operator why a request of this IKE SA's peer was refused.
     pub(crate) fn refusal(
         &self,
         reason: Refusal,

@@ -28,7 +28,7 @@ pub struct PreparedConnections {
 }
 
 impl PreparedConnections {
-    /// Builds the indexes of `connections`.
+    /// Builds the lookup indexes for the configured IKE connections.
     #[must_use]
     pub fn new(connections: Vec<Connection>) -> Self {
         Self {

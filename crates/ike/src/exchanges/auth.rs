@@ -33,7 +33,7 @@ pub(crate) struct SignedOctets<'a> {
     pub(crate) message: &'a [u8],
     /// The nonce of the side that verifies the AUTH payload.
     pub(crate) nonce: &'a [u8],
-    /// The body of the signer's Identification payload.
+    /// The body of the Identification payload of the side whose AUTH payload is computed.
     pub(crate) id: &'a [u8],
     /// The authentication data of the IKE_INTERMEDIATE exchanges, if there were any.
     pub(crate) intermediate: &'a [u8],

@@ -82,8 +82,8 @@ impl IkeSa {
         }
     }
 
-    /// Stores what the peer's CREATE_CHILD_SA negotiated, and appends the ADDITIONAL_KEY_EXCHANGE
-    /// notification.
+    /// Stores the SA that the peer's CREATE_CHILD_SA negotiated until its IKE_FOLLOWUP_KE exchange,
+    /// and appends the ADDITIONAL_KEY_EXCHANGE notification.
     pub(crate) fn await_follow_up(
         &mut self,
         random: &mut ChaCha20Rng,

@@ -147,7 +147,8 @@ impl IkeSa {
             && cx.sas.available_selectors(cx.settings, self, known, remote.clone(), held) == *remote
     }
 
-    /// Handles the response to our CREATE_CHILD_SA request, and starts the additional key exchange.
+    /// Handles the response to our CREATE_CHILD_SA request, and starts the Child SA's additional
+    /// key exchange (RFC 9370).
     pub(crate) fn follow_up_child(
         &mut self,
         cx: &mut SaContext<'_>,

@@ -71,7 +71,7 @@ pub struct InitiateParams {
     /// The identity that the peer must authenticate as. With `None`, only the connection's
     /// `remote_id` applies.
     pub identity: Option<Identity>,
-    /// The traffic selectors of the first Child SA.
+    /// The traffic selectors to propose for the first Child SA of the IKE SA that we initiate.
     pub selectors: Selectors,
     /// The existing IKE SA that the newly initiated IKE SA is to replace, if there is one.
     pub replaces: Option<IkeSpi>,

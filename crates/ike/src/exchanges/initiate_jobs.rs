@@ -52,7 +52,8 @@ pub(crate) struct Waiting {
 }
 
 impl Initiator {
-    /// Queues a public-key job, and keeps the response until its result arrives.
+    /// Queues a public-key operation, and keeps the peer's IKE_SA_INIT or IKE_AUTH response until
+    /// the operation's result arrives.
     pub(crate) fn wait_for_job(
         &mut self,
         spi: IkeSpi,

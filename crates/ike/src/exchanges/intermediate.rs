@@ -29,8 +29,8 @@ use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
 use crate::{IkeSpi, Refusal};
 
-/// Returns the transforms that select `wanted` as the only additional key exchange of an offer, one
-/// for each offered type. Returns `None` if the offer does not allow that.
+/// Returns the transforms that select `wanted` as the only additional key exchange (RFC 9370) of a
+/// peer's proposal, one for each offered type. Returns `None` if the offer does not allow that.
 pub(crate) fn answer_to(offer: &Proposal, wanted: Option<Kem>) -> Option<Vec<Transform>> {
     let kinds = offer.transforms.iter().map(|transform| transform.kind);
     let kinds: BTreeSet<_> = kinds.filter(|kind| kind.is_additional()).collect();
@@ -113,7 +113,7 @@ impl IntAuth {
         1 + self.exchanges
     }
 
-    /// Returns the bytes to append to the data that AUTH covers.
+    /// Returns the IntAuth bytes (RFC 9242) to append to the data that the IKE AUTH payload covers.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -190,7 +190,7 @@ impl Responder {
         self.start_job(request, Box::new(work));
     }
 
-    /// Answers IKE_INTERMEDIATE once the key exchange is done.
+    /// Answers an IKE_INTERMEDIATE request once its additional key exchange has been computed.
     pub(crate) fn finish_intermediate(
         &mut self,
         cx: &mut Context<'_>,

@@ -122,7 +122,8 @@ impl IkeSa {
         self.request_child(cx, old, suite, coverage, chain);
     }
 
-    /// Sends a request for a Child SA that replaces `old`. The payloads are appended to `chain`.
+    /// Sends an IKE request for a Child SA that replaces `old`. The request's payloads are appended
+    /// to `chain`.
     pub(crate) fn request_child(
         &mut self,
         cx: &mut SaContext<'_>,

@@ -64,7 +64,7 @@ impl SyncSupport {
     }
 }
 
-/// The RFC 6311 state of an IKE SA.
+/// The state of an IKE SA's counter synchronization after a failover (RFC 6311).
 #[derive(Debug, Default)]
 pub(crate) struct SyncState {
     support: SyncSupport,
@@ -74,7 +74,8 @@ pub(crate) struct SyncState {
 }
 
 impl SyncState {
-    /// Creates the state of a new IKE SA whose ends both have these capabilities.
+    /// Creates the RFC 6311 synchronization state of a new IKE SA whose ends both have the
+    /// capabilities in `support`.
     pub(crate) const fn new(support: SyncSupport) -> Self {
         Self { support, last_proposed: None }
     }
@@ -83,7 +84,8 @@ impl SyncState {
         self.support
     }
 
-    /// Writes the state to an IKE SA record. The state was added in format 2.
+    /// Writes the RFC 6311 synchronization state to an IKE SA record. The state was added in record
+    /// format 2.
     pub(crate) fn write(&self, out: &mut RecordWriter) {
         out.writer.u8(self.support.message_id.into()).u8(self.support.replay_counter.into());
         out.optional(self.last_proposed, |out, message_id| {
@@ -141,8 +143,9 @@ impl IkeSa {
         widths.all(|esn| esn == first).then_some(first)
     }
 
-    /// Encodes `delta` for an IPSEC_REPLAY_COUNTER_SYNC notification, or returns `None` if this SA
-    /// cannot use it.
+    /// Encodes `delta`, the number of ESP sequence numbers to skip, for an
+    /// IPSEC_REPLAY_COUNTER_SYNC notification (RFC 6311). Returns `None` if this IKE SA cannot use
+    /// it.
     pub(crate) fn delta_data(&self, delta: u64) -> Option<Vec<u8>> {
         let esn = self.sync.support.replay_counter.then(|| self.uniform_esn()).flatten()?;
         match (esn, u32::try_from(delta)) {
@@ -152,8 +155,8 @@ impl IkeSa {
         }
     }
 
-    /// Returns the highest Message ID seen in a request from the peer, including earlier
-    /// synchronizations.
+    /// Returns the highest IKE Message ID seen in a request from the peer, including those proposed
+    /// in earlier RFC 6311 synchronizations.
     fn highest_seen(&self) -> Option<u32> {
         self.window.expected_request().checked_sub(1).max(self.sync.last_proposed)
     }
@@ -237,8 +240,8 @@ impl IkeSa {
         }
     }
 
-    /// Handles the response to our synchronization request. Both sides continue from the Message
-    /// IDs in it.
+    /// Handles the response to our RFC 6311 synchronization request. Both sides continue from the
+    /// Message IDs in it.
     pub(crate) fn synchronised(
         &mut self,
         out: &mut Outbox,
@@ -303,7 +306,7 @@ impl IkeSa {
         Some(())
     }
 
-    /// Requeues our outstanding request, because the peer no longer expects its Message ID.
+    /// Requeues our outstanding IKE request, because the peer no longer expects its Message ID.
     pub(crate) fn requeue_request(&mut self, sas: &mut SaTable) {
         let Some(outstanding) = self.outstanding.take() else { return };
         match outstanding.pending {

@@ -81,7 +81,8 @@ impl Recovery {
         Self { state, ..Self::default() }
     }
 
-    /// Returns whether the Message ID must be found before a request can be sent.
+    /// Returns whether the IKE Message ID that the peer expects is unknown, and must be found
+    /// before a request can be sent.
     pub(crate) fn is_lost(&self) -> bool {
         self.state == MessageIdState::Unknown
     }

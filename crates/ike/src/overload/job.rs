@@ -134,7 +134,8 @@ impl Work {
 }
 
 impl Job {
-    /// Returns the estimated processor time that [`Self::run`] takes, in microseconds.
+    /// Returns the estimated processor time that [`Self::run`] takes for this public-key operation,
+    /// in microseconds.
     #[must_use]
     pub fn cost_us(&self) -> u64 {
         100 * u64::from(self.work.cost())

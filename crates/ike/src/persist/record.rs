@@ -167,7 +167,7 @@ pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'
 pub(crate) enum Record {
     /// The decoded record holds an established IKE SA.
     Sa(Box<IkeSa>),
-    /// The decoded record holds an IKE SA that we are initiating.
+    /// The decoded replicated record holds an IKE SA that the gateway is still initiating.
     Initiation(Box<Initiation>),
     /// The decoded record holds a half-open IKE SA whose peer is authenticating with EAP.
     EapLogin(Box<HalfOpen>),

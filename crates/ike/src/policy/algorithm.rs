@@ -98,7 +98,7 @@ const fn integrity_id(integrity: IntegrityAlgorithm) -> u16 {
     }
 }
 
-/// The algorithms of one IKE SA.
+/// The negotiated cryptographic algorithms of one IKE SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IkeSuite {
     /// The algorithm that encrypts the messages of an IKE SA.

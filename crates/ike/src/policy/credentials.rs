@@ -104,7 +104,7 @@ impl From<&Name> for Identity {
 /// if no connection uses certificates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Announcement {
-    /// The hash algorithms that we accept in signatures.
+    /// The hash algorithms that the gateway accepts in peers' IKE signatures.
     pub(crate) hashes: Hashes,
     /// The body of a Certificate Request payload.
     pub(crate) request: Option<Vec<u8>>,
@@ -179,8 +179,8 @@ impl<'a> PeerProof<'a> {
         }))
     }
 
-    /// Verifies the certificate against these CAs, the name and the signature, and returns the
-    /// verified path.
+    /// Verifies the peer's certificate against the CAs in `trust`, and checks the peer's name and
+    /// signature. Returns the verified certificate path.
     pub(crate) fn verify_certificate(
         &mut self,
         trust: &Arc<Trust>,

@@ -11,9 +11,9 @@ const LABEL_BYTES_MAX: usize = 63;
 /// One entry of a connection's `remote_addresses`.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PeerAddress {
-    /// A fixed IP address.
+    /// An IKE peer that is configured by a fixed IP address.
     Ip(IpAddr),
-    /// A DNS name, which the caller resolves before each attempt.
+    /// An IKE peer's DNS name, which the caller resolves before each attempt to connect.
     Name(String),
 }
 

@@ -22,7 +22,7 @@ const SAS_PER_WORKER: usize = 2;
 pub(crate) enum PerWorker {
     /// The peer did not request per-CPU Child SAs.
     No,
-    /// The peer requested per-CPU Child SAs, and the connection allows them.
+    /// The peer requested per-CPU Child SAs (RFC 9611), and its configured connection allows them.
     Granted,
     /// The peer requested per-CPU Child SAs, but the connection does not allow them.
     Refused,

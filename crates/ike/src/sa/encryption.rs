@@ -49,13 +49,14 @@ pub(crate) struct Opened {
 pub(crate) struct IvCounter(u64);
 
 impl IvCounter {
-    /// Starts at a random value, for a key under which an unknown number of IVs has been used.
+    /// Creates an AES-GCM IV counter that starts at a random value, for a key under which an
+    /// unknown number of IVs has been used.
     pub(crate) fn random(random: &mut ChaCha20Rng) -> Self {
         Self(random.next_u64())
     }
 
-    /// Returns an unused IV. The counter may start at any value, and is never used often enough to
-    /// repeat.
+    /// Returns an unused AES-GCM IV for an IKE message. The counter may start at any value, and is
+    /// never used often enough to repeat.
     const fn advance(&mut self) -> [u8; GCM_IV_LEN] {
         self.0 = self.0.wrapping_add(1);
         self.0.to_be_bytes()

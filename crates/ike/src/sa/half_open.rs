@@ -74,8 +74,8 @@ pub(crate) struct HalfOpen {
     /// The number of messages that a half-open IKE SA has encrypted so far, which is the IV
     /// counter.
     pub(crate) iv_counter: IvCounter,
-    /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising
-    /// retransmissions (RFC 7383 section 2.6.1).
+    /// The hash of the IKE_AUTH request or of its first fragment, for recognising retransmissions
+    /// (RFC 7383 section 2.6.1).
     pub(crate) request_fingerprint: Option<Fingerprint>,
     /// The time at which an IKE_AUTH request started to wait for liveness checks of the other peers
     /// that use the requested inner addresses.
@@ -149,7 +149,8 @@ struct Answered {
 pub(crate) enum Seen<'a> {
     /// The IKE_SA_INIT request has been answered before, so the response must be retransmitted.
     Open(&'a HalfOpen),
-    /// IKE_AUTH has been answered since, so the request is ignored (RFC 7296 section 2.1).
+    /// The repeated IKE_SA_INIT request is ignored, because IKE_AUTH has been answered since (RFC
+    /// 7296 section 2.1).
     Answered,
     /// The IKE_SA_INIT request is still being processed, and will be answered when its key exchange
     /// is done.

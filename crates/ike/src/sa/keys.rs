@@ -81,7 +81,8 @@ impl IkeKeys {
         })
     }
 
-    /// Returns the secrets in the order of their derivation, which is also their order in a record.
+    /// Returns the IKE SA's seven secrets in the order of their derivation, which is also their
+    /// order in a stored record.
     pub(crate) const fn in_order(&self) -> [&SecretBytes; 7] {
         [&self.d, &self.ai, &self.ar, &self.ei, &self.er, &self.pi, &self.pr]
     }

@@ -16,7 +16,7 @@ pub(crate) struct Lifetime {
 }
 
 impl Lifetime {
-    /// Starts a lifetime of `lifetime_s` seconds, or an unlimited one for 0.
+    /// Starts an SA lifetime of `lifetime_s` seconds, or an unlimited one for 0.
     pub(crate) fn start(random: &mut ChaCha20Rng, now: Nanos, lifetime_s: u32) -> Self {
         let (rekey_at, expire_at) = lifetime(random, now, lifetime_s);
         Self { rekey_at, expire_at }

@@ -54,8 +54,8 @@ const KEEPALIVE_S: u64 = 20;
 pub(crate) struct Liveness {
     /// The time of the next liveness check (DPD).
     check_at: Option<Nanos>,
-    /// The time, shortly before `check_at`, at which the caller is asked to check for ESP
-    /// traffic.
+    /// The time, shortly before the liveness check at `check_at`, at which the IKE engine asks its
+    /// caller whether ESP has arrived from the peer.
     traffic_check_at: Option<Nanos>,
     /// The time of the peer's last sign of life, for dead peer detection.
     heard_at: Nanos,
@@ -196,7 +196,7 @@ impl ProbePass {
         Self { now, since, last_start, pause_ms: PAUSE_MS, starts_left: STARTS_MAX }
     }
 
-    /// Starts a round of liveness checks of the peers that use an inner address that a request
+    /// Starts a round of liveness checks of the peers that use an inner address that an IKE request
     /// needs. There is no deadline, because the request may be processed again only when its sender
     /// retransmits it.
     pub(crate) const fn without_deadline(now: Nanos, since: Nanos) -> Self {

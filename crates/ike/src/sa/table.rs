@@ -55,7 +55,8 @@ pub(crate) struct SaTable {
     pub(crate) requests: FairRate,
 }
 
-/// The keys under which an IKE SA is stored in the indexes of the table.
+/// The lookup keys, such as the timer deadline and the peer's address, under which the IKE SA table
+/// has indexed an IKE SA.
 #[derive(Debug, Default)]
 pub(crate) struct IndexKeys {
     deadline: Option<Nanos>,
@@ -143,14 +144,16 @@ impl SaTable {
         None
     }
 
-    /// Inserts an IKE SA into the table and marks it to be written to its replicated record.
+    /// Inserts an IKE SA into the table of established SAs, and marks it to be written to its
+    /// replicated record.
     pub(crate) fn keep(&mut self, out: &mut Outbox, sa: impl Into<Box<IkeSa>>) {
         let sa = sa.into();
         out.step.dirty.insert(sa.local_spi);
         self.put_back(sa);
     }
 
-    /// Inserts an IKE SA into the table, and updates its timer and the indexes.
+    /// Inserts an IKE SA into the table of established SAs, and updates its timer and the table's
+    /// indexes.
     pub(crate) fn put_back(&mut self, mut sa: Box<IkeSa>) {
         let deadline = sa.deadline();
         if sa.index_keys.deadline != deadline {
@@ -234,7 +237,7 @@ impl SaTable {
 }
 
 impl SaContext<'_> {
-    /// Returns an IKE SA to the table or discards it, according to `fate`.
+    /// Puts an IKE SA back into the table of established SAs or discards it, according to `fate`.
     pub(crate) fn settle(&mut self, sa: Box<IkeSa>, fate: Fate) {
         match fate {
             Fate::Keep => self.sas.put_back(sa),

@@ -84,8 +84,8 @@ impl Window {
         is_long
     }
 
-    /// Returns whether the last response may have created a Child SA whose removal the peer has not
-    /// been notified of.
+    /// Returns whether our last IKE response may have created a Child SA whose removal the peer has
+    /// not been notified of.
     pub(crate) fn may_report_stale_child(&self) -> bool {
         !self.is_stale_child_reported && self.made_sa_last()
     }

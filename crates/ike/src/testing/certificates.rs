@@ -10,7 +10,7 @@ pub const UNIX_S: u64 = 1_798_000_000;
 
 /// The test CA that issued all end-entity test certificates except [`UNTRUSTED_CLIENT`] and [`STAFF`].
 pub const CA: &str = include_str!("certificates/authority.pem");
-/// The CA that issued [`UNTRUSTED_CLIENT`].
+/// The test CA that issued the certificate [`UNTRUSTED_CLIENT`].
 pub const OTHER_CA: &str = include_str!("certificates/other-authority.pem");
 /// A test certificate for `gateway.example.org` and 198.51.100.100.
 pub const GATEWAY: &str = include_str!("certificates/gateway.pem");

@@ -162,8 +162,8 @@ impl ClientConfig {
 }
 
 impl ClientConfig {
-    /// Replaces the offered suites with all suites of `proposal`, given in configuration syntax. An
-    /// invalid proposal is ignored.
+    /// Replaces the IKE algorithm suites that the test client offers with all suites of `proposal`,
+    /// given in configuration syntax. An invalid proposal is ignored.
     pub fn offer(&mut self, proposal: &str) {
         if let Ok(proposal) = proposal.parse() {
             self.ike_suites = suites_of(&proposal);
@@ -229,8 +229,8 @@ struct Auth {
     rounds: u32,
     messages: Vec<Vec<u8>>,
     repeat: Repeat,
-    /// The proof that the gateway authenticated in its first IKE_AUTH response. `id_r` is the body
-    /// of the gateway's IDr payload.
+    /// The proof with which the gateway authenticated itself in its first IKE_AUTH response. `id_r`
+    /// is the body of the gateway's IDr payload.
     gateway: Option<Authenticated>,
     id_r: Vec<u8>,
 }
@@ -436,7 +436,8 @@ impl Client {
         self.ike.poll_ready()
     }
 
-    /// Returns the next [`Outcome`], including those caused by the gateway's requests.
+    /// Returns the test client's next [`Outcome`], including those caused by the gateway's
+    /// requests.
     pub fn poll_outcome(&mut self) -> Option<Outcome> {
         self.ike.poll_outcome()
     }

@@ -57,7 +57,7 @@ pub struct Committed {
     pub ike_sas: BTreeMap<IkeSpi, SecretBytes>,
     /// The Child SAs that the gateway under test has committed, each with the IKE SA that owns it.
     pub children: BTreeMap<Spi, (IkeSpi, ChildSaParameters)>,
-    /// The old SPI for each Child SA that the peer created by a rekey.
+    /// The SPI of the replaced Child SA, for each Child SA that the peer created by a rekey.
     replaces: BTreeMap<Spi, Spi>,
 }
 
@@ -124,8 +124,8 @@ pub struct Pair {
     pub sent: Vec<(bool, Datagram)>,
     /// Milliseconds within which a login must succeed if the network loses nothing.
     pub login_ms: u64,
-    /// The virtual time at which a test began its current series of [steps](Self::step), and their
-    /// number so far. Both are limited, so that an endless wait fails.
+    /// The virtual time at which a test began its current series of [simulation steps](Self::step),
+    /// and their number so far. Both are limited, so that an endless wait fails.
     waiting: Option<(Nanos, u32)>,
     config: IkeConfig,
     client_address: IpAddr,

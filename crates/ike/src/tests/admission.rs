@@ -32,8 +32,8 @@ struct Crowd {
     jobs: VecDeque<(Nanos, Job)>,
     clients: BTreeMap<SocketAddr, Client>,
     under_way: VecDeque<(Nanos, Datagram)>,
-    /// The IKE_SA_INIT request that a flooding host repeats with a new SPI each time. `flooders`
-    /// has its addresses.
+    /// The IKE_SA_INIT request that a simulated attacker floods the gateway with, using a new SPI
+    /// each time. `flooders` has the attacker's addresses that are not spoofed.
     template: Vec<u8>,
     flooders: BTreeSet<IpAddr>,
     flooded: u64,
@@ -75,8 +75,8 @@ impl Crowd {
         self.clients.insert(SocketAddr::new(address, 10_000 + number), client);
     }
 
-    /// Sends one IKE_SA_INIT that will never be followed up. The host returns the cookie unless the
-    /// address is spoofed.
+    /// Sends one IKE_SA_INIT request of a simulated flood, which no IKE_AUTH will follow. The
+    /// flooding host returns the gateway's cookie unless its address is spoofed.
     fn flood(&mut self, address: IpAddr, is_spoofed: bool) {
         self.flooded += 1;
         if !is_spoofed {

@@ -269,7 +269,8 @@ const CLIENTS: &[Shipped] = &[
     },
 ];
 
-/// Returns the transform for a keyword, as spelled in refusal reports.
+/// Returns the IKEv2 transform for an algorithm keyword, as spelled in the reports about refused
+/// peers.
 fn transform(word: &str) -> Transform {
     let digits: String =
         word.trim_start_matches("aes").chars().take_while(char::is_ascii_digit).collect();

@@ -550,8 +550,8 @@ fn granted(terms: &Authorization, seed: u64) -> (Pair, Vec<SessionEvent>) {
     (pair, news)
 }
 
-/// Runs a session for `seconds`, with `bytes` bytes of traffic per second, and returns its
-/// accounting events.
+/// Runs a user's VPN session for `seconds`, with `bytes` bytes of traffic per second, and returns
+/// its RADIUS accounting events.
 fn run_session(pair: &mut Pair, seconds: u64, bytes: u64) -> Vec<SessionChange> {
     let mut changes = Vec::new();
     let mut octets_in = 0;

@@ -54,7 +54,8 @@ fn corrupted_ike_datagrams_do_not_change_any_sa() {
     assert_agreement(&mut pair);
 }
 
-/// Returns the number of refused messages plus the number of retransmitted responses.
+/// Returns the number of IKE messages that the test gateway refused plus the number of responses
+/// that it retransmitted.
 fn accounted(pair: &Pair) -> u64 {
     let counters = pair.gateway.counters();
     let refused: u64 = counters.refusals().map(|(_, count)| count).sum();

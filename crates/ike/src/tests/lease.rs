@@ -52,7 +52,7 @@ fn connected(pool: AddressPool, device: ClientConfig, seed: u64) -> Pair {
     pair
 }
 
-/// Replaces the client with a new device. The previous client goes silent.
+/// Replaces the test's IKE client with a new device. The previous client goes silent.
 fn come_with(pair: &mut Pair, device: ClientConfig) {
     pair.translate(device.address);
     pair.client = Client::new(device, [7; 32]);

@@ -73,7 +73,7 @@ pub(super) enum Directory {
     ProposesTls,
     RejectsEveryName,
     IsSilent,
-    /// The caller never reports the result of the RADIUS query.
+    /// The IKE engine never gets the result of its RADIUS query.
     IsLost,
     /// The simulated RADIUS server delays its Access-Accept by this many milliseconds.
     Confirms(u64),
@@ -86,7 +86,7 @@ pub(super) struct Scene {
     /// The attributes with which the RADIUS server or the TLS server accepts the login.
     pub(super) terms: Authorization,
     server: Option<Authenticator>,
-    /// The EAP responses that the RADIUS server has received.
+    /// The EAP responses that the simulated RADIUS server has received.
     relayed: Vec<Vec<u8>>,
 }
 

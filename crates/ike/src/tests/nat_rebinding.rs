@@ -12,14 +12,15 @@ fn elsewhere() -> SocketAddr {
     SocketAddr::new(Ipv4Addr::new(203, 0, 113, 9).into(), 61_000)
 }
 
-/// Returns the committed ESP destination of a Child SA.
+/// Returns the peer's address and UDP port in the committed record of a Child SA.
 fn place(pair: &Pair, child: Spi) -> SocketAddr {
     let (_, parameters) = &pair.committed.children[&child];
     let Encapsulation::Udp { remote_port, .. } = parameters.encapsulation else { panic!("no UDP") };
     SocketAddr::new(parameters.remote, remote_port)
 }
 
-/// Reports to the gateway that ESP for the only Child SA arrived from `place`.
+/// Reports to the gateway under test that ESP for its only Child SA arrived from the address and
+/// port `place`.
 fn follow(pair: &mut Pair, place: SocketAddr) -> bool {
     let (now, child) = (pair.now, the_child(pair));
     pair.gateway.update_peer_address(now, child, place)

@@ -9,7 +9,8 @@ fn renamed() -> IkeConfig {
     ours
 }
 
-/// Runs rekeys from both sides, and returns whether the gateway's Child SA was replaced.
+/// Runs rekeys started by the gateway and by the client, and returns whether the gateway's Child SA
+/// was replaced.
 fn rekeys(pair: &mut crate::testing::Pair) -> bool {
     let (ike, child) = (the_ike_sa(pair), the_child(pair));
     pair.gateway.rekey_child(pair.now, child).unwrap();
@@ -57,6 +58,7 @@ fn a_tunnel_survives_a_connection_rename_combined_with_a_psk_rotation() {
     assert!(rekeys(&mut pair));
 }
 
+/// Checks that a tunnel does not move to a connection with another key, identity or subnet.
 /// Removing a connection is meant to remove its peers, so an unrelated connection must not adopt
 /// them.
 #[test]

@@ -48,7 +48,7 @@ fn notifications_in(pair: &mut Pair, message: &[u8]) -> Vec<(NotifyType, Vec<u8>
     contents.notifies.iter().map(|notify| (notify.kind, notify.data.to_vec())).collect()
 }
 
-/// Returns the payload types in order, with consecutive duplicates removed.
+/// Returns the types of a chain of IKE payloads in order, with consecutive duplicates removed.
 fn order(first: u8, mut bytes: &[u8]) -> Vec<u8> {
     let (mut kinds, mut kind) = (Vec::new(), first);
     while kind != 0 {

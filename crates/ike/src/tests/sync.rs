@@ -24,7 +24,8 @@ fn counted_on(pair: &mut Pair) -> Vec<u64> {
         .collect()
 }
 
-/// Asserts that rekeys from either end succeed, which shows that both agree on the Message IDs.
+/// Asserts that rekeys from the gateway and from the client succeed, which shows that both agree on
+/// the IKE Message IDs.
 fn assert_both_may_ask(pair: &mut Pair) {
     let child = the_child(pair);
     pair.gateway.rekey_child(pair.now, child).unwrap();
@@ -147,7 +148,8 @@ fn the_peer_reissues_its_outstanding_request_after_a_message_id_sync() {
     assert_both_may_ask(&mut pair);
 }
 
-/// Makes the client request a rekey. The gateway commits the result, but its response is lost.
+/// Makes the test client request a Child SA rekey. The gateway commits the result, but its response
+/// is lost.
 fn rekey_without_answer(pair: &mut Pair) -> holdfast_ipsec::Spi {
     let theirs = pair.client.children().next().unwrap().inbound_spi;
     let now = pair.now;
@@ -203,8 +205,8 @@ fn a_rekey_request_that_crosses_a_message_id_sync_gets_temporary_failure() {
     }
 }
 
-/// Makes the peer abandon its outstanding request and send a new one, as it does after a
-/// synchronization.
+/// Makes the test peer abandon its outstanding IKE request and send a new one, as it does after an
+/// RFC 6311 synchronization.
 fn give_up(pair: &mut Pair) {
     let now = pair.now;
     let client = pair.client.ike();
@@ -233,8 +235,8 @@ fn the_child_sa_of_an_abandoned_rekey_is_removed_when_the_peer_rekeys_again() {
     }
 }
 
-/// Commits a synchronization request without sending it. Returns the datagrams as the client would
-/// receive them.
+/// Makes the gateway commit an RFC 6311 synchronization request without sending it. Returns the
+/// datagrams as the client would receive them.
 fn synchronise_unheard(pair: &mut Pair) -> Vec<crate::Datagram> {
     let sa = the_ike_sa(pair);
     pair.gateway.synchronise(pair.now, sa, 7).unwrap();

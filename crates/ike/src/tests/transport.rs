@@ -36,7 +36,7 @@ fn behind_nat(remote_ts: &[(Ipv4Addr, u8)], seed: u64) -> Pair {
     pair
 }
 
-/// Returns the only Child SA as the gateway committed it, and as the peer has it.
+/// Returns the test's only Child SA as the gateway committed it, and as the peer has it.
 fn both_ends(pair: &Pair) -> (ChildSaParameters, ChildSaParameters) {
     let ours = pair.committed.children[&the_child(pair)].1.clone();
     let mut theirs = pair.client.children().filter(|c| c.inbound_spi == ours.outbound_spi);

@@ -123,12 +123,12 @@ impl PacketLayout for EtmLayout {
 /// the ESP packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FastPathOpened<F = PackedFlow> {
-    /// The length of the inner packet, in bytes.
+    /// The length of the inner IP packet that the ESP packet carried, in bytes.
     pub len: usize,
     /// The inner packet's flow key.
     pub flow: F,
-    /// Whether the packet belongs to the same flow as the previous packet, which the caller passed
-    /// in as `allowed`.
+    /// Whether the decrypted packet belongs to the same flow as the SA's previous packet. The
+    /// caller passed that flow in as `allowed`.
     pub is_same_flow: bool,
 }
 
@@ -137,8 +137,8 @@ pub struct FastPathOpened<F = PackedFlow> {
 #[derive(Debug)]
 pub struct FastPathBatch<'a, S: PacketLayout = AeadLayout> {
     sa: &'a mut InboundSa,
-    /// The next expected sequence number. All numbers between the window's right edge and this
-    /// number have been accepted.
+    /// The next expected ESP sequence number. All numbers between the replay window's right edge
+    /// and this number have been accepted.
     next: u64,
     packets: u64,
     bytes: u64,

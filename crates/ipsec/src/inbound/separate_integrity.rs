@@ -41,8 +41,8 @@ impl InboundSa {
         Ok(Opening(Aad::new(self.spi, sequence, self.width)))
     }
 
-    /// Completes the processing of a packet after its job has run, for any algorithm. `authentic`
-    /// is the job's `ok` field.
+    /// Completes the processing of an inbound ESP packet after its decryption job has run, for any
+    /// algorithm. `authentic` is the job's `ok` field.
     ///
     /// Updates the replay window, strips padding and checks the traffic selectors.
     ///
@@ -98,8 +98,8 @@ mod tests {
     use crate::testing::{inner, parameters};
     use crate::{FastPathOpened, OutboundSa, PacketLayout, SequenceRange};
 
-    /// Opens an authentic packet on the fast path, falling back to the general path. Returns the
-    /// result and whether the fast path was used.
+    /// Processes an authentic inbound ESP packet on the fast path, falling back to the general
+    /// path. Returns the result and whether the fast path was used.
     fn open_and_report_path(
         receiver: &mut InboundSa,
         esp: &mut [u8],

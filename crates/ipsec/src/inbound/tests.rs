@@ -10,8 +10,8 @@ use super::*;
 use crate::testing::{CLIENT, SERVICE, Tunnel, inner, parameters, with_trailer};
 use crate::{OutboundSa, SaKey, SequenceRange, TrafficSelector};
 
-/// Opens a packet that must be rejected, checks that no plaintext remains, and returns the drop
-/// reason.
+/// Tries to decrypt an ESP packet that must be rejected, checks that no plaintext remains, and
+/// returns the drop reason.
 fn refused(mut esp: Vec<u8>, receiver: &mut InboundSa) -> DropReason {
     let before = esp.clone();
     let reason = receiver.open(&mut esp).expect_err("the packet is to be refused");
@@ -47,7 +47,7 @@ fn esp_encryption_and_decryption_round_trip_for_every_algorithm() {
     }
 }
 
-/// The test vector from RFC 7634, appendix A.
+/// Decrypts the ChaCha20-Poly1305 ESP test vector from RFC 7634, appendix A.
 #[test]
 fn rfc_7634_chacha20_poly1305_test_vector_decrypts() {
     let mut esp = hex::decode(concat!(

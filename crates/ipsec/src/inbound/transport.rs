@@ -71,7 +71,8 @@ impl InboundSa {
         self.finish_transport(opening, authentic, buf, outer)
     }
 
-    /// Replaces the ESP header with the IP header, checks the selectors and corrects the checksum.
+    /// Replaces the ESP header of a decrypted transport mode packet with the IP header, checks the
+    /// traffic selectors and corrects the TCP or UDP checksum.
     fn restore<F: IpFlow, B: PacketBuf>(
         &mut self,
         opening: &Opening,

@@ -11,7 +11,8 @@ struct Model {
     edge: u64,
     packets: u64,
     seen: BTreeSet<u64>,
-    /// The highest sequence number that counts as seen from the start.
+    /// The highest sequence number that the replay window model treats as already received when it
+    /// is created.
     floor: u64,
 }
 
@@ -28,8 +29,8 @@ impl Model {
     }
 }
 
-/// Generates sequence number offsets from the right edge, as seen on a network that loses and
-/// reorders packets.
+/// Generates sequence number offsets from the replay window's right edge, as seen on a network that
+/// loses and reorders packets.
 fn steps() -> impl Strategy<Value = Vec<i64>> {
     let step = prop_oneof![
         6 => -3_i64..4,
@@ -190,8 +191,8 @@ fn sequence_jump_beyond_the_whole_replay_bitmap_clears_stale_bits() {
     }
 }
 
-/// Covers every sub-case of appendix A2.2 with W = 2^31. Each pair is the received low 32 bits and
-/// the expected sequence number.
+/// Covers every sub-case of the ESN inference in RFC 4303 appendix A2.2, with window size W = 2^31.
+/// Each pair is the received low 32 bits and the expected sequence number.
 #[test]
 fn esn_high_bits_are_inferred_as_in_rfc_4303_appendix_a2() {
     const WRAP: u64 = 1 << 32;

@@ -15,9 +15,10 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
     /// The flow key type of this IP version.
     type Flow: IpFlow<Address = Self>;
-    /// The fast-path selector type of this IP version.
+    /// The type that holds a policy's local and remote traffic selectors in fast-path form, for
+    /// this IP version.
     type Pair: Copy + Debug;
-    /// The length of an address, in bits.
+    /// The length of an IP address of this version, in bits.
     const BITS: u8;
 
     /// Returns the fast-path form of a policy's traffic `selectors`, if there is one.
@@ -27,7 +28,8 @@ pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
     /// selectors in fast-path form.
     fn matches(pair: &Self::Pair, flow: &Self::Flow) -> bool;
 
-    /// Returns the first address of `range`, or `None` if the range has the other IP version.
+    /// Returns the first address of `range`, or `None` if the range is not of the same IP version
+    /// as `Self`.
     fn first_of(range: &AddressRange) -> Option<Self>;
 
     /// Returns the network address for the prefix length `length`.

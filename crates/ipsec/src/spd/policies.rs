@@ -39,7 +39,8 @@ impl<A: Address, T> Policies<A, T> {
             || than.prefix_length().is_none_or(|own| longest.is_some_and(|length| length > own))
     }
 
-    /// Returns the matching policy with the narrowest remote range. Ties go to the newest policy.
+    /// Returns the security policy that matches `flow` and has the narrowest remote address range.
+    /// Ties go to the newest policy.
     #[inline]
     pub(super) fn lookup(&self, flow: &A::Flow) -> Option<&Policy<A, T>> {
         let (destination, _) = flow.destination();
@@ -68,8 +69,8 @@ impl<A: Address, T> Policies<A, T> {
         (span < than.span()).then_some(policy)
     }
 
-    /// Compares `found`, the best host or prefix policy, with the matching policies in `ranges`.
-    /// Returns the policy with the narrowest range; ties go to the newest.
+    /// Compares `found`, the best security policy for a host or prefix, with the matching policies
+    /// in `ranges`. Returns the policy with the narrowest range; ties go to the newest.
     #[cold]
     fn among_ranges<'a>(
         &'a self,
@@ -106,8 +107,8 @@ impl<A: Address, T: Clone> Policies<A, T> {
         }
     }
 
-    /// Removes the policies stored under the selectors `remote` for which `unwanted` returns true,
-    /// and appends their IDs to `removed`.
+    /// Removes the security policies stored under the traffic selectors `remote` for which
+    /// `unwanted` returns true, and appends their IDs to `removed`.
     pub(super) fn remove(
         &mut self,
         remote: &[TrafficSelector],
@@ -120,7 +121,8 @@ impl<A: Address, T: Clone> Policies<A, T> {
         }
     }
 
-    /// Removes all policies for which `unwanted` returns true, and appends their IDs to `removed`.
+    /// Removes all security policies for which `unwanted` returns true, and appends their IDs to
+    /// `removed`.
     pub(super) fn remove_everywhere(
         &mut self,
         unwanted: &mut impl FnMut(&T) -> bool,
@@ -147,7 +149,8 @@ impl<A: Address, T: Clone> Policies<A, T> {
         }
     }
 
-    /// Applies `change` to the list of policies for a prefix, which is sorted newest first.
+    /// Applies `change` to the list of security policies for a remote IP prefix, which is sorted
+    /// newest first.
     fn change(&mut self, (first, length): (A, u8), change: impl FnOnce(&mut Vec<Policy<A, T>>)) {
         if length == A::BITS {
             return self.hosts.change(first, change);
@@ -167,8 +170,8 @@ impl<A: Address, T: Clone> Policies<A, T> {
     }
 }
 
-/// Returns the first address and prefix length of each selector of this IP version, or `None` if
-/// any of them is not a prefix. The list may be empty.
+/// Returns the first address and prefix length of each traffic selector of this IP version, or
+/// `None` if any of them is not a prefix. The list may be empty.
 fn prefixes<A: Address>(remote: &[TrafficSelector]) -> Option<Vec<(A, u8)>> {
     let prefixes = remote.iter().filter_map(|selector| {
         let first = A::first_of(&selector.addresses)?;

@@ -93,7 +93,7 @@ impl<A: Address, T> Shard<A, T> {
 }
 
 impl<A: Address, T: Clone> Shard<A, T> {
-    /// Removes and returns all policies for `address`, newest first.
+    /// Removes and returns all security policies for the remote address `address`, newest first.
     pub(super) fn take(&mut self, address: A) -> Vec<Policy<A, T>> {
         let Some(entry) = self.remove(address) else { return Vec::new() };
         let mut policies = vec![entry.newest];
@@ -103,7 +103,7 @@ impl<A: Address, T: Clone> Shard<A, T> {
         policies
     }
 
-    /// Stores `policies`, sorted newest first, for an address that currently has none.
+    /// Stores security policies, sorted newest first, for a remote address that currently has none.
     pub(super) fn put(&mut self, address: A, policies: Vec<Policy<A, T>>) {
         let mut policies = policies.into_iter();
         let Some(newest) = policies.next() else { return };

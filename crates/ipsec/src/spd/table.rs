@@ -8,8 +8,8 @@ use super::shard::Shard;
 /// about 100 and takes microseconds to copy.
 const SHARDS: usize = 1_024;
 
-/// A table of policies keyed by host or network address. A clone shares the shards, and a change
-/// copies one shard.
+/// A sharded hash table of security policies, keyed by host or network address. A clone shares the
+/// shards, and a change copies one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Table<A: Address, T> {
     /// The copy-on-write shards of the policy table: none until the first policy is added, and
@@ -28,7 +28,7 @@ impl<A: Address, T> Table<A, T> {
         self.len == 0
     }
 
-    /// Returns the newest policy for `address` that matches the flow.
+    /// Returns the newest security policy for `address` that matches the flow.
     #[inline]
     pub(super) fn lookup(&self, address: A, flow: &A::Flow) -> Option<&Policy<A, T>> {
         self.shards.get(address.shard() % SHARDS)?.lookup(address, flow)
@@ -47,8 +47,8 @@ impl<A: Address, T> Table<A, T> {
 }
 
 impl<A: Address, T: Clone> Table<A, T> {
-    /// Applies `change` to the list of policies for `address`, which is sorted newest first. Copies
-    /// the shard first if it is shared with a published database.
+    /// Applies `change` to the list of security policies for `address`, which is sorted newest
+    /// first. Copies the table's shard first if it is shared with a published policy database.
     pub(super) fn change(&mut self, address: A, change: impl FnOnce(&mut Vec<Policy<A, T>>)) {
         if self.shards.is_empty() {
             // All shards share one empty allocation until they are first changed.

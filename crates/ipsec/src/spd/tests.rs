@@ -162,7 +162,7 @@ enum Change {
     Insert(Selectors),
     /// Removes one existing policy from the SPD under test.
     Remove(Index),
-    /// Removes the policies whose IDs are multiples of this number.
+    /// Removes from the SPD under test the policies whose IDs are multiples of this number.
     RemoveEvery(usize),
     Publish,
 }
@@ -187,8 +187,9 @@ fn selectors() -> impl Strategy<Value = Selectors> {
     })
 }
 
-/// Generates prefixes of all lengths, hosts and arbitrary ranges, including empty ranges. The few
-/// addresses used share their leading bits, so that policies overlap.
+/// Generates address ranges for test policies: prefixes of all lengths, hosts and arbitrary ranges,
+/// including empty ranges. The few addresses used share their leading bits, so that policies
+/// overlap.
 fn addresses() -> impl Strategy<Value = AddressRange> {
     let bits = || select(vec![0, 0x0a01_0202, 0x0a01_0203, 0x0a01_0280, 0x0a81_0203, u32::MAX]);
     let v6 = |bits: u32| Ipv6Addr::from_bits(u128::from(bits) << 96 | u128::from(bits) << 32);
@@ -204,7 +205,7 @@ fn addresses() -> impl Strategy<Value = AddressRange> {
     })
 }
 
-/// Returns the first and last address of a range, and the addresses just outside it.
+/// Returns the first and last address of an IP address range, and the addresses just outside it.
 fn edges(range: &AddressRange) -> [IpAddr; 4] {
     match *range {
         AddressRange::V4(first, last) => {

@@ -24,8 +24,8 @@ enum Work {
 pub struct CrlRequest<'a> {
     /// The configured URL from which to download the CRL.
     pub url: &'a str,
-    /// The DER certificates of the URL's CA, which may also have issued the HTTPS server's
-    /// certificate.
+    /// The DER certificates of the CA whose CRL is downloaded. That CA may also have issued the
+    /// HTTPS server's certificate.
     pub ca_certificates: Vec<Vec<u8>>,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Download {
     pub(super) changed: Option<Box<StoredCrl>>,
 }
 
-/// The reason why a download gave no current CRL, and the fix.
+/// The reason why a download gave no current CRL, and the fix to suggest to the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DownloadFailure {
     pub(super) reason: String,
@@ -126,8 +126,8 @@ impl CrlJob {
         matches!(self.0, Work::Download { .. })
     }
 
-    /// Runs the job at the time `unix_s`, in seconds since 1970. For a download, `fetch` returns
-    /// the body of the response, or the reason why there is none.
+    /// Downloads or parses CRLs at the time `unix_s`, in seconds since 1970. For a download,
+    /// `fetch` returns the body of the response, or the reason why there is none.
     pub fn run(
         self,
         unix_s: u64,

@@ -25,9 +25,9 @@ use std::collections::VecDeque;
 enum Stage {
     /// The IKE step's state changes are not yet proposed to the Raft log.
     Waiting(Vec<StateChange>),
-    /// The IKE step's state changes are in the Raft log, but not yet applied.
+    /// The state changes of this IKE result (step) are in the Raft log, but not yet applied.
     Proposed(ProposalId),
-    /// The IKE step waits for no commit, so its datagrams may be sent.
+    /// This IKE result (step) waits for no Raft commit, so its datagrams may be sent.
     Free,
 }
 
@@ -43,14 +43,14 @@ struct Step {
 #[derive(Debug)]
 pub(crate) struct Outbox {
     steps: VecDeque<Step>,
-    /// The source that caused each queued IKE result (step). Steps that no datagram caused directly
+    /// The sender that caused each queued IKE result (step). Steps that no datagram caused directly
     /// count as [`Source::UNVERIFIED`].
     sources: FairTable<u64>,
     /// The IKE_SA_INIT responses to send without waiting for a commit. The list is emptied after
     /// every input.
     init_responses: Vec<Datagram>,
-    /// Whether the replicas refused an IKE state change. IKE and the records then disagree until
-    /// IKE is reloaded.
+    /// Whether the replicas refused an IKE state change. The IKE state machine and the replicated
+    /// SA records then disagree until the former is reloaded from the records.
     stale: bool,
 }
 
@@ -92,7 +92,8 @@ impl Outbox {
         self.steps.is_empty()
     }
 
-    /// Returns the ID of the oldest IKE result that waits to be committed or sent.
+    /// Returns the ID of the oldest IKE result (state changes and datagrams) that waits to be
+    /// committed or sent.
     pub(crate) fn oldest_step(&self) -> Option<u64> {
         self.steps.front().map(|step| step.id)
     }
@@ -162,7 +163,8 @@ impl Outbox {
         entries < limits::STEPS_ENTRIES_MAX
     }
 
-    /// Records that the `steps` IKE results from [`Self::next_proposal`] were proposed as `id`.
+    /// Records that the `steps` IKE results from [`Self::next_proposal`] were proposed to the Raft
+    /// log as entry `id`.
     pub(crate) fn proposed(&mut self, id: ProposalId, steps: usize) {
         let waiting = self.steps.iter_mut().filter(|it| matches!(it.stage, Stage::Waiting(_)));
         waiting.take(steps).for_each(|step| step.stage = Stage::Proposed(id));
@@ -215,8 +217,8 @@ impl Outbox {
         self.steps.iter().any(|step| matches!(step.stage, Stage::Waiting(_))) && self.may_propose()
     }
 
-    /// Drops all queued IKE results. IKE is then reloaded from the records, here or on the next
-    /// owner.
+    /// Drops all queued IKE results. The IKE state is then reloaded from the replicated SA records,
+    /// here or on the next owner (active node).
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-/// A peer that was refused, and what would have been accepted.
+/// A report of an IKE peer that the gateway refused, and of what the gateway would have accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedPeerReply {
     /// The refused IKE peer's latest address.
@@ -59,7 +59,7 @@ impl fmt::Display for RefusedPeerReply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
     /// The sender did not go on after IKE_SA_INIT, as scanners and spoofed packets do. Such a row
-    /// is not logged.
+    /// of the table of refused peers is not logged.
     InitOnly,
     /// The refused IKE peer gave no identity, so its address may be spoofed.
     Nameless,
@@ -119,7 +119,8 @@ pub(crate) struct RefusedPeers {
 }
 
 impl RefusedPeers {
-    /// Counts the refusal of an IKE peer. Returns its row if the refusal should be logged.
+    /// Counts the refusal of an IKE peer. Returns its row in the table of refused peers if the
+    /// refusal should be logged.
     fn add(&mut self, now: Nanos, refused: RefusedPeer) -> Option<&RefusedPeerReply> {
         let identity = refused.identity.map(|identity| identity.to_string()).unwrap_or_default();
         let reason = refused.reason.name();
@@ -176,7 +177,8 @@ impl RefusedPeers {
         rows
     }
 
-    /// Returns the log text of the latest refusal to an established peer.
+    /// Returns the log text of the gateway's latest refusal of a request from a peer with an
+    /// established IKE SA.
     pub(crate) fn of_established(&self, peer: SocketAddr, identity: &str) -> Option<String> {
         let rows = self.rows.range((peer.ip(), identity.to_owned(), "")..);
         let theirs = rows.take_while(|((ip, name, _), _)| *ip == peer.ip() && name == identity);

@@ -27,7 +27,7 @@ pub enum InitiatorState {
         /// The time of the next attempt to initiate; `None` while nothing triggers the connection.
         next: Option<Nanos>,
     },
-    /// The connection is being initiated.
+    /// The gateway is initiating the IKE connection.
     Initiating {
         /// The start of the attempt to initiate the connection, or the time of a later failover.
         since: Nanos,
@@ -39,7 +39,8 @@ pub enum InitiatorState {
     },
 }
 
-/// The initiator state of one connection.
+/// The state that decides when, and to which peer address, the gateway initiates one IKE
+/// connection.
 #[derive(Debug, Clone)]
 pub(super) struct ConnectionInitiator {
     pub(super) start: Start,
@@ -52,8 +53,8 @@ pub(super) struct ConnectionInitiator {
     /// operator.
     requested_attempts: u32,
     refusal: Option<Refusal>,
-    /// The time of the last request for missing Child SAs, and the number of requests since the
-    /// connection came up.
+    /// The time at which the gateway last asked the peer to create the connection's missing Child
+    /// SAs, and the number of such requests since the connection came up.
     completed: Option<(Nanos, u32)>,
     /// The time since which the IKE SA has had no Child SA.
     childless_since: Option<Nanos>,
@@ -61,13 +62,14 @@ pub(super) struct ConnectionInitiator {
     /// and when the last one was.
     childless_closed: (u32, Nanos),
     pub(super) duplicates: Duplicates,
-    /// The seed for the retry jitter.
+    /// The seed for the random variation (jitter) of the delay between attempts to initiate the
+    /// connection.
     seed: u64,
 }
 
 impl ConnectionInitiator {
-    /// Creates a connection in the down state, or returns `None` if it has no peer address. Each
-    /// connection needs a different seed.
+    /// Creates the initiator state of an IKE connection that is down, or returns `None` if the
+    /// connection has no peer address. Each connection needs a different seed.
     pub(super) fn of(now: Nanos, connection: &Connection, seed: u64) -> Option<Self> {
         let addresses = connection.remote_addresses.clone();
         (!addresses.is_empty()).then_some(Self {
@@ -138,8 +140,8 @@ impl ConnectionInitiator {
         self.start == Start::Now || self.is_requested()
     }
 
-    /// Handles an operator's start request: tries each address immediately, starting with the
-    /// first.
+    /// Handles an operator's request to initiate the IKE connection: tries each peer address
+    /// immediately, starting with the first.
     pub(super) fn request_start(&mut self, now: Nanos) {
         self.requested_attempts = self.all_addresses();
         if let InitiatorState::Down { next } = &mut self.state {
@@ -158,7 +160,8 @@ impl ConnectionInitiator {
         u32::try_from(self.addresses.len()).unwrap_or(u32::MAX)
     }
 
-    /// Updates the state from IKE's view of the connection. Returns whether to initiate now.
+    /// Updates a connection's initiator state from the SAs that the IKE state machine reports in
+    /// `seen`. Returns whether to initiate the connection now.
     pub(super) fn review(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         if seen.ike.is_some() {
             match self.state {
@@ -196,8 +199,8 @@ impl ConnectionInitiator {
         self.due().is_some_and(|due| due <= now)
     }
 
-    /// Returns whether to request the missing Child SAs now. A peer that refused them before may
-    /// accept them later.
+    /// Returns whether to ask the peer now for the configured Child SAs that the connection lacks.
+    /// A peer that refused them before may accept them later.
     pub(super) fn should_request_children(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         let asked = self.completed.map_or(0, |(_, asked)| asked);
         let is_due =
@@ -251,7 +254,8 @@ impl ConnectionInitiator {
         self.state = InitiatorState::Initiating { since: now };
     }
 
-    /// Records the start of an attempt that first has to resolve `name`.
+    /// Records the start of an attempt to initiate the IKE connection that first has to resolve the
+    /// peer's DNS name `name`.
     pub(super) fn begin_lookup(&mut self, now: Nanos, name: String) {
         self.names.pending = Some((name, now.plus_ms(LOOKUP_TIMEOUT_MS)));
         self.begun(now);

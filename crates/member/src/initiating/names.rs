@@ -18,11 +18,12 @@ const ADDRESSES_PER_NAME_MAX: usize = 16;
 /// The state of name resolution for one connection.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names {
-    /// The name that is being resolved, and the time at which the lookup is given up.
+    /// The peer's DNS name that is being resolved, and the time at which the lookup is given up.
     pub(super) pending: Option<(String, Nanos)>,
-    /// The address of the current attempt, followed by the name's untried addresses.
+    /// The resolved addresses of the peer's DNS name: first the one that the gateway is initiating
+    /// to, then the untried ones.
     pub(super) addresses: VecDeque<IpAddr>,
-    /// The reason for each name whose last lookup failed.
+    /// The failure reason for each of the peer's DNS names whose last lookup failed.
     pub(super) failures: BTreeMap<String, String>,
     /// The peer's DNS name whose failed lookup ended the last attempt to initiate the connection;
     /// `None` if the attempt got past the lookup.

@@ -31,7 +31,7 @@ pub(crate) fn connection_of<'a>(child: &'a ChildRecord, state: &'a State) -> &'a
 pub(super) enum Change {
     /// The Child SA's connection and NAT prefix mappings are unchanged.
     Nothing,
-    /// The SA has moved to another connection, and keeps its addresses.
+    /// The Child SA has moved to another configured connection, and keeps its addresses.
     Connection,
     /// The Child SA's NAT prefix mappings have changed, so its security policies have to be
     /// replaced.

@@ -13,9 +13,10 @@
 use holdfast_packet::{MacAddr, Nanos, arp, ndp};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// The first announcements, in milliseconds after the failover. An owner that hands over because
-/// its port delays frames still has ARP packets in flight. The new owner cannot see the unicast
-/// packets, and each of them points its receiver back to the old owner.
+/// The times of the first gratuitous ARP announcements, in milliseconds after a failover. An owner
+/// (active node) that hands over because its port delays frames still has ARP packets in flight.
+/// The new owner cannot see the unicast packets, and each of them points its receiver back to the
+/// old owner.
 const SCHEDULE_MS: [u64; 9] = [0, 1, 10, 50, 200, 400, 500, 600, 700];
 
 /// The number of seconds for which gratuitous ARP announcements continue once per second.

@@ -37,7 +37,8 @@ pub(crate) struct BackendStatus {
 /// The slow start of the targets of one service.
 #[derive(Debug, Default)]
 struct SlowStart {
-    /// The time since which each target has served; zero if it did so under the previous owner.
+    /// The time since which each target (backend) has received new flows; zero if it already did
+    /// under the previous owner (active node).
     opened: BTreeMap<TargetId, Nanos>,
     /// The time at which slow start next raises a target's weight.
     next: Nanos,
@@ -119,7 +120,7 @@ impl Balancer {
         }
     }
 
-    /// Applies a configuration change.
+    /// Updates the load balancer's targets and services after a configuration change.
     pub(super) fn follow(&mut self, config: &MemberConfig) {
         // A target's address may have changed.
         self.markers.clear();
@@ -171,7 +172,8 @@ impl Balancer {
         self.named.review_backend(id);
     }
 
-    /// Notes that the replicated state, with all drains, was replaced.
+    /// Tells the load balancer that the whole replicated state was replaced, including which
+    /// targets are draining.
     pub(super) fn reload(&mut self) {
         self.named.review_all();
     }
@@ -201,7 +203,8 @@ impl Balancer {
         self.named.published()
     }
 
-    /// Returns the generation of the tables in which the targets or the services last changed.
+    /// Returns the version of the workers' lookup tables in which the load balancer's targets or
+    /// services last changed.
     pub(super) const fn changed_in(&self) -> Option<u64> {
         self.changed_in
     }
@@ -237,7 +240,8 @@ impl Balancer {
         })
     }
 
-    /// Returns the log events that publishing the tables has produced.
+    /// Removes and returns the events that the load balancer has collected for the log while the
+    /// workers' lookup tables were published.
     pub(super) fn take_events(&mut self) -> Vec<MemberEvent> {
         std::mem::take(&mut self.events)
     }
@@ -247,7 +251,8 @@ impl Balancer {
         &self.distributed
     }
 
-    /// Returns the Maglev table for `weights`. Building a new table takes a millisecond or two.
+    /// Returns the Maglev load-balancing table for the targets' `weights`. Building a new table
+    /// takes a millisecond or two.
     pub(crate) fn table_of(&self, config: &MemberConfig, weights: &[(u64, u32)]) -> Arc<Table> {
         if weights == self.distributed {
             return Arc::clone(&self.maglev);
@@ -261,8 +266,8 @@ impl Balancer {
         self.connections.get(&target).map_or(0, ConnectionCount::get)
     }
 
-    /// Returns the times at which the balancing changes without any further input. Some may have
-    /// passed.
+    /// Returns the load balancer's deadlines, such as the next slow-start step, at which it changes
+    /// without any further input. Some may have passed.
     pub(super) fn timers(&self) -> impl Iterator<Item = Nanos> {
         let ends = [self.trusted_until, self.inherited_until, self.slow_start.next];
         ends.into_iter().chain(self.retention.due()).chain(self.named.due())

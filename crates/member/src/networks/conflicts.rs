@@ -45,8 +45,8 @@ enum Stage {
     Unanswered,
     /// The MAC address in use has answered since a second MAC address appeared for the neighbour.
     Answered,
-    /// The second MAC address was heard again after the one in use answered, so both hosts are
-    /// alive.
+    /// A neighbour's second MAC address was heard again after the one in use answered, so two live
+    /// hosts claim its IP address.
     Conflict,
 }
 
@@ -70,7 +70,7 @@ struct Displaced {
     was_in_conflict: bool,
 }
 
-/// The other MAC addresses that were heard for one neighbour.
+/// The MAC addresses other than the one in use that were heard for a neighbour's IP address.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ConflictState {
     other_host: Option<Rival>,
@@ -91,7 +91,8 @@ impl ConflictState {
         self.other_host(now).is_some_and(|rival| rival.stage == Stage::Unanswered)
     }
 
-    /// Returns whether `mac` is the neighbour's previous MAC address and gets the traffic back.
+    /// Returns whether `mac` is a neighbour's previous MAC address, and was replaced so recently
+    /// that it gets the neighbour's traffic back.
     fn returns_to(&self, now: Nanos, mac: MacAddr) -> bool {
         self.displaced.is_some_and(|displaced| displaced.mac == mac && now < displaced.until)
     }
@@ -185,7 +186,8 @@ pub struct AddressConflict {
     pub used: MacAddr,
     /// The second MAC address that answers for the IP address, and gets no traffic.
     pub other: MacAddr,
-    /// Whether the other MAC address had the traffic until it stopped answering.
+    /// Whether the unused MAC address of an IP address conflict had the traffic until it stopped
+    /// answering.
     pub is_other_silent: bool,
 }
 

@@ -27,8 +27,9 @@ pub(crate) enum Punted {
 }
 
 impl Punted {
-    /// Parses a frame. `esp_port` is the local UDP port for ESP and for IKE with the non-ESP
-    /// marker. A malformed frame yields [`Punted::Other`].
+    /// Parses an Ethernet frame that a worker passed to the control plane. `esp_port` is the local
+    /// UDP port for ESP and for IKE with the non-ESP marker. A malformed frame yields
+    /// [`Punted::Other`].
     pub(crate) fn parse(bytes: &[u8], addresses: &Addresses, esp_port: u16) -> Self {
         let Ok(view) = ethernet::View::parse(bytes) else { return Self::Other };
         let read = match view.ether_type() {

@@ -11,13 +11,14 @@ use holdfast_packet::{MacAddr, Side, arp, ndp};
 use std::net::IpAddr;
 
 impl Networks {
-    /// Returns whether any gateway, next hop or target on a side answers the owner.
+    /// Returns whether any gateway, next hop or target on the outside or inside network (`side`)
+    /// answers the owner (active node).
     pub(crate) fn any_answers(&self, side: Side) -> bool {
         self.of(side).needed_and_up().next().is_some()
     }
 
-    /// Returns a few hosts that are likely to answer: gateways outside, or else peers on the link,
-    /// and targets inside.
+    /// Returns a few hosts that are likely to answer a health probe by ARP or neighbour discovery:
+    /// gateways outside, or else peers on the link, and targets inside.
     pub(crate) fn hosts_to_probe(&self, cx: &Context, side: Side) -> Vec<IpAddr> {
         let Some(addresses) = cx.config.addresses() else { return Vec::new() };
         let neighbours = self.of(side);

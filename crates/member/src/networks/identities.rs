@@ -16,7 +16,8 @@ use std::sync::Arc;
 pub(super) struct Identities {
     seed: u64,
     policies: Spd<PeerIdentity>,
-    /// The selectors of each SA, for finding its policy on removal.
+    /// The traffic selectors of each Child SA, for finding its entry in the map of peer identities
+    /// when the SA is removed.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
 }
 

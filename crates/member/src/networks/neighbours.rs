@@ -24,11 +24,12 @@ use std::ops::Bound;
 pub(crate) enum Interest {
     /// The neighbour contacted us. Its cache entry is kept while there is room, and never queried.
     Passive,
-    /// A worker has a packet for the host. It is queried until it is resolved.
+    /// A worker has a packet for the neighbour, so its MAC address is queried until it is resolved.
     Wanted,
     /// The next hop to a peer, which is queried regularly.
     NextHop,
-    /// A target, which is queried often and is down if it does not answer.
+    /// The neighbour is a target (backend server), which gets frequent ARP or neighbour discovery
+    /// queries and counts as down if it does not answer.
     Target,
 }
 
@@ -54,7 +55,8 @@ pub(crate) enum LearnOutcome {
     Back,
     /// The received IP-to-MAC mapping is invalid or not needed.
     Ignored,
-    /// A second host also answers for the address. The MAC address in use is kept.
+    /// A second host also answers for the neighbour's IP address. The cache keeps the MAC address
+    /// that is in use.
     Conflict,
 }
 
@@ -70,7 +72,8 @@ struct Entry {
     unanswered: u32,
     due: Nanos,
     heard: Nanos,
-    /// The frames that wait for the MAC address, each with its expiry time.
+    /// The frames that wait until the neighbour's MAC address is resolved, each with its expiry
+    /// time.
     held: VecDeque<(Nanos, Vec<u8>)>,
 }
 
@@ -100,7 +103,8 @@ pub(crate) struct Neighbours {
     held: usize,
     next_round: Nanos,
     query_rate: QueryRate,
-    /// The next hop after which the next page of the neighbour report to the standbys begins.
+    /// The address of the last next hop whose MAC address was reported to the standbys. The next
+    /// page of the report begins after it.
     last_reported: Option<IpAddr>,
 }
 
@@ -258,8 +262,8 @@ impl Neighbours {
         }
     }
 
-    /// Returns the MAC address in use for an address in conflict, the other MAC address, and
-    /// whether the latter is silent.
+    /// For an IP address that two hosts answer for, returns the MAC address in use, the other MAC
+    /// address, and whether the latter is silent.
     pub(crate) fn conflict(&self, now: Nanos, address: IpAddr) -> Option<(MacAddr, MacAddr, bool)> {
         self.entries.get(&address)?.conflict(now)
     }
@@ -480,7 +484,7 @@ mod tests {
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 11]);
     const OWN: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
-    /// Returns an owner's neighbour cache.
+    /// Returns an empty neighbour cache that sends frequent queries, as on the owner (active node).
     fn owner_cache() -> Neighbours {
         let mut neighbours = Neighbours::new();
         neighbours.set_query_rate(Nanos::ZERO, QueryRate::Often);
@@ -524,8 +528,8 @@ mod tests {
 
     const OTHER: MacAddr = MacAddr([2, 0, 0, 0, 0, 99]);
 
-    /// Lets `hosts` answer every query for [`PEER`] until `until_ms`. Returns the number of
-    /// queries.
+    /// Lets `hosts` answer each of the neighbour cache's queries for [`PEER`] until `until_ms`.
+    /// Returns the number of queries.
     fn answer(neighbours: &mut Neighbours, hosts: &[MacAddr], until_ms: u64) -> usize {
         let mut queries = 0;
         while let Some(due) = neighbours.next_due().filter(|due| due.ms() <= until_ms) {
@@ -538,8 +542,8 @@ mod tests {
         queries
     }
 
-    /// Returns a table in which [`PEER`] is a gateway at [`MAC`], and [`OTHER`] announces that
-    /// address after a second.
+    /// Returns a neighbour cache in which [`PEER`] is a next hop at [`MAC`], and [`OTHER`] claims
+    /// that IP address after a second.
     fn contested_gateway(query_rate: QueryRate) -> Neighbours {
         let mut neighbours = Neighbours::new();
         neighbours.set_query_rate(Nanos::ZERO, query_rate);

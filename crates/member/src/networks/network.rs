@@ -58,7 +58,8 @@ struct Sighting {
 }
 
 impl Member {
-    /// Passes a frame from a worker to the component that handles its protocol.
+    /// Passes a frame that a worker punted to the controller, such as ARP or IKE, to the component
+    /// that handles its protocol.
     pub(crate) fn on_punt(&mut self, now: Nanos, side: Side, frame: &[u8]) {
         let Self { cx, ike, tables, networks, succession, .. } = self;
         if cx.out.is_full() {

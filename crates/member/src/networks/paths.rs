@@ -38,7 +38,8 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// Lowers the path MTU to `remote`. Returns false if the report is ignored.
+    /// Lowers the path MTU towards the peer `remote` to `mtu`. Returns false if the value is
+    /// ignored because it is too small, is not lower, or the cache is full.
     fn lower(&mut self, now: Nanos, remote: IpAddr, mtu: u16) -> bool {
         let known = self.reduced.get(&remote).map(|path| path.mtu);
         let room = known.is_some() || self.reduced.len() < limits::PATHS_MAX;
@@ -104,8 +105,8 @@ impl Networks {
     }
 }
 
-/// Returns whether the quoted packet can be ours: its destination has an IKE SA, and its SPI,
-/// if any, belongs to one of that peer's Child SAs.
+/// Returns whether the packet quoted in an ICMP "too big" message can be ours: its destination has
+/// an IKE SA, and its SPI, if any, belongs to one of that peer's Child SAs.
 fn is_of_peer(state: &State, ike: &Ike, report: &PacketTooBig) -> bool {
     let has_sa = |ike_sa: IkeSpi| {
         let mut children = state

@@ -55,7 +55,8 @@ pub(crate) struct TablesKeeper {
     /// Child SAs created by a peer's rekey. Traffic stays on the old SA until the peer is known to
     /// have the new SA. The list is short, because the peer's next message clears an entry.
     held_back: Vec<HeldBack>,
-    /// The selectors of each SA, for finding its policies on removal.
+    /// The traffic selectors of each Child SA, for finding its security policies when it is
+    /// removed.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
     nested: Nested,
     ike_spis: IkeSpis,
@@ -63,12 +64,13 @@ pub(crate) struct TablesKeeper {
     access: Access,
     /// The configured connections' options that affect the workers' forwarding tables.
     configured: ConnectionTables,
-    /// The SAs whose remote selectors cover whole networks. Without such an SA, no selectors can be
-    /// nested.
+    /// The Child SAs whose remote traffic selectors cover whole networks. Without such an SA, no
+    /// selectors can be nested.
     wide: BTreeSet<Spi>,
-    /// The SAs of the `per_worker` connections, each with its [age](age_of).
+    /// The Child SAs of the connections that have the option `per_worker`, each with its
+    /// [age](age_of).
     spread: BTreeMap<Spi, (u64, SaRef)>,
-    /// The SAs whose policies may differ from the replicated records.
+    /// The Child SAs whose security policies may differ from the replicated SA records.
     unreviewed: VecDeque<Spi>,
     reordering: Option<Reordering>,
     review_due: Nanos,
@@ -201,7 +203,8 @@ impl TablesKeeper {
         self.dirty |= self.reordering.is_none();
     }
 
-    /// Continues the previous owner's balancing; see [`Balancer::begin_ownership`].
+    /// Continues the previous active node's load balancing when this member takes over; see
+    /// [`Balancer::begin_ownership`].
     pub(crate) fn begin_ownership(
         &mut self,
         now: Nanos,
@@ -225,7 +228,7 @@ impl TablesKeeper {
         self.balancer.retention()
     }
 
-    /// Returns the log events that publishing the tables has produced.
+    /// Returns the log events that publishing the workers' forwarding tables has produced.
     pub(crate) fn take_events(&mut self) -> Vec<MemberEvent> {
         self.balancer.take_events()
     }
@@ -235,7 +238,8 @@ impl TablesKeeper {
         self.balancer.connections(target)
     }
 
-    /// Returns the SA for an outbound flow, according to the policies that will be published next.
+    /// Returns the SA for an outbound flow, according to the security policies that will next be
+    /// published to the workers.
     pub(crate) fn policy(&self, flow: &Flow) -> Option<SaRef> {
         let found = match flow {
             Flow::V4(flow) => self.policies.lookup(flow),
@@ -283,8 +287,8 @@ impl TablesKeeper {
         config.affinity().hash(flow, config.flow_seed, self.identities.policies())
     }
 
-    /// Publishes to the workers whether an IKE SA exists, so that a flood cannot use up the rate
-    /// limit for its messages.
+    /// Publishes to the workers whether an IKE SA exists, so that a packet flood cannot use up the
+    /// rate limit for its messages.
     pub(crate) fn note_ike_sa(&mut self, spi: IkeSpi, exists: bool) {
         // A removal can wait for the next generation that is published anyway.
         self.dirty |= self.ike_spis.set(spi.0, exists) && exists;
@@ -368,7 +372,7 @@ impl TablesKeeper {
         self.use_held_back(|held| held.sa.spi == spi);
     }
 
-    /// Starts sending on the replacement of `old`, which can no longer send.
+    /// Starts sending on the Child SA that replaces the Child SA `old`, which can no longer send.
     pub(crate) fn release(&mut self, old: Spi) {
         self.use_held_back(|held| held.replaces == old);
     }
@@ -506,7 +510,8 @@ impl TablesKeeper {
         }
     }
 
-    /// Returns whether the published tables include every Child SA that should be used for sending.
+    /// Returns whether the forwarding tables published to the workers include every Child SA that
+    /// should be used for sending.
     pub(crate) const fn published_all_active_sas(&self) -> bool {
         !self.has_unpublished_sas
     }
@@ -608,8 +613,8 @@ fn age_of(child: &ChildRecord) -> u64 {
     }
 }
 
-/// Returns a policy's priority among those for the same addresses: by metric, then by age. The age
-/// field has room for 2^40 log entries.
+/// Returns a security policy's priority among those for the same addresses: by metric, then by age.
+/// The age field has room for 2^40 log entries.
 const fn place(metric: u8, age: u64) -> u64 {
     const AGES: u64 = (1 << 56) - 1;
     ((u8::MAX - metric) as u64) << 56 | if age < AGES { age } else { AGES }

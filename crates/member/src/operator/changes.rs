@@ -23,7 +23,8 @@ impl Operations {
         self.changes.push(Change { operator, id, text, until });
     }
 
-    /// Answers the operator who is waiting for the applied entry `id`, if there is one.
+    /// Answers the operator, if any, who is waiting for the Raft log entry `id`, which has now been
+    /// applied.
     pub(crate) fn on_applied(&mut self, out: &mut Outputs, id: ProposalId, refused: bool) {
         let changes = &mut self.changes;
         let Some(at) = changes.iter().position(|change| change.id == id) else { return };
@@ -42,8 +43,8 @@ impl Operations {
         }
     }
 
-    /// Fails the operators' uncommitted changes when this member stops leading, because their
-    /// entries may be lost.
+    /// Fails the operators' uncommitted changes when this member stops being the Raft leader,
+    /// because their log entries may be lost.
     pub(crate) fn on_role_changed(&mut self, out: &mut Outputs, leads: bool) {
         if leads {
             return;

@@ -38,7 +38,8 @@ impl Member {
 }
 
 impl Operations {
-    /// Starts a membership change. The replica carries out its steps.
+    /// Starts adding, removing or replacing a cluster member. The Raft replica carries out its
+    /// steps.
     pub(super) fn change_members(
         &mut self,
         cx: &mut Context,
@@ -136,7 +137,8 @@ impl Operations {
     }
 }
 
-/// Checks a membership change in advance for the errors with which the log would refuse it.
+/// Checks a cluster membership change in advance for the errors with which the Raft log would
+/// refuse it.
 fn refusal_of(cx: &Context, add: Option<MemberId>, remove: Option<MemberId>) -> Result<(), String> {
     let membership = cx.replica.state().membership();
     if membership.change().is_some() {

@@ -26,7 +26,8 @@ struct FlowName {
     protocol: u8,
     /// One endpoint of the flow to explain, with its port or ICMP echo identifier if known.
     source: (IpAddr, Option<u16>),
-    /// The flow's other endpoint, of the same IP version; `None` for the primary service address.
+    /// The other endpoint of the flow to explain, of the same IP version; `None` for the primary
+    /// service address.
     destination: Option<(IpAddr, Option<u16>)>,
 }
 
@@ -86,7 +87,7 @@ impl FlowName {
     }
 }
 
-/// The facts from which the explanation of a flow is written.
+/// The facts about a flow from which the output of `holdfast explain` is written.
 struct Findings {
     /// The flow that `holdfast explain` describes, from the peer to the service.
     flow: Flow,
@@ -97,9 +98,9 @@ struct Findings {
     length: usize,
     /// The index of the worker thread that has the flow's SA.
     worker: u32,
-    /// The worker's account of how it would process the flow's next packet.
+    /// A worker thread's account of how it would process the next packet of the flow to explain.
     explanation: Explanation,
-    /// The SA that the flow's policy selects.
+    /// The Child SA that the security policy selects for the flow to explain.
     child: Option<ChildSa>,
     /// The lines of the `holdfast explain` output that describe the peer of the flow's SA.
     peer: Vec<Step>,

@@ -53,9 +53,11 @@ impl From<FlowQuery> for FlowListRequest {
 /// A page of `holdfast flow list` that is being collected from the workers.
 #[derive(Debug)]
 pub(super) struct FlowPage {
-    /// The operator's request ID, which also identifies the queries to the workers.
+    /// The ID of the operator's request to list flows, which also identifies the queries to the
+    /// workers.
     operator: u64,
-    /// The cursor for the rest of the flow list. The worker that it names has been queried.
+    /// The position at which the listing of flows continues. The worker that it names has already
+    /// been asked for its flows.
     rest: FlowQuery,
     reply: FlowList,
     /// The number of flows that `holdfast flow list` omits because of its limit.

@@ -107,11 +107,13 @@ impl fmt::Display for SaSelection {
 pub(super) struct SaChangeRequest {
     change: SaChange,
     selection: SaSelection,
-    /// The ID of the operator's request that still waits for the number of matching SAs.
+    /// The ID of the operator's request to close or rekey SAs, while it still waits for the number
+    /// of matching SAs.
     operator: Option<u64>,
     /// The IKE SA after which the search for SAs to close or rekey continues.
     after: Option<holdfast_ike::IkeSpi>,
-    /// The numbers of matching IKE SAs and Child SAs.
+    /// The numbers of IKE SAs and Child SAs that match the operator's request to close or rekey
+    /// SAs.
     found: (usize, usize),
     /// Some names of SAs that the operator's filter did not match, as hints in case of a typo.
     others: BTreeSet<String>,
@@ -121,8 +123,9 @@ pub(super) struct SaChangeRequest {
 }
 
 impl SaChangeRequest {
-    /// Advances a request to close or rekey SAs, and returns false when it is finished. The flags
-    /// say whether IKE has loaded all SAs, and whether it may start exchanges.
+    /// Advances a request to close or rekey SAs, and returns false when it is finished.
+    /// `is_complete` says whether IKE has loaded all SAs, and `may_begin` whether it may start
+    /// exchanges.
     fn advance(
         &mut self,
         cx: &mut Context,

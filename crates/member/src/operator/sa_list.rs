@@ -26,17 +26,17 @@ pub(super) struct SaQuery {
     pub(super) after_ike: Option<IkeSpi>,
     /// The SPI after which to list Child SAs. That SA need not exist any more.
     pub(super) after_child: Option<Spi>,
-    /// The maximum number of SAs of each kind, on all pages together.
+    /// The maximum number of IKE SAs, and of Child SAs, on all pages of the SA list together.
     pub(super) limit: usize,
 }
 
 impl SaQuery {
-    /// Returns the maximum number of SAs of each kind on the next page.
+    /// Returns the maximum number of IKE SAs, and of Child SAs, on the next page of the SA list.
     pub(super) fn page(self) -> usize {
         self.limit.min(limits::SA_LIST_MAX)
     }
 
-    /// Returns the query for the page after one that ended with these SAs.
+    /// Returns the query for the page of the SA list that follows a page that ended with these SAs.
     pub(super) fn after(self, ike: Option<IkeSpi>, child: Option<Spi>) -> Option<Self> {
         let rest = Self {
             after_ike: ike.or(self.after_ike),
@@ -47,7 +47,7 @@ impl SaQuery {
     }
 }
 
-/// Returns the first `count` items, and whether there are more.
+/// Returns the first `count` items of an iterator, and whether there are more.
 pub(super) fn first<T>(mut all: impl Iterator<Item = T>, count: usize) -> (Vec<T>, bool) {
     let page = all.by_ref().take(count).collect();
     (page, all.next().is_some())
@@ -85,9 +85,10 @@ pub(super) fn limit(wanted: u64) -> usize {
 /// A page of the SA list that is waiting for traffic counters from the workers.
 #[derive(Debug)]
 pub(super) struct PendingCounters {
-    /// The operator's request ID, which also identifies the queries to the workers.
+    /// The ID of the operator's request to list SAs, which also identifies the queries for the
+    /// workers' traffic counters.
     operator: u64,
-    /// The number of counter queries that the workers have not answered yet.
+    /// The number of queries for SA traffic counters that the worker threads have not answered yet.
     missing: usize,
     page: SaList,
     pub(super) until: Nanos,
@@ -219,7 +220,8 @@ fn ike_sas(
     listed
 }
 
-/// Derives a peer's pool addresses from its Child SAs, for members on which IKE does not run.
+/// Derives the addresses that a peer has leased from a pool from its replicated Child SAs, for
+/// cluster members on which IKE does not run.
 fn recorded_lease(cx: &Context, spi: IkeSpi, connection: &str) -> Vec<String> {
     let state = cx.replica.state();
     let connection = cx.config.connection(connection);

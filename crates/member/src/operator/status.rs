@@ -50,7 +50,7 @@ pub struct StatusReply {
     pub cluster: ClusterStatusReply,
     /// The state of each downloaded CRL.
     pub crls: Vec<holdfast_api::Crl>,
-    /// The number of configured connections.
+    /// The number of configured IKE connections.
     pub connections: usize,
     /// The number of connections whose peer's DNS name did not resolve; 0 except on the owner.
     pub connections_unresolved: usize,
@@ -68,7 +68,7 @@ pub struct StatusReply {
     pub targets: Vec<TargetReply>,
 }
 
-/// The status of the replication and the members.
+/// The status of Raft replication and of the cluster's members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatusReply {
     /// The policy for choosing the owner among eligible members.
@@ -99,7 +99,7 @@ pub struct ClusterStatusReply {
     pub level_held_back: Option<u32>,
     /// The number of times that a surviving member was forced to become the whole cluster.
     pub generation: u64,
-    /// The progress of the membership change, if there is one.
+    /// The progress of the change to the cluster's membership, if one is under way.
     pub change: Option<String>,
     /// The IDs of the members that were permanently removed from the cluster.
     pub retired: Vec<MemberId>,

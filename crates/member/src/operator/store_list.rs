@@ -98,7 +98,8 @@ pub(super) fn next_request(address: String, query: SaQuery) -> StoreListRequest 
     StoreListRequest { address, limit, after_ike_spi, after_child_spi }
 }
 
-/// Describes the record of an IKE SA. The record of a Child SA has these fields too.
+/// Describes the replicated record of an IKE SA for `holdfast store list`. The description of a
+/// Child SA's record has these fields too.
 fn record(state: &State, spi: IkeSpi, connection: &str, standing: &RecordOwnership) -> StoreRecord {
     let (readiness, reason, keep_ms) = match state.readiness(standing) {
         Readiness::Ready => (RecordReadiness::Ready, String::new(), 0),

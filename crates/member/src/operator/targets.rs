@@ -36,7 +36,8 @@ pub struct TargetReply {
     pub delivery: Delivery,
     /// The member on whose host the target runs, if any.
     pub member: Option<MemberId>,
-    /// The state of the owner announcement to the target.
+    /// The state of the announcement that tells the target (backend server) which member is the
+    /// owner.
     pub notice: NoticeState,
     /// Whether the target has failed to acknowledge the announcement of the cluster's owner in
     /// time.
@@ -47,8 +48,8 @@ pub struct TargetReply {
     pub report: Option<TargetReport>,
     /// The result of this member's health check; `None` if there is no check or no result yet.
     pub serves: Option<bool>,
-    /// Whether the target may get new flows, because of its health and acknowledgement or because
-    /// the cluster fails open.
+    /// Whether the target (backend server) may get new flows, because of its health and its
+    /// acknowledgement of the owner, or because the cluster fails open.
     pub open: bool,
     /// The number of flows assigned to the target since this member became the owner; 0 on other
     /// members.

@@ -10,12 +10,15 @@ use holdfast_cluster::{MemberId, Owner};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Replica, Role};
 
-/// This member's observations of an owner's failure.
+/// This member's observations of the failure of an owner (active node), which are kept to log how
+/// the failure was detected.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Suspicion {
-    /// The member that disconnected most recently, and the time.
+    /// The cluster member whose connection to this member was lost most recently, and the time of
+    /// the loss.
     lost: Option<(MemberId, Nanos)>,
-    /// The owner presumed failed, the symptom, and the length of its silence in milliseconds.
+    /// The owner (active node) that is presumed to have failed, the symptom of the failure, and the
+    /// length of its silence in milliseconds.
     given_up: Option<(Owner, FailureCause, u64)>,
 }
 

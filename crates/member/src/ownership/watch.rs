@@ -22,16 +22,16 @@ use holdfast_replica::Timing;
 /// another member may have a less loaded machine.
 const STARVED_MS: u64 = 1_000;
 
-/// A worker that has not polled for this time plus half a lease counts as answering health probes
-/// late. The sum is a little over a third of the health probe timeout.
+/// A worker thread that has not polled its ports for this time plus half an ownership lease counts
+/// as answering health probes late. The sum is a little over a third of the health probe timeout.
 const LATE_MS: u64 = 25;
 
 /// The state of a worker's thread, as reported by the operating system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ThreadState {
-    /// Whether the thread is running or waiting for a CPU.
+    /// Whether the worker thread is running or waiting for a CPU.
     pub runnable: bool,
-    /// The thread's total CPU time in nanoseconds.
+    /// The worker thread's total CPU time in nanoseconds.
     pub cpu_ns: u64,
 }
 
@@ -43,7 +43,8 @@ pub struct WorkerWatchdog {
     polls: Option<u64>,
     looked: Nanos,
     silent_ns: u64,
-    /// The thread's CPU time at the first sample without a new poll.
+    /// The worker thread's CPU time at the watchdog's first sample in which its poll count had not
+    /// advanced.
     cpu_ns: Option<u64>,
     stuck: bool,
 }

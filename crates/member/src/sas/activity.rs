@@ -6,7 +6,8 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The times at which this member saw each SA's horizon move.
+/// The times at which this member saw each SA's horizon (its limit for inbound sequence numbers)
+/// move, which shows that the SA had traffic.
 ///
 /// They are not replicated, because each member has its own clock. A member that has just started
 /// has none, which costs a paused flow one more round trip.
@@ -27,8 +28,8 @@ impl Activity {
         self.moved.remove(&spi);
     }
 
-    /// Returns the SAs that were active within [`limits::ACTIVE_MS`], most recent first. Busier SAs
-    /// move their horizons more often, so they tend to come first.
+    /// Returns the SAs that had traffic within [`limits::ACTIVE_MS`], most recent first. Busier SAs
+    /// raise their inbound sequence number limits more often, so they tend to come first.
     pub(crate) fn active(&self, now: Nanos) -> impl Iterator<Item = Spi> + use<> {
         let lately = |at: &Nanos| now.ms_since(*at) <= limits::ACTIVE_MS;
         let active = self.moved.iter().filter(|(_, at)| lately(at));
@@ -37,7 +38,8 @@ impl Activity {
         active.into_iter().map(|(_, spi)| spi)
     }
 
-    /// Returns whether an SA was active within [`limits::ACTIVE_MS`].
+    /// Returns whether an SA had traffic within [`limits::ACTIVE_MS`], as far as the replicated log
+    /// shows.
     pub(crate) fn is_active(&self, now: Nanos, spi: Spi) -> bool {
         self.moved.get(&spi).is_some_and(|moved| now.ms_since(*moved) <= limits::ACTIVE_MS)
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Report {
     pub(crate) at: Nanos,
-    /// The highest authenticated sequence number.
+    /// The highest ESP sequence number that the inbound SA has authenticated.
     pub(crate) right_edge: u64,
     pub(crate) rate_pps: u64,
     /// The highest inbound sequence number limit (horizon) that the SA's lifetime allows for now.
@@ -53,7 +53,8 @@ impl History {
 pub(crate) struct BusySas(BTreeMap<Spi, History>);
 
 impl BusySas {
-    /// Notes a worker's traffic report for a busy SA, or that the SA is not busy.
+    /// Stores a worker's inbound traffic report for a busy SA, or forgets the SA's reports if
+    /// `report` is `None`.
     pub(crate) fn note(&mut self, spi: Spi, report: Option<Report>) {
         let Some(latest) = report else {
             self.0.remove(&spi);
@@ -70,7 +71,8 @@ impl BusySas {
         history.latest = latest;
     }
 
-    /// Returns the inbound rate of an SA that is busy now.
+    /// Returns an SA's inbound rate in packets per second, if a current traffic report shows it as
+    /// busy.
     pub(crate) fn rate_pps(&self, now: Nanos, spi: Spi) -> Option<u64> {
         self.0.get(&spi).filter(|it| it.latest.is_current(now)).map(|it| it.latest.rate_pps)
     }

@@ -30,8 +30,8 @@ pub(crate) struct InboundCounts {
 }
 
 impl InboundCounts {
-    /// Returns the time of the previous report, if an SA has accepted packets since then. An SA
-    /// that is new to its worker counts from zero again.
+    /// Records an SA's inbound packet count, and returns the time of the previous count if the SA
+    /// has accepted packets since then. An SA that is new to its worker counts from zero again.
     fn received_since(&mut self, now: Nanos, info: &SaInfo) -> Option<Nanos> {
         let packets = info.inbound_packets;
         let (before, since) = self.accepted.insert(info.id, (packets, now)).unwrap_or_default();
@@ -45,7 +45,8 @@ impl InboundCounts {
 }
 
 impl Sas {
-    /// Handles a worker's counters by telling IKE which SAs have received traffic.
+    /// Handles a worker's SA packet counters by telling IKE's dead peer detection which SAs have
+    /// received traffic.
     pub(crate) fn on_inbound_counts(&mut self, engine: &mut Ike, now: Nanos, sas: &[SaInfo]) {
         for info in sas {
             if let Some(since) = self.inbound_counts.received_since(now, info) {
@@ -55,7 +56,8 @@ impl Sas {
     }
 }
 
-/// Requests the Child SA counters of peers whose IKE SAs have been silent for long.
+/// Asks the workers for the Child SA packet counters of peers whose IKE SAs have long been silent,
+/// before dead peer detection sends these peers a request.
 pub(super) fn query_inbound_counts(cx: &mut Context, silent: &[IkeSpi]) {
     let state = cx.replica.state();
     let mut of_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();

@@ -38,7 +38,8 @@ struct ProposedRequest {
 pub(crate) struct Grants {
     wanted: BTreeMap<(Spi, Direction), QueuedRequest>,
     asked: BTreeMap<(Spi, Direction), ProposedRequest>,
-    /// The outbound sequence numbers that each SA still has to skip.
+    /// The number of outbound ESP sequence numbers that each SA still has to skip at its peer's
+    /// request.
     skipping: BTreeMap<Spi, u64>,
     pub(crate) busy: BusySas,
     pub(crate) demand: Demand,
@@ -90,7 +91,8 @@ impl Grants {
         self.pending(now, spi, Direction::Inbound)?.horizon
     }
 
-    /// Lets the next batch of sequence number requests be proposed without the usual pause.
+    /// Lets the next batch of requests for ESP sequence numbers be proposed to the Raft log without
+    /// the usual pause between batches.
     pub(crate) fn hurry(&mut self) {
         if !self.wanted.is_empty() {
             self.flush_at = self.flush_at.min(self.urgent_at);
@@ -176,7 +178,8 @@ impl Grants {
         }
     }
 
-    /// Returns the time by which Raft commits take longer than ordinary ones.
+    /// Returns the milliseconds by which the measured Raft commit time exceeds that of an ordinary
+    /// commit.
     pub(crate) fn commit_delay_ms(&self) -> u64 {
         (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
     }

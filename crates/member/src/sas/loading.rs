@@ -40,7 +40,7 @@ pub(crate) struct Loading {
 const PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
 
 impl Loading {
-    /// Schedules all recorded SAs for loading, the `active` ones first.
+    /// Schedules all replicated SAs for loading after a failover, the `active` ones first.
     pub(crate) fn everything(state: &State, active: impl Iterator<Item = Spi>) -> Self {
         let children = state.children().map(|child| child.parameters.inbound_spi).collect();
         let busy: VecDeque<Spi> = active.filter(|spi| state.child(*spi).is_some()).collect();
@@ -62,12 +62,13 @@ impl Loading {
         self.children.is_empty() && self.ike_sas.is_empty()
     }
 
-    /// Returns whether the workers have all Child SAs.
+    /// Returns whether all Child SAs have been loaded into the workers after a failover.
     pub(crate) fn has_all_children(&self) -> bool {
         self.children.is_empty()
     }
 
-    /// Marks a Child SA as loaded early. Returns whether it was still waiting.
+    /// Marks a Child SA as loaded ahead of its turn after a failover. Returns whether it was still
+    /// waiting to be loaded.
     pub(crate) fn take(&mut self, spi: Spi) -> bool {
         // `children` is in the order of the records, which are sorted by SPI.
         self.children.binary_search(&spi).is_ok() && self.loaded.insert(spi)
@@ -85,7 +86,7 @@ impl Loading {
         (!self.is_done()).then_some(self.slices.due())
     }
 
-    /// Returns whether to load the next batch of SAs now.
+    /// Returns whether to load the next batch of SAs after a failover now.
     pub(crate) fn begin_slice(&mut self, now: Nanos) -> bool {
         let more = !self.is_done();
         self.slices.begin(now, PAUSE, more)

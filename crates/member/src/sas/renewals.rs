@@ -32,7 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) enum Subject {
     /// One pair of Child SAs to rekey after a failover, under the `renew` policy.
     Child(Spi),
-    /// An IKE SA with all its Child SAs, under the `sync` and `reestablish` policies.
+    /// An IKE SA with all its Child SAs, to be synchronized or re-established under the `sync` and
+    /// `reestablish` failover policies.
     Ike(IkeSpi),
 }
 
@@ -42,7 +43,7 @@ pub enum Continuity {
     /// The SA was created by this owner, or the peer has passed the sequence numbers that could be
     /// replays after a failover.
     Certain,
-    /// The SA was taken over, and no packet has arrived since.
+    /// The SA was taken over in a failover, and no packet has arrived on it since.
     Silent,
     /// The peer is sending sequence numbers that could be replays after a failover, and must pass
     /// them without a rekey (policy `strict`).
@@ -72,16 +73,16 @@ impl Continuity {
     }
 }
 
-/// A Child SA inherited in a takeover.
+/// A Child SA that this member inherited from the previous active node in a failover.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Inherited {
     pub(crate) spi: Spi,
     pub(crate) ike: IkeSpi,
     pub(crate) policy: TakeoverPolicy,
-    /// Whether the SA had traffic shortly before the takeover.
+    /// Whether the SA had traffic shortly before this member took it over in a failover.
     pub(crate) active: bool,
-    /// Whether the peer is known to have the SA. If it does not, a rekey is useless until the peer
-    /// has retransmitted its request and got the response.
+    /// Whether the peer is known to have the Child SA that was inherited in a failover. If it does
+    /// not, a rekey is useless until the peer has retransmitted its request and got the response.
     pub(crate) known_to_peer: bool,
 }
 
@@ -97,7 +98,8 @@ pub(crate) struct Renewal {
 struct Child {
     subject: Subject,
     continuity: Continuity,
-    /// The highest sequence number that the peer is known to have used.
+    /// The highest ESP sequence number that the peer is known to have used on an inherited Child
+    /// SA.
     heard: Option<u64>,
 }
 
@@ -111,7 +113,8 @@ struct Plan {
     urgent_again: Nanos,
 }
 
-/// The schedule for rekeying, synchronizing or re-establishing the SAs that this member took over.
+/// The schedule for rekeying, synchronizing or re-establishing the SAs that this member took over
+/// in a failover.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Renewals {
     children: BTreeMap<Spi, Child>,
@@ -323,7 +326,8 @@ impl Renewals {
         }
     }
 
-    /// Returns the state of a Child SA's inbound sequence numbers.
+    /// Returns what is known about a Child SA's inbound ESP sequence numbers since the last
+    /// failover.
     pub(crate) fn continuity(&self, spi: Spi) -> Continuity {
         self.children.get(&spi).map_or(Continuity::Certain, |child| child.continuity)
     }

@@ -22,7 +22,7 @@ const SMALL_RESERVE_PACKETS: u32 = 8;
 
 impl Sas {
     /// Inserts a reservation of outbound sequence numbers after each change that creates a Child
-    /// SA, as far as the entry has room.
+    /// SA, as far as the Raft log entry has room.
     pub(crate) fn with_reservations(
         &self,
         cx: &Context,
@@ -83,8 +83,8 @@ impl Sas {
     }
 }
 
-/// Returns the SA that a new one replaces in a rekey that this side initiated. The change does
-/// not name it.
+/// Returns the Child SA that a new one replaces in a rekey that this side initiated. The change
+/// that creates the new SA does not name the old one.
 fn locally_rekeyed_child(
     cx: &Context,
     engine: &Ike,

@@ -22,9 +22,10 @@ pub(crate) struct Pause {
 /// The schedule of a long background task that runs in batches (slices) with pauses between them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Slices {
-    /// The start of the last batch of background work, until its duration is known.
+    /// The time at which the last batch of background work began. It is kept until the batch's
+    /// duration is known.
     begun: Option<Nanos>,
-    /// The start of the next batch of background work, once it is known.
+    /// The time at which the next batch of background work is due, once that is known.
     due: Nanos,
 }
 

@@ -63,7 +63,8 @@ impl Demand {
         self.requests.saturating_mul(left_us) / window_us
     }
 
-    /// Returns how many times the smallest grant of sequence numbers is doubled because of load.
+    /// Returns how many times the smallest grant of ESP sequence numbers is doubled because the
+    /// rate of requests for such grants is high.
     pub(crate) fn doublings(&self, now: Nanos) -> u64 {
         let per_s = self.requests_at(now).saturating_mul(1_000) / limits::GRANT_DEMAND_MS;
         let excess = per_s.saturating_sub(limits::GRANTS_PER_S_RELAXED);
@@ -76,8 +77,8 @@ impl Demand {
 pub(crate) struct Step {
     /// The SA's rate in packets per second, as its worker measured it.
     pub(crate) rate_pps: u64,
-    /// The number of times that the smallest grant is doubled because of load; see
-    /// [`Demand::doublings`].
+    /// The number of times that the smallest grant of ESP sequence numbers is doubled because the
+    /// rate of requests is high; see [`Demand::doublings`].
     pub(crate) doublings: u64,
     /// The cluster's feature level.
     pub(crate) level: u32,
@@ -123,8 +124,8 @@ pub(crate) fn horizon_packets(step: u64, right_edge: u64, horizon: u64) -> u32 {
     saturating_u32(right_edge.saturating_sub(horizon).saturating_add(step))
 }
 
-/// Returns how many sequence numbers to add to an inbound limit (horizon) that is `planned` but not
-/// committed, while packets wait for it.
+/// Returns how far to raise an SA's limit on inbound ESP sequence numbers (horizon) beyond the
+/// value that is `planned` but not committed, while packets wait for that commit.
 pub(crate) fn top_up_packets(step: u64, right_edge: u64, planned: u64) -> u32 {
     let missing = right_edge.saturating_add(step).saturating_sub(planned);
     if missing > step / 2 { saturating_u32(missing) } else { 0 }

@@ -42,7 +42,7 @@ impl Sas {
         self.load_slice(cx, engine, tables, now);
     }
 
-    /// Continues loading SAs after a takeover.
+    /// Loads the next batch of replicated SAs into the workers and the IKE engine after a takeover.
     pub(crate) fn load(
         &mut self,
         cx: &mut Context,
@@ -212,7 +212,7 @@ impl Sas {
         cx.out.command(worker, WorkerCommand::Limit { id: spi, limiters });
     }
 
-    /// Discards all per-SA state.
+    /// Discards all state that this member keeps locally for individual SAs.
     fn discard_sas(&mut self, engine: &mut Ike, out: &mut Outputs) {
         let loading = std::mem::take(&mut self.loading);
         let adoption = std::mem::take(&mut self.adoption);
@@ -224,7 +224,8 @@ impl Sas {
         out.push(Output::Discard(Discarded::new("a former ownership", all)));
     }
 
-    /// Stops waiting for SAs to load, so the workers drop the frames that they hold for them.
+    /// Stops waiting for SAs to load after a takeover, so the workers drop the frames that they
+    /// hold for those SAs.
     pub(crate) fn stop_filling(&mut self, out: &mut Outputs, now: Nanos) {
         if std::mem::take(&mut self.filling) {
             out.command_all(|| WorkerCommand::Hold { until: now });

@@ -32,7 +32,8 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
-/// The SPIs of recently deleted Child SAs, and the peers that were recently notified.
+/// The SPIs of recently deleted Child SAs, and the peers that were recently notified that they send
+/// to an unknown SPI.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UnknownSpis {
     gone: BTreeMap<Spi, Nanos>,

@@ -53,7 +53,7 @@ pub(crate) struct VolumeLifetime {
 /// The traffic that an SA has carried in one direction, under all owners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// The highest sequence number used.
+    /// The SA's packet count, taken as the highest ESP sequence number used.
     packets: u64,
     /// The total bytes of the inner packets that the SA has carried.
     bytes: u64,
@@ -64,11 +64,11 @@ pub(crate) struct Usage {
 /// An SA's state relative to its volume lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LifetimeState {
-    /// The SA is below its soft limit.
+    /// The SA's traffic is below the soft limit of its volume lifetime.
     Valid,
-    /// The SA has reached its soft limit and must be rekeyed.
+    /// The SA has reached the soft limit of its volume lifetime and must be rekeyed.
     SoftExpired,
-    /// The SA has reached its hard limit and may carry no more traffic.
+    /// The SA has reached the hard limit of its volume lifetime and may carry no more traffic.
     HardExpired,
 }
 
@@ -146,11 +146,12 @@ fn is_past_soft_limit(life: u64, carried: u64, spi: Spi) -> bool {
     life > 0 && carried >= life.saturating_sub(tenth).saturating_sub(earlier)
 }
 
-/// The byte counts that SAs had when this member took over, and the SAs that have reached their
-/// volume limit.
+/// The state for enforcing volume lifetimes: the byte counts that SAs had when this member became
+/// the owner, and the SAs that have reached their limit.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
-    /// The bytes received and sent under earlier owners, if they were counted.
+    /// The bytes that each SA received and sent under earlier owners (active nodes), if they were
+    /// counted.
     earlier: BTreeMap<Spi, (u64, u64)>,
     pub(super) spent: BTreeSet<Spi>,
 }
@@ -164,8 +165,8 @@ impl Volumes {
         }
     }
 
-    /// Returns an SA's total traffic, given its worker's `last` sequence number and count of
-    /// `bytes`.
+    /// Returns an SA's total traffic in one direction under all owners, given its worker's `last`
+    /// sequence number and count of `bytes`.
     pub(crate) fn usage(
         &self,
         child: &ChildRecord,
@@ -216,8 +217,8 @@ impl Member {
     }
 }
 
-/// Returns a request for `packets` sequence numbers, unless that is 0. The request also stores
-/// the byte count in the record.
+/// Returns a request to the cluster to reserve `packets` ESP sequence numbers for an SA, unless
+/// that is 0. The request also stores the SA's byte count in its replicated record.
 pub(crate) fn grant_item(
     cx: &Context,
     spi: Spi,

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// An inbound and an outbound SA without sequence numbers.
 struct Prepared {
-    /// The parameters that the prepared SA pair was built from.
+    /// The Child SA parameters from which a standby built this SA pair in advance of a failover.
     parameters: Arc<ChildSaParameters>,
     inbound: Box<InboundSa>,
     outbound: Box<OutboundSa>,
@@ -68,7 +68,8 @@ impl Warming {
         self.waiting.push_back(spi);
     }
 
-    /// Drops a deleted Child SA and its keys.
+    /// Drops the SA pair and keys that were prepared for a failover of a Child SA that is now
+    /// deleted.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.prepared.remove(&spi);
     }
@@ -82,7 +83,7 @@ impl Warming {
         self.waiting.is_empty() && self.doubtful.is_empty()
     }
 
-    /// Returns whether at most one slice of Child SAs remains to be prepared.
+    /// Returns whether at most one batch of Child SAs remains to be prepared for a failover.
     pub(crate) fn is_warm(&self) -> bool {
         self.waiting.len() <= limits::WARM_CHILDREN_PER_ROUND
     }

@@ -34,7 +34,8 @@ pub(super) struct Sweep {
 /// One pass over all IKE SAs in search of those that the configuration forbids.
 #[derive(Debug, Default)]
 struct Pass {
-    /// The last IKE SA that was checked against the configuration. The next batch starts after it.
+    /// The last IKE SA that this search for forbidden SAs has checked against the configuration.
+    /// The next batch starts after it.
     after: Option<IkeSpi>,
     /// Whether another pass over the IKE SAs follows, because the configuration changed during this
     /// one.
@@ -132,10 +133,10 @@ impl Keeper {
         self.sweep.suspects.remove(&spi);
     }
 
-    /// Returns the names of the settings that revisions up to `generation` changed without keeping
-    /// users connected, where the log records no revoked logins: below [`level::SAFE_OPERATIONS`].
-    /// Only revisions that this member saw before they took effect count, because users may have
-    /// logged in again since the others.
+    /// Returns the names of the settings that configuration revisions up to `generation` changed
+    /// without keeping users connected, at cluster feature levels below [`level::SAFE_OPERATIONS`],
+    /// where the Raft log records no revoked logins. Only revisions that this member saw before
+    /// they took effect count, because users may have logged in again since the others.
     fn untracked_changes(&mut self, cx: &Context, generation: u64) -> BTreeSet<String> {
         let later = self.watched.split_off(&generation.saturating_add(1));
         let watched = std::mem::replace(&mut self.watched, later);

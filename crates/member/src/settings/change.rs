@@ -15,11 +15,11 @@ use std::sync::Arc;
 /// An operator's configuration change, converted into edits of one specific revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedChange {
-    /// The revision to which the edits apply.
+    /// The revision of the cluster-wide configuration to which the edits apply.
     pub(super) base: u64,
-    /// Whether the request replaces the whole configuration.
+    /// Whether the operator's request replaces the whole cluster-wide configuration.
     pub(super) is_whole: bool,
-    /// The revision that the request restores, if it is a rollback.
+    /// The configuration revision that the operator's request restores, if it is a rollback.
     pub(super) back_to: Option<u64>,
     pub(super) edited: Result<Edited, Failure>,
 }
@@ -119,7 +119,7 @@ fn too_large(excess: &str) -> Failure {
 /// A configuration change that is proposed, or forwarded to the owner, one part at a time.
 #[derive(Debug)]
 pub(super) struct Parts {
-    /// The revision number that the change would get.
+    /// The revision number that the configuration change would get.
     pub(super) generation: u64,
     pub(super) edits: Arc<Vec<SettingEdit>>,
     pub(super) metadata: ChangeMetadata,
@@ -162,7 +162,7 @@ impl Parts {
         self.taken >= self.edits.len()
     }
 
-    /// Frees the edits outside the time-critical thread.
+    /// Hands the configuration edits to the caller, to be freed outside the time-critical thread.
     pub(super) fn discard(self, out: &mut Outputs) {
         out.push(Output::Discard(Discarded::new("configuration edits", self)));
     }

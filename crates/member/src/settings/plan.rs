@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, VecDeque};
 /// The previews of configuration changes (plans) that are being computed.
 #[derive(Debug, Default)]
 pub(super) struct Plans {
-    /// The change previews whose configuration the daemon is parsing, by operator, each with
-    /// whether users stay connected.
+    /// The previews of configuration changes whose result the daemon is parsing, by operator
+    /// request. Each has a flag for whether changed users stay connected.
     reading: BTreeMap<u64, (SettingsPlan, bool)>,
     /// The previews of configuration changes whose affected SAs are being counted, in the order in
     /// which they are served.
@@ -46,7 +46,8 @@ struct Count {
     /// connection.
     ends: BTreeMap<String, EndingSas>,
     preview: Preview,
-    /// The last IKE SA that was checked against the configuration. The next batch starts after it.
+    /// The last IKE SA that was checked against the configuration of a previewed change. The next
+    /// batch starts after it.
     after: Option<IkeSpi>,
 }
 
@@ -86,7 +87,8 @@ impl Count {
 }
 
 impl Keeper {
-    /// Asks the daemon to parse the configuration that `changes` would lead to, `result`.
+    /// Starts the preview of a configuration change by asking the daemon to parse `result`, the
+    /// configuration that `changes` would lead to.
     pub(crate) fn begin_plan(
         &mut self,
         cx: &mut Context,
@@ -114,7 +116,8 @@ impl Keeper {
 }
 
 impl Plans {
-    /// Begins to count SAs once the daemon has parsed the resulting configuration.
+    /// Begins to count the SAs that a previewed configuration change would close, once the daemon
+    /// has parsed the resulting configuration.
     pub(super) fn on_read(
         &mut self,
         cx: &mut Context,
@@ -146,8 +149,8 @@ impl Plans {
         });
     }
 
-    /// Counts one batch of SAs for the first configuration preview when that is due, and answers
-    /// its operator after the last batch.
+    /// Counts one batch of the SAs that the first queued preview of a configuration change would
+    /// close, if a batch is due. Answers the operator after the last batch.
     pub(super) fn advance(&mut self, cx: &mut Context, now: Nanos) {
         if self.due().is_none_or(|due| now < due) {
             return;

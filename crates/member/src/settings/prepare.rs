@@ -34,7 +34,7 @@ pub struct Lookups {
     pub(super) index: Index,
     /// The indices of the on-demand connections, which matching traffic initiates.
     on_demand: Vec<usize>,
-    /// The parts of the workers' tables that depend on the connections.
+    /// The parts of the workers' lookup tables that depend on the configured IKE connections.
     pub(crate) tables: ConnectionTables,
     /// The distinct stores of the CAs that the connections trust.
     pub(crate) ca_stores: Vec<Arc<CaStore>>,
@@ -76,7 +76,7 @@ impl Lookups {
         }
     }
 
-    /// Returns the connection with this name.
+    /// Returns the configured IKE connection with this name.
     pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
         self.index.find(&self.connections, name)
     }
@@ -88,7 +88,8 @@ impl Lookups {
 }
 
 impl MemberConfig {
-    /// Derives the tables of the configuration with which the member starts.
+    /// Derives the lookup tables for the connections and users of the configuration with which the
+    /// member starts.
     pub(crate) fn with_lookups(mut self) -> Self {
         if let Some(traffic) = &mut self.traffic {
             let ike = &traffic.ike;
@@ -113,7 +114,7 @@ pub struct Basis {
 /// preview it in a time that does not grow with its size.
 #[derive(Debug)]
 pub struct PreparedConfig {
-    /// The parsed configuration.
+    /// The parsed cluster-wide configuration.
     pub shared: SharedConfig,
     /// The precomputed data for previewing the configuration ([`ReadingPurpose::Plan`]).
     pub(super) preview: Option<Preview>,
@@ -121,7 +122,7 @@ pub struct PreparedConfig {
     pub(super) parts: Option<Parts>,
 }
 
-/// The rules by which a previewed configuration would end SAs.
+/// The access policy and related data for previewing which SAs a new configuration would end.
 #[derive(Debug)]
 pub(super) struct Preview {
     pub(super) policy: AccessPolicy,
@@ -133,7 +134,8 @@ pub(super) struct Preview {
 /// current data when the configuration is applied.
 #[derive(Debug)]
 pub(super) struct Parts {
-    /// The cluster feature level to which `connections` are restricted.
+    /// The cluster feature level whose features the IKE connections in `connections` are restricted
+    /// to.
     pub(super) level: u32,
     pub(super) connections: PreparedConnections,
     pub(super) users: PreparedUsers,
@@ -143,8 +145,8 @@ pub(super) struct Parts {
 }
 
 impl Basis {
-    /// Returns the facts about a member that another thread needs to prepare a configuration for
-    /// it, or `None` for a witness.
+    /// Returns the facts about a cluster member, such as its number of workers, that another thread
+    /// needs to precompute a configuration's tables for it, or `None` for a witness.
     pub(crate) fn of(cx: &Context) -> Option<Box<Self>> {
         let traffic = cx.config.traffic.as_ref()?;
         Some(Box::new(Self {
@@ -157,7 +159,8 @@ impl Basis {
         }))
     }
 
-    /// Prepares a configuration that was parsed for `purpose`.
+    /// Precomputes the data that a parsed configuration needs for `purpose`, such as previewing or
+    /// applying it.
     #[must_use]
     pub fn prepare(
         &self,

@@ -18,7 +18,8 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The name prefixes of the settings that are entries of ordered lists.
+/// The name prefixes of the configuration settings that are entries of ordered lists, such as
+/// connections and targets.
 const LISTS: [&str; 9] = [
     "pool.",
     "credential.",
@@ -31,12 +32,13 @@ const LISTS: [&str; 9] = [
     "service.",
 ];
 
-/// Returns whether a setting is an entry of an ordered list.
+/// Returns whether a configuration setting is an entry of an ordered list, such as a connection or
+/// a target.
 pub(super) fn is_list_entry(name: &str) -> bool {
     LISTS.iter().any(|list| name.starts_with(list))
 }
 
-/// An operator's request to change the shared configuration.
+/// An operator's request to change the cluster-wide configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettingsRequest {
     /// The configuration change that the operator requested: a replacement, edits or a rollback.
@@ -46,7 +48,7 @@ pub struct SettingsRequest {
     /// The seconds after which the change is rolled back unless it is confirmed; 0 if no
     /// confirmation is needed.
     pub confirm_within_s: u32,
-    /// Whether users whose entries are changed stay connected.
+    /// Whether users whose configuration entries the request changes stay connected.
     pub spares_users: bool,
     /// Whether this is a dry run, which only reports the effects of the configuration change.
     pub is_plan: bool,
@@ -57,7 +59,7 @@ pub struct SettingsRequest {
 pub enum RequestedSettings {
     /// Replace the whole configuration.
     Whole(SettingMap),
-    /// Set or remove the named settings, and keep all others.
+    /// Set or remove the named settings of the cluster-wide configuration, and keep all others.
     Some(Vec<(String, Option<SecretBytes>)>),
     /// Return to an earlier revision of the configuration.
     BackTo(u64),
@@ -76,23 +78,24 @@ pub(super) struct Forwarded {
     sending: Option<Sending>,
 }
 
-/// A large request whose parts this member is sending to the owner.
+/// A large configuration request whose parts this member is sending to the owner (active node).
 #[derive(Debug)]
 struct Sending {
     number: u64,
     owner: Owner,
     parts: Parts,
-    /// The index of the next part, and the time at which it is sent.
+    /// The index of the next part of a large configuration request that is being forwarded, and the
+    /// time at which it is sent.
     next: (u32, Nanos),
 }
 
-/// An operator's request that was forwarded to the owner.
+/// An operator's configuration request that was forwarded to the owner (active node).
 #[derive(Debug)]
 struct Waiting {
     operator: u64,
     until: Nanos,
-    /// The owner's answer, held back until the change is applied here, so that the operator's next
-    /// request builds on it.
+    /// The active node's answer to a forwarded configuration change, held back until the change is
+    /// applied on this member, so that the operator's next request builds on it.
     done: Option<Done>,
     /// A remark that is appended to the operator's answer if the request succeeds.
     remark: String,
@@ -118,7 +121,8 @@ impl Forwarded {
         self.waiting.values().map(|waiting| waiting.until).chain(partial).chain(sending).min()
     }
 
-    /// Notes that an operator waits for the owner's answer, and returns the request's number.
+    /// Notes that an operator waits for the active node's answer to a forwarded configuration
+    /// request, and returns the request's number.
     fn wait(&mut self, now: Nanos, operator: u64, remark: String) -> u64 {
         // Do not restart from 0 after a restart, or a late answer could be matched to a new
         // request.
@@ -128,7 +132,8 @@ impl Forwarded {
         self.last
     }
 
-    /// Sends the next part of a large request to the owner, if it is due.
+    /// Sends the next part of a large configuration request to the owner (active node), if it is
+    /// due.
     pub(super) fn send_part(&mut self, cx: &mut Context, now: Nanos) {
         let Some(mut sending) = self.sending.take_if(|it| it.next.1 <= now) else { return };
         let Sending { number, owner, next: (place, _), .. } = sending;
@@ -287,7 +292,8 @@ impl Keeper {
         }
     }
 
-    /// Handles an operator's request that another member forwarded.
+    /// Handles an operator's request to change the configuration that another cluster member
+    /// forwarded.
     pub(crate) fn on_forwarded(
         &mut self,
         cx: &mut Context,
@@ -308,7 +314,7 @@ impl Keeper {
         }
     }
 
-    /// Handles one part of a large request that another member forwarded.
+    /// Handles one part of a large configuration request that another member forwarded.
     pub(crate) fn on_forwarded_part(
         &mut self,
         cx: &mut Context,
@@ -386,8 +392,8 @@ impl Keeper {
         }
     }
 
-    /// Answers the operators whose change has been applied on this member, or whose request has
-    /// timed out.
+    /// Answers the operators whose forwarded configuration change has been applied on this member,
+    /// or whose request has timed out.
     pub(super) fn expire_forwarded(&mut self, cx: &mut Context, now: Nanos) {
         let known = cx.replica.state().settings().generation();
         let forwarded = &mut self.forwarded;
@@ -410,7 +416,7 @@ impl Keeper {
     }
 }
 
-/// Checks that the configuration can be changed now.
+/// Checks that the cluster-wide configuration can be changed now.
 fn check_changeable(cx: &Context, is_whole: bool) -> Result<(), Failure> {
     let refused = |message, next_action| Failure::new(FailureKind::Degraded, message, next_action);
     if cx.config.is_witness() {
@@ -470,14 +476,15 @@ fn effect_on_trial(
     })
 }
 
-/// Returns the owner, if it also leads the cluster and can therefore carry out a request.
+/// Returns the owner (active node), if it is also the Raft leader and can therefore carry out a
+/// configuration request.
 fn leading_owner(cx: &Context) -> Result<Owner, Failure> {
     let owner = cx.replica.state().owner();
     let leader = owner.filter(|owner| cx.replica.leader() == Some(owner.member));
     leader.ok_or_else(|| Failure::temporary("the cluster has no owner at the moment"))
 }
 
-/// Encodes a command for a message to the owner.
+/// Encodes a command that changes the configuration, for a message to the owner (active node).
 fn encoded(owner: Owner, command: SettingsCommand) -> Result<SecretBytes, Failure> {
     let bytes = Command::Settings { owner, command }.encode().map_err(|_| {
         Failure::new(

@@ -66,7 +66,8 @@ impl Index {
         self.places.contains_key(name)
     }
 
-    /// Returns the connection with this name from the list that was indexed.
+    /// Returns the IKE connection with this name from `all`, the list that this index was built
+    /// from.
     pub(super) fn find<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
         all.get(*self.places.get(name)?)
     }
@@ -90,7 +91,8 @@ impl Budget {
     }
 }
 
-/// A configuration, together with the replicated SAs that are checked against it.
+/// The inputs for deciding which SAs a configuration ends: that configuration and the replicated
+/// SAs.
 pub(super) struct Rules<'a> {
     pub(super) state: &'a State,
     pub(super) connections: &'a [Connection],
@@ -99,9 +101,9 @@ pub(super) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Returns whether the configuration lets a replicated IKE SA stay. The log says whether a
-    /// local user's login was revoked, and `judge` decides everything else. `judge` is passed
-    /// whether the connection's traffic selectors have just changed.
+    /// Returns whether the configuration lets a replicated IKE SA stay. The replicated state says
+    /// whether a local user's login was revoked, and `judge` decides everything else. `judge` is
+    /// passed whether the connection's traffic selectors have just changed.
     pub(super) fn verdict(
         &self,
         ike: IkeSpi,

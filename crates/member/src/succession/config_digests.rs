@@ -114,7 +114,8 @@ pub(crate) struct ConfigComparison {
     /// The result of comparing each other member's configuration with this member's. It is cached
     /// because comparing long lists takes milliseconds, and every status needs it.
     compared: BTreeMap<MemberId, Compared>,
-    /// The time at which each member was last sent this member's connection and target digests.
+    /// The time at which each other member was last sent the digests of this member's configured
+    /// connections and targets.
     entries_sent_at: BTreeMap<MemberId, Nanos>,
 }
 
@@ -130,8 +131,8 @@ impl ConfigComparison {
         Self { own: ConfigDigests::of(config, None), ..Self::default() }
     }
 
-    /// Recomputes this member's digests after a configuration change, and returns the previous
-    /// digests.
+    /// Recomputes the digests by which this member's configuration is compared with the other
+    /// members', after a configuration change. Returns the previous digests.
     pub(crate) fn update(&mut self, config: &MemberConfig, peers: &PeerDigests) -> ConfigDigests {
         let previous =
             std::mem::replace(&mut self.own, ConfigDigests::of(config, Some(peers.clone())));
@@ -199,8 +200,8 @@ impl ConfigComparison {
         lists.map(|(digest, entries)| (digest, entries.clone())).collect()
     }
 
-    /// Records the entries of a list in another member's configuration. They may arrive before or
-    /// after the list's digest.
+    /// Records the entries of a list in another member's configuration, for comparison with this
+    /// member's. They may arrive before or after the digest of the whole list.
     pub(crate) fn record_entries(&mut self, from: MemberId, digest: u64, entries: Entries) {
         let other = self.others.entry(from).or_default();
         if other.lists.len() >= limits::LISTS_KEPT {
@@ -273,8 +274,8 @@ pub(crate) struct PeerDigests {
 }
 
 impl PeerDigests {
-    /// Computes the digests. `gateway` is the gateway's identity, NAT traversal port and
-    /// certificates.
+    /// Computes the digests by which members compare their configured connections and users.
+    /// `gateway` is the gateway's identity, NAT traversal port and certificates.
     pub(crate) fn of(
         seeds: [u64; 2],
         gateway: (&Identity, u16, &[Arc<Credential>]),
@@ -348,7 +349,8 @@ impl ConfigDigests {
         Self { sections, lists }
     }
 
-    /// Returns the digest and entries of a list in the configuration, if known.
+    /// Returns the digest and the entries of a configuration section that is a list, if both are
+    /// known.
     fn list(&self, section: u32) -> Option<(u64, &Entries)> {
         let digest = *self.sections.get(&section)?;
         Some((digest, self.lists.get(&digest)?))
@@ -404,9 +406,9 @@ impl Succession {
         owner.is_some_and(|owner| self.configs.section_differs(owner.member, section))
     }
 
-    /// Returns the entries of this member's file that the other members' files lack. Returns `None`
-    /// unless every member that could become the owner is reachable and has no different or
-    /// additional entries.
+    /// Returns the entries of this member's configuration file that the other members' files lack.
+    /// Returns `None` unless every member that could become the owner is reachable and has no
+    /// different or additional entries.
     pub(crate) fn lacking_elsewhere(&self, cx: &Context, now: Nanos) -> Option<Vec<String>> {
         let others = cx.replica.configuration().members().into_iter();
         let others = others.filter(|id| *id != cx.config.id && !cx.replica.is_witness(*id));

@@ -407,7 +407,8 @@ impl Succession {
         Ok(())
     }
 
-    /// Makes the workers relay late frames to the new owner for a limited time.
+    /// Makes the workers relay frames that still arrive here after a switchover to the new owner
+    /// (active node), for a limited time.
     fn relay_late_frames(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         let Some(suspended) = self.relaying_since.filter(|_| owner.member != cx.config.id) else {
             return;
@@ -425,7 +426,8 @@ impl Succession {
         }
     }
 
-    /// Handles a worker's count of the frames that it relayed to the successor.
+    /// Handles a worker's count of the frames that it relayed to the next active node during a
+    /// switchover.
     pub(crate) fn on_forwarded(&mut self, out: &mut Outputs, worker: u32, count: u64) {
         let Some(Handover { phase: Phase::Counting { missing, frames, .. }, .. }) =
             &mut self.handover
@@ -533,8 +535,8 @@ impl Member {
         }
     }
 
-    /// Ends the switchover if `step` failed. The queued IKE frames are processed here if this
-    /// member is still the owner.
+    /// Aborts the switchover if `step` is an error. The IKE frames queued during the switchover are
+    /// processed on this member if it is still the owner (active node).
     pub(crate) fn abort_handover_on(&mut self, now: Nanos, step: Result<(), Abort>) {
         let Err(abort) = step else { return };
         let Some(handover) = self.succession.handover.take() else { return };
@@ -557,7 +559,8 @@ impl Member {
     }
 }
 
-/// Returns two election timeouts, the longest that a commit and an election normally take.
+/// Returns twice the Raft election timeout in milliseconds, the longest that a commit and an
+/// election normally take.
 fn election_wait_ms(cx: &Context) -> u64 {
     let timing = cx.config.timing;
     timing.tick_ms.saturating_mul(timing.election_ticks).saturating_mul(2)

@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// reports all of them whenever one changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Resources {
-    /// For outside and inside, whether a NIC queue passes no frames.
+    /// Whether a NIC queue passes no frames, for the outside port and for the inside port.
     pub queue_stuck: [bool; 2],
     /// A BGP session is established on the outside network.
     pub has_bgp: bool,
@@ -50,7 +50,7 @@ pub struct Resources {
     pub checks_impossible: bool,
     /// The process cannot open any more files.
     pub out_of_descriptors: bool,
-    /// The log's disk does not finish a sync although nothing is being written.
+    /// Whether the disk of the Raft log fails to finish a sync although nothing is being written.
     pub idle_disk_stalled: bool,
 }
 
@@ -59,16 +59,18 @@ pub struct Resources {
 struct Leading {
     commits: Lag,
     followers: BTreeMap<MemberId, Lag>,
-    /// The time up to which this leader's time without a lease has been added up.
+    /// The time up to which this Raft leader's periods without an ownership lease have been added
+    /// up.
     accounted_until: Option<Nanos>,
     /// The time that this leader has spent without its lease since the last health review.
     lapsed_ns: u64,
-    /// How often this leader's lease ran out since the last health review.
+    /// The number of times that this leader's ownership lease expired since the last periodic
+    /// health evaluation.
     expiries: u32,
     /// Whether this leader's lease was valid when its health monitoring last checked it.
     had_lease: bool,
-    /// A score of lease instability. It rises with each health review in which the lease had gaps,
-    /// and falls with each review in which it had none.
+    /// A score of the ownership lease's instability. It rises with each periodic health evaluation
+    /// that finds gaps in the lease, and falls with each that finds none.
     lapses: u32,
 }
 
@@ -98,7 +100,8 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Creates the state of a member that is healthy until a result shows otherwise.
+    /// Creates the health state of a cluster member, which counts as healthy until an observation
+    /// shows otherwise.
     pub(crate) fn new(now: Nanos, config: &MemberConfig, seed: u64) -> Self {
         Self {
             up: [true; 2],
@@ -135,7 +138,7 @@ impl Health {
         }
     }
 
-    /// Records that the log can no longer be written. This is permanent.
+    /// Records that this member's Raft log can no longer be written. This is permanent.
     pub(crate) fn set_storage_failed(&mut self) {
         self.storage_failed = true;
     }
@@ -220,8 +223,8 @@ impl Health {
         self.found.get(&fault).copied()
     }
 
-    /// Returns the failure that needs no comparison with other members: of the log, a link or a
-    /// worker.
+    /// Returns this member's failure, if any, that is evident without comparison with other
+    /// members: a failure of the Raft log's storage, a network link or a worker thread.
     pub(crate) fn plain_failure(&self) -> Option<HandoverCause> {
         if self.storage_failed {
             return Some(HandoverCause::StorageFailed);
@@ -249,7 +252,7 @@ impl Health {
             Some((fault, limits::HEALTH_HOLD_REVIEWS)).filter(|_| fault != Fault::Disk);
     }
 
-    /// Returns whether a follower has stored all of this leader's recent entries promptly.
+    /// Returns whether a Raft follower has stored all of this leader's recent log entries promptly.
     pub(super) fn follows_promptly(&self, member: MemberId) -> bool {
         self.leading.followers.get(&member).is_none_or(Lag::is_prompt)
     }
@@ -259,7 +262,7 @@ impl Health {
         self.leading.followers.get(&member).is_some_and(Lag::is_stuck)
     }
 
-    /// Returns whether the log can no longer be written.
+    /// Returns whether this member's Raft log can no longer be written.
     pub(crate) fn storage_failed(&self) -> bool {
         self.storage_failed
     }
@@ -275,7 +278,7 @@ impl Health {
         self.extra_probes_due().map_or(self.next_review, |probes| probes.min(self.next_review))
     }
 
-    /// Adds up the time in which this member led and had no lease.
+    /// Adds up the time in which this member was the Raft leader but had no ownership lease.
     fn account_for_lease(&mut self, cx: &Context, now: Nanos, is_handing_over: bool) {
         let needs_lease = cx.ownership.claim().is_some() && !is_handing_over;
         let covered = cx.replica.lease_until(now).unwrap_or(now);
@@ -384,7 +387,7 @@ impl Health {
 }
 
 impl Succession {
-    /// Sends the probes that are due, and brings this member's faults up to date.
+    /// Sends the health probes that are due, and re-evaluates which health faults this member has.
     pub(crate) fn review_health(
         &mut self,
         cx: &mut Context,
@@ -408,8 +411,8 @@ impl Succession {
         self.health.update_faults(&mut cx.out, &self.others, now);
     }
 
-    /// Records the I/O shell's resource report. A change is sent to the other members at once,
-    /// because the owner waits only briefly for their reports.
+    /// Records the daemon's report on local resources, such as NIC queues and the disk. A change is
+    /// sent to the other members at once, because the owner waits only briefly for their reports.
     pub(crate) fn on_resources(&mut self, cx: &mut Context, now: Nanos, resources: Resources) {
         if resources.idle_disk_stalled && !self.health.resources.idle_disk_stalled {
             // An entry shows whether the other members' disks do better. Only a leader can propose

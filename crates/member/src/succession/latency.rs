@@ -27,7 +27,8 @@ pub(crate) struct RoundTrips {
 }
 
 impl RoundTrips {
-    /// Records a round-trip time from the reply to a message that was sent at `sent`.
+    /// Records a round-trip time to another cluster member, from its reply to a message that was
+    /// sent at `sent`.
     pub(crate) fn add(&mut self, now: Nanos, sent: Nanos) {
         if self.newest_ns.len() >= limits::ROUND_TRIPS_KEPT {
             self.newest_ns.pop_front();
@@ -49,7 +50,7 @@ impl RoundTrips {
 }
 
 impl Succession {
-    /// Returns the round-trip time between two members, as measured by either.
+    /// Returns the network round-trip time between two cluster members, as measured by either.
     pub(crate) fn round_trip_between_ns(
         &self,
         cx: &Context,

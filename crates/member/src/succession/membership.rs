@@ -8,7 +8,7 @@ use crate::member::Member;
 use crate::succession::Succession;
 use holdfast_packet::Nanos;
 
-/// A permanent failure to write the log.
+/// A permanent failure to write the Raft log to disk.
 #[derive(Debug)]
 pub(crate) struct StorageFailure {
     reason: String,
@@ -17,8 +17,9 @@ pub(crate) struct StorageFailure {
 }
 
 impl Succession {
-    /// Handles a failure to write the log. The member can no longer acknowledge entries, so it is
-    /// useless as a follower. An owner hands over first, which needs only the other members' disks.
+    /// Handles a failure to write the Raft log to disk. The member can no longer acknowledge
+    /// entries, so it is useless as a follower. An owner (active node) hands over first, which
+    /// needs only the other members' disks.
     pub(crate) fn on_storage_failed(&mut self, out: &mut Outputs, now: Nanos, reason: String) {
         if self.storage_failure.is_some() {
             return;
@@ -31,8 +32,8 @@ impl Succession {
 }
 
 impl Member {
-    /// Halts a member with a failed disk once it is no longer the leader, or its time to hand over
-    /// has run out.
+    /// Halts a member with a failed disk once it is no longer the Raft leader, or its time to hand
+    /// over to another member has run out.
     pub(crate) fn end_without_storage(&mut self, now: Nanos) {
         let leads = self.cx.replica.is_leader();
         let Some(failure) =

@@ -32,10 +32,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-/// The first byte of every message. The versions of the replica's envelope count up from 1.
+/// The first byte of every message between members that is not a Raft message. Raft messages start
+/// with an envelope version instead, which counts up from 1.
 const FIRST_BYTE: u8 = b'H';
 
-/// The maximum message size, which fits a configuration request as large as a log entry.
+/// The maximum size of a non-Raft message between members, which fits a configuration request as
+/// large as a Raft log entry.
 const BYTES_MAX: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX + 4_096;
 
 /// The maximum length in bytes of a refusal reason in a message between members, which is shown to
@@ -70,7 +72,8 @@ pub(crate) enum MemberMessage {
         /// The digest of each section of the replying member's configuration.
         digests: Digests,
     },
-    /// The entries of a list in the sender's configuration, for a member whose list differs.
+    /// The digests of the connections or targets in the sender's configuration, for a member whose
+    /// list of them differs.
     Entries {
         /// The digest of the list of connections or targets in the sender's configuration.
         digest: u64,
@@ -81,14 +84,14 @@ pub(crate) enum MemberMessage {
     Disconnect {
         /// The sender's number for the forwarded RADIUS Disconnect-Request.
         ticket: u64,
-        /// The sessions to close.
+        /// The filter that selects the VPN sessions that a RADIUS Disconnect-Request closes.
         filter: SessionFilter,
     },
     /// The owner's answer to a forwarded Disconnect-Request, sent once the close is committed.
     DisconnectAnswer {
         /// The number of the forwarded RADIUS Disconnect-Request that is answered.
         ticket: u64,
-        /// Whether any session matched the request.
+        /// Whether any VPN session matched the forwarded RADIUS Disconnect-Request.
         has_match: bool,
     },
     /// The MAC addresses of the owner's neighbours.
@@ -115,15 +118,16 @@ pub(crate) enum MemberMessage {
         /// last part. Contains secret keys.
         part: SecretBytes,
     },
-    /// The result of a forwarded configuration request.
+    /// The owner's answer to an operator's configuration request that another member forwarded.
     SettingsAnswer {
         /// The number of the forwarded configuration request that this message answers.
         number: u64,
-        /// The configuration revision that the request produced; 0 for none.
+        /// The configuration revision that the forwarded configuration request produced; 0 for
+        /// none.
         operation: u64,
         /// A description of the configuration change, or the reason for the refusal.
         text: String,
-        /// The suggested remedy, if the request was refused.
+        /// The suggested remedy, if the forwarded configuration request was refused.
         next_action: Option<String>,
     },
 }
@@ -263,8 +267,9 @@ impl fmt::Display for Fitness {
 }
 
 impl MemberMessage {
-    /// Returns the lane for this message. The heartbeat lane may deliver duplicates, so
-    /// forwarded requests and their answers, which must not be duplicated, use the append lane.
+    /// Returns the lane (traffic class) on which this message travels to another member. The
+    /// heartbeat lane may deliver duplicates, so forwarded requests and their answers, which must
+    /// not be duplicated, use the append lane.
     pub(crate) const fn lane(&self) -> Lane {
         match self {
             Self::Disconnect { .. } | Self::DisconnectAnswer { .. } => Lane::Append,
@@ -341,7 +346,8 @@ impl MemberMessage {
         bytes
     }
 
-    /// Decodes a message. Returns `None` if it is malformed or only a newer release knows its type.
+    /// Decodes a non-Raft message from another member. Returns `None` if it is malformed or only a
+    /// newer release knows its type.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&first, body) = bytes.split_first()?;
         if first != FIRST_BYTE || body.len() > BYTES_MAX {

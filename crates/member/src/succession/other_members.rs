@@ -38,9 +38,10 @@ pub(crate) struct OtherMembers {
     /// The groups of health probe paths on which each member has ever reported an answer, outside
     /// and inside.
     worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
-    /// The time at which each member last reported each fault.
+    /// The time at which each cluster member last reported each kind of fault in its own health.
     faults_seen: BTreeMap<(MemberId, Fault), Nanos>,
-    /// When each member last began to report each fault.
+    /// The time at which each cluster member last began to report each kind of fault in its own
+    /// health.
     faults_began: BTreeMap<(MemberId, Fault), Nanos>,
     /// The number of Child SAs that each member has yet to prepare for a failover.
     unready_sas: BTreeMap<MemberId, u64>,
@@ -102,7 +103,8 @@ impl OtherMembers {
         known != Some(status_message.incarnation)
     }
 
-    /// Returns whether the member whose status message has just arrived had gone silent.
+    /// Returns whether the cluster member whose status message has just arrived had been silent for
+    /// too long before it.
     pub(crate) fn is_back(&self, now: Nanos, member: MemberId) -> bool {
         self.known.get(&member).is_some_and(|other_member| other_member.is_silent(now))
     }
@@ -112,12 +114,14 @@ impl OtherMembers {
         self.known.get(&member).filter(|other_member| !other_member.is_silent(now))?.fit_since
     }
 
-    /// Records a member's echo of a status message that was sent at `sent`.
+    /// Records a round-trip time to another member, from its echo of a status message that this
+    /// member sent at `sent`.
     pub(crate) fn echoed(&mut self, now: Nanos, from: MemberId, sent: Nanos) {
         self.round_trips.entry(from).or_default().add(now, sent);
     }
 
-    /// Records the extended fields of a member's status message.
+    /// Records the extension of another member's status message, such as its round-trip times and
+    /// health report.
     pub(crate) fn note_extension(
         &mut self,
         now: Nanos,
@@ -178,8 +182,8 @@ impl OtherMembers {
         self.reports(now).any(|(_, report)| report.is_in_doubt)
     }
 
-    /// Returns the member that has a MAC address. A machine may have had another ID before, so the
-    /// last one heard counts.
+    /// Returns the cluster member whose port on `side` has the MAC address `host`. A machine may
+    /// have had another member ID before, so the most recently heard member counts.
     pub(crate) fn member_at(&self, side: Side, host: MacAddr) -> Option<MemberId> {
         let at = self.known.iter().filter(|(_, it)| it.message.port_macs.on(side) == host);
         at.max_by_key(|(_, other_member)| other_member.heard).map(|(id, _)| *id)

@@ -99,9 +99,9 @@ impl Succession {
         self.others.all_fitness(now).any(is_better)
     }
 
-    /// Returns whether `fault` seems to move with the ownership: `member` had it shortly before
-    /// this member took over, and it appeared here right afterwards. Going back there would only
-    /// move the address to and fro.
+    /// Returns whether `fault` seems to move with the role of active node: `member` had it shortly
+    /// before this member took over, and it appeared here right afterwards. Going back there would
+    /// only move the address to and fro.
     fn fault_followed_from(
         &self,
         cx: &Context,
@@ -179,8 +179,8 @@ impl Member {
     }
 }
 
-/// Returns how long a fault must last before the owner hands over for it; `None` for those that it
-/// steps down for.
+/// Returns how long a fault must last before the owner (active node) hands over because of it;
+/// `None` for those that it steps down for.
 ///
 /// Probes and health checks were already compared with other members' results. The other faults may
 /// hit all members a moment apart, as when a router restarts, so the owner waits for the other

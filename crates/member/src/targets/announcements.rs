@@ -33,23 +33,24 @@ use std::net::{IpAddr, Ipv4Addr};
 pub struct OwnerAnnouncement {
     /// The cluster's owner that is announced to the target, with its epoch.
     pub owner: Owner,
-    /// The primary common address.
+    /// The primary common address (cluster VIP).
     pub common: Ipv4Addr,
     /// All service addresses on which the target receives load-balanced traffic.
     pub services: Vec<IpAddr>,
     /// The cluster's floating address on the inside network, through which targets send replies.
     pub inside: Ipv4Addr,
-    /// The current MAC address of the inside address.
+    /// The MAC address at which the cluster's address on the inside network is currently reached.
     pub inside_mac: MacAddr,
     /// The key that authenticates GUE packets to this target in this epoch; `None` if the target
     /// gets unencapsulated packets.
     pub key: Option<MarkKey>,
 }
 
-/// An event from a target, authenticated by the I/O shell.
+/// An event from the agent on a target (backend server), which the daemon has authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetEvent {
-    /// The target's agent connected and needs to learn the current owner.
+    /// The agent on a target (backend) has connected and needs to learn the current owner (active
+    /// node).
     Joined,
     /// The target's agent disconnected.
     Left,
@@ -58,11 +59,12 @@ pub enum TargetEvent {
         /// The ownership epoch in the announcement that the target answered.
         epoch: Epoch,
     },
-    /// The target refused the announcement because it knows of a newer owner.
+    /// The target refused the announcement of this member as the owner (active node), because it
+    /// knows of a newer owner.
     Refused {
         /// The ownership epoch in the announcement that the target answered.
         epoch: Epoch,
-        /// The newer epoch that the target knows.
+        /// The newer ownership epoch that the target knows of.
         known: Epoch,
     },
     /// The target's health report.
@@ -74,7 +76,7 @@ pub enum TargetEvent {
     },
 }
 
-/// A target's own health report.
+/// The report that a target (backend server) sends about its own health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetReport {
     /// Whether all services on the target accept connections.
@@ -98,23 +100,25 @@ pub struct TargetReport {
 pub enum NoticeState {
     /// The target is not connected: it does not run `holdfast-target`, or cannot reach this member.
     Absent,
-    /// The target is connected, but this member is not the owner and has nothing to announce.
+    /// The target's agent is connected, but this member is not the owner (active node) and so sends
+    /// it no owner announcement.
     Standby,
-    /// The target has not acknowledged the announcement yet.
+    /// The target has not yet acknowledged the announcement of this member as the owner (active
+    /// node).
     Pending {
         /// The number of times that the owner announcement was sent to the target.
         attempts: u32,
         /// The time spent waiting for the target to acknowledge the owner announcement.
         waiting_ms: u64,
     },
-    /// The target has accepted this owner.
+    /// The target (backend) has accepted this member as the owner (active node).
     Acknowledged {
         /// The ownership epoch that the target acknowledged.
         epoch: Epoch,
     },
-    /// The target knows of a newer owner.
+    /// The target refused the owner announcement, because it knows of a newer owner (active node).
     Refused {
-        /// The epoch of the newer owner that the target knows of.
+        /// The ownership epoch of the newer owner (active node) that the target knows of.
         known: Epoch,
     },
 }
@@ -154,8 +158,8 @@ pub(crate) struct Eligibility {
     /// Whether the target passes its health check, and `holdfast-target` does not say that its
     /// service is down.
     pub(crate) healthy: bool,
-    /// Whether the target can accept this owner's packets. A target that gets GUE-encapsulated
-    /// packets must first acknowledge the owner.
+    /// Whether the target can accept packets from this member as the owner (active node). A target
+    /// that gets GUE-encapsulated packets must first acknowledge the owner announcement.
     pub(crate) follows: bool,
     /// The target's effective load-balancing weight, in quarters of its configured weight.
     pub(crate) quarters: u32,
@@ -165,7 +169,7 @@ impl Eligibility {
     /// The eligibility and weight of a target that sends no reports: healthy, at its full weight.
     pub(crate) const PLAIN: Self = Self { healthy: true, follows: true, quarters: QUARTERS };
 
-    /// Returns whether the target may get new connections.
+    /// Returns whether the load balancer may give the target (backend) new connections.
     pub(crate) const fn is_open(self) -> bool {
         self.healthy && self.follows
     }
@@ -233,7 +237,8 @@ impl Announcements {
         }
     }
 
-    /// Repeats the announcements that targets have acknowledged.
+    /// Schedules the owner announcement to be sent again to the targets that have already
+    /// acknowledged it.
     fn repeat(&mut self, now: Nanos) {
         for entry in self.entries.values_mut().filter(|it| it.notice == Notice::Acknowledged) {
             entry.notice = Notice::Pending(Pending { attempts: 0, since: now, next: now });
@@ -248,7 +253,8 @@ impl Announcements {
         }
     }
 
-    /// Records an event from a target. Returns false if there is no such target.
+    /// Records an event from a target's agent, such as a new connection or an answer to an owner
+    /// announcement. Returns false if there is no such target.
     pub(crate) fn record_event(
         &mut self,
         now: Nanos,
@@ -372,7 +378,7 @@ impl Announcements {
 }
 
 impl Entry {
-    /// Creates the entry of a target that has not connected yet.
+    /// Creates the announcement and health state of a target whose agent has not connected yet.
     fn new(target: &TargetConfig) -> Self {
         Self {
             marked: target.delivery == Delivery::Marked,
@@ -412,7 +418,8 @@ impl Entry {
     }
 }
 
-/// Returns the delay before repeating an announcement that was sent `attempts` times.
+/// Returns the delay before repeating an owner announcement that was sent to a target `attempts`
+/// times.
 fn pause_ms(attempts: u32) -> u64 {
     let doublings = attempts.saturating_sub(1).min(16);
     (limits::ANNOUNCEMENT_RETRY_MS.0 << doublings).min(limits::ANNOUNCEMENT_RETRY_MS.1)
@@ -587,8 +594,9 @@ pub(super) fn addresses_digest(config: &MemberConfig) -> u64 {
     hasher.finish()
 }
 
-/// Returns the addresses of the default service, where any target may still have flows, and of the
-/// target's named services, as far as they fit into an announcement.
+/// Returns the service addresses for the owner announcement to a target, as far as they fit: those
+/// of the default service, where any target may still have flows, and those of the target's named
+/// services.
 fn service_addresses(config: &MemberConfig, target: TargetId) -> Vec<IpAddr> {
     let default = config.addresses().into_iter().flat_map(Addresses::services);
     let named =

@@ -41,7 +41,8 @@ use holdfast_packet::{Flow, Nanos};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The bit that distinguishes a scan's worker queries from operators' queries, whose IDs are small.
+/// The bit in a worker query's ID that distinguishes the queries of a flow table scan from
+/// operators' queries, whose IDs are small.
 const SCAN_BIT: u64 = 1 << 63;
 
 /// Returns whether a query to a worker belongs to a scan of the flow tables, and not to an
@@ -78,7 +79,8 @@ struct Scan {
     short_lived: Vec<(Flow, u64)>,
     /// The number of flows that did not fit into the replicated list of flow-to-target assignments.
     left_out: u64,
-    /// The flows inherited from an earlier owner that no worker has seen yet.
+    /// The flows whose target assignments were inherited from an earlier owner, and that the scan
+    /// has not found in any worker's flow table yet.
     unseen: BTreeMap<Flow, u64>,
 }
 
@@ -99,9 +101,10 @@ struct Fetch {
 #[derive(Debug)]
 pub(crate) struct Placements {
     list: List,
-    /// The Maglev table at the last scan, or at the time when this member became the owner.
+    /// The Maglev table at the last scan of the flow tables, or at the time when this member became
+    /// the owner.
     table: Arc<Table>,
-    /// The named services at the last scan.
+    /// The named load-balancing services at the last scan of the flow tables.
     services: Services,
     /// The version of the set of targets that flows must leave, at the last scan of the flow
     /// tables.
@@ -111,7 +114,8 @@ pub(crate) struct Placements {
     next_scan: Nanos,
     /// The earliest time of the first scan of the workers' flow tables after a failover.
     first_scan: Nanos,
-    /// The time after which inherited flows that no worker has seen count as ended.
+    /// The time after which flows that were inherited from an earlier owner count as ended if no
+    /// worker has seen them.
     unseen_until: Nanos,
     /// The number of flow table scans so far.
     scans: u32,
@@ -190,8 +194,9 @@ impl Scan {
     }
 }
 
-/// Returns whether a flow stays with a different target than a new flow would get. A flow that must
-/// leave its target is not replicated, or a successor would send it back there.
+/// Returns whether an existing flow stays with a different target (backend) than a new flow would
+/// get, so that its assignment must be replicated. A flow that must leave its target is not
+/// replicated, or the next owner would send it back there.
 fn stays_elsewhere(tables: &TablesKeeper, config: &MemberConfig, flow: &Flow, target: u64) -> bool {
     tables.backend_of_new_flow(config, flow) != Some(target)
         && tables.balancer.keeps(TargetId(target)).includes(flow.protocol())
@@ -199,8 +204,8 @@ fn stays_elsewhere(tables: &TablesKeeper, config: &MemberConfig, flow: &Flow, ta
 }
 
 impl Targets {
-    /// Scans for flows that deviate from the Maglev table. A scan runs soon after the table
-    /// changes, and periodically because flows end.
+    /// Scans the workers' flow tables for flows whose target differs from the Maglev table's
+    /// choice. A scan runs soon after the Maglev table changes, and periodically because flows end.
     pub(crate) fn scan_flows(
         &mut self,
         cx: &mut Context,
@@ -265,8 +270,8 @@ impl Targets {
         cx.out.command(worker, WorkerCommand::list_flows(query, place));
     }
 
-    /// Returns whether the scan in progress waits for this worker's answer to this query. An answer
-    /// may also belong to a scan that was abandoned.
+    /// Returns whether the flow table scan in progress waits for this worker's answer to this
+    /// query. An answer may also belong to a scan that was abandoned.
     pub(crate) fn awaits_flows(&self, worker: u32, query: u64) -> bool {
         self.placements
             .scan

@@ -36,7 +36,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// The condition of a target that is not configured.
+    /// The load-balancing condition of a target (backend server) that is not configured.
     pub(crate) const ABSENT: Self = Self {
         id: TargetId(0),
         weight: 0,
@@ -48,12 +48,13 @@ impl Condition {
         deadline_in_s: None,
     };
 
-    /// Returns whether nothing but a failed health check could keep new flows from the target.
+    /// Returns whether nothing but a failed health check could keep new flows from the target
+    /// (backend server).
     pub(crate) const fn is_eligible(&self) -> bool {
         self.is_up && !self.draining && self.weight > 0 && self.eligibility.follows
     }
 
-    /// Returns whether the target is eligible and healthy.
+    /// Returns whether the target (backend server) is eligible for new flows and healthy.
     pub(crate) const fn serves(&self) -> bool {
         self.is_eligible() && self.eligibility.healthy
     }
@@ -66,14 +67,16 @@ struct Grace {
     unhealthy_until: Option<Nanos>,
 }
 
-/// The latest decision on which targets keep their existing flows. Standbys compute it too, so that
-/// a successor knows how long a service has been down.
+/// The latest decision on which targets (backend servers) keep their existing flows. Standbys
+/// compute it too, so that a successor knows how long a service has been down.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     grace: BTreeMap<TargetId, Grace>,
-    /// The targets that flows must leave.
+    /// The targets (backend servers) whose existing flows must move to other targets, each with the
+    /// cause.
     vacated: BTreeMap<TargetId, VacateCause>,
-    /// A counter that increases whenever the set of targets that flows must leave changes.
+    /// A counter that increases whenever the set of backend servers whose existing flows must move
+    /// elsewhere changes.
     version: u64,
     /// Whether any target was healthy and eligible for new flows at the last evaluation.
     any_served: bool,
@@ -84,15 +87,17 @@ pub(crate) struct Retention {
 /// The changes to log after re-evaluating which targets keep their existing flows.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Whether the service now fails open, if that has changed.
+    /// Whether the service now fails open (sends new flows to unhealthy targets because none is
+    /// healthy), if that has changed.
     pub(crate) fails_open: Option<bool>,
-    /// The targets that flows must leave from now on.
+    /// The targets (backend servers) whose existing flows must from now on move to other targets,
+    /// each with the cause.
     pub(crate) vacated: Vec<(TargetId, VacateCause)>,
 }
 
 impl Retention {
-    /// Restarts the grace periods of silent targets, because this member did not query them while
-    /// it was a standby.
+    /// Restarts the grace periods during which unresponsive targets (backend servers) keep their
+    /// flows, because this member did not query them while it was a standby.
     pub(crate) fn begin_ownership(&mut self) {
         self.grace.values_mut().for_each(|grace| grace.silent_until = None);
     }
@@ -161,7 +166,8 @@ impl Retention {
         }
     }
 
-    /// Returns a number that changes whenever [`Self::keeps`] does.
+    /// Returns a number that changes whenever [`Self::keeps`] changes which flows stay with a
+    /// backend server.
     pub(crate) const fn version(&self) -> u64 {
         self.version
     }
@@ -171,7 +177,7 @@ impl Retention {
         self.fails_open
     }
 
-    /// Returns when the next grace period or drain ends.
+    /// Returns when the next grace period or drain of a target (backend server) ends.
     pub(crate) const fn due(&self) -> Option<Nanos> {
         self.due
     }

@@ -29,14 +29,16 @@ impl Targets {
         }
     }
 
-    /// Returns the time at which the owner next ends drains of removed backends.
+    /// Returns the time at which the owner (active node) next clears the draining marks of backends
+    /// that were removed from the configuration.
     pub(crate) fn stale_drains_due(&self, cx: &Context) -> Option<Nanos> {
         let StaleDrains { backends, next } = &self.stale_drains;
         (!backends.is_empty()).then(|| cx.propose_retry.max(*next))
     }
 
-    /// Proposes to end drains of removed backends. `used` is this member's revision of the
-    /// configuration: a later revision may have those backends again.
+    /// Proposes to clear the draining marks of backends that were removed from the configuration.
+    /// `used` is this member's revision of the configuration: a later revision may have those
+    /// backends again.
     pub(crate) fn end_stale_drains(&mut self, cx: &mut Context, now: Nanos, used: u64) {
         if self.stale_drains_due(cx).is_none_or(|due| now < due) {
             return;

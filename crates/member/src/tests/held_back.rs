@@ -7,7 +7,7 @@ use holdfast_cluster::{ChildRecord, Command, State, StateChange, UnknownFields};
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::{Flow, FlowKey};
 
-/// A test fixture with the policies and records of one peer.
+/// A test fixture with the security policies and replicated SA records of one IPsec peer.
 struct Fixture {
     tables: TablesKeeper,
     state: State,
@@ -46,7 +46,7 @@ impl Fixture {
         self.tables.remove(&BTreeSet::from([inbound_spi]), &self.state, 0);
     }
 
-    /// Returns the SA that carries the service's replies.
+    /// Returns the outbound SA that carries the load-balanced service's replies to the test peer.
     fn outbound_sa(&self) -> Spi {
         let selectors = &self.child.parameters.selectors;
         let first = |side: &[holdfast_ipsec::TrafficSelector]| match side[0].addresses.first() {

@@ -25,13 +25,13 @@ fn sa_records(reply: OperatorReply) -> StoreList {
     *list
 }
 
-/// Returns two members that each lack a different third of the SAs. Querying them alternately
-/// simulates one member whose SAs change between pages.
+/// Returns two members that each lack a different third of the test's SAs. Querying them
+/// alternately simulates one member whose SAs change between pages.
 fn members_with_different_sas() -> [Member; 2] {
     [0, 1].map(|lacking| member_of((0..SAS).filter(move |number| number % 3 != lacking)))
 }
 
-/// Asserts that each SA that both members have is listed exactly once.
+/// Asserts that each SA that both test members have appears exactly once in a paginated SA list.
 fn assert_steady_ones_are_there_once(listed: impl Iterator<Item = u32>) {
     let steady: Vec<u32> = listed.filter(|number| number % 3 == 2).collect();
     assert_eq!(steady, (2..SAS).step_by(3).collect::<Vec<_>>());

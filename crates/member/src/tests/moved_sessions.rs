@@ -25,7 +25,8 @@ fn two_sas(ike_sas: u32) -> (Member, State) {
     (member, state)
 }
 
-/// Moves an IKE SA to `connection`, and returns the SA that then carries the replies.
+/// Moves an IKE SA to `connection`, and returns the outbound SA that then carries the replies to
+/// the peer.
 fn move_to(member: &mut Member, state: &mut State, spi: IkeSpi, connection: &str) -> SaRef {
     let change = StateChange::PutIkeSa {
         spi,

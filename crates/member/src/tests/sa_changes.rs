@@ -68,8 +68,8 @@ fn disk(sas: u32) -> Recovered {
     }
 }
 
-/// Completes a single member's pending write or advances to its next deadline. Returns any operator
-/// reply.
+/// Completes the pending Raft log write of a one-member test cluster, or advances the time to the
+/// member's next deadline. Returns any reply to an operator's request.
 fn go_on(member: &mut Member, now: &mut Nanos) -> Option<OperatorReply> {
     let (mut persisted, mut answer) = (None, None);
     while let Some(output) = member.poll_output() {

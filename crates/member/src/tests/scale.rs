@@ -93,7 +93,7 @@ fn failover_installs_every_sa_once_and_in_batches() {
     assert_eq!(installed.len(), SAS as usize, "each once");
 }
 
-/// Returns a member that has just become the owner.
+/// Returns a test member that has just become the owner (active node).
 fn new_owner(now: &mut Nanos) -> Member {
     let mut member = Member::new(config(), full_disk(), [3; 32], *now).unwrap();
     while member.cx.ownership.owner().is_none() {
@@ -108,8 +108,8 @@ fn new_owner(now: &mut Nanos) -> Member {
     member
 }
 
-/// Completes a single member's disk writes until it owns or is idle, and returns the worker
-/// commands issued until then.
+/// Completes a single member's disk writes until it becomes the active node or is idle, and returns
+/// the worker commands issued until then.
 fn carry_out_for_workers(member: &mut Member, now: Nanos) -> Vec<WorkerCommand> {
     let mut commands = Vec::new();
     while member.cx.ownership.owner().is_none() {
@@ -231,7 +231,8 @@ fn ask(member: &mut Member, now: Nanos, id: Spi) -> Vec<WorkerCommand> {
     worker_commands(member)
 }
 
-/// Returns whether member 2 was asked to take over.
+/// Returns whether a member's `outputs` include a message that asks member 2 to take over as the
+/// active node.
 fn offered(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| match output {
         Output::SendMember { to: MemberId(2), bytes, .. } => {
@@ -386,7 +387,8 @@ fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds(
     assert!(log.entries_max as u64 <= rule.entries + rule.retained_entries, "{}", log.entries_max);
 }
 
-/// Completes a single member's disk writes and returns its events.
+/// Completes the disk writes of a single-member cluster under test, and returns the member's log
+/// events.
 fn carry_out(member: &mut Member, now: Nanos) -> Vec<MemberEvent> {
     let mut events = Vec::new();
     loop {
@@ -441,8 +443,8 @@ struct Proposed {
     /// The time and the number of SA records of each log entry that transfers records to the new
     /// owner.
     carried: Vec<(Nanos, usize)>,
-    /// The number of log entries that have transferred SA records to the new owner since the last
-    /// request for sequence numbers.
+    /// The number of Raft log entries that have transferred SA records to the new owner since the
+    /// last request for sequence numbers.
     since: usize,
 }
 

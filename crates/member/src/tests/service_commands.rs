@@ -15,11 +15,13 @@ use holdfast_ipsec::ServiceId;
 use holdfast_packet::{arp, ethernet};
 use std::net::IpAddr;
 
-/// An owner with the targets t1 to t4, none of which is in the default service.
+/// An owner (active node) under test, with the targets (backend servers) t1 to t4, none of which is
+/// in the default service.
 struct Owner {
     member: Member,
     now: Nanos,
-    /// The target and the service addresses of each announcement.
+    /// The ID of the target (backend server) and the service addresses in each announcement that
+    /// the active node sent.
     announced: Vec<(u64, Vec<IpAddr>)>,
 }
 

@@ -11,12 +11,14 @@ use holdfast_eap::PasswordHash;
 use holdfast_ike::Connection;
 use std::collections::VecDeque;
 
-/// A member that is alone in its cluster, with the I/O shell's part done by the test.
+/// A test fixture: a member that is alone in its cluster, whose I/O the test performs in place of
+/// the daemon.
 struct Shell {
     member: Member,
     now: Nanos,
     replies: Vec<OperatorReply>,
-    /// The most allocations and deallocations that one input has cost the member.
+    /// The largest number of heap allocations and deallocations that the member under test has made
+    /// for one input.
     longest_turn: u64,
 }
 
@@ -58,7 +60,8 @@ impl Shell {
         shell
     }
 
-    /// Gives the member an input, or else its timeout, and then all inputs that follow from it.
+    /// Gives the member under test an input, or else its timeout, and then all inputs that follow
+    /// from it.
     fn turn(&mut self, input: Option<Input>) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
@@ -91,15 +94,15 @@ impl Shell {
         }
     }
 
-    /// Runs until the member has used this revision for a second.
+    /// Runs the member under test until it has used this configuration revision for a second.
     fn settle_on(&mut self, revision: u64) {
         self.run_until(|shell| shell.member.settings.used() == revision);
         let settled = self.now.plus_ms(1_000);
         self.run_until(|shell| shell.now >= settled);
     }
 
-    /// Changes the configuration, and returns the most allocations and deallocations that one input
-    /// cost the member until a second afterwards.
+    /// Changes the configuration, and returns the largest number of heap allocations and
+    /// deallocations that the member made for one input, up to a second after the change.
     fn change(&mut self, change: RequestedSettings) -> u64 {
         let settings = self.member.state().settings();
         let revision = settings.generation() + 1;

@@ -8,13 +8,14 @@ use proptest::prelude::*;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 const GRE: u8 = 47;
-/// The protocols under test, each with the offset of its checksum over the pseudo-header.
+/// The IP protocol numbers under test, each with the header offset of its checksum if that checksum
+/// covers the pseudo-header.
 const PROTOCOLS: [(u8, Option<usize>); 5] =
     [(6, Some(16)), (17, Some(6)), (33, Some(6)), (136, Some(6)), (GRE, None)];
 
 type Ends = (IpAddr, IpAddr);
 
-/// Returns three different addresses of one IP version.
+/// Returns a proptest strategy that generates three different IP addresses of the same IP version.
 fn addresses() -> impl Strategy<Value = [IpAddr; 3]> {
     let v4 = any::<[u32; 3]>().prop_map(|all| all.map(|it| IpAddr::V4(Ipv4Addr::from_bits(it))));
     let v6 = any::<[u128; 3]>().prop_map(|all| all.map(|it| IpAddr::V6(Ipv6Addr::from_bits(it))));
@@ -29,7 +30,7 @@ fn only(old: IpAddr, new: IpAddr) -> impl Fn(IpAddr) -> Option<IpAddr> {
     move |address| (address == old).then_some(new)
 }
 
-/// Returns `data` with a checksum at `at` that is computed in full.
+/// Returns the IP payload `data` with its checksum, at offset `at`, computed from scratch.
 fn checksummed(ends: Ends, protocol: u8, at: Option<usize>, data: &[u8]) -> Vec<u8> {
     let mut data = data.to_vec();
     let Some(at) = at else { return data };
@@ -74,7 +75,7 @@ fn packet(ends: Ends, protocol: u8, offset: Option<u16>, payload: &[u8]) -> Vec<
     }
 }
 
-/// Builds an echo request or a Destination Unreachable error around `body`.
+/// Builds an ICMP echo request or Destination Unreachable error around `body`.
 fn icmp(ends: Ends, is_error: bool, body: &[u8]) -> Vec<u8> {
     let (protocol, error, echo) = if ends.0.is_ipv6() { (58, 1, 128) } else { (1, 3, 8) };
     let header = [if is_error { error } else { echo }, 0, 0, 0, 0, 0, 0, 0];

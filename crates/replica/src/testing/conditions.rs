@@ -23,20 +23,22 @@ pub struct Conditions {
     pub drift_ppm: u64,
     /// Whether the sender learns that a snapshot was lost, as it does when a connection breaks.
     pub reports_lost_snapshots: bool,
-    /// Whether a new leader proposes to take ownership, as the `member` layer does.
+    /// Whether a new Raft leader in the simulation proposes to become the owner (active node), as
+    /// the `member` layer does.
     pub take_ownership: bool,
     /// The simulated members that vote but never become the active node.
     pub witnesses: BTreeSet<MemberId>,
-    /// The highest feature level that the members' configuration allows.
+    /// The highest cluster feature level that the simulated members' configuration allows.
     pub level_max: u32,
-    /// Whether the feature level rises only on an operator's command.
+    /// Whether the simulated cluster's feature level rises only on an operator's command.
     pub manual_level_raise: bool,
-    /// The model of TCP connections, or `None` to deliver each message independently.
+    /// The model of the TCP connections between simulated members, or `None` to deliver each
+    /// message independently.
     pub connections: Option<ConnectionConditions>,
 }
 
 impl Default for Conditions {
-    /// Returns the conditions of a quiet LAN, a good SSD and ordinary oscillators.
+    /// Returns the simulation parameters for a quiet LAN, a good SSD and ordinary clock drift.
     fn default() -> Self {
         Self {
             timing: Timing::DEFAULT,

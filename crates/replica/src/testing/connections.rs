@@ -18,7 +18,8 @@ pub struct ConnectionConditions {
     pub held_up_per_mille: u64,
     /// The duration of a TCP connection's stall, in microseconds of global simulation time.
     pub held_up_us: u64,
-    /// Whether each heartbeat is also sent over the append connection, as the daemon does.
+    /// Whether each Raft heartbeat is also sent over the simulated TCP connection for log appends,
+    /// as the daemon does.
     pub heartbeats_twice: bool,
 }
 
@@ -33,9 +34,9 @@ impl Connections {
         *earliest = until_ns.max(*earliest);
     }
 
-    /// Returns the arrival time of a message that is sent at `sent_ns` and would arrive at
-    /// `alone_ns` on an idle connection. The message stalls the connection for `held_up_ns`, unless
-    /// it is already stalled.
+    /// Returns the arrival time of a simulated TCP message that is sent at `sent_ns` and would
+    /// arrive at `alone_ns` on an idle connection. The message stalls the connection for
+    /// `held_up_ns`, unless it is already stalled.
     pub(super) fn arrival(
         &mut self,
         connection: Connection,

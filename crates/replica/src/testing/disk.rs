@@ -61,7 +61,7 @@ impl Disk {
         self.files.iter().map(|(name, file)| NamedBytes { name, bytes: &file.bytes }).collect()
     }
 
-    /// Returns a file's bytes, so that a test can corrupt them.
+    /// Returns the bytes of a file on the simulated disk, so that a test can corrupt them.
     pub fn bytes_mut(&mut self, name: &str) -> Option<&mut Vec<u8>> {
         self.files.get_mut(name).map(|file| &mut file.bytes)
     }

@@ -32,7 +32,8 @@ pub(super) struct Node {
     pub(super) joins: bool,
     /// Whether the member halted because it was removed or found a duplicate of itself.
     pub(super) ended: bool,
-    /// The addresses in the member's configuration file that differ from the defaults.
+    /// The cluster members' addresses in this simulated member's configuration file, where they
+    /// differ from the defaults.
     pub(super) addresses: BTreeMap<MemberId, String>,
 }
 
@@ -40,7 +41,7 @@ pub(super) struct Running {
     pub(super) replica: Replica,
     pub(super) writer: WalWriter,
     pub(super) disk_free_at: u64,
-    /// The index and term of every entry applied since the member started.
+    /// The index and term of every Raft log entry applied since the simulated member started.
     pub(super) applied: Vec<(u64, u64)>,
     pub(super) effects: Vec<Effect>,
     pub(super) replaced: u64,
@@ -64,8 +65,8 @@ pub struct Network {
     slow_links_ns: BTreeMap<MemberId, u64>,
     connections: Connections,
     pub(super) hashes: BTreeMap<u64, u64>,
-    /// Whether a disk was restored, so that committed entries may be lost and histories may
-    /// diverge.
+    /// Whether a simulated member's disk was restored from an earlier copy, so that committed Raft
+    /// entries may be lost and histories may diverge.
     pub(super) disk_restored: bool,
     lease_overlap_forgiven: bool,
     lease_overlaps: u64,
@@ -508,8 +509,8 @@ impl Network {
         }
     }
 
-    /// Simulates a write. The files change immediately, but the sync happens only when the write
-    /// completes, so an earlier crash may lose the data.
+    /// Simulates a write to a member's Raft log. The files change immediately, but the sync happens
+    /// only when the write completes, so an earlier crash may lose the data.
     fn store(&mut self, id: MemberId, batch: &crate::WriteBatch) {
         let (low, high) = self.conditions.sync_us;
         let took_ns = if batch.must_sync || batch.checkpoint.is_some() {

@@ -14,8 +14,8 @@ fn conditions(held_up_per_mille: u64, heartbeats_twice: bool) -> Conditions {
     Conditions { connections: Some(connections), ..Conditions::default() }
 }
 
-/// Runs for `ms` milliseconds. Returns the milliseconds without a valid lease, and whether the
-/// owner and its term stayed the same.
+/// Runs the simulated cluster for `ms` milliseconds. Returns the milliseconds without a valid
+/// lease, and whether the owner (active node) and its Raft term stayed the same.
 fn watch(network: &mut Network, owner: MemberId, ms: u64) -> (u64, bool) {
     let term = |network: &Network| network.replica(owner).map(|replica| replica.term());
     let before = term(network);

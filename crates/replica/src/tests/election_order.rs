@@ -84,7 +84,7 @@ fn stalls_of_25_ms_do_not_depose_the_raft_leader_whatever_its_election_priority(
     }
 }
 
-/// Sets whether a member is healthy enough to serve.
+/// Sets whether a simulated cluster member is healthy enough to be the active node.
 fn set_healthy(network: &mut Network, id: MemberId, fit: bool) {
     network.with_replica(id, |replica, _| replica.set_healthy(fit)).expect("the member is running");
 }

@@ -37,14 +37,15 @@ fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|window| window == wanted)
 }
 
-/// Returns whether any file of a member contains `wanted` after decryption.
+/// Returns whether any Raft log file on a member's test disk contains `wanted` after decryption.
 fn readable(network: &mut Network, id: MemberId, wanted: &[u8]) -> bool {
     let key = WalKey::new(&WAL_KEY);
     let disk = network.disk_mut(id);
     disk.files().iter().any(|file| contains(&open_everything(&key, file), wanted))
 }
 
-/// Returns whether the raw bytes of any file contain `wanted`.
+/// Returns whether any Raft log file on a member's test disk contains `wanted` in its raw,
+/// undecrypted bytes.
 fn in_plain(network: &mut Network, id: MemberId, wanted: &[u8]) -> bool {
     network.disk_mut(id).files().iter().any(|file| contains(file.bytes, wanted))
 }

@@ -9,7 +9,8 @@ use holdfast_cluster::{CodecError, Command, IkeSpi, Incarnation, State, TargetId
 use holdfast_packet::Nanos;
 use raft::eraftpb::{Entry, Message, MessageType};
 
-/// The files written by the first release: a snapshot up to entry 6, and the five entries after it.
+/// Raft log files as the first release wrote them: a snapshot up to entry 6, and the five entries
+/// after it.
 const SEGMENT: &[u8] = include_bytes!("first-format/log-0000000000000002.hfl");
 const SNAPSHOT: &[u8] = include_bytes!("first-format/snapshot-0000000000000006.hfs");
 
@@ -42,8 +43,8 @@ fn wal_written_by_the_first_release_is_read_in_full() {
     assert_eq!(replica.configuration().voters.len(), 3, "who votes is what the file says");
 }
 
-/// Returns a follower that has received one committed entry from member 2 in term 2, and its
-/// outputs.
+/// Returns a Raft follower that has received one committed log entry with `data` from member 2 in
+/// term 2, and the follower's outputs.
 fn follower_with(data: Vec<u8>) -> (Replica, Vec<Output>) {
     let mut replica = Replica::new(config(), Recovered::default(), Nanos::ZERO).unwrap();
     let mut entry = Entry::default();

@@ -22,7 +22,7 @@ fn batch(number: u64, entries: Vec<LogEntry>, commit: u64) -> WriteBatch {
     WriteBatch { number, must_sync: true, checkpoint: None, entries, hard_state }
 }
 
-/// Recovers the log on `disk` and starts a writer whose nonces derive from `seed`.
+/// Recovers the write-ahead log on `disk` and starts a writer whose nonces derive from `seed`.
 fn begin(disk: &mut Disk, seed: u8) -> WalWriter {
     let recovery = recover(&key(), &disk.files()).unwrap();
     let (writer, ops) = WalWriter::start(key(), [seed; 32], &recovery).unwrap();
@@ -147,8 +147,8 @@ fn wal_payloads_are_encrypted_on_disk() {
     }
 }
 
-/// Returns a disk with one segment of three batches (two records each), and the offsets at which
-/// the batches end.
+/// Returns a test disk with one write-ahead log segment of three batches (two records each), and
+/// the offsets at which the batches end.
 fn small_log() -> (Disk, Vec<usize>) {
     let mut disk = Disk::default();
     let mut writer = begin(&mut disk, 1);

@@ -39,7 +39,7 @@ pub struct Recovery {
     pub torn_tail: Option<TornTail>,
     /// The number of the next write-ahead log segment, never used before.
     pub(super) next_segment: u64,
-    /// The names of all existing log and snapshot files.
+    /// The names of all existing write-ahead log and snapshot files.
     pub(super) files: BTreeSet<String>,
 }
 

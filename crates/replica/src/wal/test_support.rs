@@ -5,8 +5,8 @@ use super::snapshot_file::{MAGIC, decode};
 use super::{NamedBytes, WalError, WalKey, segment_number};
 use crate::output::SnapshotImage;
 
-/// Decrypts all entries or the snapshot in one file. This is what an attacker with the key could
-/// read.
+/// Decrypts all entries or the snapshot in one file of the write-ahead log. This is what an
+/// attacker with the key could read.
 pub(crate) fn open_everything(key: &WalKey, file: &NamedBytes<'_>) -> Vec<u8> {
     if segment_number(file.name).is_some() {
         let scan = record::scan(file.name, file.bytes, key).expect("a segment that opens");
@@ -20,7 +20,7 @@ pub(crate) fn open_everything(key: &WalKey, file: &NamedBytes<'_>) -> Vec<u8> {
     image.data.to_vec()
 }
 
-/// Decodes a snapshot, taking its index and term from its own header.
+/// Decodes a Raft snapshot file, taking its index and term from its own header.
 fn decode_any(key: &WalKey, name: &str, bytes: &[u8]) -> Result<SnapshotImage, WalError> {
     let number = |at: usize| bytes.get(at..at + 8).and_then(|mut slice| take(&mut slice));
     let cut_off =

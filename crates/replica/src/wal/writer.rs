@@ -13,21 +13,23 @@ use std::sync::Arc;
 /// performed, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileOp {
-    /// Create a file that does not exist, with these bytes; sync it and its directory.
+    /// Create a write-ahead log file that does not exist, with these bytes; sync it and its
+    /// directory.
     Create {
         /// The name of the log segment file to create, relative to the data directory.
         name: String,
         /// The initial contents of the new log segment file.
         bytes: Vec<u8>,
     },
-    /// Write a file under another name, sync it, rename it to `name`, sync the directory.
+    /// Replace a write-ahead log file atomically: write it under another name, sync it, rename it
+    /// to `name`, sync the directory.
     Replace {
         /// The name of the file to replace atomically, relative to the data directory.
         name: String,
-        /// The complete contents of the file that is replaced atomically.
+        /// The complete contents of the write-ahead log file that is replaced atomically.
         bytes: Vec<u8>,
     },
-    /// Append to a file made by `Create`; no sync yet.
+    /// Append to a write-ahead log file made by `Create`; no sync yet.
     Append {
         /// The name of the log segment file to append to, relative to the data directory.
         name: String,
@@ -39,20 +41,21 @@ pub enum FileOp {
         /// The name of the log segment file to sync, relative to the data directory.
         name: String,
     },
-    /// Delete a file. A missing file is not an error.
+    /// Delete a write-ahead log file. A missing file is not an error.
     Delete {
         /// The name of the log or snapshot file to delete, relative to the data directory.
         name: String,
     },
 }
 
-/// The encoder that turns write batches into file operations. Each process creates one from the
-/// recovered log.
+/// The write-ahead log's encoder, which turns batches of Raft writes into file operations. Each
+/// process creates one from the recovered log.
 pub struct WalWriter {
     key: Arc<WalKey>,
     entropy: Entropy,
     segment: SegmentWriter,
-    /// The log and snapshot files that the next checkpoint supersedes.
+    /// The names of the write-ahead log's segment and snapshot files that the next checkpoint
+    /// supersedes.
     files: BTreeSet<String>,
 }
 
@@ -63,7 +66,8 @@ impl std::fmt::Debug for WalWriter {
 }
 
 impl WalWriter {
-    /// Starts a new segment that contains the whole recovered log, and deletes older files.
+    /// Starts a new write-ahead log segment that contains the whole recovered log, and deletes
+    /// older files.
     ///
     /// `seed` must be fresh random bytes for each process, because the nonces are derived from it.
     ///
@@ -94,8 +98,8 @@ impl WalWriter {
         Ok((writer, ops))
     }
 
-    /// Returns the operations that store a batch. The batch is stored once the last operation is
-    /// done.
+    /// Returns the file operations that store a batch of Raft writes in the write-ahead log. The
+    /// batch is stored once the last operation is done.
     ///
     /// # Errors
     /// Returns [`WalError::TooLarge`] if a record does not fit the format, or
@@ -134,7 +138,8 @@ impl WalWriter {
         Ok(SnapshotTask { key, image, nonce: self.entropy.twelve()? })
     }
 
-    /// Returns the operations that store a checkpoint whose snapshot file is already stored.
+    /// Returns the file operations that store a checkpoint of the write-ahead log whose snapshot
+    /// file is already stored.
     ///
     /// # Errors
     /// Returns [`WalError::TooLarge`] if a record does not fit the format.
@@ -206,8 +211,8 @@ impl WalWriter {
         self.segment.push(&self.key, &Record::CheckpointEnd, bytes)
     }
 
-    /// Returns the operations that delete the files superseded by the latest checkpoint, except for
-    /// its snapshot `keep`.
+    /// Returns the file operations that delete the write-ahead log files superseded by the latest
+    /// checkpoint, except for its snapshot `keep`.
     fn retire_files(&mut self, keep: Option<String>) -> Vec<FileOp> {
         let retired = std::mem::take(&mut self.files);
         let delete = retired
@@ -220,7 +225,7 @@ impl WalWriter {
     }
 }
 
-/// The slow work of encoding and encrypting a snapshot for its file.
+/// The slow work of encoding and encrypting a Raft snapshot for its file.
 #[derive(Debug)]
 pub struct SnapshotTask {
     key: Arc<WalKey>,
@@ -229,15 +234,15 @@ pub struct SnapshotTask {
 }
 
 impl SnapshotTask {
-    /// Returns the index of the last entry that the snapshot covers.
+    /// Returns the index of the last Raft log entry that the snapshot covers.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.image.index
     }
 
-    /// Encodes and encrypts the snapshot, and returns the operation that stores it. This also drops
-    /// the previous in-memory snapshot. A snapshot from the leader is first decoded for the
-    /// replica.
+    /// Encodes and encrypts the Raft snapshot, and returns the file operation that stores it. This
+    /// also drops the previous in-memory snapshot. A snapshot from the leader is first decoded for
+    /// the replica.
     ///
     /// # Errors
     /// Returns [`WalError::TooLarge`] if the snapshot does not fit the format, or

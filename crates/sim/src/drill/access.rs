@@ -13,7 +13,8 @@ use holdfast_member::{OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 
-/// The login method of each peer. The numbers in [`Change::effect`] are indexes into this list.
+/// The login method of each simulated peer in the access revocation scenario. The numbers in
+/// [`Change::effect`] are indexes into this list.
 const LOGINS: [Login; 5] =
     [Login::Key, Login::Certificate, Login::Password, Login::Password, Login::Key];
 
@@ -26,8 +27,8 @@ const CUT_OFF_MS: u64 = 25;
 /// access was revoked.
 const INTERVAL_US: u64 = 4_000;
 
-/// The time in which a disturbed cluster gets an owner again and that owner must have cut off the
-/// revoked peers.
+/// The time, in the access revocation scenario, within which a disturbed cluster gets an owner
+/// (active node) again and that owner must have cut off the revoked peers.
 const PHASE_MS: u64 = 150;
 
 /// The time after which the simulated operator repeats a configuration change that has not taken
@@ -290,7 +291,8 @@ impl Disturbance {
 #[derive(Debug)]
 struct Watch {
     withdrawn: &'static [usize],
-    /// The number of revoked peers' packets that had got through at the last check.
+    /// The number of packets of peers with revoked access that the simulated cluster had forwarded
+    /// when they were last counted.
     passed: u64,
     /// The owner's process ID, and the time since which it has been the owner with the access
     /// revocation in effect.
@@ -374,7 +376,8 @@ fn connect_once(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the IKE SA under which the owner has a peer's Child SAs.
+/// Returns the IKE SA to which a simulated peer's Child SAs belong in the state of the owner
+/// (active node).
 fn ike_sa_of(world: &World, number: usize) -> Option<IkeSpi> {
     let state = world.node(world.owner()?)?.member().state();
     world.peers().get(number)?.acknowledged().find_map(|spi| Some(state.child(spi)?.ike))

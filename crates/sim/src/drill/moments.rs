@@ -61,7 +61,8 @@ pub(super) fn late_death(world: &mut World, random: &mut Prng) -> Result<(), Str
     Ok(())
 }
 
-/// Returns a cluster in which loading the SAs takes longer than a handover.
+/// Returns a simulation setup in which a new owner takes longer to load the SAs than a handover
+/// takes.
 pub(super) fn slow_to_load(setup: Setup) -> Setup {
     Setup { peers: 5, small_numbers: true, load_us: 500 + setup.sync_us, ..setup }
 }

@@ -8,14 +8,15 @@ use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 
-/// The guaranteed recovery time after a data path has failed.
+/// The time within which the simulated cluster must recover after a member's data path has failed.
 const DEAD_PATH_MS: u64 = 1_000;
 
-/// The guaranteed recovery time after a partial failure other than a dead data path.
+/// The time within which the simulated cluster must recover from a member's partial failure other
+/// than a dead data path.
 const OTHER_MS: u64 = 3_000;
 
-/// The observation period after recovery, in which nearly every request must be answered and the
-/// ownership must not move.
+/// The observation period after a simulated cluster has recovered, in which nearly every request of
+/// a peer must be answered and the active node must not change.
 const WATCH_MS: u64 = 1_000;
 
 const REQUEST_INTERVAL_US: u64 = 10_000;
@@ -165,8 +166,8 @@ impl PartialFailure {
         }
     }
 
-    /// Checks that requests are answered, that the ownership does not move, and that the owner's
-    /// status names only `sick`.
+    /// Checks that a simulated peer's requests are answered, that the owner (active node) does not
+    /// change, and that the owner's status names only the faulty member `sick`.
     fn expect_service(self, world: &mut World, sick: MemberId) -> Result<(), String> {
         let counts = |world: &World| {
             world.peers().first().map_or((0, 0), |it| (it.requests(), it.answers()))

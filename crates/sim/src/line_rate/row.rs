@@ -16,13 +16,13 @@ const OUTAGE_PERCENT_MAX: u64 = 150;
 #[derive(Debug)]
 pub(super) struct Tally {
     at: Nanos,
-    /// The frames that were sent to the cluster, and those that came out of it, in both directions
-    /// together.
+    /// The numbers of frames that were sent to the simulated cluster and that came out of it, in
+    /// both directions together.
     offered: u64,
     arrived: u64,
     drops: BTreeMap<&'static str, u64>,
-    /// The work of all simulated control threads together. Only the owner's work costs simulated
-    /// CPU time.
+    /// The work of all simulated members' control threads together. Only the work of the owner
+    /// (active node) costs simulated CPU time.
     work: ControllerWork,
 }
 
@@ -68,7 +68,8 @@ pub struct Row {
     pub grants_per_s: u64,
     /// The mean load of the owner's control thread, in percent.
     pub controller_percent: u64,
-    /// The outage under load and that of an idle cluster, if the owner was killed.
+    /// The failover outage in milliseconds under load and in an idle cluster, if the scenario
+    /// killed the owner (active node).
     pub outage_ms: Option<(u64, u64)>,
     /// The reasons why the line-rate scenario failed; empty if it passed.
     pub faults: Vec<String>,
@@ -92,7 +93,8 @@ impl Row {
         }
     }
 
-    /// Counts drops and missing packets. The traffic must have stopped.
+    /// Counts the dropped and missing packets of a simulated line-rate scenario. The traffic must
+    /// have stopped.
     pub(super) fn count_losses(&mut self, world: &World, before: &Tally, frame_packets: u16) {
         self.count_drops(world, before, frame_packets);
         self.count_missing(world, before, frame_packets);

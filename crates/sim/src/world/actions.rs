@@ -295,7 +295,7 @@ impl World {
         self.nodes.get_mut(&id)?.take_reply(question)
     }
 
-    /// Passes an input to a member, as its daemon would.
+    /// Passes an input event to a simulated cluster member, as its daemon would.
     pub fn input(&mut self, id: MemberId, input: Input) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.input(input);

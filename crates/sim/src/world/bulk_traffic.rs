@@ -17,7 +17,8 @@ const TICK_US: u64 = 200;
 const SAS_PER_ENTRY: usize = 2_048;
 const ENTRY_PAUSE_MS: u64 = 10;
 
-/// The timeout for all members to apply the last entry and prepare its SAs.
+/// The timeout for all simulated members to apply the last log entry that adds bulk traffic SAs,
+/// and to prepare those SAs.
 const TIMEOUT_MS: u64 = 10_000;
 
 impl World {

@@ -102,29 +102,32 @@ pub enum Violation {
     ForbiddenPacket {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that forwarded the packet.
+        /// The member that forwarded the packet that violates the invariant.
         member: MemberId,
-        /// The packet's flow and its target.
+        /// The flow of the packet that violates the invariant, and the target (backend server) that
+        /// it went to.
         request: Request,
     },
     /// A packet went to a target or a port that does not belong to its service.
     OutsideService {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that forwarded the packet.
+        /// The member that forwarded the packet that violates the invariant.
         member: MemberId,
-        /// The packet's flow and its target.
+        /// The flow of the packet that violates the invariant, and the target (backend server) that
+        /// it went to.
         request: Request,
     },
     /// An established flow moved to another target without a cause.
     FlowMoved {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
-        /// The member that forwarded the packet.
+        /// The member that forwarded the packet that violates the invariant.
         member: MemberId,
-        /// The packet's flow and its target.
+        /// The flow of the packet that violates the invariant, and the target (backend server) that
+        /// it went to.
         request: Request,
-        /// The number of the flow's previous target.
+        /// The number of the target (backend server) that the flow went to before it moved.
         from: u8,
     },
     /// The owner does not know a Child SA that the cluster has confirmed to the peer.
@@ -185,7 +188,7 @@ pub struct Checks {
     ike_ivs: HashMap<(u64, u64, [u8; 8]), Vec<u8>>,
     /// Every simulated client request that was forwarded to the targets.
     delivered: HashSet<(Ipv4Addr, u64)>,
-    /// The leader of each term, with its boot count.
+    /// The leader of each Raft term, with its boot count.
     leaders: HashMap<u64, (MemberId, u64)>,
     /// The state hash at each applied index, from the first member seen at that index.
     states: HashMap<u64, (MemberId, u64)>,
@@ -208,7 +211,7 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Creates a checker for a cluster that owns `addresses`.
+    /// Creates the invariant checker for a simulated cluster that owns `addresses`.
     pub(crate) fn new(addresses: impl IntoIterator<Item = Ipv4Addr>) -> Self {
         Self { addresses: addresses.into_iter().collect(), ..Self::default() }
     }
@@ -273,8 +276,8 @@ impl Checks {
         self.states.clear();
     }
 
-    /// Records a disk rollback, which starts a new history. Packets sent earlier still count for
-    /// the nonce and replay checks.
+    /// Records that simulated disks were rolled back, which starts a new history of the replicated
+    /// state. Packets sent earlier still count for the nonce and replay checks.
     pub(crate) fn history_forked(&mut self, acknowledged: impl IntoIterator<Item = Spi>) {
         self.quorum_forced(acknowledged);
         // The cluster may send requests whose Message IDs the lost history has already used.
@@ -596,8 +599,8 @@ mod tests {
 
     const OWNER: MemberId = MemberId(1);
 
-    /// Simulates an owner that uses an SA pair and has lost it by the time the peer learns of it.
-    /// Returns the number of violations.
+    /// Simulates an active node that uses a Child SA and no longer knows it by the time it is
+    /// confirmed to the peer. Returns the number of invariant violations.
     fn forget(checks: &mut Checks, pair: u32, meanwhile: impl FnOnce(&mut Checks)) -> usize {
         let pair = Spi::new(pair).expect("an SPI");
         checks.outbound_installed(OWNER, pair, pair);

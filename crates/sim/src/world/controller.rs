@@ -36,7 +36,7 @@ impl ControllerTime {
         Self { busy_until: Nanos::ZERO, work: ControllerWork::default(), ..self }
     }
 
-    /// Returns whether any work of the simulated control thread takes CPU time.
+    /// Returns whether the simulation charges CPU time for any work of a member's control thread.
     pub(super) const fn has_costs(&self) -> bool {
         self.install_ns > 0 || self.grant_ns > 0 || self.meters_events()
     }

@@ -35,11 +35,12 @@ const FIRST_CLIENT: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 const UDP_HEADER: [u8; 8] = [0, 7, 0, 7, 0, UDP_LEN as u8, 0, 0];
 const UDP_LEN: usize = 8 + MARKER.len() + 8;
 
-/// ESP's padding, pad length and next header.
+/// The ESP trailer of the bulk traffic generator's packets: padding, pad length and next header.
 const TRAILER: [u8; 4] = [1, 2, 2, 4];
 const ESP_LEN: usize = ESP_HEADER_LEN + ipv4::HEADER_LEN + UDP_LEN + TRAILER.len() + TAG_LEN;
 
-/// The offsets of the payload in a clear frame and in an ESP frame, and that of the IV.
+/// The offsets in the bulk traffic generator's frames: of the payload in a cleartext frame and in
+/// an ESP frame, and of the IV.
 const CLEAR_PAYLOAD: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN + UDP_HEADER.len();
 const ESP_PAYLOAD: usize = CLEAR_PAYLOAD + ipv4::HEADER_LEN + ESP_HEADER_LEN;
 const ESP_IV: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN + 8;
@@ -114,7 +115,8 @@ pub(super) struct Crowd {
     /// One bit for each frame number of each SA, set once the generated frame was delivered.
     delivered: Vec<u64>,
     pub(super) schedule: Option<Schedule>,
-    /// Frames on their way from one member to another, with their SAs.
+    /// The bulk traffic generator's frames that are being relayed from one member to another, with
+    /// their SAs.
     pub(super) relayed: Vec<(Side, u32, Vec<u8>)>,
     pub(super) counts: CrowdCounts,
 }

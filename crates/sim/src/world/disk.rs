@@ -19,7 +19,8 @@ impl Disk {
         Self { synced: stored, ..Self::default() }
     }
 
-    /// Increments and returns the boot counter, as the daemon does first at startup.
+    /// Increments and returns the boot counter on the simulated disk, as the daemon does first at
+    /// startup.
     pub fn boot(&mut self) -> Incarnation {
         self.incarnation = self.incarnation.saturating_add(1);
         Incarnation(self.incarnation)

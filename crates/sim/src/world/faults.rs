@@ -42,7 +42,8 @@ impl World {
         };
     }
 
-    /// Reports to a member the resource state that the daemon would measure.
+    /// Tells a simulated member the state of its host's resources, which the real daemon would
+    /// measure.
     pub fn set_resources(&mut self, id: MemberId, resources: Resources) {
         self.input(id, Input::Resources(resources));
     }

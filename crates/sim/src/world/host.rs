@@ -14,7 +14,7 @@ pub(crate) struct TargetAddresses {
     /// in ARP. A host that is not a target has its own address here, and a router also has the
     /// address of a host behind it.
     pub(crate) services: [Ipv4Addr; 2],
-    /// The next hop to the clients, which is the cluster's inside address.
+    /// The simulated target's next hop to the clients, which is the cluster's inside address.
     pub(crate) gateway: Ipv4Addr,
 }
 
@@ -90,12 +90,13 @@ impl Target {
         self.received.get(&client).copied().unwrap_or(0)
     }
 
-    /// Gives the target another MAC address, as a new NIC would.
+    /// Gives the simulated target (backend server) another MAC address, as a new NIC would.
     pub const fn set_mac(&mut self, mac: MacAddr) {
         self.mac = mac;
     }
 
-    /// Returns the frame with which the [proxy](Self::proxy) answers a frame.
+    /// Returns the reply of the simulated target's ARP [proxy](Self::proxy), if there is one and
+    /// the frame is an ARP request for the target's address.
     pub(crate) fn proxy_reply(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         let proxy = self.proxy?;
         let packet = arp::Repr::parse(ethernet::View::parse(bytes).ok()?.payload()).ok()?;

@@ -27,7 +27,7 @@ pub enum Directions {
     Both,
 }
 
-/// A partial failure of one port or link.
+/// A simulated partial failure of one port or link, which stays up but loses or delays frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Impairment {
     /// The kind of simulated link fault, such as loss or delay.
@@ -40,7 +40,8 @@ impl Impairment {
     /// An impairment that drops every frame in both directions.
     pub const DEAD: Self = Self { damage: Damage::Loss(1_000), directions: Directions::Both };
 
-    /// Returns the delay of a frame in microseconds, or `None` if the frame is lost.
+    /// Returns the delay in microseconds that this simulated link fault adds to a frame, or `None`
+    /// if the frame is lost.
     pub(super) fn pass(&self, frame: Crossing, is_sent: bool, random: &mut Prng) -> Option<u64> {
         let spared = if is_sent { Directions::Receiving } else { Directions::Sending };
         match self.damage {

@@ -6,7 +6,8 @@ use holdfast_packet::Nanos;
 /// The number of steps at one instant after which the simulation counts as livelocked.
 const STEPS_MAX: u32 = 100_000;
 
-/// A count of the steps at the current instant that could repeat forever.
+/// A detector of livelocks, which counts the simulation steps at the current instant that could
+/// repeat forever.
 #[derive(Debug, Default)]
 pub(super) struct LivelockDetector {
     moment: Nanos,

@@ -2,7 +2,7 @@
 
 use holdfast_packet::testing::Prng;
 
-/// The three simulated networks.
+/// The three simulated networks: management, outside and inside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Network {
     /// The simulated management network between the cluster members.

@@ -29,7 +29,7 @@ pub enum KeyUpdate {
     Applied,
     /// The NIC driver rejects a new RSS key with an error.
     Refused,
-    /// The driver reports success, and the NIC keeps its own key.
+    /// The driver reports that it set the new RSS key, but the NIC keeps its own key.
     Ignored,
 }
 
@@ -42,7 +42,7 @@ pub struct Driver {
     pub rss: RssLimits,
     /// The NIC driver's reaction to a new RSS key.
     pub key_update: KeyUpdate,
-    /// The flow rules that the driver accepts.
+    /// The flow rules matching an ESP SPI that the simulated NIC driver accepts.
     pub spi_rules: SpiRules,
 }
 
@@ -53,7 +53,7 @@ pub struct Nic {
     queues: u16,
     key: Vec<u8>,
     table: Vec<u16>,
-    /// The kinds of ESP that have flow rules, as (IPv6, in UDP).
+    /// The kinds of ESP for which the simulated NIC has SPI flow rules, as (is IPv6, is in UDP).
     rules: Vec<(bool, bool)>,
 }
 

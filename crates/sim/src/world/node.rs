@@ -30,7 +30,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// Small table sizes, so that hundreds of simulations fit into memory.
+/// Small sizes for a simulated worker's tables of SAs, flows and held packets, so that hundreds of
+/// simulations fit into memory.
 const LIMITS: WorkerLimits = WorkerLimits { sas: 256, flows: 1 << 10, held: HELD_PACKETS_MIN };
 
 /// The MTU of both data networks.
@@ -57,7 +58,7 @@ const RESTING_WORKERS_MIN: usize = 16;
 pub enum RunState {
     /// The simulated member's control thread and workers run normally.
     Running,
-    /// Only the workers run. The controller gets no CPU time.
+    /// Only the simulated member's packet workers run. Its controller thread gets no CPU time.
     ControllerStalled,
     /// The process is suspended and may resume later, as after SIGSTOP.
     Frozen,
@@ -66,10 +67,10 @@ pub enum RunState {
 }
 
 struct WorkerSlot {
-    /// Whether the worker has stopped polling.
+    /// Whether the simulated worker has stopped polling for packets.
     stalled: bool,
     watch: WorkerWatchdog,
-    /// The stall state that was last reported to the member.
+    /// Whether the simulated worker was last reported to its member as stuck.
     reported_stuck: bool,
     polled: Nanos,
     worker: Worker<MemoryPort>,
@@ -96,9 +97,10 @@ pub(crate) struct NodeOutputs {
     /// The frames sent, each with whether the node held a lease at the time. The lease may be
     /// withdrawn later in the same instant.
     pub(crate) frames: Vec<SentFrame>,
-    /// The newly installed outbound SPIs, each with the ID of its SA pair.
+    /// The outbound SPIs that the simulated node has newly installed, each with the ID of its SA
+    /// pair.
     pub(crate) installed: Vec<(Spi, Spi)>,
-    /// Child SAs that were deleted or are about to be.
+    /// The Child SAs that the simulated member has deleted or is about to delete.
     pub(crate) removed: Vec<Spi>,
     pub(crate) halted: Option<String>,
 }
@@ -123,14 +125,14 @@ pub struct Node {
     /// Whether the simulated member's disk rejects all writes.
     disk_failed: bool,
     disk_health: DiskHealth,
-    /// The last batch whose sync is blocked by a stuck disk.
+    /// The number of the last batch of log writes whose sync is blocked by a stuck simulated disk.
     unsynced: Option<u64>,
     controller: ControllerTime,
     /// The worker whose event queue the control thread reads next, or `None` once all queues were
     /// found empty.
     next_ring: Option<usize>,
     aggregation: Aggregation,
-    /// The time at which the machine and its clock were paused.
+    /// The time at which the simulated machine and its clock were paused.
     paused: Option<Nanos>,
     /// The events that the simulated member has not processed yet.
     inbox: VecDeque<Input>,
@@ -166,7 +168,7 @@ pub(crate) struct SentFrame {
     pub(crate) side: Side,
     pub(crate) has_lease: bool,
     pub(crate) worker: u32,
-    /// The revision of the cluster-wide configuration that the member used at that time.
+    /// The revision of the cluster-wide configuration that the member used when it sent the frame.
     pub(crate) revision: u64,
     pub(crate) frame: Vec<u8>,
 }
@@ -335,7 +337,8 @@ impl Node {
         self.paused.is_some()
     }
 
-    /// Returns the boot count, which is used to discard events from an earlier boot.
+    /// Returns the simulated machine's boot count, which is used to discard events from an earlier
+    /// boot.
     pub(crate) fn boots(&self) -> u64 {
         self.boots
     }
@@ -363,7 +366,8 @@ impl Node {
         self.replies.remove(&id)
     }
 
-    /// Queues the result of parsing for the member, or holds it back while the parser is stalled.
+    /// Queues the result of parsing a configuration or CRL for the simulated member, or holds it
+    /// back while the parser is stalled.
     fn on_parsed(&mut self, input: Input) {
         match &mut self.unparsed {
             Some(unparsed) => unparsed.push(input),
@@ -371,12 +375,14 @@ impl Node {
         }
     }
 
-    /// Stalls or resumes parsing, and returns the results that were held back.
+    /// Stalls or resumes the simulated member's parsing of configurations and CRLs, and returns the
+    /// results that were held back.
     pub(super) fn stall_parser(&mut self, stalled: bool) -> Vec<Input> {
         std::mem::replace(&mut self.unparsed, stalled.then(Vec::new)).unwrap_or_default()
     }
 
-    /// Returns whether the disk, the parser and all workers work normally.
+    /// Returns whether the simulated node's disk, configuration parser and workers all work
+    /// normally.
     pub(super) fn is_unimpaired(&self) -> bool {
         self.disk_health == DiskHealth::Good
             && !self.disk_failed
@@ -469,7 +475,8 @@ impl Node {
         self.input(Input::Traffic { packets });
     }
 
-    /// Makes this dead node the only member of the cluster.
+    /// Makes this stopped simulated node the only member of the cluster, so that it has a Raft
+    /// quorum alone.
     pub(crate) fn force_quorum(&mut self, config: &MemberConfig) -> Result<(), MemberError> {
         let members = config.members.clone();
         let replica = Config::new(config.id, members, config.timing, config.incarnation);
@@ -485,7 +492,7 @@ impl Node {
         Ok(())
     }
 
-    /// Makes the disk reject all further writes, and notifies the member.
+    /// Makes the simulated disk reject all further writes, and notifies the member.
     pub(crate) fn fail_disk(&mut self) {
         self.disk_failed = true;
         self.input(Input::StorageFailed("no space left on device".to_owned()));
@@ -534,7 +541,7 @@ impl Node {
         }
     }
 
-    /// Delivers a frame to the worker that the low bits of `queue` name.
+    /// Delivers a frame to the simulated node's worker that the low bits of `queue` select.
     pub(crate) fn deliver_steered(&mut self, side: Side, queue: u32, frame: &[u8]) {
         let worker = queue as usize & self.workers.len().saturating_sub(1);
         if let Some(slot) =
@@ -744,8 +751,8 @@ impl Node {
         busy
     }
 
-    /// Checks whether each worker has polled since the last check, and reports stalls to the
-    /// member.
+    /// Checks whether each simulated worker has polled for packets since the last check, and
+    /// reports stalls to the member.
     fn watch_workers(&mut self, local: Nanos) {
         for (worker, slot) in (0..).zip(&mut self.workers) {
             let polls = slot.worker.counters().metric(Metric::Polls);

@@ -61,7 +61,8 @@ pub(crate) struct PeerSetup {
     pub(crate) ike_proposal: &'static str,
     /// Whether the peer is behind a NAT.
     pub(crate) nat: bool,
-    /// Whether the client sends to the ports of several services, instead of port 7.
+    /// Whether the simulated client sends to the ports of several load-balancing services, instead
+    /// of only port 7.
     pub(crate) has_several_ports: bool,
     /// The subnets behind the peer, each with its own Child SA.
     pub(crate) subnets: Vec<TrafficSelector>,
@@ -107,10 +108,10 @@ pub struct Peer {
     rekeying: bool,
     installed: u64,
     out: VecDeque<Vec<u8>>,
-    /// Every ESP frame sent, for an attacker to replay.
+    /// Every ESP frame that the simulated peer has sent, kept for a simulated attacker to replay.
     sent_esp: Vec<Vec<u8>>,
     interval_us: Option<u64>,
-    /// The minimum UDP payload size of a request, in bytes.
+    /// The minimum UDP payload size of the simulated client's requests, in bytes.
     payload_len: usize,
     next_request: Nanos,
     requests: u64,
@@ -121,13 +122,14 @@ pub struct Peer {
     sent: BTreeMap<u64, Nanos>,
     /// The arrival time of each reply to the simulated client.
     answers: BTreeMap<u64, Nanos>,
-    /// The send time of the latest request that was answered.
+    /// The send time of the simulated client's latest request that was answered.
     answered: Nanos,
-    /// The number of unsolicited packets received from targets.
+    /// The number of unsolicited packets that the simulated client has received from targets.
     calls: u64,
     /// The number of ESP packets that the simulated peer dropped, by reason.
     refused: BTreeMap<&'static str, u64>,
-    /// The most inner bytes received on any one SA pair.
+    /// The largest number of inner packet bytes that the simulated peer has received on any one SA
+    /// pair.
     most_received: u64,
     rekeys: u64,
     window: Option<Window>,
@@ -136,13 +138,13 @@ pub struct Peer {
     /// The count of installed Child SAs (`installed`) when the simulated peer last began to
     /// connect. Cleared when that attempt yields a new Child SA.
     connecting: Option<u64>,
-    /// The time when the peer last began to connect.
+    /// The time when the simulated peer last began to connect to the cluster.
     connected: Nanos,
     /// The simulated peer's SA pairs that were deleted.
     gone: BTreeSet<Spi>,
     /// Whether the peer reconnects whenever it has no SA pair.
     persistent: bool,
-    /// Whether the IKE engine was touched since its output was last polled.
+    /// Whether the simulated peer's IKE engine was accessed since its output was last polled.
     ike_dirty: bool,
     /// Whether the simulated peer neither sends nor receives.
     silent: bool,
@@ -191,7 +193,8 @@ impl std::fmt::Debug for Peer {
 }
 
 impl Window {
-    /// Returns whether the sender must wait for a reply or a timeout.
+    /// Returns whether the simulated sender has as many outstanding requests as it may, and so must
+    /// wait for a reply or a timeout.
     fn is_shut(&self) -> bool {
         let most = if self.recovering { 1 } else { self.requests_max };
         self.under_way.len() >= most
@@ -319,7 +322,8 @@ impl Peer {
         self.destination = address;
     }
 
-    /// Sets the payload size of requests, and thus of replies, to `len` bytes.
+    /// Sets the payload size of the simulated client's requests, and thus of the replies, to `len`
+    /// bytes.
     pub fn set_payload_len(&mut self, len: usize) {
         self.payload_len = len;
     }
@@ -358,7 +362,7 @@ impl Peer {
         });
     }
 
-    /// Switches to new source ports, which starts new flows.
+    /// Switches the simulated client to new source ports, which starts new flows.
     pub fn new_flows(&mut self) {
         self.renewals = self.renewals.wrapping_add(1);
     }
@@ -419,7 +423,7 @@ impl Peer {
         self.silent = silent;
     }
 
-    /// Sets whether the peer drops all received frames except ARP. The peer still sends.
+    /// Sets whether the simulated peer drops all received frames except ARP. The peer still sends.
     pub fn set_deaf(&mut self, deaf: bool) {
         self.deaf = deaf;
     }
@@ -510,7 +514,7 @@ impl Peer {
         self.answers_to_arp.drain(..).chain(self.out.drain(..).map(addressed)).collect()
     }
 
-    /// Retries one request if the retransmission timer has expired.
+    /// Retries one of the simulated client's requests if its retransmission timer has expired.
     fn run_window(&mut self, now: Nanos) {
         let Some(window) = &mut self.window else { return };
         if now < window.timeout_at {

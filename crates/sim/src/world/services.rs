@@ -25,7 +25,7 @@ pub(crate) const SERVICES_TARGETS: u8 = 5;
 /// also a port to which a service translates its traffic.
 pub(super) const CLIENT_PORTS: [u16; 5] = [7, 9, 11, 13, 8007];
 
-/// The number of flows of a client that sends to several ports.
+/// The number of flows of a simulated client that sends to the ports of several services.
 const FLOWS: u16 = 30;
 
 /// Returns the source port of a request by a simulated client with many flows. Half of the flows

@@ -193,7 +193,8 @@ fn text<'a>(settings: &'a SettingMap, kind: &str, name: &str) -> Option<&'a str>
 }
 
 impl World {
-    /// Lets the invariant checks accept requests whose source was translated by `map`.
+    /// Lets the simulator's invariant checks accept packets whose source address was translated by
+    /// the prefix NAT `map`.
     pub fn expect_mapping(&mut self, map: PrefixMap) {
         self.checks.expect_mapping(map);
     }

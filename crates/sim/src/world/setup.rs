@@ -101,7 +101,8 @@ pub struct Setup {
     /// Whether peers are hosts that request transport mode, instead of gateways with a client
     /// behind them.
     pub transport: bool,
-    /// Whether per-worker Child SAs are allowed and requested by the peers.
+    /// Whether the simulated gateway allows one Child SA per worker thread, and the peers request
+    /// that.
     pub per_worker: bool,
     /// The peers' IKE proposal in configuration syntax, or empty for their default.
     pub ike_proposal: &'static str,
@@ -221,7 +222,8 @@ impl Default for Setup {
     }
 }
 
-/// Enables the setup's injected bug, if any, for the current thread.
+/// Enables, for the current thread, the deliberate IKE bug that the simulation's setup selects, if
+/// any.
 pub(super) fn inject_mutation(setup: &Setup) {
     holdfast_ike::set_mutation(match setup.mutation {
         Some(Mutation::IkeIvBehind) => Some(holdfast_ike::Mutation::IvBehind),
@@ -312,7 +314,7 @@ fn outside_v6() -> OutsideV6 {
     OutsideV6 { common, prefix: Prefix { address: common.into(), length: 120 }, gateway: None }
 }
 
-/// Returns a connection for a single peer, with that peer's address.
+/// Returns the gateway's IKE connection for a single simulated peer, with that peer's address.
 fn site(setup: &Setup, all: &Connection, number: u8, start: Start) -> Connection {
     let peer = peer_setup(setup, number);
     let remote_ts = if setup.subnets > 0 { subnets(setup) } else { all.remote_ts.clone() };
@@ -328,7 +330,7 @@ fn site(setup: &Setup, all: &Connection, number: u8, start: Start) -> Connection
     }
 }
 
-/// The base of the members' own addresses. Each member adds its ID.
+/// The base of the simulated members' individual IP addresses. Each member adds its ID to the base.
 const OWN_FROM: MemberAddresses = MemberAddresses {
     v4: [Some(Ipv4Addr::new(198, 51, 100, 200)), Some(Ipv4Addr::new(192, 0, 2, 200))],
     v6: [None; 2],

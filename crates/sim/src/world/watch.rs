@@ -22,7 +22,8 @@ use rules::Rules;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// The time after a fault of the inside network in which the owner's next probe reaches each target.
+/// The time after a simulated fault of the inside network within which the active node's next probe
+/// reaches each target (backend server).
 const REDISCOVERY_MS: u64 = 1_100;
 
 /// Counts of the cases that the simulator's checks of load balancing and access rules have covered.
@@ -30,13 +31,16 @@ const REDISCOVERY_MS: u64 = 1_100;
 pub struct ServiceCounts {
     /// The number of configuration revisions that owners began to use during the simulation.
     pub revisions: u64,
-    /// The number of packets that clients sent although the rules forbade them.
+    /// The number of packets that simulated clients sent although the access rules forbade them.
     pub forbidden_packets: u64,
-    /// The number of times that a flow had to keep its target across a change of the configuration.
+    /// The number of times that the simulator checked that a flow kept its target (backend server)
+    /// across a change of the configuration.
     pub flows_across_changes: u64,
-    /// The number of times that a flow had to keep its target across a change of the owner.
+    /// The number of times that the simulator checked that a flow kept its target (backend server)
+    /// across a change of the owner (active node).
     pub flows_across_failovers: u64,
-    /// The number of times that a flow moved, by the cause that allowed it.
+    /// The number of times that a simulated flow moved to another target (backend server), by the
+    /// cause that allowed the move.
     pub moves: BTreeMap<Cause, u64>,
 }
 
@@ -50,7 +54,7 @@ impl ServiceCounts {
     }
 }
 
-/// A client's request on its way from a member to a target.
+/// A simulated client's request on its way from a cluster member to a target (backend server).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request {
     /// The client's address.
@@ -59,11 +63,12 @@ pub struct Request {
     pub source_port: u16,
     /// The destination port that the client used.
     pub port: u16,
-    /// The number of the target that gets the request. `t1` has the number 1.
+    /// The number of the target (backend server) that gets the simulated client's request. `t1` has
+    /// the number 1.
     pub target: u8,
-    /// The destination port that the target sees.
+    /// The destination port of the client's request as the target (backend server) sees it.
     pub target_port: u16,
-    /// The worker that forwarded the request.
+    /// The index of the worker that forwarded the simulated client's request to a backend server.
     pub worker: u32,
 }
 
@@ -90,22 +95,24 @@ impl Request {
     }
 }
 
-/// The state of the checks of services and access rules.
+/// The state of the simulator's checks of load balancing and access rules.
 #[derive(Debug)]
 pub(super) struct Watch {
-    /// The settings of each revision that was active in a member's replicated state.
+    /// The settings of each configuration revision that was active in a member's replicated state.
     revisions: BTreeMap<(MemberId, u64), SettingMap>,
     boots: BTreeMap<MemberId, u64>,
-    /// The latest owner, with its boot count.
+    /// The simulated cluster's latest owner (active node), with its boot count.
     owner: Option<(Owner, u64)>,
-    /// The revision that was active when the latest owner took over.
+    /// The configuration revision that was active when the latest owner (active node) took over.
     taken_over: (u64, Policy),
     /// The configuration that the latest owner uses, as text entries and as parsed services, access
     /// rules and groups.
     used: (SettingMap, Policy),
-    /// The time since which the members have been able to work and to talk to each other.
+    /// The time since which the simulated cluster members have been able to work and to talk to
+    /// each other.
     calm_since: Nanos,
-    /// The number of each client's requests that have been counted.
+    /// The number of each simulated client's requests that have already been compared with the
+    /// access rules.
     requests: BTreeMap<Ipv4Addr, u64>,
     rules: Rules,
     flows: Flows,
@@ -132,7 +139,7 @@ impl Watch {
         self.owner.is_some_and(|(owner, _)| owner.member == member)
     }
 
-    /// Records that the owner uses this revision.
+    /// Records that the simulated owner (active node) uses this configuration revision.
     fn follow(&mut self, now: Nanos, owner: MemberId, revision: u64) {
         let settings = self.revisions.get(&(owner, revision));
         let Some(settings) = settings.filter(|settings| **settings != self.used.0) else { return };
@@ -157,7 +164,7 @@ impl Watch {
         })
     }
 
-    /// Counts a peer's new requests that the rules forbid.
+    /// Counts a simulated peer's new requests that the access rules forbid.
     fn count_forbidden(&mut self, peer: &Peer) {
         let (client, policy) = (peer.client(), &self.used.1);
         let counted = self.requests.insert(client, peer.requests()).unwrap_or(0);

@@ -41,8 +41,8 @@ fn received(world: &World) -> u64 {
     world.targets().iter().map(Target::received).sum()
 }
 
-/// Returns whether the first peer's packets arrive at the service, the inside host and the routed
-/// host.
+/// Returns whether the first simulated peer's packets arrive at each of three destinations: the
+/// service address, a host on the inside network and a host beyond a router.
 fn reach(world: &mut World) -> [bool; 3] {
     [SERVICE, HOST, BEYOND].map(|address| {
         world.peers_mut()[0].set_destination(address);
@@ -156,7 +156,8 @@ fn new_active_node_blocks_a_connection_until_it_has_parsed_its_newly_added_acces
     assert_invariants(&mut world);
 }
 
-/// Maps the network of a partner, 10.77.0.0/24, to 10.201.`third`.0/24.
+/// Configures prefix NAT for the connection of the partner site `partner`, from its
+/// network 10.77.0.0/24 to 10.201.`third`.0/24.
 fn map(world: &mut World, partner: u8, third: u8) {
     let [peer, mapped] = [[10, 77, 0, 0], [10, 201, third, 0]]
         .map(|network| TrafficSelector::prefix(network.into(), 24).addresses);
@@ -165,7 +166,8 @@ fn map(world: &mut World, partner: u8, third: u8) {
     set(world, &format!("connection.site{partner}"), &text);
 }
 
-/// Asserts that both partners are answered, and that the targets see them in these mapped prefixes.
+/// Asserts that the peers of both partner sites get replies, and that the targets see their
+/// addresses translated to 10.201.x.0/24, with each x taken from `thirds`.
 fn assert_seen_in(world: &mut World, thirds: [u8; 2]) {
     let counts = |world: &World| {
         [0, 1].map(|partner| {

@@ -25,7 +25,8 @@ fn until_both_stand(world: &mut World) {
     world.run_for_ms(100);
 }
 
-/// Returns the index of the peer through which traffic to the network is routed.
+/// Returns the index of the simulated peer whose tunnel, preferred or backup, carries the traffic
+/// to the network behind both.
 fn way(world: &mut World) -> usize {
     let calls = |world: &World| [0, 1].map(|peer| world.peers()[peer].calls());
     let before = calls(world);

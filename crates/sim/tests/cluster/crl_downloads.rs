@@ -18,7 +18,7 @@ const URL: &str = "http://ca.example.org/ca.crl";
 const PEER_SERIAL: u64 = 1;
 const MEMBERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
 
-/// The CA of the peer, and its certificate.
+/// The test CA that issues the simulated peer's certificate, and the CA's own certificate.
 static CA: LazyLock<(Issuer<'static, KeyPair>, String)> = LazyLock::new(|| {
     let mut parameters = CertificateParams::default();
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -61,7 +61,7 @@ fn restart_all(world: &mut World) {
     MEMBERS.into_iter().for_each(|id| world.restart(id, false).unwrap());
 }
 
-/// Waits until the owner downloads the CRL, and answers it.
+/// Waits until the simulated owner (active node) requests the CRL, and answers with `response`.
 fn serve(world: &mut World, response: Result<&[u8], &str>) {
     for _ in 0..TIMEOUT_MS {
         if world.owner().is_some_and(|owner| world.serve_crl(owner, response)) {
@@ -83,7 +83,8 @@ fn owner_state(world: &World) -> &holdfast_cluster::State {
     world.node(owner(world)).unwrap().member().state()
 }
 
-/// Returns a cluster with a first CRL, and a connected peer that ignores requests to disconnect.
+/// Returns a simulated cluster that has downloaded its first CRL, and a connected peer that ignores
+/// requests to disconnect.
 fn with_first_crl() -> World {
     let logins = vec![Login::Certificate];
     let mut world = world(Setup { peers: 1, logins, shared_settings: true, ..Setup::default() });

@@ -18,8 +18,8 @@ fn trust(ca: &str) -> Arc<Trust> {
     Arc::new(Trust::new(&[ca.as_bytes()], &[CRL.as_bytes()]).unwrap())
 }
 
-/// Makes the first connection and a second connection trust `ca`, each with its own copy of the
-/// CRL.
+/// Adds a second IKE connection to `config`, and makes both connections trust `ca`, each with its
+/// own copy of the CRL.
 fn use_ca(config: &mut MemberConfig, ca: &str) {
     let connections = &mut traffic_of(config).ike.connections;
     connections.push(holdfast_ike::Connection { name: "second".into(), ..connections[0].clone() });

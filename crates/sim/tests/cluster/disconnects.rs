@@ -47,7 +47,7 @@ fn accounting(world: &World, user: &str) -> Vec<Accounting> {
     all.filter(|it| it.user_name == user).cloned().collect()
 }
 
-/// Returns for each peer whether its traffic is answered.
+/// Runs the simulation for 200 ms, and returns for each peer whether its traffic was answered.
 fn served(world: &mut World) -> Vec<bool> {
     let now = world.now();
     world.run_for_ms(200);

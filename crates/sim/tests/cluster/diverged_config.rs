@@ -14,7 +14,8 @@ const THREE: MemberId = MemberId(3);
 /// A change to one member's configuration file.
 type Edit = (MemberId, fn(&mut MemberConfig));
 
-/// Returns a simulation in which member 1 owns and other members have restarted with edited files.
+/// Returns a simulation in which member 1 is the owner (active node) and other members have
+/// restarted with edited configuration files.
 fn edited(setup: Setup, edits: &[Edit]) -> World {
     let mut world = connected(setup);
     assert_eq!(owner(&world), ONE);
@@ -28,7 +29,7 @@ fn edited(setup: Setup, edits: &[Edit]) -> World {
     world
 }
 
-/// Returns the configuration differences that a member reports.
+/// Returns the differences between the members' configurations that `member` reports as problems.
 fn differences(world: &mut World, member: MemberId) -> Vec<String> {
     let reported = problems(world, member).into_iter();
     reported

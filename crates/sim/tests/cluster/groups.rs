@@ -21,7 +21,8 @@ fn set(world: &mut World, name: &str, text: &str, disconnected: u64) {
     assert_eq!(connected_peers(world), remaining, "{name} = {text}");
 }
 
-/// Fails over, and brings the previous owner back so that the configuration can change again.
+/// Causes a failover in the simulation, and restarts the previous owner (active node) so that the
+/// configuration can change again.
 fn fail_over(world: &mut World) {
     let (previous, peers) = (owner(world), connected_peers(world));
     assert_fast_failover(world);

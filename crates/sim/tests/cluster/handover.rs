@@ -208,7 +208,8 @@ fn traffic_resumes_without_a_rekey_if_the_successor_dies_during_a_handover() {
     assert!(taken_back >= least, "before the successor was elected the old owner carries on");
 }
 
-/// Returns the ownership record in the current owner's state.
+/// Returns the record of which member is the owner (active node), from that owner's own replicated
+/// state.
 fn ownership(world: &World) -> Owner {
     world.node(owner(world)).unwrap().member().state().owner().expect("an ownership")
 }
@@ -223,7 +224,8 @@ fn found_no_successor(world: &World, to: MemberId) -> bool {
     ) > 0
 }
 
-/// Asserts that the only violation, if any, is the exit of the removed member.
+/// Asserts that the simulation found no violation of the cluster's guarantees, apart from the exit
+/// of the removed member.
 fn assert_lawful_but_for_the_removed(world: &mut World, removed: MemberId) {
     let mut violations = world.final_violations();
     violations.retain(|violation| {

@@ -15,8 +15,8 @@ fn initiating(start: Start) -> Setup {
     Setup { start: Some(start), ..Setup::default() }
 }
 
-/// Waits until the first peer has a Child SA other than `before`, and returns the elapsed
-/// milliseconds.
+/// Runs the simulation until the first peer has a Child SA other than `before`, and returns the
+/// elapsed milliseconds.
 fn until_up(world: &mut World, limit_ms: u64, before: Option<holdfast_ipsec::Spi>) -> u64 {
     let has_new = |world: &World| {
         let sending = world.peers()[0].sending();
@@ -267,8 +267,8 @@ fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover(
     assert_invariants(&mut world);
 }
 
-/// Runs with a peer that initiates whenever it has fewer than two IKE SAs. Returns how many IKE SAs
-/// were established.
+/// Runs the simulation for `seconds` with a peer that initiates whenever it has fewer than two IKE
+/// SAs. Returns how many IKE SAs were established.
 fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
     let established =
         |world: &World| world.node(owner(world)).unwrap().member().ike_counters().established;

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Returns a connected simulation whose client uses IPv6.
+/// Returns a simulated cluster with a connected client that uses IPv6 inside its tunnel.
 fn served() -> World {
     connected(Setup { ipv6: true, ..Setup::default() })
 }

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 /// The times that the members' disks take to sync. A commit takes one network round trip longer.
 const SYNC_US: [u64; 2] = [500, 2_000];
 
-/// The packet interval of 200000 packets per second. The targets answer every packet.
+/// The interval between test packets, in microseconds, for 200000 packets per second. The targets
+/// answer every packet.
 const FAST_US: u64 = 5;
 
 /// The packet interval of 50000 packets per second, for scenarios that need a long run.
@@ -46,7 +47,8 @@ fn drops(world: &World) -> Losses {
     DropReason::ALL.iter().map(|reason| (reason.name(), total(*reason))).collect()
 }
 
-/// Runs `scenario`, stops the traffic, and returns what was lost since the scenario began.
+/// Runs `scenario` in the simulator, stops the traffic, and returns the packet losses since the
+/// scenario began.
 fn losses(world: &mut World, scenario: impl FnOnce(&mut World)) -> Losses {
     let (before, start) = (drops(world), world.now());
     let answers = world.peers()[0].answers();
@@ -65,7 +67,7 @@ fn losses(world: &mut World, scenario: impl FnOnce(&mut World)) -> Losses {
     lost
 }
 
-/// Asserts that `measure` finds no loss with any of the sync times.
+/// Asserts that `measure` finds no packet loss with any of the disk sync times in `sync_us`.
 fn assert_lossless(sync_us: &[u64], measure: impl Fn(u64) -> Losses) {
     let results = sync_us.iter().map(|sync_us| (*sync_us, measure(*sync_us)));
     let lossy: Vec<_> = results.filter(|(_, lost)| !lost.is_empty()).collect();

@@ -4,7 +4,7 @@ use super::*;
 use holdfast_api::{FlowListRequest, RequestKind, ResponseKind};
 use std::collections::BTreeSet;
 
-/// Returns every flow from the position `from` onward, across all pages.
+/// Returns every flow that the owner's paginated flow list has from the position `from` onward.
 fn connections(world: &mut World, from: FlowListRequest) -> Vec<(u32, [String; 3])> {
     let first = owner(world);
     let (mut listed, mut next) = (Vec::new(), Some(from));

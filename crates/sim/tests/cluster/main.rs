@@ -116,8 +116,8 @@ fn owner(world: &World) -> MemberId {
     world.owner().expect("an owner")
 }
 
-/// Waits until an owner other than `before` serves the first peer, and returns the elapsed
-/// milliseconds.
+/// Runs the simulation until an owner (active node) other than `before` serves the first peer, and
+/// returns the elapsed milliseconds.
 fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
     let start = world.now();
     world

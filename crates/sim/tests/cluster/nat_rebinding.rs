@@ -11,7 +11,8 @@ fn served(setup: Setup) -> World {
     world
 }
 
-/// Waits for a reply to a request sent from now on, and returns the elapsed milliseconds.
+/// Runs the simulation until the first peer gets a reply to a request sent from now on, and returns
+/// the elapsed milliseconds.
 fn answered_ms(world: &mut World) -> u64 {
     let start = world.now();
     let answered = |world: &World| world.peers()[0].first_answer_since(start).is_some();

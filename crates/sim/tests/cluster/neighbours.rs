@@ -67,14 +67,15 @@ fn mac_in_use(world: &mut World) -> MacAddr {
     status(world, owner).targets[0].mac.expect("a MAC address")
 }
 
-/// Returns the address conflicts in the owner's status.
+/// Returns the address conflicts that the status of the simulated cluster's active node reports.
 fn conflicts(world: &mut World) -> Vec<String> {
     let owner = owner(world);
     let all = problems(world, owner).into_iter().map(|(what, _)| what);
     all.filter(|what| what.starts_with("address conflict")).collect()
 }
 
-/// Returns a simulation with little traffic, in which seconds pass quickly.
+/// Returns a simulated cluster with little traffic, so that simulated seconds take little real
+/// time.
 fn quiet() -> World {
     let mut world = connected(Setup::default());
     let now = world.now();

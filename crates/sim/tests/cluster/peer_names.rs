@@ -7,10 +7,12 @@ use holdfast_member::{Input, LOOKUP_TIMEOUT_MS, MemberConfig};
 use std::net::IpAddr;
 
 const NAME: &str = "site0.example";
-/// The address of the first peer, and an address of the same network at which no host answers.
+/// The address of the first simulated peer, and an address of the same network at which no host
+/// answers.
 const PEER: &str = "198.51.100.10";
 const NOBODY: &str = "198.51.100.77";
-/// A timeout that covers dead peer detection, or an attempt at a silent address.
+/// A test timeout that is long enough for dead peer detection, or for a connection attempt to an
+/// address that does not answer.
 const SLOW_MS: u64 = 120_000;
 
 /// Returns a cluster that knows the peer of each connection only by a name.
@@ -36,7 +38,7 @@ fn edited_world(peers: u8, edit: fn(&mut MemberConfig)) -> World {
     world
 }
 
-/// Waits until the owner has asked for [`NAME`] `count` times.
+/// Runs the simulation until the owner (active node) has made `count` DNS lookups of [`NAME`].
 fn await_lookup(world: &mut World, count: usize) {
     let has_asked = |world: &World| {
         let lookups = world.owner().map_or(&[][..], |owner| world.node(owner).unwrap().lookups());

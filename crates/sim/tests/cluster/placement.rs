@@ -16,7 +16,7 @@ use std::ops::Range;
 /// A flow, identified by the client's address and port.
 type Client = (IpAddr, u16);
 
-/// The time in which each client sends from all its ports more than once.
+/// The time in which each simulated client sends from all its source ports more than once.
 const ALL_PORTS_MS: u64 = 1_500;
 
 /// Returns a simulation with two clients that each send 100 requests per second, with all flows
@@ -29,7 +29,7 @@ fn calling(setup: Setup) -> World {
     world
 }
 
-/// Returns the target of every flow that the owner knows.
+/// Returns the target (backend) of every flow that the simulated owner (active node) knows.
 fn placement(world: &mut World) -> BTreeMap<Client, String> {
     let owner = owner(world);
     let OperatorReply::Response(ResponseKind::FlowList(list)) =
@@ -88,7 +88,7 @@ fn flows_leave_a_down_target_after_the_grace_period() {
     assert!(before.iter().all(stayed), "the flows of the other targets stay");
 }
 
-/// Kills the owner and waits until the successor has seen every flow.
+/// Kills the simulated owner (active node) and waits until the successor has seen every flow.
 fn take_over(world: &mut World) {
     let first = owner(world);
     world.kill(first);
@@ -130,7 +130,7 @@ fn failover_moves_no_flow_after_the_set_of_targets_changed() {
 }
 
 /// Checks that a failover moves no flow to another target. The successor sends ARP requests for the
-/// targets as soon as it owns, and they reply one after another.
+/// targets as soon as it becomes the active node, and they reply one after another.
 #[test]
 fn failover_moves_no_flow_if_the_successor_had_lost_contact_with_the_targets() {
     let mut world = calling(Setup::default());
@@ -318,8 +318,8 @@ fn connect_all(world: &mut World) {
     assert!(world.peers().iter().all(Peer::is_connected));
 }
 
-/// Sends a first packet from these hosts of every site, and returns the set of targets that each
-/// site's hosts reach.
+/// Sends a first packet from these hosts of every simulated remote site, and returns the set of
+/// targets (backends) that each site's hosts reach.
 fn targets_by_site(world: &mut World, hosts: Range<u8>) -> Vec<BTreeSet<String>> {
     let address = |site, host| Ipv4Addr::new(10, 77, site, host);
     for host in hosts.clone() {

@@ -18,7 +18,8 @@ fn set(world: &mut World, name: &str, text: Option<&str>) {
     world.run_for_ms(300);
 }
 
-/// Returns the target of each flow, by the flow's source.
+/// Returns the target (backend server) of each flow that the simulated owner lists, by the flow's
+/// source.
 fn flows(world: &mut World) -> BTreeMap<String, String> {
     let request = OperatorRequest::Api(RequestKind::FlowList(FlowListRequest::default()));
     match ask(world, owner(world), request) {
@@ -50,7 +51,8 @@ fn flows_keep_their_backends_in_failovers_after_their_vip_leaves_the_catch_all_s
     }
 }
 
-/// Adds the connection `guests`, which admits the same peers with a rate limit and another policy.
+/// Adds the connection `guests`, which admits the same peers as the first connection, but with a
+/// rate limit and the strict takeover policy.
 fn add_guests(config: &mut MemberConfig) {
     let connections = &mut traffic_of(config).ike.connections;
     let guests = Connection {
@@ -63,8 +65,8 @@ fn add_guests(config: &mut MemberConfig) {
     config.file_settings = settings_of(config);
 }
 
-/// Returns the SPI of the only Child SA, its connection and policy, and whether the owner drops
-/// packets for a rate limit.
+/// Returns the SPI of the simulation's only Child SA, its connection and takeover policy, and
+/// whether the owner drops packets for a rate limit.
 fn child_sa(world: &mut World) -> (u32, String, bool) {
     let dropped = |world: &World| {
         let workers = world.node(owner(world)).unwrap().counters();

@@ -16,8 +16,8 @@ fn switch_on(world: &mut World, power_loss: bool) {
     MEMBERS.into_iter().for_each(|id| world.restart(id, power_loss).unwrap());
 }
 
-/// Waits until every peer has a reply to a request sent from now on, and returns the elapsed
-/// milliseconds.
+/// Waits until every simulated peer has a reply to a request sent from now on, and returns the
+/// elapsed milliseconds.
 fn served_after_ms(world: &mut World) -> u64 {
     let start = world.now();
     let served = |world: &World| world.peers().iter().all(|peer| peer.was_answered_since(start));

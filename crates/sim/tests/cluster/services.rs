@@ -11,10 +11,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 /// The "service/target" of each flow, by the flow's source.
 type Flows = BTreeMap<String, String>;
 
-/// The time in which the client sends from all its ports more than once.
+/// The time within which the simulated client sends from each of its source ports more than once.
 const ALL_PORTS_MS: u64 = 800;
 
-/// Returns a cluster with these settings, whose client then begins 64 flows to port 7.
+/// Returns a simulated cluster with these configuration settings, whose client then begins 64 flows
+/// to port 7.
 fn serving(setup: Setup, settings: &[(&str, &str)]) -> World {
     let mut world = world(Setup { peers: 1, shared_settings: true, ..setup });
     world.run_until(TIMEOUT_MS, |world| world.revision() == Some(1)).expect("a revision");
@@ -54,7 +55,8 @@ fn backends<'a>(flows: impl IntoIterator<Item = &'a String>) -> String {
     Vec::from_iter(names).join(" ")
 }
 
-/// Replaces the client's flows, and returns the backends of the new flows.
+/// Makes the simulated client replace its flows with new ones, and returns the backends that the
+/// new flows reach.
 fn open_flows(world: &mut World) -> String {
     world.run_for_ms(10);
     let known = flows(world);

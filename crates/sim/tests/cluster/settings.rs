@@ -14,7 +14,7 @@ pub(super) fn configured(setup: Setup) -> World {
     world
 }
 
-/// Returns whether every running member uses this revision.
+/// Returns whether every running member uses this configuration revision.
 pub(super) fn all_use(world: &World, generation: u64) -> bool {
     let mut running = world.nodes().filter(|(_, node)| node.run_state() == RunState::Running);
     running.all(|(_, node)| {
@@ -495,8 +495,8 @@ fn traffic_continues_and_members_converge_through_1000_config_changes() {
     assert_invariants(&mut world);
 }
 
-/// Requests a change and retries while it is temporarily refused, as it is by a member that has not
-/// seen the previous change yet.
+/// Requests a configuration change and retries while it is temporarily refused, as it is by a
+/// member that has not seen the previous change yet.
 fn change_in_a_moment(
     world: &mut World,
     member: MemberId,
@@ -512,7 +512,8 @@ fn change_in_a_moment(
     panic!("member {member} never takes {wish:?}");
 }
 
-/// Kills the owner while the members validate a change, and restarts it.
+/// Kills the simulated owner (active node) while the members validate a configuration change, and
+/// restarts it.
 fn kill_the_owner_in_a_change(world: &mut World) {
     let (first, asked) = (owner(world), others(world)[0]);
     let wish = edit("target.t3", Some("50"));
@@ -593,7 +594,7 @@ fn multipart_config_change_with_a_lost_part_changes_nothing() {
     assert_eq!(settings(&mut world, at).settings.generation(), 1);
 }
 
-/// Returns a request that adds this number of users.
+/// Returns a request for a configuration change that adds `count` users.
 fn many_users(count: usize) -> SettingsRequest {
     let user = |number| (format!("user.u{number}"), Some(b"hush"[..].into()));
     wish(RequestedSettings::Some((0..count).map(user).collect()))

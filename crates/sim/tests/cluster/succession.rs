@@ -18,7 +18,7 @@ fn policy(takeback: Takeback) -> SuccessionPolicy {
     SuccessionPolicy { takeback, preference, hold_down_ms: 5_000, idle_ms: 2_000 }
 }
 
-/// Returns how often the ownership has moved since `start`.
+/// Returns how often the simulated cluster's owner (active node) has changed since `start`.
 fn moves(world: &World, start: Nanos) -> usize {
     world.checks().senders().iter().filter(|(at, _)| *at > start).count()
 }

@@ -373,8 +373,8 @@ fn dead_target_gets_no_traffic_and_gets_new_flows_after_recovery() {
     assert_invariants(&mut world);
 }
 
-/// The number of entries after which the leader has compacted its log and no member retains the
-/// removed entries.
+/// The number of Raft log entries after which the leader has compacted its log and no member
+/// retains the removed entries.
 const ENTRIES_BEFORE_A_SNAPSHOT: u32 = 20_000;
 
 #[test]
@@ -490,7 +490,8 @@ fn esp_for_a_deleted_sa_gets_a_rate_limited_notification_from_the_owner_only() {
     assert_invariants(&mut world);
 }
 
-/// Advances the simulation by a long time with little traffic.
+/// Advances the simulation by `ms` milliseconds with little traffic, and then raises the peers'
+/// traffic rate again.
 fn idle_for_ms(world: &mut World, ms: u64) {
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(100_000)));

@@ -127,7 +127,7 @@ fn sa_with_small_packets_survives_failover_and_is_rekeyed_before_its_byte_lifeti
 /// The size of a large inner packet, in bytes.
 const LARGE: u64 = 1_400;
 
-/// Returns a connected simulation in which all packets are large.
+/// Returns a simulation with a connected peer that sends inner packets of `LARGE` bytes.
 fn large_packets(setup: Setup) -> World {
     let mut world = world(setup);
     let headers = ipv4::HEADER_LEN + udp::HEADER_LEN;

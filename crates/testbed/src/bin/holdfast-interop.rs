@@ -39,7 +39,7 @@ fn main() -> ExitCode {
     exit_code("holdfast-interop", perform(&Arguments::parse()))
 }
 
-/// Runs the tests and returns whether all of them passed.
+/// Runs the interoperability tests with VPN clients and returns whether all of them passed.
 fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if arguments.cleanup {
         clean_up_orphans()?;

@@ -12,7 +12,7 @@ use holdfast_testbed::wait::catch_signals;
 use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
-/// The time for which traffic runs between the two failovers.
+/// The time for which `holdfast-watched` lets traffic run between the two failovers that it causes.
 const BETWEEN_KILLS: Duration = Duration::from_secs(10);
 
 /// Start three members with traffic, cause two failovers, then run COMMAND where it can reach the
@@ -41,7 +41,8 @@ fn main() -> ExitCode {
     exit_code("holdfast-watched", perform(&Arguments::parse()))
 }
 
-/// Starts the cluster, runs the command and returns whether the command succeeded.
+/// Starts a test cluster, runs the command given on the command line, and returns whether the
+/// command succeeded.
 fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if arguments.cleanup {
         return clean_up_orphans().map(|_| true);

@@ -18,8 +18,8 @@ use std::net::SocketAddrV4;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The probe interval of each client. The first client probes every millisecond to measure outages;
-/// the others only keep their SAs in use.
+/// The interval between UDP echo probes for each client of the chaos test. The first client probes
+/// every millisecond to measure outages; the others only keep their SAs in use.
 const PROBE_INTERVALS: [Duration; 3] =
     [Duration::from_millis(1), Duration::from_millis(5), Duration::from_millis(20)];
 /// The number of strongSwan clients in the chaos test.
@@ -56,7 +56,8 @@ pub struct Client {
 pub struct Observations {
     /// The send and reply times of the client's UDP echo probes.
     pub probes: ProbeLog,
-    /// The segments on the client's tunnel device that open, close or reset a TCP connection.
+    /// The packet capture of the segments on the client's tunnel device that open, close or reset a
+    /// TCP connection.
     pub resets: Option<CaptureFile>,
     /// The records of one VPN client's HTTP downloads during a chaos test.
     pub downloads: Vec<DownloadLog>,
@@ -78,7 +79,8 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Adds up the observations in `seen`, and checks the downloads against `content`.
+    /// Adds up the observations of the chaos test's clients in `seen`, and checks their HTTP
+    /// downloads against `content`.
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
@@ -163,7 +165,7 @@ impl Client {
         self.prober.as_ref().map(Prober::log).unwrap_or_default()
     }
 
-    /// Returns whether a probe reply arrived within the last `time`.
+    /// Returns whether the client received a reply to a UDP echo probe within the last `time`.
     pub fn is_served(&self, time: Duration) -> bool {
         let newest = self.prober.as_ref().and_then(Prober::last_answer).unwrap_or_default();
         Timestamp::now().ms_since(newest) <= time.as_secs_f64() * 1e3
@@ -194,7 +196,8 @@ impl Client {
         self.swan.log_tail(20)
     }
 
-    /// Stops the client and returns its observations. A download in progress is not counted.
+    /// Stops a client of the chaos test and returns its observations. A download in progress is not
+    /// counted.
     ///
     /// # Errors
     /// Fails if the completeness of the capture cannot be determined.

@@ -36,9 +36,11 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DOWNLOAD_BYTES: u64 = 32 << 20;
 /// The rate limit that lets nginx send at full speed.
 const UNPACED: u64 = 0;
-/// The interval at which finished downloads are restarted and members are checked.
+/// The interval at which the fault-free control run restarts finished downloads and checks the
+/// cluster members.
 const ROUND: Duration = Duration::from_millis(100);
-/// The number of polling intervals between rekeys, and between progress messages.
+/// The number of the control run's polling intervals between two rekeys, and between two progress
+/// messages.
 const ROUNDS_TO_REKEY: u64 = 300;
 const ROUNDS_PER_PROGRESS: u64 = 600;
 /// The name of the nftables rules that simulate packet loss between the cluster members.
@@ -95,7 +97,8 @@ pub struct ControlReport {
     pub probes_lost: u64,
     /// The CPU, kernel and load of the machine that ran the test.
     pub machine: Machine,
-    /// Each guarantee, with the measured result and whether it held.
+    /// Each guarantee of the cluster that the test checked, with the measured result and whether it
+    /// held.
     pub promises: Vec<Check>,
 }
 
@@ -119,7 +122,7 @@ impl ControlReport {
     }
 }
 
-/// Runs the control test and removes everything that it created.
+/// Performs the control run, a chaos test without faults, and removes everything that it created.
 ///
 /// # Errors
 /// Fails if the testbed fails or Holdfast does not start.

@@ -53,7 +53,8 @@ impl Disk {
             .map(drop)
     }
 
-    /// Fills all free space with a filler file.
+    /// Injects a disk-full fault by filling all free space of a member's test disk with a filler
+    /// file.
     ///
     /// # Errors
     /// Fails if the filler file cannot be created.
@@ -71,7 +72,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Frees the space that [`Self::fill`] took.
+    /// Ends a disk-full fault by freeing the space that [`Self::fill`] took on a member's test
+    /// disk.
     ///
     /// # Errors
     /// Fails if the filler file cannot be removed.
@@ -92,7 +94,7 @@ impl Disk {
             .map_err(|e| TestbedError::file("write", &switch, e))
     }
 
-    /// Makes every write wait until the returned guard is dropped.
+    /// Makes every write to a member's test disk wait until the returned guard is dropped.
     ///
     /// # Errors
     /// Fails if the file system cannot be frozen.
@@ -100,7 +102,8 @@ impl Disk {
         self.freeze(Duration::MAX)
     }
 
-    /// Lets writes through only every 700 ms, until the returned guard is dropped.
+    /// Lets writes to a member's test disk through only every 700 ms, until the returned guard is
+    /// dropped.
     ///
     /// # Errors
     /// Fails if the file system cannot be frozen.

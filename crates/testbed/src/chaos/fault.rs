@@ -148,8 +148,8 @@ impl Fault {
         }
     }
 
-    /// The partial faults, with which a member keeps running and gets no error. `Deaf` and `Mute`
-    /// are the one-way faults of the management link.
+    /// The chaos test's partial faults, with which a member keeps running and gets no error. `Deaf`
+    /// and `Mute` are the one-way faults of the management link.
     pub const PARTIAL: [Self; 16] = [
         Self::Impaired(Link::Outside, Impairment::Silent),
         Self::Impaired(Link::Outside, Impairment::Deaf),
@@ -194,16 +194,16 @@ impl Fault {
 /// One step of the chaos test's schedule: a fault, the member that it hits, and its timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// The fault to inject.
+    /// The fault that this step of the chaos test injects.
     pub fault: Fault,
-    /// Whether the fault hits the owner rather than a standby.
+    /// Whether the injected fault hits the owner (active node) rather than a standby.
     pub hits_owner: bool,
     /// A random index that selects the standby member that a fault hits, and the client that rekeys
     /// before the fault.
     pub choice: u8,
     /// The time for which the chaos test keeps the fault injected, in milliseconds.
     pub duration_ms: u64,
-    /// The pause before the fault is injected.
+    /// The pause before the chaos test injects the fault.
     pub pause_ms: u64,
     /// The rekey that a client starts just before the fault. Rekeys in flight are the hard case.
     pub rekey: Rekey,
@@ -212,7 +212,7 @@ pub struct Step {
 /// A rekey that a client initiates just before a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rekey {
-    /// The client starts no rekey before the fault.
+    /// The client starts no rekey before the chaos test injects the fault.
     None,
     /// The client rekeys its Child SA just before the fault is injected.
     Child,

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// The name of the nftables rules that partition a member in one direction.
+/// The name of the nftables rules that cut a cluster member off from the others in one direction.
 const PARTITION_RULES: &str = "chaos";
 /// A command prefix that restarts a member with its clocks shifted by days.
 const SHIFTED_CLOCK: [&str; 5] =
@@ -36,7 +36,7 @@ os.waitpid(thread, WALL)
 time.sleep(float(sys.argv[2]))
 ";
 
-/// The fault injector, which owns the members' disks.
+/// An injector of faults into the test cluster's members. It owns the members' disks.
 #[derive(Debug)]
 pub struct FaultInjector {
     // Drop order matters: disks must be unmounted before their images are removed.
@@ -45,7 +45,8 @@ pub struct FaultInjector {
 }
 
 impl FaultInjector {
-    /// Gives every member its own disk. Call this before the members start.
+    /// Gives every member of the test cluster its own disk, into which faults can be injected. Call
+    /// this before the members start.
     ///
     /// # Errors
     /// Fails if a disk cannot be created or mounted.
@@ -60,7 +61,7 @@ impl FaultInjector {
         Ok(Self { disks, _images: images })
     }
 
-    /// Returns the disk of member `number`.
+    /// Returns the disk of the test cluster's member `number`.
     ///
     /// # Errors
     /// Fails if there is no such member.
@@ -68,8 +69,9 @@ impl FaultInjector {
         self.disks.get(&number).ok_or(TestbedError::Interrupted)
     }
 
-    /// Injects `fault` into `member`. Returns the start time and, for a slow or stalled disk, a
-    /// guard that ends the fault when it is dropped. Switchovers are requested elsewhere.
+    /// Injects `fault` into the test cluster's `member`. Returns the start time and, for a slow or
+    /// stalled disk, a guard that ends the fault when it is dropped. Switchovers are requested
+    /// elsewhere.
     ///
     /// # Errors
     /// Fails if the testbed cannot inject the fault.

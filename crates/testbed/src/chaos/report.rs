@@ -47,7 +47,7 @@ pub struct FaultRecord {
     /// Whether another member's `holdfast status` named the faulty member. `None` if the injected
     /// fault is of a kind that need not be reported.
     pub reported: Option<bool>,
-    /// The time from the end of the fault until every member had caught up.
+    /// The time from the end of the injected fault until every cluster member had caught up.
     pub settled_after_ms: f64,
     /// The time at which the chaos test injected the fault.
     #[serde(skip)]
@@ -158,7 +158,7 @@ pub struct Report {
     pub sha256_mismatches: u64,
     /// SAs that carried no traffic within the time limit after a fault ended.
     pub unrecovered_sas: u64,
-    /// IKE_SA_INIT and IKE_AUTH exchanges during the test.
+    /// The count of IKE_SA_INIT and IKE_AUTH exchanges during the chaos test.
     pub negotiations: u64,
     /// CREATE_CHILD_SA requests (rekeys) sent by clients and members.
     pub rekeys: u64,
@@ -179,16 +179,17 @@ pub struct Report {
     pub troubles: Vec<String>,
     /// Faults that cannot be injected on this machine.
     pub not_done: Vec<String>,
-    /// The record of every injected fault.
+    /// The measurements for each fault that the chaos test injected.
     pub episodes: Vec<FaultRecord>,
     /// The CPU, kernel and load of the machine that ran the test.
     pub machine: Machine,
-    /// Each guarantee, with the measured result and whether it held.
+    /// Each guarantee of the cluster that the chaos test checked, with the measured result and
+    /// whether it held.
     pub promises: Vec<Check>,
 }
 
 impl Report {
-    /// Counts an injected fault.
+    /// Adds an injected fault to the counters of the chaos test's report.
     pub fn count(&mut self, fault: Fault) {
         self.faults += 1;
         match fault {

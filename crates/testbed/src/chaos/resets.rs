@@ -31,7 +31,7 @@ pub struct Resets {
 }
 
 impl Resets {
-    /// Adds the resets in one client's capture, which was taken with [`FILTER`].
+    /// Counts the TCP resets in one client's packet capture, which was taken with [`FILTER`].
     ///
     /// # Errors
     /// Fails if the file cannot be read.

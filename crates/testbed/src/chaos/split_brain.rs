@@ -55,7 +55,7 @@ struct OwnerFrame {
     announces: bool,
 }
 
-/// All frames that members sent on behalf of the cluster.
+/// All captured frames that members sent from the cluster's addresses, for detecting split brain.
 #[derive(Debug, Default)]
 pub struct OwnerFrames {
     frames: Vec<OwnerFrame>,
@@ -83,7 +83,8 @@ impl OwnerFrames {
         Ok(speech)
     }
 
-    /// Records a frame that `member` sent on behalf of the cluster.
+    /// Records a captured frame that `member` sent from the cluster's addresses, for detecting
+    /// split brain.
     pub fn record(&mut self, at: Timestamp, member: u8, announces: bool) {
         self.frames.push(OwnerFrame { at, member, announces });
     }

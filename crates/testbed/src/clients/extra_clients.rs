@@ -20,7 +20,8 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// The display name of the testbed's default client.
 pub(crate) const OFFICE: &str = "office, pre-shared key";
-/// The additional clients: short name, display name, emulated profile and authentication method.
+/// The demo's additional VPN clients: short name, display name, emulated profile and authentication
+/// method.
 const KINDS: [(&str, &str, &str, AuthMethod); 2] = [
     ("phone", "phone, username and password", "apple", AuthMethod::Password),
     ("laptop", "laptop, certificate", "windows", AuthMethod::Certificate),
@@ -28,7 +29,7 @@ const KINDS: [(&str, &str, &str, AuthMethod); 2] = [
 /// The capture filter for TCP resets on a tunnel device.
 const RESETS_ONLY: &str = "tcp[tcpflags] & tcp-rst != 0";
 
-/// The configuration that the members need for the additional clients before they start.
+/// The configuration that the members need for the demo's additional VPN clients before they start.
 #[derive(Debug)]
 pub(crate) struct ExtraClientConfig {
     certificates: Certificates,
@@ -83,7 +84,7 @@ pub(crate) struct Observations {
     pub(crate) display_name: &'static str,
     /// The record of the HTTP download of one of the demo's additional VPN clients.
     pub(crate) download: DownloadLog,
-    /// TCP resets on the client's tunnel device.
+    /// The number of TCP resets that were seen on the VPN client's tunnel device.
     pub(crate) tcp_resets: u64,
 }
 
@@ -116,7 +117,7 @@ impl ExtraClients {
         Ok(Self { all })
     }
 
-    /// Initiates each client's tunnel.
+    /// Initiates the tunnel of each of the demo's additional VPN clients.
     pub(crate) fn connect(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         for it in &mut self.all {
             it.swan.initiate()?;
@@ -132,7 +133,7 @@ impl ExtraClients {
         self.all.iter().map(|it| it.display_name)
     }
 
-    /// Starts a download of the large file on each client.
+    /// Starts an HTTP download of the large test file on each of the demo's additional VPN clients.
     pub(crate) fn start_downloads(&mut self) -> Result<(), TestbedError> {
         for it in &mut self.all {
             it.download =

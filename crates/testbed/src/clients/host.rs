@@ -134,7 +134,8 @@ impl Host {
         self.software.disconnect(self)
     }
 
-    /// Returns whether `text` has been logged since the current client was configured.
+    /// Returns whether the test host's VPN software has logged `text` since the current client was
+    /// configured.
     pub(super) fn has_logged(&self, text: &str) -> bool {
         self.log().get(self.log_bytes.get()..).is_some_and(|log| log.contains(text))
     }
@@ -144,7 +145,8 @@ impl Host {
         self.software.has_resolver(self)
     }
 
-    /// Sends a request of several packets to a target and checks the response.
+    /// Sends an HTTP request of several packets from the test host to a target (backend server),
+    /// and checks the response.
     pub(super) fn request(&self) -> Result<(), TestbedError> {
         let answer = self.guest.run(&self.get(WHO))?;
         if answer.contains("target") {
@@ -153,7 +155,7 @@ impl Host {
         Err(TestbedError::Answer { program: "a target".to_owned(), detail: answer })
     }
 
-    /// Starts a download, which [`Self::finish_download`] waits for.
+    /// Starts downloading a large file on the test host, which [`Self::finish_download`] waits for.
     pub(super) fn start_download(&self) -> Result<u32, TestbedError> {
         self.guest.begin(&format!("{} | sha256sum\n", self.get(&format!("/{LARGE_FILE}")).trim()))
     }

@@ -239,7 +239,8 @@ secret = \"{PASSWORD}\"
     )
 }
 
-/// Returns the configuration of a client's charon, with additional `settings`.
+/// Returns the configuration of a test client's strongSwan daemon (charon), with additional
+/// `settings`.
 pub(super) fn charon_config(settings: &str, dir: &Path) -> Daemon {
     Daemon {
         // gcrypt provides MD4 and DES, which OpenSSL is phasing out.

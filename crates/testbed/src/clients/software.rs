@@ -51,7 +51,7 @@ pub(super) trait Software: Debug + Sync {
         Guest::boot(testbed, name, location, Some(packages))
     }
 
-    /// Configures the client as a user would, so that it is ready to connect.
+    /// Configures the VPN client under test as a user would, so that it is ready to connect.
     fn configure(
         &self,
         host: &Host,
@@ -60,13 +60,13 @@ pub(super) trait Software: Debug + Sync {
         operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError>;
 
-    /// Connects and waits until the tunnel is established.
+    /// Connects the VPN client under test, and waits until the tunnel is established.
     fn connect(&self, host: &Host) -> Result<(), TestbedError>;
 
     /// Makes the VPN client close its tunnel.
     fn disconnect(&self, host: &Host) -> Result<(), TestbedError>;
 
-    /// Returns the SAs that the client reports.
+    /// Returns the SAs that the VPN client under test reports.
     fn list_sas(&self, host: &Host) -> Result<SaSet, TestbedError>;
 
     /// Starts a rekey of the IKE SA if `ike` is set, otherwise of the Child SA.
@@ -77,7 +77,7 @@ pub(super) trait Software: Debug + Sync {
         None
     }
 
-    /// Returns the name of the client's log file in its host's directory.
+    /// Returns the name of the VPN client's log file in its test host's directory.
     fn log(&self) -> &'static str {
         "charon.log"
     }

@@ -10,7 +10,8 @@ use std::time::Duration;
 /// The time that a baseline system gets to recover from a failure. When the time expires, the
 /// outage so far is recorded.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of probe replies after which service counts as recovered.
+/// The number of UDP echo replies after which a baseline system in the failover benchmark counts as
+/// recovered.
 const RECOVERED_ANSWERS: u64 = 100;
 /// The time by which an outage measurement starts before the failure, so that the measurement
 /// includes the start of the outage.

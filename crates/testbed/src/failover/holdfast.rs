@@ -33,7 +33,8 @@ const SETTLED: Duration = Duration::from_secs(15);
 /// failure. Failures thus occur at every point of the members' heartbeat and timer cycles.
 const PHASES: u64 = 13;
 
-/// The record of an injected failure, for the final analysis.
+/// The record of a failure that the failover benchmark injected, for analysis at the end of the
+/// run.
 #[derive(Debug, Clone, Copy)]
 struct InjectedFailure {
     kind: Kind,
@@ -115,8 +116,8 @@ impl Holdfast {
         self.prober.as_ref().ok_or(TestbedError::Interrupted)
     }
 
-    /// Waits until the cluster is ready, pauses for a time that varies by round, and returns the
-    /// owner.
+    /// Waits until the cluster is ready, pauses for a time that varies by benchmark round, and
+    /// returns the owner (active node).
     fn settle(&mut self) -> Result<u8, TestbedError> {
         let owner = self.cluster.wait_until_warm(SETTLE_TIMEOUT)?;
         let phase = Duration::from_millis(self.failures.len() as u64 % PHASES);
@@ -235,7 +236,7 @@ impl Holdfast {
         self.cluster.log_tail(12)
     }
 
-    /// Copies captures and logs to `dir`.
+    /// Copies the failover benchmark's packet captures and logs to `dir`.
     pub(crate) fn save_files(&self, dir: &Path) -> Result<(), TestbedError> {
         self.testbed.save_files(dir).map(drop)
     }

@@ -9,7 +9,7 @@ use crate::tool::counted;
 use serde::Serialize;
 use std::fmt::Write;
 
-/// The system under test and the kind of failure.
+/// A case of the failover benchmark: the system under test and the kind of failure.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum System {
@@ -79,13 +79,14 @@ pub struct Measurement {
     /// The time at which the failure was injected.
     #[serde(skip)]
     pub at: Timestamp,
-    /// The longest gap between replies to the 1 kHz prober.
+    /// The outage in milliseconds: the longest gap between replies to probes that are sent at 1
+    /// kHz.
     pub outage_ms: f64,
     /// The number of UDP echo probes that were never answered.
     pub probes_lost: u64,
     /// The longest gap between sent probes, which shows stalls of the machine itself.
     pub longest_send_gap_ms: f64,
-    /// Whether service recovered on its own within the timeout.
+    /// Whether traffic recovered from the injected failure on its own within the timeout.
     pub recovered: bool,
     /// The durations of the failover's phases, if the logs and captures show the start and end of
     /// each phase.
@@ -99,9 +100,9 @@ pub struct Row {
     pub system: System,
     /// The number of Child SA pairs; 0 for a system without IPsec.
     pub sas: u32,
-    /// The round number for this system and SA count, starting at 1.
+    /// The number of this failover among those measured for one system and SA count, starting at 1.
     pub round: usize,
-    /// The outage that was measured for this failure.
+    /// The outage that the failover benchmark measured for one injected failure.
     #[serde(flatten)]
     pub measured: Measurement,
 }
@@ -144,7 +145,8 @@ pub struct Results {
     pub unix_s: u64,
     /// The CPU, kernel and load of the machine that ran the benchmark.
     pub machine: Machine,
-    /// The longest gap between probe replies without any failure.
+    /// The failover benchmark's baseline: the longest gap between probe replies while no failure is
+    /// injected.
     pub quiet_gap_ms: f64,
     /// The failover statistics for each benchmarked system and number of SAs.
     pub series: Vec<Series>,

@@ -26,7 +26,8 @@ const TRAFFIC: Duration = Duration::from_secs(3);
 /// first gateway to start waits for the other gateway before it becomes active.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(15);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The number of probe replies that shows a working tunnel.
+/// The number of replies to the client's probes after which its strongSwan tunnel counts as
+/// working.
 const WORKING_ANSWERS: u64 = 100;
 
 /// The method by which a pair of strongSwan gateways fails over: DPD or the `ha` plugin.
@@ -136,8 +137,8 @@ impl Gateways {
         })
     }
 
-    /// Restarts the gateways and the client, because the `ha` plugin's outage depends on the
-    /// traffic before the failure.
+    /// Restarts the two strongSwan gateways and their client, because the outage with strongSwan's
+    /// `ha` plugin depends on the traffic before the failure.
     fn start_pair(&mut self) -> Result<(), TestbedError> {
         self.prober = None;
         (self.client, self.a, self.b) = (None, None, None);

@@ -134,8 +134,8 @@ vrrp_instance rival {{
         })
     }
 
-    /// Simulates a power failure. The link goes down first, so that the dying process cannot
-    /// release the address gracefully.
+    /// Simulates a power failure of a keepalived router. The link goes down first, so that the
+    /// dying process cannot release the virtual IP address gracefully.
     fn power_off(&mut self, side: Side) -> Result<Timestamp, TestbedError> {
         let file = self.dir.join(format!("{}.vpid", side.name()));
         let child = fs::read_to_string(&file).map_err(|e| TestbedError::file("read", &file, e))?;

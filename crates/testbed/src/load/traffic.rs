@@ -22,8 +22,8 @@ const QUEUE_BYTES: u32 = 16 << 20;
 /// The burst size of the packet generator's rate limit. Without bursts, the kernel's timer would
 /// limit the rate.
 const BURST_BYTES: u32 = 16 << 10;
-/// The testpmd command. It runs at low priority, because it busy-polls on the same CPUs as the
-/// system under test.
+/// The command that runs DPDK's testpmd as a packet generator. It runs at low priority, because it
+/// busy-polls on the same CPUs as the system under test.
 const TESTPMD: &str =
     "nice -n 19 dpdk-testpmd --no-pci --no-huge --no-shconf -m 128 --lcores (0-1)@(0-1)";
 /// The testpmd arguments that send the generated packets through an AF_PACKET port. The port needs
@@ -31,7 +31,7 @@ const TESTPMD: &str =
 const FORWARDING: &str = "--vdev net_af_packet0,iface=generator,qdisc_bypass=0 -- \
     --forward-mode=io --no-flush-rx --total-num-mbufs=16384 --stats-period=10";
 
-/// Configures `host` to route the packets of its generator.
+/// Configures the network namespace `host` to route the packets of its packet generator.
 ///
 /// # Errors
 /// Fails if the links or sysctls cannot be set.
@@ -45,7 +45,7 @@ pub(super) fn prepare_host(host: &Namespace) -> Result<(), TestbedError> {
         .map(drop)
 }
 
-/// Limits the generator on `host` to `bits_per_s`.
+/// Limits the rate of the packet generator on `host` to `bits_per_s`.
 ///
 /// # Errors
 /// Fails if `tc` cannot set the limit.
@@ -74,7 +74,7 @@ impl Generator {
         Ok(Self { testpmd: Process::start(host, "dpdk-testpmd", log, &[], &command)? })
     }
 
-    /// Checks that the generator is still running.
+    /// Checks that the packet generator (testpmd) is still running.
     ///
     /// # Errors
     /// Returns [`TestbedError::Tool`] with the last log lines if the generator has exited.
@@ -82,7 +82,7 @@ impl Generator {
         self.testpmd.expect_running()
     }
 
-    /// Stops the generator. Queued packets are still sent.
+    /// Stops the packet generator (testpmd). Queued packets are still sent.
     pub(super) fn stop(mut self) {
         self.testpmd.stop(Signal::INT);
     }

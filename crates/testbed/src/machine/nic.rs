@@ -24,7 +24,7 @@ impl NicModel {
     /// All NIC models that the hardware tests emulate in QEMU.
     pub const ALL: [Self; 5] = [Self::Virtio, Self::E1000e, Self::Vmxnet3, Self::Igb, Self::Igbvf];
 
-    /// Returns the name of the model's Linux driver.
+    /// Returns the name of the emulated NIC model's Linux driver.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Virtio => "virtio",
@@ -107,7 +107,8 @@ impl Slot {
         tap_name(self.model, self.side)
     }
 
-    /// Returns the PCI address of the function that DPDK uses.
+    /// Returns the PCI address at which DPDK uses the emulated NIC, which may be that of a virtual
+    /// function.
     pub(crate) fn address(self) -> String {
         let function = if self.model.is_virtual_function() { "10.0" } else { "00.0" };
         format!("0000:{:02x}:{function}", self.bus)

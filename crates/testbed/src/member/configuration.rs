@@ -12,7 +12,8 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-/// The host-specific parts of a member's configuration.
+/// The host-specific parts of a test cluster member's configuration, such as paths and network
+/// devices.
 pub(super) struct Host<'a> {
     pub(super) data: &'a Path,
     pub(super) socket: &'a Path,

@@ -62,11 +62,11 @@ impl Repeat {
 /// The details of a repeated sequence number or IV, for reports.
 #[derive(Debug, Clone, Serialize)]
 pub struct RepeatDetails {
-    /// Security parameters index, hexadecimal.
+    /// The SPI of the repeated ESP packet, in hexadecimal.
     pub spi: String,
     /// The sequence number of the repeated ESP packet.
     pub sequence: u32,
-    /// Explicit IV, hexadecimal.
+    /// The explicit IV of the repeated ESP packet, in hexadecimal.
     pub iv: String,
     /// Whether the ESP packet's sequence number was already captured with the same SPI.
     pub number_repeated: bool,
@@ -119,11 +119,11 @@ impl std::fmt::Display for RepeatDetails {
 /// A record of all ESP sequence numbers and IVs seen, and of any repeats.
 #[derive(Debug, Default)]
 pub struct Repeats {
-    /// The first observation of each SPI and sequence number.
+    /// The first captured ESP packet for each pair of SPI and sequence number.
     numbers: HashMap<(u32, u32), Observation>,
-    /// The sequence number with which each SPI and IV first appeared.
+    /// The sequence number of the first captured ESP packet for each pair of SPI and IV.
     ivs: HashMap<(u32, u64), u32>,
-    /// The lowest and highest sequence numbers of each SPI.
+    /// The lowest and highest ESP sequence numbers captured for each SPI.
     span: BTreeMap<u32, (u32, u32)>,
     found: Vec<Repeat>,
     /// Sequence numbers reused for different bytes or by a different sender.

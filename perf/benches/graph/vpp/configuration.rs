@@ -63,8 +63,8 @@ pub(super) fn commands(direction: Direction, load: &Load, replay: &Path) -> Stri
     text
 }
 
-/// Returns the commands that create the tunnel for `sa`. Anti-replay is off, because the replayed
-/// frames repeat their sequence numbers.
+/// Returns the VPP commands that create the IPsec tunnel for `sa`. Anti-replay is off, because the
+/// benchmark replays frames, which repeat their sequence numbers.
 fn tunnel(load: &Load, sa: u32) -> String {
     let keymat = hex::encode(load.keymat(sa));
     let (key, salt) = keymat.split_at(2 * load.algorithm.key_len());

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 /// The VPP crypto engines that may have the fastest AES-GCM.
 const ENGINES: [&str; 2] = ["native", "ipsecmb"];
-/// The timeout for VPP's startup and for one run.
+/// The timeout for VPP's startup and for one benchmark run.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between status queries. Each query takes VPP's only thread away from processing
 /// packets.
@@ -79,8 +79,8 @@ impl Vpp {
         engines
     }
 
-    /// Performs one run with `engine` and returns the cycles per packet. Panics unless every packet
-    /// is forwarded.
+    /// Performs one VPP benchmark run with the crypto engine `engine`, and returns the CPU cycles
+    /// per packet. Panics unless every packet is forwarded.
     pub(super) fn run(&self, engine: &str) -> f64 {
         for bits in [128, 256] {
             for suffix in ["", "-icv16-aad8"] {

@@ -100,8 +100,8 @@ fn agree(setup: &TestSetup) -> bool {
         && all.iter().all(|it| it["used_revision"] == it["revision"])
 }
 
-/// Returns `download` if it is still running. Otherwise checks its result and starts a new
-/// download.
+/// Keeps a test download going: returns `download` if it is still running, and otherwise checks
+/// that it was complete and starts a new one.
 fn renewed(setup: &TestSetup, download: Download) -> Download {
     if !download.is_done() {
         return download;

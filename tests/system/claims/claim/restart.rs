@@ -90,8 +90,8 @@ fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
     nothing_is_restarted_from_an_empty_store(&mut setup);
 }
 
-/// Sets up the negative control for claim 1 (a), which shows that a tunnel without a replicated
-/// record is not restored. A host with the identity and key of client 3 connects with
+/// Sets up the negative control for claim 1 (a): a tunnel without a replicated SA record is not
+/// restored after a failover. A host with the identity and key of VPN client 3 connects with
 /// INITIAL_CONTACT and then disconnects. This removes the old record, and client 3 learns that its
 /// IKE SA is gone.
 fn the_record_of_client_3_is_removed(setup: &mut TestSetup, owner: u8) {
@@ -168,9 +168,9 @@ fn assert_no_reply_reached(links: &FinishedLinkCaptures, owner: u8) {
     assert_eq!(by(Sender::Member(owner)), 0);
 }
 
-/// Runs the negative control for claim 1 (c), which restores tunnels from replicated records: the
-/// same members with an empty store. One member owns the address but initiates nothing. The client
-/// with DPD reconnects by itself, and the other client does not.
+/// Runs the negative control for claim 1 (c), that tunnels are restored from replicated SA records,
+/// by restarting the same members without any records. One member owns the cluster VIP but
+/// initiates nothing. The client with DPD reconnects by itself, and the other client does not.
 fn nothing_is_restarted_from_an_empty_store(setup: &mut TestSetup) {
     for member in setup.cluster.running() {
         setup.cluster.kill(member).expect("the member is killed");
@@ -267,7 +267,8 @@ fn claim_20_cluster_survives_a_hung_owner_and_a_one_way_partition() {
     assert_eq!(owners, [d1, d2, mute.to], "one owner after the other");
 }
 
-/// A command that hides the directory in its first argument and executes the remaining arguments.
+/// A shell command that mounts an empty tmpfs over the directory in its first argument, and
+/// executes the remaining arguments.
 const HIDE_DIRECTORY: [&str; 3] = ["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\""];
 
 #[test]

@@ -116,7 +116,7 @@ fn assert_no_secrets_on_disk(setup: &TestSetup, secrets: &[&[u8]]) {
     }
 }
 
-/// Asserts that the file contains none of `secrets`, and returns its size in bytes.
+/// Asserts that the file at `path` contains none of `secrets`, and returns its size in bytes.
 fn expect_free_of(path: &Path, secrets: &[&[u8]]) -> usize {
     let bytes = fs::read(path).unwrap_or_default();
     for secret in secrets {

@@ -21,14 +21,15 @@ pub(super) struct Lanes<'k, const LANES: usize> {
     keys: [&'k RoundKeys; LANES],
     /// The previous ciphertext block of each SIMD lane, for CBC chaining.
     chains: [__m128i; LANES],
-    /// The address of the next block that each SIMD lane encrypts. An idle lane duplicates a busy
-    /// lane.
+    /// The address of the next block that each SIMD lane encrypts with AES-CBC. An idle lane
+    /// duplicates a busy lane.
     next: [*mut [u8; 16]; LANES],
 }
 
 /// An AES-CBC kernel that encrypts `LANES` packets in parallel.
 pub(super) trait Encrypt<const LANES: usize> {
-    /// Encrypts `count` blocks of each packet. With `SAME`, all lanes use the first lane's key.
+    /// Encrypts `count` blocks of each SIMD lane's packet with AES-CBC. With `SAME`, all lanes use
+    /// the first lane's key.
     ///
     /// # Safety
     /// The CPU must support the instructions that the kernel uses. Each lane's `next` pointer must
@@ -46,8 +47,8 @@ pub(super) struct Singles;
 /// The VAES kernel for CBC encryption, with two blocks per vector.
 pub(super) struct Pairs;
 
-/// Implements [`Encrypt`] for vectors of `$width` blocks. `$join` combines blocks into a vector,
-/// and `$part` splits a vector.
+/// Implements AES-CBC encryption ([`Encrypt`]) for SIMD vectors of `$width` blocks. `$join`
+/// combines blocks into a vector, and `$part` splits a vector.
 macro_rules! encrypt_by {
     (
         $kernel:ident, $features:literal, $lanes:literal, $width:literal,
@@ -120,9 +121,10 @@ encrypt_by! {
 struct Packet<'a> {
     job: usize,
     bytes: &'a mut [u8],
-    /// The offset in the packet of the next block to encrypt.
+    /// The offset in the packet of the next block to encrypt with AES-CBC.
     at: usize,
-    /// The number of the packet's blocks left to encrypt, or zero if the SIMD lane is idle.
+    /// The number of the packet's blocks left to encrypt with AES-CBC, or zero if its SIMD lane is
+    /// idle.
     left: usize,
 }
 

@@ -64,10 +64,11 @@ pub(super) trait Hash<const LANES: usize, const BLOCK: usize> {
     type Word: Word;
     /// The hash function's initial state (FIPS 180-4, section 5.3).
     const INITIAL: [Self::Word; 8];
-    /// The digest length in bytes.
+    /// The length of the hash function's output in bytes.
     const OUTPUT_LEN: usize;
 
-    /// Absorbs `count` blocks of each message. Every message must have at least that many.
+    /// Hashes `count` blocks of each SIMD lane's message into that lane's state. Every message must
+    /// have at least that many.
     ///
     /// # Safety
     /// The CPU must support the instructions that the kernel uses.
@@ -77,7 +78,7 @@ pub(super) trait Hash<const LANES: usize, const BLOCK: usize> {
         count: usize,
     );
 
-    /// Absorbs `count` blocks of a single message.
+    /// Hashes `count` blocks of a single message into `state`.
     ///
     /// # Safety
     /// The CPU must support the instructions that the kernel uses.
@@ -106,7 +107,8 @@ const IDLE: usize = usize::MAX;
 struct Lane<const BLOCK: usize> {
     job: usize,
     stage: Stage,
-    /// The number of packet bytes hashed in place so far.
+    /// The number of bytes that this SIMD lane has hashed so far directly from its packet, without
+    /// copying them.
     taken: usize,
     /// The number of blocks left to hash in the current stage of the HMAC.
     left: usize,
@@ -170,8 +172,8 @@ impl<const BLOCK: usize> Lane<BLOCK> {
     }
 }
 
-/// Appends the hash padding after the first `at` bytes of `end`. Returns the resulting number of
-/// blocks.
+/// Appends the SHA padding after the first `at` bytes of `end`, the buffer for the end of a
+/// message. Returns the resulting number of blocks.
 #[inline(always)]
 fn close<const BLOCK: usize>(end: &mut [u8], at: usize, bits: u64) -> usize {
     let blocks = (at + 1 + BLOCK / 8).div_ceil(BLOCK);
@@ -203,8 +205,8 @@ pub(super) fn keyed<H: Hash<LANES, BLOCK>, const LANES: usize, const BLOCK: usiz
     state
 }
 
-/// Writes each packet's ICV, or verifies the received ICV and stores the result in the packet's
-/// `ok`.
+/// Computes the HMAC of each packet, and either writes it as the ICV or verifies the received ICV
+/// and stores the result in the packet's `ok`.
 pub(super) fn run<H, K: Vectors, const SEALS: bool, const LANES: usize, const BLOCK: usize>(
     packets: &mut Packets<'_, '_, K>,
 ) where

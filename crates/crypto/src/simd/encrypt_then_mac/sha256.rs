@@ -41,7 +41,7 @@ pub(super) const INITIAL: [u32; 8] = [
     0x5be0_cd19,
 ];
 
-/// The SHA-NI kernel for SHA-256.
+/// The SHA-256 implementation that uses the x86 SHA instructions (SHA-NI).
 pub(super) struct Sha256Ni;
 
 impl Hash<4, 64> for Sha256Ni {

@@ -15,7 +15,7 @@ use crate::simd::wide::vector::{VECTOR, broadcast, load, load_part, store, store
 
 /// The number of packets that the 512-bit AES-CBC kernel encrypts in parallel.
 const LANES: usize = 16;
-/// The number of vectors in flight through AES.
+/// The number of 512-bit vectors that the AES-CBC code processes at once.
 const VECTORS: usize = 4;
 const BLOCK_LEN: usize = 16;
 /// The number of rounds of the AES-128 that generates IVs.
@@ -108,9 +108,9 @@ impl Drop for Table {
     }
 }
 
-/// Writes the IVs of all packets and encrypts the packets, whose keys must have `ROUNDS` rounds.
-/// The packets are sorted longest first, so a lane's total idle time is at most the time for the
-/// first packet.
+/// Writes the IVs of all packets and encrypts the packets with AES-CBC in parallel SIMD lanes.
+/// Their keys must have `ROUNDS` rounds. The packets are sorted longest first, so a lane's total
+/// idle time is at most the time for the first packet.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn encrypt<K: Vectors, const ROUNDS: usize>(packets: &mut Packets<'_, '_, K>) {
     let mut table = Table([[_mm512_setzero_si512(); VECTORS]; 16]);
@@ -138,8 +138,8 @@ pub(super) fn encrypt<K: Vectors, const ROUNDS: usize>(packets: &mut Packets<'_,
     }
 }
 
-/// Writes each packet's encrypted number into its first block as the IV, and encrypts the remaining
-/// blocks with AES-CBC.
+/// Encrypts one packet per SIMD lane with AES-CBC. Each packet's first block receives the IV, which
+/// is the encryption of the packet's entry in `numbers`.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn encrypt_group<const ROUNDS: usize>(
@@ -176,7 +176,8 @@ fn encrypt_group<const ROUNDS: usize>(
     }
 }
 
-/// Encrypts `count` blocks in each lane, chaining from the ciphertext blocks in `chains`.
+/// Encrypts `count` blocks with AES-CBC in each SIMD lane, chaining from the ciphertext blocks in
+/// `chains`.
 ///
 /// # Safety
 /// Each pointer in `next` must be valid for `count` blocks, and only these lanes may access the

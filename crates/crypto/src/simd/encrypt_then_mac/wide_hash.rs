@@ -91,14 +91,14 @@ impl<const LONG: bool> Hash<LONG> {
     const LANES: usize = if LONG { LANES_MAX / 2 } else { LANES_MAX };
     const WORD_LEN: usize = VECTOR / Self::LANES;
     const BLOCK_LEN: usize = 16 * Self::WORD_LEN;
-    /// The number of 64-byte rows per hash block.
+    /// The number of 64-byte rows (AVX-512 vectors) in one SHA input block.
     const ROWS: usize = Self::BLOCK_LEN / VECTOR;
     /// The prefetch distance for SHA input in bytes, from a 64-byte row of a hash block to the last
     /// cache line of the same row in the next block. The hardware prefetcher cannot track this many
     /// messages.
     const AHEAD_LEN: usize = Self::BLOCK_LEN + VECTOR;
 
-    /// Returns the digest length in words.
+    /// Returns the length of the SHA digest in the hash's own 32-bit or 64-bit words.
     const fn output_words(self) -> usize {
         match self.0 {
             HmacSha1_96 => 5,

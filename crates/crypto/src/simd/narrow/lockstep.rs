@@ -29,7 +29,7 @@ use crate::simd::header::lengths;
 use crate::simd::job::Job;
 use crate::simd::schedule::Schedule;
 
-/// Returns two blocks that each consist of twelve zero bytes and a counter.
+/// Returns a vector of two AES blocks that each consist of twelve zero bytes and a counter.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn counters(first: usize, second: usize) -> __m256i {
@@ -82,8 +82,8 @@ impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, S
         }
     }
 
-    /// Runs the last AES round, applies the key stream, computes GHASH, and writes or verifies the
-    /// tags.
+    /// Finishes AES-GCM for a pair of packets: runs the last AES round, applies the key stream,
+    /// computes GHASH, and writes or verifies the tags.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn finish<J: Job, const SAME: bool>(self, keys: &Keys<'_, SAME>, [a, b]: [&mut J; 2]) {
@@ -112,8 +112,8 @@ impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, S
     }
 }
 
-/// Encrypts or decrypts four packets with AES-GCM. Each has `OWN` whole vectors of data followed by
-/// `SHARED` - 1 blocks, and at least 17 bytes in total.
+/// Encrypts or decrypts four packets with AES-GCM. Each has `OWN` whole 256-bit vectors of data
+/// followed by `SHARED` - 1 blocks, and at least 17 bytes in total.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<J: Job, const SAME: bool, const OWN: usize, const SHARED: usize>(
@@ -143,7 +143,7 @@ pub(super) fn run<J: Job, const SAME: bool, const OWN: usize, const SHARED: usiz
 // The functions below avoid closures. A closure is not inlined if its caller, such as `map`, lacks
 // these target features.
 
-/// Loads the leading data of a packet that fills whole vectors.
+/// Loads the first `OWN` whole 256-bit vectors of a packet's data for AES-GCM.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn read<J: Job, const OWN: usize>(job: &J) -> [__m256i; OWN] {
@@ -155,7 +155,7 @@ fn read<J: Job, const OWN: usize>(job: &J) -> [__m256i; OWN] {
     vectors
 }
 
-/// Encrypts or decrypts the leading data of a packet that fills whole vectors, and stores it.
+/// Encrypts or decrypts the first `OWN` whole 256-bit vectors of a packet's data, and stores them.
 /// Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
@@ -195,8 +195,8 @@ fn products<const OWN: usize>(hashed: [__m256i; OWN], key: &Schedule, power: usi
     products
 }
 
-/// Encrypts or decrypts the trailing blocks of two packets, which share vectors. Returns the
-/// ciphertext for GHASH.
+/// Encrypts or decrypts the trailing AES blocks of two packets, which share SIMD vectors. Returns
+/// the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher_shared<J: Job, const OWN: usize, const SHARED: usize>(
@@ -238,7 +238,8 @@ fn read_full<const OWN: usize>(a: &[u8], b: &[u8]) -> __m256i {
     join(load_block(a), load_block(b))
 }
 
-/// Encrypts or decrypts the last block of both packets. Returns the ciphertext for GHASH.
+/// Encrypts or decrypts the last, possibly partial, AES block of each of two packets. Returns the
+/// ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher_last<J: Job>(a: &mut [u8], b: &mut [u8], stream: __m256i) -> __m256i {
@@ -253,7 +254,8 @@ fn cipher_last<J: Job>(a: &mut [u8], b: &mut [u8], stream: __m256i) -> __m256i {
     _mm256_shuffle_epi8(if J::SEALS { output } else { input }, down)
 }
 
-/// Adds the GHASH terms for a pair's AADs, multiplied by H^`power`, and for its lengths blocks.
+/// Adds the GHASH terms for the AADs of two packets, multiplied by H^`power`, and for their lengths
+/// blocks.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn add_aad<J: Job, const SAME: bool, const PAIR: usize>(

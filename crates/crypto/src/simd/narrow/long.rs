@@ -61,13 +61,14 @@ struct Stream<'a, const ROUNDS: usize, const SEALS: bool> {
     /// The exponent `n` for the first block that is not yet hashed: GHASH multiplies that block by
     /// its key H to the power of `n`.
     power: usize,
-    /// The number of blocks that GHASH has yet to process, from the next group of vectors on.
+    /// The number of the packet's 16-byte blocks that GHASH has yet to process, from the next group
+    /// of SIMD vectors on.
     blocks: usize,
 }
 
 impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
-    /// Encrypts or decrypts the first group of blocks of a packet. Returns the mask for the tag and
-    /// the vectors to hash.
+    /// Encrypts or decrypts the first group of blocks of a long packet with AES-GCM. Returns the
+    /// mask for the GCM tag and the SIMD vectors that GHASH must process next.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn first(

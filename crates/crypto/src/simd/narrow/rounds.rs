@@ -38,8 +38,8 @@ pub(super) fn inner_one(state: &mut __m256i, key: __m256i) {
     }
 }
 
-/// Runs an inner AES round, and returns the two products of [`multiply`](super::vector::multiply)
-/// for `x` and `y`.
+/// Runs an inner AES round on four vectors, and also returns the two products of
+/// [`multiply`](super::vector::multiply) for the GHASH operands `x` and `y`.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner_and_multiply<const ROUND: usize>(

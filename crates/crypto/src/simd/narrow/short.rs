@@ -14,7 +14,7 @@ use super::vector::{
 };
 use crate::simd::blocks::{load_block, reverse_block, shift_down_mask, shift_up_mask, store_block};
 
-/// Shifts a block down by `places` bytes, at most 15.
+/// Shifts the bytes of a 128-bit vector down by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn move_down(block: __m128i, places: usize) -> __m128i {
@@ -70,7 +70,7 @@ fn cipher<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: 
     state
 }
 
-/// Applies the key stream to the packet, and returns the sum of all GHASH products.
+/// Applies the AES-GCM key stream to a short packet, and returns the sum of all GHASH products.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn write_and_hash<const ROUNDS: usize, const SEALS: bool, const BLOCKS: usize, const N: usize>(

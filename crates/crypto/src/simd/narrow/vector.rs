@@ -58,7 +58,7 @@ pub(super) fn store_blocks(into: &mut [[u8; 16]; 2], vector: __m256i) {
     unsafe { _mm256_storeu_si256(into.as_mut_ptr().cast(), vector) }
 }
 
-/// Loads one block into both halves of a vector.
+/// Loads one 16-byte block into both halves of an AVX2 vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn broadcast(from: &[u8; 16]) -> __m256i {
@@ -107,7 +107,7 @@ pub(super) fn load_part(from: &[u8]) -> __m256i {
     }
 }
 
-/// Stores as many leading bytes of `vector` as fit into the slice.
+/// Stores as many leading bytes of an AVX2 vector as fit into the destination slice.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn store_part(into: &mut [u8], vector: __m256i) {
@@ -277,7 +277,7 @@ impl Products {
         self.middle = xor3(self.middle, middle, high);
     }
 
-    /// Reduces both products modulo the GHASH polynomial.
+    /// Reduces each of the two carry-less products in `self` modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced(self) -> __m256i {
@@ -289,7 +289,7 @@ impl Products {
         xor3(self.high, _mm256_shuffle_epi32::<SWAP_HALVES>(middle), folded)
     }
 
-    /// Returns the sum of both products modulo the GHASH polynomial.
+    /// Returns the sum of the two carry-less products in `self`, modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced_sum(self) -> __m128i {
@@ -317,8 +317,8 @@ pub(super) fn powers(from: &[[u8; 16]; 8]) -> [__m256i; 4] {
     vectors
 }
 
-/// Returns the XOR of the two halves of each block, with the results for `a` in the lower halves
-/// and for `b` in the upper halves.
+/// Returns the XOR of the two 64-bit halves of each 16-byte block, with the results for `a` in the
+/// blocks' lower halves and for `b` in their upper halves.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn halves(a: __m256i, b: __m256i) -> __m256i {

@@ -109,7 +109,8 @@ impl Products {
     }
 }
 
-/// Returns the XOR of the halves of `a` in the lower half, and that of `b` in the upper half.
+/// Returns the XOR of the two 64-bit halves of `a` in the lower half of a 128-bit register, and
+/// that of `b` in the upper half.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn halves(a: __m128i, b: __m128i) -> __m128i {

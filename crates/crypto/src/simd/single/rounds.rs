@@ -5,7 +5,7 @@ use std::arch::x86_64::*;
 use crate::simd::assembly::{inner_round, inner_round_and_products};
 use crate::simd::schedule::RoundKeys;
 
-/// Runs an inner AES round on XMM registers, optionally with two carry-less products.
+/// Runs an inner AES round on XMM registers, optionally with two carry-less products for GHASH.
 macro_rules! round {
     ($keys:ident, $round:ident, [$($block:ident)*]) => {
         inner_round!(xmm_reg "vmovdqu", $keys, $round, [$($block)*], [],)
@@ -17,7 +17,7 @@ macro_rules! round {
     };
 }
 
-/// Runs inner AES round `ROUND` on up to eight blocks.
+/// Runs the inner (neither first nor last) AES round `ROUND` on up to eight blocks.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 pub(super) fn inner<const ROUND: usize, const N: usize>(
@@ -37,8 +37,8 @@ pub(super) fn inner<const ROUND: usize, const N: usize>(
     }
 }
 
-/// Runs inner AES round `ROUND` on up to eight blocks. Returns the products of the lower halves and
-/// of the upper halves of `x` and `y`.
+/// Runs inner AES round `ROUND` on up to eight blocks. Returns the carry-less products, for GHASH,
+/// of the lower halves and of the upper halves of `x` and `y`.
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 pub(super) fn inner_and_multiply<const ROUND: usize, const N: usize>(

@@ -27,8 +27,8 @@ use crate::simd::schedule::{HALF_POWERS, HalfSchedule, POWERS, Schedule, Size};
 use crate::simd::upcoming::Upcoming;
 use crate::simd::width::{HalfKey, Key, Wide};
 
-/// A full AES-GCM key schedule rebuilt from a half-size key, with as many powers as the packets
-/// need. Wiped when dropped.
+/// A full AES-GCM key schedule rebuilt from a half-size key, which stores only the lower powers of
+/// the GHASH key. It has as many powers as the packets need, and is wiped when dropped.
 pub(in crate::simd) struct RebuiltSchedule {
     /// The rebuilt AES-GCM key schedule. Its own `Drop` is bypassed, because it wipes one byte at a
     /// time.
@@ -125,8 +125,9 @@ pub(in crate::simd) fn run_one<J: Job>(
     super::run_with_key(&key, job, upcoming);
 }
 
-/// Processes leading jobs in groups of four while they have the key, lengths and SPI in `same_sa`,
-/// with the half-size key `half`. Returns the number of jobs processed.
+/// Encrypts or decrypts the leading AES-GCM jobs (packets) in groups of four while they have the
+/// key, lengths and SPI in `same_sa`, with the half-size key `half`. Returns the number of jobs
+/// processed.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_same_sa<J: Job>(
@@ -162,8 +163,8 @@ pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
     }
 }
 
-/// Processes four packets that are so short that their half-size keys have all the powers of the
-/// GHASH key that they need.
+/// Encrypts or decrypts four packets with AES-GCM. They are so short that they need only the lower
+/// powers of the GHASH key, which their half-size key schedules store.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_short<'k, J: Keyed<'k>, const SHARED: usize, const PART: bool>(

@@ -36,7 +36,8 @@ use crate::simd::schedule::Schedule;
 pub(super) struct Four<const OWN: usize, const SHARED: usize, const PART: bool>;
 
 impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, PART> {
-    /// Runs AES-GCM on four packets whose lengths are in this kernel's range.
+    /// Runs AES-GCM on four packets together, whose lengths must be in the range that this SIMD
+    /// kernel handles.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn run<J: Job, const SAME: bool, const B: usize>(
@@ -121,12 +122,13 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         (own, shared)
     }
 
-    /// Returns whether vector `index` of a packet's data may be only partly filled.
+    /// Returns whether a packet's data may fill its 512-bit SIMD vector number `index` only partly.
     const fn may_be_short(index: usize) -> bool {
         PART && index == OWN - 1
     }
 
-    /// Loads the leading data of a packet, which does not share vectors with the other packets.
+    /// Loads the leading data of one of four packets that run through AES-GCM together. This data
+    /// does not share SIMD vectors with the other packets.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn read<J: Job>(job: &J) -> [__m512i; OWN] {
@@ -143,8 +145,9 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         input
     }
 
-    /// Encrypts or decrypts the leading data of a packet, which does not share vectors with the
-    /// other packets, and stores it. Returns the ciphertext for GHASH.
+    /// Encrypts or decrypts, and stores, the leading data of one of four packets that run through
+    /// AES-GCM together. This data does not share SIMD vectors with the other packets. Returns the
+    /// ciphertext for GHASH.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher_own<J: Job>(
@@ -172,14 +175,14 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         vectors
     }
 
-    /// Returns the number of data blocks in a packet.
+    /// Returns the number of 16-byte AES blocks in a packet's data.
     #[inline]
     const fn blocks(data_len: usize) -> usize {
         if PART { data_len.div_ceil(16) } else { 4 * OWN + SHARED - 1 }
     }
 
-    /// Returns the GHASH products of the leading data of a packet, which does not share vectors
-    /// with the other packets.
+    /// Returns the GHASH products of the leading data of one of four packets that run through
+    /// AES-GCM together. This data does not share SIMD vectors with the other packets.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn hash_own<const B: usize>(
@@ -196,8 +199,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         products
     }
 
-    /// Encrypts or decrypts the trailing blocks of the four packets, which share vectors. Returns
-    /// their GHASH products.
+    /// Encrypts or decrypts the trailing blocks of four packets with AES-GCM, in SIMD vectors that
+    /// hold one block of each packet. Returns their GHASH products.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher_shared<J: Job, const SAME: bool, const B: usize>(
@@ -233,15 +236,15 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         join(blocks)
     }
 
-    /// Returns, for writing, the 16-byte block that follows the packet's `OWN` whole vectors. It is
-    /// processed in one vector with the same block of the other three packets.
+    /// Returns, for writing, the 16-byte block that follows a packet's first `OWN` 512-bit vectors
+    /// of data. AES-GCM processes it in one vector with the same block of three other packets.
     #[inline]
     fn full_mut<'a, J: Job>(job: &'a mut &mut J) -> &'a mut [u8; 16] {
         let Some(full) = job.data_mut().as_chunks_mut().0.get_mut(4 * OWN) else { unreachable!() };
         full
     }
 
-    /// Adds the GHASH products of the AADs and the lengths blocks.
+    /// Adds the GHASH products of four packets' AADs and GCM lengths blocks to `products`.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn add_headers<J: Job, const SAME: bool, const B: usize>(
@@ -269,7 +272,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
     }
 }
 
-/// Encrypts or decrypts the last block of each packet. Returns the ciphertext for GHASH.
+/// Encrypts or decrypts the last block of each of four packets with the AES-GCM keystream in
+/// `stream`. Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn cipher_last<J: Job, const SAME: bool>(
@@ -296,14 +300,15 @@ fn cipher_last<J: Job, const SAME: bool>(
     _mm512_shuffle_epi8(if J::SEALS { output } else { input }, down)
 }
 
-/// Returns the last 16 bytes of a packet.
+/// Returns, for writing, the last 16 bytes of the packet data that AES-GCM encrypts or decrypts.
 #[inline]
 fn last_mut<'a, J: Job>(job: &'a mut &mut J) -> &'a mut [u8; 16] {
     let Some(last) = job.data_mut().last_chunk_mut() else { unreachable!() };
     last
 }
 
-/// Returns the GHASH lengths blocks of the four packets, which are usually identical.
+/// Returns the GHASH blocks that encode the AAD and data lengths of four packets. The blocks are
+/// usually identical.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn all_lengths<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {

@@ -316,8 +316,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         sum.reduced()
     }
 
-    /// Runs AES-CTR on `N` vectors. `ONLY` gives each caller its own instance, which the compiler
-    /// then inlines.
+    /// Runs AES-CTR on `N` 512-bit vectors. The const parameter `ONLY` gives each caller its own
+    /// instance of this function, which the compiler then inlines.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher<const N: usize, const ONLY: bool>(&mut self, input: [__m512i; N]) -> [__m512i; N] {

@@ -37,7 +37,7 @@ pub(super) fn load_blocks(from: &[[u8; 16]; 4]) -> __m512i {
     unsafe { _mm512_loadu_si512(from.as_ptr().cast()) }
 }
 
-/// Loads one block into all four positions of a vector.
+/// Loads one 16-byte block into all four positions of an AVX-512 vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn broadcast(from: &[u8; 16]) -> __m512i {
@@ -90,7 +90,7 @@ pub(in crate::simd) fn store_part(into: &mut [u8], vector: __m512i) {
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().cast(), mask, vector) }
 }
 
-/// Zeroes all but the first `bytes` bytes of a vector.
+/// Zeroes all but the first `bytes` bytes of an AVX-512 vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn keep_part(bytes: usize, vector: __m512i) -> __m512i {
@@ -279,7 +279,7 @@ impl Products {
     }
 }
 
-/// Returns the XOR of a vector's four blocks.
+/// Returns the XOR of the four 16-byte blocks of an AVX-512 vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn sum(vector: __m512i) -> __m128i {
@@ -288,8 +288,8 @@ fn sum(vector: __m512i) -> __m128i {
     _mm_xor_si128(_mm256_castsi256_si128(two), _mm256_extracti128_si256::<1>(two))
 }
 
-/// Returns a vector whose block i is the XOR of the blocks of vector i. Half of the moves are
-/// blends, which leave the shuffle unit free for the multiplications.
+/// Returns an AVX-512 vector whose 16-byte block i is the XOR of the four blocks of input vector i.
+/// Half of the moves are blends, which leave the shuffle unit free for the multiplications.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn sums([a, b, c, d]: [__m512i; 4]) -> __m512i {
@@ -301,8 +301,8 @@ fn sums([a, b, c, d]: [__m512i; 4]) -> __m512i {
     _mm512_xor_si512(straight, _mm512_permutex2var_epi64(ac, crossing, bd))
 }
 
-/// Returns the XOR of each vector's upper and lower half, with the result for `a` in blocks 0 and
-/// 1, and for `b` in blocks 2 and 3.
+/// Returns the XOR of each AVX-512 vector's upper and lower half, with the result for `a` in the
+/// 16-byte blocks 0 and 1, and for `b` in blocks 2 and 3.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn halves(a: __m512i, b: __m512i) -> __m512i {
@@ -310,7 +310,8 @@ fn halves(a: __m512i, b: __m512i) -> __m512i {
     _mm512_xor_si512(straight, _mm512_shuffle_i32x4::<0x4E>(a, b))
 }
 
-/// Combines four blocks into a vector. Blocks in memory are loaded directly into position.
+/// Combines four 16-byte blocks into an AVX-512 vector. Blocks in memory are loaded directly into
+/// position.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn join([a, b, c, d]: [__m128i; 4]) -> __m512i {
@@ -318,7 +319,7 @@ pub(super) fn join([a, b, c, d]: [__m128i; 4]) -> __m512i {
     _mm512_inserti64x2::<3>(_mm512_inserti64x2::<2>(two, c), d)
 }
 
-/// Returns a vector whose block i is block i of vector i.
+/// Returns an AVX-512 vector whose 16-byte block i is block i of input vector i.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn spread([a, b, c, d]: [__m512i; 4]) -> __m512i {
@@ -326,7 +327,7 @@ pub(super) fn spread([a, b, c, d]: [__m512i; 4]) -> __m512i {
     _mm512_mask_blend_epi64(0b1100_0000, _mm512_mask_blend_epi64(0b0011_0000, two, c), d)
 }
 
-/// Copies a block to all four positions of a vector.
+/// Copies a 16-byte block to all four positions of an AVX-512 vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn broadcast_block(block: __m128i) -> __m512i {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 
-/// A worker's handoff rings, in which each test packet is a pair of sender and serial number.
+/// A worker's rings for handing packets to other workers. Each test packet is a pair of sender and
+/// serial number.
 type Worker = Handoff<(u32, usize)>;
 
 fn give(from: &mut Worker, to: u32, numbers: Range<usize>) -> Sent {
@@ -105,7 +106,8 @@ fn packet_handed_off_while_the_notification_is_being_cleared_is_not_lost() {
     assert_eq!(drain(&mut mesh[1]), [1]);
 }
 
-/// Returns the number of packets in each ring that a worker can reach, by the ring's address.
+/// Returns the number of packets in each worker-to-worker handoff ring that a worker can reach, by
+/// the ring's address.
 fn ring_levels(mesh: &[Worker]) -> BTreeMap<usize, usize> {
     let links = mesh.iter().flat_map(|worker| &worker.links).filter_map(|link| link.as_ref());
     let address = |ring: &RingBuffer<_>| std::ptr::from_ref(ring).addr();

@@ -70,7 +70,8 @@ impl IkeSa {
         inquiry.probe_all(cx, &rivals)
     }
 
-    /// Probes the address holders in a full pool, and chooses the address of a dead peer.
+    /// Checks the liveness of the peers that hold the addresses of a full address pool, and chooses
+    /// the address of a dead peer.
     fn reclaim(
         &self,
         cx: &mut SaContext<'_>,

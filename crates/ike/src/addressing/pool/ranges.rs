@@ -14,7 +14,8 @@ pub struct AddressPool {
     pub name: String,
     /// The pool's IPv4 and IPv6 address ranges. A peer gets at most one address of each version.
     pub ranges: Vec<AddressRange>,
-    /// The parts of `ranges` that are assigned only by a RADIUS server or by `fixed`.
+    /// The parts of the address pool's `ranges` that are assigned only by a RADIUS server or by
+    /// `fixed`.
     pub reserved: Vec<AddressRange>,
     /// The pool addresses that are always assigned to one peer identity, each with that identity.
     pub fixed: Vec<(Identity, IpAddr)>,
@@ -50,8 +51,8 @@ impl AddressPool {
         !self.reserved.iter().copied().all(is_dns)
     }
 
-    /// Returns the fixed addresses of an identity. The identity of an EAP user is a name in its
-    /// normal form.
+    /// Returns the pool addresses that are always assigned to a peer identity. The identity of an
+    /// EAP user is a name in its normal form.
     pub(super) fn fixed_for(&self, identity: &Identity, is_user: bool) -> Vec<IpAddr> {
         let is_own = |entry: &Identity| match (entry, identity) {
             _ if entry == identity => true,
@@ -83,9 +84,9 @@ impl AddressPool {
     }
 }
 
-/// Address ranges in the order of their first addresses, for a binary search. The ranges may
-/// overlap, so each entry has its first address and the highest last address of all ranges up to
-/// it.
+/// An index of IP address ranges in the order of their first addresses, for a binary search. The
+/// ranges may overlap, so each entry has its first address and the highest last address of all
+/// ranges up to it.
 struct RangeIndex(Vec<(IpAddr, (bool, u128))>);
 
 impl RangeIndex {
@@ -101,8 +102,8 @@ impl RangeIndex {
         Self(entries)
     }
 
-    /// Returns the first and last address, as integers, of the indexed ranges that end at or after
-    /// `address`, in ascending order.
+    /// Returns the first and last address, as integers, of the indexed IP address ranges that end
+    /// at or after `address`, in ascending order.
     fn reaching(&self, address: IpAddr) -> impl Iterator<Item = (u128, u128)> {
         let ended = self.0.partition_point(|(_, highest)| *highest < number_of(address));
         self.0.iter().skip(ended).map(|(first, (_, highest))| (number_of(*first).1, *highest))
@@ -197,8 +198,8 @@ mod tests {
         assert_eq!(pool_of(ranges, all()).selectors(), expected);
     }
 
-    /// Computing the selectors of a large pool must be fast. Comparing each fixed address with each
-    /// range would take 40 billion steps.
+    /// Checks that the traffic selectors of a large address pool are computed quickly. Comparing
+    /// each fixed address with each range would take 40 billion steps.
     #[test]
     fn traffic_selectors_of_a_large_address_pool_are_found_quickly() {
         let numbers = || (0..200_000).map(|n: u128| n * 2);

@@ -32,7 +32,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         }
     }
 
-    /// Returns whether the queue is empty.
+    /// Returns whether the fair queue holds no item from any sender.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
@@ -58,7 +58,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         victim
     }
 
-    /// Removes the queued item that has this key, if there is one.
+    /// Removes the item that has this key from the fair queue, if there is one.
     pub fn remove(&mut self, key: K) -> Option<T> {
         let source = self.table.source_of(key)?;
         self.table.remove(key);
@@ -75,7 +75,8 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         self.pop_if(|_| true).map(|(key, _, item)| (key, item))
     }
 
-    /// Removes and returns the next queued item whose sender is accepted by `may_start`.
+    /// Removes and returns the fair queue's next item among those whose source address is accepted
+    /// by `may_start`.
     pub fn pop_if(&mut self, may_start: impl Fn(Source) -> bool) -> Option<(K, Source, T)> {
         let (turn, source, key) = self.turns.iter().find_map(|(turn, site)| {
             let (_, network) = *self.sites.get(site)?;

@@ -15,8 +15,8 @@ const SMALL_SHARE: usize = 16;
 #[derive(Debug)]
 pub struct FairTable<K> {
     capacity: usize,
-    /// The number of insertions into the table so far, which serves as a timestamp for ordering
-    /// entries by age.
+    /// The number of insertions into the fairly shared table so far, which serves as a timestamp
+    /// for ordering entries by age.
     insertions: u64,
     entries: BTreeMap<K, (Source, u64)>,
     by_age: BTreeMap<(Source, u64), K>,
@@ -38,7 +38,7 @@ impl<K: Copy + Ord> FairTable<K> {
         }
     }
 
-    /// Returns the number of entries of all senders in the fairly shared table.
+    /// Returns the number of entries in the bounded table that the senders of IKE messages share.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -50,26 +50,27 @@ impl<K: Copy + Ord> FairTable<K> {
         self.entries.is_empty()
     }
 
-    /// Returns whether the fairly shared table is full, so that another entry needs an eviction.
+    /// Returns whether the bounded table that the senders of IKE messages share is full, so that
+    /// another entry needs an eviction.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.len() >= self.capacity
     }
 
-    /// Returns the sender whose share of the table an entry counts against.
+    /// Returns the IKE sender to which the entry `key` of the fairly shared table is charged.
     #[must_use]
     pub fn source_of(&self, key: K) -> Option<Source> {
         self.entries.get(&key).map(|(source, _)| *source)
     }
 
-    /// Returns the number of table entries of all senders in the same site (IPv4 address, IPv6 /48
-    /// or identity) as `source`.
+    /// Returns the number of entries in the fairly shared table that belong to IKE senders in the
+    /// same site (IPv4 address, IPv6 /48 or identity) as `source`.
     pub(crate) fn held_by(&self, source: Source) -> usize {
         self.sites.count((), source.site)
     }
 
-    /// Returns whether the sender `source` may add an entry to the shared table without an
-    /// eviction.
+    /// Returns whether the IKE sender `source` may add an entry to the bounded table that all
+    /// senders share, without an eviction.
     #[must_use]
     pub fn has_room_for(&self, source: Source) -> bool {
         let free = self.capacity.saturating_sub(self.len());
@@ -79,8 +80,8 @@ impl<K: Copy + Ord> FairTable<K> {
                 || self.larger_site(source).is_some())
     }
 
-    /// Returns whether the sender `source` may add an entry to the shared table, if necessary by an
-    /// eviction.
+    /// Returns whether the IKE sender `source` may add an entry to the bounded table that all
+    /// senders share, if necessary by an eviction.
     #[must_use]
     pub fn admits(&self, source: Source) -> bool {
         if self.is_full() { self.victim_for(source).is_some() } else { self.has_room_for(source) }
@@ -149,8 +150,8 @@ impl<K: Copy + Ord> FairTable<K> {
         self.by_age.range((source, 0)..=(source, u64::MAX)).next().map(|(_, key)| *key)
     }
 
-    /// Returns the site (IPv4 address, IPv6 /48 or identity) with the most entries, if it has more
-    /// than twice as many as the site of `source`.
+    /// Returns the site (IPv4 address, IPv6 /48 or identity) with the most entries in the fairly
+    /// shared table, if it has more than twice as many as the site of `source`.
     fn larger_site(&self, source: Source) -> Option<Site> {
         let (site, count) = self.sites.largest(())?;
         outweighs(count, self.held_by(source)).then_some(site)
@@ -164,12 +165,12 @@ const fn outweighs(larger: usize, smaller: usize) -> bool {
     larger > smaller.saturating_mul(2)
 }
 
-/// The numbers of table entries that the senders `M` in the groups `G` hold, ranked within each
-/// group.
+/// A count of the entries that each sender `M` holds in a fairly shared table, with the senders
+/// ranked within each group `G`.
 #[derive(Debug)]
 struct Tally<G, M> {
-    /// The number of table entries of each sender in each group, and the time of its last
-    /// insertion.
+    /// The number of entries that each sender of each group holds in the fairly shared table, and
+    /// the time of its last insertion.
     counts: BTreeMap<(G, M), (usize, u64)>,
     /// The senders in each group, ordered by their number of table entries. Among senders with
     /// equal numbers, the sender that has been idle longest ranks highest.

@@ -12,7 +12,7 @@ fn v6(site: u16, network: u16, host: u16) -> Source {
     Source::verified(Ipv6Addr::new(0x2001, 0xdb8, site, network, 0, 0, 0, host).into())
 }
 
-/// Tries to insert entries with these keys into a fair table, and returns how many were admitted
+/// Tries to insert entries with these keys into a `FairTable`, and returns how many were admitted
 /// and which were evicted.
 fn offer(
     table: &mut FairTable<u16>,

@@ -97,7 +97,8 @@ impl Evidence {
         }
     }
 
-    /// Returns the size of the recorded certificate path or RADIUS groups, in bytes.
+    /// Returns the size of the certificate path or RADIUS groups recorded at a peer's login, in
+    /// bytes.
     pub(crate) fn variable_len(&self) -> usize {
         match self {
             Self::Certificate(path) | Self::Tls(Some(path)) => path.to_bytes().len(),

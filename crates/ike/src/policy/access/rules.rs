@@ -137,7 +137,8 @@ pub(super) enum Choice<'a, T> {
     None,
 }
 
-/// A connection that may admit a peer, with the measure of how many peers it matches.
+/// A configured IKE connection that may admit a peer, with the measure of how many peers it
+/// matches.
 pub(super) type Candidate<'a> = (Breadth, &'a Connection);
 
 /// The parts of the configuration that decide which connection an authenticating peer gets.

@@ -22,8 +22,8 @@ impl Client {
         self.rekey_refusal = Some(stubborn);
     }
 
-    /// Refuses or drops a rekey request, if so configured. Returns whether the datagram was
-    /// consumed.
+    /// Refuses or drops the gateway's rekey request, if the test client is configured to do so.
+    /// Returns whether the datagram was consumed.
     pub(super) fn declines(&mut self, now: Nanos, datagram: &Datagram) -> bool {
         let Some(stubborn) = self.rekey_refusal else { return false };
         let Ok((header, _)) = Header::parse(&datagram.payload) else { return false };

@@ -228,7 +228,8 @@ proptest! {
     }
 }
 
-/// Checks the round trip between two IPv6 addresses.
+/// Checks that a packet between two IPv6 addresses survives ESP encryption and decryption in
+/// transport mode.
 #[test]
 fn ipv6_transport_mode_round_trips_with_the_received_header() {
     let [host, common] = [10, 100].map(|last| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, last));

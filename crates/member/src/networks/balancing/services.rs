@@ -23,8 +23,9 @@ use std::sync::Arc;
 struct Service {
     /// The latest result of the service's health check for each backend.
     checks: BTreeMap<TargetId, bool>,
-    /// The backends that got new flows under the previous owner. Without a result they count as
-    /// having passed, or their flows would move to the backends that this member checks first.
+    /// The backends that got new flows under the previous owner (active node). Without a health
+    /// check result they count as healthy, or their flows would move to the backends that this
+    /// member checks first.
     vouched: BTreeSet<TargetId>,
     /// Whether the service's new flows went to its backup targets when its weights were last
     /// computed.
@@ -32,7 +33,7 @@ struct Service {
     connections: BTreeMap<TargetId, ConnectionCount>,
     retention: Retention,
     slow_start: SlowStart,
-    /// The previous owner's weights, which apply until `trusted_until`.
+    /// The backend weights of the previous owner (active node), which apply until `trusted_until`.
     inherited: BTreeMap<TargetId, u32>,
     trusted_until: Nanos,
     /// The time at which the service's backend weights are next recomputed; zero if an input has
@@ -43,12 +44,13 @@ struct Service {
 /// The balancing state of all named services.
 #[derive(Debug, Default)]
 pub(super) struct NamedServices {
-    /// The services, in the order of the configuration and of `published`.
+    /// The state of each load-balanced service, in the order of the configuration and of
+    /// `published`.
     services: Vec<(ServiceId, Service)>,
     /// The health and drain state of each target when the services' weights were last computed.
     hosts: BTreeMap<TargetId, Condition>,
     published: Services,
-    /// The time of the earliest timer of any service.
+    /// The time of the earliest timer of any load-balanced service.
     due: Option<Nanos>,
 }
 
@@ -65,7 +67,8 @@ fn definition(service: &ServiceConfig) -> ServiceDefinition {
 }
 
 impl NamedServices {
-    /// Applies a configuration. Services and backends that remain keep their state.
+    /// Updates the load-balanced services to match `config`. Services and backends that remain keep
+    /// their state.
     pub(super) fn follow(&mut self, config: &MemberConfig) {
         let mut before: BTreeMap<ServiceId, Service> = self.services.drain(..).collect();
         for configured in config.services() {

@@ -40,8 +40,9 @@ impl TablesKeeper {
         self.dirty |= self.access.sweep.is_none();
     }
 
-    /// Gives a Child SA the rules, the metric and the `per_worker` option of the connection that
-    /// its IKE SA belongs to now. Returns whether its connection or its mapped prefixes changed.
+    /// Gives a Child SA the access rules, the metric and the `per_worker` option of the connection
+    /// that its IKE SA belongs to now. Returns whether its connection or its mapped prefixes
+    /// changed.
     pub(crate) fn review_access(&mut self, spi: Spi, state: &State) -> bool {
         let is_held = || self.held_back.iter().any(|held| held.sa.spi == spi);
         let is_added = self.selectors.contains_key(&spi) || is_held();
@@ -61,7 +62,8 @@ impl TablesKeeper {
         true
     }
 
-    /// Replaces a Child SA's policy by one with these selectors and the options of `connection`.
+    /// Replaces a Child SA's security policy by one with these traffic selectors and the options of
+    /// `connection`.
     fn replace_policy(&mut self, child: &ChildRecord, connection: &str, selectors: Arc<Selectors>) {
         let (spi, age) = (child.parameters.inbound_spi, age_of(child));
         let metric = self.configured.metric(connection);

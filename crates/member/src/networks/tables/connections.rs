@@ -7,24 +7,26 @@ use holdfast_ipsec::{ConnectionId, Limits, RuleBook, Selectors, Spd, mapped_sele
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The options of all connections that affect the workers' tables. A clone shares its contents.
+/// The options of all IKE connections that affect the packet workers' lookup tables. A clone shares
+/// its contents.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionTables {
-    /// Connections whose peers may have an SA for each worker.
+    /// The names of the IKE connections whose peers may have a separate Child SA for each packet
+    /// worker.
     pub(super) per_worker: Arc<BTreeSet<String>>,
     /// The routing metric of each connection whose metric is not 0. These are backup tunnels.
     pub(super) metrics: Arc<BTreeMap<String, u8>>,
     /// The connections whose metric differs from that in the previous configuration, and the new
     /// connections with `per_worker`.
     pub(super) to_reorder: Arc<BTreeSet<String>>,
-    /// The limits of the connections that have any.
+    /// The traffic limits of each IKE connection that has any, by connection name.
     pub(super) limits: Arc<BTreeMap<String, Limits>>,
-    /// The traffic that triggers an on-demand connection.
+    /// The selectors of the traffic that makes the gateway initiate an on-demand IKE connection.
     pub(super) awaited: Arc<Spd<()>>,
-    /// The compiled access rules and mapped prefixes.
+    /// The IKE connections' access rules and prefix NAT mappings, compiled for the packet workers.
     pub(super) rules: Arc<RuleBook>,
-    /// The rules of the previous configuration, which stay in use for a moment. Holding them here
-    /// keeps the time-critical thread from freeing them.
+    /// The access rules of the previous configuration, which stay in use for a moment. Holding them
+    /// here keeps the time-critical thread from freeing them.
     _previous_rules: Option<Arc<RuleBook>>,
 }
 

@@ -116,7 +116,8 @@ fn to_peer(findings: &Findings) -> Journey {
     finished(steps, end, findings, &peer)
 }
 
-/// Describes the translation of a mapped prefix, for packets from the peer or for replies.
+/// Describes, for `holdfast explain`, the prefix NAT (`map_remote`) of packets from the peer or of
+/// replies.
 fn mapping_step(findings: &Findings, is_reply: bool) -> Option<Step> {
     let (own, (mapped, _)) = (findings.explanation.peer_address?, findings.flow.addresses());
     let found = match is_reply {
@@ -171,7 +172,7 @@ fn known(findings: &Findings) -> String {
     }
 }
 
-/// Returns the reason why the flow goes to its target.
+/// Returns, for `holdfast explain`, the reason why a flow goes to its target (backend server).
 fn target_reason(findings: &Findings) -> String {
     match (&findings.passed_over, findings.explanation.known) {
         (None, Some(_)) => "the flow stays with its current target".to_owned(),

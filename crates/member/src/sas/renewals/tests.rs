@@ -202,7 +202,8 @@ impl Crowd {
     }
 }
 
-/// Returns when a test peer first sends, which is within the first second.
+/// Returns the time at which simulated peer `number` sends its first packet, which is within the
+/// test's first second.
 fn heard_at(number: u32) -> Nanos {
     Nanos::from_ms(mix(9, u64::from(number)) % 1_000)
 }

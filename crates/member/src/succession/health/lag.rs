@@ -61,7 +61,8 @@ impl Lag {
         self.waited >= limits::HEALTH_STUCK_REVIEWS
     }
 
-    /// Returns whether all recent disk writes or log entries finished within one health review.
+    /// Returns whether all recent disk writes or log entries finished within one interval of the
+    /// member's periodic health evaluation.
     pub(super) const fn is_prompt(&self) -> bool {
         self.waited_in_all == 0
     }

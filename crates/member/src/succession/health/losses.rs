@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
-    /// The member was last heard at this time.
+    /// The other cluster member is present, and was last heard from at this time.
     Heard(Nanos),
-    /// The member announced a shutdown at about this time.
+    /// The other cluster member announced at about this time that it is shutting down.
     Leaving(Nanos),
-    /// The member was found missing at this time. It is not yet decided whether that member or this
-    /// one lost its connection.
+    /// The other cluster member was found to be silent at this time. It is not yet decided whether
+    /// that member or this one lost its connection.
     Missing(Nanos),
-    /// The member is still missing, and its disconnection has been counted.
+    /// The other cluster member is still silent, and its disconnection has been counted.
     Gone,
 }
 
@@ -24,7 +24,7 @@ enum Presence {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Losses {
     presence: BTreeMap<MemberId, Presence>,
-    /// Members that went missing at about the same time, and when the first of them did.
+    /// The cluster members that went silent at about the same time, and when the first of them did.
     episode: Option<(Nanos, Vec<MemberId>)>,
     counted: BTreeMap<MemberId, VecDeque<Nanos>>,
 }

@@ -53,8 +53,9 @@ impl Succession {
         }
     }
 
-    /// Reports the members that are disconnected or lagging. Those in `explained` are skipped:
-    /// their stalled disk stops their acknowledgements, so their link is not to blame.
+    /// Reports the cluster members that are disconnected or lag behind in Raft replication. Those
+    /// in `explained` are skipped: their stalled disk stops their acknowledgements, so their link
+    /// is not to blame.
     fn replication_problems(
         &self,
         cx: &Context,

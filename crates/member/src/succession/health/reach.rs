@@ -51,8 +51,8 @@ impl Scope {
     }
 }
 
-/// A member's best streak of answered health probes in each [`Scope`], in the order of
-/// [`Scope::EACH`].
+/// A member's best streak of answered link health probes in each group of probe paths ([`Scope`]),
+/// in the order of [`Scope::EACH`].
 pub(crate) type Answers = [Option<Streak>; 3];
 
 /// The health probes of one port, and the faults that they have shown.
@@ -60,14 +60,15 @@ pub(crate) type Answers = [Option<Streak>; 3];
 pub(super) struct Reach {
     side: Side,
     tracks: BTreeMap<Path, Track>,
-    /// The groups of health probe paths on which other members remember this port being answered.
+    /// For each group of health probe destinations, whether other cluster members remember that it
+    /// has answered this port.
     worked_before: [bool; 3],
     faults: Faults,
-    /// Whether a group of health probe paths is silent for this member but not for another, and
-    /// more probes are needed to be sure.
+    /// Whether a group of destinations answers another member's health probes but not this
+    /// member's, and more probes are needed to be sure.
     is_suspect: bool,
-    /// The time until which lost probes are ignored, because the port received more frames than the
-    /// workers could process.
+    /// The time until which lost link health probes are ignored, because the port received more
+    /// frames than the workers could process.
     overloaded_until: Nanos,
 }
 
@@ -91,7 +92,8 @@ impl Reach {
         self.tracks.entry(path).or_default()
     }
 
-    /// Sends health probes on these paths from now on, and forgets those that `keep` rejects.
+    /// Sends this port's health probes on the paths in `active` from now on, and forgets the
+    /// results of the paths that `keep` rejects.
     pub(super) fn set_paths(&mut self, now: Nanos, active: &[Path], keep: impl Fn(Path) -> bool) {
         self.tracks.retain(|path, _| keep(*path));
         for (path, track) in &mut self.tracks {
@@ -151,8 +153,8 @@ impl Reach {
         self.was_answered(Scope::All)
     }
 
-    /// Returns whether a group of health probe paths worked before this process started, and its
-    /// first probes have no verdict yet.
+    /// Returns whether this port still awaits the result of its first health probes to a group of
+    /// destinations that answered before this process started.
     pub(super) fn is_being_verified(&self) -> bool {
         let has_few = |track: &Track| track.tally(Nanos::ZERO).lost <= limits::HEALTH_PROBES_LOST;
         let is_open = |scope| !self.was_answered(scope) && self.expected(scope).any(has_few);
@@ -169,7 +171,8 @@ impl Reach {
         self.tracks(Scope::Hosts).any(Track::is_active) && !self.was_answered(Scope::Hosts)
     }
 
-    /// Returns whether enough probes have gone unanswered to say that nothing answers this port.
+    /// Returns whether this network port has never had a health probe answered, although enough
+    /// were sent to tell.
     pub(super) fn was_never_answered(&self) -> bool {
         let lost = |track: &Track| track.tally(Nanos::ZERO).lost >= limits::HEALTH_PROBES_LOST;
         !self.is_verified() && self.tracks.values().any(lost)
@@ -195,8 +198,8 @@ impl Reach {
         self.tracks.iter().any(|(path, track)| *path != Path::Hosts && track.should_answer())
     }
 
-    /// Returns the runs of answered health probes that other members compare their own results
-    /// with.
+    /// Returns this port's streaks of answered health probes, with which other cluster members
+    /// compare their own results.
     pub(super) fn answers(&self, now: Nanos) -> Answers {
         if now < self.overloaded_until {
             return [None; 3];
@@ -218,8 +221,8 @@ impl Reach {
         self.faults.iter().filter(move |fault| *fault == silent || !is_silent)
     }
 
-    /// Returns whether every health probe path of a group that used to answer is silent, whatever
-    /// other members find.
+    /// Returns whether all destinations in `scope` that used to answer this port's health probes
+    /// are silent, whatever other members find.
     pub(super) fn is_silent(&self, scope: Scope) -> bool {
         self.lost_since(scope, Nanos::ZERO).len() >= limits::HEALTH_PROBES_LOST
     }
@@ -237,7 +240,8 @@ impl Reach {
         lost.max_by_key(Vec::len).unwrap_or_default()
     }
 
-    /// Compares this port's probe results with the answers that `others` get on the same network.
+    /// Diagnoses this port's faults by comparing its health probe results with those of the other
+    /// cluster members (`others`) on the same network.
     pub(super) fn judge(&mut self, now: Nanos, others: &[Answers], loss_window_ms: u64) {
         self.is_suspect = false;
         for (at, scope) in Scope::EACH.into_iter().enumerate() {
@@ -278,8 +282,9 @@ impl Reach {
         }
     }
 
-    /// Returns how many health probes in a row a group of paths must lose to count as dead. On a
-    /// port that loses probes to every member anyway, a short silence may be chance.
+    /// Returns how many of this port's health probes in a row the destinations in `scope` must
+    /// leave unanswered to count as dead. On a port that loses probes to every member anyway, a
+    /// short silence may be chance.
     fn losses_for_silence(&self, scope: Scope) -> usize {
         let answered = self.tracks(scope).filter_map(Track::answered).max().unwrap_or(Nanos::ZERO);
         let more_for = |(path, small): (&Path, &Track)| {

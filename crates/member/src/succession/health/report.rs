@@ -6,21 +6,23 @@ use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The part of a status message that health decisions of other members rest on.
+/// The part of a cluster member's status message on which the other members base their decisions
+/// about health.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct HealthReport {
-    /// The sender's best runs of answered health probes, on the outside and inside networks.
+    /// The reporting cluster member's best runs of answered health probes, on the outside and
+    /// inside networks.
     pub(crate) answers: [Answers; 2],
     /// The kinds of health probes (any, to hosts, full-size) for which the sender has ever seen
     /// each other member get an answer, outside and inside. A member that restarts learns from this
     /// what used to work, so that a restart hides no fault.
     pub(crate) worked: BTreeMap<MemberId, [[bool; 3]; 2]>,
-    /// Whether the sender suspects a network fault and asks all members to send health probes
-    /// faster.
+    /// Whether the reporting cluster member suspects a network fault and asks all members to send
+    /// health probes faster.
     pub(crate) is_in_doubt: bool,
-    /// The sender has a BGP session.
+    /// Whether the reporting cluster member has a BGP session.
     pub(crate) has_bgp: bool,
-    /// A target passes the sender's health check.
+    /// Whether a target (backend server) passes the reporting cluster member's health check.
     pub(crate) checks_pass: bool,
     /// The members whose Raft logs have stopped keeping up with the sender's; only a leader names
     /// any.
@@ -112,8 +114,8 @@ pub(crate) struct HealthWire {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct StreakWire {
-    /// The index of the group of probe paths. The groups of the outside port come first, then those
-    /// of the inside port.
+    /// The index of the group of network paths that health probes test. The groups of the outside
+    /// port come first, then those of the inside port.
     #[prost(uint32, tag = "1")]
     place: u32,
     #[prost(uint64, tag = "2")]
@@ -136,8 +138,8 @@ struct LostWire {
 struct WorkedWire {
     #[prost(uint64, tag = "1")]
     member: u64,
-    /// Whether each group of the member's probe paths was ever answered, in the order of
-    /// [`StreakWire::place`].
+    /// Whether the member's health probes were ever answered on each group of network paths, in the
+    /// order of [`StreakWire::place`].
     #[prost(bool, repeated, tag = "2")]
     scopes: Vec<bool>,
 }

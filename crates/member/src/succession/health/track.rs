@@ -35,8 +35,8 @@ pub(crate) struct Streak {
 pub(super) struct Tally {
     pub(super) answered: usize,
     pub(super) lost: usize,
-    /// Series of lost probes that an answer has ended. A single short outage makes one, steady loss
-    /// makes many.
+    /// The number of runs of lost health probes that an answer has ended. A single short outage
+    /// makes one, and steady loss makes many.
     pub(super) gaps: usize,
 }
 
@@ -47,7 +47,8 @@ pub(super) struct Track {
     streak: Option<Streak>,
     /// The send time of the newest answered health probe on the path.
     answered: Option<Nanos>,
-    /// Whether another member reports that this probe path worked before this process started.
+    /// Whether another member reports that health probes on this network path were answered before
+    /// this process started.
     worked_before: bool,
     /// Whether the destination of the health probes exists and claims to be able to answer.
     is_active: bool,
@@ -128,7 +129,7 @@ impl Track {
         waiting.map(|probe| probe.sent)
     }
 
-    /// Returns when the lost health probes after `after` were sent, oldest first.
+    /// Returns the send times of the lost health probes that were sent after `after`, oldest first.
     pub(super) fn lost_after(&self, after: Nanos) -> impl Iterator<Item = Nanos> {
         let is_lost = move |probe: &&Probe| probe.outcome == Outcome::Lost && probe.sent > after;
         self.probes.iter().filter(is_lost).map(|probe| probe.sent)

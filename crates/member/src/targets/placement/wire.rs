@@ -25,7 +25,8 @@ pub(crate) struct Part {
     pub(crate) last: bool,
     /// The ID and weight of each target in the Maglev table; only in the first part.
     pub(crate) weights: Vec<(u64, u32)>,
-    /// The digest of the named services that the list was made for; 0 if there are none.
+    /// The digest of the named services that the list of flow-to-target assignments was made for; 0
+    /// if there are none.
     pub(crate) services_digest: u64,
     /// The IDs and weights of some of the backends that get new flows of named services.
     pub(crate) backends: Vec<(u64, u32)>,

@@ -21,7 +21,7 @@ impl Peer {
         self.address
     }
 
-    /// Returns the address of the client behind the peer.
+    /// Returns the address of the client host behind the simulated IPsec peer.
     #[must_use]
     pub fn client(&self) -> Ipv4Addr {
         self.client
@@ -51,28 +51,30 @@ impl Peer {
         self.answers.len() as u64
     }
 
-    /// Returns how many of the requests that were sent after `since` have no answer.
+    /// Returns how many of the requests that the simulated client sent after `since` have no
+    /// answer.
     #[must_use]
     pub fn unanswered_since(&self, since: Nanos) -> u64 {
         let requests = self.sent.iter().filter(|(_, at)| **at > since);
         requests.filter(|(id, _)| !self.answers.contains_key(id)).count() as u64
     }
 
-    /// Returns whether a request sent at or after `since` was answered.
+    /// Returns whether a request that the simulated client sent at or after `since` was answered.
     #[must_use]
     pub fn was_answered_since(&self, since: Nanos) -> bool {
         self.answered >= since
     }
 
-    /// Returns the time of the first reply to a request sent at or after `since`.
+    /// Returns the time of the first reply to a request that the simulated client sent at or after
+    /// `since`.
     #[must_use]
     pub fn first_answer_since(&self, since: Nanos) -> Option<Nanos> {
         let requests = self.sent.iter().filter(|(_, at)| **at >= since);
         requests.filter_map(|(id, _)| self.answers.get(id)).min().copied()
     }
 
-    /// Returns the send time and the reply time of the first answered request among those sent at
-    /// or after `since`.
+    /// Returns the send time and the reply time of the first answered request among those that the
+    /// simulated client sent at or after `since`.
     #[must_use]
     pub fn first_answered(&self, since: Nanos) -> Option<(Nanos, Nanos)> {
         let requests = self.sent.iter().filter(|(_, at)| **at >= since);
@@ -80,7 +82,8 @@ impl Peer {
         answered.min_by_key(|(_, answered)| *answered)
     }
 
-    /// Returns the longest gap without a reply between `from` and `to`, in milliseconds.
+    /// Returns the longest time between `from` and `to` in which the simulated client got no reply,
+    /// in milliseconds.
     #[must_use]
     pub fn longest_silence_ms(&self, from: Nanos, to: Nanos) -> u64 {
         let mut moments: Vec<Nanos> =
@@ -119,7 +122,8 @@ impl Peer {
         self.rekeys
     }
 
-    /// Returns the most inner bytes received on any one Child SA.
+    /// Returns the most bytes of inner packets that the simulated peer has received on any one
+    /// Child SA.
     #[must_use]
     pub fn most_received(&self) -> u64 {
         self.most_received

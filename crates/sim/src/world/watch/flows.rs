@@ -65,7 +65,7 @@ pub enum Cause {
 
 #[derive(Debug)]
 struct Flow {
-    /// The port that the client uses.
+    /// The destination port to which the simulated client sends the flow's packets.
     port: u16,
     target: u8,
     /// The load-balancing services that may have chosen the flow's target. There can be several,
@@ -93,12 +93,13 @@ struct Unlearned {
     ports: BTreeMap<u16, Cause>,
 }
 
-/// A packet that went to the wrong place.
+/// The way in which a simulated packet was load-balanced to the wrong target or port.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Misplaced {
-    /// The flow has left this target without a cause.
+    /// The flow has left this target (backend) although no event allowed it to move.
     MovedFrom(u8),
-    /// The target or its port is not that of the flow's service.
+    /// The packet went to a target or port that does not belong to the flow's load-balancing
+    /// service.
     OutsideService,
 }
 
@@ -117,7 +118,8 @@ pub(super) struct Flows {
 }
 
 impl Flows {
-    /// Records a change of the targets' weights or health that lasts until `until`.
+    /// Tells the simulation's flow checker of a change in the targets' weights or health that lasts
+    /// until `until`.
     pub(super) fn note_change(&mut self, now: Nanos, until: Nanos) {
         let fresh = || Unlearned { first: now, last: until, ports: BTreeMap::new() };
         let unlearned = self.unlearned.get_or_insert_with(fresh);
@@ -222,7 +224,7 @@ impl Flows {
         (self.unlearned, self.uninformed) = (None, behind);
     }
 
-    /// Checks a packet that the owner has forwarded.
+    /// Checks that the simulated owner has forwarded a packet to a target that its flow may use.
     pub(super) fn check(
         &mut self,
         now: Nanos,

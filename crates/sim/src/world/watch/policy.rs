@@ -11,10 +11,12 @@ use std::net::Ipv4Addr;
 /// matches.
 pub(super) const DEFAULT: &str = "default";
 
-/// The connections that require a group, in the order of the configuration file.
+/// The simulation's IKE connections that require a user group, in the order of the configuration
+/// file.
 pub(crate) const GROUP_CONNECTIONS: [&str; 2] = ["admins", "staff"];
 
-/// The connection of the users who are in none of the required groups.
+/// The simulation's IKE connection for users who are in none of the groups that other connections
+/// require.
 pub(super) const USERS: &str = "users";
 
 /// The connection of the peers that log in with the pre-shared key.
@@ -46,7 +48,8 @@ impl Service {
     }
 }
 
-/// The services, access rules and groups of one revision.
+/// The load-balancing services, access rules and user groups of one configuration revision, as the
+/// simulation's checks understand them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Policy {
     texts: BTreeMap<String, String>,
@@ -115,7 +118,8 @@ impl Policy {
         Some(named.map_or(DEFAULT, |(name, _)| name))
     }
 
-    /// Returns whether a target belongs to a service.
+    /// Returns whether a target (backend) belongs to a load-balancing service in this configuration
+    /// revision.
     pub(super) fn lists(&self, service: &str, target: u8) -> bool {
         if service == DEFAULT {
             return self.services.values().all(|named| !named.targets.contains(&target));
@@ -135,7 +139,8 @@ impl Policy {
         self.services.keys().eq(other.services.keys())
     }
 
-    /// Returns whether both revisions have the same services and targets.
+    /// Returns whether two configuration revisions have the same load-balancing services and
+    /// targets.
     pub(super) fn balances_like(&self, other: &Self) -> bool {
         let balances = |(name, _): &(&String, &String)| {
             name.starts_with("service.") || name.starts_with("target.")

@@ -19,14 +19,15 @@ const MOVE_MS: u64 = 50;
 /// time it reassigns no tunnel to another IKE connection (`docs/limits.md`).
 const SWITCHOVER_MS: u64 = limits::HANDOVER_DRAIN_MS + limits::HANDOVER_OFFER_MS;
 
-/// The connections whose rules may apply to each client.
+/// The simulator's record of the IKE connections whose access rules may apply to each client.
 #[derive(Debug)]
 pub(super) struct Rules {
     /// For each client, the IKE connections whose access rules may apply: the one that the
     /// configuration selects now, and earlier ones from which its tunnel may not have been
     /// reassigned yet.
     connections: BTreeMap<Ipv4Addr, BTreeSet<&'static str>>,
-    /// The time of the last change of the owner or of its revision.
+    /// The time of the last change of the owner (active node) or of the configuration revision that
+    /// it uses.
     changed: Nanos,
     /// The time by which the owner's last switchover has succeeded or was abandoned.
     switchover_until: Nanos,
@@ -55,8 +56,8 @@ impl Rules {
         (self.changed, self.switchover_until) = (now, now);
     }
 
-    /// Records a disk rollback, which may undo the reassignment of users' tunnels to other IKE
-    /// connections.
+    /// Records that a simulated disk was reset to an earlier state, which may undo the reassignment
+    /// of users' tunnels to other IKE connections.
     pub(super) fn history_forked(&mut self, now: Nanos) {
         self.changed = now;
         let of_users = || GROUP_CONNECTIONS.into_iter().chain([USERS]);
