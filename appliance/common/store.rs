@@ -246,7 +246,8 @@ pub struct ForcedQuorum {
     /// The number of times that the cluster has been reduced to one surviving member after a loss
     /// of quorum, including this time.
     pub generation: u64,
-    /// The member IDs that a forced quorum has retired, and that can never be used again.
+    /// All member IDs that can never be used again, whether this forced quorum or an earlier change
+    /// retired them.
     pub retired: Vec<u64>,
 }
 

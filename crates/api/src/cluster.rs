@@ -227,8 +227,8 @@ pub struct Refusal {
     /// The name of the reason for which connections or changes were refused.
     #[prost(string, tag = "1")]
     pub reason: String,
-    /// The number of connections between cluster members, or of replicated changes, that were
-    /// refused for this reason since the daemon started.
+    /// The number of connections with cluster members or targets (backend servers), or of
+    /// replicated changes, that were refused for this reason since the daemon started.
     #[prost(uint64, tag = "2")]
     pub count: u64,
     /// The suggested fix for the refused connections or changes, if the reason does not make it

@@ -121,7 +121,7 @@ pub struct PollResult {
     /// check its punt rings.
     pub punts_pushed: bool,
     /// Whether the worker must be ready for traffic, because the ownership lease is valid or a
-    /// switchover is in progress.
+    /// change of owner is in progress: a switchover, or a new owner loading its SAs.
     pub is_active: bool,
 }
 

@@ -160,7 +160,8 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// Creates a Child SA in the installed state that is not the result of a rekey.
+    /// Creates a Child SA in the installed state. If it results from a rekey, the caller must set
+    /// `replaces`.
     pub(crate) const fn new(
         parameters: ChildSaParameters,
         group: Option<Group>,

@@ -52,8 +52,8 @@ pub const TARGET_CHECK_STANDBY_MS: u64 = 3_000;
 /// targets. A full neighbour cache takes four seconds.
 pub const NEXT_HOPS_PER_MESSAGE: usize = 1_024;
 
-/// The time for which a new owner trusts the previous owner's view of the targets' health. It is
-/// longer than [`UNANSWERED_MAX`] unanswered probes take.
+/// The time for which a new owner trusts the previous owner's view of which targets get new flows,
+/// and with which weights. It is longer than [`UNANSWERED_MAX`] unanswered probes take.
 pub const TARGETS_TRUSTED_MS: u64 = 1_000;
 
 /// The longest interval at which the deadline for draining a target is compared with the system
@@ -81,7 +81,8 @@ pub const CONFLICT_MS: u64 = 3 * NEXT_HOP_CHECK_MS;
 /// The maximum number of IP address conflicts that `holdfast status` lists.
 pub const CONFLICTS_SHOWN: usize = 8;
 
-/// The minimum interval between requests for the MAC address of an unresolved next hop.
+/// The minimum interval between requests for the MAC address of an unresolved neighbour, such as a
+/// next hop or a target.
 pub const RESOLVE_RETRY_MS: u64 = 200;
 
 /// The interval at which the next hops of known peers are resolved again. Their traffic also

@@ -145,8 +145,8 @@ impl Sas {
         self.grants.postpone(now);
     }
 
-    /// Forgets which SAs were seen to be active, because it dates from before this member's
-    /// restart.
+    /// Forgets which SAs were seen to be active, because that activity dates from before this
+    /// member's restart.
     pub(crate) fn forget_activity(&mut self) {
         self.activity = Activity::default();
     }

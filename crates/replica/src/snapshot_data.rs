@@ -44,8 +44,8 @@ enum Source {
 
 struct Origin {
     frozen: Frozen,
-    /// The previous Raft snapshot. Zeroizing its keys is slow, so the thread that encodes the new
-    /// snapshot drops it.
+    /// The previous Raft snapshot. Zeroizing its content is slow, so the thread that encodes the
+    /// new snapshot drops it.
     _superseded: Option<SnapshotData>,
 }
 

@@ -177,12 +177,12 @@ pub struct Machine {
     pub cpu_model: String,
     /// The Linux kernel release of the machine that took the measurements.
     pub kernel: String,
-    /// The machine's one-minute load average at the end of the demo.
+    /// The machine's one-minute load average at the end of the test run.
     pub load_1min: f64,
 }
 
 impl Machine {
-    /// Describes the current machine and its CPU load for the demo's report.
+    /// Describes the current machine and its CPU load for a test run's report.
     pub fn current() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let cpu_info = read("/proc/cpuinfo");

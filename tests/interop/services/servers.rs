@@ -20,7 +20,7 @@ pub(crate) const RADIUS_SECRET: &str = "of-the-test";
 /// The password of both RADIUS users.
 pub(crate) const PASSWORD: &str = "wonderland";
 
-/// The web and DNS servers that the test runs on the targets (backends). They stop on drop.
+/// The web, DNS and RADIUS servers that the test runs on the targets (backends). They stop on drop.
 pub(crate) struct Servers {
     /// The nginx processes, in the order of the targets (backend servers) that run them.
     pub(crate) nginx: Vec<Process>,

@@ -82,10 +82,11 @@ pub enum WorkerCommand {
         /// The time at which the worker stops forwarding frames to the next owner.
         until: Nanos,
     },
-    /// Forward arriving frames unprocessed to another cluster member during a switchover.
+    /// Forward arriving frames unprocessed to the cluster member that has become the owner (active
+    /// node) in a switchover.
     Forward {
-        /// The MAC addresses of the cluster member to which the worker forwards arriving frames
-        /// during a switchover.
+        /// The MAC addresses of the cluster member to which the worker forwards frames that still
+        /// arrive after a switchover.
         to: PortMacs,
         /// The time at which the worker stops forwarding frames to the other member.
         until: Nanos,

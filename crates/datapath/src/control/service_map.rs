@@ -247,7 +247,8 @@ impl ServiceMap {
     }
 
     /// Returns the index of the named load balancer service that matches a flow's destination
-    /// address, protocol and port.
+    /// address, protocol and port. An ICMP flow that matches none gets the service that takes the
+    /// pings to that address, if there is one.
     #[must_use]
     #[inline]
     pub fn find(&self, flow: &Flow) -> Option<usize> {

@@ -56,8 +56,8 @@ fn classify(
     InnerPacket::of_v6(&packet).map(|(flow, inner)| FromInside::Outbound(flow, inner))
 }
 
-/// Returns the MAC address that belongs to one of this member's IPv6 addresses on the network
-/// `side`.
+/// Returns the MAC address that belongs to an IPv6 address of this member or of the cluster on the
+/// network `side`.
 fn mac_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
     let tables = context.tables;
     let port = tables.port_mac(side);
@@ -68,7 +68,7 @@ fn mac_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
 
 impl<P: Port> Nodes<P> {
     /// Handles an IPv6 frame from the inside network, or returns the packet if it is to be
-    /// encrypted. `own` holds this member's addresses.
+    /// encrypted. `own` holds the cluster's IPv6 inside and service addresses.
     #[inline(never)]
     pub(crate) fn inside_v6(
         &mut self,

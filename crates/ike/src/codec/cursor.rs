@@ -7,7 +7,7 @@ use super::Malformed;
 pub(crate) struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
-    /// Creates a reader of IKE message fields at the start of `bytes`.
+    /// Creates a reader at the start of `bytes`, which hold IKE data such as a message or a record.
     pub(crate) const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }

@@ -205,7 +205,8 @@ impl IkeSa {
         cx.out.remark(Remark::Refused(self.refusal(reason, shortened(offered), accepted)));
     }
 
-    /// Returns the report that tells the operator why a request of this IKE SA's peer was refused.
+    /// Returns the report that tells the operator why this IKE SA's peer, or one of its requests,
+    /// was refused.
     pub(crate) fn refusal(
         &self,
         reason: Refusal,

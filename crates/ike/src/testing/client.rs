@@ -229,8 +229,8 @@ struct Auth {
     rounds: u32,
     messages: Vec<Vec<u8>>,
     repeat: Repeat,
-    /// The proof with which the gateway authenticated itself in its first IKE_AUTH response. `id_r`
-    /// is the body of the gateway's IDr payload.
+    /// The evidence that the test client has verified the gateway's authentication in its first
+    /// IKE_AUTH response. `id_r` is the body of the gateway's IDr payload.
     gateway: Option<Authenticated>,
     id_r: Vec<u8>,
 }

@@ -127,8 +127,8 @@ pub struct FastPathOpened<F = PackedFlow> {
     pub len: usize,
     /// The inner packet's flow key.
     pub flow: F,
-    /// Whether the decrypted packet belongs to the same flow as the SA's previous packet. The
-    /// caller passed that flow in as `allowed`.
+    /// Whether the decrypted packet belongs to the same flow as the last packet that the SA
+    /// accepted on the fast path. The caller passed that flow in as `allowed`.
     pub is_same_flow: bool,
 }
 

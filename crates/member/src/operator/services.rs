@@ -75,7 +75,7 @@ impl BackendState<'_> {
 }
 
 impl Member {
-    /// Returns one page of the load-balanced services for `holdfast service list`.
+    /// Returns one page of the load-balanced services, for example for `holdfast service list`.
     pub(super) fn list_services(&self, now: Nanos, request: &ServiceListRequest) -> ServiceList {
         let replies = self.target_replies(now);
         let hosts: Hosts<'_> = replies.iter().map(|it| (it.id, it)).collect();

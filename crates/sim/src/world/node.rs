@@ -475,8 +475,8 @@ impl Node {
         self.input(Input::Traffic { packets });
     }
 
-    /// Makes this stopped simulated node the only member of the cluster, so that it has a Raft
-    /// quorum alone.
+    /// Makes this simulated node, whose process has exited, the only member of the cluster, so that
+    /// it has a Raft quorum alone.
     pub(crate) fn force_quorum(&mut self, config: &MemberConfig) -> Result<(), MemberError> {
         let members = config.members.clone();
         let replica = Config::new(config.id, members, config.timing, config.incarnation);

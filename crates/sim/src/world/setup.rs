@@ -222,8 +222,7 @@ impl Default for Setup {
     }
 }
 
-/// Enables, for the current thread, the deliberate IKE bug that the simulation's setup selects, if
-/// any.
+/// Enables, for the current thread, the deliberate bug that the simulation's setup selects, if any.
 pub(super) fn inject_mutation(setup: &Setup) {
     holdfast_ike::set_mutation(match setup.mutation {
         Some(Mutation::IkeIvBehind) => Some(holdfast_ike::Mutation::IvBehind),

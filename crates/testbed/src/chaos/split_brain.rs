@@ -55,7 +55,7 @@ struct OwnerFrame {
     announces: bool,
 }
 
-/// All captured frames that members sent from the cluster's addresses, for detecting split brain.
+/// All captured frames that members sent as the owner (active node), for detecting split brain.
 #[derive(Debug, Default)]
 pub struct OwnerFrames {
     frames: Vec<OwnerFrame>,
@@ -83,8 +83,8 @@ impl OwnerFrames {
         Ok(speech)
     }
 
-    /// Records a captured frame that `member` sent from the cluster's addresses, for detecting
-    /// split brain.
+    /// Records a captured frame that `member` sent as the owner (active node), for detecting split
+    /// brain.
     pub fn record(&mut self, at: Timestamp, member: u8, announces: bool) {
         self.frames.push(OwnerFrame { at, member, announces });
     }

@@ -75,8 +75,8 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         self.pop_if(|_| true).map(|(key, _, item)| (key, item))
     }
 
-    /// Removes and returns the fair queue's next item among those whose source address is accepted
-    /// by `may_start`.
+    /// Removes and returns the fair queue's next item among those whose sender is accepted by
+    /// `may_start`.
     pub fn pop_if(&mut self, may_start: impl Fn(Source) -> bool) -> Option<(K, Source, T)> {
         let (turn, source, key) = self.turns.iter().find_map(|(turn, site)| {
             let (_, network) = *self.sites.get(site)?;

@@ -12,8 +12,9 @@ enum Presence {
     Heard(Nanos),
     /// The other cluster member announced at about this time that it is shutting down.
     Leaving(Nanos),
-    /// The other cluster member was found to be silent at this time. It is not yet decided whether
-    /// that member or this one lost its connection.
+    /// The other cluster member was found missing at this time: it went silent, died, restarted or
+    /// failed as the owner. It is not yet decided whether that member or this one lost its
+    /// connection.
     Missing(Nanos),
     /// The other cluster member is still silent, and its disconnection has been counted.
     Gone,

@@ -60,12 +60,12 @@ pub(crate) type Answers = [Option<Streak>; 3];
 pub(super) struct Reach {
     side: Side,
     tracks: BTreeMap<Path, Track>,
-    /// For each group of health probe destinations, whether other cluster members remember that it
-    /// has answered this port.
+    /// For each group of health probe paths (all, to hosts, full-size), whether other cluster
+    /// members remember that this port's probes were answered on it.
     worked_before: [bool; 3],
     faults: Faults,
-    /// Whether a group of destinations answers another member's health probes but not this
-    /// member's, and more probes are needed to be sure.
+    /// Whether another member's health probes are answered on a group of paths on which this
+    /// member's are not, and more probes are needed to be sure.
     is_suspect: bool,
     /// The time until which lost link health probes are ignored, because the port received more
     /// frames than the workers could process.
@@ -153,8 +153,8 @@ impl Reach {
         self.was_answered(Scope::All)
     }
 
-    /// Returns whether this port still awaits the result of its first health probes to a group of
-    /// destinations that answered before this process started.
+    /// Returns whether this port still awaits the result of its first health probes on a group of
+    /// paths that worked before this process started.
     pub(super) fn is_being_verified(&self) -> bool {
         let has_few = |track: &Track| track.tally(Nanos::ZERO).lost <= limits::HEALTH_PROBES_LOST;
         let is_open = |scope| !self.was_answered(scope) && self.expected(scope).any(has_few);
@@ -221,7 +221,7 @@ impl Reach {
         self.faults.iter().filter(move |fault| *fault == silent || !is_silent)
     }
 
-    /// Returns whether all destinations in `scope` that used to answer this port's health probes
+    /// Returns whether all paths in `scope` on which this port's health probes used to be answered
     /// are silent, whatever other members find.
     pub(super) fn is_silent(&self, scope: Scope) -> bool {
         self.lost_since(scope, Nanos::ZERO).len() >= limits::HEALTH_PROBES_LOST
@@ -282,9 +282,9 @@ impl Reach {
         }
     }
 
-    /// Returns how many of this port's health probes in a row the destinations in `scope` must
-    /// leave unanswered to count as dead. On a port that loses probes to every member anyway, a
-    /// short silence may be chance.
+    /// Returns how many of this port's health probes in a row the paths in `scope` must lose to
+    /// count as dead. On a port that loses probes to every member anyway, a short silence may be
+    /// chance.
     fn losses_for_silence(&self, scope: Scope) -> usize {
         let answered = self.tracks(scope).filter_map(Track::answered).max().unwrap_or(Nanos::ZERO);
         let more_for = |(path, small): (&Path, &Track)| {
