@@ -111,7 +111,8 @@ struct Agent<'a> {
     /// The latest health check results, which are reported to the cluster members.
     latest_health: Health,
     state: StateFile,
-    /// The reason why the latest owner announcement could not be applied, if any.
+    /// The reason why the backend agent could not apply the latest announcement of the owner
+    /// (active node), if any.
     announcement_error: Option<String>,
     /// The reason why the host's return routes or its nftables filter could not be restored, if
     /// any.

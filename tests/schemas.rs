@@ -124,7 +124,8 @@ fn snake_case(name: &str) -> String {
     text
 }
 
-/// Returns `T` for a type such as `Option<Box<T>>`, and `None` for `()`.
+/// Returns the name of the innermost type of a Rust type: `T` for `Option<Box<T>>`, and `None` for
+/// `()`.
 fn innermost_name(ty: &syn::Type) -> Option<String> {
     let syn::Type::Path(path) = ty else { return None };
     let last = path.path.segments.last()?;
@@ -181,7 +182,7 @@ impl RustTypes {
     }
 }
 
-/// Returns whether an attribute such as `#[name(.., word, ..)]` is among `attributes`.
+/// Returns whether the parsed Rust `attributes` include one of the form `#[name(.., word, ..)]`.
 fn has_attribute(attributes: &[syn::Attribute], name: &str, word: &str) -> bool {
     let lists = attributes.iter().filter_map(|it| it.meta.require_list().ok());
     let mut tokens = lists.filter(|it| it.path.is_ident(name)).flat_map(|it| it.tokens.clone());
@@ -231,8 +232,8 @@ struct Comparison {
 }
 
 impl Comparison {
-    /// Returns the fields of the Rust type `name`, unless it was already compared with the `.proto`
-    /// type `schema`.
+    /// Returns the fields of the Rust type `name` for comparison with the `.proto` type `schema`.
+    /// Returns `None` if the two were already compared or there is no such Rust type.
     fn pair(&mut self, name: &str, schema: &str) -> Option<Vec<Field>> {
         if !self.paired.insert((name.to_owned(), schema.to_owned())) {
             return None;
@@ -268,8 +269,8 @@ impl Comparison {
         }
     }
 
-    /// Compares one protobuf field with its Rust field, and returns its tag. `oneof` lists the tags
-    /// of the field's oneof, if any.
+    /// Compares one field of a Rust type with its declaration in the `.proto` message, and returns
+    /// its tag. `oneof` lists the tags of the field's oneof, if any.
     fn field(&mut self, message: &MessageDescriptor, field: &Field, oneof: &[i64]) -> u32 {
         let schema = message.full_name();
         let &[tag] = &field.tags[..] else { panic!("{schema}: {} needs a tag", field.name) };

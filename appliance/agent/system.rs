@@ -246,7 +246,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Reverts all of the agent's network changes, so that the host follows gratuitous ARP again.
+    /// Reverts all of the agent's network changes on the backend server, so that the server follows
+    /// gratuitous ARP again.
     pub(super) fn restore(&mut self) {
         let network = &self.config.network;
         if self.config.gue.is_some() {

@@ -11,11 +11,12 @@ use std::io::ErrorKind;
 pub enum Exit {
     /// The command succeeded.
     Ok = 0,
-    /// The command failed.
+    /// The exit code for a CLI command that failed.
     Failure = 1,
     /// The command line is invalid, or names something that does not exist.
     Usage = 2,
-    /// The cluster or host is degraded, or the request was refused for that reason.
+    /// The exit code for a degraded cluster or host, or for a request that was refused for that
+    /// reason.
     Degraded = 3,
     /// The command must be run on the owner (active node).
     NotOwner = 4,

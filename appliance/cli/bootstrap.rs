@@ -130,7 +130,7 @@ pub enum BootstrapError {
     /// is at fault.
     #[error(transparent)]
     File(#[from] PkiError),
-    /// The configuration generated for the new cluster is invalid. The operator is at fault.
+    /// The configuration generated for a new cluster is invalid, because of the operator's input.
     #[error("{0}")]
     InvalidConfig(String),
 }

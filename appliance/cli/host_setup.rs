@@ -41,7 +41,8 @@ pub enum HostError {
     NoSuchNic {
         /// The configured PCI address at which no NIC was found.
         address: String,
-        /// A description of the NICs that do exist.
+        /// A description of the NICs that the machine has, for the error about a configured NIC
+        /// that is missing.
         others: String,
     },
     /// The NIC cannot be bound to DPDK, because the host uses it for its own traffic.
@@ -95,7 +96,8 @@ pub enum Step {
         /// The path of the service configuration file to create, relative to the machine's root
         /// directory.
         file: PathBuf,
-        /// The lines to write to a system service's configuration file.
+        /// The lines to write to a system service's configuration file when the host is prepared
+        /// for DPDK.
         lines: Vec<String>,
     },
 }

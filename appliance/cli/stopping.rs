@@ -68,8 +68,8 @@ fn obstacle(status: &Value, id: u64) -> Option<String> {
         .then(|| "no other member could serve traffic while this member is stopped".to_owned())
 }
 
-/// Returns the reason why the majority cannot rely on a voter to store new log entries, if there is
-/// one.
+/// Returns the reason why a voting member cannot be counted on to store new Raft log entries as
+/// part of the majority, if there is one.
 fn why_not_counted(status: &Value, member: &Value, members: &[Value]) -> Option<String> {
     if !answers(member, members) {
         return Some("does not answer".to_owned());

@@ -70,8 +70,8 @@ pub(crate) enum SystemError {
          was itself rolled back"
     )]
     TrialNotPassed(String),
-    /// The running system is still in its trial boot, so the other partition holds the only system
-    /// that is known to work.
+    /// The running appliance system image is still in its trial boot after an upgrade, so the other
+    /// A/B partition holds the only image that is known to work.
     #[error(
         "the running system image is still on trial after an upgrade, and another upgrade would overwrite the only image that is known to work"
     )]

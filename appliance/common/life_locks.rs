@@ -76,7 +76,8 @@ pub struct LifeLocks {
 }
 
 impl LifeLocks {
-    /// Creates a new lock file at `path` for the process with the random number `process`.
+    /// Creates a new file of crash detection locks at `path` for the daemon process with the random
+    /// ID `process`.
     ///
     /// # Errors
     /// Fails if the file cannot be created or mapped.
@@ -142,8 +143,8 @@ pub struct WatchedLocks {
 }
 
 impl WatchedLocks {
-    /// Opens the lock file at `path`, which must belong to `process`. `locks` is the number of
-    /// locks that its threads hold.
+    /// Opens the file of crash detection locks at `path`, which must belong to the daemon process
+    /// `process`. `locks` is the number of locks that its threads hold.
     ///
     /// # Errors
     /// Returns any I/O error, or `InvalidData` if the file does not match.
@@ -160,8 +161,9 @@ impl WatchedLocks {
         Ok(Self { mapped: MappedLockFile::new(&file)?, locks })
     }
 
-    /// Waits until every thread that held a lock is dead. Returns whether the process is proved
-    /// dead, which is not so if a lock was never taken or the daemon has invalidated the locks.
+    /// Waits until every daemon thread that held a crash detection lock is dead. Returns whether
+    /// the daemon is proved dead, which is not so if a lock was never taken or the daemon has
+    /// invalidated the locks.
     #[must_use]
     pub fn wait_for_death(self) -> bool {
         let all_dead = (0..self.locks).all(|number| self.is_dead(number));

@@ -55,8 +55,8 @@ use std::time::Duration;
 /// first.
 const LANES: [Lane; 3] = [Lane::Heartbeat, Lane::Append, Lane::Snapshot];
 
-/// The number of poll tokens reserved for outgoing connections. Incoming connections get the tokens
-/// after these.
+/// The number of poll tokens reserved for outgoing connections to other cluster members. Incoming
+/// connections get the tokens after these.
 const OUTGOING_TOKENS: usize = 128;
 
 /// The limits for incoming connections from other cluster members, which are only read from.

@@ -65,8 +65,8 @@ const FULL_PERCENT: u64 = 20;
 /// The share of the controller's time for read-only clients of the control socket.
 const READING_PERCENT: u64 = 10;
 
-/// The maximum number of control socket connections that are accepted before other sockets are
-/// served.
+/// The maximum number of control socket connections that are accepted in a row before other sockets
+/// are served.
 const ACCEPTS_PER_STEP: usize = 8;
 
 /// The pause after `accept` has failed, for example for lack of file descriptors.
@@ -472,7 +472,8 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Encodes a response, or a failure if the response is too long.
+/// Encodes a control API response as a frame, or encodes an error response instead if it is too
+/// long.
 #[must_use]
 pub fn frame(kind: ResponseKind) -> Vec<u8> {
     encode_frame(&Response { kind: Some(kind) }).unwrap_or_else(|error| {

@@ -140,7 +140,7 @@ const SHUTDOWN_REQUEST: u64 = 0;
 pub struct Parts {
     /// The member's parsed configuration.
     pub config: Config,
-    /// The poll instance with which the sockets are registered.
+    /// The controller thread's poll instance, with which its sockets are registered.
     pub event_loop: EventLoop,
     /// The cluster member's sans-I/O state machine, which the controller drives.
     pub member: Member,
@@ -167,7 +167,7 @@ pub struct Parts {
     pub workers: WorkerSet,
     /// The runner of the targets' health checks.
     pub checker: Checker,
-    /// The monitor of file descriptors and BGP sessions.
+    /// The monitor of the host's file descriptors and BGP sessions.
     pub host_monitor: crate::daemon::platform::host_monitor::HostMonitor,
     /// The kernel interfaces of the data ports.
     pub kernel_ports: KernelPorts,

@@ -171,8 +171,8 @@ impl Checker {
         change
     }
 
-    /// Returns the reason while a health check cannot be run on this member, as of the last
-    /// [`Self::poll`].
+    /// Returns why this member cannot run a target's health check, or `None` if it can run them
+    /// all, as of the last [`Self::poll`].
     #[must_use]
     pub fn local_fault(&self) -> Option<String> {
         let (id, reason) = self.faults.first_key_value()?;
@@ -271,8 +271,8 @@ impl Checker {
 }
 
 impl SharedCheck {
-    /// Returns a shared health check's result once for each target for which that result has not
-    /// been reported yet.
+    /// Returns the result of a health check that several targets or services share, once for each
+    /// of them to which it has not been reported yet.
     fn results(&self, id: CheckId) -> impl Iterator<Item = (CheckId, usize, Verdict)> {
         self.subscribers.iter().enumerate().filter_map(move |(index, subscriber)| {
             let verdict = self.verdict.as_ref()?;

@@ -44,7 +44,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Starts the thread that hands out lookups, which calls `wake` after each answer. Threads
+    /// Starts the thread that dispatches DNS lookups, which calls `wake` after each answer. Threads
     /// inherit the scheduling policy, so this must be called before the controller switches to
     /// real-time scheduling.
     ///

@@ -68,8 +68,8 @@ pub enum Task {
     PrepareRollback(Arc<Settings>),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
-    /// The edits that were found in this version of the configuration file have been applied by the
-    /// cluster.
+    /// A notice that the cluster has applied the edits found in this version of the member's
+    /// configuration file.
     FileApplied(Version),
 }
 
@@ -99,7 +99,7 @@ pub enum TaskResult {
     Tls(Vec<Connection>, Vec<Arc<Credential>>),
 }
 
-/// The edits that were found in a member's valid configuration file.
+/// The operator's edits that were found in a cluster member's valid configuration file.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// The edits of the configuration file's cluster-wide sections that are to be applied.
@@ -455,8 +455,9 @@ fn note(outcome: io::Result<()>) {
     }
 }
 
-/// Returns the parts of `config` that a running member applies. `config` was parsed from
-/// `settings`, and `used` is the configuration that the member has applied so far.
+/// Returns the parts of the configuration `config` that a cluster member applies without a restart.
+/// `config` was parsed from the cluster-wide `settings`, and `used` is the configuration that the
+/// member has applied so far.
 fn read(
     startup: &Parser,
     used: Option<&SharedConfig>,

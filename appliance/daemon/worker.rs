@@ -127,7 +127,7 @@ pub enum WorkerError {
         "dpdk.cpus lists CPU {cpu}, which does not exist or is not available to this process; choose another CPU"
     )]
     NoSuchCpu {
-        /// The number of the CPU that is not available.
+        /// The number of the unavailable CPU to which a worker thread was to be pinned.
         cpu: usize,
     },
     /// A data plane thread, such as a packet-processing worker, cannot be started.
@@ -136,7 +136,7 @@ pub enum WorkerError {
     /// A worker thread ended during startup, before it first polled its ports.
     #[error("worker thread {worker} exited during startup")]
     Died {
-        /// The number of the worker thread that ended.
+        /// The index of the packet-processing worker thread that ended.
         worker: u32,
     },
 }

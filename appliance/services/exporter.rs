@@ -92,8 +92,8 @@ pub fn run(socket: &Path, listener: &Listener, probes: Option<Listener>) -> io::
     listener.serve(&answer)
 }
 
-/// Locks a mutex and ignores poisoning. A panicked thread leaves a consistent table, or a sample
-/// that is refreshed anyway.
+/// Locks one of the metrics exporter's mutexes and ignores poisoning. A panicked thread leaves a
+/// consistent table, or a sample that is refreshed anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

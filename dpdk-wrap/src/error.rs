@@ -55,7 +55,8 @@ pub enum DpdkError {
     Refused {
         /// The name of the DPDK function that failed.
         call: &'static str,
-        /// The port or pool that the call was made for, or `DPDK initialization`.
+        /// The port or memory pool that the failed DPDK call was made for, or `DPDK
+        /// initialization`.
         subject: String,
         /// The error number that DPDK reported.
         errno: Errno,

@@ -69,7 +69,8 @@ impl SocketDrops {
         Self(sockets)
     }
 
-    /// Adds the kernel's drops to the counters that the driver has reported.
+    /// Adds the frames that the kernel dropped at a port's packet sockets to the counters that the
+    /// DPDK driver has reported.
     pub fn add_to(&self, statistics: &mut PortStatistics) {
         for socket in &self.0 {
             let dropped = socket.dropped.get() + take_drops(socket.descriptor);

@@ -330,9 +330,9 @@ struct Staircase {
     pps: f64,
     is_over: bool,
     failures: u32,
-    /// The number of runs that lost packets inside a member rather than in a full receive ring.
-    /// Such a run does not end early, so each one after the first doubles the steps by which the
-    /// search lowers the rate.
+    /// The number of traffic runs that lost packets inside a member rather than in a full receive
+    /// ring. Such a run does not end early, so each one after the first doubles the steps by which
+    /// the search for the highest loss-free rate lowers the rate.
     drops: u32,
     last_failure: Option<Outcome>,
 }

@@ -25,16 +25,17 @@ use std::time::Duration;
 const SETTLE_LIMIT: Duration = Duration::from_secs(180);
 /// The number of concurrent IKE negotiations. With more, the gateway would demand cookies.
 const AT_ONCE: usize = 24;
-/// The minimum warm-up time at the start of a traffic run, during which the simulated receive ring
-/// does not fill, and the warm-up time per tunnel. The longer result applies. Each run moves a
-/// worker to another CPU, whose caches are cold until every SA has had a packet.
+/// The minimum warm-up time at the start of a benchmark traffic run, during which the simulated
+/// receive ring does not fill. `WARM_UP_NS_PER_TUNNEL` for each tunnel applies if that is longer.
+/// Each run moves a worker to another CPU, whose caches are cold until every SA has had a packet.
 const WARM_UP_NS: u64 = 10_000_000;
 const WARM_UP_NS_PER_TUNNEL: u64 = 1_000;
 /// The minimum warm-up time of a traffic run that decrypts. It is longer because inbound SAs start
 /// from idle in each run, and a separate benchmark case measures the loss that this causes.
 const INBOUND_WARM_UP_NS: u64 = 100_000_000;
-/// The time for which an idle worker sleeps. Wake-ups are costly in a virtual machine, so the
-/// shorter sleep is used only while an event such as a switchover is measured.
+/// The time for which an idle worker sleeps in the benchmark. Wake-ups are costly in a virtual
+/// machine, so the shorter `EVENT_NAP_NS` is used only while an event such as a switchover is
+/// measured.
 pub(crate) const NAP_NS: u64 = 1_000_000;
 pub(crate) const EVENT_NAP_NS: u64 = 300_000;
 

@@ -90,7 +90,8 @@ impl Counts {
         self.sent.saturating_sub(self.received)
     }
 
-    /// Returns the packets that a member took from its port and has not sent.
+    /// Returns the number of the benchmark's packets that a cluster member has received from its
+    /// port and has not sent on.
     pub(crate) const fn inside_members(&self) -> u64 {
         self.outstanding().saturating_sub(self.missed + self.unreachable)
     }

@@ -18,8 +18,8 @@ const INSIDE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 0);
 /// the peer a round trip but costs the gateway little.
 pub(crate) const AT_ONCE: u32 = 24;
 
-/// Returns a gateway configuration that accepts the peers, with all numeric options at their
-/// defaults.
+/// Returns a gateway configuration that accepts the benchmark's simulated IKE peers, with all
+/// numeric options at their defaults.
 pub(crate) fn gateway() -> IkeConfig {
     let mut config = IkeConfig::new(COMMON, Identity::Ipv4(COMMON));
     let mut connection = Connection::new("road", SecretBytes::new(PSK.to_vec()));

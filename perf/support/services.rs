@@ -8,7 +8,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 const SERVICES: u16 = 256;
-/// The number of access rules. Half of them name services, and the others name networks.
+/// The number of access rules in a benchmark that models a large installation. Half of them name
+/// services, and the others name networks.
 const RULES: u16 = 100;
 
 /// Adds the named services and access rules of a large installation to a benchmarked worker's

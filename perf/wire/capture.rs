@@ -5,9 +5,10 @@ use crate::support::setup::Direction;
 use holdfast_ipsec::InboundSa;
 use holdfast_packet::{ethernet, ipv4};
 
-/// Checks that the capture contains every packet of the replay, in order, either decrypted or
-/// encrypted with the SA's key and increasing sequence numbers. Encrypted packets are decrypted
-/// with the portable AEAD, which shares no code with either implementation under test.
+/// Checks that the captured `frames` contain every packet that the benchmark replayed, in order,
+/// either decrypted or encrypted with the SA's key and increasing sequence numbers. Encrypted
+/// packets are decrypted with the portable AEAD, which shares no code with either implementation
+/// under test.
 ///
 /// # Errors
 /// Returns a description of the first mismatch.

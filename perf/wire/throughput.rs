@@ -8,8 +8,8 @@ use crate::support::clock::Tsc;
 use crate::support::report::{self, Row};
 
 const CIPHER_ALONE: &str = "cipher alone";
-/// The name of the result row that is a lower bound for a gateway: the cycles for the cipher alone
-/// plus the cycles for only forwarding between the ports, added in each round.
+/// The name of the benchmark result row that is a lower bound for a gateway: the cycles for the
+/// cipher alone plus the cycles for only forwarding between the ports, added in each round.
 const FLOOR: &str = "cipher + ports";
 
 /// Measures the cycles per packet. Returns a result row for each benchmarked program, one for the

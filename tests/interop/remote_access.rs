@@ -81,7 +81,8 @@ fn serve_name(host: &Namespace, address: Ipv4Addr, name: u8, stop: &Arc<AtomicBo
     drop(host.spawn("names", serve).expect("a thread starts"));
 }
 
-/// Returns the only leased address in the output of `lease list`.
+/// Returns the pool address that `holdfast lease list` shows as leased, and asserts that there is
+/// exactly one.
 fn leased(setup: &TestSetup, owner: u8) -> Ipv4Addr {
     let answer = setup.cluster.run_cli(owner, &["lease", "list"]).expect("leases");
     let leases = answer["leases"].as_array().expect("a list");

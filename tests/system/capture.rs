@@ -49,7 +49,8 @@ const FIELDS: &[&str] = &[
 struct Frame(Value);
 
 impl Frame {
-    /// Returns all values of a field, starting with the outermost header.
+    /// Returns all values of a field that tshark decoded in this frame, starting with the outermost
+    /// header.
     fn all(&self, field: &str) -> Vec<&str> {
         let values = self.0.pointer("/_source/layers").and_then(|layers| layers.get(field));
         let values = values.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
@@ -181,7 +182,8 @@ fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them()
     expect_drop(&frames);
 }
 
-/// Makes connections through the tunnel, and sends one packet that the owner (active node) drops.
+/// Makes test connections through the tunnel, and sends one ESP packet with an unknown SPI, which
+/// the owner (active node) drops.
 fn connect_and_cause_drop(setup: &TestSetup, owner: u8, hostile_host: &UnauthenticatedHost) {
     let connections =
         short_connections(&setup.testbed.topology.client, CONNECTIONS).expect("threads start");
@@ -217,8 +219,8 @@ fn expect_both_sides(frames: &[Frame]) {
     assert!(frames.iter().filter(answers).count() >= 2 * CONNECTIONS as usize);
 }
 
-/// Asserts that exactly one frame is annotated with `unknown_spi`, and that it is the injected
-/// packet.
+/// Asserts that exactly one captured frame is annotated with the drop reason `unknown_spi`, and
+/// that it is the ESP packet that the test injected.
 fn expect_drop(frames: &[Frame]) {
     let dropped = frames.iter().filter(|frame| frame.first("frame.comment") == "unknown_spi");
     let dropped: Vec<&Frame> = dropped.collect();

@@ -119,7 +119,8 @@ pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Outcome {
     }
 }
 
-/// Removes all digits, so that advancing times do not count as a change of the screen.
+/// Removes all digits from the text of the console's status screen, so that advancing times do not
+/// count as a change of the screen.
 fn without_digits(text: &str) -> String {
     text.chars().filter(|c| !c.is_ascii_digit()).collect()
 }

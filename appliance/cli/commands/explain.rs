@@ -135,7 +135,8 @@ pub(super) fn protocol(word: &str) -> Result<u8, String> {
     })
 }
 
-/// Returns the name most similar to a misspelled `word`, if any name is close enough.
+/// Returns the one of `names` that is most similar to a misspelled command-line `word`, if any is
+/// close enough.
 pub(super) fn closest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |name: &&str| strsim::damerau_levenshtein(name, word);
     names.min_by_key(distance).filter(|name| distance(name) <= 1 + name.len() / 4)

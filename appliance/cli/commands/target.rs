@@ -213,8 +213,8 @@ fn state(target: &Target) -> String {
     }
 }
 
-/// Returns the OWNER ACK cell, which shows whether the target has acknowledged the current owner
-/// (active node).
+/// Returns the text of the OWNER ACK column in the CLI's target table, which shows whether a target
+/// (backend server) has acknowledged the current owner (active node).
 fn notice(target: &Target) -> String {
     match (target.notice.as_str(), target.epoch, target.waiting_ms) {
         ("acknowledged", Some(epoch), _) => format!("epoch {epoch}"),

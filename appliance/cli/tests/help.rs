@@ -8,7 +8,7 @@ use crate::cli::help::sections;
 use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::Command;
 
-/// The words that a command's help line may start with.
+/// The verbs that a CLI command's one-line help text may start with.
 const VERBS: &str = "Add Apply Back Cancel Capture Change Check Close Collect Confirm Convert Create Finalize Force \
     Generate Initiate Inspect Install Issue List Manage Monitor Move Prepare Print Reboot Rekey Remove Replace Reserve \
     Restore Resume Rotate Run Serve Set Show Stop Upgrade";

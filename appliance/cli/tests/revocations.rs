@@ -5,8 +5,8 @@ use super::*;
 use holdfast_api::{Setting, SettingChange, Settings, SettingsPlan};
 use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
 
-/// Returns two responses with a configuration: the CA's CRL has the CRL number 1 in the first and 4
-/// in the second.
+/// Returns two daemon responses that each contain a configuration: the CA's CRL has the CRL number
+/// 1 in the first and 4 in the second.
 fn older_and_newer() -> [ResponseKind; 2] {
     let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
     [1_u64, 4].map(|number| {

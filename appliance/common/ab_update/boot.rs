@@ -83,7 +83,8 @@ impl Boot {
         write_synced(&path, format!("{name}{level}\n").as_bytes())
     }
 
-    /// Returns the highest cluster feature level that was recorded for an installed system.
+    /// Returns the highest cluster feature level that the system image of this boot entry supports,
+    /// if it was recorded.
     pub(super) fn level_of(&self, entry: &Entry) -> Option<u32> {
         let (path, name) = self.level_file(entry);
         read_text(&path, STATE_BYTES_MAX).ok()?.strip_prefix(&name)?.trim().parse().ok()

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 /// The number of bytes in each read and write while a system image is hashed or copied.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Runs a program to completion, and returns its standard output.
+/// Runs a system tool for an appliance upgrade to completion, and returns its standard output.
 pub(super) fn run<A: AsRef<OsStr>>(program: &str, arguments: &[A]) -> Result<String, SystemError> {
     run_with_input(Command::new(program).args(arguments), b"")
 }

@@ -11,8 +11,8 @@ use std::{io, thread};
 /// still in its trial boot.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A handle on a thread that polls the boot entries and ends once the upgraded system is no longer
-/// in its trial boot.
+/// A handle on a thread that polls the boot loader's entries and ends once the appliance's newly
+/// installed system image is no longer on trial after an upgrade.
 #[derive(Debug, Default)]
 pub(crate) struct TrialWatch(Weak<()>);
 

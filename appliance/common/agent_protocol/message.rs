@@ -31,8 +31,8 @@ pub(crate) struct ToTarget {
     pub(crate) inside: u32,
     #[prost(bytes = "vec", tag = "7")]
     pub(crate) inside_mac: Vec<u8>,
-    /// The key that authenticates encapsulated packets. Empty if packets are delivered without
-    /// encapsulation.
+    /// The key that authenticates the packets that are encapsulated for a backend server. Empty if
+    /// packets are delivered without encapsulation.
     #[prost(bytes = "vec", tag = "8")]
     pub(crate) key: Vec<u8>,
     /// The service IP addresses that the active node announces to a backend server, 4 bytes for

@@ -100,7 +100,8 @@ struct OwnCertificate {
 struct OwnCertificates(Vec<OwnCertificate>);
 
 impl OwnCertificates {
-    /// Pairs each certificate with its key among `keys`, and skips certificates without a key.
+    /// Builds TLS credentials by pairing each certificate with its private key among `keys`.
+    /// Certificates without a key are skipped.
     fn new(
         certificates: Vec<CertificateDer<'static>>,
         keys: &[PrivateKeyDer<'static>],

@@ -152,7 +152,7 @@ impl DataDir {
 }
 
 /// Preallocates a file's space where supported, so that a file that is too large fails at once
-/// instead of using up the log's space.
+/// instead of using up the disk space that the Raft log needs.
 fn reserve(file: &File, bytes: usize) -> io::Result<()> {
     let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
     match fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes) {

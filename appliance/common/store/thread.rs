@@ -361,8 +361,8 @@ impl<W: Fn()> Storage<W> {
         }
     }
 
-    /// Writes to a disk that has had nothing to do, so that a stall is known before a failover
-    /// depends on that disk.
+    /// Syncs a test write to the Raft log's disk if nothing was written since the last call, so
+    /// that a stall is known before a failover depends on that disk.
     fn probe_idle_disk(&mut self) -> io::Result<()> {
         let writes = self.metrics.writes();
         if std::mem::replace(&mut self.writes_seen, writes) != writes {

@@ -100,7 +100,7 @@ impl Channel {
         self.tls.is_handshaking()
     }
 
-    /// Returns the peer's authenticated certificate.
+    /// Returns the authenticated certificate of the TLS connection's other end.
     pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
         self.tls.peer_certificates().and_then(<[_]>::first)
     }

@@ -61,13 +61,14 @@ impl FrameEncoder {
         self.consumed = 0;
     }
 
-    /// Marks `taken` bytes of the slice from [`FrameEncoder::rest`] as consumed.
+    /// Marks `taken` bytes of the outgoing frame, as returned by [`FrameEncoder::rest`], as
+    /// consumed.
     pub(super) fn advance(&mut self, taken: usize) {
         self.consumed = self.consumed.saturating_add(taken).min(self.frame.len());
         self.started |= taken > 0;
     }
 
-    /// Returns whether any part of the message that is being framed has been sent.
+    /// Returns whether any part of the current outgoing message to another member has been sent.
     pub(super) fn has_started(&self) -> bool {
         self.started
     }

@@ -146,8 +146,8 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         found.map(|(token, connection)| (*token, connection))
     }
 
-    /// Reads up to about `bytes` from a connection, and writes its pending data. Received messages
-    /// are then available from [`Self::next_message`].
+    /// Reads up to about `bytes` from an incoming TLS connection, and writes its pending data.
+    /// Received messages are then available from [`Self::next_message`].
     pub(crate) fn pump(&mut self, token: Token, bytes: usize) -> Result<Drained, CloseReason> {
         let Some(connection) = self.connections.get_mut(&token) else { return Ok(Drained::Wholly) };
         let read = connection.channel.read_some(bytes)?;

@@ -96,8 +96,8 @@ let registry = registry.try_clone().ok()?;
         std::iter::once(&mut self.first).chain(second)
     }
 
-    /// Replaces the members to connect to, like [`Transport::set_members`]. `members` holds the
-    /// addresses on the first link.
+    /// Replaces the cluster members to connect to, like [`Transport::set_members`]. `members` holds
+    /// the addresses on the first link.
     pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
         if let Some(SecondLink { transport, addresses, .. }) = &mut self.second {
             let there = addresses.iter().filter(|(id, _)| members.contains_key(id));
@@ -148,7 +148,8 @@ let registry = registry.try_clone().ok()?;
         self.all().flat_map(|link| link.refusals().iter())
     }
 
-    /// Uses new TLS credentials on both links; see [`Transport::set_credentials`].
+    /// Uses new TLS credentials on both redundant networks (links) between the cluster members; see
+    /// [`Transport::set_credentials`].
     pub fn set_credentials(&mut self, credentials: &Credentials) {
         self.all_mut().for_each(|link| link.set_credentials(credentials.clone()));
     }

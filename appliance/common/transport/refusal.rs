@@ -78,7 +78,7 @@ pub struct RefusalCounters {
 }
 
 impl RefusalCounters {
-    /// Counts a refused connection. Returns the new count if it should be logged, which is at
+    /// Counts a refused TLS connection. Returns the new count if it should be logged, which is at
     /// powers of two, so that a client that retries forever cannot fill the disk.
     pub fn add(&self, refusal: Refusal) -> Option<u64> {
         let before = self.counts.get(refusal as usize)?.fetch_add(1, Ordering::Relaxed);

@@ -32,7 +32,7 @@ const EXPIRY_WARNING_DAYS: i64 = 30;
 pub struct Context<'a> {
     /// The member's parsed configuration.
     pub config: &'a Config,
-    /// The time at which the response to the operator is built.
+    /// The time at which the daemon builds its API response to an operator's request.
     pub now: Nanos,
     /// The converter from monotonic time to Unix time.
     pub calendar: UnixTimeConverter,
@@ -136,7 +136,7 @@ impl Context<'_> {
         })
     }
 
-    /// Converts a time to Unix milliseconds, in which 0 stands for no time.
+    /// Converts a time of the daemon's clock to Unix milliseconds, or `None` to 0.
     fn unix_ms(&self, time: Option<Nanos>) -> u64 {
         time.map_or(0, |time| self.calendar.unix_ms(time))
     }

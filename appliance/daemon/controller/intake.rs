@@ -270,8 +270,8 @@ impl Allowance {
         self.credit_ns = self.credit_ns.saturating_add(earned_ns).min(CREDIT_MAX_NS);
     }
 
-    /// Deducts the CPU time that handling one punted frame took, and starts a pause when no credit
-    /// is left.
+    /// Deducts the CPU time for one frame that a worker passed up (punted) from the controller's
+    /// allowance, and pauses the handling of such frames when no credit is left.
     fn charge(&mut self, now: Nanos, cost_ns: u64) {
         self.credit_ns = self.credit_ns.saturating_sub(signed(cost_ns));
         self.credit(now);
@@ -287,7 +287,8 @@ fn signed(ns: u64) -> i64 {
     i64::try_from(ns).unwrap_or(i64::MAX)
 }
 
-/// Returns the worker index in `next`, and advances `next` in round-robin order.
+/// Returns the index of the worker thread whose turn it is, from the cursor `next`, and advances
+/// `next` in round-robin order.
 const fn rotate(next: &mut u32, workers: u32) -> u32 {
     let worker = *next % workers;
     *next = worker + 1;

@@ -3,8 +3,8 @@
 use super::Verdict;
 use super::probe::Failure;
 
-/// The number of consecutive results that change a target's health, so that one lost segment is not
-/// an outage.
+/// The number of consecutive health check results that change a target's health, so that one lost
+/// TCP segment is not an outage.
 pub(super) const FAILURES: u8 = 3;
 const SUCCESSES: u8 = 2;
 

@@ -267,7 +267,8 @@ impl Connection {
 }
 
 impl Expected {
-    /// Reads the target's answer. Fails with [`ErrorKind::WouldBlock`] until there is one.
+    /// Reads the target's answer to a UDP or DNS health check. Fails with [`ErrorKind::WouldBlock`]
+    /// until there is one.
     fn receive(&self, socket: &UdpSocket) -> io::Result<()> {
         let mut buffer = [0; READ_BYTES];
         for _ in 0..STRAY_DATAGRAMS_MAX {

@@ -24,8 +24,8 @@ use std::time::Duration;
 /// The number of requests to show or change the configuration that may be queued for each control
 /// socket. Each of the socket's clients has at most one open request.
 const JOBS_MAX: usize = 64;
-/// The thread that hides secrets in a configuration pauses afterwards for one millisecond per this
-/// many settings, and for at least one millisecond.
+/// The number of settings for which the thread that hides secrets in the configuration pauses one
+/// millisecond after a job. The pause is at least one millisecond.
 const SETTINGS_PER_MS: usize = 256;
 
 /// An operator's request to show or change the cluster-wide configuration, in which secrets must be
@@ -34,8 +34,8 @@ const SETTINGS_PER_MS: usize = 256;
 pub enum Job {
     /// Prepare the cluster-wide configuration for display to an operator.
     Show {
-        /// The reply of the member's state machine, which contains the configuration to show to the
-        /// operator.
+        /// The cluster-wide configuration to show to the operator, as the member's state machine
+        /// returned it.
         reply: Box<SettingsReply>,
         /// Whether secrets are shown in clear text instead of as digests.
         with_keys: bool,
@@ -54,8 +54,8 @@ pub enum Job {
     Prepare(SettingsRequest, Arc<Settings>),
 }
 
-/// The result of hiding secrets in, or restoring secrets to, an operator's view of the
-/// configuration.
+/// The result of hiding the secrets in a configuration that an operator is shown, or of restoring
+/// them in an operator's configuration change.
 #[derive(Debug)]
 pub enum Translated {
     /// The cluster-wide configuration or the preview of a change, as an encoded response.
@@ -108,8 +108,8 @@ impl SecretRedactor {
         Ok(Self { full_queue, read_only_queue, is_busy: false, jobs, results })
     }
 
-    /// Queues a job to show or change the configuration, with the cluster's HMAC key if the
-    /// replicated log has one. Returns false if there is no room.
+    /// Queues a job for the thread that hides and restores secrets in the configuration, with the
+    /// cluster's HMAC key if the replicated log has one. Returns false if the queue is full.
     ///
     /// `access_of` returns the rights of a request's client, or `None` if the client was closed.
     /// The jobs of closed clients are dropped.
@@ -137,8 +137,8 @@ impl SecretRedactor {
         true
     }
 
-    /// Returns the next redacted configuration or parsed change, with the ID of the request that it
-    /// answers.
+    /// Returns the next result of the thread that hides and restores secrets, such as a redacted
+    /// configuration, with the ID of the operator's request that it answers.
     #[must_use]
     pub fn poll(&mut self) -> Option<(u64, Translated)> {
         let result = self.results.try_recv().ok()?;

@@ -19,11 +19,11 @@ pub(crate) fn vacate(cpus: &[usize]) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Runs `start` while this thread may use every CPU, and then gives all threads this thread's
-/// previous affinity.
+/// Runs `start`, which starts DPDK, while this thread may use every CPU, and then gives all threads
+/// this thread's previous affinity.
 ///
 /// DPDK notes the NUMA node of the thread that starts it, and aborts if that node has no hugepages.
-/// It notes no node for a thread whose CPUs are on several.
+/// It notes no node for a thread whose CPUs are on several nodes.
 pub(super) fn on_all_nodes<T>(start: impl FnOnce() -> T) -> T {
     let Ok(before) = sched_getaffinity(None) else { return start() };
     let mut all = CpuSet::new();

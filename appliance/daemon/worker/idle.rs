@@ -47,7 +47,7 @@ impl IdlePolicy {
 /// The pause that a worker thread takes before it polls its ports again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pause {
-    /// The worker polls its ports again immediately.
+    /// No pause: the worker thread polls its network ports again immediately.
     None,
     /// The worker polls its ports again immediately, after a spin-loop hint for the sibling
     /// hyperthread.
@@ -58,7 +58,7 @@ pub(super) enum Pause {
     Watch(Duration),
 }
 
-/// The ability of a worker's ports to wake it.
+/// The ability of a worker thread's network ports to wake it from sleep when a frame arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PortWakeup {
     /// The ports cannot wake a sleeping worker, so the worker must poll them.

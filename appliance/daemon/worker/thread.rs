@@ -195,7 +195,7 @@ impl WakeSignal {
         }
     }
 
-    /// Lets the next [`WakeSignal::raise`] wake the controller.
+    /// Lets the worker's next [`WakeSignal::raise`] wake the controller thread again.
     pub(super) fn rearm(&self) {
         self.raised.swap(false, Ordering::AcqRel);
     }

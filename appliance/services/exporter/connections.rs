@@ -41,8 +41,9 @@ impl<C> ConnectionTable<C> {
         Self { next: 0, open: BTreeMap::new() }
     }
 
-    /// Returns the ID of a new HTTP connection and the connection that must be closed for it, or
-    /// `None` if it is refused.
+    /// Adds a new HTTP connection to the metrics exporter's table. Returns its ID and the
+    /// connection, if any, that must be closed to make room, or `None` if the new connection is
+    /// refused.
     pub(super) fn admit(&mut self, from: IpAddr, connection: C) -> Option<(u64, Option<C>)> {
         let source = source_of(from);
         let mut counts = BTreeMap::from([(source, 1_usize)]);

@@ -20,7 +20,7 @@ use std::time::Duration;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for one read or write on an HTTP connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after `accept` has failed.
+/// The pause before the exporter's HTTP listener calls `accept` again after a failure.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// The maximum number of request bytes that are read and discarded after the HTTP response has been
 /// sent.

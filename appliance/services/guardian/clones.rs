@@ -74,7 +74,8 @@ impl CloneCheck {
         false
     }
 
-    /// Returns the reason why the crash monitor reports no crashes, if there is one.
+    /// Returns the reason why the check for VM clones forbids the crash monitor to report crashes
+    /// of the daemon, if there is one.
     pub(super) fn problem(&self) -> Option<Problem> {
         if let Self::Silent(problem) = self { Some(problem.clone()) } else { None }
     }

@@ -82,7 +82,8 @@ pub struct ServiceTarget {
     /// Whether the target is draining, in this service or as a whole.
     #[prost(bool, tag = "7")]
     pub draining: bool,
-    /// The seconds until the earliest drain deadline, if there is one; 0 once it has passed.
+    /// The seconds until the earliest deadline for draining this target (backend server), if there
+    /// is one; 0 once it has passed.
     #[prost(uint64, optional, tag = "8")]
     pub drain_deadline_s: Option<u64>,
     /// Whether the target gets new flows of the service.
@@ -102,7 +103,8 @@ pub struct ServiceDrain {
     /// The target's name.
     #[prost(string, tag = "2")]
     pub target: String,
-    /// Whether to start the drain or to end it.
+    /// Whether to start draining the target (backend server) in this service, or to stop draining
+    /// it.
     #[prost(bool, tag = "3")]
     pub draining: bool,
     /// The number of seconds after which the draining target's remaining flows move to other

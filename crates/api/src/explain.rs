@@ -58,7 +58,8 @@ pub struct Explanation {
     /// unknown.
     #[prost(uint64, optional, tag = "8")]
     pub row: Option<u64>,
-    /// The target of the flow's next packet; empty if there is no target or the ports are unknown.
+    /// The target (backend server) that would get the flow's next packet; empty if there is no
+    /// target or the ports are unknown.
     #[prost(string, tag = "9")]
     pub target: String,
     /// The path of packets from the peer to the target (backend server).

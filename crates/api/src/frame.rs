@@ -37,8 +37,8 @@ pub fn encode_frame(message: &impl prost::Message) -> Result<Vec<u8>, FrameError
 #[derive(Debug, Default)]
 pub struct FrameReader {
     bytes: Vec<u8>,
-    /// The number of bytes at the front of `bytes` that were consumed. Removing them after each
-    /// message would take quadratic time.
+    /// The number of bytes at the front of `bytes` that belong to management API messages already
+    /// read. Removing them after each message would take quadratic time.
     consumed: usize,
     /// The number of bytes of a discarded management API message that have not arrived yet.
     to_skip: usize,

@@ -25,7 +25,8 @@ pub struct FindSettings {
     pub names: Vec<String>,
 }
 
-/// One item of the cluster-wide configuration: a list entry, or one option of a section.
+/// One item of the cluster-wide configuration: an entry of a list, such as one connection, or one
+/// option of a section.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Setting {
     /// The setting's name: a section and an option, as in `takeover.idle_s`, or a list and an
@@ -160,7 +161,8 @@ pub struct SettingChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum SettingChangeKind {
-    /// The setting has a different value, or a different position in its list.
+    /// The configuration change gives the setting a different value, or a different position in its
+    /// list.
     Changed = 0,
     /// The configuration change adds the setting.
     Added = 1,

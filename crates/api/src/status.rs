@@ -158,10 +158,10 @@ impl Named for Health {
 /// A health problem that is reported to the operator, and its suggested fix.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Problem {
-    /// A description of the problem, for the operator.
+    /// A description of the reported health problem, for the operator.
     #[prost(string, tag = "1")]
     pub what: String,
-    /// The action that the operator should take to fix the problem.
+    /// The action that the operator should take to fix the reported health problem.
     #[prost(string, tag = "2")]
     pub next_action: String,
 }

@@ -180,7 +180,8 @@ pub struct StoreList {
     /// that another owner has since rewritten.
     #[prost(message, repeated, tag = "16")]
     pub refused_changes: Vec<Refusal>,
-    /// The request for the next page, if there are more records and the limit has not been reached.
+    /// The request for the next page of SA records, if there are more records and the requested
+    /// maximum has not been reached.
     #[prost(message, optional, tag = "17")]
     #[serde(skip)]
     pub next: Option<StoreListRequest>,

@@ -62,8 +62,9 @@ impl State {
         Ok(vec![Effect::Held { record, hold: hold.cloned() }])
     }
 
-    /// Rejects a change if the SA record was not last written by the node `expected_owner`. A
-    /// missing record passes, and so does `None`, which older releases wrote.
+    /// Rejects a change to a replicated SA record if the record was not last written by the node
+    /// `expected_owner`. A missing record passes, and so does an `expected_owner` of `None`, which
+    /// older releases wrote.
     pub(crate) fn check_record_owner(
         &self,
         record: RecordName,

@@ -140,8 +140,8 @@ impl State {
         Ok(state)
     }
 
-    /// Returns a fingerprint of the whole state. Members with the same [`Self::applied`] index have
-    /// the same hash.
+    /// Returns a fingerprint of the whole replicated state. Members with the same [`Self::applied`]
+    /// index have the same hash.
     ///
     /// The hash is the first eight bytes of a SHA-256 over the incremental digests and the
     /// remaining fields. It is safe to display, because it does not reveal the keys that it covers.

@@ -117,14 +117,15 @@ pub enum Command {
     Settings {
         /// The active node that coordinates the configuration change.
         owner: Owner,
-        /// The step of the configuration change, such as proposing or activating it.
+        /// The step to perform in a change to the cluster-wide configuration, such as proposing or
+        /// activating it.
         command: SettingsCommand,
     },
     /// Stores a part of a downloaded certificate revocation list (CRL), or removes a list.
     Crl {
         /// The active node that downloaded the CRL.
         owner: Owner,
-        /// The change to the replicated CRLs.
+        /// The change to make to the replicated certificate revocation lists (CRLs).
         command: crate::CrlCommand,
     },
 }
@@ -187,7 +188,7 @@ pub enum StateChange {
     RedirectChildSa {
         /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
-        /// The peer's new address, in the same address family as before.
+        /// The peer's new outer address for the Child SA, in the same address family as before.
         remote: IpAddr,
         /// The ESP encapsulation to use for the peer's new address.
         encapsulation: Encapsulation,
@@ -234,8 +235,8 @@ impl StateChange {
 /// The traffic direction for which ESP sequence numbers are granted, as seen from the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
-    /// Inbound traffic. An allocation raises the highest ESP sequence number that the active node
-    /// may accept.
+    /// Inbound traffic of a Child SA. Allocating sequence numbers for it raises the highest ESP
+    /// sequence number that the active node may accept.
     Inbound,
     /// Outbound traffic. An allocation extends the range of ESP sequence numbers that the active
     /// node may send.

@@ -133,7 +133,8 @@ impl Crls {
         &self.lists
     }
 
-    /// Returns a fingerprint of the complete CRLs, which is 0 if there is none.
+    /// Returns a fingerprint of the downloaded CRLs that are completely replicated, which is 0 if
+    /// there is none.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version

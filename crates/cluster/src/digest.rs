@@ -14,17 +14,18 @@ use sha2::{Digest as _, Sha256};
 /// A record that contributes to the hash of the cluster's replicated state, which is the sum of all
 /// records' digests.
 pub(crate) trait Digest<K> {
-    /// Returns a digest of the record's name and contents.
+    /// Returns a digest of this replicated record's name and contents, for detecting members whose
+    /// states have diverged.
     fn digest(&self, name: K) -> u64;
 }
 
-/// A hash over 64-bit words. Each step is a 128-bit multiplication whose halves are folded
-/// together.
+/// A non-cryptographic hash over 64-bit words, for the digests of replicated records. Each step is
+/// a 128-bit multiplication whose halves are folded together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mixer(u64);
 
-/// The hash function's constants, which are odd and have balanced bits. They come from the digits
-/// of the golden ratio and of the square root of 2.
+/// The constants of the hash function for replicated records, which are odd and have balanced bits.
+/// They come from the digits of the golden ratio and of the square root of 2.
 const START: u64 = 0x9e37_79b9_7f4a_7c15;
 const STEP: u64 = 0x6a09_e667_f3bc_c909;
 
@@ -41,7 +42,7 @@ impl Mixer {
         Self(folded.wrapping_add(self.0.rotate_left(29)).wrapping_add(START))
     }
 
-    /// Mixes `bytes` and their length into the hash.
+    /// Mixes `bytes` and their length into the running hash of a replicated record.
     #[must_use]
     pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
         let (words, rest) = bytes.as_chunks::<8>();

@@ -86,7 +86,8 @@ pub enum Effect {
     SettingsWithdrawn,
     /// The active configuration changed; see [`crate::Settings::active`].
     SettingsChanged,
-    /// The latest configuration was confirmed and will not be rolled back.
+    /// The operator confirmed the latest revision of the cluster-wide configuration, so it will not
+    /// be rolled back automatically.
     SettingsConfirmed,
     /// A command in the Raft log, or one of the changes in it, was rejected. Every replica rejects
     /// it in the same way.
@@ -119,16 +120,19 @@ pub enum Refusal {
         /// The node that is currently active in the cluster.
         current: Owner,
     },
-    /// The change refers to an SA record that another active node has since rewritten.
+    /// A change in the Raft log was rejected, because it refers to an SA record that another active
+    /// node has since rewritten.
     #[error(
         "the change is out of date: it applies to {record} as written by {named}, but {stands} has rewritten that record since"
     )]
     StaleRecord {
         /// The identifier of the affected IKE SA or Child SA record.
         record: RecordName,
-        /// The active node that the rejected change expected to have written the SA record.
+        /// The node that a rejected change in the Raft log names as the last writer of the SA
+        /// record that it changes.
         named: Owner,
-        /// The active node that actually wrote the SA record last.
+        /// The node that actually last wrote the SA record that a rejected change in the Raft log
+        /// refers to.
         stands: Owner,
     },
     /// The membership cannot change yet, because the initial members from the configuration file
@@ -148,8 +152,8 @@ pub enum Refusal {
         "the membership change can no longer be cancelled, because the cluster is already switching to the new set of voting members; wait for it to finish"
     )]
     TooLateToCancel,
-    /// The member ID was used before. A member with this ID may have lost entries that it
-    /// acknowledged.
+    /// A cluster member cannot be added, because its ID was used before. A member with this ID may
+    /// have lost Raft log entries that it acknowledged.
     #[error("member ID {0} was used before; give the new member an unused ID")]
     MemberRetired(MemberId),
     /// The member to add is already in the cluster.
@@ -158,14 +162,16 @@ pub enum Refusal {
     /// The member to remove is not in the cluster.
     #[error("there is no member {0}")]
     NoSuchMember(MemberId),
-    /// The removal would leave no member that can own the common address.
+    /// A cluster member cannot be removed, because it is the last one that can own the common
+    /// address (cluster VIP).
     #[error("member {0} cannot be removed: it is the last member that can own the common address")]
     LastFullMember(MemberId),
     /// The membership change would exceed [`limits::MEMBERS_MAX`], or the number of removed member
     /// IDs that can be remembered.
     #[error("the cluster already has the maximum of {} members", limits::MEMBERS_MAX)]
     TooManyMembers,
-    /// The command names an IKE SA that is not in the replicated state.
+    /// A Raft log command was rejected, because it names an IKE SA that is not in the replicated
+    /// state.
     #[error("IKE SA {0} does not exist")]
     UnknownIkeSa(IkeSpi),
     /// The command names a Child SA that is not in the replicated state.

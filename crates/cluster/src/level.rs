@@ -168,7 +168,8 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
     })
 }
 
-/// Returns whether a target's `check` is of a kind that [`SERVICES`] introduces.
+/// Returns whether a target's `check` option is a DNS or UDP health check, which feature level
+/// [`SERVICES`] introduces.
 fn has_udp_check(text: &[u8]) -> bool {
     let mut values = text.split(|byte| *byte == b'\n').filter_map(|it| it.strip_prefix(b"check ="));
     values.any(|value| {

@@ -103,8 +103,8 @@ pub const fn last_number(esn: bool) -> u64 {
     Width::from_esn(esn).last()
 }
 
-/// Returns the end of the outbound range after `packets` more numbers are granted beyond `high`.
-/// Both ends are exclusive.
+/// Returns the end of an SA's range of outbound ESP sequence numbers after `packets` more numbers
+/// are granted beyond `high`. Both ends are exclusive.
 #[must_use]
 pub fn extend_outbound(high: u64, packets: u64, esn: bool, level: u32) -> u64 {
     let end = high.saturating_add(packets.min(outbound_grant_max(esn, level)));

@@ -88,8 +88,8 @@ impl Digest<IkeSpi> for IkeRecord {
 /// the link to its IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChildRecord {
-    /// The keys, SPIs, traffic selectors and addresses, shared by all copies of the record. Only
-    /// the peer's address and encapsulation ever change.
+    /// The Child SA's keys, SPIs, traffic selectors and addresses, shared by all copies of the
+    /// record. Only the peer's address and encapsulation ever change.
     pub parameters: Arc<ChildSaParameters>,
     /// The IKE SA to which the Child SA belongs.
     pub ike: IkeSpi,
@@ -115,7 +115,8 @@ pub struct ChildRecord {
     /// The bytes of inner packets that the Child SA has sent across all owners, as of the last
     /// allocation of outbound sequence numbers. It is 0 if the SA has no byte lifetime.
     pub outbound_bytes: u64,
-    /// The current owner's final sequence numbers, once it has stopped for a switchover.
+    /// The Child SA's final ESP sequence numbers, once the current owner (active node) has stopped
+    /// for a switchover.
     pub(crate) settled: Option<Box<Settled>>,
     /// The Child SA that this one replaces, if the peer initiated the rekey. See
     /// [`crate::State::is_known_to_peer`].
@@ -128,8 +129,8 @@ pub struct ChildRecord {
     /// not know.
     pub unknown_fields: UnknownFields,
     /// The active node that last wrote the SA record, and the reason why the SA is inactive, if
-    /// any. The sequence numbers do not depend on this field: they belong to the current owner from
-    /// its takeover entry on.
+    /// any. The sequence numbers do not depend on this field: they belong to the current active
+    /// node from the Raft log entry of its takeover on.
     pub ownership: RecordOwnership,
     /// The digest of the Child SA's negotiated parameters, for comparing the members' replicated
     /// state.
@@ -315,12 +316,13 @@ impl ChildRecord {
 pub struct RecordOwnership {
     /// The active node that last wrote the SA record or took it over in a failover.
     pub owner: Owner,
-    /// The reason why the SA is inactive, or `None` if it is active.
+    /// The reason why the replicated record's SA is inactive, or `None` if it is active.
     pub hold: Option<Box<Hold>>,
 }
 
 impl RecordOwnership {
-    /// Creates the ownership information for an active SA that belongs to `owner`.
+    /// Creates the ownership part of a replicated SA record, for an active SA that belongs to the
+    /// active node `owner`.
     #[must_use]
     pub const fn active(owner: Owner) -> Self {
         Self { owner, hold: None }
@@ -342,7 +344,7 @@ impl RecordOwnership {
 /// The reason why an SA is inactive, and the time for which its replicated record is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Whether the active node is still trying to re-establish the SA.
+    /// Whether the active node is still trying to re-establish the inactive SA, or has given up.
     pub kind: HoldKind,
     /// A human-readable reason why the SA is inactive, of at most [`limits::HOLD_REASON_BYTES_MAX`]
     /// bytes.

@@ -83,7 +83,8 @@ impl Setting {
 /// The settings of the cluster-wide configuration, by name.
 pub type SettingMap = SharedMap<String, Setting>;
 
-/// The earlier values of settings, by name. `None` stands for a setting that did not exist.
+/// The earlier values of configuration settings, by name. `None` stands for a setting that did not
+/// exist.
 type Undo = SharedMap<String, Option<Setting>>;
 
 impl Weighed<String> for Setting {
@@ -202,7 +203,7 @@ impl Outcome {
     }
 }
 
-/// A configuration change that was activated.
+/// A revision of the cluster-wide configuration: a change that was activated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revision {
     /// The number of the configuration revision, which counts up from 1.

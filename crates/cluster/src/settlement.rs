@@ -52,14 +52,16 @@ pub struct SettleItem {
     pub edge: ReplaySnapshot,
 }
 
-/// A Child SA's sequence number state when its owner stopped. It is kept until the next takeover.
+/// A Child SA's sequence number state when its owner (active node) stopped for a switchover. It is
+/// kept until the next takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settled {
     pub(crate) outbound_next: u64,
     pub(crate) edge: ReplaySnapshot,
 }
 
-/// The progress of the current owner in recording its final sequence numbers for a switchover.
+/// The progress of the current owner (active node) in recording its SAs' final ESP sequence numbers
+/// for a switchover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Settlement {
     /// The active node is running normally, and no switchover has begun.

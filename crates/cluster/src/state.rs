@@ -45,7 +45,8 @@ pub struct State {
     /// The number of SA records that belong to the currently active node. All other records are
     /// inherited.
     owned_records: usize,
-    /// The records of inactive SAs, derived from each record's `RecordOwnership`.
+    /// The names of the replicated records that are kept for inactive SAs, derived from each
+    /// record's `RecordOwnership`.
     held: BTreeSet<RecordName>,
     /// The number of inactive SAs in `held` that could be neither resumed nor re-established.
     failed: usize,
@@ -110,10 +111,11 @@ impl State {
         }
     }
 
-    /// Applies the entry at `index` and returns its effects.
+    /// Applies the Raft log entry at `index` to the replicated state and returns its effects.
     ///
     /// The result is deterministic: it does not depend on a clock, randomness or member-local data.
-    /// An index at or below [`Self::applied`] changes nothing, so nothing is granted twice.
+    /// An index at or below [`Self::applied`] changes nothing, so no ESP sequence numbers are
+    /// granted twice.
     pub fn apply(&mut self, index: u64, command: &Command) -> Vec<Effect> {
         if !self.advance_applied(index) {
             return Vec::new();

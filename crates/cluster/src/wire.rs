@@ -10,7 +10,8 @@ use crate::unknown_fields::WithUnknownFields;
 use prost::{Message, Oneof};
 use zeroize::Zeroize;
 
-/// The major format version. A member rejects entries and snapshots with a higher version.
+/// The major version of the format of Raft log entries and snapshots. A member rejects those with a
+/// higher version.
 pub(crate) const VERSION_MAJOR: u32 = 1;
 
 /// Bytes that are zeroized on drop and never printed.

@@ -99,7 +99,7 @@ fn entry(text: &str) -> Result<Entry, String> {
     ports.split(',').map(selector).collect::<Result<_, String>>().map(Entry::Network)
 }
 
-/// Checks the total number of rules, and warns of rules that no packet can match because the
+/// Checks the total number of access rules, and warns of rules that no packet can match because the
 /// connection's `local_ts` excludes their destination.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let default: Vec<IpAddr> = config.addresses.services().collect();

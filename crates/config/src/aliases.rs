@@ -13,7 +13,8 @@ pub(super) struct Alias {
     pub(super) released: &'static str,
     /// The alternative name of the configuration option, which a later release added.
     pub(super) new: &'static str,
-    /// The option name that the manual and the messages use, which is either `released` or `new`.
+    /// Of a configuration option's two accepted names (`released` and `new`), the one that the
+    /// manual and the messages use.
     pub(super) documented: &'static str,
     /// The values of a configuration option that have two spellings, as pairs of the original
     /// spelling, which every release reads, and the spelling in the manual.

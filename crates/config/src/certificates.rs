@@ -35,7 +35,8 @@ pub(super) struct Certificates {
     pub(super) credentials: Vec<Arc<Credential>>,
     /// Whether there is any `[[credential]]`, even one that has only the digest of its key.
     has_credential: bool,
-    /// Whether a problem has already been reported for a credential or CA.
+    /// Whether the configuration parser has already reported a problem with a credential or CA
+    /// entry.
     is_faulty: bool,
     /// The index in the CA store (`store`) of each configured CA entry, by the entry's name.
     cas: BTreeMap<String, usize>,
@@ -44,7 +45,8 @@ pub(super) struct Certificates {
     /// The trust anchors for each list of CA names. Connections with the same CAs share one
     /// instance, so that a peer's certificate is verified only once.
     trusts: BTreeMap<Vec<String>, Arc<Trust>>,
-    /// The names of the CAs that all EAP-TLS connections must share.
+    /// The names of the CAs that issue EAP-TLS client certificates. All IKE connections that use
+    /// EAP-TLS must name the same CAs.
     eap_tls_cas: Option<Vec<String>>,
 }
 
@@ -96,7 +98,8 @@ impl Certificates {
         all
     }
 
-    /// Reads the local and the remote authentication method of a connection.
+    /// Reads the local and the remote authentication method of an IKE connection from its section
+    /// of the configuration file.
     pub(super) fn of_connection(
         &mut self,
         s: &Section<'_, '_>,
@@ -191,8 +194,8 @@ impl Certificates {
     }
 }
 
-/// Records the name of a credential or CA entry, and reports an error if another entry already has
-/// that name.
+/// Records the name of a credential or CA entry in the configuration file, and reports an error if
+/// another entry already has that name.
 fn new_name(
     name: Option<At<String>>,
     names: &mut BTreeSet<String>,

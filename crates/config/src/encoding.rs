@@ -2,7 +2,7 @@
 
 use zeroize::Zeroizing;
 
-/// The text encoding that [`to_utf8`] found.
+/// The text encoding that [`to_utf8`] detected in a file's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
     /// UTF-16 in either byte order.

@@ -22,8 +22,8 @@ struct Finding {
     is_in_status: bool,
 }
 
-/// The first configuration errors, faults or warnings that were found, and the number of those
-/// beyond the limit.
+/// A bounded list of the errors, faults or warnings found in a configuration file, with a count of
+/// those that did not fit.
 #[derive(Debug, Default)]
 struct List {
     kept: RefCell<Vec<Finding>>,

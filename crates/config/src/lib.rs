@@ -461,9 +461,11 @@ pub struct Dpdk {
     pub cpus: Vec<usize>,
     /// Whether a worker thread that has no packets keeps polling or sleeps.
     pub idle: Idle,
-    /// The size of each receive ring. `None` fits the rings to the memory.
+    /// The number of descriptors in each NIC receive ring. `None` sizes the rings to fit the packet
+    /// memory.
     pub rx_descriptors: Option<u16>,
-    /// The size of each transmit ring. `None` fits the rings to the memory.
+    /// The number of descriptors in each NIC transmit ring. `None` sizes the rings to fit the
+    /// packet memory.
     pub tx_descriptors: Option<u16>,
     /// Whether DPDK's telemetry is enabled.
     pub telemetry: bool,

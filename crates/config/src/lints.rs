@@ -19,7 +19,8 @@ pub(super) fn check(table: &DeTable<'_>, problems: &Problems<'_>) {
     }
 }
 
-/// Reports pools and RADIUS servers with the same name, of which the members would share only one.
+/// Reports `[[pool]]` or `[[radius]]` configuration entries that have the same name, because the
+/// cluster members would share only one of them.
 pub(super) fn check_names(table: &DeTable<'_>, problems: &Problems<'_>) {
     for list in ["pool", "radius"] {
         let Some(entries) = table.get(list).and_then(|it| it.get_ref().as_array()) else {

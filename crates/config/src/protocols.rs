@@ -3,7 +3,7 @@
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
 
-/// The protocols whose ports the data path reads.
+/// The IP protocols whose port numbers the data path reads from packets.
 pub(super) const WITH_PORTS: [u8; 2] = [PROTOCOL_TCP, PROTOCOL_UDP];
 
 const NAMES: [(&str, u8); 8] = [

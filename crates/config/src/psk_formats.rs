@@ -119,8 +119,8 @@ impl Interpretations {
         self.warnings.push(PskWarning { what, remedy });
     }
 
-    /// Adds another decoding of the pre-shared key to the accepted keys. Its description must never
-    /// change, because members of different releases compare a digest of it.
+    /// Adds another decoding of the pre-shared key's text to the accepted keys. Its description,
+    /// `reading`, must never change, because members of different releases compare a digest of it.
     fn add(&mut self, psk: &[u8], reading: &'static str) {
         let psk = SecretBytes::from(psk);
         let is_known = self.psk == psk || self.others.iter().any(|other| other.psk == psk);
@@ -268,8 +268,8 @@ mod tests {
 
     const WORDS: &str = "correct horse battery staple";
 
-    /// Returns whether `meant` is among the keys that a pre-shared key file with this content may
-    /// stand for, and the warnings about the file.
+    /// Decodes `bytes` as a pre-shared key file. Returns whether one of its possible decodings is
+    /// the key `meant`, and the warnings about the file.
     fn reads(bytes: &[u8], meant: &[u8]) -> (bool, Vec<&'static str>) {
         let readings = of_file(bytes);
         assert!(readings.others.len() < INTERPRETATIONS_MAX);

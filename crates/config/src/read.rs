@@ -186,7 +186,8 @@ impl<'p, 'i> Section<'p, 'i> {
         self.table(key)
     }
 
-    /// Reports an array of tables that has more than `most` entries.
+    /// Reports a configuration error if the TOML array of tables `key` has more than `most`
+    /// entries.
     pub(super) fn check_count(&self, key: &'static str, most: usize) {
         let Some(found) = self.table.get(self.spelling(key)) else { return };
         let lists = aliases::spellings(self.kind(), key).filter_map(|name| self.table.get(name));
@@ -199,8 +200,8 @@ impl<'p, 'i> Section<'p, 'i> {
         }
     }
 
-    /// Returns the entries of an array of tables, which may have at most `most`. A file may mix
-    /// both names of the array.
+    /// Returns the entries of a TOML array of tables in the configuration, which may have at most
+    /// `most` entries. A file may mix the array's name and its alias.
     pub(super) fn tables(&self, key: &'static str, most: usize) -> Vec<Self> {
         self.ask(key);
         self.check_count(key, most);
@@ -338,7 +339,7 @@ pub(super) fn word<T: Copy>(
     }
 }
 
-/// Returns a parser for a list whose elements are parsed by `item`.
+/// Returns a parser for a list in the configuration file, whose elements are parsed by `item`.
 pub(super) fn list<'i, T>(
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {

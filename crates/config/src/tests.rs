@@ -53,8 +53,8 @@ fn the_example_member_configuration_is_valid() {
 /// A function that returns the problems of a configuration text.
 type Parser = fn(&str) -> Vec<Problem>;
 
-/// Returns the options that the parser knows under `header`, taken from its message about an
-/// unknown option.
+/// Returns the options that the configuration parser knows in the TOML section `header`, taken from
+/// its message about an unknown option.
 fn known_keys(header: &str, parse: Parser) -> Vec<String> {
     let problems = parse(&format!("{header}\nxyzzy = 1\n"));
     let unknown = problems.iter().find(|problem| problem.what.contains("\"xyzzy\""));

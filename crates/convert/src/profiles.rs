@@ -133,8 +133,8 @@ pub fn profile(client: Client, access: &ClientSettings) -> Result<Profile, Unusa
     Ok(Profile { text, cas, remarks: remarks(client, access) })
 }
 
-/// Checks for incompatibilities between the connection and the client that are not specific to one
-/// file format.
+/// Checks that a kind of VPN client can use the connection, before its profile is generated. Only
+/// incompatibilities that are not specific to one profile format are checked.
 fn check(client: Client, access: &ClientSettings) -> Result<(), Unusable> {
     let (name, connection) = (client.name(), &access.connection);
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));

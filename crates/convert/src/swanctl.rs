@@ -22,7 +22,8 @@ pub struct Peer<'a> {
     pub connection: Settings<'a>,
     /// The options for the authentication of the strongSwan peer.
     pub local: Settings<'a>,
-    /// The options for the authentication of Holdfast.
+    /// The options in the generated `swanctl.conf` that say how Holdfast, the remote end,
+    /// authenticates.
     pub remote: Settings<'a>,
     /// The options of the Child SA, such as its traffic selectors.
     pub child: Settings<'a>,

@@ -20,7 +20,8 @@ pub enum CryptoError {
     /// when decrypting).
     #[error("the data length is not a multiple of the cipher's block size")]
     BlockLength,
-    /// The peer, or somebody on the path, sent data that does not authenticate.
+    /// Received data failed its integrity check, which is the fault of the peer or of somebody on
+    /// the path.
     #[error("the data failed its integrity check")]
     NotAuthentic,
     /// The peer's key exchange public value has the wrong length or is not a valid element of the

@@ -9,7 +9,7 @@ use zeroize::Zeroize;
 
 use crate::{CryptoError, SecretBytes};
 
-/// A MODP group, identified by the size of its prime. The generator is always 2.
+/// A MODP Diffie-Hellman group, identified by the size of its prime. The generator is always 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Modp {
     Bits1024,

@@ -33,7 +33,7 @@ pub struct TrunkPort<P: Port> {
     /// NIC serve one single-threaded worker, so the cell is never empty when a call starts and no
     /// call waits.
     nic: Arc<AtomicCell<Option<Box<Nic<P>>>>>,
-    /// The index of this port's network in `Nic::networks`.
+    /// The index in `Nic::networks` of the network that this port serves on a NIC shared by VLANs.
     network: usize,
     mac: MacAddr,
     mtu: u16,

@@ -93,7 +93,7 @@ pub struct WorkerParts<P: Port> {
     pub handoff: Handoff<P::Buf>,
     /// The cipher implementation that encrypts and decrypts bursts.
     pub aead: Box<dyn AeadBurst>,
-    /// The table and queue capacities. All memory is allocated up front.
+    /// The capacities of the worker's tables and queues. All memory is allocated up front.
     pub limits: WorkerLimits,
 }
 
@@ -191,7 +191,7 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
     pub(crate) flow_review: FlowReview,
-    /// Fragments that wait for reassembly.
+    /// The IP fragments that the worker holds for reassembly.
     pub(crate) reassembly: Reassembly<P::Buf>,
     pub(crate) handoff: Handoff<P::Buf>,
     pub(crate) load: Load,
@@ -203,7 +203,7 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) awaited: RateLimit,
     pub(crate) reports_left: ReportsLeft,
     pub(crate) unreachable_limiter: UnreachableLimiter,
-    /// Packets of the current burst that must be fragmented.
+    /// The packets of the worker's current burst that are too long and must be fragmented.
     pub(crate) too_long: SetAside<P::Buf>,
 }
 
@@ -364,12 +364,12 @@ impl<P: Port> Worker<P> {
         self.nodes.handoff.own()
     }
 
-    /// Returns the worker's outside or inside port.
+    /// Returns the worker's outside or inside network port.
     pub fn port(&self, side: Side) -> &P {
         self.nodes.io.port(side)
     }
 
-    /// Returns the port on `side`, for the simulator to exchange frames with.
+    /// Returns the worker's network port on `side`, for the simulator to exchange frames with.
     pub fn port_mut(&mut self, side: Side) -> &mut P {
         self.nodes.io.port_mut(side)
     }
@@ -379,7 +379,8 @@ impl<P: Port> Worker<P> {
         &self.counters
     }
 
-    /// Returns whether commands or packets are pending, in which case the caller should not sleep.
+    /// Returns whether commands or packets are pending for this worker, in which case the caller
+    /// should not sleep.
     pub fn has_work(&self) -> bool {
         !self.commands.is_empty()
             || !self.nodes.handoff.is_empty()

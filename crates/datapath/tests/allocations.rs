@@ -249,7 +249,7 @@ impl Bench {
         self.controls.commands.push(command).expect("the ring has room");
     }
 
-    /// Encrypts `packet` and returns the frame that the peer would send.
+    /// Encrypts `packet` and returns the ESP frame that the test's IPsec peer would send.
     fn seal(&mut self, packet: &[u8]) -> Vec<u8> {
         let mut buf = HeapBuf::from_frame(packet);
         let is_v6 = packet.first().is_some_and(|first| first >> 4 == 6);
@@ -384,7 +384,8 @@ fn tables(parameters: &ChildSaParameters) -> Tables {
     Tables { flow_seed: 42, v6: Some(OWN_V6), ..tables }
 }
 
-/// A port with its own buffer pool, like a NIC. Sent and dropped buffers return to the pool.
+/// A network port for tests, with its own buffer pool, like a NIC. Sent and dropped buffers return
+/// to the pool.
 struct PoolPort {
     mac: MacAddr,
     pool: Arc<ArrayQueue<HeapBuf>>,

@@ -24,7 +24,7 @@ impl Device {
         &self.name
     }
 
-    /// Returns the index of the port among the ports of the device, counted from 0.
+    /// Returns which of a NIC's ports this DPDK device selects, counted from 0.
     pub const fn port_number(&self) -> u16 {
         self.number
     }

@@ -71,7 +71,8 @@ pub enum Routing {
 pub enum Progress {
     /// The peer has not answered the EAP Identity request.
     AwaitsIdentity,
-    /// The last step of the EAP login has failed for this reason, but the peer may still succeed.
+    /// The most recent step of the EAP login has failed for this reason, but the peer may still
+    /// succeed.
     Failing(Failure),
     /// The EAP-TLS handshake between the peer and the gateway has begun.
     Tls,
@@ -156,9 +157,10 @@ pub enum Failure {
     Unexpected,
     /// The peer wants an EAP method that is not offered.
     Method,
-    /// The name or the password was wrong too often, or the peer gave up.
+    /// The EAP login failed because the user name or the password was wrong too often, or the peer
+    /// gave up.
     Password,
-    /// The conversation exceeded the maximum number of EAP requests.
+    /// The login failed because it exceeded the maximum number of EAP requests.
     Rounds,
     /// The RADIUS server rejected the peer.
     Rejected,
@@ -212,8 +214,8 @@ pub struct Authenticator {
     /// The EAP methods to offer if the peer declines the methods offered first.
     pub(crate) other: Option<Offer>,
     pub(crate) routing: Routing,
-    /// The reason why the RADIUS server did not accept this peer, which is now offered the local
-    /// methods.
+    /// The reason why the RADIUS server did not accept this peer, which is now offered the
+    /// gateway's own EAP methods.
     pub(crate) server_failure: Option<Failure>,
     /// The user name to use if the peer sends an empty identity.
     pub(crate) default_identity: String,
@@ -291,8 +293,8 @@ impl Authenticator {
         }
     }
 
-    /// Returns the number of wrong passwords that were checked locally, or 0 once a correct
-    /// password has followed.
+    /// Returns the number of wrong passwords in this EAP login that the gateway checked itself, or
+    /// 0 once a correct password has followed.
     #[must_use]
     pub const fn wrong_passwords(&self) -> u8 {
         match self.stage {
@@ -415,7 +417,8 @@ impl Authenticator {
         }
     }
 
-    /// Returns a failure that ends the conversation, even if the peer has already authenticated.
+    /// Returns an EAP-Failure reply that ends the login, even if the peer has already
+    /// authenticated.
     #[must_use]
     pub fn fail(&self, reason: Failure) -> Reply {
         Reply::Failure { packet: packet::failure(self.identifier), reason }

@@ -83,6 +83,6 @@ pub enum Answer {
     /// All RADIUS responses failed verification: the server uses a different secret, or sends no
     /// Message-Authenticator.
     Invalid,
-    /// The caller stopped waiting for the answer of the RADIUS or EAP-TLS server.
+    /// The gateway stopped waiting for the answer of the RADIUS or EAP-TLS server.
     Lost,
 }

@@ -62,11 +62,11 @@ type Prefix = u128;
 /// The recent wrong passwords for a user name, and the resulting delay of login responses.
 #[derive(Clone, Copy, Debug, Default)]
 struct Backoff {
-    /// The number of wrong passwords since the last correct one. It is reset after `RESET_AFTER_MS`
-    /// without an attempt.
+    /// The number of wrong passwords for a user name since the last correct one. It is reset after
+    /// `RESET_AFTER_MS` without an attempt.
     wrong: u32,
-    /// The number of wrong passwords since the last correct one. Unlike `wrong`, it is not reset
-    /// after a time without attempts.
+    /// The number of wrong passwords for a user name since the last correct one. Unlike `wrong`, it
+    /// is not reset after a time without attempts.
     total: u32,
     /// The earliest time at which the response to the next password attempt may be sent.
     next_response: Nanos,

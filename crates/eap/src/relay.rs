@@ -43,7 +43,9 @@ impl Relay {
         self.has_claimed_name &= is_mschapv2;
     }
 
-    /// Records an EAP response from a peer that claims the name `claimed`.
+    /// Records what a peer's EAP response, which is relayed to a RADIUS server, shows: whether the
+    /// peer has answered an EAP method, and whether its MSCHAPv2 user name matches its identity
+    /// `claimed`.
     pub(crate) fn note_response(&mut self, response: &Packet<'_>, claimed: &str) {
         // The types up to Nak are not methods.
         self.has_method |= response.kind > packet::NAK;

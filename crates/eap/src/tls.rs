@@ -9,8 +9,8 @@ use crate::packet::{self, Packet};
 /// follow).
 const LENGTH: u8 = 0x80;
 const MORE: u8 = 0x40;
-/// The S (Start) flag, which is the only content of the first request. The peer responds with a
-/// ClientHello.
+/// The EAP-TLS S (Start) flag, which is the only content of the first request. The peer responds
+/// with a ClientHello.
 pub(crate) const START: u8 = 0x20;
 /// The size of an EAP-TLS fragment in bytes, chosen so that IKE fragmentation is not needed.
 const FRAGMENT_LEN: usize = 1_000;
@@ -26,7 +26,8 @@ pub enum Received {
     Fragment,
     /// A complete, reassembled TLS flight.
     Complete(Vec<u8>),
-    /// No data: the peer acknowledges a fragment, or has nothing more to send.
+    /// An EAP-TLS response without data: the peer acknowledges a fragment, or has nothing more to
+    /// send.
     Empty,
 }
 

@@ -44,8 +44,8 @@ pub fn certificates(bytes: &[u8]) {
     }
 }
 
-/// Returns `bytes` with up to two bytes changed, or entirely different bytes, and whether the
-/// result equals the original.
+/// Mutates `bytes` as the fuzzer's `input` directs: changes up to two bytes if `keeps_most` is set,
+/// and otherwise replaces all of them. Also returns whether the result equals the original.
 fn changed(bytes: &[u8], keeps_most: bool, input: &mut Input<'_>) -> (Vec<u8>, bool) {
     let changed = if keeps_most {
         let (mut changed, place) = (bytes.to_vec(), input.below(bytes.len()));

@@ -24,8 +24,8 @@ impl<'a> Input<'a> {
         number % bound.max(1)
     }
 
-    /// Reads a two-byte length (modulo 2048) and returns that many bytes, or fewer if the input
-    /// ends.
+    /// Reads a two-byte length (modulo 2048) from the fuzzer's input and returns that many bytes,
+    /// or fewer if the input ends.
     pub(crate) fn piece(&mut self) -> &'a [u8] {
         let len = self.below(2_048).min(self.0.len());
         let (piece, rest) = self.0.split_at(len);

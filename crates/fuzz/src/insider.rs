@@ -168,8 +168,9 @@ impl Session {
         self.client.handle_timeout(self.now);
     }
 
-    /// Exchanges the pending messages of both sides. `mode` selects what happens to the gateway's
-    /// messages, and whether the client's messages are modified before encryption.
+    /// Exchanges the pending IKE messages of the fuzzed gateway and its client. `mode` selects what
+    /// happens to the gateway's messages, and whether the client's messages are modified before
+    /// encryption.
     fn exchange(&mut self, mode: u8, input: &mut Input<'_>) {
         for _ in 0..ROUNDS_MAX {
             let heard = self.poll_gateway();
@@ -272,7 +273,8 @@ impl Session {
         assert_eq!(before, message, "an IV for two messages");
     }
 
-    /// Asserts that the committed SAs match the gateway's SAs.
+    /// Asserts that the SA records that the fuzzed gateway has committed match the SAs that it has
+    /// in memory.
     fn assert_committed_matches(&mut self) {
         self.poll_gateway();
         let mut children = 0;

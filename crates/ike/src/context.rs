@@ -65,8 +65,8 @@ impl SaContext<'_> {
     }
 }
 
-/// The output buffer of IKE exchanges: record changes to commit, datagrams to send, events and
-/// counters.
+/// The output buffer of IKE exchanges: changes to replicated SA records to commit, datagrams to
+/// send, events and counters.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) step: Step,

@@ -74,7 +74,8 @@ pub struct Ike {
     /// Whether the caller runs public-key operations, for example on another thread. See
     /// [`offload_jobs`](Self::offload_jobs).
     offloads_jobs: bool,
-    /// The number of public-key jobs that were handed out and whose results have not come back.
+    /// The number of public-key operations that the IKE endpoint has handed to its caller to run,
+    /// and whose results have not come back.
     running_jobs: usize,
     ready: VecDeque<Ready>,
     last_ready_id: u64,
@@ -372,7 +373,7 @@ impl Ike {
     }
 
     /// Returns the settings, output buffer and other IKE SAs that are needed for an exchange on an
-    /// IKE SA that was taken out of the table.
+    /// IKE SA that was taken out of the table of established IKE SAs.
     pub(crate) const fn sa_context(&mut self, now: Nanos) -> SaContext<'_> {
         let Self { settings, random, out, sas, responder, initiator, .. } = self;
         SaContext { now, settings, random, out, sas, half_open: &responder.half_open, initiator }

@@ -99,8 +99,8 @@ pub struct Ready {
     pub datagrams: Vec<Datagram>,
 }
 
-/// An event for the caller that is not visible in the [`Change`]s, such as the result of an
-/// operation that we started.
+/// An event that the IKE state machine reports to its caller and that is not visible in the
+/// [`Change`]s to SA records, such as the result of an operation that we started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// A login needs a query to a RADIUS server. Pass the reply to
@@ -126,8 +126,8 @@ pub enum Outcome {
     PskInterpretationUsed {
         /// The name of the connection with whose pre-shared key the peer authenticated.
         connection: String,
-        /// The reading of the pre-shared key's text that matched, such as "as hexadecimal"; see
-        /// [`crate::OtherKey::reading`].
+        /// The interpretation of the configured pre-shared key's text with which the peer
+        /// authenticated, such as "as hexadecimal"; see [`crate::OtherKey::reading`].
         reading: &'static str,
     },
     /// The peer refused to rekey this Child SA, or sent an unusable response. The rekey is retried

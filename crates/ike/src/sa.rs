@@ -187,7 +187,8 @@ impl Child {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Task {
     CloseIke,
-    /// A queued request for an RFC 6311 synchronization, with the requested sequence number delta.
+    /// A queued request for an RFC 6311 synchronization, with the number of ESP sequence numbers
+    /// that the peer is asked to skip.
     Synchronise(u64),
     CloseChild(Spi),
     RekeyChild(Spi),
@@ -222,8 +223,8 @@ pub(crate) struct Collision<T> {
 #[derive(Debug)]
 pub(crate) enum Pending {
     Liveness,
-    /// An empty request that searches for the Message ID that the peer expects, when our record may
-    /// be stale. This kind of request is never written to the record.
+    /// An empty IKE request that searches for the Message ID that the peer expects, when the IKE
+    /// SA's replicated record may be stale. This kind of request is never written to that record.
     Search,
     /// A Message ID synchronization, optionally with an encoded delta for the peer's ESP sequence
     /// numbers (RFC 6311 section 5.1).
@@ -430,7 +431,7 @@ impl IkeSa {
         DirectionKeys::new(&self.suite, &self.keys, self.original_initiator)
     }
 
-    /// Decrypts and reassembles a request from the peer, as [`Message::open`] describes.
+    /// Decrypts and reassembles an IKE request from the peer, as [`Message::open`] describes.
     pub(crate) fn decrypt_request(
         &mut self,
         cx: &mut SaContext<'_>,

@@ -24,7 +24,8 @@ impl ServiceId {
 pub enum AccessRule {
     /// An access rule that allows the flows that the load balancer assigns to this service.
     Service(ServiceId),
-    /// Allows packets whose destination address, protocol and destination port match the selector.
+    /// An access rule that allows packets whose destination address, protocol and destination port
+    /// match the traffic selector.
     Network(TrafficSelector),
 }
 

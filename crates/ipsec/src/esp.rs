@@ -74,9 +74,9 @@ impl Layout {
     }
 }
 
-/// A mask and the expected value for the last 16 encrypted bytes of a packet, indexed by padding
-/// length. The value leaves Next Header zero. Both are little-endian, so that the packet's bytes
-/// need no swapping.
+/// A mask and the expected value for checking the ESP trailer in the last 16 encrypted bytes of a
+/// packet, indexed by padding length. The value leaves Next Header zero. Both are little-endian, so
+/// that the packet's bytes need no swapping.
 pub(crate) static LONG_TRAILERS: [(u128, u128); 15] = {
     let mut trailers = [(0, 0); 15];
     let mut padding = 0;

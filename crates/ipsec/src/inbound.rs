@@ -87,7 +87,7 @@ const _: () = assert!(std::mem::offset_of!(InboundSa, pair_v6) == 128);
 /// matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PairV6 {
-    /// The SA has no IPv6 fast-path selectors.
+    /// The SA has no IPv6 traffic selectors in the compact form that the fast path matches.
     Missing,
     /// The SA has only IPv6 fast-path selectors, so packets are expected to be IPv6.
     Alone,
@@ -190,7 +190,8 @@ impl InboundSa {
         self.swap_limiter(&mut limits.limiter());
     }
 
-    /// Exchanges the rate limiter for traffic from the peer, without allocating or freeing memory.
+    /// Swaps the SA's rate limiter for traffic from the peer with `other`, without allocating or
+    /// freeing memory.
     pub fn swap_limiter(&mut self, other: &mut Option<Box<Limiter>>) {
         std::mem::swap(&mut self.limiter, other);
         self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
@@ -250,7 +251,8 @@ impl InboundSa {
         Ok(Opening(Aad::new(self.spi, sequence, self.width)))
     }
 
-    /// Checks the SPI and the replay window, and returns the packet's full sequence number.
+    /// Checks an ESP packet against the SA's SPI and replay window, and returns the packet's full
+    /// sequence number.
     #[inline]
     fn check_sequence(&self, spi: u32, sequence_low: u32) -> Result<u64, DropReason> {
         if spi != self.spi.get() {
@@ -574,7 +576,8 @@ impl InboundSa {
     }
 }
 
-/// Strips the padding and trailer from `data`. Returns the payload and the Next Header value.
+/// Strips the ESP padding and trailer from the decrypted `data`. Returns the payload and the Next
+/// Header value.
 #[inline]
 fn split_trailer(data: &[u8]) -> Result<(&[u8], u8), DropReason> {
     let (rest, &[pad_len, next_header]) =

@@ -12,7 +12,7 @@ use holdfast_packet::Nanos;
 pub struct Limits {
     /// The maximum rate of inner packets in bytes per second, or 0 for no limit.
     pub bytes_per_s: u64,
-    /// The number of bytes that may arrive in a burst above the rate.
+    /// The number of bytes that may arrive in a burst above the SA's maximum rate.
     pub burst_bytes: u64,
     /// The maximum percentage of a busy worker's packets that one SA may account for, or 0 for no
     /// limit.
@@ -80,7 +80,8 @@ impl Limiter {
         }
     }
 
-    /// Returns the time that `bytes` bytes take at the configured rate, in nanoseconds.
+    /// Returns the time that `bytes` bytes take at the SA's configured maximum rate, in
+    /// nanoseconds.
     fn time_of(&self, bytes: u64) -> u64 {
         bytes.saturating_mul(1_000_000_000) / self.limits.bytes_per_s.max(1)
     }

@@ -116,7 +116,7 @@ impl OutboundSa {
         self.path == ProcessingPath::Transport
     }
 
-    /// Sets the rate limits for traffic to the peer and resets the recorded usage.
+    /// Sets the outbound SA's rate limits for traffic to the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
         self.swap_limiter(&mut limits.limiter());
     }
@@ -158,8 +158,8 @@ impl OutboundSa {
         (self.remote, self.encapsulation) = (remote, encapsulation);
     }
 
-    /// Resets the SA to a new range of sequence numbers, which must not have been used before.
-    /// Clears the counters and keeps the key.
+    /// Resets the outbound SA to a new range of sequence numbers, which must not have been used
+    /// before. Clears the counters and keeps the key.
     pub fn restart(&mut self, mut range: SequenceRange) {
         range.limit(self.width);
         self.range = range;

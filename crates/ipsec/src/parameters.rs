@@ -23,7 +23,7 @@ pub enum Encapsulation {
     Esp,
     /// ESP in UDP, for NAT traversal (RFC 3948 section 2.1).
     Udp {
-        /// The local UDP port.
+        /// The gateway's own UDP port for ESP in UDP.
         local_port: u16,
         /// The peer's UDP port as seen by the gateway, that is, after NAT.
         remote_port: u16,

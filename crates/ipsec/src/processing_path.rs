@@ -8,11 +8,12 @@ use crate::Mode;
 /// The data plane code path that an SA's packets take: one of the fast paths, or the general path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessingPath {
-    /// The fast path for tunnel mode with an AEAD and no rate limits.
+    /// The ESP fast path for an SA in tunnel mode with an AEAD and no rate limits.
     AeadTunnel,
-    /// The fast path for tunnel mode with a separate integrity algorithm and no rate limits.
+    /// The ESP fast path for an SA in tunnel mode with a separate integrity algorithm and no rate
+    /// limits.
     Composed,
-    /// The fast path for transport mode with an AEAD and no rate limits.
+    /// The ESP fast path for an SA in transport mode with an AEAD and no rate limits.
     Transport,
     /// The general packet processing path, as opposed to the fast paths. It is for an SA with rate
     /// limits or NAT prefix mappings, or for transport mode with a separate integrity algorithm.

@@ -73,7 +73,8 @@ mod tests {
         }
     }
 
-    /// Members of different releases must choose the same target after a failover.
+    /// Checks that rendezvous hashing gives fixed results, because members of different releases
+    /// must choose the same target (backend server) for a flow after a failover.
     #[test]
     fn rendezvous_hashing_picks_the_same_targets_in_every_release() {
         let choices: Vec<u64> =

@@ -36,7 +36,7 @@ pub struct MemberConfig {
     pub witnesses: BTreeSet<MemberId>,
     /// The configured replication address of each member.
     pub member_addresses: BTreeMap<MemberId, String>,
-    /// Whether this member was added to a running cluster and has no state yet.
+    /// Whether this member was added to a running cluster and has no replicated state yet.
     pub join: bool,
     /// The software release, which is reported to the other members.
     pub release: String,
@@ -61,8 +61,8 @@ pub struct MemberConfig {
     pub flow_seed: u64,
     /// The policy for choosing the owner among eligible members.
     pub succession: SuccessionPolicy,
-    /// The revision of the shared configuration that these values came from; 0 for the member's
-    /// local file.
+    /// The revision of the shared configuration that this member's settings came from; 0 for the
+    /// member's local file.
     pub settings_generation: u64,
     /// The cluster-wide settings in this member's configuration file. They become the first
     /// revision of the replicated configuration if all members' files agree. Empty if the file has
@@ -85,7 +85,7 @@ pub struct Traffic {
     pub virtual_router: Option<u8>,
     /// The IKE configuration, including the connections.
     pub ike: IkeConfig,
-    /// The lookup tables that are computed from the IKE connections and users.
+    /// The lookup tables that are computed from the IKE connections and users in the configuration.
     /// [`crate::Member::new`] builds them and overwrites this value.
     pub lookups: Arc<Lookups>,
     /// The targets (backends), at most [`crate::limits::TARGETS_MAX`].
@@ -116,8 +116,8 @@ pub struct SharedConfig {
     pub cas: Arc<holdfast_pki::CaStore>,
     /// The configured IKE connections, which are the same on all cluster members.
     pub connections: Vec<Connection>,
-    /// The digest of each connection's configuration, if the daemon has already computed them with
-    /// [`crate::connection_digests`]. Otherwise [`crate::Basis::prepare`] computes them all.
+    /// The digest of each IKE connection's configuration, if the daemon has already computed them
+    /// with [`crate::connection_digests`]. Otherwise [`crate::Basis::prepare`] computes them all.
     pub connection_digests: Option<BTreeMap<String, u64>>,
     /// The local users and their password hashes.
     pub users: BTreeMap<String, PasswordHash>,
@@ -125,7 +125,7 @@ pub struct SharedConfig {
     pub radius: Vec<Server>,
     /// The targets (backends).
     pub targets: Vec<TargetConfig>,
-    /// The named services.
+    /// The named load-balancing services.
     pub services: Vec<ServiceConfig>,
     /// The cluster's addresses in the new configuration, or `None` to keep the current ones. Only
     /// the service addresses and the port mappings take effect without a restart.
@@ -158,7 +158,7 @@ impl MemberConfig {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.targets)
     }
 
-    /// Returns the named services. A witness has none.
+    /// Returns the named load-balancing services. A witness (a member that only votes) has none.
     #[must_use]
     pub fn services(&self) -> &[ServiceConfig] {
         self.traffic.as_ref().map_or(&[], |traffic| &traffic.services)
@@ -186,7 +186,7 @@ impl MemberConfig {
         }
     }
 
-    /// Returns the name of a service, or an empty string if it has been removed.
+    /// Returns the name of a load-balancing service, or an empty string if it has been removed.
     pub(crate) fn service_name(&self, id: ServiceId) -> &str {
         let named = self.services().iter().find(|service| service.id == id);
         named.map_or(if id == ServiceId::DEFAULT { "default" } else { "" }, |it| &it.name)
@@ -220,7 +220,8 @@ impl MemberConfig {
         host == self.mac(side) || self.floating_macs(side).contains(&host)
     }
 
-    /// Returns the primary floating address on `side`, or 0.0.0.0 on a witness.
+    /// Returns the cluster's primary floating (virtual) IP address on the network `side`, or
+    /// 0.0.0.0 on a witness (a member that only votes).
     pub(crate) fn address(&self, side: Side) -> Ipv4Addr {
         self.addresses().map_or(Ipv4Addr::UNSPECIFIED, |own| own.on(side))
     }
@@ -263,8 +264,8 @@ impl MemberConfig {
         Addresses { outside_prefix, gateway: None, further_commons, ..addresses.clone() }
     }
 
-    /// Returns whether the floating address on `side` is in that side's subnet, as opposed to being
-    /// routed.
+    /// Returns whether the cluster's floating (virtual) IP address on the network `side` is in that
+    /// side's subnet, as opposed to being routed.
     pub(crate) fn is_on_link(&self, side: Side) -> bool {
         let is_there = |own: &Addresses| own.outside_prefix.contains(own.common.into());
         side == Side::Inside || self.addresses().is_none_or(is_there)
@@ -305,24 +306,26 @@ impl MemberConfig {
         })
     }
 
-    /// Returns a connection's takeover policy, or the default if the connection is no longer
-    /// configured.
+    /// Returns an IKE connection's policy for taking over its SAs in a failover, or the default if
+    /// the connection is no longer configured.
     pub(crate) fn takeover_policy(&self, connection: &str) -> TakeoverPolicy {
         self.connection(connection).map_or(TakeoverPolicy::default(), |known| known.policy)
     }
 
-    /// Returns a connection's configuration, if it is still configured.
+    /// Returns an IKE connection's configuration, if it is still configured.
     pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
         self.lookups()?.connection(name)
     }
 
-    /// Returns the tables that are derived from the connections and users. A witness has none.
+    /// Returns the lookup tables that are derived from the configured IKE connections and users. A
+    /// witness (a member that only votes) has none.
     pub(crate) fn lookups(&self) -> Option<&Lookups> {
         self.traffic.as_ref().map(|traffic| &*traffic.lookups)
     }
 }
 
-/// The floating addresses, which move to each new owner, and the routes to peers and inside hosts.
+/// The cluster's floating IP addresses, which move to each new owner (active node), and the routes
+/// to peers and inside hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
     /// The common address (cluster VIP), to which peers send IKE and ESP.
@@ -379,8 +382,8 @@ impl Addresses {
         self.further_commons.iter().any(|further| further.address == own)
     }
 
-    /// Returns the common address in the subnet of an outside neighbour. The neighbour might ignore
-    /// a query from any other address.
+    /// Returns the common address (cluster VIP) in the subnet of a neighbour on the outside
+    /// network. The neighbour might ignore a query from any other address.
     #[must_use]
     pub fn common_in_subnet_of(&self, neighbour: IpAddr) -> Option<IpAddr> {
         let further = self.further_commons.iter().find(|it| it.prefix.contains(neighbour));
@@ -427,7 +430,7 @@ impl Addresses {
         first.into_iter().flatten().chain(self.more_services.iter().copied())
     }
 
-    /// Returns the floating addresses on `side`.
+    /// Returns the addresses on the network `side` that move with the owner (active node).
     pub(crate) fn floating(&self, side: Side) -> impl Iterator<Item = IpAddr> {
         let inside = [Some(self.inside.into()), self.v6.map(|own| own.inside.into())];
         let is_on = |wanted| move |_: &IpAddr| side == wanted;
@@ -435,7 +438,7 @@ impl Addresses {
         self.commons().filter(is_on(Side::Outside)).chain(inside)
     }
 
-    /// Returns the primary floating IPv4 address on `side`.
+    /// Returns the cluster's primary floating (virtual) IPv4 address on the network `side`.
     pub(crate) const fn on(&self, side: Side) -> Ipv4Addr {
         match side {
             Side::Outside => self.common,
@@ -523,18 +526,19 @@ pub enum Check {
     },
     /// The target must answer a DNS query over UDP with the response code NOERROR.
     Dns {
-        /// The UDP port that the query is sent to.
+        /// The UDP port that the DNS health check's query is sent to.
         port: u16,
         /// The domain name whose A record is requested.
         name: String,
     },
     /// The target must not answer a UDP datagram with an ICMP error.
     Udp {
-        /// The UDP port that the datagram is sent to.
+        /// The UDP port that the health check's datagram is sent to.
         port: u16,
-        /// The payload of the datagram, which may be empty.
+        /// The payload of the UDP health check's datagram, which may be empty.
         payload: Vec<u8>,
-        /// The bytes with which the target's answer must start; `None` if it need not answer.
+        /// The bytes with which the target's answer to a UDP health check must start; `None` if it
+        /// need not answer.
         answer: Option<Vec<u8>>,
     },
 }
@@ -561,7 +565,8 @@ pub enum Delivery {
 /// The policy for choosing the owner among healthy members. It is the same on all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuccessionPolicy {
-    /// The failback mode, which decides when ownership returns to a preferred member.
+    /// The failback mode, which decides when the role of owner (active node) returns to a preferred
+    /// member.
     pub takeback: Takeback,
     /// The cluster members in order of preference for becoming the owner. Unlisted members follow
     /// in ID order.
@@ -569,7 +574,8 @@ pub struct SuccessionPolicy {
     /// The time for which the preferred member must have been healthy, and the owner must have been
     /// the owner, before a failback.
     pub hold_down_ms: u64,
-    /// The time without traffic after which the cluster counts as idle.
+    /// The time without traffic after which the cluster counts as idle for a failback to the
+    /// preferred member.
     pub idle_ms: u64,
 }
 
@@ -591,9 +597,9 @@ pub enum Takeback {
     /// No failback. Ownership moves only after a fault or at the operator's request.
     #[default]
     Never,
-    /// Fail back when there is no traffic.
+    /// The active role returns to the preferred member when there is no traffic.
     Idle,
-    /// Fail back regardless of traffic.
+    /// The active role returns to the preferred member regardless of traffic.
     Now,
 }
 

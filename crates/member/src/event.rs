@@ -110,7 +110,8 @@ pub enum MemberEvent {
     IkeSynchronising {
         /// The SPI of the IKE SA that is being synchronized.
         ike: IkeSpi,
-        /// The amount by which the peer is asked to advance its ESP sequence numbers.
+        /// The amount by which the peer is asked to advance its ESP sequence numbers after a
+        /// failover.
         delta: u64,
     },
     /// An IKE SA is being re-established after a failover.
@@ -152,84 +153,88 @@ pub enum MemberEvent {
         /// The gateway's inbound SPI of the Child SA.
         spi: Spi,
     },
-    /// A target answers ARP.
+    /// A load-balancing target (backend server) answers ARP.
     TargetUp {
-        /// The target's ID.
+        /// The ID of the target (backend server) that answers ARP.
         target: TargetId,
-        /// The target's configured name.
+        /// The configured name of the target (backend server) that answers ARP.
         name: String,
-        /// The target's MAC address.
+        /// The MAC address of the target (backend server) that answers ARP.
         mac: MacAddr,
     },
-    /// A target does not answer ARP any more.
+    /// A load-balancing target (backend server) no longer answers ARP.
     TargetDown {
-        /// The target's ID.
+        /// The ID of the target (backend server) that no longer answers ARP.
         target: TargetId,
-        /// The target's configured name.
+        /// The configured name of the target (backend server) that no longer answers ARP.
         name: String,
     },
     /// A target's eligibility for new flows, or its effective weight, changed.
     TargetStanding {
-        /// The target's ID.
+        /// The ID of the target (backend server) whose eligibility or weight changed.
         target: TargetId,
-        /// The target's configured name.
+        /// The configured name of the target (backend server) whose eligibility or weight changed.
         name: String,
-        /// Whether the target gets new flows.
+        /// Whether the load balancer now sends new flows to the target (backend server).
         open: bool,
         /// The target's effective load-balancing weight, in quarters of its configured weight.
         quarters: u32,
     },
     /// A target began or ceased to pass the health check of one of its services.
     BackendChecked {
-        /// The service's name.
+        /// The name of the load-balanced service whose health check the target began or ceased to
+        /// pass.
         service: String,
-        /// The target's name.
+        /// The name of the target (backend server) whose health check result changed.
         target: String,
-        /// Whether the target now passes the check.
+        /// Whether the target (backend server) now passes the service's health check.
         passes: bool,
     },
     /// A target's agent acknowledged the announcement of the cluster's current owner.
     TargetAcknowledged {
-        /// The target's ID.
+        /// The ID of the target (backend server) that acknowledged the owner announcement.
         target: TargetId,
-        /// The target's configured name.
+        /// The configured name of the target (backend server) that acknowledged the owner
+        /// announcement.
         name: String,
         /// The ownership epoch that the target acknowledged.
         epoch: Epoch,
     },
     /// A target refused an owner announcement because it knows of a newer owner.
     TargetRefused {
-        /// The target's ID.
+        /// The ID of the target (backend server) that refused the owner announcement.
         target: TargetId,
-        /// The target's configured name.
+        /// The configured name of the target (backend server) that refused the owner announcement.
         name: String,
-        /// The ownership epoch in the announcement that the target refused.
+        /// The ownership epoch in the owner announcement that the target (backend server) refused.
         epoch: Epoch,
         /// The newer ownership epoch that the target knows.
         known: Epoch,
     },
     /// A target started or stopped draining.
     TargetDraining {
-        /// The target's ID.
+        /// The ID of the target (backend server) that started or stopped draining.
         target: TargetId,
-        /// The target's configured name.
+        /// The configured name of the target (backend server) that started or stopped draining.
         name: String,
-        /// Whether the target is now draining, that is, gets no new flows.
+        /// Whether the target (backend server) is now draining, that is, gets no new flows.
         draining: bool,
     },
     /// Existing flows must be moved from a load-balancing target to other targets.
     TargetVacated {
-        /// The target's name.
+        /// The name of the target (backend server) whose flows must move to other targets.
         target: String,
         /// The reason why flows must leave the target, which decides whether TCP connections leave
         /// too.
         cause: VacateCause,
     },
-    /// New flows began or ceased to go to targets that fail their health checks.
+    /// The load balancer began or ceased to send new flows to targets (backend servers) that fail
+    /// their health checks.
     FailOpen {
         /// Whether new flows now go to targets that fail their health checks.
         active: bool,
-        /// The name of the service; `None` for the default service.
+        /// The name of the service whose new flows began or ceased to go to unhealthy targets;
+        /// `None` for the default service.
         service: Option<String>,
     },
     /// A worker's flow table lost an established TCP connection. Reported once a minute at most.
@@ -256,9 +261,10 @@ pub enum MemberEvent {
         /// Whether this member's health fault has appeared, as opposed to having cleared.
         present: bool,
     },
-    /// This member stops leading, so that the others elect a member that can serve.
+    /// This member steps down as the Raft leader because of a fault, so that the others elect a
+    /// member that can serve.
     SteppedDown {
-        /// The fault that keeps this member from serving.
+        /// The fault that keeps this member from serving, and made it step down as the Raft leader.
         fault: Fault,
     },
     /// A switchover was started.
@@ -337,12 +343,12 @@ pub enum MemberEvent {
     PeerMoved {
         /// The inbound SPI of the Child SA that received the packets.
         spi: Spi,
-        /// The peer's new address and port.
+        /// The peer's new outer address and port, after its NAT mapping changed.
         peer: SocketAddr,
     },
     /// A router reported a smaller path MTU to a peer.
     PathNarrow {
-        /// The peer's address.
+        /// The address of the peer for which a router reported a smaller path MTU.
         peer: IpAddr,
         /// The path MTU in bytes.
         mtu: u16,
@@ -367,7 +373,7 @@ pub enum MemberEvent {
     /// The record of an IKE SA cannot be read, most likely because a newer release wrote it. Its
     /// Child SAs work until they expire, and then the peer must reconnect.
     IkeUnreadable {
-        /// A message that names the IKE SA and the error.
+        /// A message that names the IKE SA whose record cannot be read, and the error.
         reason: String,
     },
     /// A message from another member was rejected.
@@ -418,22 +424,22 @@ pub enum MemberEvent {
         /// A description of the full queue that dropped IKE datagrams or frames.
         queue: &'static str,
     },
-    /// This member uses a new downloaded CRL.
+    /// This member started to use a newly downloaded certificate revocation list (CRL).
     CrlUpdated {
-        /// The name of the `[[ca]]` section that has the URL.
+        /// The name of the `[[ca]]` section with the URL from which the new CRL was downloaded.
         ca: String,
         /// The URL from which the owner downloaded the CRL.
         url: String,
         /// The number of certificates that the CRL revokes.
         revoked: usize,
     },
-    /// The owner got no current CRL from a URL.
+    /// The owner (active node) could not download a current CRL from a URL.
     CrlDownloadFailed {
-        /// The name of the `[[ca]]` section that has the URL.
+        /// The name of the `[[ca]]` section with the CRL URL whose download failed.
         ca: String,
         /// The configured URL for downloading the CRL.
         url: String,
-        /// The reason why the download failed or its CRL was refused.
+        /// The reason why a CRL download failed or the downloaded CRL was refused.
         reason: String,
     },
     /// This member switched to another revision of the shared configuration.
@@ -534,7 +540,7 @@ pub enum HandoverCause {
     Operator,
     /// A port of this member has no link.
     PortDown(Side),
-    /// A worker of this member does not poll.
+    /// The switchover was started because this packet worker of the member has stopped polling.
     WorkerStalled(u32),
     /// Failback to a preferred member that is healthy again.
     Takeback,

@@ -29,7 +29,8 @@ use std::net::SocketAddr;
 #[derive(Debug)]
 pub(crate) struct Exchanges {
     outbox: Outbox,
-    /// The cluster feature level that IKE is configured for.
+    /// The cluster feature level (which limits the features that members may use) for which the IKE
+    /// engine is currently configured.
     level: u32,
     /// The indexed IKE connections with all configured features, kept while IKE uses a copy without
     /// those that the cluster's feature level forbids. A new cluster reaches the highest level at

@@ -71,8 +71,8 @@ pub(crate) struct Initiator {
     /// The index of the next configured connection whose initiator state has not been updated since
     /// the configuration changed, if there is one.
     outdated_from: Option<usize>,
-    /// The last connection reached by an unfinished pass that looks for connections to initiate,
-    /// and when the next pass is due.
+    /// The progress of an unfinished pass over the configured IKE connections in search of those to
+    /// initiate: the last connection reached, and when the next pass is due.
     review: Option<(String, Nanos)>,
 }
 

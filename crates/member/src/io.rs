@@ -47,7 +47,7 @@ pub enum Input {
     StorageFailed(String),
     /// A packet worker thread reported an event to the control plane.
     Worker {
-        /// The worker's index.
+        /// The index of the packet worker thread that reported the event.
         worker: u32,
         /// The event that the worker thread reported to the control plane.
         event: WorkerEvent,
@@ -101,7 +101,7 @@ pub enum Input {
     },
     /// A RADIUS server answered the request in [`Output::AskServer`], or timed out.
     ServerAnswered {
-        /// The IKE SA being authenticated.
+        /// The SPI of the IKE SA whose peer's login the RADIUS server was asked about.
         ike: holdfast_ike::IkeSpi,
         /// The RADIUS server's answer, or the absence of an answer.
         answer: Answer,
@@ -118,7 +118,7 @@ pub enum Input {
     NameResolved {
         /// The DNS name.
         name: String,
-        /// The name's IPv4 and IPv6 addresses, or the reason why the lookup failed.
+        /// The IPv4 and IPv6 addresses of a peer's DNS name, or the reason why the lookup failed.
         outcome: Result<Vec<IpAddr>, String>,
     },
     /// Another thread has finished the public-key operation in [`Output::RunJob`].
@@ -165,7 +165,8 @@ pub enum Output {
     NotifyTarget {
         /// The target's ID.
         target: TargetId,
-        /// The owner announcement. It contains a key meant only for this target.
+        /// The announcement that tells a target (backend server) which member is the owner (active
+        /// node). It contains a key meant only for this target.
         notice: Box<OwnerAnnouncement>,
     },
     /// Publish a new generation of the forwarding tables to all worker threads.
@@ -193,7 +194,7 @@ pub enum Output {
         /// The reason why the member needs the cluster-wide configuration parsed, which the daemon
         /// returns with the result.
         purpose: ReadingPurpose,
-        /// The configuration texts, which contain secret keys.
+        /// The texts of the cluster-wide configuration to parse, which contain secret keys.
         settings: SettingMap,
         /// The facts about the running member that the daemon needs to [prepare](Basis::prepare)
         /// the parsed configuration for use.
@@ -201,9 +202,9 @@ pub enum Output {
     },
     /// Ask a RADIUS server about a peer that logs in, then answer with [`Input::ServerAnswered`].
     AskServer {
-        /// The IKE SA being authenticated.
+        /// The SPI of the IKE SA whose peer's login the RADIUS server is asked about.
         ike: holdfast_ike::IkeSpi,
-        /// The peer's address.
+        /// The IP address and port of the IKE peer that is logging in.
         peer: SocketAddr,
         /// The authentication request to send to the RADIUS server.
         question: Box<Question>,

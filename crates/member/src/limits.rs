@@ -48,20 +48,22 @@ pub const TARGET_CHECK_MS: u64 = 1_000;
 /// The interval at which a standby probes targets if the owner does not report their health.
 pub const TARGET_CHECK_STANDBY_MS: u64 = 3_000;
 
-/// The number of peers' next hops that the owner sends in each status message, in addition to all
-/// targets. A full neighbour cache takes four seconds.
+/// The maximum number of neighbour cache entries for peers' next hops that the owner (active node)
+/// sends to the standbys in each status message, in addition to those of all targets. Sending a
+/// full cache takes four seconds.
 pub const NEXT_HOPS_PER_MESSAGE: usize = 1_024;
 
-/// The time for which a new owner trusts the previous owner's view of which targets get new flows,
-/// and with which weights. It is longer than [`UNANSWERED_MAX`] unanswered probes take.
+/// The time for which a new owner (active node) trusts the previous owner's view of which targets
+/// get new flows, and with which weights. It is longer than [`UNANSWERED_MAX`] unanswered probes
+/// take.
 pub const TARGETS_TRUSTED_MS: u64 = 1_000;
 
 /// The longest interval at which the deadline for draining a target is compared with the system
 /// clock, because the clock may be set.
 pub const DRAIN_REVIEW_S: u64 = 10;
 
-/// When a target recovers after all were down, the other targets have this long to recover before
-/// their flows are moved. It covers the two health checks that a recovery takes.
+/// The time that the other targets (backends) have to recover before their flows are moved, when
+/// one target recovers after all were down. It covers the two health checks that a recovery takes.
 pub const RECOVERY_GRACE_MS: u64 = 5_000;
 
 /// Time between two log events about a full flow table.
@@ -74,8 +76,8 @@ pub const FLOW_TABLE_PROBLEM_MS: u64 = 300_000;
 /// another MAC address was heard for it. The new address is used when it answers the third probe.
 pub const VERIFY_RETRY_MS: u64 = 50;
 
-/// An address conflict is over when the second host was not heard for this long: three checks of a
-/// gateway.
+/// The time after which a conflict over a neighbour's IP address is over if the second host that
+/// claimed it was not heard again: three periodic checks of a next hop.
 pub const CONFLICT_MS: u64 = 3 * NEXT_HOP_CHECK_MS;
 
 /// The maximum number of IP address conflicts that `holdfast status` lists.
@@ -299,8 +301,8 @@ pub const ADOPTED_PER_BATCH: usize = 1_024;
 /// 100,000 Child SAs and as many IKE SAs takes a second.
 pub const ADOPT_PAUSE_MS: u64 = 5;
 
-/// The number of SA records that are marked inactive (put on hold) or expired per round. Each needs
-/// its own log entry.
+/// The maximum number of replicated SA records that a new owner (active node) marks as inactive
+/// (puts on hold) or expires in one batch. Each needs its own Raft log entry.
 pub const HOLDS_PER_ROUND: usize = 64;
 
 /// The time for which a replicated SA record is kept if a new owner could neither take over nor
@@ -308,9 +310,9 @@ pub const HOLDS_PER_ROUND: usize = 64;
 /// Child SAs should run without an IKE SA to rekey them.
 pub const HOLD_FAILED_MS: u64 = 3_600_000;
 
-/// The number of security policies for which the interval between updates of the workers' tables
-/// grows by its minimum. Versions of the tables share unchanged data, but each change copies one
-/// shard, whose size grows with the number of policies.
+/// The number of security policies that adds one more minimum pause to the interval between updates
+/// of the workers' lookup tables. Versions of the tables share unchanged data, but each change
+/// copies one shard, whose size grows with the number of policies.
 pub const PUBLISH_POLICIES: u64 = 16_384;
 
 /// The minimum interval between updates of the workers' forwarding tables while many SAs change. A
@@ -362,17 +364,18 @@ pub const STATUS_MESSAGE_STALE_MS: u64 = 1_100;
 /// targets to a member whose lists differ.
 pub const ENTRIES_PAUSE_MS: u64 = 5_000;
 
-/// The maximum number of connection or target digests sent to a member whose configuration differs,
-/// once there is a cluster-wide configuration. The members' lists then differ for a moment at every
-/// change, and a longer list would take milliseconds to encode.
+/// The maximum number of digests of configured connections or targets that are sent for comparison
+/// to a member whose configuration differs, once there is a cluster-wide configuration. The
+/// members' lists then differ for a moment at every change, and a longer list would take
+/// milliseconds to encode.
 pub const ENTRIES_SENT_MAX: usize = 1_024;
 
-/// The maximum size of a list of connection or target digests that is sent to another member: half
-/// of what the connection for heartbeats can queue.
+/// The maximum size of a list of digests of configured connections or targets that is sent to
+/// another member to compare configurations: half of what the connection for heartbeats can queue.
 pub const ENTRIES_BYTES_MAX: usize = 512 * 1024;
 
-/// The number of connection and target digest lists kept for comparing another member's
-/// configuration: its current lists and those that it may have next.
+/// The number of lists of digests of another member's configured connections and targets that are
+/// kept to compare configurations: its current lists and those that it may have next.
 pub const LISTS_KEPT: usize = 4;
 
 /// The maximum number of differing connections or targets shown per list when comparing another
@@ -437,8 +440,8 @@ pub const SERVICE_PROBLEMS_SHOWN: usize = 16;
 /// leaves room in the log for sequence number reservations.
 pub const STALE_DRAINS_PER_ROUND: usize = 32;
 
-/// The pause after which the owner clears the leftover drain state of more removed backends, or
-/// tries again.
+/// The pause before the owner (active node) clears the replicated draining marks of the next batch
+/// of backends that were removed from the configuration, or tries again.
 pub const STALE_DRAINS_PAUSE_MS: u64 = 250;
 
 /// The maximum number of Child SAs in a status response.
@@ -461,11 +464,12 @@ pub const SA_LIST_MAX: usize = 1_024;
 /// takes 0.1 ms.
 pub const COUNTED_SAS_MAX: usize = 128;
 
-/// The bytes of shared configuration text per log entry: half of an entry's limit.
+/// The maximum bytes of a cluster-wide configuration change per Raft log entry: half of an entry's
+/// size limit.
 pub const SETTINGS_PART_BYTES: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX / 2;
 
-/// The maximum number of edits in one part of a configuration change, which a member applies in
-/// about a millisecond.
+/// The maximum number of edits in one of the parts into which a large configuration change is
+/// split. A member applies such a part in about a millisecond.
 pub const SETTINGS_PART_EDITS: usize = 512;
 
 /// The pause between the parts of a configuration change that a member forwards to the owner.
@@ -475,7 +479,8 @@ pub const SETTINGS_PART_PAUSE_MS: u64 = 5;
 /// edits itself, instead of another thread. Each costs a few microseconds.
 pub const SETTINGS_INLINE_MAX: usize = 64;
 
-/// The maximum encoding overhead of one setting, in addition to its name and text.
+/// The maximum number of bytes that encoding adds to the name and text of one setting in a
+/// configuration change.
 pub const SETTING_FRAME_BYTES: usize = 32;
 
 /// The timeout for a running member to report whether it can use a configuration. It parses the
@@ -504,8 +509,8 @@ pub const SETTINGS_PARTS_MAX: usize = 6 * holdfast_cluster::limits::SETTINGS_BYT
 /// [`SETTINGS_TIMEOUT_MS`].
 pub const SETTINGS_REQUEST_TIMEOUT_MS: u64 = 15_000;
 
-/// The interval between attempts to import the members' files as the first shared configuration,
-/// after a member could not use it.
+/// The interval between attempts to import the members' local configuration files as the first
+/// cluster-wide configuration, after a member could not use the result.
 pub const FILE_IMPORT_RETRY_MS: u64 = 60_000;
 
 /// The units of work (steps) in one batch of the search for SAs that a configuration forbids.
@@ -549,7 +554,8 @@ pub const ANNOUNCEMENT_RETRY_MS: (u64, u64) = (50, 1_000);
 /// takeover, so announcements in transit do not move flows.
 pub const ANNOUNCEMENT_TIMEOUT_MS: u64 = 3_000;
 
-/// The time for which a target's report stays valid: a few reporting intervals.
+/// The time for which a backend agent's report of its server's health and load stays valid: a few
+/// reporting intervals.
 pub const REPORT_LIFETIME_MS: u64 = 5_000;
 
 /// The hysteresis of target weights: the load must fall this far below a threshold before the
@@ -564,12 +570,12 @@ pub const MARK_SECRET_RETRY_MS: u64 = 1_000;
 /// frames from the workers are dropped unread.
 pub const OUTPUTS_MAX: usize = 65_536;
 
-/// The maximum number of propose-and-apply rounds per call. In a single-member cluster, each round
-/// applies what the previous one proposed.
+/// The maximum number of rounds of proposing and applying Raft log entries in one call of
+/// `run_until_idle`. In a single-member cluster, each round applies what the previous one proposed.
 pub const ROUNDS_PER_CALL_MAX: usize = 1_024;
 
 /// The maximum number of remembered path MTUs below the outside port's MTU. Each is copied into
-/// every generation of the tables.
+/// every version of the workers' lookup tables.
 pub const PATHS_MAX: usize = 4_096;
 
 /// The smallest accepted path MTU. Every host accepts packets of this size (RFC 791, 3.1), and less
@@ -663,8 +669,8 @@ pub const EXTRA_CHILD_RETRY_MS: u64 = 60_000;
 /// millisecond or not at all.
 pub const SESSIONS_COUNTED_MAX: usize = 4_096;
 
-/// The pause between health probes while any member suspects a network fault, before half a lease
-/// is added: 50 ms by default.
+/// The base pause between health probes while any member suspects a network fault. Half of the
+/// ownership lease's duration is added, which gives 50 ms by default.
 pub const HEALTH_PROBE_FAST_MS: u64 = 38;
 
 /// The number of health probe results kept for each network path. While probes are sent at the fast
@@ -679,13 +685,13 @@ pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 /// With fewer, a short outage would look like a dead port.
 pub const HEALTH_PROBES_LOST: usize = 6;
 
-/// The number of additional health probes that must be lost before a port counts as dead, for each
-/// recent gap in the replies of the member with the fewest gaps. After one short outage, a dead
-/// port is still found within a second.
+/// The number of additional health probes that must be lost before a network port counts as dead,
+/// for each recent run of lost probes (gap) to the member with the fewest such gaps. After one
+/// short outage, a dead port is still found within a second.
 pub const HEALTH_PROBES_PER_GAP: usize = 3;
 
-/// The period before a port's last answered health probe in which gaps in the replies count for
-/// [`HEALTH_PROBES_PER_GAP`].
+/// The period before a network port's last answered health probe in which runs of lost probes
+/// (gaps) delay declaring the port dead; see [`HEALTH_PROBES_PER_GAP`].
 pub const HEALTH_GAPS_REMEMBERED_MS: u64 = 1_000;
 
 /// The upper limit on the number of consecutive lost health probes that it takes for a network port
@@ -717,13 +723,15 @@ pub const HEALTH_LOSS_GAPS: usize = 5;
 /// The number of hosts on each network among which a member looks for one that answers its probes.
 pub const HEALTH_HOSTS_MAX: usize = 3;
 
-/// The number of Child SAs whose peers are considered as hosts to probe, if there is no gateway.
+/// The number of Child SAs whose peers are considered as destinations for the outside port's health
+/// probes, if that network has no gateway.
 pub const HEALTH_PEERS_LOOKED_AT: usize = 16;
 
 /// The minimum interval between health probes to a neighbouring host that answers them.
 pub const HEALTH_HOST_PAUSE_MS: u64 = 200;
 
-/// The pause between probes to hosts that have never answered one.
+/// The pause between the health probes that a member sends to neighbouring hosts that have never
+/// answered one.
 pub const HEALTH_UNANSWERED_HOST_MS: u64 = 2_000;
 
 /// The time for which lost health probes are ignored after the workers fell behind with a port's
@@ -743,8 +751,8 @@ pub const HEALTH_STUCK_REVIEWS: u32 = 7;
 /// held against a member without new evidence.
 pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 
-/// The time without the ownership lease, between two periodic health reviews, that counts as a gap
-/// in the lease.
+/// The time that the Raft leader must spend without the ownership lease, between two periodic
+/// reviews of its own health, for that to count as a gap in the lease.
 pub const HEALTH_LAPSE_MS: u64 = 25;
 
 /// The number of times that the ownership lease must expire between two periodic health evaluations
@@ -761,8 +769,8 @@ pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 /// Three checks that time out take up to 11 s.
 pub const FIRST_CHECKS_MS: u64 = 12_000;
 
-/// The maximum number of times that the pause between failed handovers doubles, for an owner that
-/// still carries traffic.
+/// The maximum number of times that the pause between failed handovers doubles, for an unhealthy
+/// owner (active node) that still carries traffic.
 pub const UNFIT_DOUBLINGS_MAX: u32 = 5;
 
 /// The time that an owner with a fault, such as a lost BGP session, waits before it hands over, to
@@ -773,17 +781,19 @@ pub const SHARED_FAULT_MS: u64 = 1_250;
 /// follow the ownership.
 pub const FAULT_FOLLOWS_MS: u64 = 5_000;
 
-/// Like [`FAULT_FOLLOWS_MS`], the time within which a fault that reappears on a new owner counts as
-/// moving with the ownership, but for faults that take long to detect. Health checks that time out
-/// need up to 14 s, and a BGP session with data centre timers ends after 9 s.
+/// The time within which a slowly detected fault of the previous owner (active node) must reappear
+/// on the new owner to count as moving with the ownership. [`FAULT_FOLLOWS_MS`] applies to other
+/// faults. Health checks that time out need up to 14 s, and a BGP session with data centre timers
+/// ends after 9 s.
 pub const SLOW_FAULT_FOLLOWS_MS: u64 = 20_000;
 
-/// The time for which ownership is not handed back to the previous owner, if the new owner develops
-/// the same fault and that fault stops all traffic.
+/// The time for which a new owner (active node) does not hand back to the previous owner if it
+/// develops the fault that the previous owner had, and that fault stops all traffic.
 pub const STAY_DEAD_MS: u64 = 30_000;
 
-/// Like [`STAY_DEAD_MS`], the time for which ownership is not handed back when a fault moves with
-/// it, but for a fault that lets some traffic pass. Each handover would disturb that traffic.
+/// The time for which a new owner (active node) does not hand back to the previous owner if it
+/// develops the same fault, and that fault lets some traffic pass. Each handover would disturb that
+/// traffic. [`STAY_DEAD_MS`] applies if no traffic passes.
 pub const STAY_DEGRADED_MS: u64 = 3_600_000;
 
 /// `status` reports a member that was lost this many times within [`LOSSES_REMEMBERED_MS`].

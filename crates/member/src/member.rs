@@ -65,8 +65,8 @@ impl fmt::Debug for Member {
 }
 
 impl Member {
-    /// Starts a member from the state recovered from its disk. `seed` must be fresh at every start,
-    /// because keys are derived from it.
+    /// Starts a cluster member from the state recovered from its disk. `seed` must be fresh at
+    /// every start, because keys are derived from it.
     ///
     /// # Errors
     /// Returns [`MemberError`] if the configuration or the stored state is unusable.
@@ -323,9 +323,9 @@ impl Member {
         self.cx.replica.leader().is_some()
     }
 
-    /// Returns whether this member has joined in: it knows a leader and, unless it is a witness,
-    /// could take over immediately. The next member can then be restarted, even during a rolling
-    /// change of `[addresses]`.
+    /// Returns whether this member takes part in the cluster: it knows a Raft leader and, unless it
+    /// is a witness, could take over immediately. A rolling restart can then go on to the next
+    /// member, even during a change of `[addresses]`.
     #[must_use]
     pub fn has_joined(&self) -> bool {
         let mut fitness = self.own_fitness();
@@ -340,8 +340,8 @@ impl Member {
         self.cx.is_active_owner(now)
     }
 
-    /// Advances all of the member's components until they have no more work, up to a limited number
-    /// of rounds.
+    /// Advances the cluster member's components, such as Raft, ownership and IKE, until they have
+    /// no more work, up to a limited number of rounds.
     pub(crate) fn run_until_idle(&mut self, now: Nanos) {
         self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.succession.review_health(&mut self.cx, &mut self.networks, &self.targets, now);

@@ -60,8 +60,9 @@ impl OperatorRequest {
 /// knows: its connections, its counters, the Unix time and the keys for digests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperatorReply {
-    /// The change that the operator requested was made. Its operation ID is the index of its log
-    /// entry, the new revision of the configuration, or the epoch of the new ownership.
+    /// The reply that an operator's requested change was made. The operation ID in it is the index
+    /// of the change's Raft log entry, the new configuration revision, or the new active node's
+    /// epoch.
     Done(Done),
     /// The operator's request was refused, or it failed.
     Refused(Failure),
@@ -79,7 +80,8 @@ pub enum OperatorReply {
     Initiators(Vec<InitiatorStatus>),
     /// A page of the replicated SA records.
     StoreList {
-        /// The page of replicated SA records, without the time at which the active node took over.
+        /// One page of the list of replicated SA records. The time at which the active node took
+        /// over is not filled in yet.
         list: Box<StoreList>,
         /// The time at which this member learned of the current owner.
         owner_since: Option<Nanos>,

@@ -27,14 +27,16 @@ enum OwnershipState {
         owner: Owner,
         /// Whether this leader's claim to become the owner has been proposed to the Raft log.
         proposed: bool,
-        /// The previous owner, once this leader's ownership claim is applied from the Raft log.
+        /// The previous owner (active node), if any, once this leader's claim to succeed it is
+        /// applied from the Raft log.
         applied: Option<Option<Owner>>,
     },
     /// This member is the owner. It may send while its lease is valid.
     Owning {
         /// The member, boot and epoch under which this member owns the cluster's addresses.
         owner: Owner,
-        /// Whether the ownership lease was found to have expired.
+        /// Whether the lease that lets this member act as the owner (active node) was found to have
+        /// expired.
         lapsed: bool,
     },
 }
@@ -55,8 +57,8 @@ pub(crate) struct Ownership {
 }
 
 impl Ownership {
-    /// Creates the state of a standby. The seed adds jitter to work done for many peers, and must
-    /// be fresh at every start.
+    /// Creates a member's initial ownership state, which is standby. The seed adds jitter to work
+    /// done for many peers, and must be fresh at every start.
     pub(crate) fn new(jitter_seed: u64) -> Self {
         Self {
             stance: OwnershipState::Standby,
@@ -76,7 +78,8 @@ impl Ownership {
         }
     }
 
-    /// Returns the ownership that this member has or is claiming.
+    /// Returns the identity and epoch under which this member is, or claims to become, the owner
+    /// (active node). Returns `None` on a standby.
     pub(crate) const fn claim(&self) -> Option<Owner> {
         match self.stance {
             OwnershipState::Standby => None,
@@ -118,7 +121,7 @@ impl Ownership {
 }
 
 impl Member {
-    /// Starts claiming ownership after this member was elected leader.
+    /// Starts claiming the role of owner (active node) after this member was elected Raft leader.
     pub(crate) fn begin_claim(&mut self, now: Nanos) {
         let owner = self.cx.replica.owner_claim();
         if self.cx.ownership.claim() == Some(owner) {
@@ -145,7 +148,8 @@ impl Member {
         }
     }
 
-    /// Advances the ownership claim, and handles the loss and return of the lease.
+    /// Advances this member's claim to become the owner (active node), and handles the loss and
+    /// return of its leader lease.
     pub(crate) fn advance_ownership(&mut self, now: Nanos) {
         self.review_succession(now);
         let lease = self.cx.replica.lease_until(now);

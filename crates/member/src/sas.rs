@@ -86,8 +86,8 @@ pub(crate) struct Received {
     pub(crate) right_edge: u64,
     /// The highest inbound sequence number (horizon) that the worker may currently accept.
     pub(crate) horizon: u64,
-    /// The number of packets that the worker holds because their sequence numbers exceed its
-    /// committed limit.
+    /// The number of packets that the worker holds back because their ESP sequence numbers exceed
+    /// the inbound SA's committed limit.
     pub(crate) waiting: u32,
     pub(crate) rate_pps: u64,
     /// The number of bytes that the inbound SA has accepted so far.
@@ -205,8 +205,8 @@ impl Sas {
         self.renewals.ambiguous(spi, sequence);
     }
 
-    /// Notes that a peer sent a sequence number above the ambiguous zone, the range that the
-    /// previous owner may have accepted.
+    /// Notes that a peer sent an ESP sequence number above the ambiguous zone, the range that the
+    /// previous owner (active node) may have accepted before a failover.
     pub(crate) fn note_in_use(&mut self, spi: Spi) {
         self.renewals.passed_ambiguous_zone(spi);
     }

@@ -53,7 +53,7 @@ const OVERTAKEN: &str =
 /// The purpose for which a member has a version of the cluster-wide configuration parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadingPurpose {
-    /// An operator wants a preview of a change.
+    /// The configuration to parse is a change of which an operator wants a preview.
     Plan {
         /// The ID of the operator's request, chosen by the I/O shell.
         operator: u64,
@@ -76,8 +76,8 @@ pub(crate) struct Verdict {
 /// The party that awaits the result of a configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Requester {
-    /// An operator of this member requested the configuration change. The remark is appended to the
-    /// answer if the change succeeds.
+    /// An operator of this member requested the configuration change. The string is a remark that
+    /// is appended to the answer if the change succeeds.
     Operator(u64, String),
     /// Another member requested the configuration change on behalf of its operator, under that
     /// member's request number.

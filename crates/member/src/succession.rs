@@ -41,7 +41,7 @@ use holdfast_packet::{Nanos, Side};
 /// switchover starts. Leadership moves only once it has them.
 const HANDOVER_LAG_MAX: u64 = 256;
 
-/// The health of this member and the others, and the state of any switchover.
+/// The health of this cluster member and of the other members, and the state of any switchover.
 #[derive(Debug)]
 pub(crate) struct Succession {
     health: Health,
@@ -74,7 +74,8 @@ pub(crate) struct Succession {
     next_optional_handover: Nanos,
     /// The number of switchovers that have failed since the last successful switchover.
     failed_handovers: u32,
-    /// The workers' latest packet count, and the time at which it last changed.
+    /// The workers' latest total packet count, and the time at which it last changed, for detecting
+    /// when the cluster is idle.
     traffic_seen: u64,
     last_traffic: Nanos,
     storage_failure: Option<StorageFailure>,

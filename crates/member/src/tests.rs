@@ -23,8 +23,8 @@ use holdfast_replica::Timing;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// Returns the next deadline of a member that a test drives by hand from second 1 on, and bounds
-/// the test's waits.
+/// Returns the time to which a test advances its clock next: the member's next deadline, or `now`
+/// if that has passed. Panics once the clock reaches 60 s, so that no test waits forever.
 fn next_moment(member: &Member, now: Nanos) -> Nanos {
     assert!(now.ms() < 60_000, "the test still waits at {now:?}");
     member.next_deadline().unwrap().max(now)

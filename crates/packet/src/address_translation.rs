@@ -41,7 +41,8 @@ fn rewrite_quote(
     Some(())
 }
 
-/// Rewrites one address of a whole or quoted packet, and updates the packet's own checksums.
+/// Rewrites the source or destination address of an IP packet, which may be quoted in an ICMP
+/// error, and updates that packet's own checksums.
 fn rewrite(
     packet: &mut [u8],
     info: &PayloadInfo,

@@ -11,7 +11,7 @@ pub trait IpFlow: Copy + Eq + Debug {
     type Address: Copy + Into<IpAddr>;
     /// The packed form of the flow key, which workers use in the datapath.
     type Packed: Copy;
-    /// An IP packet of this version with validated headers.
+    /// A view of an IP packet with validated headers, for this flow key's IP version.
     type View<'a>: Copy;
     /// The parsed fields of the IPv4 or IPv6 header, depending on the flow key's IP version.
     type Repr: Copy;

@@ -133,7 +133,7 @@ impl<'a> View<'a> {
         self.more_fragments() || self.fragment_offset() != 0
     }
 
-    /// Returns the time to live.
+    /// Returns the IPv4 header's time to live (TTL).
     pub fn ttl(&self) -> u8 {
         u8_at(self.bytes, 8)
     }
@@ -284,7 +284,7 @@ pub struct Repr {
     pub protocol: u8,
     /// The payload length in bytes. Values above 65,515 are written as the maximum length.
     pub payload_len: usize,
-    /// The time to live.
+    /// The IPv4 header's time to live (TTL).
     pub ttl: u8,
     /// Differentiated services code point, 6 bits.
     pub dscp: u8,
@@ -334,8 +334,8 @@ impl Repr {
         Ok(Self::of(&view))
     }
 
-    /// Copies the header fields from `view`, ignoring options, the fragment offset and the More
-    /// Fragments flag.
+    /// Copies the IPv4 header fields from `view`, ignoring options, the fragment offset and the
+    /// More Fragments flag.
     pub fn of(view: &View<'_>) -> Self {
         Self {
             source: view.source(),

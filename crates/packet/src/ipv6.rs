@@ -247,7 +247,7 @@ pub struct Repr {
     pub destination: Ipv6Addr,
     /// The IP protocol number of the IPv6 packet's payload.
     pub protocol: u8,
-    /// The payload length in bytes. Values above 65,535 are written as 65,535.
+    /// The IPv6 payload length in bytes. Values above 65,535 are written as 65,535.
     pub payload_len: usize,
     /// The hop limit.
     pub hop_limit: u8,

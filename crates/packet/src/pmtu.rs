@@ -17,8 +17,8 @@ pub struct PacketTooBig {
     pub source: IpAddr,
     /// The destination address of the ESP packet that the ICMP error quotes.
     pub destination: IpAddr,
-    /// The SPI of the ESP packet, or `None` if the quoted data ends before the SPI (after the UDP
-    /// header, for example).
+    /// The SPI of the ESP packet that the ICMP error quotes, or `None` if the quoted data ends
+    /// before the SPI (after the UDP header, for example).
     pub spi: Option<u32>,
 }
 

@@ -92,7 +92,8 @@ pub const MEMORY_PORT_QUEUE_FRAMES: usize = 4096;
 /// The size in bytes, excluding headroom, of a normal [`MemoryPort`] buffer, unless the MTU
 /// requires more. NIC buffers have the same size.
 const DATA_ROOM: usize = 2048;
-/// The bytes reserved for link-layer headers if the buffer size is derived from the MTU.
+/// The bytes reserved for link-layer headers if a port's packet buffer size is derived from its
+/// MTU.
 const LINK_ROOM: usize = 64;
 
 /// An in-memory port with a receive and a transmit queue, for tests and the simulator. Its buffers

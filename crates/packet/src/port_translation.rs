@@ -81,7 +81,8 @@ mod tests {
         frame::datagram(SocketAddr::from(from), SocketAddr::from(to), payload).unwrap()
     }
 
-    /// Returns a mapping that translates the service's port `old` to `new`.
+    /// Returns a port mapping for tests that translates port `old` to `new` at the `SERVICE`
+    /// addresses.
     fn of_service(old: u16, new: u16) -> impl Fn(IpAddr, u8, u16) -> Option<u16> {
         move |address, _, port| (SERVICE.contains(&address) && port == old).then_some(new)
     }

@@ -21,7 +21,8 @@ impl End {
         }
     }
 
-    /// Returns the offset of this end's port, which is the same in TCP and UDP headers.
+    /// Returns the offset of the source or destination port, which is the same in TCP and UDP
+    /// headers.
     pub(crate) const fn port_at(self) -> usize {
         match self {
             Self::Source => 0,
@@ -117,7 +118,8 @@ impl PayloadInfo {
     }
 }
 
-/// Updates a checksum after one word has changed. An absent (zero) UDP checksum stays zero.
+/// Updates the Internet checksum at offset `at` of `header` after one 16-bit word has changed from
+/// `old` to `new`. An absent (zero) UDP checksum stays zero.
 pub(crate) fn correct(header: &mut [u8], at: usize, old: u16, new: u16, is_udp: bool) {
     let before = u16_at(header, at);
     if is_udp && before == 0 {

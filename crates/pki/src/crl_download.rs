@@ -32,7 +32,8 @@ pub struct CrlSource {
 }
 
 impl CrlSource {
-    /// Returns whether the key with this hash may sign the CRL at the URL.
+    /// Returns whether the CA key with the hash `signer` may sign the CRL that is downloaded from
+    /// this URL.
     #[must_use]
     pub fn accepts(&self, signer: &[u8; 16]) -> bool {
         self.signers.contains(signer)

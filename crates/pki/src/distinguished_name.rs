@@ -187,8 +187,8 @@ impl fmt::Display for DistinguishedName {
     }
 }
 
-/// Parses comma-separated attributes in certificate order, as `openssl x509 -noout -subject` prints
-/// them. A comma within a value is escaped with a backslash.
+/// Parses a distinguished name from comma-separated attributes in certificate order, as `openssl
+/// x509 -noout -subject` prints them. A comma within a value is escaped with a backslash.
 impl FromStr for DistinguishedName {
     type Err = &'static str;
 

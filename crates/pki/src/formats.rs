@@ -51,8 +51,9 @@ impl ItemKind {
         })
     }
 
-    /// Returns whether a PEM item with this label is kept although it is not of the wanted kind.
-    /// CRLs among certificates are kept, because dropping them would admit revoked peers.
+    /// Returns whether a PEM item with this label is kept although it is not of the kind
+    /// (certificates, keys or CRLs) that is being read from a file. CRLs among certificates are
+    /// kept, because dropping them would admit revoked peers.
     fn keeps(self, label: &str) -> bool {
         self == Self::Certificates && Self::Crls.takes(label)
     }
@@ -66,10 +67,10 @@ impl ItemKind {
     }
 }
 
-/// Returns the wanted items of a file as plain PEM. A file that already is plain PEM is returned
-/// unchanged, so that it still equals what earlier releases have stored, unless that would put a
-/// private key among certificates or CRLs. A file without any wanted item is returned unchanged
-/// too, and its parser reports that.
+/// Returns a file's certificates, private keys or CRLs, as `wanted` selects, as plain PEM. A file
+/// that already is plain PEM is returned unchanged, so that it still equals what earlier releases
+/// have stored, unless that would put a private key among certificates or CRLs. A file without any
+/// wanted item is returned unchanged too, and its parser reports that.
 ///
 /// If a file has a CA certificate in plain PEM, only its plain certificates are taken. Earlier
 /// releases read no others, so operators have disabled CAs by indenting them or by putting anything
@@ -140,7 +141,7 @@ fn strict(text: &str, wanted: ItemKind) -> Option<Vec<Zeroizing<Vec<u8>>>> {
     Some(items)
 }
 
-/// Appends one PEM section.
+/// Appends `der` to `pem` as one PEM section with the given label and headers.
 pub(crate) fn write_pem(pem: &mut String, label: &str, headers: &str, der: &[u8]) {
     pem.extend([BEGIN, label, DASHES, "\n", headers]);
     for line in der.chunks(48) {
@@ -286,8 +287,8 @@ impl Found<'_> {
         }
     }
 
-    /// Adds a certificate that is followed by OpenSSL's trust settings, unless these reject it for
-    /// some purpose.
+    /// Adds a certificate that is followed by OpenSSL's trust settings to those extracted from a
+    /// file, unless the settings reject it for some purpose.
     fn add_trusted(&mut self, der: &[u8]) -> Result<(), PkiError> {
         let (certificate, settings) = first_value(der);
         let is_rejection =
@@ -395,8 +396,8 @@ fn find_der(bytes: &[u8]) -> Option<usize> {
     })
 }
 
-/// Splits off the first DER value. Anything else, such as a PKCS#12 bundle in BER, is taken as one
-/// value.
+/// Splits `der` into its first DER value and the rest. Data that is not DER, such as a PKCS#12
+/// bundle in BER, is taken as one value.
 fn first_value(der: &[u8]) -> (&[u8], &[u8]) {
     let rest = Any::from_der(der).map_or(0, |(rest, _)| rest.len());
     der.split_at(der.len().saturating_sub(rest))

@@ -10,7 +10,8 @@ use crate::record::take;
 use crate::{DistinguishedName, Name};
 use std::net::IpAddr;
 
-/// The maximum number of alternative names that are stored. A user or a device has two or three.
+/// The maximum number of subject alternative names that are stored from a certificate. A user or a
+/// device has two or three.
 const NAMES_MAX: usize = 64;
 /// The maximum size of a stored alternative name in bytes, which no valid domain name or e-mail
 /// address exceeds.

@@ -18,7 +18,8 @@ use crate::{CrlUrls, DownloadedCrl, PkiError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The number of unconfigured intermediate CAs whose CRLs are remembered.
+/// The maximum number of intermediate CAs, sent by peers rather than configured, whose CRLs are
+/// cached.
 const LEARNED_MAX: usize = 256;
 
 /// The CA certificates and CRLs of one `[[ca]]` section of the configuration.
@@ -82,7 +83,8 @@ pub enum CrlProblem {
     /// The CA needs a CRL and has none, so its peers are refused.
     #[error("the CA \"{0}\" has no revocation list (CRL), so its peers are refused")]
     Missing(String),
-    /// The CA, or one above it, has been revoked, so its peers are refused.
+    /// The named CA, or one above it in its certificate chain, has been revoked, so its peers are
+    /// refused.
     #[error("the CA \"{0}\" is revoked, so its peers are refused")]
     Revoked(String),
     /// A CRL among the CA certificates cannot be applied, for this reason.

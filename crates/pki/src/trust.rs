@@ -48,7 +48,7 @@ pub struct Presented<'a> {
     pub method: u8,
     /// The authentication data in the peer's AUTH payload.
     pub data: &'a [u8],
-    /// The bytes that the peer's signature covers.
+    /// The bytes that the IKE peer signed to authenticate itself.
     pub signed_bytes: &'a [u8],
 }
 

@@ -58,7 +58,7 @@ impl Default for Compaction {
 pub struct Config {
     /// This cluster member's ID.
     pub id: MemberId,
-    /// The IDs of all members, including this one. Must be the same on every member.
+    /// The IDs of all cluster members, including this one. Must be the same on every member.
     pub members: Vec<MemberId>,
     /// The members that vote but never become the owner. Must be the same on every member.
     ///
@@ -141,7 +141,8 @@ pub enum ReplicaError {
          {last}: its disk lost data; empty its data directory and add the member under a new ID"
     )]
     LogLost {
-        /// The commit index from the Raft leader, which this member had acknowledged.
+        /// The Raft leader's commit index, which names a log entry that this member had
+        /// acknowledged but no longer has.
         commit: u64,
         /// The index of the last entry in the local log.
         last: u64,
@@ -151,7 +152,7 @@ pub enum ReplicaError {
     Entry {
         /// The Raft log index of the entry that cannot be decoded.
         index: u64,
-        /// The reason why the log entry or snapshot cannot be decoded.
+        /// The reason why the Raft log entry or snapshot cannot be decoded.
         error: CodecError,
     },
     /// A Raft snapshot cannot be decoded.
@@ -159,7 +160,7 @@ pub enum ReplicaError {
     Snapshot {
         /// The index of the last Raft log entry that the snapshot covers.
         index: u64,
-        /// The reason why the log entry or snapshot cannot be decoded.
+        /// The reason why the Raft log entry or snapshot cannot be decoded.
         error: CodecError,
     },
     /// This member was removed from the cluster.
@@ -204,7 +205,8 @@ pub enum ProposeError {
         /// The current Raft leader, if known.
         leader: Option<MemberId>,
     },
-    /// The proposed command names an active node other than this process in this Raft term.
+    /// A command was not proposed to the Raft log, because the active node that it names is not
+    /// this process in the current Raft term.
     #[error("the change was prepared under an earlier ownership and is no longer valid")]
     OtherOwner,
     /// A Raft leadership transfer is in progress, or too many log entries are uncommitted. Retry
@@ -214,13 +216,15 @@ pub enum ProposeError {
     /// The proposed command is too large for one log entry.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The command needs a higher feature level than the cluster has.
+    /// The command proposed to the Raft log needs a higher feature level (data format version) than
+    /// the cluster has.
     #[error(
         "every member must first run a release with feature level {needed}; the cluster is at feature level \
          {cluster} (`holdfast cluster status` shows every member's release)"
     )]
     Level {
-        /// The cluster feature level that the proposed command needs.
+        /// The cluster feature level (data format version) that the command proposed to the Raft
+        /// log needs.
         needed: u32,
         /// The feature level (data format version) that all cluster members are known to support.
         cluster: u32,

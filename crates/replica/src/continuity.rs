@@ -56,8 +56,8 @@ pub enum Continuity {
     /// The Raft leader's log may lack reservations of ESP sequence numbers, so no existing Child SA
     /// key may be used, or a nonce could repeat.
     MaybeIncomplete,
-    /// Votes that would show whether the new Raft leader's log is complete may still arrive. Check
-    /// again later.
+    /// It is not known yet whether the new Raft leader's log is complete, because more members may
+    /// still answer its vote request. Check again later.
     Undecided,
 }
 

@@ -47,8 +47,8 @@ pub(crate) struct Deaths {
 }
 
 impl Deaths {
-    /// Remembers the crash of a member's process until `until`. Returns whether it was newly
-    /// recorded.
+    /// Remembers until `until` that a cluster member's daemon process has crashed. Returns whether
+    /// the crash was newly recorded.
     fn learn(&mut self, now: Nanos, death: Death, until: Nanos) -> bool {
         self.known.retain(|_, (_, until)| now < *until);
         let member = MemberId(death.member);

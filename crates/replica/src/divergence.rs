@@ -19,8 +19,8 @@ use raft::RawNode;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 impl Replica {
-    /// Detects that a leader's append conflicts with locally committed entries, and recovers from
-    /// it when the snapshot arrives.
+    /// Detects that a Raft leader's append message conflicts with locally committed entries, and
+    /// recovers when the leader's snapshot arrives.
     pub(crate) fn handle_divergence(&mut self, message: &Message) {
         if message.term < self.term() {
             return;

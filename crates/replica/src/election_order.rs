@@ -35,8 +35,8 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 impl Replica {
-    /// Sets whether this member could serve immediately if it were elected. A member that could not
-    /// lets the others campaign first. The initial value is `true`.
+    /// Sets whether this member could serve traffic immediately if it were elected Raft leader. A
+    /// member that could not lets the others campaign first. The initial value is `true`.
     pub fn set_healthy(&mut self, healthy: bool) {
         if self.healthy != healthy {
             self.healthy = healthy;
@@ -97,7 +97,7 @@ impl Replica {
             && !self.awaits_first_snapshot()
     }
 
-    /// Returns whether this member lacks an entry that it knows to be committed.
+    /// Returns whether this member's Raft log lacks an entry that it knows to be committed.
     fn is_behind(&self) -> bool {
         self.commit_heard > self.node.raft.raft_log.last_index()
     }

@@ -269,8 +269,8 @@ fn parse(bytes: Vec<u8>) -> protobuf::ProtobufResult<Message> {
     Message::parse_from_carllerche_bytes(&bytes.slice(HEADER_LEN..))
 }
 
-/// Appends a snapshot to an encoded message, except for its content. Returns the content, which
-/// must be sent directly after `bytes`.
+/// Appends a Raft snapshot to an encoded Raft message, except for the snapshot's content. Returns
+/// the content, which must be sent directly after `bytes`.
 fn put_snapshot(snapshot: &mut Snapshot, bytes: &mut Vec<u8>) -> Result<Bytes, MessageError> {
     let data = std::mem::take(&mut snapshot.data);
     // Protobuf omits empty fields, so this encodes everything except the content.

@@ -116,8 +116,8 @@ impl Replica {
         Some(if self.level_is_held() { self.state.membership().level() } else { ready })
     }
 
-    /// Returns whether raising the feature level needs an operator's command. This never applies to
-    /// a new cluster, which has no earlier release to roll back to.
+    /// Returns whether raising the cluster's feature level needs an operator's command. This never
+    /// applies to a new cluster, which has no earlier release to roll back to.
     fn level_is_held(&self) -> bool {
         let members = self.configuration.members();
         let mut others = members.iter().filter_map(|id| self.member_infos.get(id));
@@ -130,7 +130,8 @@ impl Replica {
         self.config.manual_level_raise = is_held;
     }
 
-    /// Returns the feature level that is waiting for an operator's command, if any.
+    /// Returns the higher feature level that all cluster members support, if raising the cluster to
+    /// it is waiting for an operator's command.
     #[must_use]
     pub fn level_held_back(&self) -> Option<u32> {
         let ready = self.level_ready()?;
@@ -248,8 +249,9 @@ impl Replica {
             && named.is_some_and(|named| named.process > self.config.process)
     }
 
-    /// Checks the membership after a membership command was applied. Halts if this process is a
-    /// duplicate, or if the recorded members differ from the configured members.
+    /// Checks the cluster's membership after a membership command from the Raft log was applied.
+    /// Halts if another process runs under this member's ID, or if the recorded members differ from
+    /// the configured members.
     pub(crate) fn members_applied(&mut self) -> Result<(), ()> {
         self.members_changed = true;
         if self.has_running_duplicate() {

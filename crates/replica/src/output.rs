@@ -24,19 +24,21 @@ pub enum Output {
     /// set). Batches must be stored in the order of their numbers. A snapshot from the leader must
     /// first be decoded with [`SnapshotData::restore`].
     Persist(WriteBatch),
-    /// An entry was committed and applied. Within one process, entries are reported in order and
-    /// never twice.
+    /// A Raft log entry was committed and applied. Within one process, entries are reported in
+    /// order and never twice.
     Applied {
         /// The Raft log index of the entry that was applied.
         index: u64,
-        /// The term in which the entry was proposed. The term and the index identify a proposal.
+        /// The Raft term in which the applied log entry was proposed. The term and the index
+        /// identify a proposal.
         term: u64,
         /// The applied log command, which is [`Command::Noop`] for the first entry of a leader.
         command: Command,
-        /// The effects that the applied log command had on the replicated state.
+        /// The effects that the applied Raft log command had on the replicated state.
         effects: Vec<Effect>,
     },
-    /// The whole state was replaced by a snapshot from the leader. The caller must read it again.
+    /// The whole replicated state was replaced by a snapshot from the Raft leader. The caller must
+    /// read the state again.
     StateReplaced {
         /// The index of the last entry that the snapshot covers.
         index: u64,
@@ -123,7 +125,7 @@ pub struct HardState {
     pub term: u64,
     /// The member that got this member's vote in the current term, or 0 if there is none.
     pub vote: u64,
-    /// The highest index known to be committed.
+    /// The highest Raft log index known to be committed.
     pub commit: u64,
 }
 

@@ -388,8 +388,9 @@ impl Replica {
         (!self.halted).then_some(self.next_tick)
     }
 
-    /// Processes the ticks that are due. Pass all received messages to [`Self::handle_message`]
-    /// first; otherwise a member that stalled may campaign against a healthy leader.
+    /// Processes the Raft ticks that are due. Pass all received messages to
+    /// [`Self::handle_message`] first; otherwise a member that stalled may campaign against a
+    /// healthy leader.
     pub fn handle_timeout(&mut self, now: Nanos) {
         if self.halted || now < self.next_tick {
             return;
@@ -485,9 +486,9 @@ impl Replica {
         self.drive(now);
     }
 
-    /// Steps down without naming a successor. This is for a leader whose disk or links are too
-    /// degraded for a transfer. The others elect a leader as after a crash, while this member does
-    /// not campaign for several election timeouts.
+    /// Gives up Raft leadership without naming a successor. This is for a leader whose disk or
+    /// links are too degraded for a transfer. The others elect a leader as after a crash, while
+    /// this member does not campaign for several election timeouts.
     pub fn step_down(&mut self, now: Nanos) {
         if self.halted || !self.is_leader() {
             return;
@@ -709,7 +710,8 @@ impl Replica {
         Some(self.node.raft.leader_id).filter(|id| *id != raft::INVALID_ID).map(MemberId)
     }
 
-    /// Returns the leader that this process followed last, and when its last message was accepted.
+    /// Returns the Raft leader that this process followed last, and when its last message was
+    /// accepted.
     #[must_use]
     pub fn leader_heard(&self) -> Option<(MemberId, Nanos)> {
         self.leader_heard
@@ -755,7 +757,8 @@ impl Replica {
         self.lease.until().filter(|until| now < *until)
     }
 
-    /// Returns the identity that this process would have as the active node in the current term.
+    /// Returns the member ID, boot counter and epoch that this process would have as the owner
+    /// (active node) in the current Raft term.
     #[must_use]
     pub fn owner_claim(&self) -> Owner {
         Owner {

@@ -38,7 +38,7 @@ enum Source {
     Received,
     /// The result of decoding a received Raft snapshot, which the replica has not taken yet.
     Restored(Box<Result<State, CodecError>>),
-    /// The snapshot needs no further encoding or decoding.
+    /// The Raft snapshot needs no further encoding or decoding.
     Done,
 }
 
@@ -50,8 +50,8 @@ struct Origin {
 }
 
 impl SnapshotData {
-    /// Creates a snapshot that is encoded on first access. The accessing thread also drops
-    /// `superseded`.
+    /// Creates a Raft snapshot that is encoded on first access. The accessing thread also drops the
+    /// previous snapshot, `superseded`.
     #[must_use]
     pub fn lazy(frozen: Frozen, superseded: Option<Self>) -> Self {
         let origin = Box::new(Origin { frozen, _superseded: superseded });
@@ -72,18 +72,18 @@ impl SnapshotData {
         Self(Arc::new(Content { bytes: OnceLock::from(bytes), source: Mutex::new(source) }))
     }
 
-    /// Returns the bytes if the snapshot is already encoded.
+    /// Returns the Raft snapshot's bytes if it is already encoded.
     #[must_use]
     pub fn ready(&self) -> Option<&[u8]> {
         self.0.bytes.get().map(|bytes| &**bytes)
     }
 
-    /// Returns the bytes as shared [`Bytes`], without copying, if the snapshot is already encoded.
+    /// Returns the Raft snapshot as shared [`Bytes`], without copying, if it is already encoded.
     pub(crate) fn ready_bytes(&self) -> Option<Bytes> {
         self.ready().map(|_| Bytes::from_owner(self.clone()))
     }
 
-    /// Returns whether the snapshot was received and is not decoded yet.
+    /// Returns whether the Raft snapshot was received from the leader and is not decoded yet.
     #[must_use]
     pub fn is_unread(&self) -> bool {
         matches!(*self.0.source(), Source::Received)

@@ -27,10 +27,10 @@ pub(crate) struct LogStore {
     data: Option<SnapshotData>,
     /// The size of the Raft snapshot's content in bytes at the time it was freed from memory.
     data_len: u64,
-    /// Whether a member needs a new snapshot, because none is available or the current one is too
-    /// old for it.
+    /// Whether a member needs a new Raft snapshot, because none is available or the current one is
+    /// too old for it.
     snapshot_wanted: Cell<bool>,
-    /// Whether a member is still waiting for a snapshot.
+    /// Whether another member is still waiting for a Raft snapshot from this member.
     is_awaited: Cell<bool>,
     /// The total number of Raft log entries that were overwritten by conflicting entries.
     replaced: u64,
@@ -172,7 +172,7 @@ impl LogStore {
         Some(SnapshotImage { index, term, data: self.data.clone()? })
     }
 
-    /// Sets the Raft configuration that results from the applied entries.
+    /// Sets the Raft membership configuration that results from the applied log entries.
     pub(crate) fn set_members(&mut self, members: ConfState) {
         self.members = members;
     }

@@ -45,8 +45,8 @@ impl fmt::Debug for Superseded {
     }
 }
 
-/// Zeroizes bytes that may contain keys, unless they are still shared. raft-rs or a message in
-/// flight may hold a reference for a moment longer.
+/// Zeroizes a buffer of Raft data that may contain keys, unless other references to it exist.
+/// raft-rs or a message in flight may hold a reference for a moment longer.
 pub(crate) fn wipe(data: &mut Bytes) {
     if let Ok(mut bytes) = std::mem::take(data).try_into_mut() {
         bytes.zeroize();

@@ -25,13 +25,14 @@ pub enum TimingError {
     /// The Raft tick length or the heartbeat interval is zero.
     #[error("the tick and the heartbeat interval must not be zero")]
     Zero,
-    /// The election timeout is too short for the lease to be renewed before it expires.
+    /// The Raft election timeout is too short for the leader's lease to be renewed before it
+    /// expires.
     #[error("the election timeout must be at least three heartbeat intervals")]
     ElectionTooShort,
     /// The election timeouts are not staggered, so two members would campaign in the same tick.
     #[error("the delay between the members' election attempts must be at least 1 tick")]
     NoStagger,
-    /// The longest election timeout exceeds an hour, which suggests a wrong unit.
+    /// The longest Raft election timeout exceeds an hour, which suggests a wrong unit.
     #[error("the election timeout exceeds {0} ms")]
     TooLong(u64),
 }
@@ -55,7 +56,7 @@ impl Timing {
     pub const RELAXED: Self =
         Self { tick_ms: 20, heartbeat_ticks: 1, election_ticks: 10, stagger_ticks: 2 };
 
-    /// Checks that the values are consistent with each other.
+    /// Checks that the Raft heartbeat and election timing values are consistent with each other.
     ///
     /// # Errors
     /// Returns a [`TimingError`] that names the violated rule.

@@ -63,7 +63,8 @@ impl Report {
         }
     }
 
-    /// Returns the `per_mille` quantile of the outages without crash monitors, in milliseconds.
+    /// Returns the `per_mille` quantile of the simulated failover outages in clusters without crash
+    /// monitors, in milliseconds.
     #[must_use]
     pub fn outage_ms(&self, per_mille: u64) -> Option<f64> {
         self.percentile_of(false, per_mille)
@@ -80,8 +81,8 @@ impl Report {
         percentile_ms(outages.map(|outage| outage.answered_ns), per_mille)
     }
 
-    /// Returns the name and the `per_mille` quantile, in milliseconds, of each phase of the outages
-    /// without crash monitors.
+    /// Returns the name and the `per_mille` quantile, in milliseconds, of each phase of the
+    /// simulated failover outages in clusters without crash monitors.
     pub fn parts_ms(&self, per_mille: u64) -> impl Iterator<Item = (&'static str, f64)> {
         let names = Outage::default().parts().map(|(name, _)| name);
         names.into_iter().enumerate().filter_map(move |(number, name)| {

@@ -28,7 +28,7 @@ const FIRST_SETTINGS: usize = LAST_CHANGES - 1;
 /// The highest load-balancing weight that a simulated configuration change gives a target.
 const WEIGHTS: usize = 90;
 
-/// An operator's configuration change. No such change revokes a peer's access.
+/// A simulated operator's configuration change. No such change revokes a peer's access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     /// A configuration change that sets the weight of a target.
@@ -147,7 +147,8 @@ impl Run<'_> {
         !is_shared || self.world.run_until(limit_ms, |world| world.revision().is_some()).is_some()
     }
 
-    /// Checks the cluster-wide configuration after all faults are healed.
+    /// Checks the simulated members' cluster-wide configuration, including that all use the same
+    /// revision, after all injected faults are healed.
     pub(crate) fn judge_configuration(&mut self) -> Result<(), String> {
         let Some(revision) = self.settle_configuration() else {
             return Err(format!(

@@ -317,8 +317,8 @@ fn switch_over(world: &mut World) -> Outcome {
     Err("waited in vain for the switchover".to_owned())
 }
 
-/// Kills the owner after `settle_ms` of traffic, and returns the longest time that any peer went
-/// without an answer.
+/// Kills the simulated owner (active node) after `settle_ms` of traffic, and returns the longest
+/// time that any peer went without an answer.
 fn outage_ms(world: &mut World, interval_us: u64, settle_ms: u64) -> Outcome<u64> {
     send(world, Some(interval_us), settle_ms);
     let killed = world.now();

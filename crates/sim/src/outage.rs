@@ -45,8 +45,8 @@ impl Outage {
         ]
     }
 
-    /// Measures the outage that began at `killed`. Returns `None` if no peer has received a reply
-    /// yet.
+    /// Measures the simulated outage that began when the active node was killed at time `killed`.
+    /// Returns `None` if no peer has received a reply since then.
     pub(crate) fn since(world: &World, killed: Nanos, has_crash_monitor: bool) -> Option<Self> {
         let answers = world.peers().iter().filter_map(|peer: &Peer| peer.first_answered(killed));
         let (asked, answered) = answers.min_by_key(|(_, answered)| *answered)?;

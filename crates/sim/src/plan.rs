@@ -60,9 +60,11 @@ pub enum Action {
     Restart(MemberId),
     /// One direction of the simulated management network is cut.
     Cut(MemberId, MemberId),
-    /// The owner cannot send to this member on the management network.
+    /// The simulator drops what the owner (active node) sends to this member on the management
+    /// network.
     CutOwnerTo(MemberId),
-    /// Nothing passes between the owner and this member on the management network.
+    /// The simulator cuts the management network between the owner (active node) and this member,
+    /// in both directions.
     PartOwnerFrom(MemberId),
     /// All simulated members except the owner and this member are restarted immediately.
     RestartOthers(MemberId),
@@ -123,7 +125,7 @@ pub enum Action {
     Far(MemberId, u64),
     /// The simulated operator replaces this cluster member with a new member.
     Replace(MemberId),
-    /// A peer sends, but receives nothing from the cluster.
+    /// A simulated peer sends, but receives nothing from the cluster.
     Deaf(usize),
     /// A simulated peer reconnects after this many milliseconds without a reply.
     Impatient(usize, u64),

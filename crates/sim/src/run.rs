@@ -55,7 +55,7 @@ pub struct Outcome {
     /// The numbers of cases that the simulator's checks of load balancing and access rules have
     /// covered.
     pub services: ServiceCounts,
-    /// The members' events and final states, in human-readable form.
+    /// The simulated cluster members' events and final states, in human-readable form.
     pub log: Vec<String>,
 }
 

@@ -6,8 +6,8 @@ use crate::run::run;
 /// The maximum number of simulation runs for minimizing one failure, which take a few seconds.
 const RUNS_MAX: usize = 400;
 
-/// Removes faults from a failing plan as long as it still fails, first in halves and finally one by
-/// one.
+/// Minimizes a failing simulation plan by removing injected faults as long as it still fails, first
+/// half of them at a time and finally one by one.
 #[must_use]
 pub fn shrink(plan: &Plan) -> Plan {
     let mut smallest = plan.clone();

@@ -148,7 +148,7 @@ pub struct World {
     /// Changes to the configuration files of individual simulated members.
     edits: BTreeMap<MemberId, fn(&mut MemberConfig)>,
     nodes: BTreeMap<MemberId, Node>,
-    /// The members that joined after the simulation began.
+    /// The members that joined the simulated cluster after the simulation began.
     joined: BTreeSet<MemberId>,
     /// The members that are allowed to exit, because they were removed or cannot continue.
     leaving: BTreeSet<MemberId>,
@@ -333,7 +333,7 @@ impl World {
         self.snapshots
     }
 
-    /// Returns the invariant checker.
+    /// Returns the simulation's checker of the cluster's invariants.
     #[must_use]
     pub fn checks(&self) -> &Checks {
         &self.checks

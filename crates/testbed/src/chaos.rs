@@ -461,8 +461,8 @@ impl Round {
         }
     }
 
-    /// Records an unexpected exit. A member that cannot write its log exits on purpose, so exits
-    /// after such disk faults are not counted.
+    /// Records a member's unexpected exit in the chaos test's report. A member that cannot write
+    /// its Raft log exits on purpose, so exits after such disk faults are not counted.
     fn record_exit(&self, number: u8, fault: Option<Fault>, report: &mut Report) {
         if matches!(fault, Some(Fault::FullDisk | Fault::FailingDisk)) {
             return;
@@ -473,8 +473,8 @@ impl Round {
         report.troubles.push(format!("member {number} exited unexpectedly after {name}:\n{words}"));
     }
 
-    /// Returns the owner if all members agree on it and have applied what it committed. Otherwise
-    /// returns a description of the problem.
+    /// Returns the owner (active node) if all members in the chaos test agree on it and have
+    /// applied what it committed. Otherwise returns a description of the problem.
     fn agreed_owner(&self) -> Result<u8, String> {
         let ask = |number| {
             let status = self.cluster.status(number);

@@ -118,8 +118,8 @@ impl Case {
         format!("{}-{}{nat}", self.profile.name, self.auth_method.label())
     }
 
-    /// Returns the path of the client binary within its unpacked package, or `None` if the client
-    /// is installed.
+    /// Returns the path of the tested VPN client's binary within its unpacked package, or `None` if
+    /// the client is installed on this machine.
     fn program(self) -> Option<&'static str> {
         self.profile.software.packaged_program()
     }
@@ -150,10 +150,11 @@ fn cases(only: &[String]) -> Vec<Case> {
     all.filter(|case| is_wanted(&case.name())).collect()
 }
 
-/// Tests the selected clients, and calls `report` with each row as it finishes.
+/// Runs the interoperability tests of the selected VPN clients, and calls `report` with each test
+/// case's result (row) as it finishes.
 ///
 /// # Errors
-/// Fails if the testbed cannot be built or breaks, or if `only` matches no row. A client that
+/// Fails if the testbed cannot be built or breaks, or if `only` matches no test case. A client that
 /// cannot connect is a failed row, not an error.
 pub fn run(options: &Options, report: &mut dyn FnMut(&Row)) -> Result<Matrix, TestbedError> {
     let cases = cases(&options.only);

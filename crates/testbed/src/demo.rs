@@ -66,7 +66,7 @@ pub struct DemoOptions {
     pub profile: Profile,
     /// The number of times that the owner is killed.
     pub kills: u8,
-    /// The size of each client's download.
+    /// The size of each VPN client's download in the failover demo, in bytes.
     pub download_bytes: u64,
     /// Whether the demo adds two VPN clients: one with a password and one with a certificate.
     pub clients: bool,

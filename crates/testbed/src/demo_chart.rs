@@ -143,7 +143,7 @@ text{fill:currentColor}.quiet{opacity:.65}.title{font-size:17px;font-weight:600}
 @media(prefers-color-scheme:dark){svg{background:#12181f;color:#dbe4ee}}
 </style>";
 
-/// Draws the demo's chart as SVG.
+/// Draws the failover demo's chart of downloads and probe replies as SVG.
 pub fn svg(chart: &ChartData<'_>, title: &str, subtitle: &str) -> String {
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \

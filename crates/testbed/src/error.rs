@@ -49,7 +49,7 @@ pub enum TestbedError {
     Capture {
         /// The path of the capture file.
         path: PathBuf,
-        /// The reason why the capture file cannot be read.
+        /// The reason why a packet capture file of the testbed cannot be read.
         detail: String,
     },
     /// The user interrupted the testbed with a signal.

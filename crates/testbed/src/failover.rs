@@ -40,7 +40,8 @@ use vrrp::Keepalived;
 /// The number of Holdfast failovers that the benchmark measures for each strongSwan failover.
 /// strongSwan is measured less often because its failover takes seconds.
 const KILLS_PER_SLOW_BASELINE: usize = 8;
-/// The length of the failure-free period that measures gaps caused by the machine itself.
+/// The length of the failure-free period in which the failover benchmark measures the traffic gaps
+/// caused by the machine itself.
 const QUIET: Duration = Duration::from_secs(5);
 /// The SA count at or above which the failover benchmark runs only a tenth of its rounds, because a
 /// member with that many SAs restarts slowly.
@@ -67,7 +68,8 @@ pub struct FailoverOptions {
     /// Whether the benchmark follows each kill of the owner with a second kill, during which every
     /// member runs a guardian (crash monitor).
     pub guardians: bool,
-    /// A shell command that kills the owner, given its process ID as `$1`. `None` means SIGKILL.
+    /// A shell command with which the failover benchmark kills the owner (active node), given its
+    /// process ID as `$1`. `None` means SIGKILL.
     pub kill_command: Option<String>,
     /// Whether to also measure the baselines, keepalived and strongSwan.
     pub baselines: bool,

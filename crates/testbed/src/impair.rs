@@ -121,7 +121,7 @@ impl Impairment {
             .map(drop)
     }
 
-    /// Repairs the link.
+    /// Removes this injected impairment from a network link of the test cluster's `member`.
     ///
     /// # Errors
     /// Fails if the link is not impaired in this way.

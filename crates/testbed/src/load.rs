@@ -75,8 +75,8 @@ pub struct Load {
     pub frames: PathBuf,
     /// The approximate rate at which the load test generates traffic, in packets per second.
     pub packets_per_s: u64,
-    /// The duration of the load. If the owner is killed, the load runs this long both before the
-    /// kill and after recovery.
+    /// The duration of the load test's traffic. If the owner (active node) is killed, the traffic
+    /// runs this long both before the kill and after recovery.
     pub time: Duration,
     /// Whether the owner (active node) is killed during the load test.
     pub kill_owner: bool,

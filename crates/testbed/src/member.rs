@@ -139,7 +139,8 @@ struct Member {
 pub struct Status(pub Value);
 
 impl Status {
-    /// Returns the owner of the common address, according to this member.
+    /// Returns the member that owns the common address (cluster VIP), according to this status
+    /// output.
     pub fn owner(&self) -> Option<u8> {
         self.number("/cluster/owner/member").and_then(|member| u8::try_from(member).ok())
     }

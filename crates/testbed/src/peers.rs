@@ -9,7 +9,7 @@ use crate::topology::{CLIENT_INNER, CLIENT_OUTER};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-/// Returns a client's IKE identity.
+/// Returns the IKE identity of the testbed's VPN client `number`.
 pub fn identity(number: u8) -> String {
     if number == 1 { CLIENT_IDENTITY.to_owned() } else { format!("{number}.{CLIENT_IDENTITY}") }
 }

@@ -160,7 +160,7 @@ pub struct Download {
 /// The download result of one of the demo's additional VPN clients.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Client {
-    /// The client's type and authentication method.
+    /// The VPN client's type and authentication method, for the test report.
     pub client: String,
     /// The number of times that the owner (active node) was killed during the client's download.
     pub kills_in_mid_download: usize,
@@ -208,7 +208,7 @@ pub struct Check {
     /// The result that the test run measured, which shows whether the cluster kept the checked
     /// guarantee.
     pub found: String,
-    /// Whether the cluster kept the checked guarantee during the test run.
+    /// Whether the guarantee that this entry of the test report describes held during the test run.
     pub kept: bool,
 }
 

@@ -18,12 +18,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Name of the large file every target serves.
+/// The name of the large test file that every target (backend server) serves over HTTP.
 pub const LARGE_FILE: &str = "large";
 /// The URL path that returns the name of the serving target.
 pub const WHO: &str = "/who";
 
-/// The size and checksum of the large file.
+/// The size and checksum of the large test file that the targets (backend servers) serve over HTTP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
     /// The size in bytes of the large file that the targets serve.
@@ -33,7 +33,8 @@ pub struct Content {
 }
 
 impl Content {
-    /// Writes the large file into `dir`, with `bytes` bytes of reproducible pseudorandom data.
+    /// Writes the large test file that the targets (backend servers) serve into `dir`, with `bytes`
+    /// bytes of reproducible pseudorandom data.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -75,9 +76,9 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts both services of target `number` in `namespace`. nginx serves the directory `files`,
-    /// limits each download of the large file to `limit_bytes_per_s`, and keeps its configuration
-    /// and logs in `dir`.
+    /// Starts the nginx and UDP echo servers of test target (backend server) `number` in
+    /// `namespace`. nginx serves the directory `files`, limits each download of the large test file
+    /// to `limit_bytes_per_s`, and keeps its configuration and logs in `dir`.
     ///
     /// # Errors
     /// Fails if a service does not start.

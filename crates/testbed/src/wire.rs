@@ -40,7 +40,7 @@ impl fmt::Display for Sender {
 /// A packet capture file and the testbed host that sent its frames.
 #[derive(Debug, Clone)]
 pub struct Tap {
-    /// The host that sent the frames in a capture file.
+    /// The testbed host that sent the frames in a capture file.
     pub sender: Sender,
     /// The pcap file that holds the frames of one sender.
     pub file: CaptureFile,

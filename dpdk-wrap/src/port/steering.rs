@@ -15,8 +15,8 @@ pub struct RssInfo {
     pub hashes_addresses: [bool; 2],
     /// Whether UDP datagrams are hashed for RSS by their addresses and ports.
     pub hashes_udp_ports: [bool; 2],
-    /// Whether the driver starts with the key of Microsoft's RSS specification and has no call to
-    /// change it.
+    /// Whether the NIC driver starts with the hash key from Microsoft's RSS specification and has
+    /// no call to change that key.
     pub has_standard_key: bool,
 }
 

@@ -205,7 +205,8 @@ impl Candidate for Ours {
     }
 }
 
-/// aws-lc-rs, called through its ordinary public API.
+/// The cipher benchmark's candidate for the aws-lc-rs library, called through its ordinary public
+/// API.
 #[cfg(feature = "aws-lc-rs")]
 struct AwsLc {
     keys: Vec<LessSafeKey>,

@@ -14,8 +14,8 @@ use std::time::Instant;
 /// The number of packets in one timed round. It equals VPP's vector size and is small enough for
 /// the buffers to stay in the L2 cache.
 pub(crate) const PACKETS_PER_ROUND: usize = 256;
-/// The number of rounds in a run. A run's result is its median round, which is robust against
-/// interference from other processes.
+/// The number of timed rounds in one run of the worker benchmark. A run's result is its median
+/// round, which is robust against interference from other processes.
 pub(crate) const ROUNDS_PER_RUN: usize = 60;
 /// The simulated time per poll in microseconds. It corresponds to about 12 million packets per
 /// second.

@@ -10,7 +10,8 @@ use crate::support::setup::Direction;
 use holdfast_crypto::Engine;
 use holdfast_datapath::{CaptureFate, CaptureFilter};
 
-/// Returns the name and filter of each capture to measure, in output order.
+/// Returns the name and filter of each packet capture whose cost the benchmark measures, in output
+/// order.
 fn captures() -> [(&'static str, Option<CaptureFilter>); 4] {
     let all = CaptureFilter::default();
     [

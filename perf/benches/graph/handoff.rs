@@ -36,7 +36,7 @@ const FEW_SAS: u32 = 8;
 /// The way in which the handoff benchmark distributes arriving packets over its two workers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Arrival {
-    /// Each packet arrives at the worker that holds its SA.
+    /// In the handoff benchmark, each packet arrives at the worker that holds its SA.
     AtSaWorker,
     /// Packets arrive at either of two workers, so half of them must be handed off to the worker
     /// that holds their SA.
@@ -44,8 +44,8 @@ enum Arrival {
 }
 
 impl Arrival {
-    /// Returns the worker whose port receives the packets of `sa`. The SA itself is held by worker
-    /// `sa % WORKERS`.
+    /// Returns the worker whose port receives the packets of SA number `sa` in the handoff
+    /// benchmark. The SA itself is held by worker `sa % WORKERS`.
     const fn port(self, sa: u32) -> u32 {
         match self {
             Self::AtSaWorker => sa % WORKERS,
@@ -54,8 +54,9 @@ impl Arrival {
     }
 }
 
-/// Cycles per packet with [`Arrival::AtSaWorker`], with [`Arrival::AtEitherWorker`], and for only
-/// fetching the packet's buffer from the other CPU's cache.
+/// The results of the benchmark of packet handoff between workers, in CPU cycles per packet: with
+/// [`Arrival::AtSaWorker`], with [`Arrival::AtEitherWorker`], and for only fetching the packet's
+/// buffer from the other CPU's cache.
 type Cycles = [f64; 3];
 
 pub(crate) fn run(options: &Options, tsc: Tsc) {
@@ -156,16 +157,16 @@ impl Shared {
 struct Processor<'a> {
     number: usize,
     workers: Vec<WorkerBench>,
-    /// Buffers used only to measure cache line transfers. Using the workers' buffers would leave
-    /// their cache lines on the other CPU.
+    /// Packet buffers used only to benchmark cache line transfers between CPUs. Using the workers'
+    /// own buffers would leave their cache lines on the other CPU.
     cache_transfer: Vec<PooledBuf>,
     shared: &'a Shared,
     frames: &'a Frames,
 }
 
 impl Processor<'_> {
-    /// Performs one benchmark run, after one extra warm-up round, and returns the median cycles per
-    /// packet of its rounds.
+    /// Performs one run of the benchmark of packet handoff between workers, after an extra warm-up
+    /// round, and returns the median CPU cycles per packet of its rounds.
     fn run(&mut self, tsc: Tsc) -> Cycles {
         let round = |_| {
             [

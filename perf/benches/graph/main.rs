@@ -250,7 +250,8 @@ fn implementations() -> Vec<Box<dyn AeadBurst>> {
     vec![Box::new(Engine), Box::new(NoAead)]
 }
 
-/// Returns the cycles per packet of each run, for each implementation.
+/// Benchmarks one traffic direction and load. Returns the cycles per packet of each run, for each
+/// implementation.
 fn measure(
     direction: Direction,
     load: &Load,

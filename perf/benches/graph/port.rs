@@ -49,7 +49,8 @@ impl PooledBuf {
         }
     }
 
-    /// Writes to the metadata and to each cache line of a short ESP frame.
+    /// Writes to this benchmark packet buffer's metadata and to each cache line that a short ESP
+    /// frame occupies in it.
     pub(crate) fn touch(&mut self) {
         let block = &mut *self.0;
         (block.start, block.end) = (HEADROOM, HEADROOM);
@@ -143,7 +144,8 @@ impl LoopPort {
         self.waiting.reverse();
     }
 
-    /// Moves the buffers transmitted since the last call to `pool`, and returns their number.
+    /// Moves to `pool` the packet buffers that the in-memory port has transmitted since the last
+    /// call, and returns their number.
     pub(crate) fn take_sent(&mut self, pool: &mut Vec<PooledBuf>) -> usize {
         let before = pool.len();
         pool.extend(self.sent.drain(..).flatten());

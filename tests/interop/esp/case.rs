@@ -52,8 +52,8 @@ pub(crate) struct Case {
 }
 
 impl Case {
-    /// Returns the whole matrix: every algorithm, mode and IP version, with and without ESN, with
-    /// every window size.
+    /// Returns all combinations of ESP parameters under test: every algorithm, mode and IP version,
+    /// with and without ESN, with every replay window size.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::senders().flat_map(Self::with_every_window)
     }

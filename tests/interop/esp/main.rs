@@ -34,7 +34,8 @@ fn lengths() -> impl Iterator<Item = usize> {
     (48..64).chain([576, 1_400, 1_970, 2_004, 4_010, 4_020])
 }
 
-/// Returns a low sequence number and one near the end of 32 bits, or beyond 32 bits with ESN.
+/// Returns two ESP sequence numbers to test: a low one, and one near the end of 32 bits, or beyond
+/// 32 bits with ESN.
 fn numbers(case: &Case) -> [u64; 2] {
     if case.esn { [7, (5 << 32) + 7] } else { [7, 0xffff_fff0] }
 }

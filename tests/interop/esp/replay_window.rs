@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 /// A function that encrypts an inner packet into an ESP packet with the given sequence number.
 type Seal<'a> = &'a mut dyn FnMut(&Case, u64, &[u8]) -> Vec<u8>;
 
-/// Returns whether scapy encrypts the packets for this case. One algorithm of each family is
-/// enough, because the processing around the cipher is the same for the others.
+/// Returns whether scapy encrypts the ESP packets for this test case. One algorithm of each family
+/// is enough, because the processing around the cipher is the same for the others.
 fn is_encrypted_by_scapy(case: &Case) -> bool {
     let first = |ctr| {
         let is_such = move |algorithm: &AeadAlgorithm| matches!(algorithm, AeadAlgorithm::Composed(composition) if composition.mode.is_ctr() == ctr);
@@ -143,7 +143,8 @@ fn replay_window_matches_the_model_for_every_algorithm() {
     }
 }
 
-/// Delivers an authentic packet with this sequence number and returns the result.
+/// Passes an authentic ESP packet with this sequence number to the inbound SA, and returns the drop
+/// reason if the SA rejects it.
 fn arrive(sa: &mut InboundSa, case: &Case, sequence: u64) -> Result<(), DropReason> {
     let inner = case.inner(61, true);
     case.open(sa, &case.seal(sequence, &inner), &inner).map(|_| ())

@@ -28,7 +28,7 @@ pub(crate) enum Login {
     Partner,
 }
 
-/// A client and the access that the test expects it to have.
+/// A strongSwan test client, with its login and the services that the test expects it to reach.
 pub(crate) struct Client {
     pub(crate) name: &'static str,
     pub(crate) login: Login,

@@ -29,7 +29,8 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Gives the targets their service addresses and routes, and starts all servers.
+    /// Gives the testbed's targets (backend servers) their service addresses and routes, and starts
+    /// the web, DNS and RADIUS servers.
     pub(crate) fn start(testbed: &Testbed) -> Result<Self, TestbedError> {
         let (mut nginx, mut dnsmasq) = (Vec::new(), Vec::new());
         for (number, host) in (1..).zip(&testbed.topology.targets) {

@@ -12,7 +12,8 @@ use std::fs;
 
 const PASSWORD: &str = "secrets {\n  eap-ann {\n    id = ann\n    secret = wonderland\n  }\n}\n";
 
-/// Generates a profile with the arguments `words`, and starts strongSwan with it as a user would.
+/// Generates a VPN client profile with the CLI arguments `words`, and starts strongSwan with it as
+/// a user would.
 fn start_with_profile(setup: &mut TestSetup, words: &[&str], secrets: &str) {
     let dir = setup.testbed.dir("client");
     let file = dir.join(format!("{}.conf", words.len()));

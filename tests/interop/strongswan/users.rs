@@ -7,7 +7,7 @@ use holdfast_testbed::process::Process;
 use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
 use std::fs;
 
-/// The identity that the testbed's connection accepts.
+/// The client identity that the testbed's IKE connection accepts.
 const NAME: &str = "client@holdfast.example";
 const PASSWORD: &str = "wonderland";
 

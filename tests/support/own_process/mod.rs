@@ -9,13 +9,14 @@ use std::process::Command;
 /// The environment variable that marks the child process in which a test runs its body.
 const CHILD: &str = "HOLDFAST_TEST_CHILD";
 
-/// Runs `body` in a separate process. `test` must be the exact name of the calling test.
+/// Runs a test's `body` in a child process of its own. `test` must be the exact name of the calling
+/// test.
 pub(crate) fn in_own_process(test: &str, body: impl FnOnce()) {
     in_own_process_through(&[], test, body);
 }
 
-/// Runs `body` in a separate process that is started through the command `prefix`. `test` must be
-/// the exact name of the calling test.
+/// Runs a test's `body` in a child process that is started through the command `prefix`. `test`
+/// must be the exact name of the calling test.
 pub(crate) fn in_own_process_through(prefix: &[String], test: &str, body: impl FnOnce()) {
     if is_child() {
         return body();
@@ -85,7 +86,7 @@ impl Drop for Namespace {
     }
 }
 
-/// Runs a command and returns whether it succeeded.
+/// Runs the program and arguments in `words`, and returns whether the program succeeded.
 pub(crate) fn succeeds(words: &[&str]) -> bool {
     let Some((program, arguments)) = words.split_first() else { return false };
     Command::new(program).args(arguments).status().is_ok_and(|status| status.success())

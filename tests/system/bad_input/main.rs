@@ -43,7 +43,8 @@ const VALID_PORT: u16 = 20_077;
 const FORBIDDEN_PORT: u16 = 20_078;
 /// The number of packets that the test sends for each kind of bad input.
 const PACKETS_PER_KIND: usize = 60;
-/// The number of packets sent at once, which is too few to fill a queue or reach a rate limit.
+/// The number of packets that the bad input test sends at once, which is too few to fill a queue or
+/// reach a rate limit.
 const BATCH_LEN: usize = 32;
 /// The longest gap between replies that is attributed to a busy machine, in milliseconds.
 const TOLERATED_GAP_MS: f64 = 300.0;
@@ -525,7 +526,7 @@ fn deliveries(setup: &TestSetup, target: u8) -> Capture {
         .expect("a capture")
 }
 
-/// Returns the counters that rose, with their increases.
+/// Returns the counters that rose between the readings `before` and `after`, with their increases.
 fn rise(before: &Counts, after: &Counts) -> Counts {
     let difference = |(name, now): (&String, &u64)| {
         let rise = now - before.get(name).unwrap_or(&0);

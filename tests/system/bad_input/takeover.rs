@@ -51,7 +51,8 @@ impl Fixture {
     }
 }
 
-/// A guard that sets its flag when it is dropped, even during a panic.
+/// A guard that sets the stop flag of the test's packet-sending thread when it is dropped, even
+/// during a panic.
 struct StopGuard<'a>(&'a AtomicBool);
 
 impl Drop for StopGuard<'_> {

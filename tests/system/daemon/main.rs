@@ -62,7 +62,8 @@ impl Cluster {
         cluster
     }
 
-    /// Issues a certificate for member 4, configures it to join and starts it.
+    /// Issues a certificate for a fourth member, configures it to join the test cluster and starts
+    /// it.
     fn start_fourth(&mut self) {
         holdfast::common::pki::issue(&self.path("pki"), 4).unwrap();
         let address = self.address(4);

@@ -48,8 +48,8 @@ fn queries_of_dashboard() -> Vec<(String, String)> {
     panels.iter().flat_map(of).collect()
 }
 
-/// Returns each alert's name and expression. Comparisons get the `bool` modifier, so that they
-/// return 0 or 1 instead of no data while the cluster is healthy.
+/// Returns the name and expression of each Prometheus alert in `alerts.yml`. Comparisons get the
+/// `bool` modifier, so that they return 0 or 1 instead of no data while the cluster is healthy.
 fn queries_of_alerts() -> Vec<(String, String)> {
     let text = fs::read_to_string(monitoring("alerts.yml")).expect("the rules");
     let value_of = |line: &str, key: &str| line.trim().strip_prefix(key).map(str::to_owned);

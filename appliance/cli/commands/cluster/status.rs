@@ -79,7 +79,8 @@ fn cluster_status(cluster: &ClusterStatus, width: Width) -> String {
 /// A label and its value in `cluster status`.
 type Field = (&'static str, String);
 
-/// Formats a labelled value on as many lines as it needs. An empty value is left out.
+/// Formats a labelled value of the cluster status output on as many lines as it needs. An empty
+/// value is left out.
 fn field(label: &str, value: &str, width: Width) -> String {
     if value.is_empty() {
         return String::new();
@@ -118,7 +119,8 @@ fn guardians(cluster: &ClusterStatus) -> Vec<Field> {
     std::iter::once(("Guardians", states)).chain(problems).collect()
 }
 
-/// Names the certificate that expires first, and the holders of certificates from the previous CA.
+/// Returns the cluster status lines that name the member or CA certificate that expires first, and
+/// the holders of certificates from the previous CA.
 fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
     let members = cluster
         .members

@@ -39,7 +39,7 @@ const REVIEW_MS: u64 = 1_000;
 pub(super) enum Message {
     /// The daemon answered a poll of its event log with these new events.
     Events(Vec<Event>),
-    /// The connection to the daemon ended.
+    /// The hook runner's connection to the daemon ended.
     Disconnected,
     /// The process of a hook script has exited and can be reaped.
     Exited(PathBuf, Lane),

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// The pause between two of the hook runner's requests for the daemon's new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause between two attempts to reach a daemon that does not answer.
+/// The pause between two of the hook runner's attempts to reach a daemon that does not answer.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the hook runner checks the node's role and reports failing hooks to the
 /// daemon again.

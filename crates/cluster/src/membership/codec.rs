@@ -75,8 +75,8 @@ fn set(ids: Vec<u64>) -> BTreeSet<MemberId> {
 }
 
 impl Membership {
-    /// Encodes the membership. Returns `None` if nothing is recorded, so that older releases can
-    /// read the snapshot.
+    /// Encodes the cluster's membership for a Raft snapshot. Returns `None` if nothing is recorded,
+    /// so that older releases can read the snapshot.
     pub(crate) fn to_wire(&self) -> Option<wire::Membership> {
         if *self == Self::default() {
             return None;

@@ -114,7 +114,8 @@ mod tests {
         text.as_bytes().into()
     }
 
-    /// Returns a configuration list for tests, each with its name as its text.
+    /// Returns an ordered configuration list for tests, with one entry for each word in `names`.
+    /// Each entry's text is its name.
     fn list(names: &str) -> SettingMap {
         let entry = |(place, name): (usize, &str)| {
             (format!("list.{name}"), Setting::new(place as u64 + 1, text(name)))

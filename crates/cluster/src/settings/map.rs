@@ -39,8 +39,8 @@ pub struct SharedMap<K, V> {
     /// empty.
     chunks: Arc<Vec<Chunk<K, V>>>,
     len: usize,
-    /// The map's totals: the sums of its entries' sizes and digests, and the highest list position
-    /// (rank) that any entry ever had.
+    /// The totals of a `SharedMap`: the sums of its entries' sizes and content digests, and the
+    /// highest list position (rank) that any entry ever had.
     totals: Weight,
 }
 

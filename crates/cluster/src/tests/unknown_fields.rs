@@ -6,7 +6,7 @@ use crate::wire;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType};
 
-/// Fields that a newer release might add: 900 (length-delimited) and 901 (varint).
+/// Encoded protobuf fields that a newer release might add: 900 (length-delimited) and 901 (varint).
 const NEWS: &[u8] = &[0xa2, 0x38, 3, b'n', b'e', b'w', 0xa8, 0x38, 0x96, 0x01];
 const MORE: &[u8] = &[0xa2, 0x38, 4, b'm', b'o', b'r', b'e'];
 

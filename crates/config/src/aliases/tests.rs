@@ -74,7 +74,7 @@ fn with_new(text: &str, alias: &Alias, keeps_released: bool) -> String {
     lines.join("\n") + "\n"
 }
 
-/// Returns the option aliases that a member's configuration file can have.
+/// Returns the aliases of renamed options that can appear in a member's configuration file.
 fn of_member() -> impl Iterator<Item = &'static Alias> {
     ALIASES.iter().filter(|it| !["marks", "former_psk_digest"].contains(&it.released))
 }

@@ -11,7 +11,8 @@ const URLS_MAX: usize = CRLS_MAX / crate::AUTHORITIES_MAX;
 const REFRESH_S_DEFAULT: u32 = 3_600;
 /// The shortest allowed interval between CRL downloads, in seconds, which spares the CA's server.
 const REFRESH_S_MIN: u64 = 60;
-/// The longest refresh interval. Most CAs issue a CRL at least once a week.
+/// The longest allowed interval between CRL downloads, in seconds. Most CAs issue a CRL at least
+/// once a week.
 const REFRESH_S_MAX: u64 = 7 * 24 * 3_600;
 
 /// Reads `crl_url` and `crl_refresh_s`. The caller fills in the name of the CA.

@@ -96,7 +96,8 @@ impl Chapter {
         self.program.parse(&file.to_string())
     }
 
-    /// Returns the parser's error message about the value itself, if the parser refuses the value.
+    /// Returns the configuration parser's error message about the option `name`, if the parser
+    /// refuses `value` for it.
     fn refusal(&self, name: &str, value: Value) -> Option<String> {
         let prefix = format!("{name}: ");
         let problems = self.parse_with(name, Some(value)).err()?;

@@ -92,8 +92,8 @@ fn check_mapped_ports(config: &Traffic, service: &ServiceConfig, problem: &impl 
     }
 }
 
-/// A range of ports that a service uses at one address. The derived order puts the uses that can
-/// conflict next to each other.
+/// A range of ports that a load-balanced service uses at one address. The derived order puts the
+/// uses that can conflict next to each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PortUse {
     address: IpAddr,

@@ -20,8 +20,8 @@ use zeroize::Zeroizing;
 /// configuration file.
 const COPY: &str = "configuration-own";
 
-/// The number of lines of the member-local configuration sections that are searched for `data_dir`:
-/// several times as many as the example file has.
+/// The maximum number of lines that are searched for `data_dir` in a member's possibly truncated
+/// configuration file: several times as many as the example file has.
 const DATA_DIR_LINES_MAX: usize = 1_000;
 
 /// The number of bytes of a damaged configuration file that are searched for `data_dir`. It is
@@ -112,8 +112,8 @@ fn table(bytes: &[u8]) -> Option<Table> {
     toml::from_str(text).ok()
 }
 
-/// Returns the saved copy of the member-local configuration sections if `lines` are a prefix of
-/// that copy and include `data_dir`.
+/// Returns the data directory's saved copy of the member-local configuration sections if `lines`,
+/// from a possibly truncated file, are a prefix of that copy and include `data_dir`.
 fn completed(lines: &[u8], directory: &Path) -> Option<Table> {
     let searched = lines.len().min(DATA_DIR_BYTES_MAX);
     let mut ends = (1..=searched).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
@@ -124,8 +124,8 @@ fn completed(lines: &[u8], directory: &Path) -> Option<Table> {
     table(&kept.filter(|kept| kept.starts_with(lines))?)
 }
 
-/// Replaces the member list in the `[cluster]` configuration section with that of `later`. Members
-/// that both list keep their entries.
+/// Replaces the member list in the `[cluster]` configuration section with that of a `later` version
+/// of the file. Members that both list keep their entries.
 fn follow_members(cluster: &mut Table, later: &Table) {
     let members =
         |it: &Table| it.get("member").and_then(Value::as_array).cloned().unwrap_or_default();

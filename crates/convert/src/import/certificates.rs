@@ -79,7 +79,7 @@ pub(super) struct Certificates {
     hosts: Vec<PathBuf>,
     keys: Vec<PathBuf>,
     pub(super) cas: Vec<Authority>,
-    /// CRLs that cannot be read or belong to none of the CAs.
+    /// The CRL files that the importer found but that cannot be read or belong to none of the CAs.
     pub(super) unused_crls: Vec<PathBuf>,
     /// The gateway certificates that imported connections use.
     pub(super) own: Vec<GatewayCertificate>,

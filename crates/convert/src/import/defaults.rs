@@ -22,7 +22,8 @@ const CERTIFICATES: &str = "Both sides must send the certificates with which the
 const ESP_SHA1: &str = "esp_proposals: strongSwan's defaults accepted SHA-1, but Holdfast's do \
     not; for Windows clients and older devices, list \"aes256-sha1\" too (see docs/peers.md)";
 
-/// Returns whether a list of proposals is empty or includes the defaults.
+/// Returns whether an imported list of IKE or ESP proposals is empty or includes a default
+/// proposal.
 fn has_defaults(proposals: &[String], protocol: Protocol) -> bool {
     proposals.is_empty() || proposals.iter().any(|it| protocol.defaults().contains(&it.as_str()))
 }

@@ -108,7 +108,8 @@ impl Files {
             .ok()
     }
 
-    /// Reads a certificate, CRL or key, which may be binary.
+    /// Reads a certificate, CRL or key file that the imported configuration refers to, which may be
+    /// binary.
     pub(super) fn pem_or_der(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
         self.other(path, |bytes| Ok(to_utf8(&bytes).0))
     }

@@ -37,7 +37,8 @@ pub(super) fn is_loaded(settings: &Settings) -> bool {
     settings.get("auto").is_some_and(|auto| LOADED.contains(&auto.as_str()))
 }
 
-/// Reads `config setup` into `all`, which collects the settings that apply to every connection.
+/// Reads the `config setup` section of an `ipsec.conf` into `all`, which collects the settings that
+/// apply to every connection.
 pub(super) fn setup(
     settings: &Settings,
     dialect: Dialect,

@@ -66,15 +66,17 @@ enum Effect {
     /// admitted, what they can reach or whether they can connect, beyond what [`super::defaults`]
     /// reports for all connections.
     Harmless,
-    /// Leaving the option out of the import admits no additional peers, but the operator may miss
-    /// its effect.
+    /// Leaving the strongSwan or libreswan option out of the imported configuration admits no
+    /// additional peers, but the operator may miss its effect.
     Noted(When, &'static str),
-    /// Leaving the option out of the import lets peers do more than before.
+    /// Leaving the strongSwan or libreswan option out of the imported configuration lets peers do
+    /// more than before.
     Widening(When, &'static str),
     /// The strongSwan or libreswan option restricts which peers are admitted, so leaving it out of
     /// the import admits more. It is ignored where it describes the gateway's own end.
     Restriction(&'static str),
-    /// The imported connection cannot work without this option, which Holdfast lacks.
+    /// The imported connection cannot work without this strongSwan or libreswan option, which
+    /// Holdfast lacks.
     Unsupported(When, Obstacle, &'static str),
 }
 

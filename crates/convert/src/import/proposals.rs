@@ -40,7 +40,8 @@ impl Protocol {
 /// The result of translating a list of strongSwan or libreswan proposals.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Proposals {
-    /// The usable proposals in Holdfast's notation. An empty list means the defaults.
+    /// The usable imported IKE or ESP proposals, in Holdfast's notation. An empty list means the
+    /// defaults.
     pub(super) taken: Vec<String>,
     /// The algorithms in the imported proposals that Holdfast does not support.
     pub(super) missing: Vec<String>,
@@ -50,7 +51,7 @@ pub(super) struct Proposals {
     pub(super) esn: Option<Esn>,
 }
 
-/// A policy for extended sequence numbers.
+/// An imported configuration's policy for extended (64-bit) ESP sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Esn {
     Never,

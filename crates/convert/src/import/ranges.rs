@@ -45,8 +45,8 @@ pub(super) fn has_protocol_or_port(limits: &str) -> bool {
     !limits.split('/').all(|part| matches!(part, "" | "any" | "%any" | "0"))
 }
 
-/// Returns the addresses of a pool in Holdfast's notation. A prefix with host bits starts at that
-/// address.
+/// Converts an imported address pool to Holdfast's notation. For a prefix with host bits set, the
+/// pool starts at the given address.
 pub(super) fn pool(text: &str) -> Option<String> {
     let range = range(text)?;
     let Some((base, _)) = text.split_once('/') else { return Some(text.replace(' ', "")) };

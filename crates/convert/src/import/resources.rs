@@ -312,7 +312,8 @@ impl Resources {
         self.revocation(source);
     }
 
-    /// Replaces a peer's pinned certificate with the identity in it.
+    /// Converts an imported connection that pins its peer's certificate into one that requires the
+    /// identity in that certificate.
     fn pin(&mut self, source: &mut Source, files: &mut Files) {
         let Some(name) = source.remote.certificates.first().cloned() else { return };
         let list = source.remote.certificates.join(", ");

@@ -53,9 +53,9 @@ impl<'a> Scanner<'a> {
         self.take(self.rest.find(|c| !belongs(c)).unwrap_or(self.rest.len()))
     }
 
-    /// Reads a value up to the end of the line or a character in `ends`. Words and quoted strings
-    /// are joined with one space. A word may start with `sign`, even if `sign` contains a character
-    /// in `ends`.
+    /// Reads a value from an imported configuration file, up to the end of the line or a character
+    /// in `ends`. Words and quoted strings are joined with one space. A word may start with `sign`,
+    /// even if `sign` contains a character in `ends`.
     pub(super) fn value(&mut self, ends: &str, sign: &str) -> Result<String, SyntaxError> {
         let ends_value = |c: char| c == '\n' || ends.contains(c);
         let mut parts: Vec<String> = Vec::new();

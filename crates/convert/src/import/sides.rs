@@ -137,8 +137,8 @@ fn is_numbered_group(word: &str) -> bool {
     word.strip_prefix("dh").is_some_and(|number| number.parse::<u8>().is_ok())
 }
 
-/// Returns whether a value is specific to libreswan (`true`) or strongSwan (`false`), or `None` if
-/// both programs accept it.
+/// Returns whether the value of an `ipsec.conf` option is specific to libreswan (`true`) or
+/// strongSwan (`false`), or `None` if both programs accept it.
 fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
     let has_word = |word: &str| value.split(['-', ',']).any(|it| it == word);
     match name {

@@ -118,8 +118,8 @@ fn report_databases(charon: &Section, files: &mut Files) {
     }
 }
 
-/// Reports the options in `strongswan.conf` that the importer's table of known options lists. The
-/// parser limits the depth of the recursion.
+/// Adds the importer's findings about the known options in a section of `strongswan.conf` to `all`.
+/// The parser limits the nesting of sections, and so the depth of this function's recursion.
 fn report(section: &Section, prefix: &str, all: &mut Source) {
     for (key, value) in section.values() {
         let name = format!("{prefix}{key}");

@@ -208,8 +208,8 @@ fn section(
     Ok(())
 }
 
-/// Returns a copy of `section` with all references expanded, or `None` if the expansion exceeds the
-/// depth or size limit.
+/// Returns a copy of a `swanctl.conf` section with all its references to other sections expanded,
+/// or `None` if the expansion exceeds the depth or size limit.
 fn resolved(
     root: &Section,
     section: &Section,

@@ -210,8 +210,8 @@ impl ClientSettings {
         self.key.is_none() && !self.connection.psk.is_empty()
     }
 
-    /// Returns the pre-shared key as text, if it is included. Fails if the key is not printable
-    /// text.
+    /// Returns the pre-shared key as text, if it is included in the VPN client profile. Fails if
+    /// the key is not printable text.
     pub(super) fn typed_key(&self) -> Result<Option<&str>, Unusable> {
         let Some(key) = &self.key else { return Ok(None) };
         let text = std::str::from_utf8(key.as_bytes()).ok();

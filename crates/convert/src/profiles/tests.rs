@@ -71,7 +71,7 @@ fn texts_of(xml: &str) -> Vec<(String, String)> {
     texts
 }
 
-/// Returns the value that follows a key in a property list.
+/// Returns the value that follows a key in an Apple XML property list.
 fn value_of(plist: &str, key: &str) -> Option<String> {
     let texts = texts_of(plist);
     let place = texts.iter().position(|(tag, text)| tag == "key" && text == key)?;

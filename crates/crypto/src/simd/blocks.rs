@@ -257,8 +257,8 @@ pub(super) fn shift_up_mask(missing: usize) -> __m128i {
     order(&MOVES, 16 - missing % 16)
 }
 
-/// Returns the shuffle mask that shifts a block down by `missing` bytes and then reverses its
-/// bytes.
+/// Returns the SIMD shuffle mask that shifts a 16-byte block down by `missing` bytes and then
+/// reverses its bytes.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn shift_down_reversed_mask(missing: usize) -> __m128i {

@@ -30,8 +30,8 @@ const CLASSES: usize = Size::COUNT * LAYOUTS;
 
 /// AES-GCM kernels that work on four short packets at a time.
 pub(super) trait Lockstep: Width {
-    /// Returns the index of the four-packet kernel for this data length, which is less than
-    /// [`LAYOUTS`], or `None` if such packets must be processed one by one.
+    /// Returns the index, below [`LAYOUTS`], of the AES-GCM kernel that processes four packets of
+    /// this data length together, or `None` if such packets must be processed one by one.
     fn layout(data_len: usize) -> Option<u8>;
 
     /// Encrypts or decrypts the leading AES-GCM packets of `jobs` in groups of four while they have
@@ -144,8 +144,8 @@ fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     is_same_sa(b) && is_same_sa(c) && is_same_sa(d)
 }
 
-/// Prefetches the start of a packet's data, and its key unless the previous packet has the same
-/// key.
+/// Prefetches the start of a packet's data for AES-GCM, and its expanded key unless the previous
+/// packet of the burst has the same key.
 #[inline(always)]
 fn prefetch<W: Lockstep, J: Job>(job: &J, last: &mut Option<*const J::Key>) {
     prefetch_head(job.data());

@@ -206,8 +206,8 @@ fn place(ordered: u64) -> usize {
     ordered as usize % BATCH_MAX
 }
 
-/// Writes or verifies the Poly1305 tags of a batch. When verifying, moves the authentic jobs to the
-/// front of `order` and returns their number.
+/// Writes or verifies the Poly1305 tags of a batch of packets. When verifying, moves the authentic
+/// jobs to the front of `order` and returns their number.
 #[inline(always)]
 fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; BATCH_MAX]) -> usize {
     let mut kept = 0;

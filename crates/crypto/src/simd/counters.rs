@@ -2,11 +2,13 @@
 
 /// The number of consecutive GCM counters that differ only in their last byte.
 pub(super) const SPAN: usize = 256;
-/// The maximum number of blocks that can be read from the table of GCM counter bytes at once.
+/// The maximum number of 16-byte blocks that can be read at once from the lookup table of the last
+/// bytes of GCM counters.
 const AT_ONCE: usize = 8;
 
-/// Blocks that are zero except for the last byte, which counts up from 1, modulo 256. Extra entries
-/// at the end allow several blocks to be read from any position.
+/// A lookup table for GCM counters: 16-byte blocks that are zero except for the last byte, which
+/// counts up from 1, modulo 256. Extra entries at the end allow several blocks to be read from any
+/// position.
 static LAST_BYTES: [[u8; 16]; SPAN + AT_ONCE] = {
     let mut table = [[0; 16]; SPAN + AT_ONCE];
     let mut index = 0;

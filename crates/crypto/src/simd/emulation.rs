@@ -145,7 +145,8 @@ impl Frame<'_> {
         })
     }
 
-    /// Returns the area in which the operating system saved the vector registers.
+    /// Returns the area of the signal frame in which the operating system saved the vector
+    /// registers.
     fn area(&mut self) -> &mut [u8] {
         let area = self.context.uc_mcontext.fpregs.cast();
         let places = PLACES.get().into_iter().flatten();

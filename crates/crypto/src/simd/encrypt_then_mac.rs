@@ -133,13 +133,14 @@ fn is_available() -> bool {
         && std::arch::is_x86_feature_detected!("pclmulqdq")
 }
 
-/// The expanded AES and HMAC keys in the kernels' layout, wiped when dropped.
+/// The expanded AES and HMAC keys in the layout of the encrypt-then-MAC SIMD kernels, wiped when
+/// dropped.
 #[repr(C, align(64))]
 #[derive(Zeroize, ZeroizeOnDrop)]
 struct Schedule {
     // Field order: keys for decryption only, then for both directions, then for encryption only.
     decrypt: RoundKeys,
-    /// Padding that aligns the HMAC states to cache lines.
+    /// Padding in the key schedule that aligns the HMAC states after it to cache lines.
     gap: [u8; 16],
     /// The inner and outer HMAC states after hashing the key block (RFC 2104).
     inner: [u64; 8],
@@ -245,13 +246,15 @@ pub(crate) trait Vectors: Sized {
 struct Packets<'p, 'a, K> {
     jobs: &'p mut [EtmPacket<'a, K>],
     kind: Kind,
-    /// The indices in `jobs` of this group's encrypt-then-MAC packets, longest packet first.
+    /// The indices in `jobs` of the encrypt-then-MAC packets that are processed together, longest
+    /// packet first.
     order: [u16; BATCH_MAX],
     count: usize,
 }
 
 impl<'a, K: Vectors> Packets<'_, 'a, K> {
-    /// Returns the index in `jobs` of the packet at position `place` when sorted longest first.
+    /// Returns the index in `jobs` of the encrypt-then-MAC packet at position `place` when the
+    /// packets are sorted longest first.
     #[inline(always)]
     fn at(&self, place: usize) -> Option<usize> {
         self.order.get(..self.count)?.get(place).map(|job| usize::from(*job))
@@ -313,7 +316,8 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Moves a packet's buffer out of its job. Returns the buffer and its number of data blocks.
+    /// Moves the buffer of the encrypt-then-MAC packet with index `job` out of `jobs`. Returns the
+    /// buffer and its number of 16-byte data blocks.
     #[inline(always)]
     fn take(&mut self, job: usize) -> (&'a mut [u8], usize) {
         let Some(job) = self.jobs.get_mut(job) else { return (&mut [], 0) };
@@ -424,7 +428,7 @@ fn len_of<K: Vectors>(packets: &[EtmPacket<'_, K>]) -> usize {
     packets.iter().map(|packet| packet.bytes.len()).sum::<usize>() + keys * size_of::<Schedule>()
 }
 
-/// Prefetches the packets' keys, so that the cache misses for many SAs overlap.
+/// Prefetches the keys of encrypt-then-MAC packets, so that the cache misses for many SAs overlap.
 fn prefetch_keys<K: Vectors>(packets: &[EtmPacket<'_, K>], seals: bool) {
     let mut last = std::ptr::null();
     for packet in packets {

@@ -15,8 +15,8 @@ enum Storage {
     Wide(Size, Box<Schedule>),
     Narrow(Size, Box<Schedule>),
     Single(Size, Box<Schedule>),
-    /// A key schedule at half size, without the higher powers of the GHASH key. Only the 512-bit
-    /// kernels can use it.
+    /// An AES-GCM key schedule that omits the higher powers of the GHASH key, which halves its
+    /// size. Only the 512-bit SIMD kernels can use it.
     Half(Size, Box<HalfSchedule>),
 }
 
@@ -72,7 +72,7 @@ impl GcmKey {
         }
     }
 
-    /// Returns the SIMD implementation that the key was expanded for.
+    /// Returns the SIMD instruction set that the AES-GCM key was expanded for.
     pub(crate) const fn level(&self) -> Level {
         match self.0 {
             Storage::Wide(..) | Storage::Half(..) => Level::Vaes512,

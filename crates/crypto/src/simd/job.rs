@@ -8,12 +8,12 @@ use super::width::{HalfKey, Key, Width};
 use crate::Level;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
 
-/// A packet's AEAD key, which may have been expanded for the kernels of one vector width.
+/// A packet's AEAD key, which may have been expanded for the SIMD code of one vector width.
 pub(crate) trait Expanded {
     /// Returns the AES-GCM key schedule, if the key was expanded for width `W`.
     fn vectors<W: Width>(&self) -> Option<Key<'_, W>>;
-    /// Returns the AES-GCM key schedule if it is stored at half size. `vectors` returns `None` for
-    /// such a key.
+    /// Returns the AES-GCM key schedule if it is stored in the compact form that has only the lower
+    /// powers of the GHASH key. `vectors` returns `None` for such a key.
     fn half(&self) -> Option<HalfKey<'_>>;
     /// Returns the cipher implementation that the key was expanded for.
     fn level(&self) -> Level;

@@ -12,8 +12,8 @@ use std::arch::x86_64::*;
 
 use super::wide::vector::{VECTOR, load, load_part, store, store_part};
 
-/// Returns whether packets that need these numbers of processing steps keep at least `least` SIMD
-/// lanes busy on average.
+/// Returns whether packets that each occupy one SIMD lane, for the given numbers of `steps`, keep
+/// at least `least` lanes busy on average until the longest packet is done.
 #[inline]
 pub(super) fn keep_lanes_busy(steps: impl Iterator<Item = usize>, least: usize) -> bool {
     let (all, most) = steps.fold((0, 1), |(all, most), steps| (all + steps, steps.max(most)));

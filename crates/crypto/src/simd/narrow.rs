@@ -78,8 +78,8 @@ macro_rules! for_layout {
     };
 }
 
-/// The number of data length ranges (layouts) that have a four-packet kernel. Four longer packets
-/// would not fit in the registers.
+/// The number of data length ranges (layouts) that have an AES-GCM kernel for four packets at once.
+/// Four longer packets would not fit in the registers.
 const LAYOUTS: usize = 6;
 
 /// Encrypts or decrypts every packet of a burst with the 256-bit AES-GCM kernels, in any order.

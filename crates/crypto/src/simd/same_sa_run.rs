@@ -21,8 +21,8 @@ pub(super) struct SameSaRun<'k, K> {
 }
 
 impl<'k, K: Expanded> SameSaRun<'k, K> {
-    /// Returns the key, lengths and SPI of `job`, or `None` unless its AAD has one of ESP's lengths
-    /// (8 or 12 bytes).
+    /// Returns the key, lengths and SPI of the packet `job`, which the next packets of its SA may
+    /// share. Returns `None` unless its AAD has one of ESP's lengths (8 or 12 bytes).
     #[inline(always)]
     pub(super) fn of<J: Keyed<'k, Key = K>>(job: &J) -> Option<Self> {
         let (key, data_len, aad_len) = (job.key_ref(), job.data_len(), job.aad_len());

@@ -31,9 +31,10 @@ use super::width::{Key, Lanes, Single, Width};
 use crate::algorithm::{DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
 use hash::Products;
 
-/// The number of blocks in flight through AES, limited by the registers that GHASH leaves free.
+/// The number of blocks that the 128-bit AES-GCM kernel encrypts together, limited by the registers
+/// that GHASH leaves free.
 const GROUP: usize = 8;
-/// The number of bytes that go through AES together, as one group of blocks.
+/// The number of bytes in one group of blocks that the 128-bit AES-GCM kernel encrypts together.
 const GROUP_LEN: usize = 16 * GROUP;
 /// The number of 16-byte data blocks that the 128-bit AES-GCM kernel encrypts together in its first
 /// step on a packet.
@@ -97,7 +98,7 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
 /// The key and per-packet inputs for processing one packet with 128-bit AES-GCM.
 struct Stream<'a> {
     schedule: &'a Schedule,
-    /// The number of AES rounds.
+    /// The number of AES rounds, which depends on the key size.
     rounds: usize,
     /// The GCM nonce with a zero counter, XOR-ed with the first round key.
     nonce: __m128i,
@@ -211,8 +212,8 @@ impl<'a> Stream<'a> {
         (_mm_aesenclast_si128(states[0], last_key), pending)
     }
 
-    /// Encrypts or decrypts a middle group of blocks while hashing the previous group, `pending`.
-    /// Then stores this group's ciphertext in `pending`.
+    /// Encrypts or decrypts a middle group of blocks of an AES-GCM packet while adding the previous
+    /// group, `pending`, to the GHASH. Then stores this group's ciphertext in `pending`.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn next_group<const SEALS: bool>(
@@ -284,7 +285,8 @@ impl<'a> Stream<'a> {
         blocks
     }
 
-    /// Runs all inner AES rounds, and returns the key for the last round.
+    /// Runs all AES rounds except the first and the last on `states`, and returns the key for the
+    /// last round.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn all_rounds<const N: usize>(&self, states: &mut [__m128i; N]) -> __m128i {
@@ -298,7 +300,8 @@ impl<'a> Stream<'a> {
         self.last_rounds(states)
     }
 
-    /// Runs the inner AES rounds from 10 on, and returns the key for the last round.
+    /// Runs the AES rounds from round 10 up to but excluding the last (none for AES-128), and
+    /// returns the key for the last round.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn last_rounds<const N: usize>(&self, states: &mut [__m128i; N]) -> __m128i {

@@ -24,7 +24,7 @@ pub(crate) struct Single;
 
 /// The AES-GCM kernels for one vector width.
 pub(crate) trait Width: Sized {
-    /// The SIMD vector width as a run-time value.
+    /// The SIMD vector width of these AES-GCM kernels, as a run-time value.
     const LANES: Lanes;
 
     /// Returns whether the CPU has the instructions for this vector width and the operating system

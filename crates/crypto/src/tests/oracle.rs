@@ -202,8 +202,8 @@ fn forge(rng: &mut ChaCha8Rng, packet: &mut Packet) {
     }
 }
 
-/// Encrypts, decrypts and checks one random burst. Returns the implementation that each packet's
-/// key uses.
+/// Encrypts, decrypts and checks one burst of random test packets. Returns the cipher
+/// implementation that each packet's key uses.
 fn burst(seed: u64, levels: &[Level]) -> Vec<Level> {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     // A process uses only one level, but bursts that mix levels must still be correct.

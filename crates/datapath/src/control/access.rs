@@ -62,7 +62,8 @@ pub(crate) struct SaRules<'a> {
 }
 
 impl SaRules<'_> {
-    /// Returns the mapped form of an address that the peer uses, if the address is translated.
+    /// Returns the address that represents an address of the SA's peer on the inside network, if
+    /// prefix NAT translates it.
     pub(crate) fn mapped_address(&self, address: IpAddr) -> Option<IpAddr> {
         self.maps.iter().find_map(|map| map.to_mapped(address))
     }
@@ -127,7 +128,8 @@ impl AccessTable {
         self.book.get(connection)
     }
 
-    /// Returns an SA's overrides of its connection and address translation, if it has any.
+    /// Returns an SA's entry in the access rule table, which it has if its peer's addresses are
+    /// translated or it now belongs to another configured connection.
     #[must_use]
     pub fn exception(&self, spi: Spi) -> Option<&SaException> {
         self.exceptions.get(shard_of(spi))?.get(&spi)
@@ -151,7 +153,8 @@ impl AccessTable {
         if self.is_enforced { self.exception(spi)?.mapping.as_ref() } else { None }
     }
 
-    /// Returns the rules for the packets of an SA, or `None` if its rules are not known.
+    /// Returns the access rules and address translations for the packets of an SA, or `None` if its
+    /// rules are not known.
     pub(crate) fn rules_of(&self, sa: &InboundSa) -> Option<SaRules<'_>> {
         let exception = self.exception(sa.spi());
         let connection = exception.map_or(sa.connection(), |it| it.connection);

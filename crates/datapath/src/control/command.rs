@@ -70,9 +70,9 @@ pub enum WorkerCommand {
         /// The frame that the worker is to send, with its Ethernet header.
         frame: Box<[u8]>,
     },
-    /// Stop decrypting and encrypting, forward frames to another member, and report each SA's final
-    /// position with [`WorkerEvent::Stopped`]. The worker allocates the report's lists itself,
-    /// because it has no packets to process at that point.
+    /// Stop decrypting and encrypting for a switchover, forward frames to another member, and
+    /// report each SA's final sequence numbers with [`WorkerEvent::Stopped`]. The worker allocates
+    /// the report's lists itself, because it has no packets to process at that point.
     Suspend {
         /// An ID that the worker echoes in its report of final sequence numbers, so that the
         /// reports of different switchovers cannot be confused.
@@ -202,8 +202,9 @@ pub enum WorkerEvent {
     HorizonLow {
         /// The SPI of the inbound SA that requests a higher sequence number limit.
         spi: Spi,
-        /// The highest authenticated sequence number, whether or not its packet was accepted. It
-        /// exceeds the horizon if the peer kept sending during an outage.
+        /// The inbound SA's highest authenticated sequence number, whether or not its packet was
+        /// accepted. It exceeds the SA's committed limit (the horizon) if the peer kept sending
+        /// during an outage.
         right_edge: u64,
         /// The highest inbound sequence number that the worker may currently accept on the SA.
         horizon: u64,

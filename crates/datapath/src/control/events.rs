@@ -91,12 +91,14 @@ pub(crate) struct EventSink {
 }
 
 /// A backlog of packets that arrived over some time but are processed at once, because the worker
-/// did not poll or queued them. Counting them as a burst would overestimate their SA's packet rate.
+/// was not polling or had queued them. Counting them as simultaneous arrivals would overestimate
+/// their SA's packet rate.
 #[derive(Debug, Clone, Copy, Default)]
 struct PacketBacklog {
     /// The time over which the packets of a worker's backlog arrived, in nanoseconds.
     age_ns: u64,
-    /// The time by which the worker will have processed all packets of its backlog.
+    /// The time by which the worker will have processed the packets that accumulated while it was
+    /// not polling or had queued them.
     until: Nanos,
 }
 
@@ -192,8 +194,8 @@ impl EventSink {
         self.answer(WorkerEvent::Retired(retired));
     }
 
-    /// Sends the controller a reply to a command, now or as soon as the event ring has room. The
-    /// reply reuses memory that came with the command. Call this only after
+    /// Sends the controller a worker's reply to a command, now or as soon as the worker's event
+    /// ring has room. The reply reuses memory that came with the command. Call this only after
     /// [`EventSink::can_answer`] returned true, and at most [`BACKLOG`] times.
     pub(crate) fn answer(&mut self, event: WorkerEvent) {
         if let Err(event) = self.push(event) {
@@ -207,7 +209,8 @@ impl EventSink {
     /// the path of a packet.
     ///
     /// # Errors
-    /// The drop reason, if the source has used up its share of the class; nothing is copied then.
+    /// The drop reason, if the sender `source` has used up its share of the traffic class `class`;
+    /// nothing is copied then.
     pub(crate) fn punt(
         &mut self,
         now: Nanos,

@@ -16,9 +16,9 @@ use std::net::{IpAddr, Ipv4Addr};
 /// A worker's prediction of how it would handle a flow's packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// The SA pair that would encrypt the flow's replies: the pair that the security policy
-    /// selects, or this worker's own pair for the same traffic. The peer sends on this pair too,
-    /// once it knows the pair.
+    /// The SA pair that would encrypt the replies of the flow being explained: the pair that the
+    /// security policy selects, or this worker's own pair for the same traffic. The peer sends on
+    /// this pair too, once it knows the pair.
     pub sa: Option<SaRef>,
     /// The traffic counters of the SA pair `sa`, if that pair is installed on this worker.
     pub pair: Option<SaInfo>,

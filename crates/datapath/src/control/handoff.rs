@@ -307,7 +307,7 @@ impl<B> Handoff<B> {
     }
 }
 
-/// Returns the positions of the bits that are set.
+/// Returns the positions of the bits that are set in `mask`, lowest first.
 fn bits(mut mask: u32) -> impl Iterator<Item = u32> {
     std::iter::from_fn(move || {
         let lowest = mask.trailing_zeros();

@@ -74,8 +74,8 @@ pub(crate) enum HandoverState {
     /// The new owner is loading its SAs. Packets are processed while the ownership lease is valid.
     /// Without a lease or an SA, they are queued for up to `keep_ms`.
     Filling { keep_ms: u64 },
-    /// The frames queued during the switchover are being processed, and new packets are queued
-    /// behind them.
+    /// The frames that the worker queued during a switchover are being processed, and new packets
+    /// are queued behind them.
     Releasing,
 }
 
@@ -151,7 +151,7 @@ impl<B> Handover<B> {
         self.handover_state = HandoverState::Forwarding { to, until };
     }
 
-    /// Starts queuing frames for a switchover.
+    /// Makes the worker queue arriving frames for a switchover, with the deadline `until`.
     pub(crate) fn hold(&mut self, until: Nanos) {
         self.held.release_all();
         self.held.is_planned = true;

@@ -27,7 +27,8 @@ pub enum LeaseState {
 }
 
 impl LeaseState {
-    /// Returns the reason for dropping packets, or `None` if the ownership lease is valid.
+    /// Returns the reason why a worker must drop packets in this state of the ownership lease, or
+    /// `None` if the lease is valid.
     #[inline]
     pub(crate) const fn refusal(self) -> Option<DropReason> {
         match self {

@@ -6,9 +6,9 @@
 /// A bug that can be injected into a packet worker, to check that the simulator detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// The worker treats every ownership lease as valid.
+    /// An injected bug: the packet worker treats every ownership lease as valid.
     LeaseUnheeded,
-    /// The worker sends packets in clear that it should have encrypted.
+    /// An injected bug: the packet worker sends packets in clear that it should have encrypted.
     SealSkipped,
 }
 

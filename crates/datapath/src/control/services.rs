@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub struct BackendState {
     /// The backend's relative share of the service's new flows; 0 for none.
     pub weight: u32,
-    /// The kinds of existing flows that stay with the backend.
+    /// The kinds of existing flows that stay with the backend instead of being load-balanced again.
     pub keeps: Keeps,
     /// The number of flows assigned to the backend.
     pub connections: ConnectionCount,

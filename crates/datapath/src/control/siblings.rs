@@ -25,8 +25,8 @@ impl Siblings {
         self.0.get(&sa.spi).map_or(&[], |family| family)
     }
 
-    /// Returns the SA on `worker` that protects the same traffic as `sa`, or `sa` itself if there
-    /// is none.
+    /// Returns the SA on `worker` that protects the same traffic as `sa` (per-CPU SAs, RFC 9611),
+    /// or `sa` itself if there is none.
     #[must_use]
     pub fn nearest(&self, sa: SaRef, worker: u32) -> SaRef {
         self.group_of(sa).iter().copied().find(|sibling| sibling.worker == worker).unwrap_or(sa)

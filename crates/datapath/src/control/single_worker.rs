@@ -24,9 +24,9 @@ use std::sync::Arc;
 /// The control thread's handles to one packet worker: commands, events, tables and the ownership
 /// lease.
 pub struct Controls {
-    /// The ring of commands to the worker.
+    /// The ring that carries commands from the control thread to the packet worker.
     pub commands: RingSender<WorkerCommand>,
-    /// The rings of events from the worker.
+    /// The rings that carry events from the packet worker to the control thread.
     pub events: EventReceiver,
     /// The publisher of the worker's lookup tables, which are initially empty.
     pub publisher: TablesPublisher,

@@ -40,9 +40,9 @@ impl SaRef {
 /// A target (backend) of the load balancer.
 #[derive(Debug, Clone)]
 pub struct TargetEntry {
-    /// The target's address on the inside network.
+    /// The address of the target (backend server) on the inside network.
     pub address: IpAddr,
-    /// The target's MAC address, once it is resolved.
+    /// The MAC address of the target (backend server), once it is resolved.
     pub mac: Option<MacAddr>,
     /// Whether the target is draining: it keeps its flows but gets no new ones.
     pub draining: bool,
@@ -208,7 +208,7 @@ pub struct TunnelRules {
     /// sender relied on checksum offload that no hardware performed; see
     /// [`holdfast_packet::offload`].
     pub finish_checksums: bool,
-    /// The load-balancing affinity of new flows.
+    /// The load balancer's affinity mode, which determines which new flows go to the same target.
     pub spread: Affinity,
     /// Whether new flows go to all reachable, undrained targets when every one of them fails its
     /// health check.
@@ -314,7 +314,7 @@ pub struct Tables {
     /// Set if `outside_mac` and `inside_mac` are virtual router addresses instead of the ports'
     /// own.
     pub virtual_router: Option<VirtualRouter>,
-    /// The outside network: peers in it are reached directly.
+    /// The prefix of the outside network. Peers in it are reached directly, not through a router.
     pub outside_prefix: Prefix,
     /// The gateway to peers beyond the outside network, if any.
     pub gateway: Option<Ipv4Addr>,
@@ -483,7 +483,7 @@ pub fn next_hop(
 /// An IP network prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prefix {
-    /// Any address in the network.
+    /// Any IP address in the network that this prefix describes.
     pub address: IpAddr,
     /// The prefix length in bits. Values above the address length are clamped to it.
     pub length: u8,

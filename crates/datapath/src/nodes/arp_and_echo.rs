@@ -87,7 +87,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Returns the cluster's IPv4 and MAC address on `side`.
+/// Returns the cluster's IPv4 and MAC address on the network `side` (outside or inside).
 fn own(context: &Context<'_>, side: Side) -> (Ipv4Addr, MacAddr) {
     match side {
         Side::Outside => (context.tables.common, context.tables.outside_mac),

@@ -141,7 +141,8 @@ pub(crate) fn ends_of(frame: &[u8]) -> (IpAddr, IpAddr) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FromInside {
     Outbound(PackedFlow, InnerPacket),
-    /// An IPv6 frame, which `inside_v6` classifies, and our IPv6 addresses.
+    /// An IPv6 frame from the inside port, with our IPv6 addresses, which `inside_v6` classifies
+    /// further.
     Ipv6(AddressesV6),
     Arp,
     /// Another member's link health probe on the inside port, or its reply to ours.
@@ -153,7 +154,7 @@ pub(crate) enum FromInside {
     Drop(DropReason),
 }
 
-/// The link-layer classification of a frame.
+/// The link-layer classification of a received frame, such as ARP, a link health probe or IPv4.
 enum Link<'a> {
     Arp,
     Probe,
@@ -178,8 +179,8 @@ pub(crate) fn fast_path_to_common(
     (packet.destination == tables.common && lease == LeaseState::Valid).then_some(packet)
 }
 
-/// Returns the SPI and position of a fast-path ESP packet addressed to an additional common
-/// address. `None` means that the frame needs full classification.
+/// Returns the SPI and frame offset of a fast-path ESP packet addressed to an additional common
+/// address (cluster VIP). `None` means that the frame needs full classification.
 pub(crate) fn fast_path_to_additional_common(
     frame: &[u8],
     tables: &Tables,
@@ -214,7 +215,7 @@ pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bo
     }
 }
 
-/// Returns the SPI and position of a fast-path ESP packet without UDP encapsulation.
+/// Returns the SPI and frame offset of a fast-path ESP packet without UDP encapsulation.
 #[inline]
 pub(crate) fn fast_path_esp(packet: &FastPathHeader) -> Option<(u32, EspAt)> {
     if packet.protocol != ipv4::PROTOCOL_ESP

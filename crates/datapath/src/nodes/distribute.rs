@@ -43,8 +43,9 @@ enum Delivery<B> {
 pub(crate) struct Passed<B, K = PackedFlow> {
     pub(crate) buf: B,
     pub(crate) flow: K,
-    /// The load-balancing key. This is normally the packet's flow. For an ICMP error it is the flow
-    /// that the error refers to, and for a fragment it is the flow of the whole datagram.
+    /// The flow by which a decrypted packet is load-balanced. This is normally the packet's own
+    /// flow. For an ICMP error it is the flow that the error refers to, and for a fragment it is
+    /// the flow of the whole datagram.
     pub(crate) connection: K,
 }
 
@@ -76,8 +77,8 @@ pub(crate) struct DecryptedPackets<B, K = PackedFlow> {
     forwarding_keys: Runs<ForwardingKey<K>>,
     /// The flow table hash for each run of consecutive decrypted packets of one connection.
     hashes: ArrayVec<u64, BURST>,
-    /// The addresses and ports in the packets' own headers, in packet order, for those packets that
-    /// are load-balanced as part of another flow, such as ICMP errors.
+    /// The addresses and ports in the own headers of those decrypted packets that are load-balanced
+    /// as part of another flow, such as ICMP errors, in packet order.
     flows: ArrayVec<K, BURST>,
 }
 
@@ -104,15 +105,15 @@ impl<B, K: Inner> DecryptedPackets<B, K> {
         }
     }
 
-    /// Adds a decrypted packet to the burst, in the same flow as the previous packet.
+    /// Adds a packet to a burst of decrypted packets, in the same flow as the previous packet.
     #[inline]
     pub(crate) fn push_same_flow(&mut self, buf: B) {
         self.packets.push(buf);
         self.forwarding_keys.lengthen();
     }
 
-    /// Adds any packet, including one that is not load-balanced by its own flow, such as an ICMP
-    /// error.
+    /// Adds any decrypted packet to the burst that awaits forwarding, including one that is not
+    /// load-balanced by its own flow, such as an ICMP error.
     pub(crate) fn add(&mut self, passed: Passed<B, K>, table: &FlowTable<K>, seed: u64) {
         let Passed { buf, flow, connection } = passed;
         if flow == connection {
@@ -229,8 +230,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Forwards consecutive decrypted packets that go to the same place (`ForwardingKey`), and
-    /// returns the number sent.
+    /// Forwards consecutive decrypted packets of one flow to its target (backend), and returns the
+    /// number sent. The packets have the same `ForwardingKey`.
     #[inline]
     fn forward_run<K: Inner>(
         &mut self,

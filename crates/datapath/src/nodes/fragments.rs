@@ -25,8 +25,9 @@ use std::collections::VecDeque;
 const SETS: usize = 256;
 /// The number of entries per set of the set-associative cache of fragmented datagrams.
 const WAYS: usize = 4;
-/// The idle time after which the connection of a fragmented datagram is forgotten. Identifications
-/// wrap after 2^16 datagrams, which takes two seconds at 30000 per second.
+/// The idle time after which a worker forgets which connection a fragmented IP datagram belongs to.
+/// The IP Identification field wraps after 2^16 datagrams, which takes two seconds at 30000 per
+/// second.
 const IDLE_TIMEOUT_MS: u64 = 2_000;
 /// The maximum number of fragments that wait for their first fragment. Each occupies a packet
 /// buffer.
@@ -76,8 +77,8 @@ impl<B, K: Key> FragmentTable<B, K> {
         self.known.get_mut(datagram.quick_hash(seed) as usize % SETS)
     }
 
-    /// Records a datagram's connection from its first fragment. If the set is full, replaces the
-    /// least recently seen entry.
+    /// Records which connection a fragmented IP datagram belongs to, as its first fragment shows.
+    /// If the datagram's cache set is full, replaces the least recently seen entry.
     pub(crate) fn remember(&mut self, new: Known<K>, seed: u64) {
         let rank = |way: &Option<Known<K>>| match way {
             Some(known) if known.datagram == new.datagram => (0, Nanos::ZERO),
@@ -96,8 +97,8 @@ impl<B, K: Key> FragmentTable<B, K> {
         }
     }
 
-    /// Records the connection of a datagram whose first fragment was denied, so that its later
-    /// fragments are denied too. Fragments that are already held are not released.
+    /// Records the connection of an IP datagram whose first fragment the access rules denied, so
+    /// that its later fragments are denied too. Fragments that are already held are not released.
     pub(crate) fn remember_denied(&mut self, new: Known<K>, seed: u64) {
         self.remember(new, seed);
         self.begun.retain(|datagram| *datagram != new.datagram);

@@ -50,7 +50,8 @@ impl<B> HandoffBurst<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Returns whether packets from `origin` may be handed off to another worker.
+    /// Returns whether packets from `origin` (a network port or another worker) may be handed off
+    /// to another worker.
     #[inline]
     pub(crate) fn may_hand_off(&self, origin: Origin) -> bool {
         self.spi_mask != 0 && origin == Origin::Port
@@ -100,15 +101,16 @@ impl<P: Port> Nodes<P> {
         self.protect::<K>(context, &own_named, &mut staying, Origin::Port);
     }
 
-    /// Returns this worker's own SA for the same traffic as the SA that a policy selected, or the
-    /// selected SA if there is none.
+    /// Returns this worker's own SA for the same traffic as the SA that a security policy selected,
+    /// or the selected SA if there is none.
     #[inline]
     pub(crate) fn nearest(&self, context: &Context<'_>, named: SaRef) -> SaRef {
         let own = self.handoff.own();
         if named.worker == own { named } else { context.tables.siblings.nearest(named, own) }
     }
 
-    /// Notifies the workers that were given packets, and counts those packets.
+    /// Notifies the other workers to which this worker has handed off packets, and counts those
+    /// packets.
     #[inline]
     pub(crate) fn send_handed_off(&mut self, context: &Context<'_>) {
         if self.handoff.has_outgoing() {

@@ -74,8 +74,8 @@ struct Ready<B> {
     places: Runs<Option<Place>>,
     burst: ArrayVec<InboundPacket<B>, BURST>,
     copy: Option<Box<Captured>>,
-    /// The number of ESP packets taken from the per-SA queues for this burst, including those that
-    /// were dropped because no buffer was available.
+    /// The number of ESP packets taken for this burst from the per-SA queues in which they awaited
+    /// a higher sequence number limit, including those dropped because no buffer was available.
     taken: usize,
 }
 

@@ -44,8 +44,8 @@ pub(crate) enum IcmpErrorKind {
 }
 
 impl IcmpErrorKind {
-    /// Returns the ICMP and ICMPv6 Destination Unreachable codes, or `None` if another error type
-    /// applies.
+    /// Returns the ICMP and ICMPv6 Destination Unreachable codes for this kind of error, or `None`
+    /// if the packet was too big or its TTL expired.
     const fn unreachable(self) -> Option<(u8, u8)> {
         match self {
             Self::Prohibited | Self::Denied => {
@@ -60,8 +60,9 @@ impl IcmpErrorKind {
     }
 }
 
-/// The number of ICMP errors that may still be sent in this poll. Each kind has its own budget, so
-/// that a flood of expired packets cannot block path MTU discovery.
+/// The number of ICMP errors that a worker may still send in its current poll for packets. Each
+/// kind has its own budget, so that a flood of packets with an expired TTL cannot block path MTU
+/// discovery.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReportsLeft {
     too_big: usize,
@@ -75,8 +76,8 @@ impl ReportsLeft {
         Self { too_big, expired, unreachable }
     }
 
-    /// Uses up one ICMP error of this kind from the poll's budget. Returns `None` if the budget is
-    /// exhausted.
+    /// Uses up one ICMP error of this kind from the budget of the worker's current poll for
+    /// packets. Returns `None` if the budget is exhausted.
     fn take(&mut self, error_kind: IcmpErrorKind) -> Option<()> {
         let left = match error_kind {
             IcmpErrorKind::TooBig(_) => &mut self.too_big,
@@ -124,8 +125,8 @@ impl<P: Port> Nodes<P> {
         self.report_with_port(context, packet, None, error_kind);
     }
 
-    /// Sends an ICMP error about a packet of `connection`, whose destination port may have been
-    /// translated. The error quotes the port that the peer used.
+    /// Sends a peer an ICMP error about its packet of the flow `connection`. The packet's
+    /// destination port may have been translated, so the error quotes the port that the peer used.
     #[cold]
     pub(crate) fn report_translated<K: Inner>(
         &mut self,

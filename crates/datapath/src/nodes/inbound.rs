@@ -65,7 +65,7 @@ impl<B> InboundPacket<B> {
         self.buf.as_ref()
     }
 
-    /// Returns the sequence number, if the packet is authentic.
+    /// Returns the inbound ESP packet's sequence number, if the packet is authentic.
     pub(crate) fn sequence(&self) -> Option<u64> {
         let opening = self.opening.as_ref().ok().filter(|_| self.authentic)?;
         Some(opening.sequence())
@@ -113,8 +113,8 @@ impl<B: PacketBuf> InboundPacket<B> {
         self.start.into()
     }
 
-    /// Takes the ESP packet out of inbound processing so that it can wait for a higher sequence
-    /// number limit, in a queue that already has `waiting` packets.
+    /// Takes the ESP packet out of inbound processing so that it can wait until its SA's limit on
+    /// acceptable sequence numbers is raised, in a queue that already has `waiting` packets.
     #[inline(always)]
     pub(crate) fn park(
         &mut self,
@@ -448,10 +448,10 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Runs the SA's final checks on each decrypted packet, in order, and adds accepted packets to
-    /// `onward`. With `GENERAL`, the burst may mix AEAD packets with packets of the ESP format `S`,
-    /// but no others. With `RULES`, packets that access rules deny or whose addresses are
-    /// translated take the slow path.
+    /// Runs the inbound SA's post-decryption checks on each ESP packet of a burst, in order, and
+    /// adds accepted packets to `onward`. With `GENERAL`, the burst may mix AEAD packets with
+    /// packets of the ESP format `S`, but no others. With `RULES`, packets that access rules deny
+    /// or whose addresses are translated take the slow path.
     #[inline(never)]
     fn accept<S: PacketLayout, const GENERAL: bool, const RULES: bool>(
         &mut self,
@@ -491,8 +491,9 @@ impl<P: Port> Nodes<P> {
         context.counters.add(Metric::Authenticated, authenticated as u64);
     }
 
-    /// Accepts the leading packets of an SA as long as they qualify for the fast path, and returns
-    /// their number. Work that is common to all of them is done once.
+    /// Accepts an inbound SA's decrypted packets from the start of `packets` as long as they
+    /// qualify for the fast path, and returns their number. Work that is common to all of them is
+    /// done once.
     #[inline]
     fn accept_fast_path<K: Inner, S: PacketLayout, const RULES: bool>(
         &mut self,

@@ -54,7 +54,8 @@ impl<B, K: Key> Connections<B, K> {
     }
 }
 
-/// The parts of a worker that a packet processing stage borrows mutably at the same time.
+/// The parts of a worker's state (flows, port I/O, SA database and event sink) that a packet
+/// processing stage borrows mutably at the same time.
 pub(crate) struct Parts<'a, P: Port, K: Key> {
     pub(crate) connections: &'a mut Connections<P::Buf, K>,
     pub(crate) io: &'a mut Io<P>,
@@ -93,7 +94,8 @@ pub(crate) trait Inner: Key {
         Some(Self::Unpacked::reply_key_of_icmp_error(&packet)?.packed())
     }
 
-    /// Returns the fields of a packet that may be copied to the outer header.
+    /// Returns the TOS and Don't Fragment fields of an inner packet, which may be copied to the
+    /// tunnel's outer header.
     fn tos_and_df(packet: &[u8]) -> TosAndDf;
     /// Decrements the TTL or hop limit. Returns `None` if it has expired.
     fn decrement_ttl_in_place(packet: &mut [u8]) -> Option<u8>;

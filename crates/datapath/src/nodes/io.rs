@@ -31,10 +31,11 @@ pub(crate) const LONG_BURST: usize = 16;
 pub(crate) struct Guard {
     lease: LeaseCell,
     clock: fn() -> Nanos,
-    /// Whether the queued frames may be sent only with a valid ownership lease.
+    /// Whether the frames in the worker's transmit queues may be sent only with a valid ownership
+    /// lease.
     leased: bool,
-    /// The last reading of the clock in this poll, taken to check the ownership lease before
-    /// sending.
+    /// The last reading of the clock in the worker's current poll, taken to check the ownership
+    /// lease before sending.
     read_at: Cell<Option<Nanos>>,
 }
 
@@ -100,8 +101,8 @@ impl<P: Port> Queue<P> {
         counters.add(bytes, sent_bytes);
     }
 
-    /// Drops and counts the frames that the port did not accept, and returns their length in bytes.
-    /// If the queue retries, they stay instead.
+    /// Drops and counts the frames that the port refused to transmit, and returns their length in
+    /// bytes. If retries are on, the frames stay in the transmit queue instead.
     #[cold]
     fn drop_refused(&mut self, counters: &Counters) -> u64 {
         let bytes = byte_count(&self.outgoing);
@@ -306,7 +307,7 @@ impl<P: Port> Io<P> {
         self.outside.retries
     }
 
-    /// Returns whether any frames are queued for transmission.
+    /// Returns whether any of the worker's ports has frames queued for transmission.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.inside.outgoing.is_empty()
             || !self.outside.outgoing.is_empty()

@@ -260,8 +260,8 @@ impl<P: Port> Nodes<P> {
         places.keys().filter_map(|place| self.sad.outbound(place?)).any(needs_general_path)
     }
 
-    /// Takes the sequence numbers that each SA needs for its packets. Packets that are too long or
-    /// whose TTL has expired are removed first.
+    /// Takes the ESP sequence numbers that each SA needs for its packets in an outbound burst.
+    /// Packets that are too long or whose TTL has expired are removed first.
     #[inline(never)]
     pub(crate) fn number<K: Inner, const GENERAL: bool>(
         &mut self,
@@ -524,8 +524,8 @@ fn needs_general_path(outbound: &Outbound) -> bool {
     !outbound.sa.is_fast_path() || outbound.outer.is_v6()
 }
 
-/// Takes sequence numbers one packet at a time, for an SA that may run out of numbers or must
-/// request more during this burst.
+/// Takes outbound ESP sequence numbers one packet at a time, for an SA that may run out of numbers
+/// or must request more during this burst.
 #[cold]
 fn take_one_by_one<B>(
     context: &Context<'_>,

@@ -130,7 +130,8 @@ pub(crate) const fn identification(id: Spi, sequence: u64) -> u32 {
     pattern(id) ^ sequence as u32
 }
 
-/// Returns the protocol number for the outer IP header.
+/// Returns the protocol number for the outer IP header of an ESP packet: ESP, or UDP with UDP
+/// encapsulation.
 const fn protocol_of(encapsulation: Encapsulation) -> u8 {
     match encapsulation {
         Encapsulation::Esp => ipv4::PROTOCOL_ESP,
@@ -146,8 +147,8 @@ pub(crate) struct Outer {
     /// The version of the lookup tables for which the outer header template is valid; `u64::MAX`
     /// until the next hop is resolved.
     generation: u64,
-    /// The partial checksum of the IPv4 header without its first eight bytes, which vary between
-    /// packets. It is in wire order.
+    /// The partial checksum of an SA's outer IPv4 header without its first eight bytes, which vary
+    /// between packets. It is in wire order.
     sum: [u8; 2],
     id: Spi,
     /// The network port's MTU minus the path MTU to the SA's peer, in bytes.

@@ -78,8 +78,8 @@ impl<P: Port> Nodes<P> {
         esp.push(InboundPacket::new(buf, at));
     }
 
-    /// Classifies a frame that missed the fast path. Returns an ESP packet with its SPI, and
-    /// handles any other frame here.
+    /// Classifies a frame from the outside port that missed the fast path. Returns an ESP packet
+    /// with its SPI, and handles any other frame here.
     #[inline(never)]
     fn other_from_outside(
         &mut self,

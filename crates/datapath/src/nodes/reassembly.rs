@@ -42,7 +42,7 @@ const BUFFERS_MAX: usize = 256;
 /// the fragments of a tunnel packet are sent back to back.
 pub(crate) const TIMEOUT_MS: u64 = 1_000;
 
-/// A frame that carries a fragment, and the position of its payload.
+/// A frame that carries an IP fragment, and the position of the fragment's payload.
 #[derive(Debug)]
 struct HeldFragment<B> {
     buf: B,

@@ -41,7 +41,8 @@ enum Fit {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Encrypts and sends packets of any SA type and length.
+    /// Encrypts and sends outbound packets on the slow path, which handles every kind of SA and
+    /// every packet length.
     pub(crate) fn send_on_slow_path<K: Inner>(
         &mut self,
         context: &Context<'_>,

@@ -14,12 +14,14 @@ use std::sync::Arc;
 pub struct Nested(Arc<BTreeSet<(Spi, Spi)>>);
 
 impl Nested {
-    /// Records that `narrow` has the same peer as `wide` and covers some of its addresses.
+    /// Records that the SA `narrow` has the same peer as the SA `wide` and covers some of its
+    /// addresses.
     pub fn insert(&mut self, wide: Spi, narrow: Spi) {
         Arc::make_mut(&mut self.0).insert((wide, narrow));
     }
 
-    /// Forgets each pair of SAs with nested address ranges in which either SA is in `gone`.
+    /// Forgets that one SA's addresses lie within another's, wherever either of the two SAs is in
+    /// `gone`.
     pub fn remove(&mut self, gone: &BTreeSet<Spi>) {
         let is_gone = |(wide, narrow): &(Spi, Spi)| gone.contains(wide) || gone.contains(narrow);
         if self.0.iter().any(is_gone) {

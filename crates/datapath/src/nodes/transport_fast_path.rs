@@ -32,7 +32,7 @@ impl<P: Port> Nodes<P> {
         })
     }
 
-    /// Encrypts and sends a burst on the transport mode fast path.
+    /// Encrypts and sends a burst of packets on the fast path for ESP transport mode.
     pub(crate) fn send_transport_burst<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -50,7 +50,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Returns whether a packet is unfragmented, has no IP options and is at most `largest` bytes long.
+/// Returns whether an outbound packet qualifies for the transport mode fast path: it is
+/// unfragmented, has no IP options and is at most `largest` bytes long.
 fn is_fast_path<B: PacketBuf>(packet: &OutboundPacket<B>, largest: usize) -> bool {
     let Some(buf) = &packet.buf else { return true };
     let header = buf.bytes().get(ethernet::HEADER_LEN..).and_then(|packet| packet.first_chunk());

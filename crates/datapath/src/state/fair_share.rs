@@ -96,7 +96,8 @@ impl FairShare {
         false
     }
 
-    /// Returns whether another frame from `source` is within the rate limit.
+    /// Returns whether another frame from the sender `source` is within that sender's fair share of
+    /// the rate limit.
     pub(crate) fn admits(&self, source: Source) -> bool {
         let burst = u64::from(self.allowance.burst);
         let source_burst = u64::from(self.allowance.source_burst);

@@ -225,7 +225,8 @@ pub struct FlowInfo {
 /// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inserted {
-    /// No eviction was needed: a flow table slot was free or held an expired flow.
+    /// The new flow was stored without an eviction: a flow table slot was free or held an expired
+    /// flow.
     Room,
     /// An unexpired flow was evicted because the flow table set was full.
     Evicted,

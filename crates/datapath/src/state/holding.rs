@@ -81,7 +81,8 @@ fn prefetch_later_slot<T>(slot: &Slot<T>) {
 /// The first and the last slot of a linked list of held packets, unless it is empty.
 type Ends = Option<(usize, usize)>;
 
-/// Links two lists of held-packet slots into one.
+/// Concatenates two linked lists of slots for queued packets, and returns the first and the last
+/// slot of the result.
 fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
     let (Some((first, before)), Some((after, last))) = (front, back) else { return front.or(back) };
     slots.get_mut(before)?.next = Some(after);
@@ -123,7 +124,8 @@ struct Queue {
     /// The slots of the oldest and the newest held packet of an SA.
     ends: Ends,
     len: usize,
-    /// Whether some packet in the queue arrived after a packet with a higher sequence number.
+    /// Whether some ESP packet in this SA's queue arrived after a packet with a higher sequence
+    /// number.
     is_reordered: bool,
     /// The number of searches of this SA's out-of-order queue that found few packets within the
     /// SA's sequence number limit; see [`POOR_SEARCHES_MAX`].
@@ -330,7 +332,7 @@ impl<T> Queues<T> {
         self.len -= pop_while(&mut self.slots, &mut self.discarded, &mut self.free, take);
     }
 
-    /// Returns the held packet that was queued last.
+    /// Returns the packet that was most recently added to any SA's queue of held packets.
     pub(crate) fn newest_mut(&mut self) -> Option<&mut T> {
         self.slots.get_mut(self.newest?)?.packet.as_mut()
     }

@@ -43,7 +43,7 @@ impl Sample {
     }
 }
 
-/// The recent load of one worker.
+/// The recent packet load of one worker thread, which decides whether the worker counts as busy.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     window_start: Sample,
@@ -51,8 +51,8 @@ pub(crate) struct Load {
     /// The serial number of the worker's latest poll in which packets were counted for the load
     /// measurement.
     poll: u64,
-    /// The number of packets that the worker's latest poll received on each side, in bursts that
-    /// include a rate-limited SA.
+    /// The number of packets that the worker's latest poll received on the outside and on the
+    /// inside port, in bursts that include a rate-limited SA.
     packets: [usize; 2],
 }
 

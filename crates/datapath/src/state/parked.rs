@@ -146,8 +146,9 @@ impl<B: PacketBuf> Parking<B> {
         }
     }
 
-    /// Returns a held packet in a packet buffer. Returns `None` if the packet was copied into a
-    /// cell and `alloc` has no buffer.
+    /// Returns a packet that the worker held for later processing, in a packet buffer. Returns
+    /// `None` if the packet was copied into compact storage and neither a spare buffer nor one from
+    /// `alloc` is available.
     #[inline(always)]
     pub(crate) fn resume(
         &mut self,

@@ -52,8 +52,8 @@ impl Placement {
         &self.services
     }
 
-    /// Returns the snapshot's Maglev table, which gives the target of each flow that matches no
-    /// named service and is not listed as an exception.
+    /// Returns the Maglev table of this snapshot of flow assignments. It gives the target (backend)
+    /// of each flow that matches no named service and is not listed as an exception.
     #[must_use]
     pub const fn table(&self) -> &Arc<Table> {
         &self.table

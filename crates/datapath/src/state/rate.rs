@@ -31,19 +31,19 @@ impl RateMeter {
         self.add_to_window(packets);
     }
 
-    /// Returns whether the current measurement window of the packet rate has ended.
+    /// Returns whether the current time window for measuring an SA's packet rate has ended.
     #[inline]
     pub(crate) const fn window_is_over(&self, now: Nanos) -> bool {
         now.since(self.window_start) >= WINDOW_MS * 1_000_000
     }
 
-    /// Adds packets to the current measurement window of the packet rate.
+    /// Counts packets in the current time window for measuring an SA's packet rate.
     #[inline]
     pub(crate) const fn add_to_window(&mut self, packets: u32) {
         self.packets = self.packets.saturating_add(packets);
     }
 
-    /// Returns the start time of the current measurement window of the packet rate.
+    /// Returns the start of the current time window for measuring an SA's packet rate.
     pub(crate) const fn window_start(&self) -> Nanos {
         self.window_start
     }
@@ -83,11 +83,11 @@ const RESEND_LIMIT_MS: u8 = 64;
 /// to 64 ms.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RequestBackoff {
-    /// The time at which the next request for sequence numbers is due, or zero if none is
-    /// outstanding.
+    /// The time at which a worker's next request for more ESP sequence numbers is due, or zero if
+    /// none is outstanding.
     next: Nanos,
-    /// The current delay before a request for sequence numbers is repeated, or 0 if no request is
-    /// outstanding.
+    /// The current delay before a worker repeats its request for more ESP sequence numbers, or 0 if
+    /// no request is outstanding.
     wait_ms: u8,
     /// The number of an inbound SA's packets that waited for a higher sequence number limit when
     /// its queue was last extended or checked. The SA reports the number when it requests a higher
@@ -96,14 +96,14 @@ pub(crate) struct RequestBackoff {
 }
 
 impl RequestBackoff {
-    /// Returns whether a request for sequence numbers may be sent now.
+    /// Returns whether a worker may now send a request for more ESP sequence numbers.
     #[inline]
     pub(crate) fn is_due(&self, now: Nanos) -> bool {
         now >= self.next
     }
 
-    /// Returns whether a request for sequence numbers is outstanding and too young to be presumed
-    /// lost.
+    /// Returns whether a worker's request for more ESP sequence numbers is outstanding and too
+    /// young to be presumed lost.
     pub(crate) fn is_recent(&self) -> bool {
         (1..RESEND_LIMIT_MS / 2).contains(&self.wait_ms)
     }
@@ -116,8 +116,8 @@ impl RequestBackoff {
         self.next = now.plus_ms(u64::from(self.wait_ms));
     }
 
-    /// Records the reply to a request for sequence numbers, so that the next request may be sent at
-    /// once.
+    /// Records the reply to a worker's request for more ESP sequence numbers, so that the next
+    /// request may be sent at once.
     pub(crate) fn answered(&mut self) {
         *self = Self { waiting: self.waiting, ..Self::default() };
     }

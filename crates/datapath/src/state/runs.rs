@@ -66,7 +66,7 @@ impl<K: Copy + PartialEq> Runs<K> {
     }
 
     /// Returns the key of each run of consecutive packets with its slice of `packets`, which must
-    /// be the packets that were counted.
+    /// be the burst from which the runs were built.
     #[inline]
     pub(crate) fn over<'a, T>(
         &'a self,

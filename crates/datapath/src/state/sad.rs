@@ -290,8 +290,8 @@ impl Outbound {
         self.request_backoff.answered();
     }
 
-    /// Records packets that used a sequence number or found none left, and requests more numbers
-    /// once half of the range is used.
+    /// Records an outbound SA's packets that used a sequence number or found none left, and asks
+    /// the cluster for more numbers once half of the SA's range is used.
     #[inline]
     pub(crate) fn note(
         &mut self,
@@ -306,9 +306,9 @@ impl Outbound {
         }
     }
 
-    /// Records one packet. `refused` is the reason why it got no sequence number, if any. Requests
-    /// more numbers once half of the range is used, or reports that the sequence number space is
-    /// exhausted.
+    /// Records one packet of an outbound SA. `refused` is the reason why it got no sequence number,
+    /// if any. Asks the cluster for more numbers once half of the SA's range is used, or reports
+    /// that the sequence number space is exhausted.
     pub(crate) fn note_one(
         &mut self,
         refused: Option<DropReason>,
@@ -323,8 +323,8 @@ impl Outbound {
         }
     }
 
-    /// Returns whether a request for more sequence numbers falls due before the last of `packets`
-    /// packets is sent.
+    /// Returns whether the outbound SA's request to the cluster for more sequence numbers falls due
+    /// before the last of `packets` packets is sent.
     #[inline]
     pub(crate) fn request_due_within(&self, packets: u64, now: Nanos) -> bool {
         let next = self.sa.range().next();
@@ -575,7 +575,7 @@ impl Sad {
         whole.into_iter().chain(alone.map(|(id, outbound)| (id, None, Some(outbound))))
     }
 
-    /// Returns the counters of an SA pair, if its inbound SA is installed.
+    /// Returns the traffic counters of an SA pair, if its inbound SA is installed.
     pub(crate) fn info(&self, id: Spi) -> Option<SaInfo> {
         let inbound = self.inbound.get(id)?;
         let outbound = self.outbound.get(id).map(|outbound| &outbound.sa);

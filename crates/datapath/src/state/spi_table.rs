@@ -46,8 +46,8 @@ pub(crate) struct SpiTable<T> {
     /// lines.
     spis: Vec<Option<Spi>>,
     free: Vec<Place>,
-    /// The number of low SPI bits that identify the worker, and are therefore equal for all
-    /// entries.
+    /// The number of low SPI bits that identify the worker thread, and are therefore equal for all
+    /// entries of its SA table.
     worker_bits: u32,
 }
 

@@ -30,9 +30,10 @@ use std::net::IpAddr;
 /// not grow with the number of buffers for waiting packets.
 const AWAITING_FRAMES_MAX: usize = 4_096;
 
-/// The number of frames for nonexistent SAs after which a switchover no longer pauses when the
-/// queue of frames that wait for their SA fills up. Anyone can send such frames, and they must not
-/// delay the traffic of SAs that are already installed.
+/// The number of frames for nonexistent SAs after which a switchover (planned change of the active
+/// node) no longer pauses when the queue of frames that wait for their SA to be installed fills up.
+/// Anyone can send such frames, and they must not delay the traffic of SAs that are already
+/// installed.
 const UNKNOWN_SA_FRAMES_MAX: usize = 64;
 
 /// The size of the cache of missing SAs that the worker has requested from the controller. A

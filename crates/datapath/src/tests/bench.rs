@@ -19,9 +19,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-/// The number of buffers in which a test worker can keep packets waiting.
+/// The number of buffers that a test worker has for packets that it must hold back for later
+/// processing.
 const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
-/// The number of packets of one peer that a test worker can keep waiting.
+/// The maximum number of one peer's packets that a test worker holds back for later processing.
 pub(super) const HELD_PER_PEER_MAX: usize = HELD_PACKETS / 2;
 /// The number of frames that a test worker of a new owner can queue until their SA is installed.
 pub(super) const HELD_FRAMES_MAX: usize = HELD_PACKETS / 2;
@@ -158,7 +159,7 @@ impl Peer {
         }
     }
 
-    /// Makes `sequence` the next outbound sequence number.
+    /// Makes `sequence` the sequence number of the test peer's next ESP packet.
     pub(super) fn jump_to(&mut self, sequence: u64) {
         let range = SequenceRange::new(sequence, u64::from(u32::MAX));
         self.sender = OutboundSa::new(&self.parameters, range);
@@ -297,8 +298,8 @@ impl Bench {
         bench
     }
 
-    /// Returns a test worker with one SA pair that checks its lease against `clock` before it
-    /// sends.
+    /// Returns a test worker that has one SA pair and checks the ownership lease against `clock`
+    /// before it sends.
     pub(super) fn with_clock(clock: fn() -> Nanos) -> Self {
         let mut bench = Self::assemble(Handoff::mesh(1).remove(0), 4096, clock);
         bench.install(&parameters(0, Encapsulation::Esp));
@@ -375,8 +376,8 @@ impl Bench {
         self.publish();
     }
 
-    /// Adds a port with the address `mac` that leads to a target on the same host. `mac_address` is
-    /// the target's MAC address.
+    /// Gives the test worker a port with the address `mac` that leads to a target on the same host.
+    /// `mac_address` is the target's MAC address.
     pub(super) fn add_local(&mut self, mac: MacAddr, mac_address: MacAddr) {
         let bench = Self::bare(Handoff::mesh(1).remove(0), 16);
         let worker = std::mem::replace(&mut self.worker, bench.worker);
@@ -441,7 +442,7 @@ impl Bench {
         events
     }
 
-    /// Queries the worker for the state and counters of the default SA pair.
+    /// Queries the test worker for the state and counters of the test fixture's default SA pair.
     pub(super) fn info(&mut self) -> SaInfo {
         self.infos(&[self.spi()])[0]
     }

@@ -48,8 +48,8 @@ fn bench(parameters: &ChildSaParameters) -> Bench {
     bench
 }
 
-/// Queues `frames` on the side `from`, polls until all are received, and returns the frames sent on
-/// the other side.
+/// Queues `frames` on the test worker's port `from`, polls until all are received, and returns the
+/// frames sent on its other port.
 fn through(bench: &mut Bench, from: Side, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     for frame in frames {
         bench.receive(from, frame);

@@ -320,8 +320,8 @@ const SCENARIOS: &[Scenario] = &[
     }),
 ];
 
-/// Sends the worker the same frame until it drops one. The frames come faster than any rate limit
-/// allows, and the worker's events are drained as by a controller that keeps up.
+/// Sends the test worker the same frame until it drops one. The frames come faster than any rate
+/// limit allows, and the worker's events are drained as by a controller that keeps up.
 fn flood(bench: &mut Bench, frame: &[u8]) {
     while bench.drops().is_empty() {
         bench.receive(Side::Outside, frame);

@@ -34,7 +34,7 @@ fn ike(source: Ipv4Addr, port: u16, responder_spi: u64, exchange: u8) -> Vec<u8>
     from_peer(&frame::ike_packet(source, port, COMMON, 4500, &message))
 }
 
-/// Returns one of many forged addresses, spread over the whole address space.
+/// Returns one of many forged addresses for a test flood, spread over the whole IPv4 address space.
 fn forged(n: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(n.wrapping_mul(0x9e37_79b9) | 1)
 }

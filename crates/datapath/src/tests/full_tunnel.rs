@@ -26,7 +26,8 @@ fn full_tunnel_client() -> ChildSaParameters {
     ChildSaParameters { selectors, ..parameters(0, Encapsulation::Esp) }
 }
 
-/// Enables routing to inside hosts, to the inside gateway, or both, and adds their MAC addresses.
+/// Enables the test worker's routing to inside hosts, to the inside gateway, or both, and adds
+/// their MAC addresses.
 fn open(bench: &mut Bench, hosts: bool, gateway: bool) {
     let routes = &mut bench.tables.inside_routes;
     routes.hosts = hosts.then_some(Prefix { address: INSIDE.into(), length: 24 });

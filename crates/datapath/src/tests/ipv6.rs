@@ -391,7 +391,7 @@ fn dscp_and_ecn_propagate_through_the_tunnel() {
     assert_eq!(bench.dropped(DropReason::EcnCongested), 1);
 }
 
-/// Returns the two fragments of a request from `port`.
+/// Returns the two IPv6 fragments of a test client's UDP request from `port`.
 fn fragments(port: u16) -> [Vec<u8>; 2] {
     let whole = request_v6(port);
     let (head, tail) = whole[ipv6::HEADER_LEN..].split_at(16);

@@ -18,7 +18,8 @@ struct Header {
     hops: u8,
 }
 
-/// Returns a test worker whose tunnel runs over IPv6 or IPv4 and carries both versions.
+/// Returns a test worker whose tunnel runs over IPv6 or IPv4 and carries packets of both IP
+/// versions.
 fn bench(over_v6: bool, encapsulation: Encapsulation, rules: TunnelRules) -> Bench {
     let only = |address: Ipv6Addr| TrafficSelector::any_of(AddressRange::only(address.into()));
     let mut parameters = parameters(0, encapsulation);
@@ -50,7 +51,8 @@ fn reply_with(header: Header, is_v6: bool) -> Vec<u8> {
     frame::ipv4_packet(&header, &plain[ipv4::HEADER_LEN..])
 }
 
-/// Sends a packet with the header `inner` through the tunnel and returns the outer header.
+/// Has the test worker encrypt a packet with the DSCP, ECN and TTL or hop limit in `inner`, and
+/// returns these fields of the outer IP header.
 fn outer_of(bench: &mut Bench, inner: Header, is_v6: bool) -> Header {
     let left = bench.outbound(&[reply_with(inner, is_v6)]);
     assert_eq!(left.len(), 1, "{:?}", bench.drops());

@@ -27,8 +27,9 @@ fn fragmented_esp_is_reassembled_and_decrypted_in_any_order() {
     }
 }
 
-/// A peer's kernel sends fragments of an ESP packet whose inner packet exceeds the MTU when it
-/// encrypts a long datagram whose sender permits fragmentation.
+/// Checks that a reassembled ESP packet whose inner packet exceeds the MTU reaches its target in
+/// fragments. A peer's kernel sends such packets when it encrypts a long datagram whose sender
+/// permits fragmentation.
 #[test]
 fn reassembled_packet_over_the_mtu_reaches_its_target_in_fragments() {
     for encapsulation in [holdfast_ipsec::Encapsulation::Esp, NAT] {

@@ -91,8 +91,8 @@ fn udp_checksum_is_corrected_for_a_peer_behind_nat() {
     assert!(sum.with(view.payload()).is_valid());
 }
 
-/// Returns the length of the longest packet that needs no fragmentation, given `around` bytes of
-/// ESP and UDP overhead.
+/// Returns the length of the longest packet that needs no fragmentation in transport mode, given
+/// `around` bytes of ESP and UDP overhead.
 fn largest(around: usize) -> usize {
     (1500 - 20 - around) / 4 * 4 - 2 + 20
 }

@@ -113,8 +113,9 @@ impl Builder {
         Ok(bytes)
     }
 
-    /// Finishes a response that was begun with the request's authenticator, and with a
-    /// Message-Authenticator of zeros as its first attribute (RFC 5176 sections 2.3 and 3.4).
+    /// Finishes a RADIUS response by computing its Message-Authenticator and Response Authenticator
+    /// (RFC 5176 sections 2.3 and 3.4). The packet must have been begun with the request's
+    /// authenticator, and with a Message-Authenticator of zeros as its first attribute.
     pub(super) fn finish_response(self, secret: &SecretBytes) -> Result<Vec<u8>, EapError> {
         Self(self.finish_access_request(secret)?).finish_accounting_request(secret)
     }

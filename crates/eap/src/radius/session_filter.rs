@@ -81,7 +81,7 @@ impl SessionFilter {
         Ok(Self { terms, attributes: attributes.to_vec() })
     }
 
-    /// Returns the attributes from which [`Self::parse`] builds the same filter.
+    /// Returns the RADIUS attributes from which [`Self::parse`] builds the same session filter.
     #[must_use]
     pub fn attributes(&self) -> &[u8] {
         &self.attributes

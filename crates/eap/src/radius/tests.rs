@@ -133,8 +133,8 @@ fn forged_misdirected_and_duplicate_radius_responses_are_ignored() {
     assert_eq!((client.poll_answer(), client.poll_timeout()), (None, None), "once");
 }
 
-/// Runs the client until all requests have timed out, and returns each transmission with its time
-/// in milliseconds.
+/// Runs the RADIUS client until all requests have timed out, and returns each transmission with its
+/// time in milliseconds.
 fn transmissions(client: &mut Client) -> Vec<(u64, Datagram)> {
     let mut all: Vec<(u64, Datagram)> = sent(client).into_iter().map(|sent| (0, sent)).collect();
     while let Some(at) = client.poll_timeout() {

@@ -43,9 +43,9 @@ pub(crate) struct AddressClaims {
     maps: BTreeMap<String, Vec<PrefixMap>>,
 }
 
-/// The size class of a range: whether it is IPv6, and the number of addresses after the first.
-/// Ranges of one size are sorted by their first address, so a few lookups find the holders of a
-/// requested range.
+/// The size class of a range of inner IP addresses: whether it is IPv6, and the number of addresses
+/// after the first. Ranges of one size are sorted by their first address, so a few lookups find the
+/// holders of a requested range.
 type Width = (bool, u128);
 
 fn width_of(range: &AddressRange) -> Width {
@@ -229,8 +229,8 @@ impl SaTable {
         self.of_child(*children.first()?)
     }
 
-    /// Returns a log message that names the other connection or peer that the requested addresses
-    /// belong to, if there is one.
+    /// Returns a log message that names the other connection or peer that the inner addresses in a
+    /// peer's requested traffic selectors belong to, if there is one.
     pub(crate) fn describe_conflict(
         &self,
         settings: &Settings,

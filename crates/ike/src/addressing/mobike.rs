@@ -22,7 +22,8 @@ use crate::sa::{IkeSa, Path, Task};
 /// (RFC 4555 section 4.2.5).
 const COOKIE2_LEN: std::ops::RangeInclusive<usize> = 8..=64;
 
-/// Enables MOBIKE and announces it in the response if the peer supports it.
+/// Enables MOBIKE on an IKE SA and announces it in our response, if the peer's request has
+/// MOBIKE_SUPPORTED.
 pub(crate) fn agree(sa: &mut IkeSa, contents: &Payloads<'_>, chain: &mut Chain) {
     sa.mobike = contents.notify(NotifyType::MOBIKE_SUPPORTED).is_some();
     if sa.mobike {

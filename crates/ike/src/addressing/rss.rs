@@ -28,7 +28,8 @@ pub const RSS_KEY: [u8; 52] = [
 /// second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EspKinds {
-    /// Whether the set includes plain ESP (IP protocol 50), for IPv4 and for IPv6.
+    /// Whether the set of ESP packet types includes plain ESP (IP protocol 50), for IPv4 and for
+    /// IPv6.
     pub plain: [bool; 2],
     /// Whether the set of ESP packet types includes ESP in UDP (RFC 3948), for IPv4 and for IPv6.
     pub in_udp: [bool; 2],

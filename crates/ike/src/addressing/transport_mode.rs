@@ -24,11 +24,11 @@ use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::config::Connection;
 use crate::sa::{IkeSa, Path, SaTable};
 
-/// The mode and the traffic selectors of a Child SA.
+/// The mode (tunnel or transport) and the traffic selectors of a Child SA.
 pub(crate) type ModeAndSelectors = (Mode, Selectors);
 
-/// One side's selectors after NAT address substitution, and the original address that the peer sent
-/// for that side.
+/// The traffic selectors of one end of a transport mode SA after NAT address substitution, and the
+/// original address that the peer sent for that end.
 struct Side {
     selectors: Vec<TrafficSelector>,
     original: IpAddr,

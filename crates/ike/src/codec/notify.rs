@@ -130,11 +130,11 @@ const DELETE_SPIS_MAX: usize = 256;
 /// A parsed IKEv2 Delete payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Delete {
-    /// Deletes the IKE SA that carries the payload.
+    /// A Delete payload for the IKE SA on which it is sent.
     Ike,
     /// Deletes the ESP SAs with these SPIs, which are the sender's inbound SPIs.
     Esp(Vec<u32>),
-    /// Deletes SAs of AH or an unknown protocol, which the gateway never has.
+    /// A Delete payload for SAs of AH or an unknown protocol, which the gateway never has.
     Other,
 }
 

@@ -121,7 +121,7 @@ pub(crate) struct Proposal {
     pub(crate) number: u8,
     /// The protocol that the proposal is for, such as IKE or ESP, or `None` if it is unknown.
     pub(crate) protocol: Option<Protocol>,
-    /// The sender's SPI for the new SA. Empty in IKE_SA_INIT.
+    /// The sender's SPI for the SA that this IKEv2 proposal negotiates. Empty in IKE_SA_INIT.
     pub(crate) spi: Vec<u8>,
     /// The transforms (algorithms) of one proposal in an SA payload.
     pub(crate) transforms: Vec<Transform>,

@@ -88,8 +88,8 @@ impl Shortlists {
         lists
     }
 
-    /// Returns the IKE connection with this name from `all`, the list from which these indexes were
-    /// built.
+    /// Looks up the IKE connection with this name. `all` must be the list of connections from which
+    /// this name index was built.
     pub(crate) fn named<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
         self.by_name.get(name).iter().filter_map(|place| all.get(*place)).find(|it| it.name == name)
     }

@@ -30,7 +30,8 @@ pub(crate) enum Ending<'a> {
     Excluded(&'a RefusedPeer),
     /// The login ends because EAP authentication has failed.
     Eap(Failure),
-    /// The client gives up with an INFORMATIONAL request, with or without AUTHENTICATION_FAILED.
+    /// The IKE client gives up its login with an INFORMATIONAL request, with or without
+    /// AUTHENTICATION_FAILED.
     Left {
         rejects_us: bool,
     },
@@ -57,7 +58,7 @@ const SILENCE: Cause = (
 );
 
 impl Responder {
-    /// Ends a login with a final response, which is kept for retransmissions.
+    /// Ends a peer's login with a final IKE response, which is kept for retransmissions.
     pub(crate) fn end_auth(
         &mut self,
         cx: &mut Context<'_>,

@@ -232,7 +232,8 @@ impl IkeSa {
 }
 
 impl Payloads<'_> {
-    /// Returns the identity in IDi, which has not been authenticated.
+    /// Returns the identity that the peer claims in the IDi payload of IKE_AUTH, which has not been
+    /// authenticated.
     pub(crate) fn claimed_identity(&self) -> Option<Identity> {
         self.id_i().and_then(Identity::parse).ok()
     }

@@ -57,7 +57,8 @@ pub(crate) struct NegotiatedChild {
     answer: Proposal,
     pub(crate) suite: ChildSuite,
     outbound_spi: Spi,
-    /// Our public value and the shared secret, if the exchange uses PFS.
+    /// Our Diffie-Hellman public value and the shared secret, if the Child SA is negotiated with
+    /// PFS.
     exchange: Option<(Vec<u8>, SecretBytes)>,
     pub(crate) coverage: ModeAndSelectors,
     pub(crate) per_worker: PerWorker,

@@ -136,8 +136,8 @@ impl EapLogin {
         }
     }
 
-    /// Returns our final AUTH payload, keyed with the MSK. The chain is empty until EAP has
-    /// succeeded.
+    /// Returns a payload chain with our final AUTH payload of an EAP login, keyed with the MSK. The
+    /// chain is empty until EAP has succeeded.
     pub(crate) fn last_proof(&self, half_open: &HalfOpen) -> Chain {
         let Some(success) = self.success() else { return Chain::new() };
         let signed = half_open.signed_by_us(&self.id_r);

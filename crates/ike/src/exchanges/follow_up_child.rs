@@ -46,7 +46,8 @@ pub(crate) struct PendingChildSa {
 /// Our outstanding IKE_FOLLOWUP_KE request for a Child SA.
 #[derive(Debug)]
 pub(crate) struct ChildFollowUp {
-    /// The parameters of our CREATE_CHILD_SA request for the Child SA.
+    /// The parameters of our CREATE_CHILD_SA request for a Child SA whose additional key exchange
+    /// is still in progress.
     pub(crate) asked: ChildRekey,
     /// The payloads of the CREATE_CHILD_SA response that are needed after the additional key
     /// exchange, with the type of the first one.

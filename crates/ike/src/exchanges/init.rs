@@ -276,7 +276,7 @@ pub(crate) struct InitExtras {
     pub(crate) local: SocketAddr,
     /// The destination address and port of an IKE_SA_INIT message, for its NAT detection hash.
     pub(crate) remote: SocketAddr,
-    /// Whether to announce IKE fragmentation.
+    /// Whether the IKE_SA_INIT message announces support for IKE fragmentation.
     pub(crate) fragmentation: bool,
     /// Whether to announce IKE_INTERMEDIATE exchanges.
     pub(crate) intermediate: bool,

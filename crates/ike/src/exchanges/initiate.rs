@@ -355,7 +355,8 @@ impl Initiator {
         self.by_spi.insert(spi, initiation);
     }
 
-    /// Makes the attempts to replace `old` replace `new` instead, after `old` was rekeyed to `new`.
+    /// Updates the attempts to initiate a replacement for the IKE SA `old` after it was rekeyed, so
+    /// that they replace its successor `new`.
     pub(crate) fn retarget_replacement(&mut self, out: &mut Outbox, old: IkeSpi, new: IkeSpi) {
         for (spi, begun) in &mut self.by_spi {
             if begun.replaces(old) {

@@ -47,7 +47,7 @@ impl Initiation {
 }
 
 impl Auth {
-    /// Creates the IKE SA, after the response `answer` has authenticated the peer.
+    /// Creates the IKE SA, after the IKE_AUTH response `answer` has authenticated the peer.
     pub(crate) fn established(
         &self,
         spi: IkeSpi,

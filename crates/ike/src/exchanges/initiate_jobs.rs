@@ -44,9 +44,9 @@ pub(crate) struct AuthResponse {
 /// A handshake response that waits for a queued or running public-key operation.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// The number that matches a public-key job to the response that waits for it. An initiation
-    /// can be dropped and restored from its record while a job runs, and the result must then not
-    /// count for another response.
+    /// The number that matches a public-key job to the peer's IKE handshake response that waits for
+    /// it. A handshake that we initiated can be dropped and restored from its record while a job
+    /// runs, and the result must then not count for another response.
     ticket: u64,
     response: Response,
 }
@@ -70,7 +70,8 @@ impl Initiator {
         self.jobs.push_back((spi, ticket, work));
     }
 
-    /// Removes and returns the response that waits for a public-key job, if it still does.
+    /// Removes and returns the peer's handshake response that waits for the public-key job
+    /// `ticket`, if it is still waiting.
     pub(crate) fn take_waiting(&mut self, spi: IkeSpi, ticket: u64) -> Option<Response> {
         let waiting = self.by_spi.get_mut(&spi)?.waiting.take_if(|it| it.ticket == ticket)?;
         Some(waiting.response)

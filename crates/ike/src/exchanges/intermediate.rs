@@ -49,13 +49,14 @@ pub(crate) fn answer_to(offer: &Proposal, wanted: Option<Kem>) -> Option<Vec<Tra
         .then(|| kinds.iter().map(|kind| Transform::new(*kind, id(*kind), None)).collect())
 }
 
-/// Returns the response proposal that accepts `suite` from the offer with this number.
+/// Returns the proposal for our IKE response that accepts the algorithms `suite` from the peer's
+/// offer with proposal number `number`.
 pub(crate) fn accept(suite: &IkeSuite, offers: &[Proposal], number: u8, spi: Vec<u8>) -> Proposal {
     accept_with(suite.proposal(number, spi), offers, suite.additional)
 }
 
-/// Adapts a chosen proposal for the response, so that its transform types match the offer with the
-/// same number.
+/// Adapts the IKE proposal `chosen` for our response, so that its transform types match those of
+/// the peer's offer with the same proposal number.
 pub(crate) fn accept_with(
     mut chosen: Proposal,
     offers: &[Proposal],

@@ -30,8 +30,8 @@ const TEMPORARY_FAILURE_LIMIT_MS: u64 = 300_000;
 /// SA's group, the group that the peer asks for, and one more.
 const GROUP_RETRIES_MAX: u8 = 3;
 
-/// The history of failed rekeys, which can make us close an IKE SA. A new Child SA resets the
-/// history.
+/// An IKE SA's history of failed rekeys, which can make us close that IKE SA. A new Child SA resets
+/// the history.
 #[derive(Debug, Default)]
 pub(crate) struct RekeyFailures {
     /// Whether a Child SA expired without a replacement. Cleared when another Child SA is
@@ -42,7 +42,8 @@ pub(crate) struct RekeyFailures {
     temporary: Option<(Nanos, Nanos)>,
 }
 
-/// Our request for a Child SA, which replaces the Child SA `old` if that exists.
+/// The state of our CREATE_CHILD_SA request for a new Child SA, which replaces the Child SA `old`
+/// if that exists.
 #[derive(Debug)]
 pub(crate) struct ChildRekey {
     pub(crate) old: Spi,
@@ -415,8 +416,8 @@ pub(crate) fn accepted_selectors(
     if connection.covers(&selectors) { Ok(selectors) } else { Err(Malformed::Value) }
 }
 
-/// Returns whether `chosen` is not empty and each of its selectors is covered by a selector in
-/// `allowed`.
+/// Returns whether `chosen` is not empty and each of its traffic selectors is covered by a selector
+/// in `allowed`.
 pub(crate) fn within(chosen: &[TrafficSelector], allowed: &[TrafficSelector]) -> bool {
     !chosen.is_empty() && chosen.iter().all(|chosen| allowed.iter().any(|own| own.covers(chosen)))
 }

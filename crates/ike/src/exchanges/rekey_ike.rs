@@ -22,7 +22,7 @@ use crate::{IkeSpi, Refusal};
 /// Our request to rekey an IKE SA.
 #[derive(Debug)]
 pub(crate) struct IkeRekey {
-    /// Our SPI for the new IKE SA.
+    /// Our SPI for the new IKE SA that the rekey creates.
     pub(crate) spi: IkeSpi,
     pub(crate) nonce: Vec<u8>,
     pub(crate) suite: IkeSuite,

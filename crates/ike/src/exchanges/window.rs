@@ -36,7 +36,8 @@ impl Pending {
         }
     }
 
-    /// Returns our request for a Child SA, during either of its exchanges.
+    /// Returns our pending IKE request for a Child SA, during either its first exchange or a
+    /// follow-up exchange.
     pub(crate) fn child_request(&self) -> Option<&ChildRekey> {
         match self {
             Self::RekeyChild(asked) => Some(asked),

@@ -59,7 +59,8 @@ pub(crate) enum MessageIdState {
     Recovered,
 }
 
-/// The state of the search for the Message ID that the peer expects.
+/// The state of the search for the IKE Message ID that the peer expects, after an IKE SA was
+/// restored from a record that may be stale.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
     /// Whether an IKE SA's Message IDs can be trusted, because they may be stale after a restore.

@@ -17,16 +17,16 @@ const COST_PER_SECOND: u32 = 4_000;
 /// The CPU time per second, in units of 100 µs, that each peer's IKE requests may use whatever
 /// other peers do. That allows a few rekeys in the largest group.
 const GUARANTEED_COST: u32 = 128;
-/// The extra cost of rekeying an IKE SA. The replaced SA may stay for five minutes, so this keeps
-/// one peer from filling the table of IKE SAs.
+/// The extra cost that an IKE SA rekey is charged in a peer's request rate limit. The replaced SA
+/// may stay for five minutes, so this keeps one peer from filling the table of IKE SAs.
 const IKE_REKEY_COST: u32 = 50;
 
-/// The rate limit, with nothing spent yet, for peers' requests on established IKE SAs.
+/// The initial state of the rate limiter for peers' requests on established IKE SAs.
 pub(crate) const REQUESTS: FairRate = FairRate::new(COST_PER_SECOND, GUARANTEED_COST);
 
 impl IkeSa {
-    /// Returns the account that is charged for the requests on this IKE SA in fair rate limiting.
-    /// All SAs of one peer identity are compared with other peers as one group.
+    /// Returns the account that is charged for this IKE SA's requests in the rate limit that peers
+    /// share fairly. For fairness, all SAs of one peer identity count as one group.
     pub(crate) fn source(&self) -> Source {
         let identity = peer_hash(self.authenticated.identity(), self.authenticated.connection());
         Source::peer(identity, self.path.remote.ip())

@@ -61,7 +61,8 @@ pub(crate) enum Work {
     Agree { private: Arc<PrivateKey>, public: Vec<u8> },
     /// The key encapsulation for the additional key exchange of IKE_INTERMEDIATE.
     Encapsulate { kem: Kem, public: Vec<u8>, seed: SecretBytes },
-    /// The check of the peer's certificate path, revocation status and signature.
+    /// A public-key job that checks an IKE peer's certificate path, revocation status and
+    /// signature.
     Verify {
         trust: Arc<Trust>,
         unix_s: u64,

@@ -697,11 +697,11 @@ impl<'a> RecordReader<'a> {
         Ok(Some(Outstanding { message_id, messages, attempt: 0, deadline: self.now, pending }))
     }
 
-    /// Reads an outstanding synchronization request.
+    /// Reads an outstanding RFC 6311 synchronization request from an IKE SA record.
     ///
     /// Message IDs are out of sync until the peer answers, and the peer may process the request at
-    /// any later time. The new owner therefore sends a new request with a higher M1, and chooses
-    /// the sequence number delta itself.
+    /// any later time. The new owner (active node) therefore sends a new request with a higher
+    /// proposed Message ID (M1), and chooses the sequence number delta itself.
     fn synchronisation(&mut self) -> Read<Outstanding> {
         let sync = MessageIdSync::parse(self.cursor.take(MessageIdSync::LEN)?)?;
         let pending = Pending::Synchronise { sync, delta: None };

@@ -458,7 +458,8 @@ fn choose_esn(offer: &Proposal, policy: EsnPolicy) -> Option<bool> {
     }
 }
 
-/// Chooses the suite of a Child SA; returns it with the chosen offer's number and SPI.
+/// Chooses the algorithm suite of a Child SA from the peer's offers; returns it with the chosen
+/// offer's number and SPI.
 pub(crate) fn choose_child(
     allowed: &[EspProposal],
     offers: &[Proposal],

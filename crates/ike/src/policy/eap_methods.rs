@@ -17,8 +17,8 @@ pub(crate) struct Offers<'a> {
     /// The EAP methods for a client that declines the methods offered first.
     pub(crate) other: Option<Offer>,
     pub(crate) routing: Routing,
-    /// Whether TLS is the only method, and can therefore authenticate the gateway in place of AUTH
-    /// (RFC 5998).
+    /// Whether EAP-TLS is the only method offered, and can therefore authenticate the gateway in
+    /// place of AUTH (RFC 5998).
     pub(crate) is_tls_only: bool,
 }
 

@@ -23,7 +23,7 @@ pub enum PeerAddress {
 pub struct ParsePeerAddressError;
 
 impl PeerAddress {
-    /// Returns the IP address, or `None` for a DNS name.
+    /// Returns the IKE peer's IP address, or `None` if the peer is configured by a DNS name.
     #[must_use]
     pub const fn ip(&self) -> Option<IpAddr> {
         match self {

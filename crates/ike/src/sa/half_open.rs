@@ -82,8 +82,8 @@ pub(crate) struct HalfOpen {
     pub(crate) address_conflict_since: Option<Nanos>,
     /// The IKE_AUTH request that cannot be answered yet.
     pub(crate) held: Option<Request>,
-    /// Our authentication payloads for an IKE_AUTH request that cannot be answered yet, which are
-    /// cached because signing is slow.
+    /// Our authentication payloads for the response to an IKE_AUTH request that cannot be answered
+    /// yet. They are cached because signing is slow.
     pub(crate) proof: Option<(Option<Fingerprint>, Chain)>,
     /// The state of a half-open IKE SA's additional key exchange in IKE_INTERMEDIATE.
     pub(crate) intermediate: Intermediate,
@@ -93,8 +93,8 @@ pub(crate) struct HalfOpen {
     pub(crate) claimed: Option<Identity>,
     /// The state of the EAP login, if the peer uses EAP.
     pub(crate) eap: Option<Box<EapLogin>>,
-    /// The handshake request that waits for a public-key operation, and the results of such
-    /// operations.
+    /// The request of this half-open IKE SA that waits for a public-key operation, and the results
+    /// of such operations.
     pub(crate) computed: Computed,
 }
 
@@ -169,9 +169,11 @@ pub(crate) enum Admission {
 #[derive(Debug)]
 pub(crate) struct HalfOpenTable {
     pending: BTreeMap<IkeSpi, PendingInit>,
-    /// The sender of each half-open IKE SA, so that the table is shared fairly among senders.
+    /// The source address to which each half-open IKE SA is charged, so that the table of these SAs
+    /// is shared fairly among senders.
     sources: FairTable<IkeSpi>,
-    /// The sender of each replicated EAP login, so that replication is shared fairly among senders.
+    /// The source address to which each unfinished EAP login that is replicated in the cluster is
+    /// charged, so that replication is shared fairly among senders.
     pub(crate) records: FairTable<IkeSpi>,
     /// The public-key operations that have not been handed to the caller. Each half-open IKE SA has
     /// at most one, which bounds the queue.
@@ -267,7 +269,8 @@ impl HalfOpenTable {
         }
     }
 
-    /// Returns the sender that is charged for a half-open IKE SA in fair resource sharing.
+    /// Returns the source address to which a half-open IKE SA is charged when the table of these
+    /// SAs is shared fairly among senders.
     pub(crate) fn source_of(&self, spi: IkeSpi) -> Option<Source> {
         // Only a peer that received the response to IKE_SA_INIT knows the SPI, so its address is
         // verified.
@@ -363,7 +366,8 @@ impl HalfOpenTable {
         self.open_until.insert((open.until, spi));
     }
 
-    /// Adds `len` bytes to the table's memory usage, for a half-open IKE SA that has grown.
+    /// Adds `len` bytes to the memory usage of the table of half-open IKE SAs, for an entry that
+    /// has grown.
     pub(crate) fn grow(&mut self, len: usize) {
         self.bytes = self.bytes.saturating_add(len);
     }
@@ -466,8 +470,9 @@ impl HalfOpenTable {
 }
 
 impl HalfOpen {
-    /// Returns the sender to charge for a half-open IKE SA whose peer has answered. The address of
-    /// IKE_SA_INIT counts, because the peer could spoof the address of any later message.
+    /// Returns the source address whose share of the table of half-open IKE SAs this SA uses once
+    /// its peer has answered. The address of IKE_SA_INIT counts, because the peer could spoof the
+    /// address of any later message.
     pub(crate) const fn source(&self) -> Source {
         Source::verified(self.remote.ip())
     }

@@ -168,10 +168,11 @@ pub(crate) enum Presence {
     /// The peer that holds a contested address did not answer its liveness check, or its IKE SA is
     /// no longer in use.
     Gone,
-    /// The peer that holds a contested address still has time to answer its liveness check.
+    /// The peer that holds an inner address that another peer needs still has time to answer its
+    /// liveness check.
     Pending,
-    /// The peer that holds a contested address answered its liveness check, or there was no time to
-    /// send one.
+    /// The peer that holds an inner address that another peer needs answered its liveness check, or
+    /// there was no time to send one.
     Present,
 }
 

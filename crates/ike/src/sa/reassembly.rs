@@ -40,7 +40,8 @@ pub(crate) struct Fragment {
 }
 
 impl Reassembly {
-    /// Adds a fragment to the message in `slot`. Returns the whole message once it is complete.
+    /// Adds an IKE fragment to the partly reassembled message in `slot`. Returns the whole message
+    /// once it is complete.
     ///
     /// # Errors
     /// [`InvalidFragment`] if the fragment's numbers are invalid, it is a duplicate, its fragment

@@ -61,7 +61,7 @@ pub(crate) struct SaTable {
 pub(crate) struct IndexKeys {
     deadline: Option<Nanos>,
     address: Option<IpAddr>,
-    /// Whether the IKE SA is in the indexes by connection and by peer.
+    /// Whether the IKE SA table has indexed this IKE SA by connection name and by peer.
     is_by_name: bool,
 }
 

@@ -216,7 +216,7 @@ struct Auth {
     request: Vec<u8>,
     response: Vec<u8>,
     covered: IntAuth,
-    /// The private key of an IKE_INTERMEDIATE exchange in progress.
+    /// The test client's private key for an IKE_INTERMEDIATE key exchange in progress.
     additional: Option<KemKey>,
     inbound: Spi,
     nat: Nat,

@@ -26,7 +26,8 @@ pub enum Mutation {
     RequestBehind,
 }
 
-/// Applies this thread's active mutation, if any, to an IKE SA that was decoded from a record.
+/// Applies the fault that a test has set for injection on this thread, if any, to an IKE SA that
+/// was decoded from a record.
 pub(crate) fn falsify(mut sa: IkeSa) -> IkeSa {
     if let Some(mutation) = MUTATION.get() {
         let (mut expected, mut next) = (sa.window.expected_request(), sa.window.next_request());

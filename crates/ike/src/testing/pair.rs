@@ -181,7 +181,8 @@ impl Pair {
         self.finish_handshake(self.now)
     }
 
-    /// Finishes a handshake that is under way, and returns whether it succeeded.
+    /// Finishes the test client's IKE handshake that is under way, and returns whether it
+    /// succeeded.
     ///
     /// # Panics
     /// If the handshake takes too long after the client's next retransmission: its last request may
@@ -225,7 +226,8 @@ impl Pair {
         self.work();
     }
 
-    /// Advances to the next event and processes everything that is due.
+    /// Advances the simulated gateway and client to their next event and processes everything that
+    /// is due.
     ///
     /// # Panics
     /// If a series of steps lasts longer than any exchange can. This bounds every loop that waits

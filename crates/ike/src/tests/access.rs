@@ -46,8 +46,8 @@ pub(super) fn gateway(descriptions: &[&str]) -> IkeConfig {
     IkeConfig { connections: connections(descriptions), users, ..config() }
 }
 
-/// Returns a client with credentials for this kind of connection, and the name that it
-/// authenticates as.
+/// Returns a test client with credentials for the authentication method `kind`, such as `psk` or
+/// `eap`, and the name that it authenticates as.
 pub(super) fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
     let identity = "client@example.org".parse().unwrap();
     match kind {

@@ -257,8 +257,8 @@ fn the_cached_ike_auth_response_is_dropped_once_the_peer_sends_esp() {
     assert_agreement(&mut pair);
 }
 
-/// A login that requests another peer's address waits for a liveness probe, and is processed
-/// repeatedly in the meantime.
+/// Checks that the IKE_AUTH response is signed only once for a login that requests another peer's
+/// address. Such a login waits for a liveness probe, and is processed repeatedly in the meantime.
 #[test]
 fn ike_auth_response_that_waits_for_an_inner_address_is_signed_only_once() {
     let mut ours = gateway();

@@ -344,7 +344,8 @@ fn ask(gateway: &mut Ike, offers: &[Proposal], group: u16, attempt: u64) -> Vec<
     gateway.poll_ready().expect("an answer").datagrams.remove(0).payload
 }
 
-/// Returns the proposal that the gateway accepts, and how often it asked for another group.
+/// Returns the IKE proposal that the gateway accepts from a client's defaults, and how often it
+/// asked for another Diffie-Hellman group.
 fn agreed_ike(connection: &Connection, shipped: &Shipped) -> Option<(Proposal, u16)> {
     let mut ours = config();
     ours.connections = vec![connection.clone()];

@@ -37,8 +37,8 @@ fn alice() -> ClientConfig {
     user("alice", &["wonderland"])
 }
 
-/// Advances the simulated gateway and client by one event. A wait that never ends fails after ten
-/// minutes of virtual time, or as soon as nothing is due.
+/// Advances the simulated gateway and client by one event. Panics after ten minutes of virtual
+/// time, or as soon as nothing is due, so that a test cannot wait forever.
 fn step(pair: &mut Pair) {
     let before = (pair.now, pair.sent.len());
     pair.step();
@@ -363,7 +363,8 @@ fn debug_output_contains_no_keys_of_an_eap_login() {
     }
 }
 
-/// Returns a gateway with an EAP-TLS connection and a password connection.
+/// Returns a test gateway's IKE configuration with one connection for EAP-TLS and one for password
+/// logins.
 fn with_certificates() -> IkeConfig {
     let mut config = gateway(Offer::Passwords);
     config.connections.push(Connection {

@@ -57,7 +57,7 @@ fn an_ike_sa_over_ipv6_survives_a_failover() {
     assert_agreement(&mut pair);
 }
 
-/// IKE fragments must leave room for the longer IPv6 header.
+/// Checks that IKE fragments leave room for the longer IPv6 header within the minimum IPv6 MTU.
 #[test]
 fn ike_fragments_fit_the_ipv6_minimum_mtu() {
     let pair = connected(ClientConfig { filler_bytes: 6_000, ..over_ipv6() }, 602);

@@ -129,8 +129,9 @@ fn a_certificate_verification_result_is_not_reused_for_a_different_request() {
     assert_eq!(pair.gateway.counters().refused(Refusal::CertificateIdentity), 1);
 }
 
-/// Returns a client and a gateway that initiates, which needs three public-key operations: the key
-/// exchange, its signature, and the check of the peer's certificate.
+/// Returns a test client and a gateway that initiates an IKE SA to it. The gateway needs three
+/// public-key operations: the key exchange, its own signature, and the check of the peer's
+/// certificate.
 fn initiating_pair() -> Pair {
     let mut pair = unconnected_pair("aes256gcm16-prfsha256-curve25519");
     pair.gateway.initiate_connection(pair.now, "road", super::CLIENT.into()).unwrap();

@@ -31,8 +31,8 @@ const ORDERS: [[&str; 3]; 6] = [
     ["radius", "eap-tls", "eap"],
 ];
 
-/// Returns a gateway with one connection of each kind, named after the kind. Its only local user is
-/// alice.
+/// Returns a gateway configuration with one connection for each kind of EAP login in `kinds`
+/// (`eap`, `radius`, or else EAP-TLS), named after the kind. Its only local user is alice.
 fn gateway(kinds: &[&str]) -> IkeConfig {
     let mut config = config();
     let model = config.connections.remove(0);

@@ -74,8 +74,8 @@ fn no_nats_allowed_refuses_an_ike_sa_through_a_nat() {
     }
 }
 
-/// A peer could redirect our traffic to flood a third party. The new address is therefore probed,
-/// and the IKE SA is closed if there is no response.
+/// Checks that the gateway probes a peer's new MOBIKE address, and closes the IKE SA if there is no
+/// response. A peer could otherwise redirect our traffic to flood a third party.
 #[test]
 fn a_failed_mobike_return_routability_check_closes_the_ike_sa() {
     let mut pair = roaming(1103);

@@ -160,8 +160,8 @@ fn failed_authentication_during_reestablishment_leaves_only_the_old_ike_sa() {
     }
 }
 
-/// The gateway's pending reestablishment must not displace the IKE SA that the peer has just
-/// created.
+/// Checks that the gateway's pending attempt to re-establish an IKE SA does not displace the IKE SA
+/// that the peer has just created.
 #[test]
 fn a_peer_that_reconnects_during_reestablishment_keeps_its_new_ike_sa() {
     for seed in 70..90 {

@@ -15,7 +15,8 @@ use crate::{IkeConfig, RecordFormat, Refusal, Verdict};
 const NEXT_DOOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 11);
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 77);
 
-/// Returns a gateway whose last connection is restricted to the /24 around `address`.
+/// Returns a test gateway configuration whose last connection accepts only peers from the /24
+/// around `address`.
 fn restricted(descriptions: &[&str], address: Ipv4Addr) -> IkeConfig {
     let mut config = gateway(descriptions);
     let network = TrafficSelector::prefix(address, 24).addresses;

@@ -247,9 +247,9 @@ fn synchronise_unheard(pair: &mut Pair) -> Vec<crate::Datagram> {
     unheard.collect()
 }
 
-/// Unanswered synchronizations use up Message IDs without the peer's knowledge. A new owner (the
-/// active node after a failover) must therefore synchronize again, even if its caller does not ask
-/// for that.
+/// Checks that a new owner (the active node after a failover) repeats an unanswered RFC 6311
+/// Message ID synchronization, even if its caller does not ask for that. Unanswered
+/// synchronizations use up Message IDs without the peer's knowledge.
 #[test]
 fn new_active_node_restarts_an_unanswered_message_id_sync() {
     for takeovers in 1..4 {

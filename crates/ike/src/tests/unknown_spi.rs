@@ -77,8 +77,8 @@ fn ike_sa_lookup_by_peer_address_follows_rekeys_failovers_and_deletes() {
     assert!(pair.gateway.sas.by_address.is_empty(), "nothing is kept of it");
 }
 
-/// Makes the client request another Child SA and loses the response. Returns the request and the
-/// new SPI.
+/// Makes the test client request another Child SA, and drops the gateway's response. Returns the
+/// request and the new SPI.
 fn ask_in_vain(pair: &mut Pair) -> (Datagram, Spi) {
     let before = the_child(pair);
     pair.client.add_child(pair.now);

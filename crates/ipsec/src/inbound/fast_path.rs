@@ -28,7 +28,7 @@ const FAST_PATH_LEN_MIN: usize = ESP_HEADER_LEN + ipv4::HEADER_LEN + 4 + ICV_LEN
 /// The layout of an SA's ESP packets, for code that decapsulates packets in batches. The default
 /// methods describe AEAD algorithms.
 pub trait PacketLayout: Copy + Debug {
-    /// Whether the SA has a separate integrity algorithm.
+    /// Whether the SA's ESP packets use a cipher with a separate integrity algorithm, not an AEAD.
     const IS_ETM: bool = false;
     /// Whether the SA is in transport mode.
     const IS_TRANSPORT: bool = false;
@@ -47,7 +47,7 @@ pub trait PacketLayout: Copy + Debug {
         encrypted(esp)
     }
 
-    /// Returns the length of the decrypted `data` without padding and trailer. Returns `None`
+    /// Returns the length of decrypted ESP `data` without padding and trailer. Returns `None`
     /// unless the padding is short and valid and the Next Header field equals `NEXT_HEADER`.
     #[inline(always)]
     fn payload_len<const NEXT_HEADER: u8>(data: &[u8]) -> Option<usize> {
@@ -85,7 +85,7 @@ impl PacketLayout for TransportLayout {
     }
 }
 
-/// The packet layout of a cipher with a separate integrity algorithm.
+/// The ESP packet layout for a cipher with a separate integrity algorithm (encrypt-then-MAC).
 #[derive(Clone, Copy, Debug)]
 pub struct EtmLayout(pub(super) Layout);
 
@@ -132,8 +132,8 @@ pub struct FastPathOpened<F = PackedFlow> {
     pub is_same_flow: bool,
 }
 
-/// The fast-path state for consecutive packets of one SA. Updates to the SA's counters and replay
-/// window are batched and written when this value is dropped.
+/// The fast-path state for consecutive received ESP packets of one SA. Updates to the SA's counters
+/// and replay window are batched and written when this value is dropped.
 #[derive(Debug)]
 pub struct FastPathBatch<'a, S: PacketLayout = AeadLayout> {
     sa: &'a mut InboundSa,
@@ -146,7 +146,7 @@ pub struct FastPathBatch<'a, S: PacketLayout = AeadLayout> {
 }
 
 impl InboundSa {
-    /// Starts fast-path processing of consecutive packets of this SA.
+    /// Starts fast-path processing of consecutive received ESP packets of this SA.
     #[inline]
     pub fn fast_path_batch<S: PacketLayout>(&mut self) -> FastPathBatch<'_, S> {
         FastPathBatch {
@@ -158,8 +158,9 @@ impl InboundSa {
         }
     }
 
-    /// Returns whether a flow matches the selectors. For a tunnel to remote networks,
-    /// `belongs_to_other_peer` must also report that no other peer owns the source address.
+    /// Returns whether a decrypted packet's flow matches this inbound SA's traffic selectors. For a
+    /// tunnel to remote networks, `belongs_to_other_peer` must also report that no other peer owns
+    /// the source address.
     ///
     /// This function is not inlined, so that it does not take registers from the path for further
     /// packets of the same flow.
@@ -311,8 +312,9 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
         Some(FastPathOpened { len: usize::from(len), flow, is_same_flow })
     }
 
-    /// Records an authentic packet whose inner packet has `len` bytes. Returns `None` unless the
-    /// sequence number is new and within the committed limit (horizon).
+    /// Records an authentic ESP packet whose inner packet has `len` bytes. Returns `None` unless
+    /// its sequence number is new and within the limit (horizon) that the cluster has committed for
+    /// the SA.
     #[inline]
     fn accept(&mut self, opening: &Opening, len: u16) -> Option<()> {
         let sequence = opening.sequence();
@@ -347,8 +349,8 @@ impl<S: PacketLayout> Drop for FastPathBatch<'_, S> {
     }
 }
 
-/// Returns the length of `data` without padding and trailer. Returns `None` unless the padding is
-/// minimal and valid and the Next Header field equals `NEXT_HEADER`.
+/// Returns the length of decrypted ESP `data` without padding and trailer. Returns `None` unless
+/// the padding is minimal and valid and the Next Header field equals `NEXT_HEADER`.
 #[inline]
 fn payload_len<const NEXT_HEADER: u8>(data: &[u8]) -> Option<usize> {
     payload_len_before(data, NEXT_HEADER)

@@ -339,7 +339,7 @@ fn esp_sequence_number_zero_is_rejected() {
     }
 }
 
-/// Generates the order in which an attacker or the network delivers sequence numbers, with
+/// Generates the order in which an attacker or the network delivers ESP sequence numbers, with
 /// duplicates.
 fn deliveries() -> impl Strategy<Value = Vec<u64>> {
     prop::collection::vec(prop_oneof![1..400_u64, 150..260_u64], 1..200)

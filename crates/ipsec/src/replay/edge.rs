@@ -10,9 +10,9 @@
 
 use super::{BLOCK_BITS, ReplayWindow};
 
-/// The maximum number of runs of unseen sequence numbers that are transferred. Each run is one lost
-/// or reordered burst. If there are more, the oldest runs count as seen. This is safe: at worst, a
-/// very late packet is rejected.
+/// The maximum number of runs of unseen sequence numbers that a replay window snapshot transfers to
+/// the next owner (active node). Each run is one lost or reordered burst. If there are more, the
+/// oldest runs count as seen. This is safe: at worst, a very late packet is rejected.
 pub const UNSEEN_RUNS_MAX: usize = 32;
 
 /// The sequence numbers that an owner had accepted when it stopped: all numbers up to the right
@@ -21,9 +21,9 @@ pub const UNSEEN_RUNS_MAX: usize = 32;
 pub struct ReplaySnapshot {
     /// The highest sequence number that was accepted or that must be treated as accepted.
     pub right_edge: u64,
-    /// The inclusive runs `(first, last)` below the right edge that have not been accepted and are
-    /// still acceptable. The runs are ascending and not adjacent, and there are at most
-    /// [`UNSEEN_RUNS_MAX`].
+    /// The inclusive runs `(first, last)` of sequence numbers below the replay window's right edge
+    /// that have not been accepted and are still acceptable. The runs are ascending and not
+    /// adjacent, and there are at most [`UNSEEN_RUNS_MAX`].
     pub unseen: Vec<(u64, u64)>,
 }
 
@@ -51,8 +51,8 @@ impl ReplaySnapshot {
 }
 
 impl ReplayWindow {
-    /// Exports the state that the next owner needs to accept the same sequence numbers as this
-    /// window.
+    /// Exports the state that the next owner (active node) needs to accept the same sequence
+    /// numbers as this anti-replay window.
     #[must_use]
     pub fn export(&self) -> ReplaySnapshot {
         let lowest = self.right_edge.saturating_sub(self.packets - 1).max(1);

@@ -13,7 +13,7 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// An IPv4 or IPv6 address, as the key of the SPD's lookup tables.
 pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
-    /// The flow key type of this IP version.
+    /// The type of the key that identifies a packet flow of this IP version.
     type Flow: IpFlow<Address = Self>;
     /// The type that holds a policy's local and remote traffic selectors in fast-path form, for
     /// this IP version.

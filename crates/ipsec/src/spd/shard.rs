@@ -42,7 +42,7 @@ impl<A: Address, T> Shard<A, T> {
         Self { slots: Arc::new([]), len: 0, older: None }
     }
 
-    /// Returns the newest policy for `address` that matches the flow.
+    /// Returns the newest security policy for the remote address `address` that matches the flow.
     #[inline]
     pub(super) fn lookup(&self, address: A, flow: &A::Flow) -> Option<&Policy<A, T>> {
         let entry = self.slots.get(self.find(address).ok()?)?.as_ref()?;

@@ -27,7 +27,7 @@ enum Stage {
     Waiting(Vec<StateChange>),
     /// The state changes of this IKE result (step) are in the Raft log, but not yet applied.
     Proposed(ProposalId),
-    /// This IKE result (step) waits for no Raft commit, so its datagrams may be sent.
+    /// This result of IKE processing waits for no Raft commit, so its datagrams may be sent.
     Free,
 }
 
@@ -43,8 +43,9 @@ struct Step {
 #[derive(Debug)]
 pub(crate) struct Outbox {
     steps: VecDeque<Step>,
-    /// The sender that caused each queued IKE result (step). Steps that no datagram caused directly
-    /// count as [`Source::UNVERIFIED`].
+    /// The sender whose datagram caused each IKE result (state changes and datagrams) that waits to
+    /// be committed or sent. Results that no datagram caused directly count as
+    /// [`Source::UNVERIFIED`].
     sources: FairTable<u64>,
     /// The IKE_SA_INIT responses to send without waiting for a commit. The list is emptied after
     /// every input.

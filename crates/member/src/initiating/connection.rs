@@ -22,19 +22,21 @@ use std::net::IpAddr;
 /// The state of a connection that the gateway can initiate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InitiatorState {
-    /// The connection is down: it has no IKE SA.
+    /// The configured IKE connection is down: it has no IKE SA.
     Down {
         /// The time of the next attempt to initiate; `None` while nothing triggers the connection.
         next: Option<Nanos>,
     },
     /// The gateway is initiating the IKE connection.
     Initiating {
-        /// The start of the attempt to initiate the connection, or the time of a later failover.
+        /// The start of the attempt to initiate the IKE connection, or the time of the failover if
+        /// one has happened since.
         since: Nanos,
     },
-    /// The connection is established, by either side.
+    /// The IKE connection is established, whether the gateway or the peer initiated it.
     Up {
-        /// The time at which the connection was established, or the time of a later failover.
+        /// The time at which the IKE connection was established, or the time of the failover if one
+        /// has happened since.
         since: Nanos,
     },
 }
@@ -88,8 +90,8 @@ impl ConnectionInitiator {
         })
     }
 
-    /// Copies a connection's initiator state from before a configuration change, but resets the
-    /// count of failed attempts.
+    /// Copies the state of the attempts to initiate an IKE connection from before a configuration
+    /// change, but resets the count of failed attempts.
     pub(super) fn with_state_of(self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return self };
         let state = match before.state {
@@ -149,7 +151,8 @@ impl ConnectionInitiator {
         }
     }
 
-    /// Triggers an on-demand connection. Traffic does not shorten the backoff.
+    /// Triggers the initiation of an on-demand IKE connection, because there is traffic for it.
+    /// Traffic does not shorten the backoff after failed attempts.
     pub(super) fn note_traffic(&mut self) {
         if self.start == Start::OnTraffic && !matches!(self.state, InitiatorState::Up { .. }) {
             self.requested_attempts = self.requested_attempts.max(self.all_addresses());
@@ -235,8 +238,8 @@ impl ConnectionInitiator {
         is_over
     }
 
-    /// Returns whether the missing Child SAs were requested only once, so that a refusal is worth
-    /// logging.
+    /// Returns whether the peer was asked for the IKE connection's missing Child SAs only once, so
+    /// that a refusal is worth logging.
     pub(super) fn asks_first_time(&self) -> bool {
         self.completed.is_some_and(|(_, asked)| asked <= 1)
     }
@@ -249,7 +252,7 @@ impl ConnectionInitiator {
         }
     }
 
-    /// Records the start of an attempt to initiate the connection.
+    /// Records the start of an attempt to initiate the IKE connection with its peer.
     pub(super) const fn begun(&mut self, now: Nanos) {
         self.state = InitiatorState::Initiating { since: now };
     }
@@ -314,8 +317,8 @@ impl ConnectionInitiator {
         self.names.addresses.extend(addresses);
     }
 
-    /// Records a failed attempt to initiate the connection. Returns whether the reason changed and
-    /// should be logged.
+    /// Records a failed attempt to initiate the IKE connection. Returns whether the reason changed
+    /// and should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
         self.names.addresses.pop_front();
         (self.names.pending, self.names.last_failed) = (None, None);

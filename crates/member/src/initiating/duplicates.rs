@@ -24,20 +24,23 @@ pub(super) enum Action {
 pub(super) struct Duplicates {
     /// The current pair of duplicate IKE SAs, and the time at which it was first seen.
     seen: Option<(DuplicateSas, Nanos)>,
-    /// The number of IKE SAs with the peer when a working duplicate was last closed. Reaching this
-    /// number again shows that the peer has replaced the duplicate, and clears the field.
+    /// The number of IKE SAs with the peer when a working duplicate IKE SA was last closed.
+    /// Reaching this number again shows that the peer has replaced the duplicate, and clears the
+    /// field.
     closed_at_count: Option<usize>,
     /// The number of times that the peer has recreated a duplicate IKE SA after the gateway closed
     /// it.
     rounds: u32,
-    /// The last time at which two working IKE SAs had lasted longer than a reauthentication does.
+    /// The last time at which two working IKE SAs with the same peer had coexisted for longer than
+    /// a reauthentication takes.
     lasted_at: Nanos,
     is_kept: bool,
 }
 
 impl Duplicates {
-    /// Returns the next action for the current pair of duplicate IKE SAs, if there is a pair.
-    /// `has_answered` returns whether an IKE SA was heard after a given time.
+    /// Returns the next action, such as a liveness check, for resolving a pair of duplicate IKE SAs
+    /// with one peer, if there is a pair. `has_answered` returns whether the peer was heard on an
+    /// IKE SA after a given time.
     pub(super) fn review(
         &mut self,
         now: Nanos,
@@ -79,8 +82,8 @@ impl Duplicates {
     }
 
     /// Notes that the gateway initiates an IKE SA. The next pair of duplicate IKE SAs then comes
-    /// from both sides initiating at once, as at every break-before-make reauthentication, and is
-    /// not the peer's answer to our Delete.
+    /// from both sides initiating at once, as at every break-before-make reauthentication, and not
+    /// from the peer recreating a duplicate that we deleted.
     pub(super) const fn note_initiation(&mut self) {
         self.closed_at_count = None;
     }
@@ -96,8 +99,8 @@ impl Duplicates {
 mod tests {
     use super::*;
 
-    /// Simulates a new pair of duplicates among `count` IKE SAs that lasts for 5 s. Returns whether
-    /// one of the pair was closed.
+    /// Simulates a new pair of duplicate IKE SAs that lasts for 5 s, among `count` IKE SAs with one
+    /// peer. Returns whether one of the pair was closed.
     fn closes(duplicates: &mut Duplicates, at_s: u64, count: usize, both_answer: bool) -> bool {
         let double = DuplicateSas { keep: IkeSpi(0), close: IkeSpi(at_s), count };
         let has_answered = |ike, _| both_answer || ike == double.keep;

@@ -7,8 +7,9 @@ use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
-/// The time after which a lookup counts as failed, in milliseconds. It lets the system's resolver
-/// wait 5 s for each of two dead DNS servers and still ask a third. A later answer is still used.
+/// The time after which the DNS lookup of a peer's name counts as failed, in milliseconds. It lets
+/// the system's resolver wait 5 s for each of two dead DNS servers and still ask a third. A later
+/// answer is still used.
 pub const LOOKUP_TIMEOUT_MS: u64 = 15_000;
 
 /// The maximum number of a name's addresses that are tried. An attempt at a silent address takes

@@ -18,8 +18,8 @@ pub(super) struct Problems {
 }
 
 impl Problems {
-    /// Records whether a connection has an unresolved peer name or duplicate IKE SAs. `entry` is
-    /// `None` once the connection has been removed.
+    /// Records whether an IKE connection has an unresolved peer DNS name or duplicate IKE SAs.
+    /// `entry` is `None` once the connection has been removed.
     pub(super) fn note(&mut self, name: &str, entry: Option<&ConnectionInitiator>) {
         // Nothing would clear the failure of a connection that only an operator starts.
         let is_unresolved =

@@ -37,8 +37,8 @@ pub(crate) struct BackendStatus {
 /// The slow start of the targets of one service.
 #[derive(Debug, Default)]
 struct SlowStart {
-    /// The time since which each target (backend) has received new flows; zero if it already did
-    /// under the previous owner (active node).
+    /// The start of each target's (backend's) slow start, which is when it began to receive new
+    /// flows; zero if it already did under the previous owner (active node).
     opened: BTreeMap<TargetId, Nanos>,
     /// The time at which slow start next raises a target's weight.
     next: Nanos,
@@ -49,9 +49,9 @@ impl SlowStart {
         self.opened = serving.map(|id| (id, Nanos::ZERO)).collect();
     }
 
-    /// Returns how many quarters of its weight a target gets, as limited by slow start and its
-    /// reported load, and schedules the next increase. Returns `None` if the target is unhealthy or
-    /// not eligible for new flows.
+    /// Returns how many quarters of its weight a target (backend) gets in load balancing, as
+    /// limited by slow start and its reported load, and schedules the next increase. Returns `None`
+    /// if the target is unhealthy or not eligible for new flows.
     fn quarters(&mut self, now: Nanos, target: &Condition) -> Option<u32> {
         if !target.serves() {
             self.opened.remove(&target.id);
@@ -67,8 +67,8 @@ impl SlowStart {
     }
 }
 
-/// The properties of a target on which the workers' cached Ethernet headers depend: its MAC
-/// address if it takes unencapsulated packets, and the flows that it keeps.
+/// The properties of a target on which the workers' cached Ethernet headers depend: its MAC address
+/// if it takes unencapsulated packets, and which of its existing flows may stay with it.
 type HeaderInputs = (u64, Option<MacAddr>, Keeps);
 
 /// The load-balancing state of all services: those configured by name, and the default service for
@@ -81,9 +81,11 @@ pub(crate) struct Balancer {
     maglev: Arc<Table>,
     connections: BTreeMap<TargetId, ConnectionCount>,
     inherited: Option<Arc<Placement>>,
-    /// The time by which all flows inherited from the previous owner would have timed out.
+    /// The time by which all flows that this member inherited from the previous owner (active node)
+    /// would have timed out.
     inherited_until: Nanos,
-    /// The time until which the previous owner's Maglev table is used.
+    /// The time until which this member, after a takeover, balances new flows with the Maglev table
+    /// of the previous owner (active node).
     trusted_until: Nanos,
     retention: Retention,
     slow_start: SlowStart,
@@ -92,14 +94,15 @@ pub(crate) struct Balancer {
     markers: BTreeMap<TargetId, Arc<Marker>>,
     named: NamedServices,
     header_inputs: Vec<HeaderInputs>,
-    /// The version of the workers' tables in which `header_inputs` or the named services last
-    /// changed. `None` after a configuration change, until the tables are next published.
+    /// The version of the workers' lookup tables in which the targets' `header_inputs` or the named
+    /// load-balanced services last changed. `None` after a configuration change, until the tables
+    /// are next published.
     changed_in: Option<u64>,
     events: Vec<MemberEvent>,
 }
 
 impl Balancer {
-    /// Creates the state in which no target gets flows.
+    /// Creates a load balancer in which no target (backend) gets flows yet.
     pub(crate) fn new(config: &MemberConfig) -> Self {
         let mut named = NamedServices::default();
         named.follow(config);
@@ -135,8 +138,8 @@ impl Balancer {
         }
     }
 
-    /// Resets the flow counters and installs the `inherited` flow placements when this member
-    /// becomes the owner.
+    /// Resets the flow counters and installs the `inherited` flow-to-target assignments when this
+    /// member becomes the owner (active node).
     ///
     /// New flows use the previous owner's table, built from `weights`, until this member has
     /// checked all targets itself, because what it learned as a standby may be stale. Otherwise,
@@ -167,7 +170,8 @@ impl Balancer {
         self.inherited_until = now.plus_secs(TCP_IDLE_S);
     }
 
-    /// Notes that the drain of a target or a backend has changed.
+    /// Tells the load balancer that a target, or a backend of one service, has started or stopped
+    /// draining.
     pub(crate) fn on_drain(&mut self, id: TargetId) {
         self.named.review_backend(id);
     }
@@ -240,8 +244,8 @@ impl Balancer {
         })
     }
 
-    /// Removes and returns the events that the load balancer has collected for the log while the
-    /// workers' lookup tables were published.
+    /// Removes and returns the load balancer's events that have yet to be logged. They arise when
+    /// the workers' lookup tables are published.
     pub(super) fn take_events(&mut self) -> Vec<MemberEvent> {
         std::mem::take(&mut self.events)
     }
@@ -307,8 +311,8 @@ impl Balancer {
         TargetDelivery::Marked(marker)
     }
 
-    /// Recomputes which targets get and keep flows in each service, for a new `generation` of the
-    /// workers' tables, and returns the table of the targets.
+    /// Recomputes which targets (backends) get new flows and keep existing ones in each service,
+    /// and returns the target table for version `generation` of the workers' lookup tables.
     pub(super) fn review(
         &mut self,
         cx: &Context,
@@ -388,8 +392,9 @@ impl Balancer {
     }
 }
 
-/// Returns each target's effective weight from its configured weight and its share in quarters. The
-/// weights stay as configured while all targets have their full share.
+/// Returns each target's load-balancing weight from its configured weight and the number of
+/// quarters of it that slow start and load allow. The weights stay as configured while all targets
+/// have their full share.
 fn weights(targets: &[(u64, u32, u32)]) -> Vec<(u64, u32)> {
     let whole = targets.iter().all(|(.., quarters)| *quarters == QUARTERS);
     let weight = |weight: u32, quarters: u32| {
@@ -398,8 +403,8 @@ fn weights(targets: &[(u64, u32, u32)]) -> Vec<(u64, u32)> {
     targets.iter().map(|(id, configured, q)| (*id, weight(*configured, *q))).collect()
 }
 
-/// Returns the slow-start share in quarters after `served_ms`, and the time until the next
-/// increase.
+/// Returns how many quarters of its weight a target (backend) in slow start gets after serving for
+/// `served_ms`, and the time until the next increase.
 fn ramp(slow_start_ms: u64, served_ms: u64) -> (u32, Option<u64>) {
     let step_ms = slow_start_ms.div_ceil(u64::from(QUARTERS - 1)).max(1);
     let steps = u32::try_from(served_ms / step_ms).unwrap_or(QUARTERS);

@@ -40,8 +40,8 @@ impl Evidence {
 /// first packet from its new MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The MAC address in use has not answered since a second MAC address appeared for the
-    /// neighbour.
+    /// A second MAC address has appeared for a neighbour's IP address, and the MAC address that
+    /// gets the neighbour's traffic has not answered since.
     Unanswered,
     /// The MAC address in use has answered since a second MAC address appeared for the neighbour.
     Answered,
@@ -130,8 +130,8 @@ impl ConflictState {
         }
     }
 
-    /// Records that a second MAC address was heard for a neighbour. Returns whether a conflict
-    /// begins with this, and whether to probe now.
+    /// Records that a second MAC address was heard for a neighbour's IP address. Returns whether
+    /// this starts an IP address conflict, and whether to probe the neighbour now.
     pub(super) fn challenge(
         &mut self,
         now: Nanos,
@@ -167,7 +167,8 @@ impl ConflictState {
         }
     }
 
-    /// Returns the other MAC address of a conflict, and whether that address has stopped answering.
+    /// Returns the MAC address that gets no traffic in a conflict over a neighbour's IP address,
+    /// and whether that MAC address has stopped answering.
     pub(super) fn conflict(&self, now: Nanos) -> Option<(MacAddr, bool)> {
         let rival = self.other_host(now).filter(|rival| rival.stage == Stage::Conflict);
         let displaced = self.displaced.filter(|displaced| displaced.was_in_conflict);

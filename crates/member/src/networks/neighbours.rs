@@ -82,8 +82,8 @@ impl Entry {
         self.mac.is_none() || self.unanswered > limits::UNANSWERED_MAX
     }
 
-    /// Returns whether the address is probed regularly, so that it is known when its MAC address
-    /// stops answering.
+    /// Returns whether this neighbour gets regular ARP or neighbour discovery queries, so that it
+    /// is known when its MAC address stops answering.
     fn is_probed(&self) -> bool {
         self.interest > Interest::Wanted && !self.is_guess
     }
@@ -138,7 +138,8 @@ impl Neighbours {
         }
     }
 
-    /// Returns the time of the next query for an address that has just answered.
+    /// Returns the time of the next ARP or neighbour discovery query for a neighbour that has just
+    /// answered.
     fn next_check(&self, now: Nanos, interest: Interest) -> Nanos {
         match interest {
             Interest::Passive | Interest::Wanted => Nanos::MAX,
@@ -168,8 +169,8 @@ impl Neighbours {
         report
     }
 
-    /// Marks `address` as down because it did not answer another member. Returns whether it was up
-    /// before.
+    /// Marks the neighbour at `address` as down because it did not answer another cluster member's
+    /// queries. Returns whether it was up before.
     pub(crate) fn mark_down(&mut self, address: IpAddr) -> bool {
         let Some(entry) = self.entries.get_mut(&address) else { return false };
         let was_up = !entry.is_down();
@@ -268,14 +269,15 @@ impl Neighbours {
         self.entries.get(&address)?.conflict(now)
     }
 
-    /// Returns the addresses for which two hosts answer. A member that sends no requests returns
-    /// none, because it would not learn when a conflict ends.
+    /// Returns the IP addresses for which two hosts answer. A member that sends no ARP or neighbour
+    /// discovery queries returns none, because it would not learn when a conflict ends.
     pub(crate) fn in_conflict(&self, now: Nanos) -> impl Iterator<Item = IpAddr> {
         let asked = self.entries.iter().filter(|_| self.query_rate != QueryRate::Never);
         asked.filter_map(move |(address, entry)| entry.conflict(now).map(|_| *address))
     }
 
-    /// Returns the targets and next hops that answer.
+    /// Returns the targets (backend servers) and next hops that answer ARP or neighbour discovery
+    /// queries.
     pub(crate) fn needed_and_up(&self) -> impl Iterator<Item = IpAddr> {
         let needed = self.entries.iter().filter(|(_, entry)| entry.interest > Interest::Wanted);
         needed.filter(|(_, entry)| !entry.is_down()).map(|(address, _)| *address)
@@ -321,7 +323,8 @@ impl Neighbours {
             .collect()
     }
 
-    /// Queues `frame` until `address` is resolved. Returns false if the queue is full.
+    /// Queues `frame` until the MAC address of the neighbour at `address` is resolved. Returns
+    /// false if the queue is full.
     pub(crate) fn hold(&mut self, now: Nanos, address: IpAddr, frame: Vec<u8>) -> bool {
         self.want(now, address, Interest::Wanted);
         if self.held >= limits::HELD_FRAMES_MAX {
@@ -389,8 +392,8 @@ impl Neighbours {
         self.due.first().map(|(due, _)| (*due).max(self.next_round))
     }
 
-    /// Returns the addresses to query now, and the targets that have just gone down for not
-    /// answering.
+    /// Returns the addresses that are due for an ARP or neighbour discovery query, and the targets
+    /// (backend servers) that have just gone down for not answering.
     pub(crate) fn due_queries(&mut self, now: Nanos) -> (Vec<IpAddr>, Vec<IpAddr>) {
         let (mut ask, mut down) = (Vec::new(), Vec::new());
         if now < self.next_round {

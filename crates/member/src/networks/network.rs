@@ -25,8 +25,8 @@ pub(crate) struct Defence {
     /// The earliest time at which a floating address is defended again against another host's
     /// claim.
     next: Nanos,
-    /// Whether another host's claim to a floating address arrived during the rate-limiting pause
-    /// and still needs an answer.
+    /// Whether another host's claim to a floating address (cluster VIP) arrived during the minimum
+    /// pause between two defending announcements, and still needs an answer.
     is_due: bool,
 }
 
@@ -85,7 +85,7 @@ impl Member {
 }
 
 impl Networks {
-    /// Handles an ARP packet.
+    /// Handles an ARP packet that this member received on the outside or inside network.
     fn on_arp(
         &mut self,
         cx: &mut Context,
@@ -201,7 +201,8 @@ impl Networks {
         }
     }
 
-    /// Announces the floating addresses and starts the rate-limiting pause.
+    /// Defends the floating addresses (cluster VIPs) against another host's claim by announcing
+    /// them, and starts the minimum pause before the next defence.
     fn defend(&mut self, cx: &mut Context, now: Nanos) {
         self.defence = Defence { next: now.plus_ms(limits::DEFEND_PAUSE_MS), is_due: false };
         announce_addresses(cx);

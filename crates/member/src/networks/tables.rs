@@ -27,7 +27,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// A Child SA that is not yet used for sending.
+/// A Child SA from a peer's rekey that is not yet used for sending, because the peer may not have
+/// it yet.
 #[derive(Debug, Clone)]
 struct HeldBack {
     replaces: Spi,
@@ -41,7 +42,8 @@ struct HeldBack {
 struct Reordering {
     /// The names of the connections whose routing metric has changed.
     connections: BTreeSet<String>,
-    /// The first Child SA that the reordering of security policies has not reached yet.
+    /// The first Child SA that the sweep that reorders security policies by routing metric has not
+    /// reached yet.
     next: Bound<Spi>,
 }
 
@@ -65,7 +67,7 @@ pub(crate) struct TablesKeeper {
     /// The configured connections' options that affect the workers' forwarding tables.
     configured: ConnectionTables,
     /// The Child SAs whose remote traffic selectors cover whole networks. Without such an SA, no
-    /// selectors can be nested.
+    /// SA's remote selectors can lie inside another's.
     wide: BTreeSet<Spi>,
     /// The Child SAs of the connections that have the option `per_worker`, each with its
     /// [age](age_of).
@@ -79,13 +81,14 @@ pub(crate) struct TablesKeeper {
     pub(crate) balancer: Balancer,
     generation: u64,
     dirty: bool,
-    /// Whether a Child SA has come into use since the tables were last published.
+    /// Whether a Child SA has come into use since the forwarding tables were last published to the
+    /// workers.
     has_unpublished_sas: bool,
     published: Option<Nanos>,
 }
 
-/// Returns the competing SA after both sides rekeyed at once: the SA in use for the same traffic
-/// and worker as `held`, which the peer is known to have.
+/// Returns the competing Child SA after the gateway and the peer rekeyed at once: the SA in use for
+/// the same traffic and worker as `held`, which the peer is known to have.
 fn competing_sa(
     held: &HeldBack,
     in_use: &BTreeMap<Spi, Arc<Selectors>>,
@@ -123,7 +126,7 @@ fn own_policies(config: &MemberConfig) -> Spd<SaRef> {
 }
 
 impl TablesKeeper {
-    /// Creates the policy and forwarding tables without SAs or targets.
+    /// Creates the workers' security policy and forwarding tables without SAs or targets.
     pub(crate) fn new(config: &MemberConfig) -> Self {
         let configured = config.lookups().map(|it| it.tables.clone()).unwrap_or_default();
         Self {
@@ -174,8 +177,8 @@ impl TablesKeeper {
         self.reorder_some(state);
     }
 
-    /// Reorders the security policies of the next batch of Child SAs. After the last batch, the
-    /// tables are due to be published.
+    /// Reorders the security policies of the next batch of Child SAs by their changed routing
+    /// metric. After the last batch, the workers' tables are due to be published.
     fn reorder_some(&mut self, state: &State) {
         let Some(Reordering { connections, next }) = self.reordering.take() else { return };
         let mut rest = self.selectors.range((next, Bound::Unbounded));
@@ -217,13 +220,13 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
-    /// Returns the limits for each SA of a connection, if it has any.
+    /// Returns the rate limits for each SA of an IKE connection, if it has any.
     pub(crate) fn limits(&self, connection: &str) -> Option<Limits> {
         self.configured.limits.get(connection).copied()
     }
 
-    /// Returns which existing flows stay with each target instead of moving to another, as last
-    /// published to the workers.
+    /// Returns which existing flows stay with each target (backend) even if load balancing would
+    /// now choose another, as last published to the workers.
     pub(crate) const fn retention(&self) -> &Retention {
         self.balancer.retention()
     }
@@ -324,7 +327,8 @@ impl TablesKeeper {
         }
     }
 
-    /// Records which SAs of the same peer have remote selectors nested in each other.
+    /// Records which Child SAs of the same peer have remote traffic selectors that lie inside one
+    /// another.
     fn note_nested(&mut self, child: &ChildRecord, state: &State) {
         let has_part = |wide: &ChildRecord, narrow: &ChildRecord| {
             let [wide, narrow] = [wide, narrow].map(|it| &self.access.selectors(it).remote);
@@ -351,8 +355,8 @@ impl TablesKeeper {
         }
     }
 
-    /// Installs the policy of an SA, ordered by metric and age. Without an age, the SA takes
-    /// precedence over all others with that metric.
+    /// Installs the security policy of a Child SA, ordered by routing metric and age. Without an
+    /// age, the SA takes precedence over all others with that metric.
     fn install_policy(
         &mut self,
         sa: SaRef,
@@ -367,7 +371,8 @@ impl TablesKeeper {
         (self.dirty, self.has_unpublished_sas) = (true, true);
     }
 
-    /// Starts sending on a Child SA, because the peer has used it.
+    /// Starts sending on a new Child SA that was held back after a rekey, because the peer has now
+    /// used it.
     pub(crate) fn confirm(&mut self, spi: Spi) {
         self.use_held_back(|held| held.sa.spi == spi);
     }
@@ -409,8 +414,8 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
-    /// Returns the groups of SAs that protect the same traffic of the same peer, with the newest SA
-    /// of each worker.
+    /// Returns the groups of Child SAs that protect the same traffic of the same peer on different
+    /// workers. Each group has the newest SA of each worker.
     fn siblings(&self, state: &State) -> Siblings {
         let mut families: BTreeMap<IkeSpi, Vec<(&Selectors, Vec<SaRef>)>> = BTreeMap::new();
         let mut spread: Vec<&(u64, SaRef)> = self.spread.values().collect();
@@ -471,8 +476,8 @@ impl TablesKeeper {
         self.dirty = dirty || self.is_complete();
     }
 
-    /// Rebuilds all remaining security policies from the replicated records at once, because they
-    /// are needed now.
+    /// Rebuilds all outdated security policies from the replicated SA records at once instead of in
+    /// batches, because they are needed now.
     pub(crate) fn reload_rest(&mut self, state: &State, mask: u32) {
         self.review(usize::MAX, state, mask);
     }
@@ -534,7 +539,8 @@ impl TablesKeeper {
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }
 
-    /// Returns the next generation of the workers' forwarding tables, or `None` on a witness.
+    /// Returns the next generation of the workers' forwarding tables, or `None` on a witness (a
+    /// member that only votes).
     pub(crate) fn publish(
         &mut self,
         cx: &Context,

@@ -17,7 +17,7 @@ pub(super) struct Change {
 }
 
 impl Operations {
-    /// Answers the operator once the Raft log entry of a change is applied.
+    /// Registers an operator's request to be answered once its Raft log entry `id` is applied.
     pub(super) fn await_change(&mut self, now: Nanos, operator: u64, id: ProposalId, text: String) {
         let until = now.plus_ms(limits::OPERATOR_TIMEOUT_MS);
         self.changes.push(Change { operator, id, text, until });

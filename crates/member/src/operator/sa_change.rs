@@ -78,8 +78,8 @@ impl SaSelection {
         }
     }
 
-    /// Returns the name by which a non-matching SA could have been selected, as a hint for the
-    /// operator.
+    /// Returns the peer or connection name of an SA that an operator's close or rekey request did
+    /// not match, as a hint in case of a typo.
     fn alternative(&self, sa: &IkeSaSummary) -> Option<String> {
         let IkeSaSummary { connection, identity, peer, .. } = sa;
         match (&self.peer, &self.connection) {
@@ -117,7 +117,8 @@ pub(super) struct SaChangeRequest {
     found: (usize, usize),
     /// Some names of SAs that the operator's filter did not match, as hints in case of a typo.
     others: BTreeSet<String>,
-    /// The IKE exchanges that still have to be started to close or rekey the selected SAs.
+    /// The IKE exchanges that still have to be started to close or rekey the SAs that an operator
+    /// selected.
     exchanges: VecDeque<Subject>,
     pub(super) due: Nanos,
 }
@@ -162,8 +163,8 @@ impl SaChangeRequest {
         !self.exchanges.is_empty()
     }
 
-    /// Searches the next batch of IKE SAs for those to close or rekey. Returns true when the search
-    /// is complete.
+    /// Searches the next batch of IKE SAs for those that an operator asked to close or rekey.
+    /// Returns true when the search is complete.
     fn search(&mut self, ike: &Ike) -> bool {
         let mut looked_at = 0;
         for sa in ike.sas_after(self.after).take(limits::SA_LIST_MAX) {

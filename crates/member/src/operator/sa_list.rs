@@ -22,7 +22,8 @@ use std::fmt::Display;
 /// listed exactly once, whatever changes between pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SaQuery {
-    /// The SPI after which to list IKE SAs. That SA need not exist any more.
+    /// The SPI of the IKE SA after which the next page of the SA list starts. That SA need not
+    /// exist any more.
     pub(super) after_ike: Option<IkeSpi>,
     /// The SPI after which to list Child SAs. That SA need not exist any more.
     pub(super) after_child: Option<Spi>,

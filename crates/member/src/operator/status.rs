@@ -117,7 +117,7 @@ pub enum VotingStatus {
     Voter,
     /// The member receives the Raft log, but does not vote yet.
     Learner,
-    /// The member still votes, but is being removed.
+    /// The cluster member still votes in Raft, but is being removed from the cluster.
     Leaving,
 }
 
@@ -137,7 +137,7 @@ pub struct MemberReply {
     pub matched_index: Option<u64>,
     /// Whether the member is a witness, which votes but never becomes the owner.
     pub witness: bool,
-    /// The member's voting status.
+    /// The cluster member's Raft voting status.
     pub voting_status: VotingStatus,
     /// The member's replication address, if the log records it.
     pub address: Option<String>,
@@ -152,7 +152,7 @@ pub struct MemberReply {
     pub round_trip_ns: Option<u64>,
 }
 
-/// An SA's readiness for a failover.
+/// Whether a standby could take over an SA in a failover, and why.
 pub(super) struct TakeoverReadiness {
     /// Whether a standby could take over the SA in a failover.
     pub(super) ready: bool,

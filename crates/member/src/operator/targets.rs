@@ -46,7 +46,8 @@ pub struct TargetReply {
     pub refused: u64,
     /// The target's own health report, if recent.
     pub report: Option<TargetReport>,
-    /// The result of this member's health check; `None` if there is no check or no result yet.
+    /// Whether the target (backend server) passed this member's health check; `None` if there is no
+    /// check or no result yet.
     pub serves: Option<bool>,
     /// Whether the target (backend server) may get new flows, because of its health and its
     /// acknowledgement of the owner, or because the cluster fails open.

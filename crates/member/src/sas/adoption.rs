@@ -99,8 +99,8 @@ impl Adoption {
         state.ownership(record).map_or(owner, |standing| standing.owner)
     }
 
-    /// Sets, in each deletion of an SA record, the owner and epoch that the record is expected to
-    /// belong to.
+    /// Sets, in each deletion of a replicated SA record, the owner (active node) and epoch that the
+    /// record is expected to belong to.
     pub(crate) fn set_expected_owners(
         &self,
         changes: &mut [StateChange],
@@ -303,7 +303,8 @@ impl Sas {
         }
     }
 
-    /// Emits an event, once, when no SA record of an earlier ownership remains.
+    /// Emits `MemberEvent::StoreCurrent` once after a failover, when no replicated SA record
+    /// belongs to an earlier owner (active node) any more.
     fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         let state = cx.replica.state();
         if self.adoption.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
@@ -324,7 +325,8 @@ fn mark_failed(owner: Owner, record: RecordName, under: Owner, reason: &str) -> 
     Command::Hold { owner, record, expected_owner: under, hold }
 }
 
-/// Returns the change that deletes an SA record of the ownership `under`.
+/// Returns the change to the replicated state that deletes an SA record, which is expected to
+/// belong to the owner (active node) `under`.
 fn deletion(record: RecordName, under: Owner) -> StateChange {
     let under = Some(under);
     match record {

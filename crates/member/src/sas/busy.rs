@@ -27,8 +27,8 @@ impl Report {
 #[derive(Debug, Clone, Copy)]
 struct History {
     latest: Report,
-    /// The time and the highest inbound sequence number of two earlier traffic reports, the older
-    /// report first.
+    /// The time and the highest inbound sequence number of two earlier traffic reports on a busy
+    /// SA, the older report first.
     marks: [(Nanos, u64); 2],
 }
 

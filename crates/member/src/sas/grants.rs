@@ -19,8 +19,8 @@ use std::collections::btree_map::Entry;
 #[derive(Debug, Clone, Copy)]
 struct QueuedRequest {
     item: GrantItem,
-    /// The inbound sequence number limit (horizon) that the request leads to, if a worker asked for
-    /// one.
+    /// The inbound sequence number limit (horizon) that the SA will have once this queued request
+    /// is committed, if a worker asked for one.
     horizon: Option<u64>,
 }
 
@@ -28,8 +28,8 @@ struct QueuedRequest {
 #[derive(Debug, Clone, Copy)]
 struct ProposedRequest {
     at: Nanos,
-    /// The inbound sequence number limit (horizon) that the request leads to, if a worker asked for
-    /// one.
+    /// The inbound sequence number limit (horizon) that the SA will have once this proposed request
+    /// is committed, if a worker asked for one.
     horizon: Option<u64>,
 }
 
@@ -52,13 +52,14 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    /// Requests `packets` more sequence numbers for an SA, regardless of its volume lifetime.
+    /// Asks the cluster for `packets` more ESP sequence numbers for an SA, regardless of its volume
+    /// lifetime.
     pub(crate) fn want(&mut self, now: Nanos, spi: Spi, direction: Direction, packets: u32) {
         self.want_item(now, GrantItem { spi, direction, packets, bytes: 0 });
     }
 
-    /// Queues a request for sequence numbers, unless the SA already has one in the log for that
-    /// direction.
+    /// Queues an SA's request for more ESP sequence numbers, unless the SA already has one pending
+    /// in the Raft log for that direction.
     pub(crate) fn want_item(&mut self, now: Nanos, item: GrantItem) {
         if self.pending(now, item.spi, item.direction).is_none() {
             self.insert(QueuedRequest { item, horizon: None });
@@ -129,8 +130,8 @@ impl Grants {
         true
     }
 
-    /// Returns the number of sequence number requests that are queued or proposed, and of pending
-    /// sequence number skips.
+    /// Returns the number of requests for ESP sequence numbers that are queued or proposed, and of
+    /// pending sequence number skips.
     #[cfg(test)]
     pub(crate) fn outstanding(&self) -> usize {
         self.wanted.len() + self.asked.len() + self.skipping.len()
@@ -141,7 +142,8 @@ impl Grants {
         (!self.wanted.is_empty()).then_some(self.flush_at)
     }
 
-    /// Returns the sequence number requests to propose to the Raft log now, which may be none.
+    /// Returns the SAs' requests for more ESP sequence numbers to propose to the Raft log now,
+    /// which may be none.
     pub(crate) fn batch(&mut self, now: Nanos) -> Vec<GrantItem> {
         if self.wanted.is_empty() || now < self.flush_at {
             return Vec::new();
@@ -161,14 +163,14 @@ impl Grants {
         self.flush_at = now.plus_ms(limits::GRANT_BATCH_MS);
     }
 
-    /// Delays the next batch of sequence number requests after a Raft proposal failed.
+    /// Delays the next batch of requests for ESP sequence numbers after a Raft proposal failed.
     pub(crate) fn postpone(&mut self, now: Nanos) {
         self.flush_at = now.plus_ms(limits::PROPOSE_RETRY_MS);
         self.urgent_at = self.flush_at;
     }
 
-    /// Notes a committed inbound sequence number limit (horizon). It answers the SA's requests
-    /// unless a higher one is still in the log.
+    /// Notes a committed inbound sequence number limit (horizon). The SA's requests for a higher
+    /// limit count as answered, unless a request for an even higher limit is still uncommitted.
     pub(crate) fn horizon_moved(&mut self, now: Nanos, spi: Spi, horizon: u64) {
         if let Entry::Occupied(asked) = self.asked.entry((spi, Direction::Inbound))
             && asked.get().horizon.is_none_or(|planned| planned <= horizon)
@@ -192,12 +194,13 @@ impl Grants {
         2 * (commit_ms + limits::GRANT_BATCH_MS) + commit_ms / 2
     }
 
-    /// Notes that an SA's request for sequence numbers was granted or refused.
+    /// Notes that an SA's request for more ESP sequence numbers was granted or refused by the
+    /// cluster.
     pub(crate) fn answered(&mut self, spi: Spi, direction: Direction) {
         self.asked.remove(&(spi, direction));
     }
 
-    /// Forgets the sequence number requests of a deleted SA.
+    /// Forgets the pending requests for ESP sequence numbers of a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.skipping.remove(&spi);
         self.busy.note(spi, None);

@@ -20,14 +20,14 @@ use std::collections::{BTreeSet, VecDeque};
 pub(crate) struct Loading {
     /// The Child SAs with recent traffic, which are loaded first after a failover.
     busy: VecDeque<Spi>,
-    /// All Child SAs to load after a failover, including those in `busy`.
+    /// All Child SAs to load after a failover, including the recently active ones in `busy`.
     children: VecDeque<Spi>,
     /// The Child SAs that were loaded early after a failover and must be skipped in the `children`
     /// queue.
     loaded: BTreeSet<Spi>,
     /// The IKE SAs of the Child SAs with recent traffic, which are loaded first after a failover.
     busy_ike_sas: VecDeque<IkeSpi>,
-    /// All IKE SAs to load after a failover, including those in `busy_ike_sas`.
+    /// All IKE SAs to load after a failover, including those with recent traffic in `busy_ike_sas`.
     ike_sas: VecDeque<IkeSpi>,
     /// The IKE SAs that were loaded early after a failover and must be skipped in the `ike_sas`
     /// queue.
@@ -81,7 +81,7 @@ impl Loading {
         }
     }
 
-    /// Returns when the next batch of SAs is due to be loaded, if any SAs remain.
+    /// Returns when the next batch of SAs is due to be loaded after a failover, if any SAs remain.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.is_done()).then_some(self.slices.due())
     }
@@ -99,7 +99,7 @@ impl Loading {
         children.saturating_add(ike_sas)
     }
 
-    /// Returns the Child SAs of the next batch to load. No SA is returned twice.
+    /// Returns the Child SAs of the next batch to load after a failover. No SA is returned twice.
     pub(crate) fn next_children(&mut self) -> Vec<Spi> {
         let most = small(limits::LOAD_CHILDREN_PER_ROUND, limits::LOAD_CHILDREN_SMALL);
         let mut slice = Vec::with_capacity(most);
@@ -120,9 +120,9 @@ impl Loading {
         slice
     }
 
-    /// Returns the next batch of IKE SAs to load after a failover. Those of recently active Child
-    /// SAs follow the last such Child SA, and the rest follow the last Child SA. No SA is returned
-    /// twice.
+    /// Returns the next batch of IKE SAs to load after a failover. The IKE SAs of recently active
+    /// Child SAs are loaded once those Child SAs are, and the rest once all Child SAs are. No SA is
+    /// returned twice.
     pub(crate) fn next_ike_sas(&mut self) -> Vec<IkeSpi> {
         let mut slice = Vec::new();
         while self.busy.is_empty()

@@ -45,8 +45,9 @@ impl Sas {
 }
 
 impl Renewals {
-    /// Returns how far the peer must advance its sequence numbers for each Child SA to pass its
-    /// floor, the highest number that the previous owner may have accepted.
+    /// Returns how far a peer must advance its ESP sequence numbers after a failover, so that each
+    /// Child SA of `ike` passes its floor: the highest number that the previous active node may
+    /// have accepted.
     fn delta(&self, cx: &Context, ike: IkeSpi) -> u64 {
         let state = cx.replica.state();
         let children = state.children_of(ike).filter_map(|spi| state.child(spi));
@@ -259,9 +260,9 @@ impl Member {
     }
 }
 
-/// Fails if `allowed_sources` no longer has the address of a peer, which then must not get a new
-/// AUTH payload. The background search for SAs that the configuration forbids may not have reached
-/// the peer's IKE SA yet.
+/// Fails if the IKE connection's `allowed_sources` no longer includes the address of `peer`, which
+/// then must not be sent a new AUTH payload. The background search for SAs that the configuration
+/// forbids may not have reached the peer's IKE SA yet.
 fn check_source(cx: &Context, connection: &str, peer: SocketAddr) -> Result<(), IkeError> {
     if cx.config.connection(connection).is_some_and(|it| !it.admission.allows_source(peer.ip())) {
         return Err(IkeError::CannotBegin("the peer's address is not in `allowed_sources`"));

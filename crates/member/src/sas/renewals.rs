@@ -162,7 +162,8 @@ impl Renewals {
         plan.children.insert(spi);
     }
 
-    /// Returns a random time within a window given in milliseconds from now.
+    /// Returns a pseudo-random time for renewing an SA after a failover, within a window given in
+    /// milliseconds from `now`.
     fn within(&self, now: Nanos, (first_ms, last_ms): (u64, u64), subject: Subject) -> Nanos {
         let number = match subject {
             Subject::Child(spi) => u64::from(spi.get()),

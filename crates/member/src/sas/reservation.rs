@@ -21,8 +21,8 @@ use holdfast_packet::Nanos;
 const SMALL_RESERVE_PACKETS: u32 = 8;
 
 impl Sas {
-    /// Inserts a reservation of inbound and outbound sequence numbers after each change that
-    /// creates a Child SA, as far as the Raft log entry has room.
+    /// Inserts a reservation of inbound and outbound ESP sequence numbers after each state change
+    /// that creates a Child SA, as far as the Raft log entry has room.
     pub(crate) fn with_reservations(
         &self,
         cx: &Context,

@@ -43,7 +43,7 @@ pub(crate) struct UnknownSpis {
 }
 
 impl UnknownSpis {
-    /// Notes that a Child SA was deleted.
+    /// Remembers when a Child SA was deleted, in a bounded list of recently deleted SPIs.
     pub(crate) fn note(&mut self, now: Nanos, spi: Spi) {
         if self.gone.insert(spi, now).is_none() {
             self.order.push_back(spi);
@@ -60,8 +60,8 @@ impl UnknownSpis {
         self.gone.get(&spi).copied()
     }
 
-    /// Returns whether the rate limit allows notifying a peer now, and if so counts the
-    /// notification.
+    /// Returns whether the rate limit allows notifying a peer of an unknown SPI now, and if so
+    /// counts the notification.
     fn may_notify(&mut self, now: Nanos, ike: IkeSpi) -> bool {
         let recent = |at: Nanos| now.ms_since(at) < limits::UNKNOWN_SPI_PAUSE_MS;
         if self.notified.get(&ike).copied().is_some_and(recent) {

@@ -25,16 +25,16 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The assumed size of future packets, unless past ones were larger on average: the Ethernet MTU
-/// without jumbo frames.
+/// The assumed size of an SA's future packets when its byte lifetime is converted to packets,
+/// unless past ones were larger on average: the Ethernet MTU without jumbo frames.
 const PACKET_BYTES: u64 = 1_500;
 
-/// The divisor of an SA's volume lifetime that gives the most sequence numbers reserved at a time.
-/// The result is half of the smallest gap between the soft and hard limits.
+/// The divisor that limits the sequence numbers reserved at a time to a fraction of an SA's volume
+/// lifetime. That fraction is half of the smallest gap between the lifetime's soft and hard limits.
 const AHEAD_PARTS: u64 = 20;
 
-/// The divisor of an SA's packet lifetime that gives the most outbound sequence numbers kept in
-/// reserve. It is large because each failover counts the reserve as used.
+/// The divisor that limits an SA's reserve of outbound sequence numbers to a fraction of its packet
+/// lifetime. It is large because each failover counts the reserve as used.
 const RESERVE_PARTS: u64 = 1_000;
 
 /// The 32-bit outbound sequence number at which an SA is rekeyed: three quarters of the range. RFC
@@ -77,7 +77,8 @@ impl Usage {
     pub(crate) const NOTHING: Self = Self { packets: 0, bytes: 0, packet_bytes: PACKET_BYTES };
 
     /// Computes an SA's total traffic from the `bytes` that its worker counted between sequence
-    /// numbers `first` and `last`, and the `earlier_bytes` of previous owners.
+    /// numbers `first` and `last`, and the `earlier_bytes` counted by previous owners (active
+    /// nodes).
     fn new(first: u64, last: u64, bytes: u64, earlier_bytes: u64) -> Self {
         let mean = bytes.checked_div(last.saturating_sub(first)).unwrap_or(0);
         Self {
@@ -88,8 +89,8 @@ impl Usage {
     }
 
     /// Adds to an SA's packet count the sequence numbers up to `last` that arrived above its
-    /// inbound limit. The packets `waiting` at the worker are left out, because they count when
-    /// they are accepted.
+    /// committed inbound sequence number limit. The packets `waiting` at the worker for a higher
+    /// limit are left out, because they count when they are accepted.
     pub(crate) fn with_ahead(self, last: u64, waiting: u64) -> Self {
         let gone = last.saturating_sub(self.packets).saturating_sub(waiting);
         Self { packets: self.packets.saturating_add(gone), ..self }
@@ -97,8 +98,8 @@ impl Usage {
 }
 
 impl VolumeLifetime {
-    /// Returns how many packets fit into a share of both the packet and the byte lifetime. `part`
-    /// computes that share from a lifetime and the amount already used.
+    /// Returns how many packets fit into a share of both an SA's packet lifetime and its byte
+    /// lifetime. `part` computes that share from a lifetime and the amount already used.
     fn packets(self, carried: &Usage, part: impl Fn(u64, u64) -> u64) -> u64 {
         let of = |life, carried| if life == 0 { u64::MAX } else { part(life, carried) };
         let by_bytes = of(self.bytes, carried.bytes) / carried.packet_bytes;

@@ -24,7 +24,7 @@ pub struct PreparedChange {
     pub(super) edited: Result<Edited, Failure>,
 }
 
-/// The edits of a configuration change, and their result.
+/// The edits of a configuration change, and the configuration that results from them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Edited {
     /// The edits of the configuration, in the order in which they are proposed to the Raft log.
@@ -123,8 +123,8 @@ pub(super) struct Parts {
     pub(super) generation: u64,
     pub(super) edits: Arc<Vec<SettingEdit>>,
     pub(super) metadata: ChangeMetadata,
-    /// The number of configuration edits that have already been handed out to be proposed or
-    /// forwarded.
+    /// The number of a configuration change's edits that have already been taken to be proposed to
+    /// the Raft log or forwarded to the active node.
     pub(super) taken: usize,
 }
 

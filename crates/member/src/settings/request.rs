@@ -45,8 +45,8 @@ pub struct SettingsRequest {
     pub change: RequestedSettings,
     /// A note for the history of configuration changes, such as the author or the purpose.
     pub note: String,
-    /// The seconds after which the change is rolled back unless it is confirmed; 0 if no
-    /// confirmation is needed.
+    /// The seconds after which the configuration change is rolled back unless it is confirmed; 0 if
+    /// no confirmation is needed.
     pub confirm_within_s: u32,
     /// Whether users whose configuration entries the request changes stay connected.
     pub spares_users: bool,
@@ -57,7 +57,7 @@ pub struct SettingsRequest {
 /// The content of a requested configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestedSettings {
-    /// Replace the whole configuration.
+    /// Replace the whole cluster-wide configuration.
     Whole(SettingMap),
     /// Set or remove the named settings of the cluster-wide configuration, and keep all others.
     Some(Vec<(String, Option<SecretBytes>)>),
@@ -97,7 +97,8 @@ struct Waiting {
     /// The active node's answer to a forwarded configuration change, held back until the change is
     /// applied on this member, so that the operator's next request builds on it.
     done: Option<Done>,
-    /// A remark that is appended to the operator's answer if the request succeeds.
+    /// A remark that is appended to the answer to the operator if the forwarded configuration
+    /// request succeeds.
     remark: String,
 }
 

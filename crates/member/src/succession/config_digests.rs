@@ -44,12 +44,13 @@ enum Section {
     Tunnel = 6,
     Takeover = 7,
     Timing = 8,
-    /// The part of `[addresses]` that changes only with a restart.
+    /// The part of the `[addresses]` configuration section that changes only with a restart.
     FixedAddresses = 9,
 }
 
 impl Section {
-    /// The configuration sections that the operator writes, with the most serious mismatch first.
+    /// The configuration sections that the operator writes, ordered by how serious a mismatch
+    /// between members is, worst first.
     const WRITTEN: [Self; 7] = [
         Self::Addresses,
         Self::Connections,
@@ -64,8 +65,8 @@ impl Section {
         self as u32
     }
 
-    /// Returns the section's name in the configuration file. The digests cover this text, so it
-    /// must not change.
+    /// Returns the section's name in the configuration file. This text is hashed into the
+    /// configuration digests that members compare, so it must not change.
     const fn name(self) -> &'static str {
         match self {
             Self::Release => "the release",
@@ -88,7 +89,8 @@ impl Section {
     }
 }
 
-/// The prefix of a service's name among the entries of [`Section::Targets`], which covers both.
+/// The prefix that marks a service's name in the configuration digests of [`Section::Targets`],
+/// which lists both targets and services.
 const SERVICE_KEY: &str = "[[service]] ";
 
 /// The digest of each configuration section, by section number.
@@ -97,12 +99,12 @@ pub(crate) type Digests = BTreeMap<u32, u64>;
 /// The digest of each configured connection or target, by name.
 pub(crate) type Entries = BTreeMap<String, u64>;
 
-/// The digests of one member's configuration.
+/// The digests of one cluster member's configuration, which members compare to detect mismatches.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConfigDigests {
     sections: Digests,
-    /// The digests of the entries in the configuration's lists, keyed by the list's digest because
-    /// each list is sent separately.
+    /// The digest of each configured connection or target, grouped by list. The key is the whole
+    /// list's digest, because members send each list separately.
     lists: BTreeMap<u64, Arc<Entries>>,
 }
 
@@ -131,8 +133,8 @@ impl ConfigComparison {
         Self { own: ConfigDigests::of(config, None), ..Self::default() }
     }
 
-    /// Recomputes the digests by which this member's configuration is compared with the other
-    /// members', after a configuration change. Returns the previous digests.
+    /// Recomputes the digests by which this member's configuration is compared with those of the
+    /// other members, after a configuration change. Returns the previous digests.
     pub(crate) fn update(&mut self, config: &MemberConfig, peers: &PeerDigests) -> ConfigDigests {
         let previous =
             std::mem::replace(&mut self.own, ConfigDigests::of(config, Some(peers.clone())));
@@ -168,8 +170,9 @@ impl ConfigComparison {
         self.own.sections.clone()
     }
 
-    /// Records another member's configuration digests. Returns the lists to send to that member
-    /// because its lists differ, if they have at most `entries_max` entries.
+    /// Records another member's configuration digests. Returns our lists of connection and target
+    /// digests that differ from that member's and should be sent to it, if they have at most
+    /// `entries_max` entries.
     pub(crate) fn record_digests(
         &mut self,
         now: Nanos,
@@ -227,8 +230,9 @@ impl ConfigComparison {
     }
 }
 
-/// Returns a function that computes a keyed digest of a part of a configuration section. `seeds`
-/// are the Maglev seed and the flow seed.
+/// Returns a function that computes a keyed digest of a part of a configuration section, for
+/// comparison between cluster members. The key is derived from `seeds`: the Maglev seed and the
+/// flow seed.
 fn digester(seeds: [u64; 2]) -> impl Fn(Section, &dyn Debug, &[&SecretBytes]) -> u64 {
     let secret = seeds.map(u64::to_be_bytes).concat();
     let key = PrfAlgorithm::HmacSha256.prf(&secret, &[b"holdfast configuration"]);

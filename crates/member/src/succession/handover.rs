@@ -205,7 +205,8 @@ impl Succession {
         }
     }
 
-    /// Handles a worker's report of the sequence numbers at which its SAs stopped.
+    /// Handles a worker's report of the ESP sequence numbers at which its SAs stopped for a
+    /// switchover.
     pub(crate) fn on_stopped(
         &mut self,
         cx: &mut Context,
@@ -285,8 +286,8 @@ impl Succession {
         matches!(phase, Some(Phase::Settling { last: None, .. }))
     }
 
-    /// Transfers the leadership once the final sequence numbers are applied, so that any later
-    /// owner knows them.
+    /// Transfers the Raft leadership to the successor in a switchover once the log entries with the
+    /// SAs' final sequence numbers are applied, so that any later owner knows those numbers.
     pub(crate) fn on_settled(
         &mut self,
         cx: &mut Context,
@@ -470,7 +471,8 @@ impl Succession {
 }
 
 impl Member {
-    /// Starts a switchover to `to`. `operator` is the ID of the request that waits for the result.
+    /// Starts a switchover of the active role to member `to`. `operator` is the ID of the
+    /// operator's request that waits for the result, if any.
     pub(crate) fn begin_handover(
         &mut self,
         now: Nanos,

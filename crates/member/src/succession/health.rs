@@ -147,8 +147,9 @@ impl Health {
         self.reach_mut(side).note_overload(now);
     }
 
-    /// Records which kinds of this member's health probes (any, to hosts, full-size) another member
-    /// has seen answered, possibly before this process started.
+    /// Records, for each network port, which kinds of this member's health probes (any, to hosts,
+    /// full-size) were answered in the past according to another member, possibly before this
+    /// process started.
     pub(super) fn note_worked_before(&mut self, scopes: [[bool; 3]; 2]) {
         self.reach
             .iter_mut()
@@ -200,8 +201,8 @@ impl Health {
         self.reach(side).was_never_answered()
     }
 
-    /// Returns whether a port that worked before this process started still awaits the outcome of
-    /// its first health probes.
+    /// Returns whether a network port that worked before this member's daemon started still awaits
+    /// the outcome of its first health probes.
     pub(super) fn is_being_verified(&self) -> bool {
         self.reach.iter().any(Reach::is_being_verified)
     }
@@ -234,8 +235,8 @@ impl Health {
             .or_else(|| self.stalled.first().copied().map(HandoverCause::WorkerStalled))
     }
 
-    /// Returns the disk, lease or commit fault that this leader would be blamed for, unless the
-    /// other members turn out to be the cause.
+    /// Returns this Raft leader's apparent fault: a slow disk, gaps in its ownership lease or stuck
+    /// commits. The other members may still turn out to be the cause.
     pub(super) fn replication_trouble(&self) -> Option<Fault> {
         let Leading { commits, lapses, .. } = &self.leading;
         if self.writes.is_slow() {
@@ -257,7 +258,7 @@ impl Health {
         self.leading.followers.get(&member).is_none_or(Lag::is_prompt)
     }
 
-    /// Returns whether a follower's log has stopped following this leader's.
+    /// Returns whether the replication of this Raft leader's log to the follower `member` is stuck.
     pub(super) fn is_lagging(&self, member: MemberId) -> bool {
         self.leading.followers.get(&member).is_some_and(Lag::is_stuck)
     }
@@ -451,8 +452,8 @@ impl Succession {
     }
 }
 
-/// Returns the targets that may get new connections. A drained target's health does not help a
-/// member to serve.
+/// Returns the targets (backends) that are not draining. Only their health checks matter for a
+/// member's own health, because a drained target gets no new connections.
 fn undrained_targets(cx: &Context) -> impl Iterator<Item = &TargetConfig> {
     cx.config.targets().iter().filter(move |it| !cx.replica.state().is_draining(it.id))
 }

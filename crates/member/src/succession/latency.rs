@@ -69,9 +69,9 @@ impl Succession {
         measured.or_else(|| self.others.reported_round_trip_ns(now, one, other))
     }
 
-    /// Returns the reason why latency would keep `owner` from holding a lease if the member
-    /// `without` were gone. A member with no measurement counts as near, because latency is not the
-    /// problem in that case.
+    /// Returns the reason why network latency between members would keep `owner` from holding the
+    /// ownership lease if the member `without` were gone. A member with no measured round-trip time
+    /// counts as near, because latency is not the problem in that case.
     pub(crate) fn too_far_to_own(
         &self,
         cx: &Context,

@@ -12,7 +12,8 @@ use holdfast_packet::Nanos;
 #[derive(Debug)]
 pub(crate) struct StorageFailure {
     reason: String,
-    /// The time at which a member with a failed disk exits, whether or not it has handed over.
+    /// The time at which a member with a failed disk exits, whether or not it has handed the active
+    /// role over to another member.
     pub(super) until: Nanos,
 }
 

@@ -54,14 +54,16 @@ pub(crate) enum MemberMessage {
     Leaving,
     /// The owner asks the receiver to take over. The receiver starts buffering frames and answers.
     Offer {
-        /// The ID of the switchover.
+        /// The ID of the switchover (planned change of the active node) that this message belongs
+        /// to.
         number: u64,
     },
     /// A standby's acceptance or refusal of the owner's request to take over.
     Answer {
-        /// The ID of the switchover.
+        /// The ID of the switchover (planned change of the active node) that this message answers.
         number: u64,
-        /// The reason for declining; `None` if the sender is ready and is buffering frames.
+        /// The reason why the sender declines to take over in a switchover; `None` if it is ready
+        /// and is buffering frames.
         refusal: Option<String>,
     },
     /// The immediate reply to a status message, which lets the status message's sender measure the
@@ -125,7 +127,8 @@ pub(crate) enum MemberMessage {
         /// The configuration revision that the forwarded configuration request produced; 0 for
         /// none.
         operation: u64,
-        /// A description of the configuration change, or the reason for the refusal.
+        /// A description of the change that a forwarded configuration request made, or the reason
+        /// why the request was refused.
         text: String,
         /// The suggested remedy, if the forwarded configuration request was refused.
         next_action: Option<String>,
@@ -150,8 +153,8 @@ pub(crate) struct StatusExtension {
     pub(crate) sent: Option<Nanos>,
     /// The usual round trip from the sender to each other member, in nanoseconds.
     pub(crate) round_trips_ns: BTreeMap<MemberId, u64>,
-    /// For outside and inside, whether the sender receives nothing on that network. Only earlier
-    /// releases act on this.
+    /// For the outside and the inside network, whether the member that sent this status message
+    /// receives nothing on that network. Only earlier releases act on this.
     pub(crate) deaf: [bool; 2],
     /// The results of the sender's health probes; `None` from a release that sends none.
     pub(crate) health: Option<Box<HealthReport>>,
@@ -166,7 +169,7 @@ pub(crate) struct StatusExtension {
 /// A member's status message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StatusMessage {
-    /// The sender's boot counter.
+    /// The boot counter of the member that sent this status message.
     pub(crate) incarnation: Incarnation,
     /// The MAC addresses of the sender's ports.
     pub(crate) port_macs: PortMacs,
@@ -179,7 +182,7 @@ pub(crate) struct StatusMessage {
 pub struct Fitness {
     /// The outside port has a link.
     pub outside_up: bool,
-    /// The inside port has a link.
+    /// Whether the member's port on the inside network has a link.
     pub inside_up: bool,
     /// The number of workers that have stopped polling.
     pub stalled_workers: u32,

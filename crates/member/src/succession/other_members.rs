@@ -109,7 +109,8 @@ impl OtherMembers {
         self.known.get(&member).is_some_and(|other_member| other_member.is_silent(now))
     }
 
-    /// Returns the time since which a member has been healthy.
+    /// Returns the time since which another cluster member has been healthy, or `None` if it is not
+    /// healthy or has gone silent.
     pub(crate) fn fit_since(&self, now: Nanos, member: MemberId) -> Option<Nanos> {
         self.known.get(&member).filter(|other_member| !other_member.is_silent(now))?.fit_since
     }
@@ -189,12 +190,14 @@ impl OtherMembers {
         at.max_by_key(|(_, other_member)| other_member.heard).map(|(id, _)| *id)
     }
 
-    /// Returns whether a member's release supports echoes, and therefore also neighbour reports.
+    /// Returns whether a member's release supports echo replies to status messages, and therefore
+    /// also the reports of neighbours' MAC addresses.
     pub(crate) fn supports_echoes(&self, member: MemberId) -> bool {
         self.echoing.contains(&member)
     }
 
-    /// Returns whether a member is known to run a release that sends no neighbour reports.
+    /// Returns whether a cluster member is known to run an earlier release, which does not report
+    /// its neighbours' MAC addresses.
     pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
         self.known.contains_key(&member) && !self.supports_echoes(member)
     }

@@ -53,7 +53,8 @@ impl Succession {
         Some(successors)
     }
 
-    /// Logs when no standby is ready any more, and when one is ready again.
+    /// Logs on the owner (active node) when no standby is ready to take over any more, and when one
+    /// is ready again.
     pub(crate) fn review_readiness(&mut self, cx: &mut Context, now: Nanos) {
         if !cx.is_owner() {
             self.lacks_successor = false;

@@ -180,7 +180,7 @@ impl Member {
 }
 
 /// Returns how long a fault must last before the owner (active node) hands over because of it;
-/// `None` for those that it steps down for.
+/// `None` for faults that make it step down as the Raft leader instead.
 ///
 /// Probes and health checks were already compared with other members' results. The other faults may
 /// hit all members a moment apart, as when a router restarts, so the owner waits for the other

@@ -31,9 +31,9 @@ use std::net::{IpAddr, Ipv4Addr};
 /// encrypted connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerAnnouncement {
-    /// The cluster's owner that is announced to the target, with its epoch.
+    /// The cluster's owner (active node) that is announced to the target (backend), with its epoch.
     pub owner: Owner,
-    /// The primary common address (cluster VIP).
+    /// The primary common address (cluster VIP), as announced to a target (backend).
     pub common: Ipv4Addr,
     /// All service addresses on which the target receives load-balanced traffic.
     pub services: Vec<IpAddr>,
@@ -54,7 +54,7 @@ pub enum TargetEvent {
     Joined,
     /// The target's agent disconnected.
     Left,
-    /// The target accepted the owner of this epoch.
+    /// The target (backend) accepted the announced owner (active node) of this epoch.
     Acknowledged {
         /// The ownership epoch in the announcement that the target answered.
         epoch: Epoch,
@@ -64,10 +64,11 @@ pub enum TargetEvent {
     Refused {
         /// The ownership epoch in the announcement that the target answered.
         epoch: Epoch,
-        /// The newer ownership epoch that the target knows of.
+        /// The newer ownership epoch (the term of one active node) that the target (backend) knows
+        /// of.
         known: Epoch,
     },
-    /// The target's health report.
+    /// The target (backend server) has sent a report about its own health.
     Report(TargetReport),
     /// The result of this member's own health check of the target.
     Checked {
@@ -79,7 +80,7 @@ pub enum TargetEvent {
 /// The report that a target (backend server) sends about its own health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetReport {
-    /// Whether all services on the target accept connections.
+    /// Whether all services on the target (backend server) accept connections.
     pub healthy: bool,
     /// The target's self-reported load in percent; 100 is fully loaded.
     pub load_percent: u32,
@@ -152,7 +153,8 @@ struct Entry {
     eligibility: Eligibility,
 }
 
-/// A target's eligibility and weight for new flows.
+/// The state that decides whether a target (backend) gets new flows, and with what load-balancing
+/// weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Eligibility {
     /// Whether the target passes its health check, and `holdfast-target` does not say that its
@@ -298,7 +300,8 @@ impl Announcements {
         true
     }
 
-    /// Returns the targets to send an announcement to now, and schedules their retries.
+    /// Returns the targets (backends) that are due to be told which member is the owner (active
+    /// node), and schedules their retries.
     pub(crate) fn due_notices(&mut self, now: Nanos) -> Vec<TargetId> {
         let mut due = Vec::new();
         for (id, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.joined) {
@@ -396,9 +399,9 @@ impl Entry {
         self.serves != Some(false) && self.report.is_none_or(|(_, report)| report.healthy)
     }
 
-    /// Returns the target's current eligibility and weight for new flows. A failover alone must not
-    /// change them immediately, or the new owner would assign flows differently from the old owner
-    /// while its announcements are in flight.
+    /// Returns whether the target (backend) may get new flows now, and its weight. A failover alone
+    /// must not change them immediately, or the new owner would assign flows differently from the
+    /// old owner while its announcements are in flight.
     fn judge(&self, now: Nanos) -> Eligibility {
         let report = self.report.map(|(_, report)| report);
         let acknowledged = match self.notice {

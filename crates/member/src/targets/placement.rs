@@ -57,7 +57,8 @@ struct List {
     /// The ID of the list of flow-to-target assignments, unique across all owners; 0 before the
     /// first list.
     number: u64,
-    /// The ID and weight of each target in the list's Maglev table.
+    /// The ID and weight of each target in the Maglev table that this list of flow-to-target
+    /// assignments refers to.
     weights: Vec<(u64, u32)>,
     /// The ID and weight of each backend that gets new flows of a named service.
     backends: Vec<(u64, u32)>,
@@ -69,7 +70,7 @@ struct List {
 struct Scan {
     /// The ID of the queries that this flow table scan sends to the workers.
     query: u64,
-    /// The worker whose flow table is being scanned.
+    /// The index of the worker thread whose flow table is being scanned.
     worker: u32,
     /// The deadline for the worker's answer to a flow table scan.
     until: Nanos,
@@ -88,7 +89,8 @@ struct Scan {
 #[derive(Debug)]
 struct Fetch {
     number: u64,
-    /// The index of the part of the flow placement list that was last requested.
+    /// The index of the part of the list of flow-to-target assignments that this member last
+    /// requested.
     part: u32,
     asked: Nanos,
     weights: Vec<(u64, u32)>,
@@ -106,8 +108,8 @@ pub(crate) struct Placements {
     table: Arc<Table>,
     /// The named load-balancing services at the last scan of the flow tables.
     services: Services,
-    /// The version of the set of targets that flows must leave, at the last scan of the flow
-    /// tables.
+    /// The version of the set of targets (backend servers) that existing flows must be moved away
+    /// from, at the last scan of the flow tables.
     retention: u64,
     scan: Option<Scan>,
     /// The time of the next scan of the workers' flow tables.

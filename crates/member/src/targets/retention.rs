@@ -157,7 +157,9 @@ impl Retention {
         changes
     }
 
-    /// Returns which existing flows stay with a target: all, only TCP, or none.
+    /// Returns which existing flows stay with a target (backend server) rather than move to other
+    /// targets: all normally, only TCP once it has been unhealthy for its grace period, and none
+    /// once it has been silent for its grace period or its drain deadline has passed.
     pub(crate) fn keeps(&self, target: TargetId) -> Keeps {
         match self.vacated.get(&target) {
             None => Keeps::All,

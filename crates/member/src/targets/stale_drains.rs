@@ -18,7 +18,8 @@ pub(super) struct StaleDrains {
 }
 
 impl Targets {
-    /// Notes the drained backends of the services `before` that the configuration no longer has.
+    /// Notes which backends of the previous load-balanced services (`before`) are still marked as
+    /// draining although the configuration no longer has them.
     pub(crate) fn find_stale_drains(&mut self, cx: &Context, before: &[ServiceConfig]) {
         let stale = &mut self.stale_drains.backends;
         let state = cx.replica.state();

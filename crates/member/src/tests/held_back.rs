@@ -69,8 +69,8 @@ fn sa_rekeyed_by_the_peer_is_used_for_sending_once_the_old_sa_is_deleted() {
     assert_eq!(fixture.outbound_sa(), rekeyed);
 }
 
-/// Checks which SA is used for sending when both sides rekey at once. The peer's response arrives,
-/// ours does not, and then we delete the old SA.
+/// Checks which Child SA is used for sending when both sides rekey at once. The peer's response
+/// reaches us, our response does not reach the peer, and then we delete the old SA.
 #[test]
 fn after_simultaneous_rekeys_the_sa_confirmed_by_the_peers_response_is_used() {
     let mut fixture = Fixture::new();

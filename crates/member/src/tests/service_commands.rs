@@ -82,8 +82,8 @@ impl Owner {
         owner
     }
 
-    /// Simulates the disk and the targets until the member has no more outputs, and returns its
-    /// reply to an operator.
+    /// Simulates disk writes and the targets' replies until the member under test has no more
+    /// outputs, and returns its reply to an operator.
     fn settle(&mut self) -> Option<OperatorReply> {
         let mut answer = None;
         while let Some(output) = self.member.poll_output() {
@@ -149,7 +149,8 @@ impl Owner {
         self.page(ServiceListRequest::default()).services[1..].iter().map(line).collect()
     }
 
-    /// Returns the message with which the member accepts or refuses a drain command.
+    /// Returns the message with which the member under test accepts or refuses an operator's
+    /// command to start or stop draining a service's target.
     fn drain(&mut self, names: [&str; 2], draining: bool, deadline_s: Option<u32>) -> String {
         let [service, target] = names.map(str::to_owned);
         let drain = ServiceDrain { service, target, draining, deadline_s };

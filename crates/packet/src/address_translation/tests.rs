@@ -52,7 +52,8 @@ fn checksummed(ends: Ends, protocol: u8, at: Option<usize>, data: &[u8]) -> Vec<
     data
 }
 
-/// Builds a packet or, with an offset, a fragment. An IPv6 fragment also has Hop-by-Hop Options.
+/// Builds an IP test packet or, with an offset, a fragment. An IPv6 fragment also has Hop-by-Hop
+/// Options.
 fn packet(ends: Ends, protocol: u8, offset: Option<u16>, payload: &[u8]) -> Vec<u8> {
     match (ends, offset) {
         ((IpAddr::V4(a), IpAddr::V4(b)), _) => {

@@ -21,7 +21,8 @@ pub struct Conditions {
     pub sync_us: (u64, u64),
     /// The maximum drift of a simulated member's clock in either direction, in parts per million.
     pub drift_ppm: u64,
-    /// Whether the sender learns that a snapshot was lost, as it does when a connection breaks.
+    /// Whether a simulated member learns that a Raft snapshot that it sent was lost, as it does
+    /// when a connection breaks.
     pub reports_lost_snapshots: bool,
     /// Whether a new Raft leader in the simulation proposes to become the owner (active node), as
     /// the `member` layer does.

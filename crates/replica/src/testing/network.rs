@@ -174,7 +174,7 @@ impl Network {
         self.slow_links_ns.insert(id, delay_us * 1_000);
     }
 
-    /// Removes all network partitions.
+    /// Removes all partitions of the simulated network.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
@@ -203,7 +203,8 @@ impl Network {
         self.events.retain(|_, event| !is_snapshot(event));
     }
 
-    /// Stalls one connection for `held_up_us`, after which it delivers all queued messages.
+    /// Stalls one simulated connection between members for `held_up_us`, after which it delivers
+    /// all queued messages.
     pub fn stall_connection(&mut self, from: MemberId, to: MemberId, lane: Lane, held_up_us: u64) {
         self.connections.stall_connection((from, to, lane), self.now_ns + held_up_us * 1_000);
     }
@@ -214,8 +215,8 @@ impl Network {
         &mut self.conditions
     }
 
-    /// Counts overlapping leases instead of panicking, for tests of what would happen without a
-    /// safeguard.
+    /// Makes the simulation count overlapping leader leases instead of panicking, for tests of what
+    /// would happen without a safeguard.
     pub fn forgive_lease_overlaps(&mut self) {
         self.lease_overlap_forgiven = true;
     }
@@ -289,7 +290,7 @@ impl Network {
         })
     }
 
-    /// Proposes a command on a member.
+    /// Proposes a command to the Raft log of a simulated member.
     ///
     /// # Errors
     /// Returns [`ProposeError`] if nothing was proposed. It is [`ProposeError::Halted`] if the
@@ -299,7 +300,8 @@ impl Network {
         result.unwrap_or(Err(ProposeError::Halted))
     }
 
-    /// Calls `call` on a running member's replica and performs the resulting outputs.
+    /// Calls `call` on a running simulated member's Raft replica and performs the resulting
+    /// outputs.
     pub fn with_replica<T>(
         &mut self,
         id: MemberId,

@@ -22,7 +22,8 @@ fn owned_by(owner: MemberId, members: u64, seed: u64, conditions: Conditions) ->
     network
 }
 
-/// Crashes `owner`. Returns the successor and the failover time in microseconds.
+/// Crashes the simulated active node `owner`. Returns the successor and the failover time in
+/// microseconds.
 fn replaced(network: &mut Network, owner: MemberId) -> (MemberId, u64) {
     network.crash(owner);
     let crashed_ns = network.now_ns();

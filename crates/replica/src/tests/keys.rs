@@ -12,8 +12,8 @@ use holdfast_crypto::SecretBytes;
 const CLEARED: [u8; 32] = *b"the key of an SA that is deleted";
 const KEPT: [u8; 32] = *b"the key of an SA that is carried";
 
-/// The time from a deletion until no file holds the key: the configured ten seconds, plus a margin
-/// for a tick and a sync.
+/// The time from the deletion of a key from the replicated state until no file of the Raft log
+/// holds it: the configured ten seconds, plus a margin for a tick and a sync.
 const GONE_WITHIN_MS: u64 = 10_100;
 
 fn put(spi: u64, key: [u8; 32]) -> StateChange {

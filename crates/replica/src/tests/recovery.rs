@@ -96,7 +96,7 @@ fn followers_acknowledge_entries_only_after_storing_them() {
     assert_eq!(network.owner(), Some(owner), "heartbeats go on: the lease does not wait for disks");
 }
 
-/// Drains the replica's outputs and returns the types of the sent messages.
+/// Drains a Raft replica's outputs and returns the types of the Raft messages that it sent.
 fn sent(replica: &mut Replica) -> Vec<MessageType> {
     let kind = |output| match output {
         Output::Send { bytes, .. } => {

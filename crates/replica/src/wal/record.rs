@@ -198,8 +198,8 @@ fn encode_head(header: &Header, length: usize, kind: u8, count: u32) -> [u8; HEA
     head
 }
 
-/// Returns the CRC seed that ties a record header to its segment, so that leftover bytes from an
-/// older file are not mistaken for a record header.
+/// Returns the CRC seed that ties a record header to its write-ahead log segment, so that leftover
+/// bytes from an older file are not mistaken for a record header.
 fn head_seed(header: &Header) -> u32 {
     crc32c::crc32c(&header.random)
 }
@@ -289,8 +289,9 @@ fn check_record<'a>(
     (chain == stored).then_some((head_bytes, head, sealed, chain))
 }
 
-/// Returns whether `rest` contains a later record header of this segment, which shows that the
-/// invalid record was once written completely.
+/// Returns whether `rest`, the bytes after an invalid record in a write-ahead log segment, contains
+/// a later record header of that segment. This shows that the invalid record was once written
+/// completely.
 fn has_later_header(header: &Header, rest: &[u8], count: u32) -> bool {
     (0..rest.len()).any(|at| {
         rest.get(at..)

@@ -82,8 +82,8 @@ fn numbered<'a>(
     files.iter().filter_map(|file| Some((number(file.name)?, file.bytes))).collect()
 }
 
-/// Returns the newest complete checkpoint and the segments that continue it, or `None` if nothing
-/// was ever stored. All are intact, except that the last may have a torn end.
+/// Returns the write-ahead log's newest complete checkpoint and the segments that continue it, or
+/// `None` if nothing was ever stored. All are intact, except that the last may have a torn end.
 fn choose_segments(
     key: &WalKey,
     segments: &BTreeMap<u64, &[u8]>,

@@ -253,8 +253,8 @@ impl AccessChange {
         Ok(())
     }
 
-    /// Repeats the configuration change until it is in force, as an operator does whose command
-    /// failed.
+    /// Repeats the configuration change that revokes simulated peers' access until it is in force,
+    /// as an operator does whose command failed.
     fn put_in_force(self, world: &mut World, watch: &mut Watch) -> Result<(), String> {
         for _ in 0..super::TIMEOUT_MS / REPEAT_MS {
             watch.run_for_ms(world, REPEAT_MS)?;
@@ -294,8 +294,8 @@ struct Watch {
     /// The number of packets of peers with revoked access that the simulated cluster had forwarded
     /// when they were last counted.
     passed: u64,
-    /// The owner's process ID, and the time since which it has been the owner with the access
-    /// revocation in effect.
+    /// The process ID of the simulated owner (active node), and the time since which it has been
+    /// the owner with the configuration that revokes peers' access in effect.
     enforcer: Option<(u64, Nanos)>,
     /// Whether one owner has had [`CUT_OFF_MS`] to enforce the access revocation. From then on, no
     /// owner may forward a revoked peer's packets.

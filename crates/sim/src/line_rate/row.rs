@@ -9,7 +9,8 @@ use std::fmt;
 /// installing SAs may take. The rest is for IKE and the Raft log.
 const CONTROLLER_PERCENT_MAX: u64 = 50;
 
-/// The longest outage under load, in percent of an idle cluster's.
+/// The longest acceptable failover outage in a simulated line-rate scenario, in percent of the
+/// outage of an idle cluster.
 const OUTAGE_PERCENT_MAX: u64 = 150;
 
 /// The counters of a simulated cluster at one moment. Traffic is counted in frames.
@@ -60,7 +61,8 @@ pub struct Row {
     pub scenario: String,
     /// The time that the simulated disks take to sync, in microseconds.
     pub disk_us: u64,
-    /// The packets that were sent to the cluster, in both directions together.
+    /// The number of packets that were sent to the cluster in a simulated line-rate scenario, in
+    /// both directions together.
     pub packets: u64,
     /// The number of packets that workers dropped during the line-rate scenario.
     pub dropped: u64,

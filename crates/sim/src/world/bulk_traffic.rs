@@ -94,8 +94,8 @@ impl World {
         self.schedule(TICK_US, Event::Crowd);
     }
 
-    /// Consumes a frame that a member sent if it belongs to the bulk traffic generator, and returns
-    /// any other frame.
+    /// Consumes a frame that a simulated cluster member sent if it is part of the simulator's bulk
+    /// traffic, and returns any other frame.
     pub(super) fn pass_crowd(&mut self, member: MemberId, sent: SentFrame) -> Option<SentFrame> {
         let Some(crowd) = &mut self.crowd else { return Some(sent) };
         let Some((sa, number)) = Crowd::recognize(sent.side, &sent.frame) else {

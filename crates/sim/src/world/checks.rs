@@ -154,7 +154,7 @@ pub enum Violation {
     StatesDiffer {
         /// The applied Raft log index at which two members' states differ.
         applied: u64,
-        /// Two members, with the digests of their states.
+        /// The two members whose replicated states differ, each with the digest of its state.
         hashes: [(MemberId, u64); 2],
     },
     /// A member halted unexpectedly.
@@ -196,7 +196,8 @@ pub struct Checks {
     removed: HashSet<Spi>,
     /// The member that last sent a frame from one of the cluster's addresses.
     speaker: Option<MemberId>,
-    /// Every change of the member that sends from the cluster's addresses, with its time.
+    /// The history of which member sends from the cluster's addresses: the time of each change, and
+    /// the new sender.
     senders: Vec<(Nanos, MemberId)>,
     /// Whether the simulation has rolled any disks back to an earlier state.
     forked: bool,
@@ -300,7 +301,8 @@ impl Checks {
         }
     }
 
-    /// Compares the final states of all members if disks were rolled back.
+    /// Checks that all simulated members end with the same replicated state, if the simulation has
+    /// rolled disks back.
     pub(crate) fn last_states(&mut self, states: Vec<(MemberId, u64, u64)>) {
         if std::mem::take(&mut self.forked) {
             self.states.clear();
@@ -442,7 +444,7 @@ impl Checks {
     }
 }
 
-/// The checked properties of a frame that a member sent.
+/// The source address and kind of a frame that a simulated member sent, for the invariant checks.
 struct Sent {
     source: Ipv4Addr,
     kind: Kind,

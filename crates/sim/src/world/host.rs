@@ -26,7 +26,8 @@ pub struct Target {
     gateway_mac: Option<MacAddr>,
     /// The gateway's MAC address as learned through IPv6 neighbor discovery.
     gateway_mac_v6: Option<MacAddr>,
-    /// The number of requests received from each client address.
+    /// The number of requests that the simulated target (backend server) has received from each
+    /// client address.
     received: BTreeMap<Ipv4Addr, u64>,
     /// Whether the target is powered on. A target that is off answers nothing.
     pub on: bool,
@@ -60,13 +61,13 @@ impl Target {
         self.conflicts
     }
 
-    /// Returns an ARP probe for the target's own address.
+    /// Returns an ARP probe for the simulated target's own IP address.
     pub(crate) fn probe(&self) -> Vec<u8> {
         arp::Repr::probe(self.mac, self.addresses.own).frame(MacAddr::BROADCAST).to_vec()
     }
 
-    /// Returns an unsolicited packet to a client, or `None` if the gateway's MAC address is
-    /// unknown.
+    /// Returns an unsolicited UDP packet from the simulated target (backend server) to a client, or
+    /// `None` if the gateway's MAC address is unknown.
     pub(crate) fn unsolicited_packet(&self, client: Ipv4Addr) -> Option<Vec<u8>> {
         let [service, _] = self.addresses.services;
         let call = frame::udp_packet(service, 7, client, 7, b"call");

@@ -45,7 +45,8 @@ impl Lan {
         self.unplugged.is_empty()
     }
 
-    /// Learns the source address of `frame` and returns the devices that receive the frame.
+    /// Learns the source MAC address of `frame` in the simulated switch, and returns the attached
+    /// devices that receive the frame.
     pub fn forward(&mut self, from: Attachment, frame: &[u8]) -> Vec<Attachment> {
         let Ok(view) = ethernet::View::parse(frame) else { return Vec::new() };
         if self.unplugged.contains(&from) {

@@ -11,7 +11,8 @@ const STEPS_MAX: u32 = 100_000;
 #[derive(Debug, Default)]
 pub(super) struct LivelockDetector {
     moment: Nanos,
-    /// The number of the last simulation event that was queued before this moment.
+    /// The serial number of the last simulation event that was queued before the current simulated
+    /// instant.
     queued_before: u64,
     steps: u32,
 }
@@ -39,8 +40,8 @@ impl World {
         );
     }
 
-    /// Describes the deadlines and the event that are due, for the error message about a livelocked
-    /// simulation.
+    /// Describes the members' and peers' deadlines and the queued event that are due, for the error
+    /// message about a livelocked simulation.
     fn stuck(&self) -> String {
         let is_due = |deadline: Option<Nanos>| deadline.is_some_and(|at| at <= self.now);
         let members = self.nodes().filter(|(_, node)| is_due(node.next_deadline()));

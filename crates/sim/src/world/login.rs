@@ -25,8 +25,8 @@ pub enum Login {
 }
 
 impl Login {
-    /// Returns the connection name for this method and the second byte of its clients' addresses.
-    /// Each method has its own client network.
+    /// Returns the IKE connection name for this authentication method, and the second byte of its
+    /// simulated clients' IP addresses. Each method has its own client network.
     pub(super) const fn connection(self) -> (&'static str, u8) {
         match self {
             Self::Key => ("peers", 77),

@@ -25,7 +25,7 @@ pub enum SpiRules {
 /// A driver's reaction to a new RSS key of the right size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyUpdate {
-    /// The NIC uses the new RSS key.
+    /// The simulated NIC applies a new RSS key that it is given.
     Applied,
     /// The NIC driver rejects a new RSS key with an error.
     Refused,
@@ -73,8 +73,8 @@ impl Nic {
         (nic, hashed)
     }
 
-    /// Returns the queue that receives a frame. Frames that are neither hashed nor matched go to
-    /// the first queue.
+    /// Returns the receive queue in which the simulated NIC puts a frame. Frames that are neither
+    /// hashed by RSS nor matched by a flow rule go to the first queue.
     pub(crate) fn queue_of(&self, frame: &[u8]) -> usize {
         self.classify(frame).unwrap_or(0).into()
     }

@@ -37,16 +37,16 @@ const LIMITS: WorkerLimits = WorkerLimits { sas: 256, flows: 1 << 10, held: HELD
 /// The MTU of both data networks.
 const MTU: u16 = 1_500;
 
-/// The number of rounds at one instant after which a controller and its workers count as
-/// livelocked.
+/// The number of polling rounds at one instant of simulated time after which a member's controller
+/// and its workers count as livelocked.
 const ROUNDS_AT_ONE_MOMENT_MAX: u32 = 100_000;
 
 /// The longest time for which a simulated control thread handles its workers' events before it
 /// checks its messages and timers again.
 const EVENT_TURN_US: u64 = 200;
 
-/// The longest pause of an idle worker in a node with many workers, whose empty polls would take
-/// most of a run's time.
+/// The longest simulated time for which an idle worker is not polled. It applies in nodes with many
+/// workers, whose empty polls would take most of a simulation's run time.
 const REST_US: u64 = 500;
 
 /// The number of workers per simulated member from which idle workers are polled less often, to
@@ -80,7 +80,8 @@ struct WorkerSlot {
 }
 
 impl WorkerSlot {
-    /// Returns whether a poll would find no frame and no command, and the last poll was recent.
+    /// Returns whether the simulated worker may skip a poll: it has no frame and no command
+    /// waiting, and its last poll was recent.
     fn may_rest(&self, now: Nanos) -> bool {
         let has_frames = Side::ALL.into_iter().any(|side| self.worker.port(side).waiting() > 0);
         now < self.polled.plus_us(REST_US) && !has_frames && !self.worker.has_work()
@@ -513,7 +514,8 @@ impl Node {
         true
     }
 
-    /// Sets the disk's health. Returns the blocked batch that can now be synced, if any.
+    /// Sets the simulated disk's health. Returns the number of the batch of log writes that a stuck
+    /// disk blocked and that can now be synced, if any.
     pub(crate) fn set_disk_health(&mut self, health: DiskHealth) -> Option<u64> {
         self.disk_health = health;
         if health == DiskHealth::Stuck { None } else { self.unsynced.take() }

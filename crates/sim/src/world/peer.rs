@@ -166,8 +166,8 @@ struct Window {
     requests_max: usize,
     pause_us: u64,
     under_way: BTreeSet<u64>,
-    /// Whether the sender is limited to one outstanding request, from a timeout until the next
-    /// reply.
+    /// Whether the simulated peer is limited to one outstanding request, from a timeout until the
+    /// next reply.
     recovering: bool,
     timeout_ms: u64,
     timeout_at: Nanos,

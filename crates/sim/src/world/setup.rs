@@ -163,7 +163,7 @@ pub struct Setup {
     pub guardians: bool,
     /// The affinity key by which new flows are load-balanced over the targets.
     pub spread: Affinity,
-    /// A bug to inject on purpose, to show that the checks detect it.
+    /// A bug to inject on purpose, to show that the simulator's checks detect it.
     pub mutation: Option<Mutation>,
 }
 

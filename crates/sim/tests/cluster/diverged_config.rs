@@ -76,7 +76,8 @@ fn status_reports_missing_extra_and_diverged_settings_of_other_members() {
     assert_invariants(&mut world);
 }
 
-/// Gives the first connection a second pre-shared key that consists of 16 times the byte `byte`.
+/// Gives the first IKE connection in `config` a second pre-shared key of 16 bytes, each equal to
+/// `byte`.
 fn with_second_key(config: &mut MemberConfig, byte: u8) {
     let psk = SecretBytes::new(vec![byte; 16]);
     traffic_of(config).ike.connections[0].other_keys =

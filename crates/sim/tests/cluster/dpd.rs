@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Returns the record of the only IKE SA, which changes with every exchange.
+/// Returns the replicated record of the simulation's only IKE SA. The record changes with every IKE
+/// exchange.
 fn exchanges(world: &World) -> Vec<u8> {
     let state = world.node(owner(world)).unwrap().member().state();
     let (_, record) = state.ike_sas().next().expect("an IKE SA");

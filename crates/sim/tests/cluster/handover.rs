@@ -8,7 +8,8 @@ use holdfast_packet::Side;
 use holdfast_replica::Timing;
 use holdfast_sim::world::{DiskHealth, Violation};
 
-/// Pauses the traffic until nothing is in flight, and returns the number of unanswered requests.
+/// Pauses the simulated peers' traffic until nothing is in flight, and returns the number of
+/// unanswered requests.
 fn unanswered(world: &mut World) -> u64 {
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, None));
@@ -214,8 +215,8 @@ fn ownership(world: &World) -> Owner {
     world.node(owner(world)).unwrap().member().state().owner().expect("an ownership")
 }
 
-/// Returns whether a handover failed because the successor was no longer a member when the final
-/// sequence numbers were committed.
+/// Returns whether a switchover failed because the successor was no longer a cluster member when
+/// the old active node's final ESP sequence numbers were committed.
 fn found_no_successor(world: &World, to: MemberId) -> bool {
     let wanted = format!("member {to} is not one of the other members");
     count(

@@ -393,7 +393,7 @@ fn owner_is_replaced_when_backend_health_checks_fail_on_it_but_pass_on_other_mem
     assert_eq!(said(&mut world, TWO), [format!("member 1 is unhealthy: {}", Fault::Checks)]);
 }
 
-/// Reports the same health check result to a member for each of these targets.
+/// Tells a simulated member that the health checks of these targets pass (`serves`) or fail.
 fn report_checks(world: &mut World, member: MemberId, targets: &[u64], serves: bool) {
     for id in targets {
         world.target_event(member, TargetId(*id), TargetEvent::Checked { serves });

@@ -19,7 +19,7 @@ fn arriving(login: Login, seed: u64, persists: bool) -> World {
     world
 }
 
-/// Returns the number of IKE messages in an undisturbed login.
+/// Returns the number of IKE messages in a simulated peer's login when no failover interrupts it.
 fn messages(login: Login) -> u64 {
     let mut world = arriving(login, 1, false);
     world.run_until(TIMEOUT_MS, |world| world.peers()[0].is_connected()).expect("a tunnel");

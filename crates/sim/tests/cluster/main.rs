@@ -63,7 +63,8 @@ use holdfast_ike::TakeoverPolicy;
 use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest, StatusReply, testing};
 use holdfast_sim::world::{Peer, Setup, World};
 
-/// The default timeout for waits, in virtual time.
+/// The default timeout for waiting on a condition in the cluster simulation, in virtual
+/// milliseconds.
 const TIMEOUT_MS: u64 = 10_000;
 
 /// Returns whether `scripts/test long` is running. It tries all seeds and timings, while a normal
@@ -175,7 +176,7 @@ fn count(world: &World, wanted: impl Fn(&MemberEvent) -> bool) -> usize {
     world.nodes().flat_map(|(_, node)| node.events()).filter(|(_, event)| wanted(event)).count()
 }
 
-/// Asserts that no invariant was violated. Prints all events on failure.
+/// Asserts that the simulated cluster violated no invariant. Prints all members' events on failure.
 fn assert_invariants(world: &mut World) {
     let violations = world.final_violations();
     if !violations.is_empty() {

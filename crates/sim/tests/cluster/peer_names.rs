@@ -15,7 +15,7 @@ const NOBODY: &str = "198.51.100.77";
 /// address that does not answer.
 const SLOW_MS: u64 = 120_000;
 
-/// Returns a cluster that knows the peer of each connection only by a name.
+/// Returns a simulated cluster that knows the peer of each IKE connection only by a DNS name.
 fn named_peers(peers: u8) -> World {
     edited_world(peers, |config| connections(config).for_each(use_name))
 }

@@ -22,8 +22,8 @@ fn sealed(world: &World, member: MemberId) -> Vec<u64> {
     node.counters().map(|counters| counters.metric(Metric::Sealed)).collect()
 }
 
-/// Asserts that only the first worker encrypts packets. All frames arrive at that worker, which has
-/// its own SA and so must not pass any to another worker.
+/// Asserts that only the active node's first worker encrypts packets. All simulated frames arrive
+/// at that worker, which has its own SA and so must not pass any to another worker.
 fn assert_first_alone_seals(world: &mut World) {
     let member = owner(world);
     let before = sealed(world, member);

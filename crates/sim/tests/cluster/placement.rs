@@ -298,7 +298,8 @@ fn fail_open_sends_new_flows_to_all_undrained_targets_while_every_check_fails() 
 
 const SITES: u8 = 8;
 
-/// Connects one ordinary peer and `SITES` peers that each have a /24 network.
+/// Returns a simulated cluster that is connected to one ordinary peer and `SITES` peers that each
+/// have a /24 network.
 fn sites(setup: Setup) -> World {
     let mut world = world(Setup { peers: 1 + SITES, ..setup });
     for (site, peer) in (0..).zip(world.peers_mut()).skip(1) {

@@ -17,8 +17,8 @@ fn order(world: &mut World, change: SaChange, selection: ChangeSas) -> OperatorR
     ask(world, owner, OperatorRequest::change_sas(change, selection))
 }
 
-/// Stops the traffic, waits until nothing is in flight, and returns the number of unanswered
-/// requests.
+/// Stops the simulated peers' traffic, waits until nothing is in flight, and returns the number of
+/// their requests that got no answer.
 fn unanswered(world: &mut World) -> u64 {
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, None));

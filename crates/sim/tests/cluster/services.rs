@@ -8,7 +8,8 @@ use holdfast_sim::world::service_id;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// The "service/target" of each flow, by the flow's source.
+/// A map from each flow's source to the load-balanced service and backend that it reaches, written
+/// as "service/target".
 type Flows = BTreeMap<String, String>;
 
 /// The time within which the simulated client sends from each of its source ports more than once.

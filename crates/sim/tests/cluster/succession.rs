@@ -5,7 +5,8 @@ use holdfast_member::{SuccessionPolicy, Takeback};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Timing;
 
-/// Returns a connected simulation in which member 1 owns and all members are known to be healthy.
+/// Returns a simulated cluster with connected peers, in which member 1 is the owner (active node)
+/// and all members are known to be healthy.
 fn settled(succession: SuccessionPolicy) -> World {
     let mut world = connected(Setup { succession, ..Setup::default() });
     world.run_for_ms(1_500);
@@ -124,7 +125,8 @@ fn management_network_failure_causes_no_split_brain_and_no_flapping() {
     assert_invariants(&mut world);
 }
 
-/// Kills and restarts member 1, with or without traffic, and returns the owner `ms` later.
+/// Kills and restarts member 1 of a simulated cluster, with or without traffic, and returns the
+/// owner (active node) `ms` later.
 fn owner_after_return(takeback: Takeback, idle: bool, ms: u64) -> MemberId {
     let mut world = settled(policy(takeback));
     world.kill(MemberId(1));

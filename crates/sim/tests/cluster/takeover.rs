@@ -209,8 +209,8 @@ fn tunnel_continues_with_new_keys_after_all_members_restart() {
     assert_invariants(&mut world);
 }
 
-/// Kills the owner at each stage of an exchange, and asserts that the peer ends up with a working
-/// tunnel.
+/// Kills the owner (active node) at each delay in `stages_us` after `begin` starts an IKE exchange,
+/// and asserts that the peer ends up with a working tunnel.
 fn killed_during(stages_us: impl Iterator<Item = u64>, begin: impl Fn(&mut World)) {
     for after_us in stages_us {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });

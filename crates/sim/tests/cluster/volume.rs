@@ -124,7 +124,7 @@ fn sa_with_small_packets_survives_failover_and_is_rekeyed_before_its_byte_lifeti
     assert_invariants(&mut world);
 }
 
-/// The size of a large inner packet, in bytes.
+/// The size of a large packet that a simulated peer sends inside its tunnel, in bytes.
 const LARGE: u64 = 1_400;
 
 /// Returns a simulation with a connected peer that sends inner packets of `LARGE` bytes.

@@ -17,8 +17,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The faults that one name selects. The alias keeps clap from treating the nested list as grouped
-/// arguments.
+/// The chaos test faults that one name on the command line selects. The alias keeps clap from
+/// treating the nested list as grouped arguments.
 type Selection = Vec<Fault>;
 
 /// Run a chaos test: inject random faults into a cluster while clients download, probe and rekey,

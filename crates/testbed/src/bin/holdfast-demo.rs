@@ -57,7 +57,7 @@ fn main() -> ExitCode {
     exit_code("holdfast-demo", perform(&Arguments::parse()))
 }
 
-/// Runs the demo and returns whether all checks passed.
+/// Runs the failover demo, or its cleanup command, and returns whether all checks passed.
 fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if let Some(Task::Cleanup) = arguments.command {
         for name in clean_up_orphans()? {

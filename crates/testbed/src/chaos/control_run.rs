@@ -32,9 +32,10 @@ use std::time::{Duration, Instant};
 
 /// The timeout for the cluster to become ready, as in the chaos test.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The size of each download, large enough for TCP to reach full speed.
+/// The size of each HTTP download in the control run (a chaos test without faults), large enough
+/// for TCP to reach full speed.
 const DOWNLOAD_BYTES: u64 = 32 << 20;
-/// The rate limit that lets nginx send at full speed.
+/// The download rate limit that lets the test's nginx server send at full speed.
 const UNPACED: u64 = 0;
 /// The interval at which the fault-free control run restarts finished downloads and checks the
 /// cluster members.
@@ -68,7 +69,8 @@ pub struct ControlReport {
     pub profile: String,
     /// The duration of the control run, a chaos test without faults.
     pub minutes: f64,
-    /// The packet loss between members, in each direction at each member.
+    /// The percentage of packets between cluster members that the test dropped, in each direction
+    /// at each member.
     pub loss_percent: f64,
     /// The number of times that the owner (active node) changed, according to the packet captures.
     pub owner_changes: u64,

@@ -82,7 +82,7 @@ impl Disk {
         fs::remove_file(&path).map_err(|e| TestbedError::file("remove", &path, e))
     }
 
-    /// Injects a file system error, which makes the disk read-only.
+    /// Injects a file system error, which makes a member's test disk read-only.
     ///
     /// # Errors
     /// Fails if the kernel does not support `trigger_fs_error`.
@@ -125,7 +125,7 @@ impl Disk {
         Ok(Stall { running, thread: Some(thread) })
     }
 
-    /// Checks the file system and remounts it. The disk must not be in use.
+    /// Checks the file system of a member's test disk and remounts it. The disk must not be in use.
     ///
     /// # Errors
     /// Fails if the file system cannot be repaired.

@@ -92,8 +92,8 @@ impl Fault {
         name.to_owned()
     }
 
-    /// Returns whether the member goes on running and gets no error from the fault, so that only
-    /// lost traffic or slow writes can reveal it.
+    /// Returns whether a cluster member goes on running and gets no error from this injected fault,
+    /// so that only lost traffic or slow writes can reveal it.
     pub fn is_partial(self) -> bool {
         Self::PARTIAL.contains(&self)
     }
@@ -128,7 +128,8 @@ impl Fault {
         [&Self::CLEAN[..], &Self::PARTIAL].concat()
     }
 
-    /// Returns the fault with this name, or the faults of the group `clean` or `partial`.
+    /// Returns the chaos test's fault with this name, or the faults of the group `clean` or
+    /// `partial`.
     ///
     /// # Errors
     /// A message that lists the valid names.

@@ -30,13 +30,14 @@ pub struct FaultRecord {
     /// The time at which the fault was injected, in seconds from the start of the chaos test's
     /// round.
     pub at_s: f64,
-    /// The longest gap between replies to the first client's probes, up to the cluster's recovery.
+    /// The longest gap between replies to the probes of the chaos test's first client, up to the
+    /// cluster's recovery from this fault.
     pub outage_ms: f64,
     /// The number of UDP echo probes that got no reply.
     pub probes_lost: u64,
-    /// The longest time in which the first client's large probes were not reliably answered. An
-    /// owner with a stalled disk cannot finish a login or rekey, so the time until it gave up
-    /// ownership also counts.
+    /// The longest time in which the large probes of the chaos test's first client were not
+    /// reliably answered. An owner with a stalled disk cannot finish a login or rekey, so the time
+    /// until it gave up ownership also counts.
     pub without_service_ms: f64,
     /// The part of the time without service in which the test machine did not even schedule the
     /// thread that sends the probes.

@@ -47,7 +47,7 @@ impl Resets {
         self.by_client_after_close += other.by_client_after_close;
     }
 
-    /// Returns the number of resets of all kinds.
+    /// Returns the number of TCP resets of all kinds.
     pub fn total(self) -> u64 {
         self.while_open + self.by_target_after_close + self.by_client_after_close
     }

@@ -74,8 +74,8 @@ pub struct Profile {
     pub client: &'static str,
     /// The software that runs as the client or emulates it.
     pub(super) software: &'static dyn Software,
-    /// Known or unverified differences between the emulation and the real client. Empty if the real
-    /// client runs.
+    /// Known or unverified differences between an interoperability test's emulation of a VPN client
+    /// and the real client. Empty if the real client runs.
     pub emulation_notes: &'static str,
     /// The source from which the settings of the tested VPN client were taken.
     pub source: &'static str,
@@ -137,7 +137,8 @@ const REMOTE_ACCESS: Profile = Profile {
     ..SITE_TO_SITE
 };
 
-/// Defaults for a real client, which uses its own configuration instead of the emulation fields.
+/// The interoperability test profile's defaults for a real VPN client, which uses its own
+/// configuration instead of the emulation fields.
 const REAL: Profile =
     Profile { emulation_notes: "", source: "the program itself", ..REMOTE_ACCESS };
 

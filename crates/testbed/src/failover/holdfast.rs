@@ -20,7 +20,8 @@ use std::time::Duration;
 
 /// The timeout for the cluster to become ready, which is slow with many SAs.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The pause before each failure, which lets the effects of the previous action subside.
+/// The pause before the failover benchmark injects each failure, which lets the effects of its
+/// previous action subside.
 const QUIET: Duration = Duration::from_millis(600);
 /// The measurement window after a failure. The killed member restarts when the window ends.
 const WINDOW_MS: u64 = 1_000;

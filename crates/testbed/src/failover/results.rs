@@ -59,7 +59,8 @@ impl System {
         }
     }
 
-    /// Returns a note on what survives the failover, and under which conditions.
+    /// Returns the failover benchmark's note on this system: what survives its failover, and under
+    /// which conditions.
     pub fn remark(&self) -> &'static str {
         match self {
             Self::HoldfastKill | Self::HoldfastGuarded | Self::HoldfastBrisk => {

@@ -11,7 +11,7 @@ pub(super) enum CountPoint {
     /// Packets are counted when they arrive at the host. They are then dropped, so that the host
     /// sends no ICMP errors for them.
     Arrival,
-    /// Packets are counted when they leave the host.
+    /// The load test's packets are counted when they leave the host.
     Departure,
 }
 

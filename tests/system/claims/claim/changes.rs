@@ -116,7 +116,8 @@ fn key(setup: &TestSetup) -> PathBuf {
     file
 }
 
-/// Returns a standby node other than the node that refuses some configuration changes.
+/// Returns a standby among the test cluster's nodes 1 and 2, which excludes the node that refuses
+/// some configuration changes.
 fn standby(setup: &mut TestSetup) -> u8 {
     let owner = setup.owner().0;
     [1, 2].into_iter().find(|member| *member != owner).expect("two members")

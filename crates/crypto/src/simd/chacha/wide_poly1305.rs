@@ -93,7 +93,8 @@ impl Products {
         self
     }
 
-    /// Partially reduces the sum modulo 2^130 - 5. The middle limb may slightly exceed 44 bits.
+    /// Partially reduces the sum of Poly1305 products modulo 2^130 - 5. The middle limb may
+    /// slightly exceed 44 bits.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
     fn reduced(self) -> Limbs {
@@ -279,8 +280,8 @@ mod tests {
     use crate::simd::chacha::{poly1305, wide};
     use crate::simd::multi_buffer::transpose_sixteen;
 
-    /// Covers sums at and around the modulus, and every carry. Packet tests cannot reach these
-    /// cases, because their keys are cipher output.
+    /// Tests Poly1305 with sums at and around the modulus, and with every carry. Packet tests
+    /// cannot reach these cases, because their keys are cipher output.
     #[test]
     fn ifma_poly1305_matches_scalar_code_for_edge_case_keys_and_messages() {
         if !Level::Vaes512.is_available() || !wide::is_available() {

@@ -9,10 +9,10 @@ use crate::simd::schedule::RoundKeys;
 
 /// An AES-CBC kernel that decrypts one packet.
 pub(super) trait Decrypt {
-    /// Decrypts all blocks but the first, which is the IV.
+    /// Decrypts all blocks of an AES-CBC packet but the first, which is the IV.
     ///
     /// # Safety
-    /// The CPU must support the instructions that the kernel uses.
+    /// The CPU must support the instructions that this SIMD kernel uses.
     unsafe fn decrypt<const ROUNDS: usize>(keys: &RoundKeys, blocks: &mut [[u8; 16]]);
 }
 

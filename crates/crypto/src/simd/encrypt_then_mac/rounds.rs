@@ -148,9 +148,9 @@ macro_rules! sha1_rounds {
 }
 pub(super) use sha1_rounds;
 
-/// Defines `$name`, which absorbs `count` blocks of each message with `$rounds`, in 256-bit
-/// vectors. The calling module must define `words_of`, which loads one block of each message, as
-/// well as `to_vectors` and `from_vectors`.
+/// Defines the hash compression function `$name`, which absorbs `count` blocks of several messages
+/// in parallel with `$rounds`, in 256-bit vectors. The calling module must define `words_of`, which
+/// loads one block of each message, as well as `to_vectors` and `from_vectors`.
 macro_rules! compress_by {
     ($name:ident, $rounds:ident, $word:ty, $lanes:literal, $block_len:literal) => {
         #[target_feature(enable = "avx2")]

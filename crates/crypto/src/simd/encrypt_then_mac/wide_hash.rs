@@ -43,8 +43,8 @@ const LANES_MAX: usize = 16;
 #[derive(Clone, Copy, Default)]
 struct Padded<'a> {
     bytes: &'a [u8],
-    /// The eight bytes after the message to hash: any authenticated bytes that are not in the
-    /// packet, then the first padding bit.
+    /// The eight bytes that follow a packet's bytes in the SHA input of its HMAC: any authenticated
+    /// bytes that are not in the packet, then the first padding bit.
     end: [u8; 8],
     /// The last eight bytes of the SHA padding: the number of bits hashed, including the key block.
     length: [u8; 8],
@@ -64,8 +64,8 @@ impl<'a> Padded<'a> {
         Self { bytes, end, length, rows }
     }
 
-    /// Loads 64-byte row `number` of the padded message to hash. The result is meaningless beyond
-    /// the last row.
+    /// Loads 64-byte row `number` of a padded SHA input message into an AVX-512 vector. The result
+    /// is meaningless beyond the last row.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn row(&self, number: usize) -> __m512i {
@@ -202,8 +202,9 @@ impl<const LONG: bool> Hash<LONG> {
         words
     }
 
-    /// Computes the HMAC of each message in its lane. One loop handles all blocks, so that the
-    /// rounds are inlined. A function call would pass the words through memory.
+    /// Computes the HMACs of several messages in parallel, one per AVX-512 lane. One loop handles
+    /// all blocks, so that the SHA rounds are inlined. A function call would pass the hash words
+    /// through memory.
     #[inline(never)]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn authenticate<const SHA1: bool>(
@@ -286,7 +287,7 @@ impl<const LONG: bool> Hash<LONG> {
     }
 
     /// Computes the HMACs of the packets that can keep enough AVX-512 lanes busy, and leaves the
-    /// other packets in `packets.order`.
+    /// other packets in `packets.order` for the narrower SIMD code.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn run<K: Vectors, const SEALS: bool>(self, packets: &mut Packets<'_, '_, K>) {
         let order: [u16; BATCH_MAX] = packets.order;
@@ -308,8 +309,8 @@ impl<const LONG: bool> Hash<LONG> {
     }
 }
 
-/// Writes the packets' ICVs, or verifies them and stores the result in `ok`. Packets that are
-/// better suited to the narrower kernels remain in `packets.order`.
+/// Writes a batch of packets' HMAC ICVs with AVX-512, or verifies them and stores the result in
+/// `ok`. Packets that are better suited to the narrower kernels remain in `packets.order`.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<K: Vectors, const SEALS: bool>(packets: &mut Packets<'_, '_, K>) {
     match packets.kind.composition.integrity {

@@ -56,7 +56,7 @@ impl Counters {
     }
 }
 
-/// Loads the nonce, followed by a zero counter, into both blocks of a vector.
+/// Loads the GCM nonce, followed by a zero counter, into both blocks of a 256-bit vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn load_nonce(from: &[u8; 12]) -> __m256i {

@@ -120,8 +120,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         hashed
     }
 
-    /// Encrypts or decrypts the last group of blocks, which has `N` vectors, and adds all remaining
-    /// GHASH terms.
+    /// Encrypts or decrypts a long packet's last group of AES-GCM blocks, which fills `N` SIMD
+    /// vectors, and adds all remaining GHASH terms.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn last<const N: usize>(
@@ -151,8 +151,9 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         self.sum.add_last(self.key, hashed, lengths, self.blocks);
     }
 
-    /// Runs AES-CTR on a group of four vectors, interleaved with the GHASH products of the previous
-    /// group. `CALLER` gives each caller its own instance, which the compiler then inlines.
+    /// Runs AES-CTR on a group of four SIMD vectors of a packet, interleaved with the GHASH
+    /// products of the previous group. `CALLER` gives each caller its own instance of this
+    /// function, which the compiler then inlines.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn cipher_and_hash<const CALLER: usize>(
@@ -176,8 +177,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         self.last_rounds(state, input)
     }
 
-    /// Runs the AES rounds from 7 on. The data is XOR-ed into the last round key, so that round
-    /// also applies the key stream.
+    /// Runs the AES rounds from 7 on for a group of AES-GCM counter blocks. The packet data is
+    /// XOR-ed into the last round key, so that round also applies the key stream.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn last_rounds(

@@ -21,7 +21,7 @@ fn move_down(block: __m128i, places: usize) -> __m128i {
     _mm_shuffle_epi8(block, shift_down_mask(places))
 }
 
-/// Shifts a block up by `places` bytes, at most 15.
+/// Shifts a 128-bit block up by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn move_up(block: __m128i, places: usize) -> __m128i {

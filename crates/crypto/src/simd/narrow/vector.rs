@@ -72,7 +72,7 @@ pub(super) fn join(first: __m128i, second: __m128i) -> __m256i {
     _mm256_set_m128i(second, first)
 }
 
-/// Loads three 32-bit words into a vector whose fourth word is zero.
+/// Loads three 32-bit words into a SIMD vector whose fourth word is zero.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn load_words(from: &[u8; 12]) -> __m128i {
@@ -121,7 +121,7 @@ pub(super) fn store_part(into: &mut [u8], vector: __m256i) {
     }
 }
 
-/// Zeroes all but the first `bytes` bytes of a vector.
+/// Zeroes all but the first `bytes` bytes of an AVX2 vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn keep_part(bytes: usize, vector: __m256i) -> __m256i {
@@ -325,7 +325,8 @@ pub(super) fn halves(a: __m256i, b: __m256i) -> __m256i {
     _mm256_xor_si256(_mm256_unpacklo_epi64(a, b), _mm256_unpackhi_epi64(a, b))
 }
 
-/// Returns the XOR of the blocks of `a` in the first block, and that of `b` in the second block.
+/// Returns an AVX2 vector whose first 16-byte block is the XOR of the two blocks of `a`, and whose
+/// second is the XOR of those of `b`.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn sums(a: __m256i, b: __m256i) -> __m256i {

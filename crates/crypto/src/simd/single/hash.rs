@@ -37,8 +37,9 @@ impl Products {
         }
     }
 
-    /// Adds the GHASH products of eight blocks, interleaved with AES rounds 1 to 9 on `states`.
-    /// `SEALS` and `LAST` give each caller its own instance, which the compiler then inlines.
+    /// Adds the products of eight blocks with their powers of the hash key to the GHASH sum,
+    /// interleaved with AES rounds 1 to 9 on `states`. The parameters `SEALS` and `LAST` give each
+    /// caller its own instance of this function, which the compiler then inlines.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     pub(super) fn add_between_rounds<const N: usize, const SEALS: bool, const LAST: bool>(

@@ -11,7 +11,8 @@ use crate::simd::schedule::Schedule;
 pub(super) struct Counters {
     /// The GCM nonce XOR-ed with the first AES round key, in every block.
     nonce: __m512i,
-    /// The counter block without its last byte: `nonce` with the upper three bytes of the counter.
+    /// The AES-GCM counter block without its last byte: `nonce` with the upper three bytes of the
+    /// counter.
     span: __m512i,
     /// The number of GCM counter blocks generated so far, a multiple of 16.
     made: usize,

@@ -33,8 +33,8 @@ impl<'a, const B: usize> Keys<'a, false, B> {
 }
 
 impl<const SAME: bool, const B: usize> Keys<'_, SAME, B> {
-    /// Returns an AES round key for each packet's own vectors, and one for the vectors that hold a
-    /// block of each of the four packets.
+    /// Returns the AES keys of one round for four packets that are encrypted together: a key vector
+    /// for each packet's own blocks, and one for the vectors that hold one block of each packet.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn round(&self, round: usize) -> ([__m512i; LOCKSTEP], __m512i) {
@@ -52,8 +52,9 @@ impl<const SAME: bool, const B: usize> Keys<'_, SAME, B> {
         (each, spread(each))
     }
 
-    /// Returns the last AES round key for the blocks that mask the four tags. If the packets belong
-    /// to one SA (`SAME`), it includes the constant part of the tags.
+    /// Returns the last AES round key for the blocks that mask the GCM tags of four packets
+    /// processed together. If the packets belong to one SA (`SAME`), the part that all their tags
+    /// share is XORed into the key.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn last_of_masks(&self, last: __m512i) -> __m512i {

@@ -28,8 +28,8 @@ use crate::simd::blocks::{inner_rounds, load_block, reverse_block};
 use crate::simd::schedule::Schedule;
 use crate::simd::upcoming::Upcoming;
 
-/// The number of vectors that go through AES together, as a group: enough to hide the latency of
-/// AES, and few enough to fit the registers.
+/// The number of 512-bit vectors that the AES-GCM kernel encrypts together, as a group: enough to
+/// hide the latency of AES, and few enough to fit the registers.
 const GROUP: usize = 4;
 /// The number of cache lines of a later packet that are prefetched with each group of four vectors:
 /// half as many as the group has.
@@ -103,7 +103,7 @@ struct Packet<'a, const ROUNDS: usize, const SEALS: bool> {
     sum: Products,
     aad: __m128i,
     lengths: __m512i,
-    /// The encrypted first counter block, which masks the tag.
+    /// The encrypted first AES-GCM counter block, which masks the packet's authentication tag.
     mask: __m128i,
     upcoming: Upcoming,
 }
@@ -127,7 +127,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// Encrypts or decrypts a packet that fits in one group of four vectors.
+    /// Encrypts or decrypts an AES-GCM packet that fits in one group of four 512-bit vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn short<const N: usize>(
@@ -162,7 +162,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         self.finish(reverse_all(hashed), blocks);
     }
 
-    /// Encrypts or decrypts a packet that is longer than one group of four vectors.
+    /// Encrypts or decrypts an AES-GCM packet that is longer than one group of four 512-bit
+    /// vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn long(&mut self, head: &mut [u8], full: &mut [[u8; VECTOR]], tail: &mut [u8], blocks: usize) {
@@ -192,8 +193,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// Encrypts or decrypts the first group of four vectors of a long packet, and returns the
-    /// vectors to hash.
+    /// Encrypts or decrypts the first group of four 512-bit vectors of a long AES-GCM packet, and
+    /// returns the vectors for GHASH.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn first(&mut self, head: &mut [u8], full: &mut [[u8; VECTOR]; 3]) -> [__m512i; GROUP] {
@@ -239,8 +240,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         hashed
     }
 
-    /// Encrypts or decrypts the last of a packet's groups of vectors, which has `blocks` blocks to
-    /// hash, including the lengths.
+    /// Encrypts or decrypts the last group of 512-bit vectors of an AES-GCM packet. `blocks` is the
+    /// number of 16-byte blocks to hash, including GHASH's lengths block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn last<const N: usize>(
@@ -286,8 +287,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         _mm512_or_si512(data, _mm512_zextsi128_si512(self.aad))
     }
 
-    /// Appends GHASH's lengths block to the last vectors and hashes them. `blocks` is their number
-    /// of blocks, including the lengths.
+    /// Appends GHASH's lengths block to the last vectors of an AES-GCM packet and hashes them.
+    /// `blocks` is their number of 16-byte blocks, including the lengths block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn finish<const N: usize>(&mut self, mut hashed: [__m512i; N], blocks: usize) {
@@ -306,8 +307,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// Returns the GHASH sum, with each of its four lanes reduced separately, and resets it to
-    /// zero.
+    /// Returns a packet's running GHASH sum, with each of the four 128-bit lanes of its vector
+    /// reduced separately, and resets the sum to zero.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn take_sum(&mut self) -> __m512i {

@@ -118,8 +118,8 @@ pub(super) fn store_behind_block(into: &mut [u8], vector: __m512i) {
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().wrapping_sub(16).cast(), mask, vector) }
 }
 
-/// Zeroes the first block of an AVX-512 vector, and everything except the `bytes` bytes that follow
-/// it.
+/// Keeps the `bytes` bytes that follow the first 16-byte block of an AVX-512 vector, and zeroes all
+/// other bytes.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn keep_behind_block(bytes: usize, vector: __m512i) -> __m512i {
@@ -145,7 +145,8 @@ pub(in crate::simd) fn load_nonce(from: &[u8; 12]) -> __m128i {
     unsafe { _mm_maskz_loadu_epi32(0b0111, from.as_ptr().cast()) }
 }
 
-/// Runs an inner AES round on one vector. The compiler may reorder these calls.
+/// Runs one AES round other than the last on an AVX-512 vector. The compiler may reorder these
+/// calls.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn inner_one(state: &mut __m512i, key: __m512i) {
@@ -236,7 +237,8 @@ impl Products {
         self.middle = xor3(self.middle, _mm512_clmulepi64_epi128::<0x01>(a1, b1), cross);
     }
 
-    /// Sums the four GHASH products of each argument, and adds the total of argument i to block i.
+    /// Sums the four GHASH products within each of four inputs, and adds the total of input i to
+    /// this value's 16-byte block i.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_sums(&mut self, [a, b, c, d]: [Self; 4]) {
@@ -254,7 +256,7 @@ impl Products {
         self.high = _mm512_xor_si512(self.high, _mm512_clmulepi64_epi128::<0x11>(a, b));
     }
 
-    /// Reduces each of the four products modulo the GHASH polynomial.
+    /// Reduces each of these four carry-less products modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced(self) -> __m512i {
@@ -266,7 +268,7 @@ impl Products {
         xor3(self.high, folded, _mm512_shuffle_epi32::<SWAP_HALVES>(middle))
     }
 
-    /// Returns the sum of the four products modulo the GHASH polynomial.
+    /// Returns the sum of these four carry-less products modulo the GHASH polynomial.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn reduced_sum(self) -> __m128i {

@@ -14,12 +14,13 @@ use std::cmp::Reverse;
 /// The loss that evicting a flow causes, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EvictionCost {
-    /// A flow that is cheap to evict: a closed or half-open TCP connection, a single datagram, or a
-    /// stream that has gone quiet.
+    /// A flow that is cheap to evict from the flow table: a closed or half-open TCP connection, a
+    /// single datagram, or a stream that has gone quiet.
     Brief,
     /// A non-TCP flow of several datagrams, which costs more to evict than a single datagram.
     Stream,
-    /// An established TCP connection, which another target would reset.
+    /// An established TCP connection, which would be reset if its flow were evicted and then sent
+    /// to another target (backend).
     Established,
 }
 
@@ -74,8 +75,8 @@ impl Shares {
         self.held.get(peer as usize % COUNTERS).map_or(0, |held| *held as usize)
     }
 
-    /// Chooses the flow to evict for a new flow of `peer`. Returns its slot and the cost of
-    /// evicting it.
+    /// Chooses the flow to evict from the flow table for a new flow of `peer`. Returns its slot and
+    /// the cost of evicting it.
     pub(super) fn victim(
         &self,
         residents: &[EvictionCandidate; WAYS],

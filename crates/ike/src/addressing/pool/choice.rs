@@ -198,7 +198,8 @@ impl SaTable {
         self.leases.holders(address).filter_map(|spi| self.by_spi.get(&spi).map(Box::as_ref))
     }
 
-    /// Returns the IKE SAs of other devices that hold a pool address.
+    /// Returns the IKE SAs that hold the pool address `address` and belong to another device than
+    /// the peer of `sa`.
     pub(super) fn other_holders(&self, sa: &IkeSa, address: IpAddr) -> Vec<IkeSpi> {
         let others = self.holders_of(address).filter(|holder| !holder.is_same_device(sa));
         others.map(|holder| holder.local_spi).collect()

@@ -10,7 +10,7 @@ use super::{FairTable, Site, Source};
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
     table: FairTable<K>,
-    /// The queued items by key, each with its estimated processing cost.
+    /// The fair queue's items by key, each with its estimated processing cost.
     items: BTreeMap<K, (T, u32)>,
     /// The fair-queueing state of each site (IPv4 address or IPv6 /48) with queued items: the
     /// virtual time at which it is served next, and its /64 network that was served last.
@@ -70,7 +70,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         self.items.remove(&key).map(|(item, _)| item)
     }
 
-    /// Removes and returns the next queued item, taking turns fairly among senders.
+    /// Removes and returns the fair queue's next item, taking turns among the senders of the items.
     pub fn pop(&mut self) -> Option<(K, T)> {
         self.pop_if(|_| true).map(|(key, _, item)| (key, item))
     }

@@ -32,7 +32,8 @@ impl FairRate {
         }
     }
 
-    /// Returns whether the sender `source` is within its fair share of the rate limit.
+    /// Returns whether the sender `source` is within its fair share of the per-second budget for
+    /// IKE work.
     pub(crate) fn allows(&self, now: Nanos, source: Source) -> bool {
         let site = self.sites.get(&source.site).copied().unwrap_or(0);
         let network = self.networks.get(&source).copied().unwrap_or(0);

@@ -103,9 +103,9 @@ impl<K: Copy + Ord> FairTable<K> {
         self.oldest_of(Source { site, network })
     }
 
-    /// Adds an entry, or makes an existing entry the newest. If the table is full, evicts the entry
-    /// that [`Self::victim_for`] names and returns its key. The caller checks [`Self::admits`]
-    /// first.
+    /// Adds an entry for the IKE sender `source` to the fairly shared table, or makes an existing
+    /// entry the newest. If the table is full, evicts the entry that [`Self::victim_for`] names and
+    /// returns its key. The caller checks [`Self::admits`] first.
     pub fn insert(&mut self, key: K, source: Source) -> Option<K> {
         let is_new = !self.remove(key);
         let victim = if is_new && self.is_full() { self.victim_for(source) } else { None };
@@ -172,8 +172,9 @@ struct Tally<G, M> {
     /// The number of entries that each sender of each group holds in the fairly shared table, and
     /// the time of its last insertion.
     counts: BTreeMap<(G, M), (usize, u64)>,
-    /// The senders in each group, ordered by their number of table entries. Among senders with
-    /// equal numbers, the sender that has been idle longest ranks highest.
+    /// The IKE senders in each group, ordered by their number of entries in the fairly shared
+    /// table. Among senders with equal numbers, the sender that has been idle longest ranks
+    /// highest.
     ranks: BTreeMap<(G, usize, Reverse<u64>), M>,
 }
 

@@ -30,7 +30,7 @@ enum Kind {
     Tls,
 }
 
-/// The precomputed properties of a connection that determine which peers it matches.
+/// The precomputed properties of a configured IKE connection that determine which peers it matches.
 struct Audience<'a> {
     connection: &'a Connection,
     kind: Kind,

@@ -82,8 +82,8 @@ impl Breadth {
 pub(crate) struct ConnectionIndex {
     breadths: Vec<Breadth>,
     by_name: BTreeMap<String, usize>,
-    /// The connections with an exact `remote_id`, keyed by [`key_of`] that identity, narrowest
-    /// first.
+    /// The indices of the connections with an exact `remote_id`, keyed by [`key_of`] that identity,
+    /// the most specific first.
     exact: BTreeMap<u64, Vec<usize>>,
     /// The indices of the connections whose `remote_id` is a pattern or absent, the most specific
     /// first.
@@ -219,8 +219,9 @@ impl<'a> Rules<'a> {
         Ok(if narrowest.is_some() { Choice::Unsuitable } else { Choice::None })
     }
 
-    /// Returns the connections that admit the peer `identity` at our address `at`, the most
-    /// specific first. With a `limit`, returns only those that match fewer peers than that.
+    /// Returns the configured connections that admit the peer `identity` at our address `at`, the
+    /// most specific first. `limit` is a rank in that order; if it is given, only connections that
+    /// are more specific are returned.
     pub(super) fn candidates(
         &self,
         limit: Option<Breadth>,

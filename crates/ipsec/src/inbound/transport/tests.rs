@@ -164,7 +164,8 @@ fn transport_mode_rejects_fragments_and_ip_options_without_using_a_sequence_numb
     assert_eq!(buf.bytes(), whole, "unchanged");
 }
 
-/// The selectors apply to the packet as received, including its IP header (RFC 4301 section 5.2).
+/// Checks that in transport mode the traffic selectors apply to the packet as received, including
+/// its IP header (RFC 4301 section 5.2).
 #[test]
 fn source_address_outside_the_selectors_is_rejected_and_the_payload_zeroed() {
     let parameters = between_hosts(AeadAlgorithm::Aes256Gcm16, plain());

@@ -127,7 +127,8 @@ fn mapping_step(findings: &Findings, is_reply: bool) -> Option<Step> {
     Some(step("mapping", found))
 }
 
-/// Describes the verdict of the access rules, if the peer's connection has any.
+/// Describes whether the access rules allow the flow that is being explained to the operator, if
+/// the peer's IKE connection has any rules.
 fn access_step(findings: &Findings) -> Option<Step> {
     let found = match (findings.explanation.rule, findings.explanation.to_target) {
         (Some(AccessRule::Service(_)), _) => {
@@ -191,7 +192,7 @@ fn target_reason(findings: &Findings) -> String {
     }
 }
 
-/// Returns the reason why a target gets no new flows.
+/// Returns the reason why a load-balancing target (backend) gets no new flows.
 const fn fault(target: &TargetReply) -> &'static str {
     match target {
         TargetReply { up: false, .. } => "does not answer ARP",
@@ -268,7 +269,7 @@ fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, findings: &Finding
     }
 }
 
-/// Returns the suggested fix for a drop reason.
+/// Returns the fix that is suggested to the operator for packets that are dropped for `reason`.
 const fn remedy(reason: DropReason) -> &'static str {
     match reason {
         DropReason::NotOwner | DropReason::LeaseExpired => {

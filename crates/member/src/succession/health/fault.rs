@@ -35,8 +35,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All faults. A fault's position is its bit in messages between members, so new ones go at the
-    /// end.
+    /// All health faults of a cluster member. A fault's position is its bit in messages between
+    /// members, so new ones go at the end.
     const ALL: [Self; 16] = [
         Self::Silent(Side::Outside),
         Self::Silent(Side::Inside),
@@ -60,14 +60,14 @@ impl Fault {
         Self::ALL.iter().position(|fault| *fault == self).map_or(0, |at| 1 << at)
     }
 
-    /// Returns whether a member with this fault still carries some traffic, and so is better than
-    /// one that carries none.
+    /// Returns whether a cluster member with this health fault still carries some traffic, and so
+    /// is better than one that carries none.
     #[must_use]
     pub const fn is_partial(self) -> bool {
         matches!(self, Self::LargeFramesLost(_) | Self::Lossy(_) | Self::Checks | Self::Descriptors)
     }
 
-    /// Returns the suggested remedy for the fault.
+    /// Returns the suggested remedy for this health fault of a cluster member.
     #[must_use]
     pub const fn next_action(self) -> &'static str {
         match self {
@@ -142,7 +142,7 @@ impl Faults {
         self.0 & fault.bit() != 0
     }
 
-    /// Returns the health faults in the set that this release knows.
+    /// Iterates over a member's health faults, and skips those that only a newer release knows.
     pub fn iter(self) -> impl Iterator<Item = Fault> {
         Fault::ALL.into_iter().filter(move |fault| self.contains(*fault))
     }
@@ -151,12 +151,12 @@ impl Faults {
         self.0 = if present { self.0 | fault.bit() } else { self.0 & !fault.bit() };
     }
 
-    /// Returns whether a newer release named a fault that this one does not know.
+    /// Returns whether the set contains a health fault that only a newer release knows.
     pub(crate) const fn has_unknown(self) -> bool {
         self.0 >> Fault::ALL.len() != 0
     }
 
-    /// Returns whether a member with these faults carries at least some traffic.
+    /// Returns whether a cluster member with these health faults carries at least some traffic.
     pub(crate) fn allow_service(self) -> bool {
         self.is_empty() || !self.has_unknown() && self.iter().all(Fault::is_partial)
     }

@@ -17,10 +17,11 @@ pub(super) struct Lag {
     issued: u64,
     /// The number of health reviews that have found the timed write or log entry unfinished.
     waited: u32,
-    /// The number of health reviews that found a write or log entry unfinished, since one last
-    /// finished promptly.
+    /// The number of periodic health evaluations that found a disk write or log entry unfinished,
+    /// since one last finished promptly.
     waited_in_all: u32,
-    /// A score that grows while a slow disk or log keeps up, until it counts as healthy again.
+    /// A score that grows while a disk or Raft log that was found slow finishes its work promptly,
+    /// until it counts as healthy again.
     credit: u32,
 }
 

@@ -186,7 +186,8 @@ impl Reach {
         })
     }
 
-    /// Returns whether another member answers small health probes at present.
+    /// Returns whether another cluster member currently answers this port's minimum-size health
+    /// probes.
     pub(super) fn members_answer(&self) -> bool {
         self.tracks
             .iter()
@@ -303,8 +304,8 @@ impl Reach {
         limits::HEALTH_PROBES_LOST_MAX.min(limits::HEALTH_PROBES_LOST + more)
     }
 
-    /// Returns whether enough members answer to determine whose port loses the probes between two
-    /// of them.
+    /// Returns whether more than one other cluster member is expected to answer health probes,
+    /// which is needed to tell whose port loses the probes between two members.
     fn is_decided_by_members(&self) -> bool {
         self.expected(Scope::Large).count() > 1
     }

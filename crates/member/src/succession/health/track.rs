@@ -40,22 +40,24 @@ pub(super) struct Tally {
     pub(super) gaps: usize,
 }
 
-/// The results of the recent health probes on one path.
+/// The results of the recent health probes from this member to one destination (a path).
 #[derive(Debug, Clone, Default)]
 pub(super) struct Track {
     probes: VecDeque<Probe>,
     streak: Option<Streak>,
-    /// The send time of the newest answered health probe on the path.
+    /// The send time of the newest answered health probe to this destination.
     answered: Option<Nanos>,
     /// Whether another member reports that health probes on this network path were answered before
     /// this process started.
     worked_before: bool,
-    /// Whether the destination of the health probes exists and claims to be able to answer.
+    /// Whether the member or host to which the health probes go exists and claims to be able to
+    /// answer.
     is_active: bool,
 }
 
 impl Track {
-    /// Starts or stops counting health probes on this path. Whether it ever worked is remembered.
+    /// Starts or stops counting the health probes to one destination. Whether it ever answered is
+    /// remembered.
     pub(super) fn set_active(&mut self, active: bool) {
         if !active {
             self.probes.clear();
@@ -72,8 +74,8 @@ impl Track {
         self.worked_before = true;
     }
 
-    /// Returns whether health probes on this path should be answered, because the path is active
-    /// and has worked before.
+    /// Returns whether a destination is expected to answer health probes, because it claims to be
+    /// able to and has answered before.
     pub(super) const fn should_answer(&self) -> bool {
         self.is_active && (self.answered.is_some() || self.worked_before)
     }
@@ -113,7 +115,7 @@ impl Track {
         self.streak = Some(Streak { latest, count, ..before });
     }
 
-    /// Counts the health probes as lost that were sent up to `deadline` and have no reply.
+    /// Marks as lost the unanswered health probes that were sent up to `deadline`.
     pub(super) fn expire(&mut self, deadline: Nanos) {
         let is_late =
             |probe: &&mut Probe| probe.outcome == Outcome::Pending && probe.sent <= deadline;
@@ -123,7 +125,7 @@ impl Track {
         }
     }
 
-    /// Returns when the oldest health probe was sent that still waits for its reply.
+    /// Returns the send time of the oldest health probe that still waits for its reply.
     pub(super) fn waiting_since(&self) -> Option<Nanos> {
         let waiting = self.probes.iter().find(|probe| probe.outcome == Outcome::Pending);
         waiting.map(|probe| probe.sent)
@@ -140,7 +142,8 @@ impl Track {
         tally(self.probes.iter().filter(|probe| probe.sent > after))
     }
 
-    /// Returns whether the path has just failed, has just come back, or loses some probes.
+    /// Returns whether recent health probes show that the path to one destination has just failed,
+    /// has just come back, or loses some probes.
     pub(super) fn is_in_doubt(&self) -> bool {
         let older = self.probes.len().saturating_sub(limits::HEALTH_PROBES_IN_DOUBT);
         let Tally { answered, lost, .. } = tally(self.probes.iter().skip(older));

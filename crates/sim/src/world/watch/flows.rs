@@ -69,16 +69,19 @@ struct Flow {
     port: u16,
     target: u8,
     /// The load-balancing services that may have chosen the flow's target. There can be several,
-    /// because the checker cannot tell whether a flow that kept its target was balanced again.
+    /// because the simulation's flow checker cannot tell whether a flow that kept its target was
+    /// balanced again.
     services: BTreeSet<String>,
-    /// The last time at which the load balancer may have chosen a target for the flow.
+    /// The last time at which the load balancer may have chosen a target for this simulated client
+    /// flow.
     placed: Nanos,
     /// The total numbers of failovers and of configuration changes at the time of the flow's last
     /// packet.
     seen: (u64, u64),
     worker: u32,
     has_several_workers: bool,
-    /// The reason why the flow's next packet may go to another target.
+    /// The reason, if any, why the simulation allows the flow's next packet to go to another target
+    /// (backend).
     cause: Option<Cause>,
 }
 
@@ -88,8 +91,9 @@ struct Flow {
 struct Unlearned {
     first: Nanos,
     last: Nanos,
-    /// The destination ports for which a failover may also move flows that began before the
-    /// load-balancing change, each with the reason.
+    /// The destination ports for which the simulation lets a failover move even those flows to
+    /// another target that began before a load-balancing change unknown to the standbys, each with
+    /// the reason.
     ports: BTreeMap<u16, Cause>,
 }
 
@@ -103,7 +107,8 @@ pub(super) enum Misplaced {
     OutsideService,
 }
 
-/// The target of each flow, and the events that allow flows to move.
+/// The simulation's flow checker, which records the target (backend) of each flow and the events
+/// that allow flows to move to another target.
 #[derive(Debug, Default)]
 pub(super) struct Flows {
     flows: BTreeMap<(Ipv4Addr, u16), Flow>,
@@ -191,8 +196,8 @@ impl Flows {
         (self.owner_since, self.trusted_until) = (now, now.plus_ms(TRUSTED_MS));
     }
 
-    /// Returns the reason, if any, why a new owner may send an existing flow to `port` to another
-    /// target when it first sees that flow.
+    /// Returns the reason, if any, why the simulation lets a new owner (active node) change the
+    /// target of an existing flow to `port` when it first sees that flow.
     fn cause_for_unseen(&self, now: Nanos, port: u16) -> Option<Cause> {
         let cause = self.unlearned.as_ref()?.ports.get(&port).copied();
         cause.or((now >= self.trusted_until).then_some(Cause::SilentAfterFailover))
@@ -206,9 +211,9 @@ impl Flows {
         }
     }
 
-    /// Stops tolerating flows that change their target in a failover, once the standbys have had
-    /// the time to learn the flows' targets. The members in `behind` use another configuration
-    /// revision than the owner, and cannot learn them.
+    /// Makes the simulation stop tolerating flows that change their target in a failover, once the
+    /// standbys have had the time to learn the flows' targets. The members in `behind` use another
+    /// configuration revision than the owner, and cannot learn them.
     pub(super) fn settle(&mut self, now: Nanos, calm_since: Nanos, behind: BTreeSet<MemberId>) {
         let is_too_early = |unlearned: &Unlearned| {
             now < unlearned.last.plus_ms(LEARN_MS) || now.ms_since(self.owner_since) < FIRST_LIST_MS
@@ -224,7 +229,8 @@ impl Flows {
         (self.unlearned, self.uninformed) = (None, behind);
     }
 
-    /// Checks that the simulated owner has forwarded a packet to a target that its flow may use.
+    /// Checks that the simulated owner (active node) has load-balanced a packet to a target
+    /// (backend) that is allowed for the packet's flow.
     pub(super) fn check(
         &mut self,
         now: Nanos,

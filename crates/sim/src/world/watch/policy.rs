@@ -29,7 +29,7 @@ const USERS_NETWORK: u8 = 79;
 struct Service {
     port: u16,
     target_port: Option<u16>,
-    /// The service's targets by number. `t1` has the number 1.
+    /// The simulated load-balancing service's targets (backends) by number. `t1` has the number 1.
     targets: Vec<u8>,
     affinity: Option<String>,
 }

@@ -15,8 +15,8 @@ use std::net::Ipv4Addr;
 /// against the configuration, a Raft commit, and the loading of the SAs after a failover.
 const MOVE_MS: u64 = 50;
 
-/// The longest time for which an owner forwards packets while it waits for a switchover. In that
-/// time it reassigns no tunnel to another IKE connection (`docs/limits.md`).
+/// The longest time for which an owner (active node) forwards packets while it waits for a
+/// switchover. In that time it reassigns no tunnel to another IKE connection (`docs/limits.md`).
 const SWITCHOVER_MS: u64 = limits::HANDOVER_DRAIN_MS + limits::HANDOVER_OFFER_MS;
 
 /// The simulator's record of the IKE connections whose access rules may apply to each client.
@@ -68,8 +68,9 @@ impl Rules {
         }
     }
 
-    /// Stops accepting the access rules of each client's previous IKE connections, once the owner
-    /// has had the time to reassign all tunnels.
+    /// Makes the simulation stop tolerating the access rules of the configured connections that
+    /// each client had before, once the owner (active node) has had the time to reassign all
+    /// tunnels.
     pub(super) fn settle(&mut self, now: Nanos, calm_since: Nanos, policy: &Policy) {
         if now >= calm_since.max(self.changed).max(self.switchover_until).plus_ms(MOVE_MS) {
             for (client, connections) in self.connections.iter_mut().filter(|it| it.1.len() > 1) {
@@ -78,10 +79,10 @@ impl Rules {
         }
     }
 
-    /// Returns whether the access rules in `policy` let the owner forward a client's packet to this
-    /// port. `unparsed` is a newer configuration that was committed before the owner took over and
-    /// that it has not parsed yet. A connection that has access rules in `unparsed`, and any of
-    /// whose options differ from `policy`, must be blocked.
+    /// Returns whether the access rules in `policy` let the simulated owner (active node) forward a
+    /// client's packet to this port. `unparsed` is a newer configuration that was committed before
+    /// the owner took over and that it has not parsed yet. A connection that has access rules in
+    /// `unparsed`, and any of whose options differ from `policy`, must be blocked.
     pub(super) fn allow(
         &self,
         policy: &Policy,

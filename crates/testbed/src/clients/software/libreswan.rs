@@ -74,7 +74,7 @@ ipsec auto --add home
     }
 }
 
-/// The tool that controls pluto.
+/// The path of `whack`, the tool that controls libreswan's IKE daemon (pluto).
 const WHACK: &str = "/usr/libexec/ipsec/whack";
 
 /// Returns the client's ipsec.conf.
