@@ -167,7 +167,7 @@ pub struct Parts {
     pub workers: WorkerSet,
     /// The runner of the targets' health checks.
     pub checker: Checker,
-    /// The monitor of the host's file descriptors and BGP sessions.
+    /// The monitor of the daemon's file descriptors and the host's BGP sessions.
     pub host_monitor: crate::daemon::platform::host_monitor::HostMonitor,
     /// The kernel interfaces of the data ports.
     pub kernel_ports: KernelPorts,

@@ -68,7 +68,7 @@ impl FrameEncoder {
         self.started |= taken > 0;
     }
 
-    /// Returns whether any part of the current outgoing message to another member has been sent.
+    /// Returns whether any part of the TLS connection's current outgoing message has been sent.
     pub(super) fn has_started(&self) -> bool {
         self.started
     }

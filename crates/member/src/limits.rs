@@ -301,7 +301,7 @@ pub const ADOPTED_PER_BATCH: usize = 1_024;
 /// 100,000 Child SAs and as many IKE SAs takes a second.
 pub const ADOPT_PAUSE_MS: u64 = 5;
 
-/// The maximum number of replicated SA records that a new owner (active node) marks as inactive
+/// The maximum number of replicated SA records that the owner (active node) marks as inactive
 /// (puts on hold) or expires in one batch. Each needs its own Raft log entry.
 pub const HOLDS_PER_ROUND: usize = 64;
 

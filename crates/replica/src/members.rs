@@ -250,8 +250,8 @@ impl Replica {
     }
 
     /// Checks the cluster's membership after a membership command from the Raft log was applied.
-    /// Halts if another process runs under this member's ID, or if the recorded members differ from
-    /// the configured members.
+    /// Halts if two processes run under this member's ID and this is the one that must stop, or if
+    /// the recorded members differ from the configured members.
     pub(crate) fn members_applied(&mut self) -> Result<(), ()> {
         self.members_changed = true;
         if self.has_running_duplicate() {

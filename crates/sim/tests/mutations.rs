@@ -149,8 +149,8 @@ assert_detected_as! {
     detects_persisted_early_as_lost_config_change: PersistedEarly, 193 => "was said to be";
 }
 
-/// Checks that the simulator reports a cluster member that halts. A member halts only if its disk
-/// has lost synced Raft log data that the leader knows it had.
+/// Checks that the simulator reports a cluster member that halts. To cause the halt, the member's
+/// disk must lose synced Raft log data that the leader knows it had.
 #[test]
 fn simulator_reports_a_member_that_halts_after_a_disk_rollback() {
     let mut world = World::new(Setup::default()).expect("a world");

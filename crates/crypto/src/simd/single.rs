@@ -285,8 +285,8 @@ impl<'a> Stream<'a> {
         blocks
     }
 
-    /// Runs all AES rounds except the first and the last on `states`, and returns the key for the
-    /// last round.
+    /// Runs all AES rounds except the last on `states`, which must already be XOR-ed with the first
+    /// round key. Returns the key for the last round.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn all_rounds<const N: usize>(&self, states: &mut [__m128i; N]) -> __m128i {

@@ -129,7 +129,7 @@ impl AccessTable {
     }
 
     /// Returns an SA's entry in the access rule table, which it has if its peer's addresses are
-    /// translated or it now belongs to another configured connection.
+    /// translated or it has ever moved to another configured connection.
     #[must_use]
     pub fn exception(&self, spi: Spi) -> Option<&SaException> {
         self.exceptions.get(shard_of(spi))?.get(&spi)

@@ -141,8 +141,8 @@ pub(crate) fn ends_of(frame: &[u8]) -> (IpAddr, IpAddr) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FromInside {
     Outbound(PackedFlow, InnerPacket),
-    /// An IPv6 frame from the inside port, with our IPv6 addresses, which `inside_v6` classifies
-    /// further.
+    /// An IPv6 frame from the inside port, which `inside_v6` classifies further. The value is our
+    /// own IPv6 addresses.
     Ipv6(AddressesV6),
     Arp,
     /// Another member's link health probe on the inside port, or its reply to ours.

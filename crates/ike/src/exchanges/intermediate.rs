@@ -55,8 +55,8 @@ pub(crate) fn accept(suite: &IkeSuite, offers: &[Proposal], number: u8, spi: Vec
     accept_with(suite.proposal(number, spi), offers, suite.additional)
 }
 
-/// Adapts the IKE proposal `chosen` for our response, so that its transform types match those of
-/// the peer's offer with the same proposal number.
+/// Adapts the IKE SA or Child SA proposal `chosen` for our response, so that its transform types
+/// match those of the peer's offer with the same proposal number.
 pub(crate) fn accept_with(
     mut chosen: Proposal,
     offers: &[Proposal],

@@ -303,8 +303,8 @@ impl Sas {
         }
     }
 
-    /// Emits `MemberEvent::StoreCurrent` once after a failover, when no replicated SA record
-    /// belongs to an earlier owner (active node) any more.
+    /// Emits `MemberEvent::StoreCurrent` once after this member becomes the owner (active node),
+    /// when no replicated SA record belongs to an earlier ownership any more.
     fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         let state = cx.replica.state();
         if self.adoption.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {

@@ -158,8 +158,9 @@ impl Retention {
     }
 
     /// Returns which existing flows stay with a target (backend server) rather than move to other
-    /// targets: all normally, only TCP once it has been unhealthy for its grace period, and none
-    /// once it has been silent for its grace period or its drain deadline has passed.
+    /// targets: all normally, only TCP once it has been unhealthy for its grace period and another
+    /// target can serve, and none once it has been silent for its grace period or its drain
+    /// deadline has passed.
     pub(crate) fn keeps(&self, target: TargetId) -> Keeps {
         match self.vacated.get(&target) {
             None => Keeps::All,

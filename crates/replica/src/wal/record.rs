@@ -289,9 +289,9 @@ fn check_record<'a>(
     (chain == stored).then_some((head_bytes, head, sealed, chain))
 }
 
-/// Returns whether `rest`, the bytes after an invalid record in a write-ahead log segment, contains
-/// a later record header of that segment. This shows that the invalid record was once written
-/// completely.
+/// Returns whether `rest`, the bytes of a write-ahead log segment from an invalid record on,
+/// contains a later record header of that segment. This shows that the invalid record was once
+/// written completely.
 fn has_later_header(header: &Header, rest: &[u8], count: u32) -> bool {
     (0..rest.len()).any(|at| {
         rest.get(at..)

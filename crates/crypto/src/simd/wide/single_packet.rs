@@ -241,7 +241,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
     }
 
     /// Encrypts or decrypts the last group of 512-bit vectors of an AES-GCM packet. `blocks` is the
-    /// number of 16-byte blocks to hash, including GHASH's lengths block.
+    /// number of 16-byte blocks to hash in that group, including GHASH's lengths block.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn last<const N: usize>(

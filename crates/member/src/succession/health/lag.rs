@@ -20,8 +20,8 @@ pub(super) struct Lag {
     /// The number of periodic health evaluations that found a disk write or log entry unfinished,
     /// since one last finished promptly.
     waited_in_all: u32,
-    /// A score that grows while a disk or Raft log that was found slow finishes its work promptly,
-    /// until it counts as healthy again.
+    /// A score that grows while a disk or Raft log that was found slow keeps up, until it counts as
+    /// healthy again. Prompt work adds much more to it than idle time.
     credit: u32,
 }
 

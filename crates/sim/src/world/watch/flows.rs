@@ -91,9 +91,9 @@ struct Flow {
 struct Unlearned {
     first: Nanos,
     last: Nanos,
-    /// The destination ports for which the simulation lets a failover move even those flows to
-    /// another target that began before a load-balancing change unknown to the standbys, each with
-    /// the reason.
+    /// The destination ports for which the simulation lets a failover change a flow's target even
+    /// if the flow began before the load-balancing change that a standby may not know yet, each
+    /// with the reason.
     ports: BTreeMap<u16, Cause>,
 }
 
