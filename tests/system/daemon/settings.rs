@@ -121,20 +121,20 @@ fn services_are_added_drained_previewed_and_removed_without_a_restart() {
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let [other, third] = others(owner)[..] else { panic!("three members") };
     cluster.wait_for_revision(1);
-    let run = |command: &str| {
-        let (code, output) = cluster.run_cli(other, &command.split(' ').collect::<Vec<_>>());
+    let run = |member: u8, command: &str| {
+        let (code, output) = cluster.run_cli(member, &command.split(' ').collect::<Vec<_>>());
         assert_eq!(code, Some(0), "{command}: {output}");
     };
     let web = || {
         let list = cluster.run_json(third, &["service", "list"])?;
         list["services"].as_array()?.iter().find(|it| it["name"] == "web").cloned()
     };
-    run("service add web --address 10.0.0.80 --port 80 --target web1=2 --keep-in-default");
+    run(other, "service add web --address 10.0.0.80 --port 80 --target web1=2 --keep-in-default");
     cluster.wait_for_revision(2);
     let service = web().unwrap();
     assert_eq!(service["addresses"], serde_json::json!(["10.0.0.80"]));
     assert_eq!(service["targets"][0]["weight"], 2);
-    run("service drain web web1");
+    run(owner, "service drain web web1");
     cluster.wait("the drain", || web().filter(|it| it["targets"][0]["draining"] == true));
 
     let file = cluster.write_shown(owner);
@@ -151,7 +151,7 @@ fn services_are_added_drained_previewed_and_removed_without_a_restart() {
         assert!(diff.contains(line), "{diff}");
     }
 
-    run("service remove web");
+    run(other, "service remove web");
     cluster.wait_for_revision(3);
     assert_eq!(web(), None);
 }
