@@ -371,13 +371,18 @@ fn a_forged_or_stale_mark_is_dropped(setup: &TestSetup, epoch: u64) {
     let hostile_host =
         InsideUnauthenticatedHost::join(&setup.testbed.topology).expect("an unauthenticated host");
     let mark = |epoch: u64| forged_marked_packet(epoch, target_address(2));
-    let accepted = setup.followers().count(2, "/marks/accepted");
     let refused = |reason: &str| setup.followers().count(2, &format!("/marks/refused/{reason}"));
-    let before = ["forged", "stale", "unknown_epoch"].map(refused);
-    let packets = [epoch, epoch - 1, epoch + 1].into_iter().map(mark).collect();
-    hostile_host.send(target_address(2), packets).expect("sent");
-    wait_for("each mark to be refused by name", || {
-        ["forged", "stale", "unknown_epoch"].map(refused) == before.map(|count| count + 1)
-    });
-    assert_eq!(setup.followers().count(2, "/marks/accepted"), accepted);
+    let accepted_after_forgeries = || {
+        let before = ["forged", "stale", "unknown_epoch"].map(refused);
+        let packets = [epoch, epoch - 1, epoch + 1].into_iter().map(mark).collect();
+        hostile_host.send(target_address(2), packets).expect("sent");
+        wait_for("each mark to be refused by name", || {
+            ["forged", "stale", "unknown_epoch"].map(refused) == before.map(|count| count + 1)
+        });
+        setup.followers().count(2, "/marks/accepted")
+    };
+    // The agent writes its counters periodically. The first round waits until they include all
+    // earlier traffic.
+    let accepted = accepted_after_forgeries();
+    assert_eq!(accepted_after_forgeries(), accepted);
 }
