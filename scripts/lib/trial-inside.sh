@@ -144,4 +144,6 @@ dpkg --remove holdfast holdfast-target
 dpkg --purge holdfast holdfast-target
 [ -s /etc/holdfast/holdfast.toml ] && [ -d /var/lib/holdfast ]
 told "removed; configuration and log are left"
+
+/out/shards
 echo well >/out/verdict

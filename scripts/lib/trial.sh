@@ -17,6 +17,7 @@ try_packages() {
   for package in "$work"/out/old/*.deb; do later_version "$package" "$work/out/new"; done
   install -m 755 scripts/lib/trial-inside.sh "$work/out/trial"
   install -m 755 scripts/lib/trial-doctor.sh "$work/out/doctor"
+  install -m 755 scripts/lib/trial-shards.sh "$work/out/shards"
   trial_repository "$work/out/repository"
   boot_trial "$work" >"$work/log" 2>&1 || status=$?
   if [ "$status" != 0 ] || [ "$(cat "$work/out/verdict" 2>/dev/null)" != well ]; then
