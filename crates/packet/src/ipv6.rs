@@ -229,6 +229,13 @@ pub fn decrement_hop_limit(bytes: &mut [u8]) -> Option<u8> {
     Some(left)
 }
 
+/// Sets the hop limit of the packet in `bytes`. Does nothing if `bytes` is shorter than a header.
+pub fn set_hop_limit(bytes: &mut [u8], hop_limit: u8) {
+    if let Some(header) = bytes.first_chunk_mut::<HEADER_LEN>() {
+        put(header, 7, &[hop_limit]);
+    }
+}
+
 /// Sets the ECN field of the packet in `bytes` to the low 2 bits of `ecn`. Does nothing if `bytes`
 /// is shorter than a header.
 pub fn set_ecn(bytes: &mut [u8], ecn: u8) {

@@ -76,8 +76,7 @@ impl<P: Port> Nodes<P> {
                 return context.drop_packet(DropReason::NoBuffer);
             };
             // Copies of copies would multiply, so a copy leaves with a TTL of 1.
-            let hops = (0..u8::MAX).take_while(|_| decrement_ttl(copy.bytes_mut()).is_ok()).count();
-            if hops > 0
+            if set_last_hop(copy.bytes_mut()).is_ok()
                 && let Err(reason) = self.send_to_shard(context, *mac, copy)
             {
                 context.drop_packet(reason);
@@ -137,4 +136,15 @@ fn decrement_ttl(frame: &mut [u8]) -> Result<(), DropReason> {
         _ => ipv4::decrement_ttl(packet).is_some(),
     };
     if is_alive { Ok(()) } else { Err(DropReason::TtlExpired) }
+}
+
+/// Lowers the TTL of a frame's packet to 1. Fails if the packet may not be forwarded.
+fn set_last_hop(frame: &mut [u8]) -> Result<(), DropReason> {
+    decrement_ttl(frame)?;
+    let packet = frame.get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
+    match packet.first().map(|first| first >> 4) {
+        Some(6) => ipv6::set_hop_limit(packet, 1),
+        _ => ipv4::set_ttl(packet, 1),
+    }
+    Ok(())
 }
