@@ -360,7 +360,7 @@ impl<P: Port> Nodes<P> {
         *is_paused &= has_batches;
         // A worker's own tunnels come first.
         if is_busy || has_batches {
-            return usize::from(own == 0);
+            return usize::from(own == 0 && (has_batches || !member.was_idle));
         }
         let Some(job) = member.group.take(member.turn) else { return 0 };
         member.turn = member.turn.wrapping_add(1);
