@@ -191,10 +191,12 @@ impl Port<Stopped> {
         check(unsafe { sys::rte_eth_dev_start(id) }, "rte_eth_dev_start", &device.name)?;
         let (joined, too_long) = (AtomicU64::new(0), AtomicU64::new(0));
         let refusals = device.receive(&filters, options.promiscuous);
+        let crossing =
+            u16::from(options.queues.is_multiple_of(2) && device.replies_follow_sender());
         let running = Arc::new(Running { device, id, joined, too_long, refusals });
-        let queue_pair = |queue| {
+        let queue_pair = |queue: u16| {
             let rx = RxQueue::new(Arc::clone(&running), queue, pool);
-            let tx = TxQueue::new(Arc::clone(&running), queue, fast_free_pool);
+            let tx = TxQueue::new(Arc::clone(&running), queue ^ crossing, fast_free_pool);
             QueuePair::new(rx, tx, pool, mac, mtu)
         };
         let queue_pairs = (0..options.queues).map(queue_pair).collect();
@@ -338,6 +340,13 @@ impl OpenDevice {
     fn has_driver(&self, name: &CStr) -> bool {
         // SAFETY: an open port and a C string.
         unsafe { sys::holdfast_port_has_driver(self.id, name.as_ptr()) != 0 }
+    }
+
+    /// Returns whether the device may deliver a flow to the queue on which its other direction was
+    /// sent, as a Linux TAP device does, also behind virtio. Neighbouring workers have the two
+    /// directions of a tunnel, so they swap their transmit queues on such a device.
+    fn replies_follow_sender(&self) -> bool {
+        [c"net_tap", c"net_virtio", c"net_virtio_user"].iter().any(|name| self.has_driver(name))
     }
 
     /// Configures the device and its queues. Returns whether the driver frees sent buffers without

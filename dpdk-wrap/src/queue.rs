@@ -173,7 +173,7 @@ impl TxQueue {
     }
 }
 
-/// A receive queue and a transmit queue with the same index. Each worker holds one pair per port.
+/// A receive queue and a transmit queue. Each worker holds one pair per port.
 #[derive(Debug)]
 pub struct QueuePair {
     rx: RxQueue,

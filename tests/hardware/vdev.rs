@@ -5,6 +5,7 @@
 //!   net_pcap       reads and writes pcap files   content, checked with an independent library
 //!   net_null       generates endless frames      statistics
 //!   net_af_packet  both ends of a veth pair      the kernel path, in a separate namespace
+//!   net_tap        an interface of the kernel    the queue on which replies arrive
 //! ```
 #![cfg(dpdk)]
 #![allow(
@@ -20,12 +21,15 @@ use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, EalConfig, EspRule, Hugepages, MacFilters, Mbuf, Mempool,
     MempoolOptions, Port, PortOptions, QueuePair, RegisteredThread, Started,
 };
+use holdfast_ipsec::Spi;
+use holdfast_packet::frame::{ethernet_frame, udp_packet};
 use holdfast_packet::testing::Prng;
 use holdfast_packet::{
     BURST, HEADROOM, HeapBuf, LONG_FRAME_MAX, MacAddr, PacketBuf, Port as PacketPort, TAILROOM,
 };
 use pcap_file::pcap::{PcapPacket, PcapReader, PcapWriter};
 use std::fs::File;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -426,6 +430,39 @@ fn af_packet_ports_exchange_frames_over_a_veth_pair() {
             assert_eq!(a.tx(&mut burst), chunk.len());
         }
         assert_eq!(receive(&mut b, sent.len()), sent);
+    });
+}
+
+/// The neighbour of the worker that decrypts a request has the SA for the reply.
+#[test]
+fn tap_port_delivers_replies_to_the_neighbour_of_the_sending_worker() {
+    let namespace = Namespace::with_veths("dw-tap", &[]);
+    let name = "tap_port_delivers_replies_to_the_neighbour_of_the_sending_worker";
+    in_own_process_through(&namespace.prefix(), name, || {
+        let eal = start(&["net_tap0,iface=dw-tap"]);
+        let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();
+        let options = PortOptions { queues: 4, rx_descriptors: 64, ..PortOptions::default() };
+        let (_port, mut queues) =
+            Port::open(eal, "net_tap0").unwrap().start(&options, pool).unwrap();
+        assert!(succeeds(&["ip", "address", "add", "192.0.2.1/24", "dev", "dw-tap"]));
+        assert!(succeeds(&["ip", "link", "set", "dw-tap", "arp", "off"]));
+        let kernel = UdpSocket::bind("192.0.2.1:7").unwrap();
+        for (port, sender) in (1000..).zip([0, 1, 2, 3, 0, 1, 2, 3]) {
+            let (client, queue) = ([192, 0, 2, 2].into(), &mut queues[sender]);
+            let request = udp_packet(client, port, [192, 0, 2, 1].into(), 7, b"request");
+            let request = ethernet_frame(queue.mac(), MacAddr([2, 0, 0, 0, 0, 1]), &request);
+            let mut burst: Burst = std::iter::once(filled(queue, &request)).collect();
+            assert_eq!(queue.tx(&mut burst), 1);
+            kernel.send_to(b"reply", (client, port)).unwrap();
+            let deadline = Instant::now() + TIMEOUT;
+            let receiver = (0..4).cycle().take_while(|_| Instant::now() < deadline).find(|at| {
+                burst.clear();
+                queues[*at].rx(&mut burst);
+                burst.iter().any(|mbuf| mbuf.bytes().ends_with(b"reply"))
+            });
+            let spi = Spi::new(0x1000 + sender as u32).unwrap();
+            assert_eq!(receiver, Some(spi.outbound_worker(3) as usize));
+        }
     });
 }
 

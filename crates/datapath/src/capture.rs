@@ -21,6 +21,8 @@
 //! * A packet that is handed off is captured by the receiving worker, and a held packet is captured
 //!   when it is processed. A packet above its horizon is held decrypted, so it is copied on arrival
 //!   and reported once its outcome is known.
+//! * If ports are translated, cleartext has changed by the time it is handed off. The first worker
+//!   then captures it, and the receiving worker does so again only if it drops the packet.
 
 mod filter;
 
@@ -31,7 +33,7 @@ use crate::control::ring::{RingReceiver, RingSender, ring};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
-use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
+use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side, ethernet};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -291,8 +293,15 @@ impl<P: Port> Nodes<P> {
     ) {
         let mut together = ArrayVec::new();
         let mut copied = 0;
+        let tables = context.tables;
+        let is_translated = side == Side::Inside
+            && (!tables.mapped_ports.is_empty() || tables.services.map.has_target_ports());
         for buf in burst.drain(..) {
-            let copy = self.io.tap().and_then(|(tap, now)| {
+            // Another worker's ICMP error for a peer was never on the inside network.
+            let is_generated = (side, origin) == (Side::Inside, Origin::OtherWorker)
+                && ethernet::View::parse(buf.bytes())
+                    .is_ok_and(|it| it.source() == tables.inside_mac);
+            let copy = self.io.tap().filter(|_| !is_generated).and_then(|(tap, now)| {
                 tap.copy_received(side, now.max(context.now), buf.bytes(), &mut copied)
             });
             let Some(copy) = copy else {
@@ -302,9 +311,15 @@ impl<P: Port> Nodes<P> {
             if !together.is_empty() {
                 self.process(context, side, &mut together, origin);
             }
-            self.watch(context, copy, |nodes| {
+            let outcome = self.outcome_of(context, |nodes| {
                 nodes.process(context, side, &mut ArrayVec::from_iter([buf]), origin);
             });
+            let outcome = match (outcome, origin) {
+                (Outcome::HandedOff, Origin::Port) if is_translated => Outcome::Passed,
+                (Outcome::Passed, Origin::OtherWorker) if is_translated => Outcome::HandedOff,
+                (outcome, _) => outcome,
+            };
+            self.record(copy, outcome);
         }
         if !together.is_empty() {
             self.process(context, side, &mut together, origin);
@@ -319,15 +334,24 @@ impl<P: Port> Nodes<P> {
         copy: Box<Captured>,
         process: impl FnOnce(&mut Self),
     ) {
+        let outcome = self.outcome_of(context, process);
+        self.record(copy, outcome);
+    }
+
+    fn outcome_of(&mut self, context: &Context<'_>, process: impl FnOnce(&mut Self)) -> Outcome {
+        // Handoffs are counted when they are flushed, and those of earlier packets must not count.
+        self.send_handed_off(context);
         let before = CounterSnapshot::of(context.counters);
         process(self);
-        // Flush now, so that a handoff shows in the counters.
         self.send_handed_off(context);
-        let outcome = before.outcome(context.counters);
+        before.outcome(context.counters)
+    }
+
+    fn record(&mut self, copy: Box<Captured>, outcome: Outcome) {
         let Some((tap, _)) = self.io.tap() else { return };
         match outcome {
             Outcome::AboveHorizon => self.above_horizon.watch_newest(copy),
-            Outcome::Deferred => tap.spares.push(copy),
+            Outcome::Deferred | Outcome::HandedOff => tap.spares.push(copy),
             Outcome::Dropped(reason) => tap.settle(copy, Some(reason)),
             Outcome::Passed => tap.settle(copy, None),
         }
@@ -348,8 +372,9 @@ impl<P: Port> Nodes<P> {
 enum Outcome {
     Passed,
     Dropped(DropReason),
-    /// The captured packet was handed off to another worker, or queued unmodified for later
-    /// processing.
+    /// Another worker captures the packet.
+    HandedOff,
+    /// The packet was queued unmodified for later processing.
     Deferred,
     /// The packet is held until the cluster commits a higher inbound sequence number limit
     /// (horizon).
@@ -361,6 +386,7 @@ enum Outcome {
 struct CounterSnapshot {
     drops: [u64; DropReason::COUNT],
     later: u64,
+    handed_off: u64,
     above_horizon: u64,
 }
 
@@ -370,7 +396,12 @@ impl CounterSnapshot {
         for (drops, reason) in drops.iter_mut().zip(DropReason::ALL) {
             *drops = counters.dropped(*reason);
         }
-        Self { drops, later: later(counters), above_horizon: counters.metric(Metric::Ahead) }
+        Self {
+            drops,
+            later: later(counters),
+            handed_off: counters.metric(Metric::HandedOff),
+            above_horizon: counters.metric(Metric::Ahead),
+        }
     }
 
     fn outcome(&self, counters: &Counters) -> Outcome {
@@ -380,19 +411,20 @@ impl CounterSnapshot {
         if counters.metric(Metric::Ahead) != self.above_horizon {
             return Outcome::AboveHorizon;
         }
+        // A drop comes first, because the ICMP error about a dropped packet may be handed off.
+        let is_handed_off = counters.metric(Metric::HandedOff) != self.handed_off;
         let counted = DropReason::ALL.iter().zip(&self.drops);
         // A `TxFull` drop belongs to a packet that was queued earlier.
         let own = counted.filter(|(reason, _)| **reason != DropReason::TxFull);
         own.filter(|(reason, before)| counters.dropped(**reason) != **before)
             .map(|(reason, _)| Outcome::Dropped(*reason))
             .next()
-            .unwrap_or(Outcome::Passed)
+            .unwrap_or(if is_handed_off { Outcome::HandedOff } else { Outcome::Passed })
     }
 }
 
-/// Returns the number of packets that this worker handed off to another worker or held unmodified
-/// for later processing.
+/// Returns the number of packets that this worker held unmodified for later processing.
 fn later(counters: &Counters) -> u64 {
-    let metrics = [Metric::HandedOff, Metric::Held, Metric::Awaiting];
+    let metrics = [Metric::Held, Metric::Awaiting];
     metrics.iter().fold(0, |sum, metric| sum.wrapping_add(counters.metric(*metric)))
 }

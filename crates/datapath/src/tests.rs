@@ -7,6 +7,7 @@ mod beyond_horizon;
 mod bursts;
 mod capture;
 mod counts;
+mod directions;
 mod drops;
 mod events;
 mod explain;

@@ -60,6 +60,12 @@ impl Layout {
         }
     }
 
+    /// Returns the length of the longest payload whose ESP packet has at most `esp_len_max` bytes.
+    pub(crate) const fn inner_len_max(self, esp_len_max: usize) -> usize {
+        let encrypted = esp_len_max.saturating_sub(self.header_len + self.icv_len);
+        (encrypted / self.alignment * self.alignment).saturating_sub(TRAILER_LEN)
+    }
+
     /// Splits an ESP packet into its SPI and sequence number, and its encrypted part. Returns
     /// `None` if the length is invalid.
     pub(crate) fn split(self, esp: &mut [u8]) -> Option<Parts<'_>> {

@@ -34,11 +34,28 @@ impl Spi {
         self.0.get()
     }
 
-    /// Returns the index of the worker that owns a locally chosen SPI, which is the SPI's low bits
-    /// selected by `mask`.
+    /// Returns the index of the worker that has the inbound SA with this locally chosen SPI, which is
+    /// the SPI's low bits selected by `mask`.
     #[must_use]
     pub const fn worker(self, mask: u32) -> u32 {
         self.get() & mask
+    }
+
+    /// Returns the index of the worker that has the outbound SA of this SPI's pair.
+    ///
+    /// It is the inbound worker's neighbour, so that one tunnel can fill two cores. That adds no
+    /// handoffs, because a NIC spreads cleartext packets without regard to their SA; see
+    /// `replies_follow_sender` in `dpdk-wrap` for the exception. Pairs with different inbound workers
+    /// also have different outbound workers, as per-CPU SAs need.
+    #[must_use]
+    pub const fn outbound_worker(self, mask: u32) -> u32 {
+        (self.get() ^ 1) & mask
+    }
+
+    /// Returns each worker that has an SA of this SPI's pair, starting with the inbound worker.
+    pub fn workers(self, mask: u32) -> impl Iterator<Item = u32> {
+        let (inbound, outbound) = (self.worker(mask), self.outbound_worker(mask));
+        std::iter::once(inbound).chain((outbound != inbound).then_some(outbound))
     }
 }
 

@@ -236,7 +236,7 @@ impl Sas {
         self.grants.answered(spi, Direction::Outbound);
         let reserve = || cx.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
         if ours && !self.grants.must_skip(now, spi, range.len(), reserve) {
-            let worker = spi.worker(cx.config.spi_mask());
+            let worker = spi.outbound_worker(cx.config.spi_mask());
             cx.out.command(worker, WorkerCommand::Grant { id: spi, range });
         }
     }
@@ -281,7 +281,7 @@ impl Sas {
             let (start, esn) = (child.outbound_high, child.parameters.esn);
             let end = numbers::extend_outbound(start, u64::from(item.packets), esn, cx.level());
             let range = SequenceRange::new(start, end);
-            let worker = item.spi.worker(cx.config.spi_mask());
+            let worker = item.spi.outbound_worker(cx.config.spi_mask());
             cx.out.command(worker, WorkerCommand::Grant { id: item.spi, range });
         }
     }
@@ -441,8 +441,9 @@ impl Sas {
             networks.want_next_hop(now, hop);
         }
         if ours {
-            let worker = spi.worker(cx.config.spi_mask());
-            cx.out.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
+            for worker in spi.workers(cx.config.spi_mask()) {
+                cx.out.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
+            }
         } else if !cx.config.is_witness() {
             // The SA was prepared with the old address.
             self.warming.add(spi);
@@ -473,9 +474,10 @@ impl Sas {
     /// Removes from the workers the SAs that their forwarding tables no longer refer to.
     pub(crate) fn remove_from_workers(&mut self, cx: &mut Context, now: Nanos) {
         self.sessions.query(cx, now, self.removals.iter().copied());
+        let mask = cx.config.spi_mask();
         for spi in std::mem::take(&mut self.removals) {
-            cx.out.command(spi.worker(cx.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
-            cx.out.command(spi.worker(cx.config.spi_mask()), WorkerCommand::RemoveInbound(spi));
+            cx.out.command(spi.outbound_worker(mask), WorkerCommand::RemoveOutbound(spi));
+            cx.out.command(spi.worker(mask), WorkerCommand::RemoveInbound(spi));
         }
     }
 }

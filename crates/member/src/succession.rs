@@ -12,6 +12,7 @@
 //! log entries, and have a low enough latency to keep a lease.
 
 pub(crate) mod config_digests;
+mod final_numbers;
 pub(crate) mod handover;
 pub(crate) mod health;
 pub(crate) mod latency;
@@ -306,6 +307,9 @@ impl Succession {
         fit.or_else(|| others().find(able)).ok_or_else(|| {
             let reason = |id| Some(format!("member {id}: {}", obstacle(id)?));
             let reasons: Vec<String> = others().filter_map(reason).collect();
+            if reasons.is_empty() {
+                return "no other member can take over".to_owned();
+            }
             format!("no other member can take over ({})", reasons.join("; "))
         })
     }

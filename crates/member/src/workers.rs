@@ -75,7 +75,7 @@ impl Member {
                 sas.on_session_bytes(request_id, &counts)
             }
             WorkerEvent::Counted { request_id, sas: counts } => {
-                operations.on_counted(&mut cx.out, request_id, &counts)
+                operations.on_counted(cx, worker, request_id, &counts)
             }
             WorkerEvent::Stopped { number, sas: stopped, last } => {
                 succession.on_stopped(cx, now, worker, number, stopped, last)

@@ -334,8 +334,8 @@ pub enum WorkerEvent {
         /// The worker's prediction of how it would handle the packets of the queried flow.
         explanation: Box<Explanation>,
     },
-    /// The reply to [`WorkerCommand::CountSas`]. Entries for pairs that are not on this worker are
-    /// unchanged.
+    /// The reply to [`WorkerCommand::CountSas`]. The counters of SAs that are not on this worker
+    /// are zero.
     Counted {
         /// The request ID from the command to read SA counters.
         request_id: u64,
@@ -349,9 +349,9 @@ pub enum WorkerEvent {
 pub struct StoppedSa {
     /// The ID of the SA pair: its inbound SPI.
     pub id: Spi,
-    /// The lowest unused sequence number, or `None` if the outbound SA is not installed.
+    /// The lowest unused sequence number, or `None` if the outbound SA is not on this worker.
     pub outbound_next: Option<u64>,
-    /// The final state of the anti-replay window, or `None` if the inbound SA is not installed.
+    /// The final state of the anti-replay window, or `None` if the inbound SA is not on this worker.
     pub edge: Option<ReplaySnapshot>,
 }
 
@@ -375,7 +375,7 @@ pub enum Retired {
     Cipher(SaCipher),
 }
 
-/// The traffic counters of an SA pair since it was installed on its worker.
+/// The traffic counters of an SA pair since it was installed on its workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaInfo {
     /// The ID of the SA pair: its inbound SPI.
@@ -416,6 +416,13 @@ impl SaInfo {
             outbound_bytes: 0,
             outbound_remaining: 0,
         }
+    }
+
+    /// Combines these inbound counters with the outbound counters that another worker reported.
+    #[must_use]
+    pub const fn with_outbound_of(self, other: &Self) -> Self {
+        let Self { outbound_packets, outbound_bytes, outbound_remaining, .. } = *other;
+        Self { outbound_packets, outbound_bytes, outbound_remaining, ..self }
     }
 }
 

@@ -16,12 +16,14 @@ use std::net::{IpAddr, Ipv4Addr};
 /// A worker's prediction of how it would handle a flow's packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// The SA pair that would encrypt the replies of the flow being explained: the pair that the
-    /// security policy selects, or this worker's own pair for the same traffic. The peer sends on
-    /// this pair too, once it knows the pair.
+    /// The SA pair of the flow being explained: the pair that the security policy selects, or the
+    /// pair for the same traffic whose inbound SA is on this worker.
     pub sa: Option<SaRef>,
-    /// The traffic counters of the SA pair `sa`, if that pair is installed on this worker.
+    /// The traffic counters of the SA pair `sa`, of which the inbound ones are valid.
     pub pair: Option<SaInfo>,
+    /// The traffic counters of the pair that would encrypt a reply on this worker, of which the
+    /// outbound ones are valid.
+    pub reply_pair: Option<SaInfo>,
     /// The flow's source address as the peer sends it, if the gateway translates that address.
     pub peer_address: Option<IpAddr>,
     /// The access rule that allows the flow, if the peer's connection has rules.
@@ -51,6 +53,7 @@ impl Explanation {
     pub const BLANK: Self = Self {
         sa: None,
         pair: None,
+        reply_pair: None,
         peer_address: None,
         rule: None,
         known: None,
@@ -61,6 +64,13 @@ impl Explanation {
         to_target: Err(DropReason::NotOwner),
         to_peer: Err(DropReason::NotOwner),
     };
+
+    /// Completes the prediction of the worker that decrypts a flow with that of the worker that
+    /// encrypts its replies.
+    #[must_use]
+    pub fn with_replies_of(&self, other: &Self) -> Self {
+        Self { reply_pair: other.reply_pair, to_peer: other.to_peer, ..self.clone() }
+    }
 }
 
 impl<P: Port> Nodes<P> {
@@ -82,7 +92,8 @@ impl<P: Port> Nodes<P> {
                 self.v6.flows.peek(flow.packed().quick_hash(seed), &flow.packed(), now),
             ),
         };
-        let sa = sa.map(|named| self.nearest(context, *named));
+        let reply_sa = sa.map(|named| self.nearest(context, *named));
+        let sa = sa.map(|named| self.decrypted_here(context, *named));
         let hash = tables.tunnel.spread.hash(flow, seed, &tables.identities);
         let arrival = Arrival { flow: *flow, opens: true };
         let (_, destination) = flow.addresses();
@@ -92,6 +103,7 @@ impl<P: Port> Nodes<P> {
         Explanation {
             sa,
             pair: sa.and_then(|sa| self.sad.info(sa.spi)),
+            reply_pair: reply_sa.and_then(|sa| self.sad.info(sa.spi)),
             peer_address: sa
                 .and_then(|sa| tables.access.mapping(sa.spi)?.peer_address(flow.addresses().0)),
             rule: sa.and_then(|sa| self.explain_rules(tables, sa.spi, flow).ok()?),
@@ -101,7 +113,7 @@ impl<P: Port> Nodes<P> {
             target: target.map(|backend| backend.id),
             via: if is_served { None } else { tables.inside_hop(destination).ok() },
             to_target: self.mtu_to_target(context, flow, sa, target.map(|backend| backend.target)),
-            to_peer: self.mtu_to_peer(context, flow, sa),
+            to_peer: self.mtu_to_peer(context, flow, reply_sa),
         }
     }
 

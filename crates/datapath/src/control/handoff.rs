@@ -35,6 +35,10 @@ pub const HANDOFF_RING: usize = 1024;
 /// takes at most two thirds of what is left, and the sender can still reach the other workers.
 const RING_TO_FREE_RATIO: usize = 2;
 
+/// The number of packets in a worker's rings up to which two more bursts fit into any one of them.
+const CONGESTED_PACKETS: usize =
+    HANDOFF_RING * RING_TO_FREE_RATIO / (RING_TO_FREE_RATIO + 1) - 2 * BURST;
+
 /// The number of handed-off packets after which a worker stops reading other workers' rings in one
 /// poll. A worker receives at most as many from its three ports, so the rings do not fill as long
 /// as all workers poll equally often.
@@ -222,15 +226,27 @@ impl<B> Handoff<B> {
     fn has_room_after_recount(&mut self, worker: u32) -> bool {
         // During an overload, one recount in each poll is enough.
         if self.sent.refused == 0 {
-            let links = self.links.iter_mut().filter_map(|link| link.as_mut());
-            for link in links.filter(|link| link.queued > 0) {
-                let queued = HANDOFF_RING - link.outgoing.slots();
-                self.queued -= link.queued - queued;
-                link.queued = queued;
-            }
+            self.recount();
         }
         // With two workers there is no other receiver to keep room for.
         self.has_room(worker) || self.links.len() == 2 && self.queued < HANDOFF_RING
+    }
+
+    fn recount(&mut self) {
+        let links = self.links.iter_mut().filter_map(|link| link.as_mut());
+        for link in links.filter(|link| link.queued > 0) {
+            let queued = HANDOFF_RING - link.outgoing.slots();
+            self.queued -= link.queued - queued;
+            link.queued = queued;
+        }
+    }
+
+    /// Returns whether a burst from each port might not fit into the rings to other workers.
+    pub(crate) fn is_congested(&mut self) -> bool {
+        if self.queued > CONGESTED_PACKETS {
+            self.recount();
+        }
+        self.queued > CONGESTED_PACKETS
     }
 
     /// Returns whether packets were handed to other workers, or refused, since the last

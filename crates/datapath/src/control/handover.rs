@@ -269,6 +269,8 @@ impl<P: Port> Nodes<P> {
         for _ in 0..RELEASED_BURSTS_PER_POLL {
             if !self.handover.held.has_arrived()
                 || self.sharing.is_paused
+                // Handing packets off is faster than encrypting them.
+                || self.io.is_retrying() && self.handoff.is_congested()
                 || !self.may_release(context)
                 || self.handover.held.is_stalled()
             {

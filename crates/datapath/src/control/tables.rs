@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// A reference to a security policy's outbound SA: its packet worker and the ID of its SA pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaRef {
-    /// The index of the packet worker on which the SA is installed.
+    /// The index of the packet worker on which the outbound SA is installed.
     pub worker: u32,
     /// The ID of the SA pair: its inbound SPI.
     pub spi: Spi,

@@ -3,9 +3,9 @@
 //!
 //! A backlog can be tens of milliseconds of traffic. Released at full speed, it would overflow the
 //! transmit ring, and the receive ring would overflow while the worker is busy with it. So the
-//! release pauses while a port refuses frames, and the worker empties its receive rings between two
-//! portions. New packets queue up behind the backlog, which therefore shrinks by whatever capacity
-//! the worker has to spare.
+//! release pauses while a port refuses frames or another worker is behind, and the worker empties
+//! its receive rings between two portions. New packets queue up behind the backlog, which therefore
+//! shrinks by whatever capacity the worker has to spare.
 //!
 //! A packet that waited costs more than one that did not, because it has left the caches. A worker
 //! that could carry the traffic may therefore fail to catch up. The backlog then takes precedence,

@@ -317,8 +317,11 @@ impl<P: Port> Nodes<P> {
         flow: &K,
     ) {
         let answers = flow.reversed().policy(&context.tables.spd);
-        let place = answers.and_then(|answers| self.sad.find_outbound(answers.spi));
-        let largest = self.largest_through(context, place);
+        let pair = answers.map(|named| self.decrypted_here(context, named));
+        let inbound =
+            pair.and_then(|pair| self.sad.inbound(self.sad.find_inbound(pair.spi.get())?));
+        let largest =
+            self.largest().both_ways_of_inbound(inbound.map(|it| &*it.sa), context.tables);
         clamp(context, buf.bytes_mut(), largest);
     }
 

@@ -109,6 +109,13 @@ impl<P: Port> Nodes<P> {
         if named.worker == own { named } else { context.tables.siblings.nearest(named, own) }
     }
 
+    /// Returns the pair for the same traffic as `named` whose inbound SA is on this worker, or `named`
+    /// if there is none.
+    pub(crate) fn decrypted_here(&self, context: &Context<'_>, named: SaRef) -> SaRef {
+        let mut pairs = context.tables.siblings.group_of(named).iter().copied();
+        pairs.find(|pair| pair.spi.worker(self.spi_mask) == self.handoff.own()).unwrap_or(named)
+    }
+
     /// Notifies the other workers to which this worker has handed off packets, and counts those
     /// packets.
     #[inline]

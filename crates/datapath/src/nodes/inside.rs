@@ -19,10 +19,11 @@ impl<P: Port> Nodes<P> {
         if context.tables.tunnel.finish_checksums {
             finish_checksums(context, burst);
         }
-        if !context.tables.mapped_ports.is_empty() {
+        // A worker that hands a packet off has already translated its ports.
+        if !context.tables.mapped_ports.is_empty() && origin == Origin::Port {
             context.map_ports_out(burst);
         }
-        if context.tables.services.map.has_target_ports() {
+        if context.tables.services.map.has_target_ports() && origin == Origin::Port {
             context.restore_service_ports(burst);
         }
         let mut outgoing = OutboundBurst::new();

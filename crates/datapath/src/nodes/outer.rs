@@ -162,6 +162,12 @@ pub(crate) struct Outer {
     is_v6: bool,
 }
 
+/// Returns the length of the IP and UDP headers in front of ESP for a peer.
+pub(crate) fn outer_headers_len(peer: IpAddr, encapsulation: Encapsulation) -> usize {
+    let ip_len = if peer.is_ipv6() { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
+    ip_len + if encapsulation == Encapsulation::Esp { 0 } else { udp::HEADER_LEN }
+}
+
 impl Outer {
     /// Creates the outer header template for the SA pair `id` before the next hop is resolved. Its
     /// length is already correct.
@@ -169,10 +175,8 @@ impl Outer {
         let mut bytes = [0; LEN_MAX];
         bytes[PROTOCOL_AT] = protocol_of(sa.encapsulation());
         let is_v6 = sa.remote().is_ipv6();
-        let ip_len = if is_v6 { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
-        let udp_len = if sa.encapsulation() == Encapsulation::Esp { 0 } else { udp::HEADER_LEN };
         // 62 at most.
-        let len = (ethernet::HEADER_LEN + ip_len + udp_len) as u8;
+        let len = (ethernet::HEADER_LEN + outer_headers_len(sa.remote(), sa.encapsulation())) as u8;
         Self { generation: u64::MAX, sum: [0; 2], id, mtu_reduction: 0, bytes, len, is_v6 }
     }
 

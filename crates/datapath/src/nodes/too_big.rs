@@ -1,10 +1,12 @@
 //! Tunnel MTU calculation and TCP MSS clamping.
 
 use crate::control::counters::Metric;
+use crate::control::tables::Tables;
 use crate::nodes::inner::Inner;
+use crate::nodes::outer::outer_headers_len;
 use crate::state::sad::Outbound;
 use crate::worker::Context;
-use holdfast_ipsec::{ESP_HEADER_LEN, ICV_LEN};
+use holdfast_ipsec::{ESP_HEADER_LEN, ICV_LEN, InboundSa};
 use holdfast_packet::{IpFlow, ethernet, ipv4, tcp, udp};
 
 /// The length of ESP's Pad Length and Next Header fields, which must end on an `ALIGNMENT` boundary
@@ -51,6 +53,19 @@ impl TunnelMtu {
     pub(crate) fn both_ways(self, outbound: Option<&Outbound>, mark_overhead: usize) -> usize {
         let tunnel = outbound.map_or(self.in_udp, |outbound| self.over::<true>(outbound));
         tunnel.min(self.inside_mtu.saturating_sub(mark_overhead))
+    }
+
+    /// Returns the same as [`both_ways`](Self::both_ways) for a worker that has only the inbound SA
+    /// of the tunnel. Both SAs of a pair have the same overhead.
+    pub(crate) fn both_ways_of_inbound(self, sa: Option<&InboundSa>, tables: &Tables) -> usize {
+        let tunnel = sa.map_or(self.in_udp, |sa| {
+            let path = tables.path_mtus.get(&sa.remote());
+            let mtu = path.map_or(self.mtu, |path| self.mtu.min(usize::from(*path)));
+            let around = outer_headers_len(sa.remote(), sa.encapsulation());
+            let kept = if sa.is_transport() { ipv4::HEADER_LEN } else { 0 };
+            sa.inner_len_max(mtu.saturating_sub(around)) + kept
+        });
+        tunnel.min(self.inside_mtu.saturating_sub(tables.targets.mark_overhead))
     }
 
     #[inline]

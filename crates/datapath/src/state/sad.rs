@@ -575,21 +575,24 @@ impl Sad {
         whole.into_iter().chain(alone.map(|(id, outbound)| (id, None, Some(outbound))))
     }
 
-    /// Returns the traffic counters of an SA pair, if its inbound SA is installed.
+    /// Returns the traffic counters of an SA pair, if this worker has one of its SAs. The counters
+    /// of an SA on another worker are zero.
     pub(crate) fn info(&self, id: Spi) -> Option<SaInfo> {
-        let inbound = self.inbound.get(id)?;
-        let outbound = self.outbound.get(id).map(|outbound| &outbound.sa);
+        let inbound = self.inbound.get(id).map(|Inbound { sa, refused, .. }| SaInfo {
+            inbound_packets: sa.packets(),
+            inbound_bytes: sa.bytes(),
+            inbound_missing: sa.missing(),
+            inbound_refused: *refused,
+            right_edge: sa.right_edge(),
+            horizon: sa.horizon(),
+            ..SaInfo::of(id)
+        });
+        let Some(Outbound { sa, .. }) = self.outbound.get(id) else { return inbound };
         Some(SaInfo {
-            id,
-            inbound_packets: inbound.sa.packets(),
-            inbound_bytes: inbound.sa.bytes(),
-            inbound_missing: inbound.sa.missing(),
-            inbound_refused: inbound.refused,
-            right_edge: inbound.sa.right_edge(),
-            horizon: inbound.sa.horizon(),
-            outbound_packets: outbound.map_or(0, |sa| sa.packets()),
-            outbound_bytes: outbound.map_or(0, |sa| sa.bytes()),
-            outbound_remaining: outbound.map_or(0, |sa| sa.remaining()),
+            outbound_packets: sa.packets(),
+            outbound_bytes: sa.bytes(),
+            outbound_remaining: sa.remaining(),
+            ..inbound.unwrap_or(SaInfo::of(id))
         })
     }
 }

@@ -321,7 +321,7 @@ impl Bench {
         Self::assemble_with(handoff, event_ring, clock, HELD_PACKETS)
     }
 
-    fn assemble_with(
+    pub(super) fn assemble_with(
         handoff: Handoff<HeapBuf>,
         event_ring: usize,
         clock: fn() -> Nanos,

@@ -15,14 +15,14 @@ const SLOTS: usize = 64;
 /// bytes.
 type Seen = (Side, bool, Option<DropReason>, Vec<u8>);
 
-fn start_capture(bench: &mut Bench, filter: CaptureFilter) -> CaptureReader {
+pub(super) fn start_capture(bench: &mut Bench, filter: CaptureFilter) -> CaptureReader {
     let (tap, reader) = tap(filter, SNAP_LEN, SLOTS);
     bench.command(WorkerCommand::Capture(Some(Box::new(tap))));
     bench.poll();
     reader
 }
 
-fn seen(reader: &CaptureReader) -> Vec<Seen> {
+pub(super) fn seen(reader: &CaptureReader) -> Vec<Seen> {
     std::iter::from_fn(|| {
         reader.next(|copy| (copy.side, copy.sent, copy.reason, copy.bytes().to_vec()))
     })

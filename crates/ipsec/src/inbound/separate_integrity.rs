@@ -17,6 +17,12 @@ impl InboundSa {
         self.key.etm_key().is_some()
     }
 
+    /// Returns the length of the longest payload whose ESP packet has at most `esp_len_max` bytes.
+    #[must_use]
+    pub fn inner_len_max(&self, esp_len_max: usize) -> usize {
+        self.layout().inner_len_max(esp_len_max)
+    }
+
     pub(super) fn layout(&self) -> Layout {
         self.key.etm_key().map_or(Layout::AEAD, |key| Layout::of(key.composition()))
     }

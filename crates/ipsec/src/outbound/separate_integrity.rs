@@ -21,8 +21,7 @@ impl OutboundSa {
     #[must_use]
     pub fn inner_len_max(&self, esp_len_max: usize) -> usize {
         let layout = self.key.etm_key().map_or(Layout::AEAD, |key| Layout::of(key.composition()));
-        let encrypted = esp_len_max.saturating_sub(layout.header_len + layout.icv_len);
-        (encrypted / layout.alignment * layout.alignment).saturating_sub(TRAILER_LEN)
+        layout.inner_len_max(esp_len_max)
     }
 
     /// Assigns a sequence number and frames the payload in `buf`, of protocol `next_header`, as an

@@ -99,7 +99,7 @@ fn competing_sa(
     let same = |selectors: &Arc<Selectors>| *selectors == held.selectors;
     state
         .children_of(ike)
-        .filter(|spi| spi.worker(mask) == held.sa.worker)
+        .filter(|spi| spi.outbound_worker(mask) == held.sa.worker)
         .find(|spi| in_use.get(spi).is_some_and(same))
 }
 
@@ -251,12 +251,11 @@ impl TablesKeeper {
         found.copied().filter(|sa| *sa != SaRef::MEMBER)
     }
 
-    /// Returns the workers whose SAs protect the same traffic as `sa`, starting with the worker of
-    /// `sa`.
-    pub(crate) fn workers_of(&self, state: &State, sa: SaRef) -> Vec<u32> {
+    /// Returns the SA pairs that protect the same traffic as `sa`, starting with `sa`.
+    pub(crate) fn pairs_like(&self, state: &State, sa: SaRef) -> Vec<Spi> {
         let siblings = self.siblings(state);
-        let others = siblings.group_of(sa).iter().map(|sibling| sibling.worker);
-        std::iter::once(sa.worker).chain(others.filter(|worker| *worker != sa.worker)).collect()
+        let others = siblings.group_of(sa).iter().map(|sibling| sibling.spi);
+        std::iter::once(sa.spi).chain(others.filter(|spi| *spi != sa.spi)).collect()
     }
 
     /// Returns the backend that a new flow would get if all targets were in service, including
@@ -307,7 +306,7 @@ impl TablesKeeper {
     /// it is [confirmed](Self::confirm).
     pub(crate) fn add(&mut self, child: &ChildRecord, state: &State, mask: u32) {
         let spi = child.parameters.inbound_spi;
-        let sa = SaRef { worker: spi.worker(mask), spi };
+        let sa = SaRef { worker: spi.outbound_worker(mask), spi };
         self.access.update(child, state);
         let selectors = self.access.shared_selectors(child);
         // The peer's first packets on a mapped SA need its mapped selectors.

@@ -17,6 +17,7 @@ use holdfast_cluster::TargetId;
 use holdfast_datapath::{Explanation, WorkerCommand};
 use holdfast_ike::IkeSpi;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Nanos, ipv4, ipv6};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// A flow as the operator specified it to `holdfast explain`.
@@ -118,20 +119,34 @@ struct Findings {
     passed_over: Option<TargetReply>,
 }
 
-/// A pending query to the worker that has the flow's SA. If several workers have an SA for the same
-/// traffic, all are asked, because the peer chooses which SA it uses.
+/// A pending query to the workers that have the flow's SAs. If several pairs protect the same
+/// traffic, the workers of all are asked, because the peer chooses which pair it uses.
 #[derive(Debug)]
 pub(super) struct PendingExplanation {
     operator: u64,
-    /// The workers that have not answered the `holdfast explain` query yet.
+    /// The workers that were asked, starting with the inbound worker of the pair that the security
+    /// policy selects.
     workers: Vec<u32>,
-    /// The `holdfast explain` answer to use: that of the worker that the security policy selects,
-    /// until some worker reports that it knows the flow.
-    answer: Option<(u32, Explanation)>,
+    answers: BTreeMap<u32, Explanation>,
     flow: Flow,
     ports_known: bool,
     length: usize,
     pub(super) until: Nanos,
+}
+
+impl PendingExplanation {
+    /// Returns the worker that decrypts the flow and the prediction for both directions, once the
+    /// necessary answers have arrived. That worker is the one that knows the flow, or else the first.
+    fn conclusion(&self, mask: u32) -> Option<(u32, Explanation)> {
+        // A worker still has the flows of an SA that has moved away at a rekey.
+        let knowing = self.answers.iter().find(|(worker, answer)| {
+            answer.known.is_some() && answer.sa.is_none_or(|sa| sa.spi.worker(mask) == **worker)
+        });
+        let first = self.workers.first().filter(|_| self.answers.len() == self.workers.len());
+        let (worker, answer) = knowing.or_else(|| self.answers.get_key_value(first?))?;
+        let encrypting = answer.sa.map(|sa| sa.worker).filter(|it| self.workers.contains(it));
+        Some((*worker, answer.with_replies_of(self.answers.get(&encrypting.unwrap_or(*worker))?)))
+    }
 }
 
 impl Operations {
@@ -170,15 +185,17 @@ impl Operations {
             return Err(Failure::new(FailureKind::Usage, message, next_action));
         };
         let sa = tables.policy(&flow.reversed());
-        let workers = sa.map(|sa| tables.workers_of(cx.replica.state(), sa));
-        let workers = workers.unwrap_or_else(|| vec![0]);
+        let pairs = sa.map(|sa| tables.pairs_like(cx.replica.state(), sa)).unwrap_or_default();
+        let (mask, mut seen) = (cx.config.spi_mask(), BTreeSet::new());
+        let workers = pairs.iter().flat_map(|spi| spi.workers(mask)).filter(|it| seen.insert(*it));
+        let workers = if pairs.is_empty() { vec![0] } else { workers.collect() };
         for worker in &workers {
             cx.out.command(*worker, WorkerCommand::explain(operator, flow));
         }
         let until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
-        let (answer, length) = (None, request.length as usize);
+        let (answers, length) = (BTreeMap::new(), request.length as usize);
         let question =
-            PendingExplanation { operator, workers, answer, flow, ports_known, length, until };
+            PendingExplanation { operator, workers, answers, flow, ports_known, length, until };
         self.explaining.push(question);
         Ok(())
     }
@@ -186,8 +203,9 @@ impl Operations {
     /// Gives up on workers that did not answer a `holdfast explain` query in time.
     pub(super) fn expire_explaining(&mut self, out: &mut Outputs, now: Nanos) {
         let late = self.explaining.extract_if(.., |asked| asked.until <= now);
-        for PendingExplanation { operator, workers, .. } in late {
-            let workers: Vec<String> = workers.iter().map(u32::to_string).collect();
+        for PendingExplanation { operator, workers, answers, .. } in late {
+            let silent = workers.iter().filter(|worker| !answers.contains_key(worker));
+            let workers: Vec<String> = silent.map(u32::to_string).collect();
             let message = format!("worker {} did not answer in time", workers.join(" and worker "));
             let next_action = "run `holdfast status` to see whether a worker has stopped polling";
             out.refuse(operator, FailureKind::Degraded, &message, next_action);
@@ -211,8 +229,7 @@ impl Member {
         })
     }
 
-    /// Handles a worker's answer to a `holdfast explain` query. The answer of the worker that knows
-    /// the flow is used, or else that of the first worker asked.
+    /// Handles a worker's answer to a `holdfast explain` query.
     pub(crate) fn on_explained(
         &mut self,
         now: Nanos,
@@ -224,18 +241,11 @@ impl Member {
         // The request may have timed out, or another worker may have known the flow.
         let Some(at) = asked.iter().position(|asked| asked.operator == question) else { return };
         let Some(asking) = asked.get_mut(at) else { return };
-        let is_first = asking.workers.first() == Some(&worker) && asking.answer.is_none();
-        asking.workers.retain(|asked| *asked != worker);
-        let knows = explanation.known.is_some();
-        if is_first || knows {
-            asking.answer = Some((worker, explanation));
-        }
-        if !knows && !asking.workers.is_empty() {
+        asking.answers.insert(worker, explanation);
+        let Some((worker, explanation)) = asking.conclusion(self.cx.config.spi_mask()) else {
             return;
-        }
-        let PendingExplanation { operator, answer, flow, ports_known, length, .. } =
-            asked.swap_remove(at);
-        let Some((worker, explanation)) = answer else { return };
+        };
+        let PendingExplanation { operator, flow, ports_known, length, .. } = asked.swap_remove(at);
         let readiness = readiness(&self.cx);
         let record = explanation.sa.and_then(|sa| self.cx.replica.state().child(sa.spi));
         let child = record.map(|child| child_sa(&self.cx, &self.sas, child, &readiness));

@@ -91,6 +91,8 @@ pub(super) struct PendingCounters {
     operator: u64,
     /// The number of queries for SA traffic counters that the worker threads have not answered yet.
     missing: usize,
+    /// The counters that have arrived, by SA pair and worker.
+    counted: BTreeMap<(Spi, u32), SaInfo>,
     page: SaList,
     pub(super) until: Nanos,
 }
@@ -109,7 +111,9 @@ impl Operations {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         let children = page.child_sas.iter().filter(|_| serves);
         for spi in children.filter_map(|child| Spi::new(child.inbound_spi).ok()) {
-            by_worker.entry(spi.worker(cx.config.spi_mask())).or_default().push(SaInfo::of(spi));
+            for worker in spi.workers(cx.config.spi_mask()) {
+                by_worker.entry(worker).or_default().push(SaInfo::of(spi));
+            }
         }
         let mut missing = 0;
         for (worker, sas) in by_worker {
@@ -123,25 +127,37 @@ impl Operations {
             return cx.out.respond(operator, ResponseKind::SaList(page));
         }
         let until = now.plus_ms(limits::WORKER_QUERY_TIMEOUT_MS);
-        self.counting.push(PendingCounters { operator, missing, page, until });
+        let counted = BTreeMap::new();
+        self.counting.push(PendingCounters { operator, missing, counted, page, until });
     }
 
-    /// Adds a worker's traffic counters to a page of the SA list.
-    pub(crate) fn on_counted(&mut self, out: &mut Outputs, question: u64, sas: &[SaInfo]) {
-        let counting = &mut self.counting;
+    /// Adds a worker's traffic counters to a page of the SA list. A pair gets its counters only
+    /// when both of its workers have answered, so that a silent worker does not look like no traffic.
+    pub(crate) fn on_counted(
+        &mut self,
+        cx: &mut Context,
+        worker: u32,
+        question: u64,
+        sas: &[SaInfo],
+    ) {
+        let (counting, mask) = (&mut self.counting, cx.config.spi_mask());
         // The request may have timed out.
         let Some(at) = counting.iter().position(|asked| asked.operator == question) else { return };
         let Some(asked) = counting.get_mut(at) else { return };
         for info in sas {
+            asked.counted.insert((info.id, worker), *info);
+            let workers = [info.id.worker(mask), info.id.outbound_worker(mask)];
+            let halves = workers.map(|worker| asked.counted.get(&(info.id, worker)));
+            let [Some(inbound), Some(outbound)] = halves else { continue };
             let children = &mut asked.page.child_sas;
             let found = children.binary_search_by_key(&info.id.get(), |child| child.inbound_spi);
             if let Some(child) = found.ok().and_then(|at| children.get_mut(at)) {
-                child.traffic = Some(traffic(*info));
+                child.traffic = Some(traffic(inbound.with_outbound_of(outbound)));
             }
         }
         asked.missing = asked.missing.saturating_sub(1);
         if asked.missing == 0 {
-            out.respond(question, ResponseKind::SaList(counting.swap_remove(at).page));
+            cx.out.respond(question, ResponseKind::SaList(counting.swap_remove(at).page));
         }
     }
 

@@ -16,7 +16,6 @@ use crate::sas::Sas;
 use holdfast_datapath::{SaInfo, WorkerCommand};
 use holdfast_eap::radius::{Accounting, Status, Traffic};
 use holdfast_ike::{Ike, IkeSpi, SessionChange, SessionEvent};
-use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -78,8 +77,9 @@ impl Accounts {
     ) {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in &event.children {
-            let worker = Spi::worker(*spi, cx.config.spi_mask());
-            by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
+            for worker in spi.workers(cx.config.spi_mask()) {
+                by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
+            }
         }
         let waiting = Waiting { event, missing: by_worker.len(), counted: Traffic::default() };
         if by_worker.is_empty() || waiting.event.change == SessionChange::Started {

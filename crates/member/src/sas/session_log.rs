@@ -132,8 +132,9 @@ impl SessionCounter {
         let mut by_worker: BTreeMap<u32, Vec<(SaInfo, u64)>> = BTreeMap::new();
         for spi in children {
             if let Some(id) = session_of(cx, spi).or_else(|| self.closing.remove(&spi)) {
-                let worker = spi.worker(cx.config.spi_mask());
-                by_worker.entry(worker).or_default().push((SaInfo::of(spi), id));
+                for worker in spi.workers(cx.config.spi_mask()) {
+                    by_worker.entry(worker).or_default().push((SaInfo::of(spi), id));
+                }
             }
         }
         for (worker, all) in by_worker {

@@ -175,11 +175,10 @@ impl Sas {
         }
     }
 
-    /// Installs a Child SA on its worker, with the sequence numbers that its replicated record
+    /// Installs a Child SA on its workers, with the sequence numbers that its replicated record
     /// allows it to use.
     pub(crate) fn install(&mut self, cx: &mut Context, tables: &TablesKeeper, child: &ChildRecord) {
         let spi = child.parameters.inbound_spi;
-        let worker = spi.worker(cx.config.spi_mask());
         let horizon = if mutated(Mutation::HorizonIgnored) { u64::MAX } else { child.horizon };
         self.volumes.begin(child);
         let pairs = cx.replica.state().children().len();
@@ -198,8 +197,10 @@ impl Sas {
             *inbound = resumed;
         }
         inbound.set_connection(ConnectionId::of(connection));
-        cx.out.command(worker, WorkerCommand::InstallInbound(inbound));
-        cx.out.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
+        let mask = cx.config.spi_mask();
+        cx.out.command(spi.worker(mask), WorkerCommand::InstallInbound(inbound));
+        let outbound = WorkerCommand::InstallOutbound { id: spi, sa: outbound };
+        cx.out.command(spi.outbound_worker(mask), outbound);
     }
 
     /// Gives an installed Child SA the traffic rate limits of the connection that it belongs to
@@ -207,9 +208,10 @@ impl Sas {
     pub(crate) fn update_limits(cx: &mut Context, tables: &TablesKeeper, spi: Spi) {
         let state = cx.replica.state();
         let limits = state.child(spi).and_then(|child| tables.limits(connection_of(child, state)));
-        let limiters = [limits.unwrap_or_default(); 2].map(Limits::limiter);
-        let worker = spi.worker(cx.config.spi_mask());
-        cx.out.command(worker, WorkerCommand::Limit { id: spi, limiters });
+        for worker in spi.workers(cx.config.spi_mask()) {
+            let limiters = [limits.unwrap_or_default(); 2].map(Limits::limiter);
+            cx.out.command(worker, WorkerCommand::Limit { id: spi, limiters });
+        }
     }
 
     /// Discards all state that this member keeps locally for individual SAs.

@@ -39,6 +39,7 @@ use crate::member::Member;
 use crate::plural::counted;
 use crate::sas::Sas;
 use crate::succession::Succession;
+use crate::succession::final_numbers::FinalNumbers;
 use crate::succession::messages::{Fitness, MemberMessage};
 use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
 use holdfast_cluster::{
@@ -55,7 +56,7 @@ enum Phase {
     Draining,
     Raising { index: u64 },
     Offered,
-    Suspending { missing: BTreeSet<u32>, items: Vec<SettleItem> },
+    Suspending { missing: BTreeSet<u32>, numbers: FinalNumbers },
     Settling { waiting: VecDeque<Vec<SettleItem>>, last: Option<ProposalId> },
     Transferring,
     Counting { owner: Owner, missing: BTreeSet<u32>, frames: u64 },
@@ -193,7 +194,8 @@ impl Succession {
         let Some(handover) = &mut self.handover else { return };
         let Some(to) = self.others.port_macs(handover.to) else { return };
         let number = handover.number;
-        let phase = Phase::Suspending { missing: workers.collect(), items: Vec::new() };
+        let numbers = FinalNumbers::with_capacity(cx.replica.state().children().len());
+        let phase = Phase::Suspending { missing: workers.collect(), numbers };
         handover.enter(phase, now.plus_ms(limits::HANDOVER_SUSPEND_MS));
         handover.suspended = Some(now);
         self.relaying_since = Some(now);
@@ -219,24 +221,15 @@ impl Succession {
         let state = cx.replica.state();
         let handover = self.handover.as_mut().filter(|handover| handover.number == number);
         // A report from an earlier, aborted switchover is out of date.
-        let Some(Handover { phase: Phase::Suspending { missing, items }, .. }) = handover else {
+        let Some(Handover { phase: Phase::Suspending { missing, numbers }, .. }) = handover else {
             return;
         };
-        for sa in sas {
-            // A Child SA that is no longer recorded needs no numbers. A direction that is not
-            // installed is still at its recorded position.
-            let Some(child) = state.child(sa.id) else { continue };
-            items.push(SettleItem {
-                spi: sa.id,
-                outbound_next: sa.outbound_next.unwrap_or(child.outbound_start),
-                edge: sa.edge.unwrap_or_else(|| child.edge.clone()),
-            });
-        }
+        sas.into_iter().for_each(|sa| numbers.add(state, sa));
         if last {
             missing.remove(&worker);
         }
         if missing.is_empty() {
-            let items = std::mem::take(items);
+            let items = numbers.take();
             self.settle_numbers(cx, now, &items);
         }
     }

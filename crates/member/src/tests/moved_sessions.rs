@@ -61,7 +61,7 @@ fn child_sa_moved_to_another_connection_follows_that_connections_per_worker_opti
     let (mut member, mut state) = two_sas(1);
     for (connection, workers) in [("spread", 2), ("peers", 1)] {
         let sa = move_to(&mut member, &mut state, IkeSpi(1), connection);
-        assert_eq!(member.tables.workers_of(&state, sa).len(), workers, "{connection}");
+        assert_eq!(member.tables.pairs_like(&state, sa).len(), workers, "{connection}");
     }
 }
 
@@ -69,7 +69,7 @@ fn child_sa_moved_to_another_connection_follows_that_connections_per_worker_opti
 fn standby_applies_per_worker_of_a_connection_that_it_learns_after_the_sas_have_moved_there() {
     let (mut member, mut state) = two_sas(1);
     let sa = move_to(&mut member, &mut state, IkeSpi(1), "renamed");
-    assert_eq!(member.tables.workers_of(&state, sa).len(), 1);
+    assert_eq!(member.tables.pairs_like(&state, sa).len(), 1);
     let renamed = Connection::new("renamed", SecretBytes::new(vec![1; 32]));
     let connections = vec![Connection { per_worker: true, ..renamed }];
     let shared = crate::SharedConfig { connections, ..settings::empty() };
@@ -78,5 +78,5 @@ fn standby_applies_per_worker_of_a_connection_that_it_learns_after_the_sas_have_
     member.use_settings(Nanos::from_secs(1), 1, &mut prepared);
     // The member's own state does not have the move.
     member.tables.follow(&member.cx.config, &state);
-    assert_eq!(member.tables.workers_of(&state, sa).len(), 2);
+    assert_eq!(member.tables.pairs_like(&state, sa).len(), 2);
 }

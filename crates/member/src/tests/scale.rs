@@ -70,7 +70,7 @@ fn failover_installs_every_sa_once_and_in_batches() {
             match output {
                 Output::Persist(batch) => writes.push_back(batch.number),
                 Output::Worker { worker, command: WorkerCommand::InstallOutbound { id, sa } } => {
-                    assert_eq!(worker, id.worker(1));
+                    assert_eq!(worker, id.outbound_worker(1));
                     assert_eq!(sa.remaining(), 4_096, "fresh numbers");
                     slice.push(id);
                 }

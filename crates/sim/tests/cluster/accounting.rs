@@ -19,7 +19,7 @@ fn accounting_messages(world: &World, user: &str) -> Vec<Accounting> {
 
 #[test]
 fn radius_accounting_covers_a_session_from_start_to_stop_across_failover() {
-    let setup = Setup { users: true, by_server: true, peers: 2, ..Setup::default() };
+    let setup = Setup { users: true, by_server: true, peers: 2, workers: 2, ..Setup::default() };
     let mut world = connected(setup);
     world.run_for_ms(u64::from(INTERIM_S) * 2_500);
     let before = accounting_messages(&world, "user0");

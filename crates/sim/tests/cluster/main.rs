@@ -17,6 +17,7 @@ mod blackholed_port;
 mod cipher_sharing;
 mod crl_downloads;
 mod crls;
+mod directions;
 mod disconnects;
 mod diverged_config;
 mod dpd;

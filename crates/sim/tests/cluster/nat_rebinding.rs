@@ -27,7 +27,7 @@ fn followed(world: &World) -> usize {
 #[test]
 fn nat_port_change_is_followed_by_the_owner_and_survives_failover() {
     for outside_v6 in [false, true] {
-        let mut world = served(Setup { outside_v6, ..Setup::default() });
+        let mut world = served(Setup { outside_v6, workers: 2, ..Setup::default() });
         world.peers_mut()[0].remap();
         let ms = answered_ms(&mut world);
         assert!((1..=600).contains(&ms), "after {ms} ms");

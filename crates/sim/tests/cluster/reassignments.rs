@@ -32,7 +32,7 @@ fn flows(world: &mut World) -> BTreeMap<String, String> {
 
 #[test]
 fn flows_keep_their_backends_in_failovers_after_their_vip_leaves_the_catch_all_service() {
-    let mut world = configured(Setup { phones: true, ..Setup::default() });
+    let mut world = configured(Setup { phones: true, workers: 2, ..Setup::default() });
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(5_000));
     // The named service has the address of the client's flows, but another port.

@@ -48,7 +48,7 @@ fn vpn_session_spans_rekeys_and_ends_with_the_id_and_bytes_that_radius_accountin
 
 #[test]
 fn vpn_session_counts_the_packets_that_an_sa_sends_while_its_deletion_is_committed() {
-    let mut world = connected(Setup { sync_us: 3_000, ..Setup::default() });
+    let mut world = connected(Setup { sync_us: 3_000, workers: 2, ..Setup::default() });
     act(&mut world, |peer, now| peer.set_traffic(now, Some(200)), 100);
     (0..3).for_each(|_| act(&mut world, Peer::rekey, 100));
     act(&mut world, |peer, now| peer.set_traffic(now, None), 100);

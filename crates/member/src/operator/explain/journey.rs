@@ -104,7 +104,7 @@ fn to_peer(findings: &Findings) -> Journey {
             format!("outbound SPI {:08x} to peer {}, {}", sa.outbound_spi, sa.peer, sa.suite);
         steps.push(step("sa", found));
     }
-    if let Some(pair) = findings.explanation.pair.as_ref() {
+    if let Some(pair) = findings.explanation.reply_pair.as_ref() {
         let found = format!(
             "{} sent; {} left in the range that the cluster has granted to this SA",
             counted(pair.outbound_packets, "packet"),
