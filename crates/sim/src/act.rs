@@ -111,6 +111,8 @@ impl Run<'_> {
                 self.request_change(*member, *change, fault.number);
             }
             (Action::Set(settings), _) => self.request_settings(settings, fault.number),
+            (Action::OtherShardsFailOver, _) => world.fail_over_other_shards(),
+            (Action::PacketsOfOtherShards, _) => world.route_packets_of_other_shards(),
             (Action::NewFlows, _) => world.peers_mut().iter_mut().for_each(Peer::new_flows),
             (Action::FailChecks(targets), _) => world.set_checks("echo", targets, false),
             (Action::StallParser(id), _) => world.stall_parser(*id, true),
@@ -334,6 +336,8 @@ pub(crate) fn ends(action: &Action) -> bool {
             | Action::Configure(..)
             | Action::Set(_)
             | Action::NewFlows
+            | Action::OtherShardsFailOver
+            | Action::PacketsOfOtherShards
     )
 }
 

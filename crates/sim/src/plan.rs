@@ -30,6 +30,9 @@ const LOAD_US_MAX: u64 = 5_000;
 /// is chosen so that the seeds in regression tests get none and still reproduce their scenarios.
 const GUARDIANS: u64 = 0x6775_6172_6400_113e;
 
+/// The value that decides in the same way whether the cluster is a shard.
+const SHARDED: u64 = 0x7368_6172_6400_457a;
+
 /// The number of IKE messages in the longest login, which is the password login.
 const LOGIN_MESSAGES: u64 = 14;
 
@@ -145,6 +148,10 @@ pub enum Action {
     FailChecks(Vec<u8>),
     /// A simulated member takes a long time to parse the current cluster-wide configuration.
     StallParser(MemberId),
+    /// The other shards fail over, and get new MAC addresses.
+    OtherShardsFailOver,
+    /// Every member receives packets that belong to the other shards.
+    PacketsOfOtherShards,
 }
 
 /// A difference between one member's configuration file and the other members' files.
@@ -255,6 +262,7 @@ impl Plan {
         let (settings, drill) = (Settings::default(), Drill::of_seed(seed));
         let mut plan = Self { seed, setup, interval_us, settings, faults, drill };
         add_services(&mut plan, start_us);
+        add_shards(&mut plan, start_us);
         plan
     }
 
@@ -329,6 +337,24 @@ fn setup(seed: u64, random: &mut Prng) -> Setup {
     }
     let peers = LOAD_PEERS_MIN + u8::try_from(seed % 4).unwrap_or(0);
     Setup { peers, small_numbers: true, ..setup }
+}
+
+/// Makes the cluster one of three shards in about one plan in seven.
+fn add_shards(plan: &mut Plan, start_us: u64) {
+    let mut random = Prng::new(plan.seed ^ SHARDED);
+    if !random.chance(150) {
+        return;
+    }
+    plan.setup.shard = u8::try_from(random.below(3)).ok();
+    let first = plan.numbers().into_iter().max().map_or(0, |last| last + 1);
+    for number in first..first + 10 {
+        let is_failover = random.chance(200);
+        let action =
+            if is_failover { Action::OtherShardsFailOver } else { Action::PacketsOfOtherShards };
+        let at_us = start_us + random.below(SAFETY_MS * 1_000);
+        plan.faults.push(Fault { number, at_us, lasts_us: 0, action });
+    }
+    plan.faults.sort_by_key(|fault| fault.at_us);
 }
 
 /// Adds certificate and password logins to one simulation plan in four.

@@ -26,6 +26,8 @@ fn fixed_simulation_seeds_violate_no_invariant() {
     assert!(services.flows_across_failovers > 100, "{services:?}");
     let slow = (1..=SEEDS).filter(|seed| Plan::new(*seed).setup.load_us > 0);
     assert!(slow.count() > 11, "loading SAs takes time in about one plan in four");
+    let shards = (1..=SEEDS).filter(|seed| Plan::new(*seed).setup.shard.is_some());
+    assert!(shards.count() > 9, "the cluster is a shard in about one plan in seven");
 }
 
 /// Regression: a handover began while the owner was still loading SAs and could not stop its
@@ -178,5 +180,13 @@ fn replayed_request_of_an_abandoned_eap_login_does_not_replace_the_newer_ike_sa(
 #[test]
 fn child_sa_that_only_the_peer_has_is_deleted_after_an_ike_sa_rekey() {
     let outcome = run(&Plan::new(4_600_214).keep(&[0, 1, 7, 13, 19, 20, 21, 29, 38]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}
+
+/// Regression: a worker in a cipher group reported work while its held frames only waited for their
+/// SAs, so it never slept.
+#[test]
+fn worker_in_a_cipher_group_is_idle_while_frames_wait_for_their_sas() {
+    let outcome = run(&Plan::new(4_800_099));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }

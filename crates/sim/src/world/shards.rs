@@ -187,10 +187,21 @@ impl World {
     /// Sends every member an ESP packet and an IKE message with the SPIs of each emulated shard,
     /// once from the router and once from that shard.
     pub fn send_packets_of_other_shards(&mut self) {
+        self.send_foreign_packets(true);
+    }
+
+    /// Sends the same packets only from the router. Amid failovers and switchovers, a member cannot
+    /// always recognise another shard's frames by their source, and only the TTL limits their hops.
+    pub fn route_packets_of_other_shards(&mut self) {
+        self.send_foreign_packets(false);
+    }
+
+    fn send_foreign_packets(&mut self, also_from_shards: bool) {
         let peer = address_of_peer(0);
         let members: Vec<_> = self.nodes.keys().map(|id| member_mac(*id, 0)).collect();
         for shard in self.emulated_shards() {
-            for (source, end) in [(ROUTER, &[][..]), (self.shards.mac(shard), FORWARDED)] {
+            let forwarded = also_from_shards.then_some((self.shards.mac(shard), FORWARDED));
+            for (source, end) in [(ROUTER, &[][..])].into_iter().chain(forwarded) {
                 // This is an empty INFORMATIONAL request, and its first bytes are also an ESP SPI.
                 let rest = [0, 0x20, 37, 0x08, 0, 0, 0, 1, 0, 0, 0, 28];
                 let payload = [&[shard << 3 | 1; 16][..], &rest, end].concat();
