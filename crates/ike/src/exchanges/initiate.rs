@@ -228,6 +228,11 @@ impl Initiation {
             (None, Some(hash)) => spis.for_rss_hash(hash),
             (None, None) => spis.on_any_worker(),
         };
+        // The peer may have reconnected to another shard, whose IKE SA has the same identities. An
+        // entity that may be replicated must not send INITIAL_CONTACT (section 2.4).
+        let is_replicated = self.params.replaces.is_some()
+            && cx.settings.config.shard.is_some()
+            && connection.shard.is_none();
         let mut auth = Auth {
             spi_r: header.spi_r,
             suite,
@@ -240,7 +245,7 @@ impl Initiation {
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             fragments: None,
             iv_counter: IvCounter::default(),
-            has_initial_contact: is_first_contact(sas),
+            has_initial_contact: !is_replicated && is_first_contact(sas),
             messages: Vec::new(),
         };
         sas.child_owners.insert(auth.inbound, IkeSpi(header.spi_i));

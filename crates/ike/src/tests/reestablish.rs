@@ -221,8 +221,9 @@ fn reestablishment_keeps_the_old_ike_sa_if_the_child_sa_is_refused() {
     assert_agreement(&mut pair);
 }
 
-#[test]
-fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() {
+/// Returns the number of the peer's IKE SAs after a reestablishment without the old keys, given the
+/// shards of the gateway and of the connection.
+fn peers_sas_after_lost_keys(shard: Option<u8>, pinned: Option<u8>) -> usize {
     let mut pair = connected(66);
     let old = the_ike_sa(&pair);
     let (_, child) = pair.committed.children.values().next().unwrap().clone();
@@ -240,11 +241,24 @@ fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() 
     let records = std::mem::take(&mut pair.committed.ike_sas);
     pair.take_over();
     pair.committed.ike_sas = records;
+    pair.gateway.settings.config.shard = shard;
+    pair.gateway.settings.config.connections[0].shard = pinned;
     pair.gateway.initiate(pair.now, params).unwrap();
     pair.run_ms(3_000);
     assert!(matches!(outcomes(&mut pair)[..], [Outcome::Reestablished { .. }]));
     assert!(!pair.committed.ike_sas.contains_key(&old), "its record is cleared");
-    assert_eq!(pair.client.ike().sas().count(), 1, "the peer dropped it too");
+    pair.client.ike().sas().count()
+}
+
+#[test]
+fn reestablishment_without_the_old_keys_removes_the_old_sa_by_initial_contact() {
+    assert_eq!(peers_sas_after_lost_keys(None, None), 1);
+    assert_eq!(peers_sas_after_lost_keys(Some(1), Some(1)), 1);
+}
+
+#[test]
+fn shard_sends_no_initial_contact_to_a_peer_that_may_have_a_tunnel_in_another_shard() {
+    assert_eq!(peers_sas_after_lost_keys(Some(1), None), 2);
 }
 
 #[test]
