@@ -101,14 +101,23 @@ fn are_all_back(status: &Value, before: &Value) -> bool {
 }
 
 /// Extends [`RESTART`] to the units of all shards.
+///
+/// The daemons start one at a time, and get a second attempt. `net_af_packet` derives its fanout
+/// group from the process ID, so the groups of two daemons can collide.
 fn restart_command(shards: usize) -> String {
-    ["holdfastd", "holdfast-guardian", "holdfast-hooks"].iter().fold(
-        RESTART.into(),
-        |text, unit| {
-            let further: String = (1..shards).map(|shard| format!(" {unit}@{shard}")).collect();
-            text.replace(unit, &format!("{unit}{further}"))
-        },
-    )
+    if shards <= 1 {
+        return RESTART.into();
+    }
+    let units =
+        |unit: &str| (1..shards).fold(unit.to_owned(), |all, n| format!("{all} {unit}@{n}"));
+    let daemons = format!(
+        "for unit in {}; do systemctl restart $unit || systemctl restart $unit || exit; done",
+        units("holdfastd")
+    );
+    RESTART
+        .replace("systemctl restart holdfastd", &daemons)
+        .replace("holdfast-guardian", &units("holdfast-guardian"))
+        .replace("holdfast-hooks", &units("holdfast-hooks"))
 }
 
 /// Returns `true` if an appliance has kept the newly installed system image `version`, `false` if

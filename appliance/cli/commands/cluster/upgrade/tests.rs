@@ -140,6 +140,22 @@ fn package_upgrade_checks_the_running_release_and_restarts_the_helper_services()
     assert!(!is_release_of("holdfast-target\t0.1.0+7.old\n", "0.1.0 (old)"));
 }
 
+/// Runs the restart command with a script in place of `systemctl`, and returns its output.
+fn restart_with(systemctl: &str, shards: usize) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let program = directory.path().join("systemctl");
+    fs::write(&program, systemctl).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let mut shell = std::process::Command::new("/bin/sh");
+    let output = shell
+        .args(["-c", &restart_command(shards)])
+        .env("PATH", directory.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[test]
 fn upgrade_restart_succeeds_if_the_crash_monitor_unit_is_masked() {
     // Like the systemctl of Debian 12, this one fails for every request that names a masked unit.
@@ -149,14 +165,7 @@ case "$*" in
   *restart*) echo "$2" ;;
 esac
 "#;
-    let directory = tempfile::tempdir().unwrap();
-    let program = directory.path().join("systemctl");
-    fs::write(&program, systemctl).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    let mut shell = std::process::Command::new("/bin/sh");
-    let output = shell.args(["-c", RESTART]).env("PATH", directory.path()).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let restarted = String::from_utf8(output.stdout).unwrap();
+    let restarted = restart_with(systemctl, 1);
     assert_eq!(restarted, "holdfastd\nholdfast-exporter\nholdfast-hooks\n");
 }
 
@@ -232,9 +241,12 @@ fn the_upgrade_stops_at_the_first_member_that_fails() {
 
 #[test]
 fn upgrade_restarts_the_daemons_of_all_shards_and_waits_for_each() {
-    assert!(
-        restart_command(3).starts_with("systemctl restart holdfastd holdfastd@1 holdfastd@2 &&")
-    );
+    // The first start of shard 1 fails.
+    let systemctl = r#"#!/bin/sh
+[ "$1" = restart ] && shift && echo "$*" || exit 1
+[ "$1" != holdfastd@1 ] || [ -e "$0.failed" ] || { : >"$0.failed"; exit 1; }
+"#;
+    assert_eq!(restart_with(systemctl, 3), "holdfastd\nholdfastd@1\nholdfastd@1\nholdfastd@2\n");
     assert!(restart_command(3).contains(" holdfast-guardian@2 "));
     let cluster = json!({ "members": [{ "this": true, "fitness": "fit" }] });
     let shard = |started: u64| json!({ "started_unix_ms": started, "cluster": cluster });
