@@ -98,7 +98,8 @@ impl Ike {
 
     /// Initiates a new IKE SA, for example to replace one whose record cannot be decoded (compare
     /// [`reestablish`](Self::reestablish)). No Delete can be sent for such an SA. If it was the
-    /// only IKE SA with the peer, INITIAL_CONTACT tells the peer that it is gone.
+    /// only IKE SA with the peer, INITIAL_CONTACT tells the peer that it is gone, unless the
+    /// connection is spread over shards.
     ///
     /// # Errors
     /// [`IkeError::CannotBegin`] with the reason, such as missing traffic selectors, an unknown

@@ -230,7 +230,7 @@ impl Initiation {
         };
         // The peer may have reconnected to another shard, whose IKE SA has the same identities. An
         // entity that may be replicated must not send INITIAL_CONTACT (section 2.4).
-        let is_replicated = self.params.replaces.is_some()
+        let is_replicated = connection.pool.is_some()
             && cx.settings.config.shard.is_some()
             && connection.shard.is_none();
         let mut auth = Auth {

@@ -243,6 +243,7 @@ fn peers_sas_after_lost_keys(shard: Option<u8>, pinned: Option<u8>) -> usize {
     pair.committed.ike_sas = records;
     pair.gateway.settings.config.shard = shard;
     pair.gateway.settings.config.connections[0].shard = pinned;
+    pair.gateway.settings.config.connections[0].pool = shard.map(|_| super::lease::pool().into());
     pair.gateway.initiate(pair.now, params).unwrap();
     pair.run_ms(3_000);
     assert!(matches!(outcomes(&mut pair)[..], [Outcome::Reestablished { .. }]));
