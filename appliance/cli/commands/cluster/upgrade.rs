@@ -100,24 +100,24 @@ fn are_all_back(status: &Value, before: &Value) -> bool {
     now.len() >= before.len() && now.iter().zip(before).all(|(now, it)| is_back(now, started(it)))
 }
 
-/// Extends [`RESTART`] to the units of all shards.
+/// Adapts [`RESTART`] to the units of one of `count` shards.
 ///
-/// The daemons start one at a time, and get a second attempt. `net_af_packet` derives its fanout
-/// group from the process ID, so the groups of two daemons can collide.
-fn restart_command(shards: usize) -> String {
-    if shards <= 1 {
+/// A daemon gets a second attempt, because `net_af_packet` derives its fanout group from the process
+/// ID, and that group can collide with another shard's.
+fn restart_command(shard: usize, count: usize) -> String {
+    if count <= 1 {
         return RESTART.into();
     }
-    let units =
-        |unit: &str| (1..shards).fold(unit.to_owned(), |all, n| format!("{all} {unit}@{n}"));
-    let daemons = format!(
-        "for unit in {}; do systemctl restart $unit || systemctl restart $unit || exit; done",
-        units("holdfastd")
-    );
-    RESTART
-        .replace("systemctl restart holdfastd", &daemons)
-        .replace("holdfast-guardian", &units("holdfast-guardian"))
-        .replace("holdfast-hooks", &units("holdfast-hooks"))
+    let daemon = "systemctl restart holdfastd";
+    let command = RESTART.replace(daemon, &format!("{{ {daemon} || {daemon}; }}"));
+    if shard == 0 {
+        return command;
+    }
+    ["holdfastd", "holdfast-guardian", "holdfast-hooks"]
+        .iter()
+        .fold(command.replace("holdfast-exporter ", ""), |text, unit| {
+            text.replace(unit, &format!("{unit}@{shard}"))
+        })
 }
 
 /// Returns `true` if an appliance has kept the newly installed system image `version`, `false` if
@@ -297,7 +297,12 @@ impl Upgrade<'_> {
             } else {
                 self.wait_until_it_may_stop(member)
             }?;
-            remote.run(&restart_command(shards), LONG_TIMEOUT)?;
+            remote.run(&restart_command(0, shards), LONG_TIMEOUT)?;
+            for shard in 1..shards {
+                // Another member may have failed during the previous restart.
+                self.switch_over(member)?;
+                remote.run(&restart_command(shard, shards), LONG_TIMEOUT)?;
+            }
             Some(package)
         } else {
             install_system(&remote, &there)?;

@@ -146,12 +146,10 @@ fn restart_with(systemctl: &str, shards: usize) -> String {
     let program = directory.path().join("systemctl");
     fs::write(&program, systemctl).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let commands: Vec<_> = (0..shards).map(|shard| restart_command(shard, shards)).collect();
     let mut shell = std::process::Command::new("/bin/sh");
-    let output = shell
-        .args(["-c", &restart_command(shards)])
-        .env("PATH", directory.path())
-        .output()
-        .unwrap();
+    let output =
+        shell.args(["-c", &commands.join(" && ")]).env("PATH", directory.path()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -247,7 +245,7 @@ fn upgrade_restarts_the_daemons_of_all_shards_and_waits_for_each() {
 [ "$1" != holdfastd@1 ] || [ -e "$0.failed" ] || { : >"$0.failed"; exit 1; }
 "#;
     assert_eq!(restart_with(systemctl, 3), "holdfastd\nholdfastd@1\nholdfastd@1\nholdfastd@2\n");
-    assert!(restart_command(3).contains(" holdfast-guardian@2 "));
+    assert!(restart_command(2, 3).contains(" holdfast-guardian@2 "));
     let cluster = json!({ "members": [{ "this": true, "fitness": "fit" }] });
     let shard = |started: u64| json!({ "started_unix_ms": started, "cluster": cluster });
     let status = |started: [u64; 2]| json!({ "shards": started.map(shard) });
