@@ -108,7 +108,8 @@ pub(crate) fn parts<P: Port>(
     (parts, controls)
 }
 
-fn tables(load: &Load) -> Tables {
+/// Returns the lookup tables for the benchmark traffic `load`.
+pub(crate) fn tables(load: &Load) -> Tables {
     let target = |id: u64| TargetEntry {
         address: Ipv4Addr::new(203, 0, 113, id as u8).into(),
         mac: Some(OTHER_MAC),

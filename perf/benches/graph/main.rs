@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
-//!     [--scale | --bursts | --capture | --ciphers | --cold | --handing | --networks | --sharing
-//!     | --vpp BUILD]
+//!     [--scale | --bursts | --capture | --ciphers | --cold | --handing | --networks | --sharing]
+//!     [--vpp BUILD]
 //! ```
 //!
 //! The graph is saturated: every burst is full. Buffers are filled outside the timed section, 256

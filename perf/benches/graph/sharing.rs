@@ -1,35 +1,47 @@
-//! Measures one tunnel on two workers that share their cipher work, against one worker.
+//! Measures one tunnel on two workers, against one worker and optionally against VPP.
 //!
-//! All packets arrive at the SA's worker, and sharing starts by itself in each round. The second
-//! worker runs on the other CPU. A round's frames fit into the L3 cache but not into the L2 cache,
-//! as with a NIC that writes into the L3 cache. The variants alternate round by round. A peer with an
-//! anti-replay window of 32 decrypts what was sent, and the order is checked in both directions.
+//! Each worker has one direction of the tunnel and its own CPU, and cipher sharing starts by itself
+//! in each round. A round's frames fit into the L3 cache but not into the L2 cache, as with a NIC
+//! that writes into the L3 cache. The variants alternate round by round. A peer with an anti-replay
+//! window of 32 decrypts what was sent, and the order is checked in both directions.
+
+mod tunnel;
 
 use crate::Options;
 use crate::ciphers::CBC;
-use crate::port::{LoopPort, PooledBuf};
 use crate::support::clock::Tsc;
-use crate::support::frames::{Frames, INSIDE_MAC, Load, OUTSIDE_MAC, Size};
+use crate::support::frames::{Frames, Load, Size};
 use crate::support::report::{self, Row};
-use crate::support::setup::{self, Direction};
-use crate::vpp::pin_to_cpu;
-use holdfast_crypto::{AeadAlgorithm, Engine};
-use holdfast_datapath::{CipherGroup, Controls, DropReason, Metric, Worker};
-use holdfast_ipsec::InboundSa;
-use holdfast_packet::{BURST, Nanos, PacketBuf, Side, ethernet, ipv4};
+use crate::support::setup::Direction;
+use crate::vpp::{AsyncVpp, pin_to_cpu};
+use holdfast_crypto::AeadAlgorithm;
+use holdfast_datapath::{CipherGroup, Metric};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
+use tunnel::{Tunnel, TunnelBench};
 
 /// The number of packets in a round, in all directions together.
 const PACKETS: usize = 8_192;
-/// The number of packets at the start of a round that are not timed. Sharing starts during them.
-const RAMP_PACKETS: u64 = 2_048;
 const ROUNDS_PER_RUN: usize = 5;
+
+/// The packets to encrypt and to decrypt that arrive at the decrypting worker in a round, and the
+/// same for the encrypting worker.
+type Arrivals = [[usize; 2]; 2];
+
+/// The cases. In the last, RSS spreads the cleartext over both workers, so half of it is handed off.
+const TRAFFIC: [(&str, Arrivals); 4] = [
+    ("encrypt", [[0, 0], [PACKETS, 0]]),
+    ("decrypt", [[0, PACKETS], [0, 0]]),
+    ("both", [[0, PACKETS / 2], [PACKETS / 2, 0]]),
+    ("both-rss", [[PACKETS / 4, PACKETS / 2], [PACKETS / 4, 0]]),
+];
 
 const ONE_WORKER: &str = "one worker";
 const TWO_WORKERS: &str = "two workers";
 const HOME_ONLY: &str = "own worker without cipher";
+const AGAINST_VPP: &str = "vpp async";
 
 /// The instructions for the thread on the other CPU.
 const REST: u8 = 0;
@@ -37,7 +49,9 @@ const HELP: u8 = 1;
 const DO_ALL: u8 = 2;
 const ECHO: u8 = 3;
 const ECHOED: u8 = 4;
-const STOP: u8 = 5;
+const WAIT: u8 = 5;
+const FILL: u8 = 6;
+const STOP: u8 = 7;
 
 /// The round-trip time between two CPUs below which they are taken to share a cache. The host of a
 /// virtual machine moves its CPUs at any time, so this is measured in every round.
@@ -45,48 +59,92 @@ const SHARED_CACHE_NS: u128 = 200;
 
 /// The cycles per packet of one round: with one worker, with two, and on the SA's worker when the
 /// other worker does all cipher work.
-#[derive(Clone, Copy)]
 struct Round {
     cycles: [f64; 3],
     shares_cache: bool,
+    /// The cycles per packet of each of VPP's engines, just after the round's run.
+    vpp: Vec<f64>,
+    /// The mean of the run's rounds with two workers. Like VPP's figures, it includes stalls.
+    run_mean: f64,
+}
+
+/// One cipher and one kind of traffic, with its results so far.
+struct Case {
+    row: Row,
+    load: Load,
+    arrivals: Arrivals,
+    rounds: Vec<Round>,
+    lost: u64,
+    /// The names of VPP's engines, if VPP is measured.
+    engines: Vec<String>,
+}
+
+impl Case {
+    fn take_turn(&mut self, runs: usize, tsc: Tsc) {
+        // VPP's generator feeds each direction to its own worker.
+        let is_direct = self.arrivals[0][0] == 0;
+        let vpp = report::option("--vpp").filter(|_| is_direct).map(|build| {
+            let mut directions = vec![Direction::Encrypt, Direction::Decrypt];
+            directions.retain(|it| total(self.arrivals)[*it as usize] > 0);
+            AsyncVpp::start(build.as_ref(), &directions, &self.load)
+        });
+        self.engines = vpp.as_ref().map(AsyncVpp::engines).unwrap_or_default();
+        // The CPUs of a shared machine differ in speed, so they take turns at having the SA.
+        for cpu in [0, 1].repeat(runs) {
+            let (rounds, lost) = measure(&self.load, self.arrivals, cpu, tsc);
+            let theirs = vpp.as_ref().map(|vpp| vpp.run(cpu, tsc)).unwrap_or_default();
+            let run_mean = rounds.iter().map(|it| it.cycles[1]).sum::<f64>() / rounds.len() as f64;
+            let complete = |round| Round { vpp: theirs.clone(), run_mean, ..round };
+            self.rounds.extend(rounds.into_iter().map(complete));
+            self.lost += lost;
+        }
+    }
+
+    fn rows(&self, tsc: Tsc) -> Vec<Row> {
+        let Self { row, rounds, lost, engines, .. } = self;
+        println!("{row}: none reordered, {lost} of {} lost to stalls", rounds.len() * PACKETS);
+        let mut rows = Vec::new();
+        for (cache, is_shared) in [("shared cache", true), ("separate caches", false)] {
+            let rounds: Vec<_> = rounds.iter().filter(|it| it.shares_cache == is_shared).collect();
+            if rounds.len() >= ROUNDS_PER_RUN {
+                let row = row.clone().counted(cache, rounds.len() as f64, "rounds");
+                rows.extend(summarise(&row, &rounds, tsc));
+                rows.extend((!engines.is_empty()).then(|| compare(&row, &rounds, engines, tsc)));
+            }
+        }
+        rows
+    }
 }
 
 pub(crate) fn run(options: &Options, tsc: Tsc) {
-    let traffic: [(_, &[_]); 3] = [
-        ("encrypt", &[Direction::Encrypt]),
-        ("decrypt", &[Direction::Decrypt]),
-        ("both", &[Direction::Encrypt, Direction::Decrypt]),
-    ];
     let size = report::option("--size").map_or(1_420, |it| it.parse().expect("a number of bytes"));
-    let mut rows = Vec::new();
+    let mut cases = Vec::new();
     for algorithm in
         [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16, AeadAlgorithm::Composed(CBC)]
     {
-        for (name, directions) in traffic {
+        for (name, arrivals) in TRAFFIC {
             let load = Load { algorithm, window_packets: 32, ..Load::usual(Size::Octets(size), 1) };
             let row = Row { direction: Some(name), ..Direction::Encrypt.row(&load) };
-            if !options.wants(&row) {
-                continue;
-            }
-            // The CPUs of a shared machine differ in speed, so they take turns at having the SA.
-            let run = |run| measure(&load, directions, run % 2, tsc);
-            let (rounds, lost): (Vec<_>, Vec<u64>) = (0..2 * options.runs).map(run).unzip();
-            let (rounds, lost) = (rounds.concat(), lost.iter().sum::<u64>());
-            println!("{row}: none reordered, {lost} of {} lost to stalls", rounds.len() * PACKETS);
-            for (cache, is_shared) in [("shared cache", true), ("separate caches", false)] {
-                let rounds: Vec<_> =
-                    rounds.iter().filter(|it| it.shares_cache == is_shared).collect();
-                if rounds.len() >= ROUNDS_PER_RUN {
-                    let row = row.clone().counted(cache, rounds.len() as f64, "rounds");
-                    rows.extend(summarise(&row, &rounds, tsc));
-                }
-            }
+            cases.push(Case {
+                row,
+                load,
+                arrivals,
+                rounds: Vec::new(),
+                lost: 0,
+                engines: Vec::new(),
+            });
         }
     }
+    cases.retain(|case| options.wants(&case.row));
+    for _ in 0..options.turns {
+        cases.iter_mut().for_each(|case| case.take_turn(options.runs, tsc));
+    }
+    let rows: Vec<_> = cases.iter().flat_map(|case| case.rows(tsc)).collect();
     let cell = |row: &Row| if row.is_of(ONE_WORKER) { row.cycles() } else { row.cycles_ratio() };
     let text = format!(
         "Cycles per packet of one worker (minimum / median); the throughput of two workers and the cycles that \
-         remain on the SA's own worker, each divided by one worker's, as {}.\n\n{}",
+         remain on the SA's own worker, each divided by one worker's; and, if measured, the throughput of two \
+         workers divided by that of VPP's faster engine. Ratios are given as {}.\n\n{}",
         report::PAIRED,
         report::table(&rows, &["aead", "direction", "what"], "implementation", cell),
     );
@@ -100,6 +158,26 @@ fn summarise(row: &Row, rounds: &[&Round], tsc: Tsc) -> [Row; 3] {
     let (gain, rest) = (report::paired(&one, &two), report::paired(&home, &one));
     [(ONE_WORKER, one, None), (TWO_WORKERS, two, Some(gain)), (HOME_ONLY, home, Some(rest))]
         .map(|(name, cycles, ratio)| Row { ratio, ..row.clone().timed(name, cycles, tsc) })
+}
+
+/// Returns the row of VPP's faster engine, with the throughput of two workers as a multiple of it.
+fn compare(row: &Row, rounds: &[&Round], engines: &[String], tsc: Tsc) -> Row {
+    let ours: Vec<_> = rounds.iter().map(|it| it.run_mean).collect();
+    let of_engine = |at: usize| rounds.iter().map(|it| it.vpp[at]).collect();
+    let mut theirs: Vec<Vec<_>> = (0..engines.len()).map(of_engine).collect();
+    let best = report::fastest(&theirs);
+    let (ratio, version) =
+        (Some(report::paired(&theirs[best], &ours)), Some(engines[best].clone()));
+    Row {
+        ratio,
+        version,
+        window: None,
+        ..row.clone().timed(AGAINST_VPP, theirs.swap_remove(best), tsc)
+    }
+}
+
+fn total([first, second]: Arrivals) -> [usize; 2] {
+    [0, 1].map(|direction| first[direction] + second[direction])
 }
 
 /// Returns the median time in which the thread on the other CPU answers.
@@ -118,16 +196,27 @@ fn round_trip_ns(task: &AtomicU8) -> u128 {
     times[times.len() / 2]
 }
 
-/// Measures one run with the SA on `cpu`. Also returns the packets that a stalled helper lost.
-fn measure(load: &Load, directions: &[Direction], cpu: usize, tsc: Tsc) -> (Vec<Round>, u64) {
+/// Measures one run with the busier worker on `cpu`. Also returns the packets that stalls lost.
+fn measure(load: &Load, arrivals: Arrivals, cpu: usize, tsc: Tsc) -> (Vec<Round>, u64) {
     let frames = [Frames::plain(load), Frames::esp(load, PACKETS, true)];
-    let start = Instant::now();
-    let bench = |group| TunnelBench::new(load, directions, &frames, group, start);
-    let (mut automatic, mut forced) = (CipherGroup::of(2), CipherGroup::of(2));
-    let (mut helper, mut sole_helper) = (bench(automatic.pop()), bench(forced.pop()));
-    let helped = std::sync::Arc::clone(sole_helper.worker.counters());
-    let mut homes = [None, automatic.pop(), forced.pop().map(CipherGroup::forced)].map(bench);
-    let (task, mut pool) = (crossbeam::utils::CachePadded::new(AtomicU8::new(REST)), Vec::new());
+    let tunnel = Tunnel { load, frames, start: Instant::now() };
+    let single = |arrivals, group: Option<_>| {
+        let [bench] = TunnelBench::workers(&tunnel, [arrivals], Vec::from_iter(group));
+        bench
+    };
+    let mut alone = single(total(arrivals), None);
+    let [decrypting, encrypting] = TunnelBench::workers(&tunnel, arrivals, CipherGroup::of(2));
+    let (mut first, second) =
+        if arrivals[0] == [0, 0] { (encrypting, decrypting) } else { (decrypting, encrypting) };
+    let second = crossbeam::utils::CachePadded::new(Mutex::new(second));
+    let second = || second.lock().expect("no worker has panicked");
+    let mut forced = CipherGroup::of(2);
+    let mut sole_helper = single([0, 0], forced.pop());
+    let mut home = single(total(arrivals), forced.pop().map(CipherGroup::forced));
+    let helped = sole_helper.own_counters();
+    let task = crossbeam::utils::CachePadded::new(AtomicU8::new(REST));
+    let pool = Mutex::new(Vec::new());
+    let pool = || pool.lock().expect("no worker has panicked");
     let results = thread::scope(|scope| {
         scope.spawn(|| {
             pin_to_cpu(1 - cpu);
@@ -135,10 +224,20 @@ fn measure(load: &Load, directions: &[Direction], cpu: usize, tsc: Tsc) -> (Vec<
                 match task.load(Relaxed) {
                     // Spinning would slow the first worker down if the CPUs are threads of one core.
                     REST => thread::sleep(Duration::from_micros(100)),
-                    HELP => helper.poll_or_relax(),
+                    HELP => {
+                        let mut second = second();
+                        while task.load(Relaxed) == HELP {
+                            second.poll_or_relax();
+                        }
+                    }
+                    // Like the single worker, each worker finds its frames in its own L3 cache.
+                    FILL => {
+                        second().fill(&mut pool());
+                        task.store(WAIT, Relaxed);
+                    }
                     DO_ALL => sole_helper.poll_or_relax(),
                     ECHO => task.store(ECHOED, Relaxed),
-                    ECHOED => {}
+                    ECHOED | WAIT => {}
                     _ => break,
                 }
             }
@@ -146,18 +245,32 @@ fn measure(load: &Load, directions: &[Direction], cpu: usize, tsc: Tsc) -> (Vec<
         let timed = scope.spawn(|| {
             pin_to_cpu(cpu);
             let round = |_| {
-                let cycles = [REST, HELP, DO_ALL].map(|variant| {
-                    let home = &mut homes[usize::from(variant)];
-                    task.store(variant, Relaxed);
-                    home.fill(&mut pool);
-                    let (time, packets) = match variant {
-                        DO_ALL => home.time_in_lockstep(|| helped.metric(Metric::Helped)),
-                        _ => home.time(),
-                    };
-                    home.verify(&mut pool);
-                    tsc.cycles(time) / packets as f64
-                });
-                Round { cycles, shares_cache: round_trip_ns(&task) < SHARED_CACHE_NS }
+                task.store(REST, Relaxed);
+                alone.fill(&mut pool());
+                let one = alone.time(|| {});
+                alone.verify(&mut pool());
+
+                task.store(FILL, Relaxed);
+                while task.load(Relaxed) == FILL {
+                    std::hint::spin_loop();
+                }
+                first.fill(&mut pool());
+                let two = first.time(|| task.store(HELP, Relaxed));
+                task.store(DO_ALL, Relaxed);
+                first.verify(&mut pool());
+                second().verify(&mut pool());
+
+                home.fill(&mut pool());
+                let rest = home.time_in_lockstep(|| helped.metric(Metric::Helped));
+                home.verify(&mut pool());
+                let cycles =
+                    [one, two, rest].map(|(time, packets)| tsc.cycles(time) / packets as f64);
+                Round {
+                    cycles,
+                    shares_cache: round_trip_ns(&task) < SHARED_CACHE_NS,
+                    vpp: Vec::new(),
+                    run_mean: 0.0,
+                }
             };
             (0..=ROUNDS_PER_RUN).map(round).skip(1).collect()
         });
@@ -165,118 +278,5 @@ fn measure(load: &Load, directions: &[Direction], cpu: usize, tsc: Tsc) -> (Vec<
         task.store(STOP, Relaxed);
         results.expect("every packet is intact and in order")
     });
-    (results, homes[1].worker.counters().dropped(DropReason::HelperStalled))
-}
-
-/// A worker with one tunnel.
-struct TunnelBench<'a> {
-    worker: Worker<LoopPort>,
-    controls: Controls,
-    load: &'a Load,
-    directions: &'a [Direction],
-    /// The frames to encrypt, and those to decrypt.
-    frames: &'a [Frames; 2],
-    start: Instant,
-}
-
-impl<'a> TunnelBench<'a> {
-    fn new(
-        load: &'a Load,
-        directions: &'a [Direction],
-        frames: &'a [Frames; 2],
-        group: Option<CipherGroup<PooledBuf>>,
-        start: Instant,
-    ) -> Self {
-        let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC].map(LoopPort::new);
-        let (parts, controls) = setup::parts(outside, inside, load, Box::new(Engine));
-        let worker = Worker::new(parts).with_cipher_group(group);
-        Self { worker, controls, load, directions, frames, start }
-    }
-
-    fn poll_or_relax(&mut self) {
-        let now = Nanos::from_secs(1).plus_ns(self.start.elapsed().as_nanos() as u64);
-        if self.worker.poll(now).packets == 0 {
-            std::hint::spin_loop();
-        }
-    }
-
-    /// Installs new SAs, so that the same ESP frames are accepted again, and queues a round's frames.
-    fn fill(&mut self, pool: &mut Vec<PooledBuf>) {
-        for direction in self.directions {
-            let command = direction.installation(self.load, 0);
-            self.controls.commands.push(command).expect("the ring has room");
-        }
-        self.poll_or_relax();
-        while self.controls.events.pop().is_some() {}
-        for &direction in self.directions {
-            let (frames, port) =
-                (&self.frames[direction as usize], self.worker.port_mut(direction.from()));
-            (0..PACKETS / self.directions.len())
-                .for_each(|n| port.put(frames.get(n % frames.len()), pool));
-            port.ready();
-        }
-    }
-
-    /// Returns the number of packets that have left the worker, one way or another.
-    fn finished(&self) -> u64 {
-        let counters = self.worker.counters();
-        counters.metric(Metric::Sealed)
-            + counters.metric(Metric::Opened)
-            + counters.dropped(DropReason::HelperStalled)
-    }
-
-    fn poll_until(&mut self, finished: u64) {
-        let start = Instant::now();
-        while self.finished() < finished {
-            self.poll_or_relax();
-            assert!(start.elapsed().as_secs() < 10, "lost: {:?}", self.worker.counters());
-        }
-    }
-
-    /// Runs a round, and returns the duration and the packets of its steady middle part. As many
-    /// batches are in progress at the end of that part as at its start.
-    fn time(&mut self) -> (Duration, u64) {
-        let end = self.finished() + PACKETS as u64;
-        self.poll_until(self.finished() + RAMP_PACKETS);
-        let (start, before) = (Instant::now(), self.finished());
-        self.poll_until(end - RAMP_PACKETS / 2);
-        let measured = (start.elapsed(), self.finished() - before);
-        self.poll_until(end);
-        measured
-    }
-
-    /// Runs a round in which the clock stops while the other worker runs the cipher.
-    fn time_in_lockstep(&mut self, helped: impl Fn() -> u64) -> (Duration, u64) {
-        let (first, per_poll) = (helped(), BURST * self.directions.len());
-        let mut busy = Duration::ZERO;
-        for offered in (0..=PACKETS).step_by(per_poll) {
-            while helped() < first + offered as u64 {
-                std::hint::spin_loop();
-            }
-            let start = Instant::now();
-            self.poll_or_relax();
-            busy += start.elapsed();
-        }
-        (busy, PACKETS as u64)
-    }
-
-    fn verify(&mut self, pool: &mut Vec<PooledBuf>) {
-        let mut peer = InboundSa::new(&self.load.mirrored(0), 0, u64::MAX);
-        for side in Side::ALL {
-            let first = pool.len();
-            self.worker.port_mut(side).take_sent(pool);
-            let numbers = pool[first..].iter_mut().map(|buf| {
-                let packet = &mut buf.bytes_mut()[ethernet::HEADER_LEN..];
-                match side {
-                    Side::Outside => {
-                        peer.open(&mut packet[ipv4::HEADER_LEN..]).expect("valid ESP").sequence
-                    }
-                    Side::Inside => {
-                        ipv4::View::parse(packet).expect("IPv4").identification().into()
-                    }
-                }
-            });
-            assert!(numbers.is_sorted(), "packets were reordered on the {side:?} port");
-        }
-    }
+    (results, first.lost())
 }

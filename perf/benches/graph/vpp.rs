@@ -5,8 +5,11 @@
 //! nodes except the generator are counted. VPP reports means, so Holdfast's results here are also
 //! means, over the same number of packets.
 
+mod asynchronous;
 mod configuration;
 mod process;
+
+pub(crate) use asynchronous::AsyncVpp;
 
 use crate::bench::{Bench, PACKETS_PER_ROUND, ROUNDS_PER_RUN};
 use crate::support::clock::Tsc;
@@ -14,6 +17,7 @@ use crate::support::frames::{Load, Size};
 use crate::support::report::{self, Row};
 use crate::support::setup::Direction;
 use crate::{Options, implementations};
+use configuration::Mode;
 use holdfast_crypto::AeadAlgorithm;
 use process::Vpp;
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -31,7 +35,7 @@ pub(crate) fn run(build: &Path, options: &Options, tsc: Tsc) {
     let mut rows = Vec::new();
     for (direction, load) in cases().filter(|(direction, load)| options.wants(&direction.row(load)))
     {
-        let vpp = Vpp::start(build, direction, &load, cpu);
+        let vpp = Vpp::start(build, &[direction], &load, Mode::OneThread { cpu });
         let measured = measure(&vpp, direction, &load, cpu, options, tsc);
         measured.iter().for_each(|row| println!("{row}"));
         rows.extend(measured);
@@ -75,7 +79,7 @@ fn measure(
         // Move to CPU 0 so that this thread and `vppctl` do not compete for VPP's CPU.
         pin_to_cpu(0);
         for (engine, cycles) in engines.iter().zip(&mut theirs) {
-            cycles.push(vpp.run(engine));
+            cycles.push(vpp.run(engine, direction));
         }
     }
     let row = |name: &str, cycles: &[f64]| direction.row(load).timed(name, cycles.to_vec(), tsc);

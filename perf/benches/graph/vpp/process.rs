@@ -1,9 +1,11 @@
 //! Runs a VPP process and reads the statistics of its graph nodes.
 
-use super::{PACKETS, configuration};
+use super::PACKETS;
+use super::configuration::{self, Mode};
 use crate::support::frames::{Frames, Load};
 use crate::support::pcap;
 use crate::support::setup::Direction;
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -19,38 +21,40 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// packets.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// The VPP node that takes the place of a NIC driver.
-const GENERATOR: &str = "pg-input";
+pub(super) const GENERATOR: &str = "pg-input";
 
 /// A running VPP process, which is terminated when dropped.
 pub(super) struct Vpp {
     child: Child,
     control: PathBuf,
     dir: TempDir,
-    direction: Direction,
+    algorithms: Vec<String>,
 }
 
 /// The statistics of one VPP graph node, parsed from a line of `show runtime`.
-struct Node {
-    name: String,
-    packets: u64,
-    cycles_per_packet: f64,
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) packets: u64,
+    pub(super) cycles_per_packet: f64,
 }
 
 impl Vpp {
     /// Starts the VPP in the directory `build` and waits until its tunnels are configured.
-    pub(super) fn start(build: &Path, direction: Direction, load: &Load, cpu: usize) -> Self {
+    pub(super) fn start(build: &Path, directions: &[Direction], load: &Load, mode: Mode) -> Self {
         let dir = tempfile::tempdir().expect("there is room for files");
         let file = |name: &str| dir.path().join(name);
-        let plain = Frames::plain(load);
-        let frames = match direction {
-            Direction::Decrypt => Frames::esp(load, plain.len(), true),
-            Direction::Encrypt => plain,
-        };
-        let frames: Vec<_> = (0..frames.len()).map(|n| frames.get(n).to_vec()).collect();
-        pcap::write(&file("replay.pcap"), &frames);
+        for direction in directions {
+            let plain = Frames::plain(load);
+            let frames = match direction {
+                Direction::Decrypt => Frames::esp(load, plain.len(), true),
+                Direction::Encrypt => plain,
+            };
+            let frames: Vec<_> = (0..frames.len()).map(|n| frames.get(n).to_vec()).collect();
+            pcap::write(&file(direction.name()), &frames);
+        }
         let write = |name, text| fs::write(file(name), text).expect("a file can be written");
-        write("commands", configuration::commands(direction, load, &file("replay.pcap")));
-        write("startup", configuration::startup(dir.path(), cpu));
+        write("commands", configuration::commands(directions, load, mode, dir.path()));
+        write("startup", configuration::startup(dir.path(), mode));
         let log = File::create(file("log")).expect("a file can be written");
         let child = Command::new(build.join("bin/vpp"))
             .arg("-c")
@@ -60,10 +64,9 @@ impl Vpp {
             .stderr(log)
             .spawn()
             .expect("VPP starts");
-        let vpp = Self { child, control: build.join("bin/vppctl"), dir, direction };
-        vpp.wait_for("its start", || {
-            vpp.vppctl("show packet-generator").contains(&PACKETS.to_string()).then_some(())
-        });
+        let algorithms = configuration::algorithms(load);
+        let vpp = Self { child, control: build.join("bin/vppctl"), dir, algorithms };
+        vpp.wait_for("its start", || vpp.vppctl("show interface").contains("loop0").then_some(()));
         vpp
     }
 
@@ -79,25 +82,30 @@ impl Vpp {
         engines
     }
 
+    /// Makes VPP use a crypto engine, and returns whether that engine has the SAs' algorithm.
+    pub(super) fn select(&self, engine: &str) -> bool {
+        // Without `simple`, VPP accepts the command and changes nothing.
+        let set = |name| self.vppctl(&format!("set crypto handler {name} {engine} simple"));
+        self.algorithms.iter().all(|name| set(name).trim().is_empty())
+    }
+
+    pub(super) fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
     /// Performs one VPP benchmark run with the crypto engine `engine`, and returns the CPU cycles
     /// per packet. Panics unless every packet is forwarded.
-    pub(super) fn run(&self, engine: &str) -> f64 {
-        for bits in [128, 256] {
-            for suffix in ["", "-icv16-aad8"] {
-                let output =
-                    self.vppctl(&format!("set crypto handler aes-{bits}-gcm{suffix} {engine}"));
-                assert!(output.trim().is_empty(), "VPP does not take {engine}: {output}");
-            }
-        }
+    pub(super) fn run(&self, engine: &str, direction: Direction) -> f64 {
+        assert!(self.select(engine), "VPP's engine {engine} lacks {:?}", self.algorithms);
         self.vppctl("clear runtime");
-        self.vppctl("packet-generator enable-stream replay");
+        self.vppctl("packet-generator enable-stream");
         let nodes = self.wait_for("the end of a run", || {
             let nodes: Vec<_> =
                 self.vppctl("show runtime").lines().filter_map(Node::parse).collect();
             (passed(&nodes, GENERATOR) >= PACKETS).then_some(nodes)
         });
-        let (_, to) = configuration::interfaces(self.direction);
-        for node in [format!("esp4-{}-tun", self.direction.name()), format!("{to}-tx")] {
+        let (_, to) = configuration::interfaces(direction);
+        for node in [format!("esp4-{}-tun", direction.name()), format!("{to}-tx")] {
             let count = passed(&nodes, &node);
             assert_eq!(count, PACKETS, "through {node}: {}", self.vppctl("show errors"));
         }
@@ -105,7 +113,7 @@ impl Vpp {
         graph.map(|node| node.cycles_per_packet * node.packets as f64).sum::<f64>() / PACKETS as f64
     }
 
-    fn vppctl(&self, command: &str) -> String {
+    pub(super) fn vppctl(&self, command: &str) -> String {
         let mut control = Command::new(&self.control);
         control.arg("-s").arg(self.dir.path().join("cli")).args(command.split(' '));
         let output = control.stdin(Stdio::null()).output().expect("vppctl starts");
@@ -128,20 +136,22 @@ impl Vpp {
 impl Drop for Vpp {
     fn drop(&mut self) {
         // On SIGTERM, VPP removes its shared memory.
-        let pid = rustix::process::Pid::from_child(&self.child);
-        let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+        for signal in [Signal::CONT, Signal::TERM] {
+            let _gone = kill_process(self.pid(), signal);
+        }
         let _ended = self.child.wait();
     }
 }
 
-fn passed(nodes: &[Node], name: &str) -> u64 {
-    nodes.iter().find(|node| node.name == name).map_or(0, |node| node.packets)
+/// Returns the packets that have passed a node, on all threads.
+pub(super) fn passed(nodes: &[Node], name: &str) -> u64 {
+    nodes.iter().filter(|node| node.name == name).map(|node| node.packets).sum()
 }
 
 impl Node {
     /// Parses a line with the columns name, state, calls, packets, suspends, cycles per packet and
     /// packets per call. The state can consist of several words.
-    fn parse(line: &str) -> Option<Self> {
+    pub(super) fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [name, .., packets, _, cycles, _] = *words else { return None };
         let (packets, cycles_per_packet) = (packets.parse().ok()?, cycles.parse().ok()?);
