@@ -6,7 +6,7 @@ use holdfast_ipsec::{Selectors, TrafficSelector};
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
-use crate::{IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, Refusal};
+use crate::{AddressPool, IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, Refusal};
 
 fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
     std::iter::from_fn(|| pair.gateway.poll_outcome()).collect()
@@ -241,9 +241,13 @@ fn peers_sas_after_lost_keys(shard: Option<u8>, pinned: Option<u8>) -> usize {
     let records = std::mem::take(&mut pair.committed.ike_sas);
     pair.take_over();
     pair.committed.ike_sas = records;
+    let pool = AddressPool {
+        ranges: vec![params.selectors.remote[0].addresses],
+        ..AddressPool::default()
+    };
     pair.gateway.settings.config.shard = shard;
     pair.gateway.settings.config.connections[0].shard = pinned;
-    pair.gateway.settings.config.connections[0].pool = shard.map(|_| super::lease::pool().into());
+    pair.gateway.settings.config.connections[0].pool = shard.map(|_| pool.into());
     pair.gateway.initiate(pair.now, params).unwrap();
     pair.run_ms(3_000);
     assert!(matches!(outcomes(&mut pair)[..], [Outcome::Reestablished { .. }]));
