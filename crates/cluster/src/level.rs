@@ -15,7 +15,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = SHARDS;
+pub const LEVEL: u32 = STRICT_ACCESS;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -42,6 +42,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (SERVICES, "services, groups, access rules, downloaded CRLs, larger configurations"),
         (SESSION_LOG, "the VPN session log, authors of configuration changes"),
         (SHARDS, "shards"),
+        (STRICT_ACCESS, "deny and established in access rules, RADIUS domains, delta CRLs"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -131,6 +132,11 @@ pub const SESSION_LOG: u32 = 18;
 /// into the SPIs that it chooses.
 pub const SHARDS: u32 = 19;
 
+/// The cluster feature level that introduces `deny`, `established` and source ports in access
+/// rules, the domains of RADIUS users and delta CRLs. From this level on, an established SA also
+/// ends if a more specific connection selects its peer and refuses it.
+pub const STRICT_ACCESS: u32 = 20;
+
 /// The cluster-wide options that were added after [`SETTINGS`], each with the level from which
 /// every member can parse it.
 const OPTIONS: &[(&str, u32)] = &[
@@ -160,6 +166,10 @@ const OPTIONS: &[(&str, u32)] = &[
     ("shards.ecmp", SHARDS),
     ("connection.shard", SHARDS),
     ("pool.shard_addresses", SHARDS),
+    ("radius.default_domain", STRICT_ACCESS),
+    ("radius.nas_ip_address", STRICT_ACCESS),
+    ("target.check_host", STRICT_ACCESS),
+    ("service.check_host", STRICT_ACCESS),
 ];
 
 /// Returns an option in the setting `name` that a member at `level` could not parse, and the level

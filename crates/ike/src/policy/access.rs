@@ -12,6 +12,7 @@
 
 mod admission;
 mod analysis;
+mod coverage;
 mod evidence;
 mod expiry;
 mod groups;

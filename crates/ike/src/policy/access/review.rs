@@ -6,17 +6,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use holdfast_eap::{PasswordHash, UserNames};
-use holdfast_ipsec::{AddressRange, Selectors, Spi};
+use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
 use super::evidence::{Authenticated, Evidence, Login};
 use super::groups::Groups;
 use super::rules::{Choice, ConnectionIndex, Rules, admits};
 use crate::context::SaContext;
-use crate::exchanges::rekey_child::within;
 use crate::persist::record::{self, Record};
 use crate::policy::config::Connection;
-use crate::sa::{Child, IkeSa, Phase, SaTable};
+use crate::sa::{IkeSa, Phase, SaTable};
 use crate::{EndReason, IkeSpi, RecordFormat};
 
 /// The effect of a new configuration on an existing IKE SA, which stays, moves or ends.
@@ -194,30 +193,6 @@ impl Rules<'_> {
             };
             is_same && meets_conditions(it) && it.can_take_over(sa)
         })
-    }
-}
-
-impl Connection {
-    /// Returns whether all that a Child SA selects, including ports and protocols, lies within this
-    /// connection.
-    #[must_use]
-    pub fn covers(&self, selectors: &Selectors) -> bool {
-        within(&selectors.local, &self.local_ts) && within(&selectors.remote, &self.remote_ts)
-    }
-
-    fn allows_child(&self, child: &Child) -> bool {
-        // The selectors of transport mode name the two hosts themselves.
-        child.parameters.mode.is_transport() || self.covers(&child.parameters.selectors)
-    }
-
-    fn includes_lease_of(&self, sa: &IkeSa) -> bool {
-        let mut leased = sa.lease.iter().map(|address| AddressRange::only(*address));
-        leased.all(|address| self.remote_ts.iter().any(|it| it.addresses.covers(&address)))
-    }
-
-    fn can_take_over(&self, sa: &IkeSa) -> bool {
-        let mut children = sa.children.values();
-        self.includes_lease_of(sa) && children.all(|child| self.covers(&child.parameters.selectors))
     }
 }
 
