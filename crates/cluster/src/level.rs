@@ -7,7 +7,8 @@
 //! Each release has a [`LEVEL`], which members advertise in their heartbeats. Once every member has
 //! advertised a level, the leader raises the *cluster's* level with a log entry. The commands,
 //! fields and messages of that level are written only from then on, and the level never decreases.
-//! An upgrade consists of replacing the binary on one member at a time.
+//! An upgrade consists of replacing the binary on one member at a time. A new cluster does not wait
+//! for every member, but starts at the level of the majority that founds it.
 //!
 //! A member that was downgraded below the cluster's level can read neither the entry that raised
 //! the level nor any later snapshot. It refuses to start, or halts, and reports the reason. The
@@ -133,8 +134,7 @@ pub const SESSION_LOG: u32 = 18;
 pub const SHARDS: u32 = 19;
 
 /// The cluster feature level that introduces `deny`, `established` and source ports in access
-/// rules, the domains of RADIUS users and delta CRLs. From this level on, an established SA also
-/// ends if a more specific connection selects its peer and refuses it.
+/// rules, the domains of RADIUS users and delta CRLs.
 pub const STRICT_ACCESS: u32 = 20;
 
 /// The cluster-wide options that were added after [`SETTINGS`], each with the level from which

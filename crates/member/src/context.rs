@@ -42,13 +42,17 @@ impl Context {
         self.is_owner() && self.replica.lease_until(now).is_some()
     }
 
-    /// Returns whether this member became the owner so recently that the other members' reports may
-    /// still raise the cluster's feature level. New IKE SAs are not accepted during that time.
+    /// Returns whether this member became the owner so recently that a running member may not have
+    /// reported to it yet.
+    pub(crate) fn is_new_owner(&self, now: Nanos) -> bool {
+        now.ms_since(self.ownership.since().unwrap_or(now)) < limits::LEVEL_TIMEOUT_MS
+    }
+
+    /// Returns whether the other members' reports to this new owner may still raise the cluster's
+    /// feature level. New IKE SAs are not accepted during that time.
     pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
-        let owner_since = self.ownership.since().unwrap_or(now);
-        let is_early = now.ms_since(owner_since) < limits::LEVEL_TIMEOUT_MS;
         let level = self.level();
-        is_early && self.replica.pending_level().is_none_or(|to_come| level < to_come)
+        self.is_new_owner(now) && self.replica.pending_level().is_none_or(|to_come| level < to_come)
     }
 }
 

@@ -4,6 +4,7 @@
 //!   state of the log (cluster::Membership)       the leader's next step
 //!   --------------------------------------       ----------------------------------------
 //!   all members advertise a higher level         propose it as the cluster's feature level
+//!   a majority founds a new cluster              propose the level that they advertise
 //!   the members are not recorded yet             record those of the configuration file
 //!   a member runs an unregistered process        register the process (`continuity`)
 //!   4 joins and is not a learner yet             add 4 as a learner
@@ -108,8 +109,8 @@ impl Replica {
     }
 
     /// Returns the feature level that the cluster will reach without an operator's command, given
-    /// the levels that its members support. Returns `None` while a member has not advertised its
-    /// level.
+    /// the levels that its members support. Returns `None` while that depends on a member that has
+    /// not advertised its level.
     #[must_use]
     pub fn pending_level(&self) -> Option<u32> {
         let ready = self.level_ready()?;
@@ -138,14 +139,22 @@ impl Replica {
         (self.level_is_held() && ready > self.state.membership().level()).then_some(ready)
     }
 
-    /// Returns the highest feature level that every member supports, or `None` while a member has
-    /// not advertised its level.
+    /// Returns the highest feature level that every member supports, or `None` while that depends
+    /// on a member that has not advertised its level.
+    ///
+    /// A new cluster takes the level of the majority that founds it, because a machine that arrives
+    /// days later must not keep the oldest rules in force. If that machine runs an older release, it
+    /// halts and asks for an upgrade.
     #[must_use]
     pub fn level_ready(&self) -> Option<u32> {
         let shown = |id: MemberId| self.advertised_version(id).map(|(_, level)| level);
-        let levels: Option<Vec<u32>> =
-            self.configuration.members().into_iter().map(shown).collect();
-        levels?.into_iter().chain([level::LEVEL]).min()
+        let members = self.configuration.members();
+        let lowest = members.iter().filter_map(|id| shown(*id)).fold(level::LEVEL, u32::min);
+        let level = self.state.membership().level();
+        let is_decided = members.iter().all(|id| shown(*id).is_some())
+            || lowest <= level
+            || level == level::FIRST && self.configuration.reached(shown).is_some();
+        is_decided.then_some(lowest)
     }
 
     fn next_step(&self) -> Step {

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::limits;
 use crate::plural::counted;
 use crate::succession::Succession;
-use holdfast_cluster::MemberId;
+use holdfast_cluster::{MemberId, level};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::TunnelRules;
 use holdfast_eap::PasswordHash;
@@ -253,18 +253,11 @@ pub fn connection_digests(
     connections: &[holdfast_ike::Connection],
 ) -> BTreeMap<String, u64> {
     let digest = digester(seeds);
-    let no_conditions = format!(", admission: {:?}", holdfast_ike::Admission::default());
     // A secret's debug output shows only its length, so each secret is hashed separately.
     let connection = |it: &holdfast_ike::Connection| {
         let others = it.other_keys.iter().map(|other| &other.psk);
         let secrets: Vec<&SecretBytes> = std::iter::once(&it.psk).chain(others).collect();
-        // The field is left out while it is unset, so that members of an earlier release compute
-        // the same digest.
-        let text = format!("{it:?}").replace(", previous_remote_id: None", "");
-        let text = text.replace(&no_conditions, "");
-        let text = text.replace(", allow: None", "").replace(", prefix_maps: []", "");
-        let text = text.replace(", shard: None", "").replace(", other_shards: []", "");
-        (it.name.clone(), digest(Section::Connections, &format_args!("{text}"), &secrets))
+        (it.name.clone(), digest(Section::Connections, it, &secrets))
     };
     connections.iter().map(connection).collect()
 }
@@ -288,13 +281,9 @@ impl PeerDigests {
         users: &BTreeMap<String, PasswordHash>,
     ) -> Self {
         let digest = digester(seeds);
-        // Without users, the digest stays the same as in earlier releases.
         let names: Vec<&String> = users.keys().collect();
         let passwords: Vec<&SecretBytes> = users.values().map(PasswordHash::secret).collect();
-        let of_ike = match names.is_empty() {
-            true => digest(Section::Ike, &gateway, &[]),
-            false => digest(Section::Ike, &(&gateway, &names), &passwords),
-        };
+        let of_ike = digest(Section::Ike, &(&gateway, &names), &passwords);
         let of_connections = digest(Section::Connections, &connections, &[]);
         Self { connections: Arc::new(connections), of_connections, of_ike }
     }
@@ -307,19 +296,15 @@ impl ConfigDigests {
         let plain =
             |section: Section, what: &dyn Debug| (section.number(), digest(section, what, &[]));
         let mut sections = Digests::from([
-            plain(Section::Release, &config.release),
+            // Debug builds of all commits have the same version.
+            plain(Section::Release, &(&config.release, level::LEVEL)),
             plain(Section::Timing, &config.timing),
         ]);
         let Some(Traffic { addresses, ike, tunnel, .. }) = &config.traffic else {
             return Self { sections, lists: BTreeMap::new() };
         };
-        let target = |it: &crate::TargetConfig| {
-            // Members of an earlier release hash this text without the new default, and with the
-            // earlier name of the grace period.
-            let text = format!("{it:?}").replace(", in_default_service: true", "");
-            let text = text.replace(", grace_period_ms: ", ", patience_ms: ");
-            (it.name.clone(), digest(Section::Targets, &format_args!("{text}"), &[]))
-        };
+        let target =
+            |it: &crate::TargetConfig| (it.name.clone(), digest(Section::Targets, it, &[]));
         let service = |it: &crate::ServiceConfig| {
             (format!("{SERVICE_KEY}{}", it.name), digest(Section::Targets, it, &[]))
         };
@@ -337,24 +322,14 @@ impl ConfigDigests {
         let takeover = &config.succession;
         let takeover = (takeover.takeback, takeover.hold_down_ms, takeover.idle_ms);
         // Checksum offload depends on each member's NICs, so it is left out.
-        let tunnel = format!("{:?}", TunnelRules { finish_checksums: false, ..*tunnel });
-        // The option is left out while it is off, so that members of an earlier release compute the
-        // same digest.
-        let tunnel = tunnel.replace(", fail_open: false", "");
-        let of_addresses = |section, addresses: crate::Addresses| {
-            let text = format!("{addresses:?}").replace(", shards: None", "");
-            plain(section, &format_args!("{text}"))
-        };
+        let tunnel = TunnelRules { finish_checksums: false, ..*tunnel };
         sections.extend([
-            of_addresses(Section::Addresses, config.shared_addresses(addresses)),
-            of_addresses(
-                Section::FixedAddresses,
-                config.shared_addresses(addresses).without_services(),
-            ),
+            plain(Section::Addresses, &config.shared_addresses(addresses)),
+            plain(Section::FixedAddresses, &config.shared_addresses(addresses).without_services()),
             of_connections,
             of_targets,
             (Section::Ike.number(), of_ike),
-            plain(Section::Tunnel, &format_args!("{tunnel}")),
+            plain(Section::Tunnel, &tunnel),
             plain(Section::Takeover, &takeover),
         ]);
         let lists = [(of_connections.1, connections), (of_targets.1, Arc::new(targets))].into();
@@ -420,10 +395,16 @@ impl Succession {
 
     /// Returns the entries of this member's configuration file that the other members' files lack.
     /// Returns `None` unless every member that could become the owner is reachable and has no
-    /// different or additional entries.
+    /// different or additional entries. A member of a new cluster that has never started does not
+    /// count, unless it is only a moment late.
     pub(crate) fn lacking_elsewhere(&self, cx: &Context, now: Nanos) -> Option<Vec<String>> {
+        let has_never_started = |id: MemberId| {
+            cx.replica.advertised_version(id).is_none()
+                && cx.replica.state().membership().process(id).is_none()
+        };
         let others = cx.replica.configuration().members().into_iter();
         let others = others.filter(|id| *id != cx.config.id && !cx.replica.is_witness(*id));
+        let others = others.filter(|id| cx.is_new_owner(now) || !has_never_started(*id));
         let lacking = others.map(|id| {
             self.fitness_of(now, id)?;
             self.configs.compared.get(&id)?.lacking.clone()

@@ -192,23 +192,49 @@ fn adding_a_member_that_never_starts_can_be_cancelled() {
 }
 
 #[test]
-fn cluster_membership_is_stored_in_the_raft_log_only_once_all_nodes_support_that() {
+fn new_cluster_takes_the_feature_level_of_its_founding_majority() {
     let mut network = Network::new(3, 5, Conditions::default());
     network.crash(THREE);
     let owner = network.run_until_owned();
     network.run_for_ms(500);
     let membership =
-        |network: &Network| network.replica(owner).unwrap().state().membership().clone();
-    assert_eq!(membership(&network).level(), level::FIRST, "nobody knows what member 3 can read");
+        |network: &Network, id| network.replica(id).unwrap().state().membership().clone();
+    let founded = membership(&network, owner);
+    assert_eq!(founded.level(), level::LEVEL);
+    assert_eq!(founded.configuration(), Some(&voters(&[1, 2, 3])));
+    assert_eq!(founded.record(TWO).unwrap().address, "10.99.0.2:7000");
+    network.start(THREE);
+    network.run_for_ms(200);
+    assert_eq!(membership(&network, THREE).level(), level::LEVEL);
+}
+
+#[test]
+fn cluster_membership_is_stored_in_the_raft_log_only_once_all_nodes_support_that() {
+    let oldest = Conditions { level_max: level::FIRST, ..Conditions::default() };
+    let mut network = Network::new(3, 5, oldest);
+    let owner = network.run_until_owned();
+    network.run_for_ms(500);
+    assert_eq!(network.replica(owner).unwrap().state().membership().configuration(), None);
     assert_eq!(
         begin(&mut network, owner, Some(FOUR), None),
         Err(ProposeError::Level { needed: level::MEMBERSHIP, cluster: level::FIRST })
     );
+}
+
+#[test]
+fn upgrade_does_not_raise_the_feature_level_while_a_member_is_away() {
+    let old = Conditions { level_max: level::SETTINGS, ..Conditions::default() };
+    let (mut network, _) = settled(18, old);
+    network.conditions_mut().level_max = u32::MAX;
+    network.members().into_iter().for_each(|id| network.crash(id));
+    [MemberId(1), TWO].into_iter().for_each(|id| network.start(id));
+    let owner = network.run_until_owned();
+    network.run_for_ms(2_000);
+    let level = |network: &Network| network.replica(owner).unwrap().state().membership().level();
+    assert_eq!(level(&network), level::SETTINGS);
     network.start(THREE);
-    network.run_for_ms(200);
-    assert_eq!(membership(&network).level(), level::LEVEL);
-    assert_eq!(membership(&network).configuration(), Some(&voters(&[1, 2, 3])));
-    assert_eq!(membership(&network).record(TWO).unwrap().address, "10.99.0.2:7000");
+    network.run_for_ms(500);
+    assert_eq!(level(&network), level::LEVEL);
 }
 
 #[test]
