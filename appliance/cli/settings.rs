@@ -9,8 +9,8 @@ use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
-    ChangeSettings, Done, FindSettings, RequestKind, ResponseKind, Setting, SettingChangeKind,
-    Settings, SettingsPlan, SettingsRequest,
+    ChangeSettings, Done, FindSettings, MovingPeers, RequestKind, ResponseKind, Setting,
+    SettingChangeKind, Settings, SettingsPlan, SettingsRequest,
 };
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;
@@ -336,6 +336,18 @@ pub(super) fn format_plan(plan: &SettingsPlan) -> String {
         let _infallible =
             writeln!(text, "{sign} {}: {when}", escape(&shared::shown_name(&change.name)));
     }
+    for MovingPeers { from, to, ike_sas, identities } in &plan.moves {
+        let (peers, from, to) = (counted(ike_sas, "peer"), escape(from), escape(to));
+        let _infallible =
+            writeln!(text, "! {peers} will move from connection {from} to connection {to}");
+        for identity in identities {
+            let _infallible = writeln!(text, "    {}", escape(identity));
+        }
+        let unnamed = ike_sas.saturating_sub(identities.len() as u64);
+        if unnamed > 0 && !identities.is_empty() {
+            let _infallible = writeln!(text, "    and {unnamed} more");
+        }
+    }
     for end in &plan.ends {
         let name = escape(&end.connection);
         let what = match (end.ike_sas, end.child_sas) {
@@ -394,6 +406,12 @@ mod tests {
             ],
             ends: vec![EndingSas { connection: "old".to_owned(), ike_sas: 1, child_sas: 0 }],
             at_next_start: vec!["[addresses]".to_owned()],
+            moves: vec![MovingPeers {
+                from: "staff".to_owned(),
+                to: "acme".to_owned(),
+                ike_sas: 3,
+                identities: vec!["alice".to_owned(), "bob".to_owned()],
+            }],
         };
         assert_eq!(
             format_plan(&plan),
@@ -401,6 +419,7 @@ mod tests {
              - connection.old: takes effect now\n\
              ~ addresses.common: takes effect when each member restarts\n\
              ~ addresses.service: takes effect now\n\
+             ! 3 peers will move from connection staff to connection acme\n    alice\n    bob\n    and 1 more\n\
              ! 1 peer of connection old will be disconnected"
         );
     }

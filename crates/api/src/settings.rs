@@ -154,6 +154,26 @@ pub struct SettingsPlan {
     /// The configuration revision with which the previewed change was compared.
     #[prost(uint64, optional, tag = "5")]
     pub base_revision: Option<u64>,
+    /// The connected peers that the previewed configuration change would move to another connection.
+    #[prost(message, repeated, tag = "6")]
+    pub moves: Vec<MovingPeers>,
+}
+
+/// The peers that a configuration change would move from one connection to another.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct MovingPeers {
+    /// The name of the peers' current connection.
+    #[prost(string, tag = "1")]
+    pub from: String,
+    /// The name of the connection that the peers would get.
+    #[prost(string, tag = "2")]
+    pub to: String,
+    /// The number of IKE SAs that would continue under the other connection.
+    #[prost(uint64, tag = "3")]
+    pub ike_sas: u64,
+    /// The peers' identities, one for each IKE SA. The list is shortened if there are many.
+    #[prost(string, repeated, tag = "4")]
+    pub identities: Vec<String>,
 }
 
 /// The effect that a previewed configuration change would have on one setting.

@@ -382,6 +382,10 @@ pub const LISTS_KEPT: usize = 4;
 /// member's configuration.
 pub const DIFFERENCES_SHOWN: usize = 8;
 
+/// The maximum number of peers that the preview of a configuration change names as moving to another
+/// connection. Further peers are only counted, so that the preview fits one response.
+pub const MOVING_PEERS_NAMED_MAX: usize = 200;
+
 /// The number of round-trip times kept per member, which covers about two seconds of status
 /// messages.
 pub const ROUND_TRIPS_KEPT: usize = 9;

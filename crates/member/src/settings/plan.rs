@@ -12,9 +12,11 @@ use crate::context::Context;
 use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::settings::ReadingPurpose;
-use holdfast_api::{EndingSas, Failure, FailureKind, ResponseKind, SettingChange, SettingsPlan};
+use holdfast_api::{
+    EndingSas, Failure, FailureKind, MovingPeers, ResponseKind, SettingChange, SettingsPlan,
+};
 use holdfast_cluster::{IkeSpi, SettingMap, State};
-use holdfast_ike::Verdict;
+use holdfast_ike::{Verdict, identity_of};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -46,6 +48,10 @@ struct Count {
     /// The numbers of SAs that the configuration change would close, by the name of their
     /// connection.
     ends: BTreeMap<String, EndingSas>,
+    /// The peers that the configuration change would move, by the names of both connections.
+    moves: BTreeMap<(String, String), MovingPeers>,
+    /// The number of identities in `moves`.
+    named: usize,
     preview: Preview,
     shard_check: ShardCheck,
     /// The last IKE SA that was checked against the configuration of a previewed change. The next
@@ -74,7 +80,17 @@ impl Count {
                 verdict.unwrap_or(if is_gone { Verdict::Ends } else { Verdict::Stays })
             };
             let (peers, children) = match rules.verdict(spi, record, &mut budget, judge) {
-                Verdict::Stays | Verdict::Moves(_) => (0, 0),
+                Verdict::Stays => (0, 0),
+                Verdict::Moves(to) => {
+                    let sum = self.moves.entry(((*record.connection).to_owned(), to)).or_default();
+                    sum.ike_sas = sum.ike_sas.saturating_add(1);
+                    if self.named < limits::MOVING_PEERS_NAMED_MAX {
+                        self.named += 1;
+                        let identity = identity_of(record.state.as_bytes());
+                        sum.identities.extend(identity.map(|it| it.to_string()));
+                    }
+                    (0, 0)
+                }
                 Verdict::Loses(children) => (0, children.len() as u64),
                 Verdict::Ends => (1, 0),
             };
@@ -150,6 +166,8 @@ impl Plans {
             shard_check: std::mem::take(&mut prepared.shard_check),
             after: None,
             ends: BTreeMap::new(),
+            moves: BTreeMap::new(),
+            named: 0,
         });
     }
 
@@ -174,11 +192,13 @@ impl Plans {
         }
         let state = cx.replica.state();
         if count.advance(state)
-            && let Some(Count { operator, plan, ends, preview, .. }) = self.counting.pop_front()
+            && let Some(Count { operator, plan, ends, moves, preview, .. }) =
+                self.counting.pop_front()
         {
             cx.out.push(Output::Discard(Discarded::new("a previewed configuration", preview)));
             let ends = ends.into_iter().map(|(connection, sum)| EndingSas { connection, ..sum });
-            let plan = SettingsPlan { ends: ends.collect(), ..plan };
+            let moves = moves.into_iter().map(|((from, to), sum)| MovingPeers { from, to, ..sum });
+            let plan = SettingsPlan { ends: ends.collect(), moves: moves.collect(), ..plan };
             cx.out.respond(operator, ResponseKind::SettingsPlan(plan));
         }
     }

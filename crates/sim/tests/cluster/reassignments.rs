@@ -5,8 +5,8 @@ use super::*;
 use holdfast_api::{FlowListRequest, RequestKind, ResponseKind, SaListRequest};
 use holdfast_ike::Connection;
 use holdfast_ipsec::{DropReason, Limits};
-use holdfast_member::MemberConfig;
 use holdfast_member::limits::FIRST_FLOW_SCAN_MS;
+use holdfast_member::{MemberConfig, SettingsRequest};
 use holdfast_sim::world::{SERVICE, settings_of, traffic_of};
 use std::collections::BTreeMap;
 
@@ -92,6 +92,16 @@ fn child_sa_moved_to_another_connection_gets_that_connections_options_without_a_
     let mut world = connect(world);
     let (spi, options, is_limited) = child_sa(&mut world);
     assert_eq!((options.as_str(), is_limited), ("peers renew", false));
+
+    world.run_until(TIMEOUT_MS, |world| world.revision().is_some()).expect("a stable revision");
+    let (at, removal) = (owner(&world), edit("connection.peers", None));
+    let reply = change(&mut world, at, SettingsRequest { is_plan: true, ..removal });
+    let OperatorReply::Response(ResponseKind::SettingsPlan(plan)) = reply else {
+        panic!("{reply:?}")
+    };
+    let [moved] = &plan.moves[..] else { panic!("{plan:?}") };
+    assert_eq!((&*moved.from, &*moved.to, moved.ike_sas), ("peers", "guests", 1));
+    assert_eq!(moved.identities.len(), 1);
 
     set(&mut world, "connection.peers", None);
     let as_guest = (spi, "guests strict".to_owned(), true);
