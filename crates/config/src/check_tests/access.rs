@@ -116,3 +116,30 @@ fn each_invalid_or_overlapping_nat_prefix_mapping_gets_one_specific_config_error
     let swapped = "'192.168.1.0/24 -> 192.168.2.0/24', '192.168.2.0/24 -> 192.168.1.0/24'";
     assert_eq!(errors(&maps(swapped)), [""; 0]);
 }
+
+#[test]
+fn config_check_says_what_happens_to_peers_outside_allowed_sources() {
+    let entry = |name: &str, options: &str| {
+        format!(
+            "[[connection]]\nname = '{name}'\npsk = 'one key for all of these peers'\n\
+             remote_ts = ['10.77.0.0/16']\n{options}\n"
+        )
+    };
+    let about = |entries: &[String]| {
+        let mut found = findings(&entries.concat());
+        found.retain(|it| it.contains("outside its allowed_sources"));
+        found
+    };
+    let office = "allowed_sources = ['203.0.113.0/24']";
+    let carl = entry("carl", &format!("remote_id = 'carl'\n{office}"));
+    let found = about(&[entry("all", ""), carl.clone()]);
+    assert!(
+        matches!(&found[..], [it] if it.contains("refused") && it.contains("\"all\"")),
+        "{found:?}"
+    );
+    assert_eq!(about(&[entry("all", office), carl.clone()]), [""; 0]);
+    assert_eq!(about(&[entry("all", ""), carl, entry("home", "remote_id = 'carl'")]), [""; 0]);
+    let found = about(&[entry("all", ""), entry("guests", &format!("{office}\nallow = []"))]);
+    assert!(matches!(&found[..], [it] if it.contains("may allow them more")), "{found:?}");
+    assert_eq!(about(&[entry("all", "allow = []"), entry("office", office)]), [""; 0]);
+}

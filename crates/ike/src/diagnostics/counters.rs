@@ -59,6 +59,8 @@ holdfast_packet::counter_enum! {
         GroupMissing, "group_missing", "The peer authenticated, but is not in any group that a connection for it requires.";
         SourceForbidden, "source_forbidden", "The peer logged in from, or tried to move to, an outer address that allowed_sources of its connection does not list.";
         WrongShard, "wrong_shard", "The peer's connection is pinned to another shard than the one that the peer reached.";
+        CommonAddressForbidden, "common_address_forbidden", "The connection that selects the peer accepts it only at another common address (cluster VIP).";
+        FeatureLevel, "feature_level", "The peer's connection has options that not every member can enforce at the cluster's current feature level.";
     }
 }
 

@@ -121,6 +121,9 @@ impl Ike {
         }
         let known = self.settings.connection(&params.connection);
         let connection = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
+        if connection.admission.awaited_level.is_some() {
+            return Err(IkeError::CannotBegin("the connection needs a higher feature level"));
+        }
         if params.selectors.local.is_empty() || params.selectors.remote.is_empty() {
             return Err(IkeError::CannotBegin(
                 "there are no traffic selectors for its first Child SA",

@@ -76,7 +76,7 @@ pub(crate) struct Accepted {
 #[derive(Debug)]
 pub(crate) enum Stop {
     Refused(Refused),
-    /// The peer has authenticated, but no connection accepts its groups or its address.
+    /// The peer has authenticated, but a condition of its connection, such as a group, refuses it.
     Excluded(Box<RefusedPeer>),
     /// A public-key operation must run before the IKE_AUTH request can be answered. Nothing has
     /// changed, and the request is handled again when the result arrives.

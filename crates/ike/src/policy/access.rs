@@ -15,13 +15,16 @@ mod analysis;
 mod coverage;
 mod evidence;
 mod expiry;
+mod fall_through;
 mod groups;
 mod login;
 mod review;
 mod rules;
 
 pub use admission::Admission;
-pub use analysis::{Reassignment, changed_by_level, shadowed_connections};
+pub use analysis::{
+    Reassignment, Successor, changed_by_level, shadowed_connections, successors_of_restricted,
+};
 pub(crate) use evidence::Authenticated;
 pub use groups::{Groups, normal_group};
 pub use review::{AccessPolicy, Verdict};

@@ -198,8 +198,30 @@ fn remote_id_wildcards_do_not_match_until_all_members_are_upgraded() {
             connection_of(&log_in_at(format, gateway(descriptions), peer_for("psk").0))
         };
         assert_eq!(connection_at(RecordFormat::Accounts, &[wildcard]), None);
-        assert_eq!(connection_at(RecordFormat::Accounts, &[wildcard, "psk"]).unwrap(), "psk");
+        // Only a pattern is narrower than a connection without `remote_id`.
+        let wanted = (!wildcard.contains('@')).then_some("psk");
+        assert_eq!(connection_at(RecordFormat::Accounts, &[wildcard, "psk"]).as_deref(), wanted);
         assert_eq!(connection_at(RecordFormat::Newest, &[wildcard, "psk"]).unwrap(), wildcard);
+    }
+}
+
+#[test]
+fn connection_that_awaits_a_feature_level_refuses_its_peers_at_every_place_in_the_file() {
+    for (kind, format) in
+        KINDS.into_iter().flat_map(|it| [(it, RecordFormat::Accounts), (it, RecordFormat::Logins)])
+    {
+        let (client, name) = peer_for(kind);
+        let own = format!("{kind} {name}");
+        for (order, place) in [([kind, &own], 1), ([&own, kind], 0)] {
+            let mut config = gateway(&order);
+            config.connections[place].admission.awaited_level = Some(17);
+            let mut pair = log_in_at(format, config, client.clone());
+            assert_eq!(connection_of(&pair), None, "{order:?} at {format:?}");
+            assert_eq!(pair.gateway.counters().refused(Refusal::FeatureLevel), 1);
+            assert!(
+                pair.gateway.initiate_connection(pair.now, &own, super::CLIENT.into()).is_err()
+            );
+        }
     }
 }
 

@@ -7,10 +7,11 @@ use holdfast_ipsec::TrafficSelector;
 
 use super::access::{KINDS, connection_of, gateway, log_in, log_in_at, peer_for, verdict};
 use super::logins::{Directory, Scene, bob, device};
-use super::user_groups::{finished, refusal};
+use super::user_groups::{dana, finished, for_groups, refusal};
 use super::{CLIENT, client, the_child, the_ike_sa};
+use crate::testing::certificates::{CA, OTHER_CA, trust};
 use crate::testing::{ClientConfig, Pair};
-use crate::{IkeConfig, RecordFormat, Refusal, Verdict};
+use crate::{IkeConfig, RecordFormat, Refusal, RemoteAuth, Verdict};
 
 const NEXT_DOOR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 11);
 const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 77);
@@ -39,18 +40,72 @@ fn peer_outside_allowed_sources_is_refused_with_every_authentication_method() {
 }
 
 #[test]
-fn connection_with_allowed_sources_is_preferred_for_those_addresses_and_skipped_for_others() {
+fn connection_with_allowed_sources_is_preferred_there_and_its_alternative_takes_the_rest() {
     for kind in KINDS {
         let (client, name) = peer_for(kind);
-        for narrow in [format!("{kind} *"), format!("{kind} {name}")] {
-            for (network, wanted) in [(CLIENT, &*narrow), (ELSEWHERE, kind)] {
-                let config = restricted(&[kind, &narrow], network);
+        for selection in [kind.to_owned(), format!("{kind} {name}")] {
+            for (network, wanted) in [(CLIENT, "office"), (ELSEWHERE, &*selection)] {
+                let mut config = restricted(&[&selection, &selection], network);
+                config.connections[1].name = "office".to_owned();
                 let mut pair = log_in(config.clone(), client.clone());
                 assert_eq!(connection_of(&pair).unwrap(), wanted);
                 assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
             }
         }
     }
+}
+
+#[test]
+fn peer_that_its_own_connection_refuses_does_not_get_a_more_general_one() {
+    for kind in KINDS {
+        let (client, name) = peer_for(kind);
+        for narrow in [format!("{kind} {name}"), format!("{kind} *{}", &name[1..])] {
+            let open = gateway(&[kind, &narrow]);
+            let mut at_other_vip = open.clone();
+            at_other_vip.connections[1].common = Some(ELSEWHERE.into());
+            for (config, reason) in [
+                (restricted(&[kind, &narrow], ELSEWHERE), Refusal::SourceForbidden),
+                (at_other_vip, Refusal::CommonAddressForbidden),
+            ] {
+                let mut pair = log_in(config.clone(), client.clone());
+                assert_eq!(connection_of(&pair), None, "{narrow}");
+                let row = refusal(&mut pair);
+                assert_eq!((row.reason, &row.connection), (reason, &narrow));
+                // The session ends whether the restriction or the whole connection is new.
+                for before in [open.clone(), gateway(&[kind])] {
+                    let mut pair = log_in(before, client.clone());
+                    assert_eq!(verdict(&mut pair, &config), Verdict::Ends, "{narrow}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn group_member_outside_the_groups_sources_gets_only_another_connection_of_that_group() {
+    for (other, is_admitted) in [("all", false), ("it", false), ("staff", true)] {
+        let mut config = for_groups("certificate", &["staff", other]);
+        config.connections[0].name = "office".to_owned();
+        config.connections[0].admission.allowed_sources =
+            vec![TrafficSelector::prefix(ELSEWHERE, 24).addresses];
+        let wanted = is_admitted.then_some(other);
+        assert_eq!(connection_of(&log_in(config, dana())).as_deref(), wanted);
+    }
+}
+
+#[test]
+fn peer_of_a_restricted_ca_does_not_get_the_connection_that_trusts_more_cas() {
+    let mut config = restricted(&["certificate", "certificate *"], ELSEWHERE);
+    config.connections[0].remote_auth =
+        RemoteAuth::Certificate(trust(&[CA, OTHER_CA].concat()).unwrap());
+    assert_eq!(connection_of(&log_in(config, peer_for("certificate").0)), None);
+}
+
+#[test]
+fn narrowing_the_sources_ends_a_session_instead_of_moving_it_to_an_alternative() {
+    let mut pair = log_in(restricted(&["psk", "psk *"], CLIENT), client());
+    assert_eq!(connection_of(&pair).unwrap(), "psk *");
+    assert_eq!(verdict(&mut pair, &restricted(&["psk", "psk *"], ELSEWHERE)), Verdict::Ends);
 }
 
 #[test]

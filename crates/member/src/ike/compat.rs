@@ -3,11 +3,14 @@
 //! A record that needs more than the cluster's feature level ([`holdfast_cluster::level`]) is not
 //! written, so its SA would end immediately. Such features are therefore not offered. The peer gets
 //! an SA that every member can adopt, and later SAs can use the newer features once all members
-//! support them.
+//! support them. A connection that some member could not enforce refuses its peers instead.
 
+use crate::limits;
+use crate::plural::counted;
 use holdfast_cluster::level;
 use holdfast_crypto::{AeadAlgorithm, Group};
-use holdfast_ike::{Connection, RecordFormat};
+use holdfast_ike::{Admission, Connection, RecordFormat};
+use std::collections::BTreeMap;
 
 /// Returns the newest format of IKE records that all members of a cluster of this level read.
 pub(crate) const fn record_format(level: u32) -> RecordFormat {
@@ -23,13 +26,61 @@ pub(crate) const fn record_format(level: u32) -> RecordFormat {
 
 /// Returns the connections without the features that a cluster at `level` cannot replicate.
 pub(crate) fn restrict_to_level(connections: &[Connection], level: u32) -> Vec<Connection> {
-    // A pool address is stored in the record of its IKE SA.
-    let readable =
-        connections.iter().filter(|it| it.pool.is_none() || level >= level::ADDRESS_POOLS);
-    readable.map(|connection| limited(connection.clone(), level)).collect()
+    connections.iter().map(|connection| limited(connection.clone(), level)).collect()
+}
+
+/// Returns the feature level from which every member enforces all options of a connection.
+fn needed_level(connection: &Connection) -> u32 {
+    let has_conditions = connection.admission != Admission::default();
+    if has_conditions || connection.allow.is_some() || !connection.prefix_maps.is_empty() {
+        level::SERVICES
+    } else if connection.pool.is_some() {
+        // A pool address is stored in the record of its IKE SA.
+        level::ADDRESS_POOLS
+    } else {
+        level::FIRST
+    }
+}
+
+/// The names of the connections that refuse their peers below some feature level, by that level.
+#[derive(Debug, Default)]
+pub(crate) struct LevelNeeds(BTreeMap<u32, Vec<String>>);
+
+impl LevelNeeds {
+    pub(crate) fn of(connections: &[Connection]) -> Self {
+        let mut needs: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+        for connection in connections {
+            // Older members take a wildcard or a type prefix in `remote_id` literally.
+            let of_identity = connection.previous_remote_id.as_ref().map(|_| level::ACCESS_RULES);
+            let needed = needed_level(connection).max(of_identity.unwrap_or(level::FIRST));
+            if needed > level::FIRST {
+                needs.entry(needed).or_default().push(connection.name.clone());
+            }
+        }
+        Self(needs)
+    }
+
+    /// Reports the connections that refuse their peers in a cluster at `level`.
+    pub(crate) fn problems(&self, level: u32, add: &mut impl FnMut(String, &str)) {
+        for (needed, names) in self.0.range(level.saturating_add(1)..) {
+            let (shown, rest) = names.split_at(names.len().min(limits::DIFFERENCES_SHOWN));
+            let mut list = shown.join(", ");
+            if !rest.is_empty() {
+                list += &format!(" and {} more", rest.len());
+            }
+            let count = counted(names.len(), "connection");
+            add(
+                format!(
+                    "the peers of {count} ({list}) are refused until the cluster is at feature level {needed}; it is at level {level}"
+                ),
+                "finish the upgrade of all members (see `holdfast cluster status`), and check feature_level_max in their files",
+            );
+        }
+    }
 }
 
 fn limited(mut connection: Connection, level: u32) -> Connection {
+    connection.admission.awaited_level = Some(needed_level(&connection)).filter(|it| *it > level);
     if level < level::ALGORITHMS {
         let old = [AeadAlgorithm::Aes128Gcm16, AeadAlgorithm::Aes256Gcm16];
         for proposal in &mut connection.esp_proposals {

@@ -421,6 +421,10 @@ fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(String,
             "fix the cluster-wide configuration, or fix this member's local file and restart the member",
         );
     }
+    // A new cluster chooses its feature level before its first owner.
+    if let Some(lookups) = cx.config.lookups().filter(|_| cx.replica.state().owner().is_some()) {
+        lookups.level_needs.problems(cx.level(), add);
+    }
     let settings = cx.replica.state().settings();
     if settings.on_trial_s() == Some(ChangeMetadata::UNTIL_CONFIRMED)
         && let Some(latest) = settings.revisions().next_back()

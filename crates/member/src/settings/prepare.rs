@@ -15,7 +15,7 @@ use super::rules::{Index, Withdrawn};
 use super::shards::ShardCheck;
 use crate::config::{MemberConfig, SharedConfig};
 use crate::context::Context;
-use crate::ike::compat::{record_format, restrict_to_level};
+use crate::ike::compat::{LevelNeeds, record_format, restrict_to_level};
 use crate::networks::shards::Pins;
 use crate::networks::tables::ConnectionTables;
 use crate::succession::config_digests::{PeerDigests, connection_digests};
@@ -40,6 +40,8 @@ pub struct Lookups {
     pub(crate) tables: ConnectionTables,
     /// The shards that the pinned connections require for their peers.
     pub(crate) pins: Pins,
+    /// The feature levels that the connections need.
+    pub(crate) level_needs: LevelNeeds,
     /// The distinct stores of the CAs that the connections trust.
     pub(crate) ca_stores: Vec<Arc<CaStore>>,
     /// The distinct sets of trusted CAs, each with the name of the first connection that uses it.
@@ -78,6 +80,7 @@ impl Lookups {
             on_demand: on_demand.map(|(place, _)| place).collect(),
             tables: ConnectionTables::of(connections, workers),
             pins: Pins::of(connections),
+            level_needs: LevelNeeds::of(connections),
         }
     }
 

@@ -21,6 +21,7 @@ mod directions;
 mod disconnects;
 mod diverged_config;
 mod dpd;
+mod feature_levels;
 mod floods;
 mod full_tunnel;
 mod groups;

@@ -1,8 +1,8 @@
 //! The conditions that a connection puts on authenticated peers: their groups and their outer
 //! addresses.
 //!
-//! A connection whose conditions a peer does not meet is skipped, as if it did not exist. The peer
-//! is refused only if no other connection accepts it.
+//! A connection whose conditions a peer does not meet is passed over. Whether the peer may then have
+//! a less specific connection is decided in [`super::fall_through`].
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use holdfast_ipsec::AddressRange;
 
 use super::evidence::{Authenticated, Evidence};
+use super::fall_through::{Objection, Restriction};
 use super::groups::Groups;
 use super::rules::Rules;
 use crate::Refusal;
@@ -30,6 +31,9 @@ pub struct Admission {
     pub allowed_sources: Vec<AddressRange>,
     /// Whether an IKE SA ends when a certificate in its peer's path expires.
     pub disconnect_at_expiry: bool,
+    /// The feature level that the cluster must still reach before every member enforces the
+    /// connection's options. Until then, the connection refuses its peers.
+    pub awaited_level: Option<u32>,
 }
 
 impl Admission {
@@ -51,14 +55,19 @@ impl Admission {
     /// meets those of `self`.
     pub(super) fn includes(&self, other: &Self) -> bool {
         let has_group = |group: &String| self.groups.contains(group);
-        let has_source = |range| self.allowed_sources.iter().any(|own| own.covers(range));
         (self.groups.is_empty() || !other.groups.is_empty() && other.groups.iter().all(has_group))
-            && (self.allowed_sources.is_empty()
-                || !other.allowed_sources.is_empty()
-                    && other.allowed_sources.iter().all(has_source))
+            && self.includes_sources(other)
     }
 
-    fn format_sources(&self) -> String {
+    /// Returns whether `self` allows every outer address that `other` allows.
+    #[must_use]
+    pub fn includes_sources(&self, other: &Self) -> bool {
+        let has_source = |range| self.allowed_sources.iter().any(|own| own.covers(range));
+        self.allowed_sources.is_empty()
+            || !other.allowed_sources.is_empty() && other.allowed_sources.iter().all(has_source)
+    }
+
+    pub(super) fn format_sources(&self) -> String {
         let ranges: Vec<String> = self.allowed_sources.iter().map(ToString::to_string).collect();
         format!("peers at {} (see allowed_sources)", ranges.join(", "))
     }
@@ -99,8 +108,9 @@ impl Applicant<'_> {
         self.groups.get_or_init(|| self.configured.of(identity, evidence)).as_ref()
     }
 
-    pub(super) fn is_at_source_of(&self, connection: &Connection) -> bool {
-        self.sources.iter().all(|source| connection.admission.allows_source(*source))
+    /// Returns an outer address of the peer that `connection` does not allow.
+    pub(super) fn forbidden_source(&self, connection: &Connection) -> Option<IpAddr> {
+        self.sources.into_iter().find(|source| !connection.admission.allows_source(*source))
     }
 
     /// Returns whether the peer is in one of the user groups that `connection` requires, which is
@@ -120,7 +130,7 @@ impl Applicant<'_> {
         if self.is_in_group_of(connection, peer) == Some(false) {
             return Some(Refusal::GroupMissing);
         }
-        (!self.is_at_source_of(connection)).then_some(Refusal::SourceForbidden)
+        self.forbidden_source(connection).map(|_| Refusal::SourceForbidden)
     }
 
     /// Returns the refusal to show to the operator for a peer that authenticated for the
@@ -134,36 +144,25 @@ impl Applicant<'_> {
     ) -> Option<Box<RefusedPeer>> {
         // A connection whose group the peer is in was most likely meant for it.
         let own = skipped.iter().find(|it| self.is_in_group_of(it, peer) == Some(true));
-        let (reason, connection, offered, accepted) = match own {
-            Some(own) => {
-                let mut sources = self.sources.iter();
-                let source = sources.find(|source| !own.admission.allows_source(**source))?;
-                let (offered, accepted) =
-                    (format!("the address {source}"), own.admission.format_sources());
-                (Refusal::SourceForbidden, own.name.clone(), offered, accepted)
-            }
-            None => {
-                let wanted: BTreeSet<&String> =
-                    skipped.iter().flat_map(|it| &it.admission.groups).collect();
-                wanted.first()?;
-                let offered = match self.groups(peer).filter(|groups| !groups.is_empty()) {
-                    Some(groups) => format!("membership in {}", quoted(groups, ", ")),
-                    None => "no group membership".to_owned(),
-                };
-                let names: Vec<&str> = skipped.iter().map(|it| it.name.as_str()).collect();
-                let accepted = format!("members of the group {}", quoted(wanted, " or "));
-                (Refusal::GroupMissing, names.join(", "), offered, accepted)
-            }
+        if let Some(own) = own {
+            let restriction = Restriction::Source(self.forbidden_source(own)?);
+            return Some(Objection { connection: own, restriction }.report(address, peer.0));
+        }
+        let wanted: BTreeSet<&String> =
+            skipped.iter().flat_map(|it| &it.admission.groups).collect();
+        wanted.first()?;
+        let offered = match self.groups(peer).filter(|groups| !groups.is_empty()) {
+            Some(groups) => format!("membership in {}", quoted(groups, ", ")),
+            None => "no group membership".to_owned(),
         };
-        let [connection, offered, accepted] = [connection, offered, accepted].map(shortened);
-        let identity = Some(peer.0.clone());
+        let names: Vec<&str> = skipped.iter().map(|it| it.name.as_str()).collect();
         Some(Box::new(RefusedPeer {
             peer: address,
-            identity,
-            connection,
-            reason,
-            offered,
-            accepted,
+            identity: Some(peer.0.clone()),
+            connection: shortened(names.join(", ")),
+            reason: Refusal::GroupMissing,
+            offered: shortened(offered),
+            accepted: shortened(format!("members of the group {}", quoted(wanted, " or "))),
         }))
     }
 }

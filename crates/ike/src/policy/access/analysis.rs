@@ -1,5 +1,6 @@
-//! Analysis for `config check`: finds connections that no peer can match, and peers whose
-//! connection changes after an upgrade.
+//! Analysis for `config check`: finds connections that no peer can match, what happens to the peers
+//! that a connection refuses for their addresses, and peers whose connection changes after an
+//! upgrade.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -8,6 +9,10 @@ use holdfast_eap::{Offer, PasswordHash, normal_name};
 use super::rules::Breadth;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
+
+/// The most successors that are examined for one restricted connection, so that thousands of sites
+/// that differ only in `allowed_sources` do not yield millions of pairs.
+const SUCCESSORS_MAX: usize = 16;
 
 /// A change in which connection some peers get once all cluster members are upgraded to feature
 /// level 15. Both fields are indices into the list of connections.
@@ -19,6 +24,19 @@ pub struct Reassignment {
     /// The index of the connection that the affected peers get before the cluster's upgrade to
     /// feature level 15, when the first match in the file wins.
     pub previous: usize,
+}
+
+/// A less specific connection that also accepts peers which a connection refuses because of its
+/// `allowed_sources` or `common`. The numbers are indices into the list of connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Successor {
+    /// The index of the connection with the restriction.
+    pub restricted: usize,
+    /// The index of the less specific connection.
+    pub next: usize,
+    /// Whether the less specific connection is written for the same peers, and so takes those that
+    /// the restriction excludes. Otherwise these peers are refused.
+    pub is_alternative: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,18 +109,37 @@ impl<'a> Audience<'a> {
     /// Returns whether one peer can have an identity, an address and a key or CA that both
     /// connections admit.
     fn overlaps(&self, other: &Self) -> bool {
-        let shares_identity = match (&self.identity, &other.identity) {
-            (Some(Identity::Pattern(a)), Some(Identity::Pattern(b))) => a.overlaps(b),
-            (Some(a), Some(b)) => a.matches(b) || b.matches(a),
-            _ => true,
-        };
         // No cluster below level 15 has had a connection with these conditions.
         let is_old = |it: &Self| it.connection.admission.includes(&super::Admission::default());
-        shares_identity
+        self.shares_identity(other)
             && is_old(self)
             && is_old(other)
             && self.connection.common.is_none_or(|common| other.connection.is_at(common))
             && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
+    }
+
+    fn shares_identity(&self, other: &Self) -> bool {
+        match (&self.identity, &other.identity) {
+            (Some(Identity::Pattern(a)), Some(Identity::Pattern(b))) => a.overlaps(b),
+            (Some(a), Some(b)) => a.matches(b) || b.matches(a),
+            _ => true,
+        }
+    }
+
+    /// Returns whether this connection may accept a peer that `restricted` selects, at an address
+    /// that `restricted` does not allow.
+    fn reaches_beyond(&self, restricted: &Self) -> bool {
+        let (own, other) = (self.connection, restricted.connection);
+        let has_root = |it: &Connection| Breadth::of_cas(it).0;
+        // The configuration does not say which root CA has issued an intermediate CA.
+        let shares_anchor =
+            !self.anchors.is_disjoint(&restricted.anchors) || has_root(own) && !has_root(other);
+        let is_within = other.admission.includes_sources(&own.admission)
+            && other.common.is_none_or(|common| own.common == Some(common));
+        self.kind == restricted.kind
+            && !is_within
+            && shares_anchor
+            && self.shares_identity(restricted)
     }
 
     fn exact_identity(&self) -> Option<&Identity> {
@@ -140,6 +177,41 @@ pub fn shadowed_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
         Some((place, *earlier.find(|it| all.get(**it).is_some_and(|it| it.hides(later)))?))
     });
     hidden.collect()
+}
+
+/// Returns, for each connection with `allowed_sources` or `common`, the less specific connections
+/// that may accept the peers which the restriction excludes: all alternatives, and the first other
+/// connection unless an alternative accepts every peer.
+#[must_use]
+pub fn successors_of_restricted(connections: &[Connection]) -> Vec<Successor> {
+    let is_restricted =
+        |it: &Connection| it.common.is_some() || !it.admission.allowed_sources.is_empty();
+    let mut all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+    for (place, audience) in all.iter_mut().enumerate() {
+        audience.breadth = Breadth::at((place, audience.connection));
+    }
+    let mut places = by_identity(&all);
+    places.values_mut().for_each(|it| it.sort_by_key(|place| all.get(*place).map(|it| it.breadth)));
+    let mut found = Vec::new();
+    for (restricted, own) in all.iter().enumerate().filter(|(_, it)| is_restricted(it.connection)) {
+        let exact = own.exact_identity().and_then(|it| places.get(&Some(it)));
+        let later = exact.into_iter().chain(places.get(&None)).flat_map(|list| {
+            let is_before = |it: &usize| all.get(*it).is_some_and(|it| it.breadth <= own.breadth);
+            list.iter().skip(list.partition_point(is_before))
+        });
+        let later = later.filter_map(|next| Some((*next, all.get(*next)?)));
+        let later = later.filter(|(_, it)| it.reaches_beyond(own)).take(SUCCESSORS_MAX);
+        for (next, Audience { connection, .. }) in later {
+            let is_alternative = connection.selects_no_more_than(own.connection);
+            found.push(Successor { restricted, next, is_alternative });
+            let takes_all =
+                !is_restricted(connection) && own.connection.selects_no_more_than(connection);
+            if takes_all || !is_alternative {
+                break;
+            }
+        }
+    }
+    found
 }
 
 /// Returns the connections that some peers will get instead of their current one when the cluster

@@ -9,6 +9,7 @@ use holdfast_packet::Nanos;
 use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
 use subtle::ConstantTimeEq;
 
+use super::admission::Applicant;
 use super::evidence::{Authenticated, Evidence};
 use super::groups::normal_group;
 use super::rules::{Choice, Rules};
@@ -139,7 +140,7 @@ fn by_auth_payload<'a>(
             // This connection's CA issued the certificate, so the peer must not fall back to a
             // broader connection.
             Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown))
-                if rules.is_current() && applicant.is_at_source_of(connection) =>
+                if rules.is_current() =>
             {
                 Err((FAILED, fault).into())
             }
@@ -157,7 +158,10 @@ fn by_auth_payload<'a>(
         {
             Err((FAILED, refusal).into())
         }
-        Choice::Connection(connection, (proof, key)) => Ok((proof, connection, key)),
+        Choice::Connection(connection, (proof, key)) => {
+            check_objections(rules, &proof, &applicant, connection, half_open, sender)?;
+            Ok((proof, connection, key))
+        }
         Choice::Unsuitable => Err(SUITE_FORBIDDEN.into()),
         Choice::None => {
             let proven = verified.as_ref().and_then(Authenticated::proven);
@@ -166,6 +170,20 @@ fn by_auth_payload<'a>(
             Err(report.map_or((FAILED, refusal).into(), Stop::Excluded))
         }
     }
+}
+
+/// Refuses a peer whose own connection refuses it, instead of giving it the connection `chosen`.
+fn check_objections(
+    rules: &Rules<'_>,
+    proof: &Authenticated,
+    applicant: &Applicant<'_>,
+    chosen: &Connection,
+    half_open: &HalfOpen,
+    sender: SocketAddr,
+) -> Result<(), Stop> {
+    let objection = rules.objection(proof, applicant, chosen, Some(half_open.own));
+    let report = objection.map(|it| it.report(half_open.verified(sender), proof.identity()));
+    report.map_or(Ok(()), |report| Err(Stop::Excluded(report)))
 }
 
 /// Ranks the reasons that several connections give for refusing one peer. The reason with the
@@ -245,6 +263,7 @@ fn by_eap<'a>(
             let key_mark = is_certificate.then(|| connection.key_fingerprint(&identity));
             let proof =
                 Authenticated::new(identity.clone(), connection, key_mark, evidence.clone());
+            check_objections(rules, &proof, &applicant, connection, half_open, sender)?;
             Ok((proof, connection))
         }
         Choice::Unsuitable => Err(SUITE_FORBIDDEN.into()),

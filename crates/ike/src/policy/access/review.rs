@@ -143,9 +143,14 @@ impl Rules<'_> {
             // A pre-shared key is only checked at login, so replacing it does not end a session.
             let is_open = (*evidence == Evidence::Key && it.peer_uses_psk()) || opens(it);
             let is_admitted = admits(it, identity, Some(evidence)) && !evidence.lacks_name_for(it);
-            let meets_conditions = is_in_group(it) && it.admission.allows_source(source);
-            is_open && is_admitted && meets_conditions && at.is_none_or(|at| it.is_at(at))
+            is_open && is_admitted && is_in_group(it)
         });
+        // A restriction ends a session, and never moves it to a connection with other rights.
+        if present.is_some_and(|(_, it)| {
+            !it.admission.allows_source(source) || at.is_some_and(|at| !it.is_at(at))
+        }) {
+            return None;
+        }
         if let (Some((_, initiated)), None) = (present, at) {
             return Some(initiated);
         }
@@ -163,11 +168,12 @@ impl Rules<'_> {
                 && !evidence.lacks_name_for(it)
         };
         let Ok(choice) = self.choose(candidates, opens, suits);
-        match choice {
-            Choice::Connection(narrower, ()) => Some(narrower),
-            Choice::Unsuitable => None,
-            Choice::None => present.map(|(_, it)| it),
-        }
+        let chosen = match choice {
+            Choice::Connection(narrower, ()) => narrower,
+            Choice::Unsuitable => return None,
+            Choice::None => present?.1,
+        };
+        self.objection(&sa.authenticated, &applicant, chosen, *at).is_none().then_some(chosen)
     }
 
     /// Returns the connection of an SA from below cluster feature level 15, whose record has only

@@ -59,18 +59,22 @@ impl Breadth {
                 Some(_) => Identities::One,
             },
             is_at_every_address: connection.common.is_none(),
-            cas: match &connection.remote_auth {
-                RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {
-                    (trust.has_root(), trust.subjects().count())
-                }
-                RemoteAuth::Psk | RemoteAuth::Eap(_) => (false, 0),
-            },
+            cas: Self::of_cas(connection),
+        }
+    }
+
+    pub(super) fn of_cas(connection: &Connection) -> (bool, usize) {
+        match &connection.remote_auth {
+            RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {
+                (trust.has_root(), trust.subjects().count())
+            }
+            RemoteAuth::Psk | RemoteAuth::Eap(_) => (false, 0),
         }
     }
 
     /// Returns the measure of how many peers a connection matches, by which connections are ranked.
     /// `place` is the connection's position in the configuration file.
-    fn at((place, connection): (usize, &Connection)) -> Self {
+    pub(super) fn at((place, connection): (usize, &Connection)) -> Self {
         let breadth = Self::of(connection);
         Self { group_rank: if breadth.needs_no_group { 0 } else { place }, ..breadth }
     }
@@ -237,10 +241,23 @@ impl<'a> Rules<'a> {
             let fitting = self.connections.iter().filter(admits);
             return fitting.map(|it| (Breadth::default(), it)).collect();
         }
+        let mut all = self.by_specificity(limit, identity, evidence);
+        all.retain(|(_, it)| is_reached(it));
+        all
+    }
+
+    /// Returns the connections that admit the peer `identity` at any of our addresses, the most
+    /// specific first, whatever the cluster's feature level is. See [`Self::candidates`] for `limit`.
+    pub(super) fn by_specificity(
+        &self,
+        limit: Option<Breadth>,
+        identity: &Identity,
+        evidence: Option<&Evidence>,
+    ) -> Vec<Candidate<'a>> {
         let exact = self.index.exact.get(&key_of(identity)).into_iter().flatten();
         let all = exact.chain(&self.index.broad).filter_map(|place| self.candidate(*place));
         let narrow = all.take_while(|(breadth, _)| limit.is_none_or(|limit| *breadth < limit));
-        narrow.filter(|(_, it)| is_reached(it) && admits(it, identity, evidence)).collect()
+        narrow.filter(|(_, it)| admits(it, identity, evidence)).collect()
     }
 
     /// Returns whether a peer with a certificate would be moved from `chosen` to a more specific

@@ -1,0 +1,122 @@
+//! Keeps a peer that its own connection refuses from getting a more general connection.
+//!
+//! A connection *selects* peers by their credentials, identity and groups, and then *restricts*
+//! them, for example to some outer addresses. If a peer that fails a restriction went on to the next
+//! connection, adding the restriction would give that peer the rights of the other connection
+//! (invariant 7). The peer may therefore only go on to an *alternative*: a connection that the
+//! operator wrote for the same peers at other addresses.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::admission::Applicant;
+use super::evidence::Authenticated;
+use super::rules::{Breadth, Rules};
+use crate::Refusal;
+use crate::diagnostics::refused::{RefusedPeer, shortened};
+use crate::policy::config::{Connection, Identity};
+
+/// The reason why a connection refuses a peer that it selects.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Restriction {
+    /// The peer has this outer address, which `allowed_sources` does not list.
+    Source(IpAddr),
+    /// The peer connected to `reached`, but the connection is bound to `common`.
+    CommonAddress { reached: IpAddr, common: IpAddr },
+    /// Not every member enforces the connection at the cluster's feature level.
+    FeatureLevel,
+}
+
+/// A connection that selects a peer and refuses it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Objection<'a> {
+    pub(super) connection: &'a Connection,
+    pub(super) restriction: Restriction,
+}
+
+impl Objection<'_> {
+    /// Returns the refusal to show to the operator.
+    pub(super) fn report(self, peer: SocketAddr, identity: &Identity) -> Box<RefusedPeer> {
+        let (reason, offered, accepted) = match self.restriction {
+            Restriction::Source(source) => (
+                Refusal::SourceForbidden,
+                format!("the address {source}"),
+                self.connection.admission.format_sources(),
+            ),
+            Restriction::CommonAddress { reached, common } => (
+                Refusal::CommonAddressForbidden,
+                format!("a login at {reached}"),
+                format!("logins at {common} (see common)"),
+            ),
+            Restriction::FeatureLevel => (
+                Refusal::FeatureLevel,
+                String::new(),
+                "this peer only at a higher feature level (see `holdfast status`)".to_owned(),
+            ),
+        };
+        Box::new(RefusedPeer {
+            peer,
+            identity: Some(identity.clone()),
+            connection: shortened(self.connection.name.clone()),
+            reason,
+            offered,
+            accepted: shortened(accepted),
+        })
+    }
+}
+
+impl Connection {
+    /// Returns whether this connection may take the peers that `narrower` refuses for their
+    /// addresses, because it is not written for any other peers.
+    pub(super) fn selects_no_more_than(&self, narrower: &Self) -> bool {
+        let (own, other) = (&self.admission.groups, &narrower.admission.groups);
+        self.remote_identity == narrower.remote_identity
+            && Breadth::of_cas(self) == Breadth::of_cas(narrower)
+            && own.is_empty() == other.is_empty()
+            && own.iter().all(|group| other.contains(group))
+    }
+}
+
+impl<'a> Rules<'a> {
+    /// Returns why an authenticated peer that connected to `at` may not have `chosen`, which is the
+    /// first connection whose conditions it meets.
+    pub(super) fn objection<'p>(
+        &self,
+        proof: &'p Authenticated,
+        applicant: &Applicant<'_>,
+        chosen: &'p Connection,
+        at: Option<IpAddr>,
+    ) -> Option<Objection<'p>>
+    where
+        'a: 'p,
+    {
+        let rules: &Rules<'p> = self;
+        if chosen.admission.awaited_level.is_some() {
+            return Some(Objection { connection: chosen, restriction: Restriction::FeatureLevel });
+        }
+        let peer @ (identity, evidence) = proof.proven()?;
+        let accepts =
+            rules.accepts_evidence(identity, evidence, proof.key_fingerprint.as_ref(), at);
+        let limit = rules.named(&chosen.name).map(|(breadth, _)| breadth);
+        let narrower = rules.by_specificity(limit, identity, Some(evidence)).into_iter();
+        let mut selecting = narrower
+            .map(|(_, it)| it)
+            .filter(|it| accepts(it) && applicant.is_in_group_of(it, peer) != Some(false));
+        selecting.find_map(|connection| {
+            let elsewhere = at.zip(connection.common).filter(|(at, common)| at != common);
+            let elsewhere =
+                elsewhere.map(|(reached, common)| Restriction::CommonAddress { reached, common });
+            let source = applicant.forbidden_source(connection).map(Restriction::Source);
+            let is_misread = !rules.is_current() && connection.previous_remote_id.is_some();
+            let restriction = match source.or(elsewhere) {
+                Some(_) if chosen.selects_no_more_than(connection) => return None,
+                Some(restriction) => restriction,
+                None if is_misread || connection.admission.awaited_level.is_some() => {
+                    Restriction::FeatureLevel
+                }
+                // Below feature level 15, the first match in the file wins.
+                None => return None,
+            };
+            Some(Objection { connection, restriction })
+        })
+    }
+}
