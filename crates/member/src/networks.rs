@@ -109,12 +109,16 @@ impl Networks {
     }
 
     /// Returns the routes to the destinations on the inside network other than the load-balanced
-    /// service addresses.
-    pub(crate) fn inside_routes(&self, addresses: &Addresses) -> InsideRoutes {
+    /// service addresses. `members` are the other members' own inside addresses.
+    pub(crate) fn inside_routes(
+        &self,
+        addresses: &Addresses,
+        members: Vec<IpAddr>,
+    ) -> InsideRoutes {
         let (hosts, gateway) = (addresses.inside_hosts, addresses.inside_gateway);
         let is_open = hosts.is_some() || gateway.is_some();
         let neighbours = if is_open { self.inside.known() } else { BTreeMap::new() };
-        InsideRoutes { hosts, gateway, neighbours }
+        InsideRoutes { hosts, gateway, neighbours, members }
     }
 
     /// Schedules an immediate update of which next hops are resolved, after all replicated SA

@@ -168,7 +168,7 @@ impl Succession {
         self.has_neighbour_list = true;
     }
 
-    /// Records another member's status message. Returns true if its MAC addresses are new.
+    /// Records another member's status message. Returns true if its addresses are new.
     pub(crate) fn note_status(&mut self, now: Nanos, from: MemberId, news: StatusMessage) -> bool {
         self.others.record_status(now, from, news)
     }
@@ -230,6 +230,11 @@ impl Succession {
     /// Returns the MAC addresses of all other members.
     pub(crate) fn other_port_macs(&self) -> Vec<PortMacs> {
         self.others.all_port_macs()
+    }
+
+    /// Returns the other members' own addresses on the inside network.
+    pub(crate) fn other_inside_addresses(&self) -> Vec<std::net::IpAddr> {
+        self.others.all_inside_addresses()
     }
 
     /// Updates this member's link health probes, and its count of how often each member was lost,
@@ -454,7 +459,9 @@ impl Member {
             inside: self.cx.config.mac(Side::Inside),
         };
         let incarnation = self.cx.config.incarnation;
-        let status = StatusMessage { incarnation, port_macs, fitness };
+        let own = self.cx.config.traffic.as_ref().map(|traffic| traffic.own).unwrap_or_default();
+        let inside = (own.v4_on(Side::Inside), own.v6_on(Side::Inside));
+        let status = StatusMessage { incarnation, port_macs, inside, fitness };
         let message = MemberMessage::Status(status, self.extension(now));
         let neighbours =
             sends_neighbours.then(|| self.networks.neighbour_report(&self.succession, now));

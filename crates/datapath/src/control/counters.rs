@@ -28,7 +28,7 @@ holdfast_packet::counter_enum! {
         LocalTxBytes, "local_tx_bytes", "Bytes sent to the target that runs on this member's own host, including Ethernet headers.";
         Authenticated, "authenticated", "ESP packets that passed the integrity check, including packets that were dropped afterwards.";
         Opened, "opened", "Packets from peers that were decrypted and forwarded to the inside network.";
-        Routed, "routed", "Decrypted packets that were routed to the inside gateway or to an inside host that is not a target.";
+        Routed, "routed", "Decrypted packets that were routed to the inside gateway or to an inside host, without load balancing.";
         Sealed, "sealed", "Packets from the inside network that were encrypted for peers.";
         Marked, "marked", "Decrypted packets that were sent to their target with authenticated GUE encapsulation.";
         ArpAnswered, "arp_answered", "ARP requests answered.";

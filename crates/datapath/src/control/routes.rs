@@ -3,7 +3,7 @@
 
 use crate::control::tables::{Prefix, Tables};
 use holdfast_ipsec::DropReason;
-use holdfast_packet::MacAddr;
+use holdfast_packet::{MacAddr, Side};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,6 +18,8 @@ pub struct InsideRoutes {
     pub gateway: Option<Ipv4Addr>,
     /// The known MAC addresses on the inside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
+    /// The other members' own addresses on the inside network, which peers may not reach.
+    pub members: Vec<IpAddr>,
 }
 
 impl InsideRoutes {
@@ -85,13 +87,17 @@ impl Tables {
         self.inside_routes.next_hop(destination)
     }
 
-    /// Returns whether `address` is the cluster's inside address or a common address (cluster VIP).
+    /// Returns whether `address` is the cluster's inside address, a common address (cluster VIP) or
+    /// a member's own inside address.
     fn is_own(&self, address: IpAddr) -> bool {
         let is_inside = match address {
             IpAddr::V4(address) => self.inside == address,
             IpAddr::V6(address) => self.v6.is_some_and(|own| own.inside == address),
         };
-        is_inside || self.is_common(address)
+        is_inside
+            || self.is_common(address)
+            || self.member.has(Side::Inside, address)
+            || self.inside_routes.members.contains(&address)
     }
 }
 
@@ -121,7 +127,7 @@ mod tests {
     fn tables(hosts: bool, gateway: Option<Ipv4Addr>) -> Tables {
         let network = Prefix { address: IpAddr::V4(GATEWAY), length: 24 };
         let inside_routes =
-            InsideRoutes { hosts: hosts.then_some(network), gateway, neighbours: BTreeMap::new() };
+            InsideRoutes { hosts: hosts.then_some(network), gateway, ..InsideRoutes::default() };
         let [common, inside] = [[198, 51, 100, 100], [192, 0, 2, 100]].map(Ipv4Addr::from);
         Tables { common, inside, inside_routes, ..Tables::empty() }
     }
@@ -160,6 +166,19 @@ mod tests {
         ];
         let next_hops = hops(&tables(true, Some(GATEWAY)), &ends);
         assert_eq!(next_hops, [Err(DropReason::NotForUs); 13]);
+    }
+
+    #[test]
+    fn inside_addresses_of_members_are_not_routed_directly_or_through_the_router() {
+        let ends = ["192.0.2.2", "fd00::2", "192.0.2.3", "fd00::3"];
+        for hosts in [true, false] {
+            let mut tables = tables(hosts, Some(GATEWAY));
+            assert!(hops(&tables, &ends).iter().all(Result::is_ok));
+            tables.member.v4 = [None, ends[0].parse().ok()];
+            tables.member.v6 = [None, ends[1].parse().ok()];
+            tables.inside_routes.members = ends[2..].iter().map(|it| it.parse().unwrap()).collect();
+            assert_eq!(hops(&tables, &ends), [Err(DropReason::NotForUs); 4]);
+        }
     }
 
     #[test]

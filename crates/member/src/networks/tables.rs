@@ -566,7 +566,7 @@ impl TablesKeeper {
             v6: addresses.v6,
             more_services: Arc::clone(&addresses.more_services),
             mapped_ports: Arc::clone(&addresses.mapped_ports),
-            inside_routes: networks.inside_routes(addresses),
+            inside_routes: networks.inside_routes(addresses, succession.other_inside_addresses()),
             outside_mac: traffic.floating_macs(Side::Outside)[0],
             inside_mac: traffic.floating_macs(Side::Inside)[0],
             virtual_router: traffic.virtual_router.map(|id| {

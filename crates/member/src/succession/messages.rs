@@ -30,7 +30,7 @@ use holdfast_replica::Lane;
 use prost::{Message as _, Oneof};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The first byte of every message between members that is not a Raft message. Raft messages start
 /// with an envelope version instead, which counts up from 1.
@@ -173,6 +173,8 @@ pub(crate) struct StatusMessage {
     pub(crate) incarnation: Incarnation,
     /// The MAC addresses of the sender's ports.
     pub(crate) port_macs: PortMacs,
+    /// The sender's own addresses on the inside network, which earlier releases do not report.
+    pub(crate) inside: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     /// The sender's health.
     pub(crate) fitness: Fitness,
 }
@@ -406,6 +408,8 @@ impl StatusMessage {
             incarnation: self.incarnation.0,
             outside_mac: self.port_macs.outside.0.to_vec(),
             inside_mac: self.port_macs.inside.0.to_vec(),
+            inside_ipv4: self.inside.0.map(|it| it.octets().to_vec()).unwrap_or_default(),
+            inside_ipv6: self.inside.1.map(|it| it.octets().to_vec()).unwrap_or_default(),
             outside_up: self.fitness.outside_up,
             inside_up: self.fitness.inside_up,
             stalled_workers: self.fitness.stalled_workers,
@@ -446,6 +450,10 @@ impl StatusMessage {
                 outside: mac(&wire.outside_mac)?,
                 inside: mac(&wire.inside_mac)?,
             },
+            inside: (
+                <[u8; 4]>::try_from(wire.inside_ipv4.as_slice()).ok().map(Ipv4Addr::from),
+                <[u8; 16]>::try_from(wire.inside_ipv6.as_slice()).ok().map(Ipv6Addr::from),
+            ),
             fitness: Fitness {
                 outside_up: wire.outside_up,
                 inside_up: wire.inside_up,
@@ -639,6 +647,10 @@ struct StatusWire {
     health: Option<Box<HealthWire>>,
     #[prost(bool, repeated, tag = "24")]
     hosts_unverified: Vec<bool>,
+    #[prost(bytes = "vec", tag = "25")]
+    inside_ipv4: Vec<u8>,
+    #[prost(bytes = "vec", tag = "26")]
+    inside_ipv6: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -717,7 +729,8 @@ mod tests {
     fn member_messages_round_trip_through_encoding() {
         let port_macs =
             PortMacs { outside: MacAddr([2, 0, 0, 0, 0, 1]), inside: MacAddr([2, 0, 0, 0, 0, 2]) };
-        let status = StatusMessage { incarnation: Incarnation(7), port_macs, fitness: FIT };
+        let inside = (Some(Ipv4Addr::new(192, 0, 2, 2)), Some(Ipv6Addr::LOCALHOST));
+        let status = StatusMessage { incarnation: Incarnation(7), port_macs, inside, fitness: FIT };
         let round_trips_ns = [(MemberId(2), 90_000), (MemberId(3), 30_000_000)].into();
         let extension = StatusExtension {
             sent: Some(Nanos(77)),
@@ -772,7 +785,8 @@ mod tests {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let mut fitness = FIT;
         fitness.faults.set(Fault::Disk, true);
-        let status = StatusMessage { incarnation: Incarnation(7), port_macs, fitness };
+        let status =
+            StatusMessage { incarnation: Incarnation(7), port_macs, inside: (None, None), fitness };
         let wire = status.to_wire(&StatusExtension::default());
         assert!(!wire.warm);
         assert_eq!(StatusMessage::from_wire(&wire), Some(status));

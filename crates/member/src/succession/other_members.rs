@@ -10,6 +10,7 @@ use holdfast_cluster::MemberId;
 use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// One member's latest status message.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +51,7 @@ pub(crate) struct OtherMembers {
 }
 
 impl OtherMembers {
-    /// Records a member's status message. Returns true if its MAC addresses are new.
+    /// Records a member's status message. Returns true if its MAC or IP addresses are new.
     pub(crate) fn record_status(
         &mut self,
         now: Nanos,
@@ -72,7 +73,8 @@ impl OtherMembers {
         let began = message.fitness.faults.iter().filter(is_new);
         self.faults_began.extend(began.map(|fault| ((from, fault), now)));
         self.known.insert(from, LatestStatus { message, heard: now, fit_since });
-        before.is_none_or(|other_member| other_member.message.port_macs != message.port_macs)
+        let addresses = |it: StatusMessage| (it.port_macs, it.inside);
+        before.is_none_or(|other_member| addresses(other_member.message) != addresses(message))
     }
 
     /// Returns a member's health, unless its last report is too old.
@@ -236,6 +238,13 @@ impl OtherMembers {
     pub(crate) fn all_port_macs(&self) -> Vec<PortMacs> {
         self.known.values().map(|other_member| other_member.message.port_macs).collect()
     }
+
+    /// Returns the addresses that the other members have reported as their own on the inside
+    /// network.
+    pub(crate) fn all_inside_addresses(&self) -> Vec<IpAddr> {
+        let reported = self.known.values().map(|other_member| other_member.message.inside);
+        reported.flat_map(|(v4, v6)| [v4.map(IpAddr::V4), v6.map(IpAddr::V6)]).flatten().collect()
+    }
 }
 
 #[cfg(test)]
@@ -247,7 +256,7 @@ mod tests {
     fn status_message(boot: u64, fit: bool) -> StatusMessage {
         let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let fitness = Fitness { outside_up: fit, ..Fitness::FIT };
-        StatusMessage { incarnation: Incarnation(boot), port_macs, fitness }
+        StatusMessage { incarnation: Incarnation(boot), port_macs, inside: (None, None), fitness }
     }
 
     #[test]

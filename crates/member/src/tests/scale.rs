@@ -249,7 +249,12 @@ fn handed_over_while_filling() -> [Vec<Output>; 2] {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
     let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
-    let status = StatusMessage { incarnation: Incarnation(1), port_macs, fitness: Fitness::FIT };
+    let status = StatusMessage {
+        incarnation: Incarnation(1),
+        port_macs,
+        inside: (None, None),
+        fitness: Fitness::FIT,
+    };
     member.succession.note_status(now, MemberId(2), status);
     member.begin_handover(now, MemberId(2), HandoverCause::Operator, None);
     let mut phases = [Vec::new(), Vec::new()];

@@ -107,6 +107,19 @@ fn access_rules_apply_to_an_established_tunnel_at_once_and_after_failovers() {
 }
 
 #[test]
+fn peers_do_not_reach_the_inside_address_of_any_member_before_or_after_a_failover() {
+    let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
+    let client = Ipv4Addr::new(10, 77, 0, 10);
+    for _ in 0..2 {
+        let reasons = [201, 202, 203, 204].map(|host| {
+            explain(&mut world, client, Ipv4Addr::new(192, 0, 2, host)).drop_reason == "not_for_us"
+        });
+        assert_eq!(reasons, [true, true, true, false], "the cluster has three members");
+        fail_over(&mut world);
+    }
+}
+
+#[test]
 fn rekeys_and_renaming_neither_lift_access_rules_nor_interrupt_allowed_traffic() {
     let mut world = connect(configured(Setup { phones: true, peers: 2, ..Setup::default() }));
     allow(&mut world, "default");
