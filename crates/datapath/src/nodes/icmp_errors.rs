@@ -4,15 +4,20 @@
 //!   target --packet--> dropped --error from the inside address--> the packet's source MAC address
 //!   peer   --packet--> dropped --error from a service address--> the peer's tunnel, like any reply
 //! ```
+//!
+//! An error into a tunnel gets another source address if the SA's selectors require it.
 
 use crate::control::counters::Metric;
-use crate::control::tables::Tables;
+use crate::control::tables::{SaRef, Tables};
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::OutboundBurst;
 use crate::worker::{Context, Nodes, Origin};
+use holdfast_ipsec::Spd;
+use holdfast_packet::address_translation::change_address;
 use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::{
-    MacAddr, PacketBuf, Port, Side, ethernet, icmp, icmpv6, ipv4, ipv6, ipv6::PROTOCOL_ICMPV6,
+    MacAddr, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet, icmp, icmpv6, ipv4, ipv6,
+    ipv6::PROTOCOL_ICMPV6,
 };
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -44,6 +49,17 @@ pub(crate) enum IcmpErrorKind {
 }
 
 impl IcmpErrorKind {
+    /// Returns the counter of the errors of this kind that were sent.
+    const fn metric(self) -> Metric {
+        match self {
+            Self::TooBig(_) => Metric::TooBigReported,
+            Self::Expired => Metric::TimeExceededReported,
+            Self::Prohibited | Self::Denied | Self::NoRoute | Self::PortUnreachable => {
+                Metric::UnreachableReported
+            }
+        }
+    }
+
     /// Returns the ICMP and ICMPv6 Destination Unreachable codes for this kind of error, or `None`
     /// if the packet was too big or its TTL expired.
     const fn unreachable(self) -> Option<(u8, u8)> {
@@ -106,6 +122,7 @@ impl<P: Port> Nodes<P> {
         let mac_address = link.source();
         let error = self.error(context, Side::Inside, mac_address, link.payload(), error_kind);
         let Some(error) = error else { return };
+        context.counters.add(error_kind.metric(), 1);
         if self.io.local_mac() == Some(mac_address) {
             self.io.send_local(error);
         } else {
@@ -155,12 +172,22 @@ impl<P: Port> Nodes<P> {
         };
         let message = error.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
         change_port(message, End::Source, |_, _, _| peers_port);
+        let spd = &context.tables.spd;
+        let replies = fit_to_tunnel::<PackedFlow>(spd, message);
+        let replies_v6 = fit_to_tunnel::<PackedFlowV6>(spd, message);
+        if replies.is_none() && replies_v6.is_none() {
+            // The packet was too short to have ports, so no SA is known to cover its flow.
+            return;
+        }
+        context.counters.add(error_kind.metric(), 1);
         let (mut outgoing, mut outgoing_v6) = (OutboundBurst::new(), OutboundBurst::new());
         self.other_from_inside(context, error, &mut outgoing, &mut outgoing_v6);
-        if !outgoing.is_empty() {
+        if let Some(replies) = replies.filter(|_| !outgoing.is_empty()) {
+            outgoing.use_policy_of(replies);
             self.outbound(context, &mut outgoing, Origin::Port);
         }
-        if !outgoing_v6.is_empty() {
+        if let Some(replies) = replies_v6.filter(|_| !outgoing_v6.is_empty()) {
+            outgoing_v6.use_policy_of(replies);
             self.outbound(context, &mut outgoing_v6, Origin::Port);
         }
     }
@@ -175,7 +202,7 @@ impl<P: Port> Nodes<P> {
         packet: &[u8],
         error_kind: IcmpErrorKind,
     ) -> Option<P::Buf> {
-        let error = match ipv4::View::parse(packet) {
+        match ipv4::View::parse(packet) {
             Ok(packet) => self.error_v4(context, side, mac_address, &packet, error_kind),
             Err(_) => self.error_v6(
                 context,
@@ -184,17 +211,7 @@ impl<P: Port> Nodes<P> {
                 &ipv6::View::parse(packet).ok()?,
                 error_kind,
             ),
-        }?;
-        let metric = match error_kind {
-            IcmpErrorKind::TooBig(_) => Metric::TooBigReported,
-            IcmpErrorKind::Expired => Metric::TimeExceededReported,
-            IcmpErrorKind::Prohibited
-            | IcmpErrorKind::Denied
-            | IcmpErrorKind::NoRoute
-            | IcmpErrorKind::PortUnreachable => Metric::UnreachableReported,
-        };
-        context.counters.add(metric, 1);
-        Some(error)
+        }
     }
 
     fn error_v4(
@@ -294,7 +311,23 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Chooses the source address of an ICMP error to a peer: `true` for the original packet's
+/// Prepares an ICMP error for the SA that carries the replies to the packet that it quotes, and
+/// returns the flow of those replies. Returns `None` for any other packet.
+///
+/// Most peers match only an error's own header against their selectors. If that header does not
+/// select the same SA, the error gets the quoted packet's destination as its source.
+#[cold]
+pub(crate) fn fit_to_tunnel<K: Inner>(spd: &Spd<SaRef>, error: &mut [u8]) -> Option<K> {
+    let replies = K::reply_key_of_icmp_error(error)?;
+    let (own, _) = K::parse_packet(error).ok()?;
+    if own.policy(spd) != replies.policy(spd) {
+        let (source, _) = replies.into_flow().addresses();
+        change_address(error, End::Source, |address| (address != source).then_some(source));
+    }
+    Some(replies)
+}
+
+/// Chooses the preferred source address of an ICMP error to a peer: `true` for the original packet's
 /// `destination`, which is a service address, and `false` for the primary service address.
 ///
 /// Returns `None` if no error should be sent, because the destination is neither served nor routed.

@@ -96,6 +96,12 @@ impl<B, K: Inner> OutboundBurst<B, K> {
         }
     }
 
+    /// Makes the security policy of `flow` select the SA for all packets of the burst.
+    pub(crate) fn use_policy_of(&mut self, flow: K) {
+        self.flows.clear();
+        self.flows.extend(flow, self.packets.len());
+    }
+
     pub(crate) fn extend(&mut self, packet: Option<(K, OutboundPacket<B>)>) {
         if let Some((flow, packet)) = packet {
             self.push(flow, packet);

@@ -1,6 +1,7 @@
 //! The policy lookup node, which selects the SA for packets from inside.
 
 use crate::control::tables::SaRef;
+use crate::nodes::icmp_errors::fit_to_tunnel;
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::OutboundPacket;
 use crate::state::runs::Runs;
@@ -44,8 +45,9 @@ fn policies_of_errors<K: Inner, B: PacketBuf>(
             continue;
         }
         for packet in packets {
-            let frame = packet.buf.as_ref().map_or(&[][..], PacketBuf::bytes);
-            let answers = frame.get(ethernet::HEADER_LEN..).and_then(K::reply_key_of_icmp_error);
+            let frame = packet.buf.as_mut().map(PacketBuf::bytes_mut).unwrap_or_default();
+            let error = frame.get_mut(ethernet::HEADER_LEN..);
+            let answers = error.and_then(|error| fit_to_tunnel::<K>(spd, error));
             named.extend(answers.and_then(|answers| answers.policy(spd)), 1);
         }
     }
