@@ -189,6 +189,9 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
     if level < SERVICES && section == "connection" && has_peer_name(text) {
         return Some(("a DNS name in connection.remote_addresses", SERVICES));
     }
+    if level < STRICT_ACCESS && section == "connection" && has_ordered_rule(text) {
+        return Some(("deny, established or from: in connection.allow", STRICT_ACCESS));
+    }
     OPTIONS.iter().copied().find(|(option, needed)| {
         let within = option.split_once('.').filter(|(of, _)| *of == section);
         *needed > level && (*option == name || within.is_some_and(|(_, option)| is_set(option)))
@@ -214,9 +217,42 @@ fn has_peer_name(text: &[u8]) -> bool {
     entries.any(|entry| entry.parse::<std::net::IpAddr>().is_err())
 }
 
+/// Returns whether a connection's `allow` uses `deny`, `established` or `from:`. An entry of one
+/// word is a network or the name of a service, even if that name is `deny`.
+fn has_ordered_rule(text: &[u8]) -> bool {
+    // Only the list is copied, because the text also has secrets. An entry may contain a line break.
+    let lines = text.split_inclusive(|byte| *byte == b'\n');
+    let list = lines.skip_while(|line| !line.starts_with(b"allow =")).flatten();
+    let list: Vec<u8> =
+        list.take_while(|byte| **byte != b']').map(u8::to_ascii_lowercase).collect();
+    let list = String::from_utf8_lossy(&list);
+    list.split(['"', '\'']).any(|entry| {
+        let mut words = entry.split_whitespace();
+        let denies = words.next() == Some("deny");
+        words.any(|word| denies || word == "established" || word.starts_with("from:"))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deny_established_and_source_ports_in_access_rules_need_their_feature_level() {
+        for (list, is_new) in [
+            (r#""web", "deny 10.0.0.0/8""#, true),
+            ("' DENY web'", true),
+            (r#""192.0.2.7 tcp established""#, true),
+            (r#""192.0.2.7 udp from:53", "web""#, true),
+            (r#""deny", "established", "192.0.2.7 tcp:22,80""#, false),
+        ] {
+            let text = format!("allow = [{list}]\nname = \"deny all\"\n");
+            let needed =
+                |level| option_above(level, "connection.a", text.as_bytes()).map(|it| it.1);
+            let expected = (is_new.then_some(STRICT_ACCESS), None);
+            assert_eq!((needed(SHARDS), needed(STRICT_ACCESS)), expected, "{list}");
+        }
+    }
 
     #[test]
     fn dns_and_udp_health_checks_need_the_cluster_feature_level_that_added_named_services() {

@@ -1,16 +1,21 @@
 //! Parses and checks a connection's `allow` list, which limits what its peers may reach.
 
+mod entry;
+mod hidden;
+
+use super::Traffic;
 use super::overlaps::Index;
-use super::protocols::{WITH_PORTS, name_of, port_range, protocol};
+use super::protocols::name_of;
 use super::read::{At, Problems, Section, list, text};
-use super::services::{DEFAULT_SERVICE, is_name, service_id};
-use super::{Traffic, prefix};
-use holdfast_ipsec::{AccessRule, AddressRange, ServiceId, TrafficSelector};
+use super::services::{DEFAULT_SERVICE, service_id};
+use entry::Entry;
+use holdfast_ike::Connection;
+use holdfast_ipsec::{AccessRule, AddressRange, AllowList, ServiceId, TrafficSelector};
 use holdfast_member::ServiceConfig;
-use holdfast_packet::ipv4::PROTOCOL_ICMP;
-use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
+use holdfast_packet::ipv4::PROTOCOL_UDP;
+use holdfast_packet::{Flow, FlowKey, FlowKeyV6};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The maximum number of access rules of one IKE connection, which is enough to name every
@@ -19,14 +24,9 @@ pub(super) const RULES_MAX: usize = 1_024;
 /// The maximum number of access rules of all IKE connections together. It bounds the size of the
 /// workers' lookup tables.
 const RULES_TOTAL_MAX: usize = 1 << 19;
-
-/// One access rule in a connection's `allow` list: a service or network that its peers may reach.
-enum Entry {
-    Service(String),
-    /// A destination network that an access rule allows, as one traffic selector for each port
-    /// range.
-    Network(Vec<TrafficSelector>),
-}
+/// The source port of a typical DNS query, which is the first of the dynamic ports, and its
+/// destination port.
+const DNS_QUERY_PORTS: (u16, u16) = (49_152, 53);
 
 /// Returns the names of the load-balanced services that access rules may refer to.
 pub(super) fn service_names(services: &[ServiceConfig]) -> BTreeSet<&str> {
@@ -39,74 +39,103 @@ pub(super) fn read(
     s: &Section<'_, '_>,
     services: Option<&BTreeSet<&str>>,
 ) -> Option<Arc<[AccessRule]>> {
-    let At { value: entries, offset } = s.optional("allow", list(|it| entry(&text(it)?)))?;
-    let mut rules = Vec::new();
+    let At { value: entries, offset } = s.optional("allow", list(|it| entry::parse(&text(it)?)))?;
+    let (mut rules, mut count) = (Vec::new(), 0_usize);
     for entry in entries {
         match entry {
-            Entry::Network(selectors) => {
-                rules.extend(selectors.into_iter().map(AccessRule::Network))
+            Entry::Network(network) => {
+                count = count.saturating_add(network.rule_count());
+                rules.extend(network.rules().take(RULES_MAX.saturating_sub(rules.len())));
             }
-            Entry::Service(name) if services.is_none_or(|all| all.contains(name.as_str())) => {
-                rules.push(AccessRule::Service(service_id(&name)));
+            Entry::Service { name, denies }
+                if services.is_none_or(|all| all.contains(name.as_str())) =>
+            {
+                count = count.saturating_add(1);
+                let rule = if denies { AccessRule::DenyService } else { AccessRule::Service };
+                rules.push(rule(service_id(&name)));
             }
-            Entry::Service(name) => {
+            Entry::Service { name, .. } => {
                 let what =
                     format!("allow lists {name:?}, but there is no [[service]] with that name");
-                s.problems().add(offset, what, "add the service, or remove its name from allow");
+                let remedy = match name.to_ascii_lowercase().as_str() {
+                    "all" | "any" => "write \"0.0.0.0/0\" and \"::/0\" for all destinations",
+                    "deny" => "add what to deny to the same entry, as in \"deny 10.0.0.0/8\"",
+                    "established" => "add the network, as in \"192.0.2.7 tcp established\"",
+                    _ => "add the service, or remove its name from allow",
+                };
+                s.problems().add(offset, what, remedy);
             }
         }
     }
-    if rules.len() > RULES_MAX {
-        let what = format!("allow has {} rules, but at most {RULES_MAX} are allowed", rules.len());
+    if count > RULES_MAX {
+        let what = format!("allow has {count} rules, but at most {RULES_MAX} are allowed");
         s.problems().exceed(offset, what, "combine networks into prefixes and ports into ranges");
     }
     Some(rules.into())
 }
 
-fn entry(text: &str) -> Result<Entry, String> {
-    let words: Vec<&str> = text.split_whitespace().take(3).collect();
-    let (network, traffic) = match words[..] {
-        [name] if is_name(name) => return Ok(Entry::Service(name.to_owned())),
-        [socket] if let Ok(socket) = socket.parse::<SocketAddr>() => {
-            let (address, port) = (socket.ip(), socket.port());
-            return Err(format!(
-                "{text:?} has no protocol; write \"{address} tcp:{port}\" or \"{address} udp:{port}\""
-            ));
-        }
-        [network] => (network, None),
-        [network, traffic] if !is_name(network) => (network, Some(traffic)),
-        _ => {
-            return Err(format!(
-                "{text:?} is not a service name or a network with an optional protocol and ports, \
-                 such as \"10.0.0.0/8 tcp:22\""
-            ));
-        }
-    };
-    let any = TrafficSelector::any_of(prefix::addresses(network)?);
-    let Some(traffic) = traffic else { return Ok(Entry::Network(vec![any])) };
-    let (name, ports) = traffic.split_once(':').map_or((traffic, None), |(a, b)| (a, Some(b)));
-    let protocol = match protocol(name)? {
-        PROTOCOL_ICMP if any.is_v6() => PROTOCOL_ICMPV6,
-        protocol => protocol,
-    };
-    let Some(ports) = ports else {
-        return Ok(Entry::Network(vec![TrafficSelector { protocol, ..any }]));
-    };
-    if !WITH_PORTS.contains(&protocol) {
-        return Err(format!("{text:?} has ports, which are supported only for tcp and udp"));
-    }
-    let selector = |range| Ok(TrafficSelector { protocol, ports: port_range(range)?, ..any });
-    ports.split(',').map(selector).collect::<Result<_, String>>().map(Entry::Network)
+/// The load-balanced services of a configuration, as access rules see them.
+struct Services<'a> {
+    named: BTreeMap<ServiceId, &'a ServiceConfig>,
+    /// The addresses of the default service.
+    default: Vec<IpAddr>,
 }
 
-/// Checks the total number of access rules, and warns of rules that no packet can match because the
-/// connection's `local_ts` excludes their destination.
+impl Services<'_> {
+    fn addresses(&self, id: ServiceId) -> &[IpAddr] {
+        self.named.get(&id).map_or(&self.default, |service| &service.addresses)
+    }
+
+    /// Returns selectors that contain all flows of a service.
+    fn destinations(&self, id: ServiceId) -> Vec<TrafficSelector> {
+        let service = self.named.get(&id);
+        let protocols = service.map(|it| it.protocols.as_slice()).filter(|it| !it.is_empty());
+        // The span of all port ranges keeps the result short.
+        let ports = service.and_then(|it| Some((it.ports.first()?.0, it.ports.last()?.1)));
+        let ports = ports.unwrap_or(TrafficSelector::ANY_PORT);
+        let selectors = self.addresses(id).iter().flat_map(|address| {
+            let addresses = AddressRange::only(*address);
+            let protocols = protocols.unwrap_or(&[0]).iter();
+            protocols.map(move |&protocol| TrafficSelector { protocol, ports, addresses })
+        });
+        selectors.collect()
+    }
+
+    /// Returns the service that gets a flow with ports, which is the most specific that matches.
+    fn of(&self, flow: &Flow) -> Option<ServiceId> {
+        let ((_, address), (_, port)) = (flow.addresses(), flow.ports());
+        let matching = self.named.values().filter(|it| {
+            it.addresses.contains(&address)
+                && (it.protocols.is_empty() || it.protocols.contains(&flow.protocol()))
+                && (it.ports.is_empty() || it.ports.iter().any(|it| (it.0..=it.1).contains(&port)))
+        });
+        let named = matching.min_by_key(|it| (it.ports.is_empty(), it.protocols.is_empty()));
+        named.map(|it| it.id).or(self.default.contains(&address).then_some(ServiceId::DEFAULT))
+    }
+
+    /// Describes the destination of a rule for a message.
+    fn describe(&self, rule: &AccessRule) -> String {
+        let Some(filter) = rule.filter() else {
+            let service = rule.service().and_then(|id| self.named.get(&id));
+            return format!("service {:?}", service.map_or(DEFAULT_SERVICE, |it| it.name.as_str()));
+        };
+        match filter.destination {
+            TrafficSelector { protocol: 0, addresses, .. } => addresses.to_string(),
+            TrafficSelector { protocol, addresses, .. } => {
+                format!("{} to {addresses}", name_of(protocol))
+            }
+        }
+    }
+}
+
+/// Checks the total number of access rules, and warns of lists that probably do not mean what their
+/// author intended.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
-    let default: Vec<IpAddr> = config.addresses.services().collect();
-    let named = config.services.iter().map(|it| (it.id, (it.name.as_str(), &it.addresses)));
-    let services: BTreeMap<ServiceId, (&str, &Vec<IpAddr>)> =
-        named.chain([(ServiceId::DEFAULT, (DEFAULT_SERVICE, &default))]).collect();
-    let mut total = 0;
+    let services = Services {
+        named: config.services.iter().map(|it| (it.id, it)).collect(),
+        default: config.addresses.services().collect(),
+    };
+    let (mut total, mut search) = (0, hidden::Search::new());
     for (connection, offset) in config.connections.iter().zip(places) {
         let Some(rules) = &connection.allow else { continue };
         total += rules.len();
@@ -118,27 +147,84 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let remedy = "combine networks into prefixes and ports into ranges";
             return problems.exceed(*offset, what, remedy);
         }
+        let warn = |what: String, remedy: &str| {
+            problems.warn(*offset, format!("connection {:?} {what}", connection.name), remedy);
+        };
+        if !rules.is_empty() && rules.iter().all(AccessRule::denies) {
+            warn(
+                "has only deny entries in allow, so its peers can reach nothing".to_owned(),
+                "add what they may reach after those entries, such as \"0.0.0.0/0\" for all other IPv4 addresses",
+            );
+            continue;
+        }
         let local = Index::new(connection.local_ts.iter().map(|it| (it.addresses, 0)).collect());
         let is_reachable = |range: AddressRange| local.shared((range, 1)).is_some();
-        let unreachable = rules.iter().find_map(|rule| match rule {
-            AccessRule::Network(it) if is_reachable(it.addresses) => None,
-            AccessRule::Network(it) if it.protocol == 0 => Some(it.addresses.to_string()),
-            AccessRule::Network(it) => {
-                Some(format!("{} to {}", name_of(it.protocol), it.addresses))
-            }
-            AccessRule::Service(id) => {
-                let (name, addresses) = services.get(id)?;
-                let is_reachable = addresses.iter().any(|it| is_reachable(AddressRange::only(*it)));
-                (!is_reachable).then(|| format!("service {name:?}"))
-            }
+        let is_host_reachable = |host: &IpAddr| is_reachable(AddressRange::only(*host));
+        let unreachable = rules.iter().filter(|rule| !rule.denies()).find(|rule| {
+            rule.filter().is_some_and(|it| !is_reachable(it.destination.addresses))
+                || rule
+                    .service()
+                    .is_some_and(|id| !services.addresses(id).iter().any(is_host_reachable))
         });
-        if let Some(rule) = unreachable {
-            let what = format!(
-                "connection {:?} allows {rule}, which its peers cannot reach because it is outside local_ts",
-                connection.name
+        if let Some(rule) = unreachable.map(|rule| services.describe(rule)) {
+            warn(
+                format!(
+                    "allows {rule}, which its peers cannot reach because it is outside local_ts"
+                ),
+                "add the destination to local_ts, which defaults to the service addresses, or remove the rule",
             );
-            let remedy = "add the destination to local_ts, which defaults to the service addresses, or remove the rule";
-            problems.warn(*offset, what, remedy);
+        }
+        if let Some(rule) = search.first_hidden(rules, |id| services.destinations(id)) {
+            let verb = if rule.denies() { "denies" } else { "allows" };
+            let rule = services.describe(&rule) + &ports_of(&rule);
+            warn(
+                format!(
+                    "{verb} {rule} without effect, because earlier entries in allow match the same packets"
+                ),
+                "move the entry before the wider ones, because the first match decides, or remove it",
+            );
+        }
+        // Clients reach a server outside `local_ts` without the tunnel.
+        if let Some(server) = denied_dns_servers(connection, &services).find(is_host_reachable) {
+            warn(
+                format!(
+                    "gives its peers the DNS server {server}, which allow does not let them reach"
+                ),
+                &format!("add \"{server} udp:53\" and \"{server} tcp:53\" at the start of allow"),
+            );
         }
     }
+}
+
+/// Describes the destination ports of a rule for a message, if the rule has any.
+fn ports_of(rule: &AccessRule) -> String {
+    match rule.filter().map(|it| it.destination.ports) {
+        None | Some(TrafficSelector::ANY_PORT) => String::new(),
+        Some((first, last)) if first == last => format!(" on port {first}"),
+        Some((first, last)) => format!(" on ports {first}-{last}"),
+    }
+}
+
+/// Returns the DNS servers of a connection's pool to which its access rules deny queries.
+fn denied_dns_servers(
+    connection: &Connection,
+    services: &Services<'_>,
+) -> impl Iterator<Item = IpAddr> {
+    let pool = connection.pool.as_ref().zip(connection.allow.as_ref());
+    pool.into_iter().flat_map(move |(pool, rules)| {
+        let allow = AllowList::new(rules);
+        pool.dns.iter().copied().filter(move |server| {
+            let (protocol, (src_port, dst_port)) = (PROTOCOL_UDP, DNS_QUERY_PORTS);
+            // No rule examines the source address.
+            let query = match *server {
+                IpAddr::V4(dst) => {
+                    Flow::V4(FlowKey { src: dst, dst, protocol, src_port, dst_port })
+                }
+                IpAddr::V6(dst) => {
+                    Flow::V6(FlowKeyV6 { src: dst, dst, protocol, src_port, dst_port })
+                }
+            };
+            allow.rule_for(&query, false, || services.of(&query)).is_none_or(|rule| rule.denies())
+        })
+    })
 }

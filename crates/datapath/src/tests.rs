@@ -28,6 +28,7 @@ mod mapped_prefixes;
 mod member;
 mod nat_rebinding;
 mod nat_traversal;
+mod ordered_rules;
 mod outer_header;
 mod outside_v6;
 mod reassembly;

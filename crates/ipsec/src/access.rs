@@ -19,7 +19,10 @@ impl ServiceId {
     pub const DEFAULT: Self = Self(0);
 }
 
-/// One entry of a connection's `allow` list.
+/// One entry of a connection's `allow` list. The first rule that matches a packet decides.
+///
+/// Members compare digests of the debug output, so the rules that an earlier release knows keep
+/// their own variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AccessRule {
     /// An access rule that allows the flows that the load balancer assigns to this service.
@@ -27,6 +30,66 @@ pub enum AccessRule {
     /// An access rule that allows packets whose destination address, protocol and destination port
     /// match the traffic selector.
     Network(TrafficSelector),
+    /// An access rule that denies the flows that the load balancer assigns to this service.
+    DenyService(ServiceId),
+    /// An access rule for a network that denies, or that examines more than the destination.
+    Filter(PacketFilter),
+}
+
+/// The general form of an access rule for a network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PacketFilter {
+    /// Whether the rule denies the packets that it matches.
+    pub denies: bool,
+    /// The destination addresses, the protocol and the destination ports that the rule matches.
+    pub destination: TrafficSelector,
+    /// The first and last of the peer's source ports that the rule matches.
+    pub source_ports: (u16, u16),
+    /// Whether the rule matches only TCP segments with ACK or RST.
+    pub established: bool,
+}
+
+impl PacketFilter {
+    /// Returns the rule that allows all packets to `destination`.
+    #[must_use]
+    pub const fn allowing(destination: TrafficSelector) -> Self {
+        let source_ports = TrafficSelector::ANY_PORT;
+        Self { denies: false, destination, source_ports, established: false }
+    }
+}
+
+impl From<PacketFilter> for AccessRule {
+    fn from(filter: PacketFilter) -> Self {
+        let is_plain = filter == PacketFilter::allowing(filter.destination);
+        if is_plain { Self::Network(filter.destination) } else { Self::Filter(filter) }
+    }
+}
+
+impl AccessRule {
+    /// Returns whether the rule denies the packets that it matches.
+    #[must_use]
+    pub const fn denies(&self) -> bool {
+        matches!(self, Self::DenyService(_) | Self::Filter(PacketFilter { denies: true, .. }))
+    }
+
+    /// Returns the service that the rule names, or `None` if it names a network.
+    #[must_use]
+    pub const fn service(&self) -> Option<ServiceId> {
+        match self {
+            Self::Service(service) | Self::DenyService(service) => Some(*service),
+            Self::Network(_) | Self::Filter(_) => None,
+        }
+    }
+
+    /// Returns the general form of a rule for a network, or `None` if the rule names a service.
+    #[must_use]
+    pub const fn filter(&self) -> Option<PacketFilter> {
+        match self {
+            Self::Network(destination) => Some(PacketFilter::allowing(*destination)),
+            Self::Filter(filter) => Some(*filter),
+            Self::Service(_) | Self::DenyService(_) => None,
+        }
+    }
 }
 
 /// The ID by which workers find the access rules of an SA's connection. It is a hash of the
@@ -50,12 +113,23 @@ impl ConnectionId {
 /// rules that can match.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AllowList {
-    /// The load-balanced services that the access rules allow, in ascending order.
-    services: Vec<ServiceId>,
-    /// The networks that the access rules allow, ordered by first address. Each is paired with the
-    /// highest address that it or an earlier network contains, which tells a backward search when
-    /// to stop.
-    networks: Vec<(TrafficSelector, IpAddr)>,
+    /// The rules for services, each with its service and its position in the list, in ascending
+    /// order.
+    services: Vec<(ServiceId, usize, AccessRule)>,
+    /// The rules for networks, ordered by first address.
+    networks: Vec<NetworkRule>,
+    reads_tcp_flags: bool,
+}
+
+/// An access rule for a network in an [`AllowList`].
+#[derive(Debug, PartialEq, Eq)]
+struct NetworkRule {
+    filter: PacketFilter,
+    /// The rule's position in the configured list.
+    position: usize,
+    /// The highest address that this network or one sorted before it contains, which tells a
+    /// backward search when to stop.
+    reach: IpAddr,
 }
 
 impl AllowList {
@@ -63,42 +137,85 @@ impl AllowList {
     #[must_use]
     pub fn new(rules: &[AccessRule]) -> Self {
         let (mut services, mut networks) = (Vec::new(), Vec::new());
-        for rule in rules {
-            match *rule {
-                AccessRule::Service(service) => services.push(service),
-                AccessRule::Network(network) => networks.push((network, last_address(&network))),
-            }
+        for (position, rule) in rules.iter().enumerate() {
+            services.extend(rule.service().map(|service| (service, position, *rule)));
+            networks.extend(rule.filter().map(|filter| NetworkRule {
+                filter,
+                position,
+                reach: last_address(&filter.destination),
+            }));
         }
         services.sort_unstable();
-        networks.sort_unstable_by_key(|(network, _)| network.addresses);
+        networks.sort_unstable_by_key(|rule| rule.filter.destination.addresses);
         let mut highest = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-        for (_, reach) in &mut networks {
+        for NetworkRule { reach, .. } in &mut networks {
             highest = highest.max(*reach);
             *reach = highest;
         }
-        Self { services, networks }
+        let reads_tcp_flags = networks.iter().any(|rule| rule.filter.established);
+        Self { services, networks, reads_tcp_flags }
     }
 
-    /// Returns an access rule that allows a flow from an IPsec peer, if there is any. `service`
-    /// returns the service to which the load balancer assigns the flow.
+    /// Returns whether any rule has the condition `established`.
+    #[must_use]
+    pub const fn reads_tcp_flags(&self) -> bool {
+        self.reads_tcp_flags
+    }
+
+    /// Returns the first rule that matches a packet of `flow` from an IPsec peer. `is_established`
+    /// says whether the packet is a TCP segment with ACK or RST. `service` returns the service to
+    /// which the load balancer assigns the flow.
     pub fn rule_for(
         &self,
         flow: &Flow,
+        is_established: bool,
         service: impl FnOnce() -> Option<ServiceId>,
     ) -> Option<AccessRule> {
-        if !self.services.is_empty()
-            && let Some(service) = service()
-            && self.services.binary_search(&service).is_ok()
-        {
-            return Some(AccessRule::Service(service));
-        }
+        let (source_port, _) = flow.ports();
+        self.first(flow, service, |filter| {
+            let (first, last) = filter.source_ports;
+            (first..=last).contains(&source_port) && (is_established || !filter.established)
+        })
+    }
+
+    /// Returns whether the rules allow all packets with the destination address, protocol and
+    /// destination port of `flow`, whatever their source port and TCP flags are. `false` is
+    /// inconclusive. For `service`, see [`rule_for`](Self::rule_for).
+    pub fn allows_destination(
+        &self,
+        flow: &Flow,
+        service: impl FnOnce() -> Option<ServiceId>,
+    ) -> bool {
+        // A rule that allows only some of the packets takes nothing away from a later rule.
+        let is_decisive =
+            |it: &PacketFilter| it.denies || *it == PacketFilter::allowing(it.destination);
+        self.first(flow, service, is_decisive).is_some_and(|rule| !rule.denies())
+    }
+
+    /// Returns the first rule that matches the destination of `flow`, among the rules for services
+    /// and the rules for networks that `applies` selects.
+    fn first(
+        &self,
+        flow: &Flow,
+        service: impl FnOnce() -> Option<ServiceId>,
+        applies: impl Fn(&PacketFilter) -> bool,
+    ) -> Option<AccessRule> {
+        let service = if self.services.is_empty() { None } else { service() };
+        let by_service = service.and_then(|service| {
+            let at = self.services.partition_point(|(id, ..)| *id < service);
+            let (id, position, rule) = self.services.get(at)?;
+            (*id == service).then_some((*position, *rule))
+        });
         let ((_, address), (_, port)) = (flow.addresses(), flow.ports());
-        let end = self.networks.partition_point(|(it, _)| it.addresses.first() <= address);
+        let end =
+            self.networks.partition_point(|it| it.filter.destination.addresses.first() <= address);
         let candidates = self.networks.iter().take(end).rev();
-        candidates
-            .take_while(|(_, reach)| *reach >= address)
-            .find(|(network, _)| network.contains(flow.protocol(), address, port))
-            .map(|(network, _)| AccessRule::Network(*network))
+        let by_network = candidates
+            .take_while(|it| it.reach >= address)
+            .filter(|it| it.filter.destination.contains(flow.protocol(), address, port))
+            .filter(|it| applies(&it.filter))
+            .map(|it| (it.position, it.filter.into()));
+        by_network.chain(by_service).min_by_key(|(position, _)| *position).map(|(_, rule)| rule)
     }
 }
 
@@ -211,19 +328,46 @@ mod tests {
         )
     }
 
+    fn rule() -> impl Strategy<Value = AccessRule> {
+        let source_ports = prop::sample::select(vec![TrafficSelector::ANY_PORT, (1, 2), (2, 2)]);
+        let filter = (any::<bool>(), network(), source_ports, any::<bool>()).prop_map(
+            |(denies, destination, source_ports, established)| {
+                AccessRule::from(PacketFilter { denies, destination, source_ports, established })
+            },
+        );
+        prop_oneof![
+            8 => filter,
+            4 => network().prop_map(AccessRule::Network),
+            1 => (0..3_u64).prop_map(|id| AccessRule::Service(ServiceId(id))),
+            1 => (0..3_u64).prop_map(|id| AccessRule::DenyService(ServiceId(id))),
+        ]
+    }
+
     proptest! {
         #[test]
         fn compiled_access_rules_agree_with_a_linear_search(
-            networks in prop::collection::vec(network(), 0..20),
+            rules in prop::collection::vec(rule(), 0..60),
             address in 0..80_u32,
             protocol in prop::sample::select(vec![1_u8, 6, 17]),
             dst_port in 0..4_u16,
+            service in prop::option::of((0..3_u64).prop_map(ServiceId)),
         ) {
-            let rules: Vec<_> = networks.iter().copied().map(AccessRule::Network).collect();
+            let list = AllowList::new(&rules);
             let (src, dst) = (Ipv4Addr::LOCALHOST, Ipv4Addr::from(address));
-            let flow = Flow::V4(FlowKey { src, dst, protocol, src_port: 2, dst_port });
-            let expected = networks.iter().any(|it| it.contains(protocol, dst, dst_port));
-            prop_assert_eq!(AllowList::new(&rules).rule_for(&flow, || None).is_some(), expected);
+            let flow = |src_port| Flow::V4(FlowKey { src, dst, protocol, src_port, dst_port });
+            let is_open = list.allows_destination(&flow(0), || service);
+            for (port, has_ack) in (0..4).flat_map(|port| [(port, false), (port, true)]) {
+                let expected = rules.iter().copied().find(|rule| match rule.filter() {
+                    Some(it) => {
+                        it.destination.contains(protocol, dst, dst_port)
+                            && (it.source_ports.0..=it.source_ports.1).contains(&port)
+                            && (has_ack || !it.established)
+                    }
+                    None => rule.service() == service,
+                });
+                prop_assert_eq!(list.rule_for(&flow(port), has_ack, || service), expected);
+                prop_assert!(!is_open || expected.is_some_and(|rule| !rule.denies()));
+            }
         }
     }
 

@@ -55,7 +55,7 @@ holdfast_packet::counter_enum! {
         SelectorMismatch, "selector_mismatch", "The decrypted inner packet does not match the traffic selectors of its Child SA.";
         EcnCongested, "ecn_congested", "The outer header signals congestion, but the inner packet is not ECN-capable (RFC 6040 section 4.2).";
         FragmentAlone, "fragment_alone", "An inner IP fragment timed out while waiting for the first fragment of its datagram, whose ports identify the flow.";
-        FragmentsFull, "fragments_full", "The queue of inner IP fragments that wait for the first fragment of their datagram is full.";
+        FragmentsFull, "fragments_full", "The queue of inner IP fragments that wait for the first fragment of their datagram is full, and the fragment's SA has the largest share of it.";
         // Forwarding and load balancing.
         TtlExpired, "ttl_expired", "The packet's TTL or hop limit has expired.";
         TooBig, "too_big", "The packet exceeds the MTU of the outgoing link or tunnel.";

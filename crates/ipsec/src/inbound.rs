@@ -564,15 +564,19 @@ impl InboundSa {
     }
 
     /// Returns whether a decapsulated packet matches the selectors (RFC 4301 section 5.2, step 4).
-    /// An ICMP error also matches if replies to the packet it quotes would match (section 6.2).
+    ///
+    /// An ICMP error matches only if replies to the packet that it quotes would match (section 6.2).
+    /// Its receiver acts on the quote, and its source may be any router on the peer's side.
     #[inline]
     fn allows<F: IpFlow>(&self, flow: &F, packet: &F::View<'_>) -> bool {
         let selected = |flow: &F| match (&self.pair, flow.as_v4()) {
             (Some(pair), Some(flow)) => pair.matches_inbound(flow),
             _ => self.selectors().matches_inbound(flow),
         };
+        if F::is_icmp_error(packet) {
+            return F::reply_key_of_icmp_error(packet).is_some_and(|answers| selected(&answers));
+        }
         selected(flow)
-            || F::reply_key_of_icmp_error(packet).is_some_and(|answers| selected(&answers))
     }
 }
 

@@ -78,7 +78,9 @@ pub mod shard;
 mod spd;
 mod spi;
 
-pub use access::{AccessRule, AllowList, ConnectionId, ConnectionRules, RuleBook, ServiceId};
+pub use access::{
+    AccessRule, AllowList, ConnectionId, ConnectionRules, PacketFilter, RuleBook, ServiceId,
+};
 pub use cipher::SaCipher;
 pub use drop_reason::DropReason;
 pub use error::IpsecError;

@@ -1,7 +1,7 @@
 //! An abstraction over IPv4 and IPv6, so that shared code is written once and monomorphized for
 //! each IP version.
 
-use crate::{FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, WireError, ipv4, ipv6};
+use crate::{FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, WireError, icmp, icmpv6, ipv4, ipv6};
 use std::fmt::Debug;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -43,6 +43,8 @@ pub trait IpFlow: Copy + Eq + Debug {
     fn view(packet: &[u8]) -> Result<Self::View<'_>, WireError>;
     /// Returns the flow key of a packet, or `None` if the packet is too short to contain its ports.
     fn of(packet: &Self::View<'_>) -> Option<Self>;
+    /// Returns whether the packet is an ICMP error or the first fragment of one, whatever it quotes.
+    fn is_icmp_error(packet: &Self::View<'_>) -> bool;
     /// For an ICMP error, returns the flow key of the replies to the packet that it quotes; see
     /// [`FlowKey::reply_key_of_icmp_error`].
     fn reply_key_of_icmp_error(packet: &Self::View<'_>) -> Option<Self>;
@@ -148,6 +150,13 @@ impl IpFlow for FlowKey {
     same_for_both!(ipv4);
 
     #[inline]
+    fn is_icmp_error(packet: &Self::View<'_>) -> bool {
+        packet.protocol() == ipv4::PROTOCOL_ICMP
+            && packet.fragment_offset() == 0
+            && packet.payload().first().is_some_and(|it| icmp::is_error(*it))
+    }
+
+    #[inline]
     fn as_v4(&self) -> Option<&FlowKey> {
         Some(self)
     }
@@ -169,6 +178,13 @@ impl IpFlow for FlowKeyV6 {
     const PROTOCOL: u8 = ipv6::PROTOCOL_IPV6;
 
     same_for_both!(ipv6);
+
+    #[inline]
+    fn is_icmp_error(packet: &Self::View<'_>) -> bool {
+        packet.protocol() == ipv6::PROTOCOL_ICMPV6
+            && packet.fragment().is_none_or(|it| it.offset == 0)
+            && packet.payload().first().is_some_and(|it| icmpv6::is_error(*it))
+    }
 
     #[inline]
     fn as_v4(&self) -> Option<&FlowKey> {

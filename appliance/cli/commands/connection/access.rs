@@ -7,8 +7,9 @@ use toml::Table;
 
 #[derive(Debug, Args)]
 pub(super) struct AccessArguments {
-    /// Let peers reach only this service or network, such as `web` or `192.0.2.50 tcp:22`. May be
-    /// repeated. The given rules replace the present ones.
+    /// Let peers reach only this service or network, such as `web` or `192.0.2.50 tcp:22`, or
+    /// exclude it, as in `deny 10.0.0.0/8`. May be repeated, and the first rule that matches
+    /// decides. The given rules replace the present ones.
     #[arg(long, value_name = "RULE")]
     allow: Vec<String>,
     /// Translate the peer's network one-to-one, as in `192.168.1.0/24 -> 10.201.1.0/24`. May be

@@ -45,16 +45,16 @@ pub(super) fn listed<'a>(names: impl IntoIterator<Item = &'a String>) -> String 
     abbreviated_list(&names, TERMINAL_COLUMNS)
 }
 
-/// Returns the names of the configuration sections of the kind `list` that refer to `name` in their
-/// array `option`, such as the services that use a target. Returns `None` if no section does.
+/// Returns the names of the configuration sections of the kind `list` for which `refers` accepts a
+/// name in their array `option`, such as the services that use a target. Returns `None` if no section does.
 fn referrers(
     settings: &Settings,
     list: &str,
     option: &str,
-    name: &str,
+    refers: impl Fn(&str) -> bool,
 ) -> Result<Option<String>, Fault> {
     let mut entries = entries(settings, list)?;
-    entries.retain(|_, entry| items(entry, option).iter().any(|it| name_in(it) == Some(name)));
+    entries.retain(|_, entry| items(entry, option).iter().filter_map(name_in).any(&refers));
     Ok((!entries.is_empty()).then(|| listed(entries.keys())))
 }
 
@@ -64,7 +64,9 @@ pub(in crate::cli::commands) fn require_unlisted_target(
     settings: &Settings,
     name: &str,
 ) -> Result<(), Fault> {
-    let Some(services) = referrers(settings, "service", "targets", name)? else { return Ok(()) };
+    let Some(services) = referrers(settings, "service", "targets", |it| it == name)? else {
+        return Ok(());
+    };
     Err(Fault::usage(
         format!("target {name:?} cannot be removed while these services list it: {services}"),
         "give those services their other targets with `holdfast service add NAME --target ...`, or remove them",
@@ -74,13 +76,34 @@ pub(in crate::cli::commands) fn require_unlisted_target(
 /// Fails if a VPN connection's `allow` list still names the load-balanced service `name`, which
 /// therefore cannot be removed.
 pub(super) fn require_unused_service(settings: &Settings, name: &str) -> Result<(), Fault> {
-    let Some(connections) = referrers(settings, "connection", "allow", name)? else {
+    let Some(connections) = referrers(settings, "connection", "allow", |it| is_rule_for(it, name))?
+    else {
         return Ok(());
     };
     Err(Fault::usage(
         format!(
-            "service {name:?} cannot be removed while these connections allow it: {connections}"
+            "service {name:?} cannot be removed while these connections allow or deny it: {connections}"
         ),
         "remove the service from the `allow` list of those connections",
     ))
+}
+
+/// Returns whether an entry of an `allow` list allows or denies the service `name`.
+fn is_rule_for(entry: &str, name: &str) -> bool {
+    match entry.split_whitespace().collect::<Vec<_>>()[..] {
+        [service] => service == name,
+        [verb, service] => verb.eq_ignore_ascii_case("deny") && service == name,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn access_rule_refers_to_the_service_that_it_allows_or_denies() {
+        let entries = ["web", "deny web", "deny web2", "10.0.0.1 web"];
+        assert_eq!(entries.map(|it| is_rule_for(it, "web")), [true, true, false, false]);
+    }
 }

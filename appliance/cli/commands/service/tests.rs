@@ -106,7 +106,7 @@ fn service_and_target_cannot_be_removed_while_something_refers_to_them() {
     assert!(refusal.ends_with("these services list it: dns, web"), "{refusal}");
     assert!(require_unlisted_target(&settings, "web2").is_ok());
     let refusal = edit::remove(&settings, "web").unwrap_err().message;
-    assert!(refusal.ends_with("these connections allow it: staff"), "{refusal}");
+    assert!(refusal.ends_with("these connections allow or deny it: staff"), "{refusal}");
 
     assert!(edit::remove(&settings, "dns").unwrap().notes.is_empty());
     let removal = edit::remove(&settings, "mail").unwrap();

@@ -1,7 +1,7 @@
 //! Tests the parsing and the checks of `allow` and `map_remote`.
 
 use super::*;
-use holdfast_ipsec::{AccessRule, ServiceId, TrafficSelector};
+use holdfast_ipsec::{AccessRule, PacketFilter, ServiceId, TrafficSelector};
 
 const WEB: &str = "[[service]]\nname = 'web'\naddresses = ['10.8.0.9']\ntargets = ['web1']\n";
 
@@ -37,6 +37,79 @@ fn access_rules_name_services_and_networks_with_protocols_and_ports() {
 }
 
 #[test]
+fn access_rules_keep_their_order_and_take_deny_source_ports_and_established() {
+    let rules = "'deny web', 'DENY 10.0.0.0/8', '192.0.2.7 tcp:22 from:1,5-9 established', 'web'";
+    let network = |text| TrafficSelector::any_of(prefix::addresses(text).unwrap());
+    let destination = TrafficSelector { protocol: 6, ports: (22, 22), ..network("192.0.2.7") };
+    let replies = |source_ports| {
+        let filter = PacketFilter { denies: false, destination, source_ports, established: true };
+        AccessRule::Filter(filter)
+    };
+    let expected = [
+        AccessRule::DenyService(service_id("web")),
+        PacketFilter { denies: true, ..PacketFilter::allowing(network("10.0.0.0/8")) }.into(),
+        replies((1, 1)),
+        replies((5, 9)),
+        AccessRule::Service(service_id("web")),
+    ];
+    assert_eq!(traffic(&allowing(rules, "")).connections[0].allow.as_deref(), Some(&expected[..]));
+    let named_deny = allowing("'deny'", "").replace("name = 'web'", "name = 'deny'");
+    let expected = [AccessRule::Service(service_id("deny"))];
+    assert_eq!(traffic(&named_deny).connections[0].allow.as_deref(), Some(&expected[..]));
+}
+
+#[test]
+fn access_rule_that_earlier_rules_hide_and_list_that_only_denies_get_a_warning() {
+    let found = |rules| findings(&allowing(rules, "local_ts = ['0.0.0.0/0']"));
+    for (rules, words) in [
+        ("'0.0.0.0/0', 'deny 10.0.0.0/8'", "denies 10.0.0.0/8 without effect"),
+        (
+            "'deny 10.0.0.0/9', 'deny 10.128.0.0/9', '10.0.0.0/8 udp'",
+            "allows udp to 10.0.0.0/8 with",
+        ),
+        ("'10.0.0.1 tcp:1-22,23-99', 'deny 10.0.0.1 tcp:20-30'", "on ports 20-30 without effect"),
+        ("'deny 10.0.0.1 tcp', '10.0.0.1 tcp established'", "allows tcp to 10.0.0.1 without"),
+        ("'deny 10.0.0.0/8', 'web'", "allows service \"web\" without effect"),
+        ("'web', 'deny web'", "denies service \"web\" without effect"),
+        ("'deny web', 'deny 10.0.0.0/8'", "has only deny entries"),
+    ] {
+        assert_found(&found(rules), "warning", words);
+    }
+    for rules in [
+        "'10.0.0.53 udp:53', 'deny 10.0.0.0/8', 'deny fd00::/8', '0.0.0.0/0'",
+        "'10.0.0.1 tcp established', '10.0.0.1 tcp from:20', 'deny 10.0.0.1 tcp', '10.0.0.1'",
+        "'deny 10.0.0.0/9', 'deny 10.192.0.0/10', '10.0.0.0/8'",
+        "'deny 10.8.0.9 tcp:22', 'web', 'deny ::/0', '0.0.0.0/0'",
+        "",
+    ] {
+        assert_eq!(found(rules), [""; 0], "{rules}");
+    }
+}
+
+#[test]
+fn dns_server_of_a_pool_that_the_access_rules_deny_gets_a_warning() {
+    let found = |server: &str, rules: &str| {
+        let pool = pool("p", "10.9.0.0/24", &format!("dns = ['{server}']"));
+        findings(&format!("{pool}local_ts = ['10.8.0.0/16']\nallow = [{rules}]\n{WEB}"))
+    };
+    for (server, rules) in [
+        ("10.8.0.9", "'default'"),
+        ("10.8.0.1", "'web', '10.8.0.1 tcp:53'"),
+        ("10.8.0.9", "'deny web', '0.0.0.0/0'"),
+    ] {
+        assert_found(&found(server, rules), "warning", &format!("the DNS server {server}, which"));
+    }
+    for (server, rules) in [
+        ("10.8.0.9", "'web'"),
+        ("10.8.0.1", "'default'"),
+        ("10.8.0.1", "'10.8.0.1 udp:53'"),
+        ("203.0.113.53", "'web'"),
+    ] {
+        assert!(!found(server, rules).concat().contains("allow"), "{server}, {rules}");
+    }
+}
+
+#[test]
 fn mistakes_in_access_rules_get_one_error_that_names_them() {
     for (rules, words) in [
         ("'wbe'", "allow lists \"wbe\", but there is no [[service]]"),
@@ -48,6 +121,30 @@ fn mistakes_in_access_rules_get_one_error_that_names_them() {
         ("'10.0.0.1 0'", "\"0\" is not a protocol"),
         ("'10.0.0.1 tcp:'", "is not a port"),
         ("'10.0.0.1 icmp:8'", "supported only for tcp and udp"),
+        ("'deny wbe'", "allow lists \"wbe\", but there is no [[service]]"),
+        ("'deny all'", "write \"0.0.0.0/0\" and"),
+        ("'deny', '10.0.0.0/8'", "add what to deny to the same entry"),
+        ("'established'", "add the network, as in"),
+        ("'deny 10.0.0.1:22'", "write \"deny 10.0.0.1 tcp:22\" or"),
+        ("'!10.0.0.0/8'", "to deny, begin the entry with"),
+        ("'deny:10.0.0.0/8'", "to deny, begin the entry with"),
+        ("'block 10.0.0.0/8'", "to deny, begin the entry with"),
+        ("'10.0.0.0/8 deny'", "to deny, begin the entry with"),
+        ("'permit 10.0.0.0/8'", "leave out \"permit\""),
+        ("'web established'", "a service takes no conditions"),
+        ("'deny tcp 10.0.0.0/8'", "a network comes before its protocol"),
+        ("'10.0.0.1 established'", "write \"10.0.0.1 tcp established\""),
+        ("'10.0.0.1 udp established'", "established, which needs tcp"),
+        ("'10.0.0.1 tcp:established'", "such as \"10.0.0.0/8 tcp:22,443\" or"),
+        ("'10.0.0.1 established tcp'", "write NETWORK [PROTOCOL"),
+        ("'10.0.0.1 from:53'", "has source ports but no protocol"),
+        ("'10.0.0.1 icmp from:53'", "supported only for tcp and udp"),
+        ("'10.0.0.1 udp from 53'", "write the peer's source ports once"),
+        ("'10.0.0.1 udp sport:53'", "write the peer's source ports once"),
+        ("'10.0.0.1 udp from:53 from:54'", "write the peer's source ports once"),
+        ("'10.0.0.1 udp from:10.0.0.2'", "is not a port"),
+        ("'deny\t10.0.0.1'", "separate its words with spaces"),
+        (format!("'10.0.0.1 udp:{0}1 from:{0}1'", "1,".repeat(39)).as_str(), "has 1600 rules"),
         ("'web',".repeat(1_025).as_str(), "allow has 1025 rules, but at most 1024"),
     ] {
         assert_only_error(&allowing(rules, ""), words);

@@ -26,7 +26,8 @@ pub struct Explanation {
     pub reply_pair: Option<SaInfo>,
     /// The flow's source address as the peer sends it, if the gateway translates that address.
     pub peer_address: Option<IpAddr>,
-    /// The access rule that allows the flow, if the peer's connection has rules.
+    /// The access rule that allows or denies the flow, if any. A rule with `established` allows only
+    /// the flow's replies.
     pub rule: Option<AccessRule>,
     /// The flow's entry in the flow table, if any.
     pub known: Option<FlowInfo>,
@@ -106,7 +107,7 @@ impl<P: Port> Nodes<P> {
             reply_pair: reply_sa.and_then(|sa| self.sad.info(sa.spi)),
             peer_address: sa
                 .and_then(|sa| tables.access.mapping(sa.spi)?.peer_address(flow.addresses().0)),
-            rule: sa.and_then(|sa| self.explain_rules(tables, sa.spi, flow).ok()?),
+            rule: sa.and_then(|sa| self.explain_rules(tables, sa.spi, flow).0),
             known,
             row: (tables.targets.table.slot(hash), tables.targets.table.size()),
             service: target.map(|backend| backend.service).or_else(|| tables.service_of(flow)),
@@ -138,7 +139,7 @@ impl<P: Port> Nodes<P> {
         if !allowed {
             return Err(DropReason::SelectorMismatch);
         }
-        self.explain_rules(context.tables, sa.spi(), flow)?;
+        self.explain_rules(context.tables, sa.spi(), flow).1?;
         let (_, destination) = flow.addresses();
         if !context.tables.serves(destination) {
             let hop = context.tables.inside_hop(destination)?.into();

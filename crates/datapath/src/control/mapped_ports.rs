@@ -4,7 +4,7 @@ use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
 use crate::worker::Context;
 use holdfast_packet::port_translation::{End, change_port};
-use holdfast_packet::{PacketBuf, ethernet, ipv4, ipv6};
+use holdfast_packet::{Flow, FlowKey, FlowKeyV6, PacketBuf, ethernet, ipv4, ipv6};
 use std::net::IpAddr;
 
 /// A port mapping of a service, for both TCP and UDP. No port may be both a `port` and a `served`
@@ -29,6 +29,17 @@ impl Tables {
     /// `served`, if any.
     fn port_of(&self, service: IpAddr, served: u16) -> Option<u16> {
         self.mapped(service, |mapped| mapped.served == served).map(|mapped| mapped.port)
+    }
+
+    /// For a flow that a peer sends directly to the targets' port of a port mapping, returns the same
+    /// flow with the service's port.
+    pub(crate) fn with_service_port(&self, flow: &Flow) -> Option<Flow> {
+        let has_ports = matches!(flow.protocol(), ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP);
+        let dst_port = self.port_of(flow.addresses().1, flow.ports().1).filter(|_| has_ports)?;
+        Some(match *flow {
+            Flow::V4(flow) => Flow::V4(FlowKey { dst_port, ..flow }),
+            Flow::V6(flow) => Flow::V6(FlowKeyV6 { dst_port, ..flow }),
+        })
     }
 
     fn mapped(&self, service: IpAddr, is: impl Fn(&MappedPort) -> bool) -> Option<&MappedPort> {

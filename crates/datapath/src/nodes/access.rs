@@ -23,25 +23,60 @@ use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{AccessRule, AllowList, DropReason, InboundSa, Opened, Spi};
 use holdfast_packet::address_translation::End;
 use holdfast_packet::address_translation::change_address;
-use holdfast_packet::{Flow, IpFlow, Port, icmp, icmpv6, ipv4, ipv6};
+use holdfast_packet::{Flow, FlowKey, FlowKeyV6, IpFlow, Port, ipv4, ipv6};
 
 /// The length of an IPv6 header and a Fragment header, in bytes.
 const FRAGMENT_HEADERS_LEN_V6: usize = ipv6::HEADER_LEN + 8;
+/// The offset of the only later fragment that can overlap the TCP flags, in bytes (RFC 1858, 3.2).
+const OFFSET_OVER_TCP_FLAGS: usize = 8;
 
-/// Returns a rule in `allow` that allows a flow from a peer.
-fn rule_for(tables: &Tables, allow: &AllowList, flow: &Flow) -> Option<AccessRule> {
-    allow.rule_for(flow, || tables.service_of(flow))
+/// Returns the rule in `allow` that decides about a packet of a flow from a peer.
+fn rule_for(
+    tables: &Tables,
+    allow: &AllowList,
+    flow: &Flow,
+    is_established: bool,
+) -> Option<AccessRule> {
+    let find = |flow: &Flow| allow.rule_for(flow, is_established, || tables.service_of(flow));
+    // Otherwise the port on which the targets listen would lead around a denied service port.
+    let denial = tables.with_service_port(flow).and_then(|it| find(&it)).filter(AccessRule::denies);
+    denial.or_else(|| find(flow))
 }
 
-/// Returns whether the access rules of `sa` allow a flow's unfragmented TCP or UDP packets, and
-/// these packets need no address translation.
+fn allows(tables: &Tables, allow: &AllowList, flow: &Flow, is_established: bool) -> bool {
+    rule_for(tables, allow, flow, is_established).is_some_and(|rule| !rule.denies())
+}
+
+/// The unfragmented TCP or UDP packets that may take the fast path, as the access rules show for
+/// one flow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Passing {
+    /// The slow path has to examine each packet of the flow.
+    Nothing,
+    /// All packets of the flow pass.
+    Flow,
+    /// All packets with the flow's destination address, protocol and destination port pass.
+    Destination,
+}
+
+/// Returns the packets that the access rules of `sa` allow along with `flow`, and that need no
+/// address translation. The fast path reads no TCP flags, so it takes no flow whose verdict depends
+/// on them.
 #[cold]
 #[inline(never)]
-pub(crate) fn passes_unchanged<K: Key>(tables: &Tables, sa: &InboundSa, flow: K) -> bool {
-    tables.access.rules_of(sa).is_some_and(|rules| {
-        rules.maps.is_empty()
-            && rules.allow.is_none_or(|allow| rule_for(tables, allow, &flow.into_flow()).is_some())
-    })
+pub(crate) fn passes_unchanged<K: Key>(tables: &Tables, sa: &InboundSa, flow: K) -> Passing {
+    let rules = tables.access.rules_of(sa).filter(|rules| rules.maps.is_empty());
+    let Some(rules) = rules else { return Passing::Nothing };
+    let Some(allow) = rules.allow else { return Passing::Destination };
+    let flow = flow.into_flow();
+    let is_open = |flow: &Flow| allow.allows_destination(flow, || tables.service_of(flow));
+    if is_open(&flow) && tables.with_service_port(&flow).is_none_or(|it| is_open(&it)) {
+        Passing::Destination
+    } else if allows(tables, allow, &flow, false) && allows(tables, allow, &flow, true) {
+        Passing::Flow
+    } else {
+        Passing::Nothing
+    }
 }
 
 /// Applies prefix NAT to the source address of the packet that `sa` has decrypted in `esp`, and
@@ -69,7 +104,7 @@ pub(crate) fn map_source<'a>(
     }
     if let Some(networks) = sa.networks() {
         let networks = rules.mapped_selectors.unwrap_or(networks);
-        check_source(tables, sa.spi(), networks, &finished.flow())?;
+        finished.check_sources(esp, |flow| check_source(tables, sa.spi(), networks, flow))?;
     }
     Ok(rules.allow)
 }
@@ -107,24 +142,24 @@ enum Shape {
     IcmpError,
     /// A packet that the access rules cannot check reliably, because its receiver might act on
     /// another destination than the headers show. IPv4 options may hold a source route, and a later
-    /// IPv6 fragment may overwrite ports that follow an extension header.
+    /// IPv6 fragment may overwrite ports that follow an extension header. If the rules read TCP
+    /// flags, this includes a later fragment that may overwrite the flags.
     Ambiguous,
 }
 
 impl Shape {
-    fn of(packet: &[u8]) -> Self {
+    fn of(packet: &[u8], allow: &AllowList) -> Self {
+        let hides_flags = |offset| allow.reads_tcp_flags() && offset == OFFSET_OVER_TCP_FLAGS;
         let (is_ambiguous, is_error, is_fragment) = if let Ok(packet) = ipv4::View::parse(packet) {
-            let is_error = packet.protocol() == ipv4::PROTOCOL_ICMP
-                && packet.fragment_offset() == 0
-                && packet.payload().first().is_some_and(|it| icmp::is_error(*it));
-            (packet.header_len() != ipv4::HEADER_LEN, is_error, packet.is_fragment())
+            let is_ambiguous = packet.header_len() != ipv4::HEADER_LEN
+                || packet.protocol() == ipv4::PROTOCOL_TCP && hides_flags(packet.fragment_offset());
+            (is_ambiguous, FlowKey::is_icmp_error(&packet), packet.is_fragment())
         } else if let Ok(packet) = ipv6::View::parse(packet) {
-            let fragment = packet.fragment();
-            let is_error = packet.protocol() == ipv6::PROTOCOL_ICMPV6
-                && fragment.is_none_or(|it| it.offset == 0)
-                && packet.payload().first().is_some_and(|it| icmpv6::is_error(*it));
-            let is_fragment = fragment.is_some();
-            (is_fragment && packet.headers_len() != FRAGMENT_HEADERS_LEN_V6, is_error, is_fragment)
+            // Receivers ignore the protocol that a later IPv6 fragment names (RFC 8200, 4.5).
+            let is_ambiguous = packet.fragment().is_some_and(|it| {
+                packet.headers_len() != FRAGMENT_HEADERS_LEN_V6 || hides_flags(it.offset)
+            });
+            (is_ambiguous, FlowKeyV6::is_icmp_error(&packet), packet.fragment().is_some())
         } else {
             return Self::Ambiguous;
         };
@@ -174,44 +209,65 @@ impl<P: Port> Nodes<P> {
         packet: &[u8],
     ) -> bool {
         let Context { tables, now, .. } = *context;
-        let allows = |flow: K| rule_for(tables, allow, &flow.into_flow()).is_some();
+        let allows = |flow: K, has_ack| allows(tables, allow, &flow.into_flow(), has_ack);
         let fragments = &mut K::parts(self).connections.fragments;
-        match Shape::of(packet) {
-            Shape::Whole => allows(flow),
-            Shape::IcmpError => K::reply_key_of_icmp_error(packet).is_some_and(allows),
+        match Shape::of(packet, allow) {
+            Shape::Whole => allows(flow, flow.is_established(packet)),
+            // An error answers a packet to the peer, as a segment with ACK or RST does.
+            Shape::IcmpError => {
+                K::reply_key_of_icmp_error(packet).is_some_and(|it| allows(it, true))
+            }
             Shape::Ambiguous => false,
             Shape::Fragment => match K::datagram(packet) {
-                Some((_, Some(connection))) if allows(connection) => true,
                 Some((datagram, Some(connection))) => {
-                    let denied = Known { datagram, connection, seen: now };
-                    fragments.remember_denied(denied, tables.flow_seed);
-                    false
+                    let first = Known::of_first_fragment(datagram, connection, packet, now);
+                    let is_allowed = allows(connection, first.is_established);
+                    if !is_allowed {
+                        fragments.remember_denied(first, tables.flow_seed);
+                    }
+                    is_allowed
                 }
                 // A fragment that precedes the first is held, and only an allowed first fragment
                 // releases it.
-                Some((datagram, None)) => {
-                    fragments.connection(&datagram, now, tables.flow_seed).is_none_or(allows)
-                }
+                Some((datagram, None)) => fragments
+                    .find(&datagram, now, tables.flow_seed)
+                    .is_none_or(|first| allows(first.connection, first.is_established)),
                 None => false,
             },
         }
     }
 
-    /// Returns the access rule that allows a flow on the SA `spi`, or `None` if no access rules
-    /// apply to the SA.
+    /// Returns the access rule that decides about the first packet of a flow on the SA `spi`, if
+    /// any, and its verdict. If only the replies of a TCP flow are allowed, returns the rule that
+    /// allows them, together with the denial.
     pub(crate) fn explain_rules(
         &self,
         tables: &Tables,
         spi: Spi,
         flow: &Flow,
-    ) -> Result<Option<AccessRule>, DropReason> {
+    ) -> (Option<AccessRule>, Result<(), DropReason>) {
+        let allow = match self.allow_list_of(tables, spi) {
+            Ok(Some(allow)) => allow,
+            other => return (None, other.map(drop)),
+        };
+        let [first, reply] = [false, true].map(|has_ack| rule_for(tables, allow, flow, has_ack));
+        if first.is_some_and(|rule| !rule.denies()) {
+            return (first, Ok(()));
+        }
+        (reply.filter(|rule| !rule.denies()).or(first), Err(DropReason::AccessDenied))
+    }
+
+    /// Returns the access rules of the SA `spi`, or `None` if no access rules apply to the SA.
+    fn allow_list_of<'a>(
+        &self,
+        tables: &'a Tables,
+        spi: Spi,
+    ) -> Result<Option<&'a AllowList>, DropReason> {
         if !tables.access.is_enforced() {
             return Ok(None);
         }
         let inbound = self.sad.find_inbound(spi.get()).and_then(|place| self.sad.inbound(place));
         let sa = &inbound.ok_or(DropReason::UnknownSpi)?.sa;
-        let rules = tables.access.rules_of(sa).ok_or(DropReason::AccessDenied)?;
-        let rule = |allow| rule_for(tables, allow, flow).ok_or(DropReason::AccessDenied);
-        rules.allow.map(rule).transpose()
+        Ok(tables.access.rules_of(sa).ok_or(DropReason::AccessDenied)?.allow)
     }
 }

@@ -16,7 +16,7 @@ use crate::nodes::inner::{Connections, Inner};
 use crate::state::key::Key;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::DropReason;
+use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::{BURST, Nanos, PackedFlow, PackedFlowV6, PacketBuf, Port};
 use std::collections::VecDeque;
 
@@ -30,7 +30,7 @@ const WAYS: usize = 4;
 /// second.
 const IDLE_TIMEOUT_MS: u64 = 2_000;
 /// The maximum number of fragments that wait for their first fragment. Each occupies a packet
-/// buffer.
+/// buffer. One SA may use all slots, but only until other SAs need their equal share.
 pub(crate) const WAITING_MAX: usize = 128;
 /// The maximum time for which an IP fragment waits for the first fragment of its datagram.
 /// Reordering in the network takes less, and buffers are scarce.
@@ -42,13 +42,28 @@ pub(crate) const HOLD_TIMEOUT_MS: u64 = 500;
 pub(crate) struct Known<K> {
     pub(crate) datagram: K,
     pub(crate) connection: K,
+    /// Whether the datagram is a TCP segment with ACK or RST.
+    pub(crate) is_established: bool,
     pub(crate) seen: Nanos,
+}
+
+impl<K: Inner> Known<K> {
+    pub(crate) fn of_first_fragment(
+        datagram: K,
+        connection: K,
+        packet: &[u8],
+        seen: Nanos,
+    ) -> Self {
+        Self { datagram, connection, is_established: connection.is_established(packet), seen }
+    }
 }
 
 /// A fragment that waits for the first fragment of its datagram.
 #[derive(Debug)]
 struct Waiting<B, K> {
     datagram: K,
+    /// The inbound SA that carried the fragment.
+    spi: Spi,
     buf: B,
     since: Nanos,
 }
@@ -58,6 +73,8 @@ struct Waiting<B, K> {
 pub(crate) struct FragmentTable<B, K> {
     known: Box<[[Option<Known<K>>; WAYS]]>,
     waiting: VecDeque<Waiting<B, K>>,
+    /// The SAs that have fragments in `waiting`, each with their number.
+    shares: Vec<(Spi, usize)>,
     /// The IP datagrams whose first fragment arrived in this packet burst while out-of-order
     /// fragments were being held.
     begun: ArrayVec<K, BURST>,
@@ -69,6 +86,7 @@ impl<B, K: Key> FragmentTable<B, K> {
         Self {
             known: vec![[None; WAYS]; SETS].into_boxed_slice(),
             waiting: VecDeque::with_capacity(WAITING_MAX),
+            shares: Vec::with_capacity(WAITING_MAX),
             begun: ArrayVec::new(),
         }
     }
@@ -104,25 +122,47 @@ impl<B, K: Key> FragmentTable<B, K> {
         self.begun.retain(|datagram| *datagram != new.datagram);
     }
 
-    /// Returns the connection that a fragmented IP datagram belongs to, if its first fragment has
-    /// been seen and the entry has not timed out.
-    pub(crate) fn connection(&mut self, datagram: &K, now: Nanos, seed: u64) -> Option<K> {
+    /// Returns the entry of a fragmented IP datagram, if its first fragment has been seen and the
+    /// entry has not timed out.
+    pub(crate) fn find(&mut self, datagram: &K, now: Nanos, seed: u64) -> Option<Known<K>> {
         let mut known = self.set(datagram, seed)?.iter_mut().flatten();
         let known = known.find(|known| known.datagram == *datagram)?;
         if now.ms_since(known.seen) >= IDLE_TIMEOUT_MS {
             return None;
         }
         known.seen = now;
-        Some(known.connection)
+        Some(*known)
     }
 
-    /// Holds a fragment until the first fragment arrives. Returns `false` if the queue is full.
-    pub(crate) fn wait(&mut self, datagram: K, buf: B, since: Nanos) -> bool {
-        let room = self.waiting.len() < WAITING_MAX;
-        if room {
-            self.waiting.push_back(Waiting { datagram, buf, since });
+    /// Holds a fragment from the SA `spi` until the first fragment arrives. If the queue is full,
+    /// the SA with the most fragments loses one, which is returned.
+    fn wait(&mut self, datagram: K, spi: Spi, buf: B, since: Nanos) -> Option<B> {
+        let mut lost = None;
+        if self.waiting.len() >= WAITING_MAX {
+            let own = self.shares.iter().find(|(it, _)| *it == spi).map_or(0, |(_, held)| *held);
+            let largest = self.shares.iter().copied().max_by_key(|(_, held)| *held);
+            let Some((largest, _)) = largest.filter(|(_, held)| *held > own + 1) else {
+                return Some(buf);
+            };
+            let oldest = self.waiting.iter().position(|waiting| waiting.spi == largest);
+            lost = oldest.and_then(|at| self.take(at));
         }
-        room
+        match self.shares.iter_mut().find(|(it, _)| *it == spi) {
+            Some((_, held)) => *held += 1,
+            None => self.shares.push((spi, 1)),
+        }
+        self.waiting.push_back(Waiting { datagram, spi, buf, since });
+        lost.map(|waiting| waiting.buf)
+    }
+
+    /// Removes the held fragment at position `at`.
+    fn take(&mut self, at: usize) -> Option<Waiting<B, K>> {
+        let waiting = self.waiting.remove(at)?;
+        self.shares.retain_mut(|(spi, held)| {
+            *held -= usize::from(*spi == waiting.spi);
+            *held > 0
+        });
+        Some(waiting)
     }
 
     /// Removes a held fragment whose first fragment has arrived, and returns it with its datagram's
@@ -130,7 +170,7 @@ impl<B, K: Key> FragmentTable<B, K> {
     pub(crate) fn pop_ready(&mut self) -> Option<(K, B)> {
         while let Some(datagram) = self.begun.last() {
             let at = self.waiting.iter().position(|waiting| waiting.datagram == *datagram);
-            if let Some(Waiting { datagram, buf, .. }) = at.and_then(|at| self.waiting.remove(at)) {
+            if let Some(Waiting { datagram, buf, .. }) = at.and_then(|at| self.take(at)) {
                 return Some((datagram, buf));
             }
             self.begun.pop();
@@ -155,7 +195,7 @@ impl<B, K: Key> FragmentTable<B, K> {
         if now.ms_since(oldest.since) < HOLD_TIMEOUT_MS {
             return None;
         }
-        self.waiting.pop_front().map(|waiting| waiting.buf)
+        self.take(0).map(|waiting| waiting.buf)
     }
 }
 
@@ -166,6 +206,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn follow<K: Inner>(
         &mut self,
         context: &Context<'_>,
+        spi: Spi,
         buf: P::Buf,
         flow: K,
     ) -> Result<Option<Passed<P::Buf, K>>, DropReason> {
@@ -173,14 +214,14 @@ impl<P: Port> Nodes<P> {
         let (datagram, first) = K::datagram(buf.bytes()).ok_or(DropReason::InnerMalformed)?;
         let fragments = &mut K::parts(self).connections.fragments;
         let connection = if let Some(connection) = first {
-            fragments.remember(Known { datagram, connection, seen: now }, seed);
+            let known = Known::of_first_fragment(datagram, connection, buf.bytes(), now);
+            fragments.remember(known, seed);
             connection
+        } else if let Some(known) = fragments.find(&datagram, now, seed) {
+            known.connection
         } else {
-            match fragments.connection(&datagram, now, seed) {
-                Some(connection) => connection,
-                None if fragments.wait(datagram, (buf, flow), now) => return Ok(None),
-                None => return Err(DropReason::FragmentsFull),
-            }
+            let lost = fragments.wait(datagram, spi, (buf, flow), now);
+            return lost.map_or(Ok(None), |_| Err(DropReason::FragmentsFull));
         };
         Ok(Some(Passed { buf, flow, connection }))
     }
@@ -204,7 +245,7 @@ impl<P: Port> Nodes<P> {
         loop {
             let Connections { fragments, flows, .. } = K::parts(self).connections;
             let Some((datagram, (buf, flow))) = fragments.pop_ready() else { break };
-            match fragments.connection(&datagram, now, seed) {
+            match fragments.find(&datagram, now, seed).map(|known| known.connection) {
                 Some(connection) => onward.add(Passed { buf, flow, connection }, flows, seed),
                 None => context.drop_packet(DropReason::FragmentAlone),
             }

@@ -38,7 +38,7 @@ use holdfast_ipsec::{
     AddressRange, AeadLayout, DropReason, EtmLayout, FastPathBatch, FastPathOpened, InboundSa,
     Opened, Opening, PacketLayout, Spi, TransportLayout,
 };
-use holdfast_packet::{BURST, Flow, FlowKeyV6, PacketBuf, Port, Side, ipv4};
+use holdfast_packet::{BURST, Flow, FlowKeyV6, IpFlow, PacketBuf, Port, Side, ipv4, ipv6};
 use std::cell::OnceCell;
 use std::net::IpAddr;
 
@@ -601,7 +601,8 @@ impl<P: Port> Nodes<P> {
         let is_source_check_due = authentic && inbound.is_source_check_due(context.now);
         let source = is_source_check_due.then(|| udp_source(&mut buf, packet.start())).flatten();
         let sa = &mut inbound.sa;
-        let identification = outer.is_some().then(|| identification(sa.spi(), sequence));
+        let spi = sa.spi();
+        let identification = outer.is_some().then(|| identification(spi, sequence));
         let finished = match outer {
             Some(OuterHeader::V4(outer)) => {
                 sa.finish_transport(opening, authentic, &mut buf, outer).map(Finished::V4)
@@ -622,7 +623,8 @@ impl<P: Port> Nodes<P> {
             if context.tables.access.is_enforced() {
                 allow = map_source(context, &inbound.sa, &mut finished, buf.bytes_mut())?;
             } else if let Some(networks) = inbound.sa.networks() {
-                check_source(context.tables, inbound.sa.spi(), networks, &finished.flow())?;
+                let check = |flow: &Flow| check_source(context.tables, spi, networks, flow);
+                finished.check_sources(buf.bytes(), check)?;
             }
             Ok(finished)
         });
@@ -645,13 +647,13 @@ impl<P: Port> Nodes<P> {
         let seed = context.tables.flow_seed;
         match finished {
             Finished::V4(opened) => {
-                if let Some(passed) = self.arrive(context, buf, &opened, packet.ecn)? {
+                if let Some(passed) = self.arrive(context, spi, buf, &opened, packet.ecn)? {
                     onward.v4.add(passed, &self.v4.flows, seed);
                 }
             }
             Finished::V6(opened) => {
                 let ecn = packet.ecn;
-                let passed = self.arrive_v6(context, buf, &opened, ecn, identification)?;
+                let passed = self.arrive_v6(context, spi, buf, &opened, ecn, identification)?;
                 if let Some(passed) = passed {
                     onward.v6.add(passed, &self.v6.flows, seed);
                 }
@@ -665,13 +667,14 @@ impl<P: Port> Nodes<P> {
     fn arrive(
         &mut self,
         context: &Context<'_>,
+        spi: Spi,
         mut buf: P::Buf,
         opened: &Opened,
         outer_ecn: u8,
     ) -> Result<Option<Passed<P::Buf>>, DropReason> {
         match decapsulate(&mut buf, opened, outer_ecn) {
             Ok(Extent::Whole) => Ok(Some(Passed::whole(buf, opened.flow))),
-            Ok(Extent::Fragment) => self.follow(context, buf, opened.flow.packed()),
+            Ok(Extent::Fragment) => self.follow(context, spi, buf, opened.flow.packed()),
             Err(reason) => {
                 if reason == DropReason::TtlExpired {
                     self.report_to_peer(context, buf.bytes(), IcmpErrorKind::Expired);
@@ -689,12 +692,32 @@ pub(crate) enum Finished {
 }
 
 impl Finished {
-    pub(crate) fn flow(&self) -> Flow {
-        match self {
-            Self::V4(opened) => Flow::V4(opened.flow),
-            Self::V6(opened) => Flow::V6(opened.flow),
-        }
+    /// Calls `check` with each flow whose source address the peer claims with the packet in `esp`:
+    /// the packet's own flow and, for an ICMP error, the flow that the error is about.
+    pub(crate) fn check_sources(
+        &self,
+        esp: &[u8],
+        check: impl Fn(&Flow) -> Result<(), DropReason>,
+    ) -> Result<(), DropReason> {
+        let (own, quoted) = match self {
+            Self::V4(opened) => (Flow::V4(opened.flow), quoted_flow(opened, esp)?.map(Flow::V4)),
+            Self::V6(opened) => (Flow::V6(opened.flow), quoted_flow(opened, esp)?.map(Flow::V6)),
+        };
+        check(&own)?;
+        quoted.as_ref().map_or(Ok(()), check)
     }
+}
+
+/// Returns the flow from the peer that the decrypted ICMP error in `esp` is about, or `None` for any
+/// other packet.
+fn quoted_flow<F: IpFlow>(opened: &Opened<F>, esp: &[u8]) -> Result<Option<F>, DropReason> {
+    if !matches!(opened.flow.protocol(), ipv4::PROTOCOL_ICMP | ipv6::PROTOCOL_ICMPV6) {
+        return Ok(None);
+    }
+    let packet = esp.get(opened.inner.clone()).unwrap_or_default();
+    let packet = F::view(packet).map_err(|_| DropReason::InnerMalformed)?;
+    let quoted = || F::reply_key_of_icmp_error(&packet).ok_or(DropReason::SelectorMismatch);
+    F::is_icmp_error(&packet).then(quoted).transpose()
 }
 
 /// Whether a decapsulated packet is a whole datagram or a fragment.

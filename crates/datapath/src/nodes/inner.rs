@@ -109,6 +109,11 @@ pub(crate) trait Inner: Key {
     fn may_open_or_close(packet: &[u8]) -> bool;
     /// Returns the flags of a TCP packet, or `None` if it is malformed or a fragment.
     fn tcp_flags(packet: &[u8]) -> Option<u8>;
+    /// Returns whether `packet`, which belongs to this flow, is a TCP segment with ACK or RST.
+    fn is_established(&self, packet: &[u8]) -> bool {
+        self.protocol() == ipv4::PROTOCOL_TCP
+            && Self::tcp_flags(packet).is_some_and(|it| it & (tcp::FLAG_ACK | tcp::FLAG_RST) != 0)
+    }
     /// Returns the IPv6 flow label, or 0 for IPv4.
     fn flow_label(packet: &[u8]) -> u32;
     /// Returns whether a packet is a fragment.

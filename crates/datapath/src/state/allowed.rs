@@ -2,7 +2,7 @@
 //! established flow does not depend on the number of rules and services.
 
 use crate::control::tables::Tables;
-use crate::nodes::access::passes_unchanged;
+use crate::nodes::access::{Passing, passes_unchanged};
 use crate::state::key::Key;
 use holdfast_ipsec::InboundSa;
 
@@ -28,7 +28,7 @@ impl AllowedCache {
     }
 
     /// Returns whether the access rules allow a TCP or UDP flow on `sa`, and the flow needs no
-    /// prefix NAT. A positive answer is cached.
+    /// prefix NAT. An answer is cached if it is positive for every source port.
     #[inline(always)]
     pub(crate) fn permits<K: Key>(&mut self, tables: &Tables, sa: &InboundSa, flow: &K) -> bool {
         let (high, low, rest) = match *flow.words().as_ref() {
@@ -36,7 +36,7 @@ impl AllowedCache {
             [_, _, high, low, rest] => (high, low, rest),
             _ => return false,
         };
-        // The lowest 16 bits of `rest` are the source port, which no rule examines.
+        // The lowest 16 bits of `rest` are the source port, on which no cached answer depends.
         let tag = rest >> 16 | u64::from(sa.spi().get()) << 32;
         let hash = ((high ^ low).wrapping_mul(MULTIPLIER) ^ tag).wrapping_mul(MULTIPLIER);
         let Some(entry) = self.0.get_mut((hash >> (u64::BITS - ENTRY_BITS)) as usize) else {
@@ -50,10 +50,10 @@ impl AllowedCache {
         {
             return true;
         }
-        let passes = passes_unchanged(tables, sa, *flow);
-        if passes {
+        let passing = passes_unchanged(tables, sa, *flow);
+        if passing == Passing::Destination {
             *entry = [high, low, tag, tables.generation];
         }
-        passes
+        passing != Passing::Nothing
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn allow(bench: &mut Bench, rules: &[AccessRule]) {
 }
 
 /// Sends packets through the tunnel in one burst, and returns how many reach the inside network.
-fn forwarded(bench: &mut Bench, packets: &[Vec<u8>]) -> usize {
+pub(super) fn forwarded(bench: &mut Bench, packets: &[Vec<u8>]) -> usize {
     let sealed: Vec<_> = packets.iter().map(|packet| bench.peer.seal(packet)).collect();
     bench.inbound(&sealed).len()
 }
@@ -41,7 +41,7 @@ fn to_port(port: u16) -> Vec<u8> {
 }
 
 /// Returns the packets that the worker has sent to the peer.
-fn answers(bench: &mut Bench) -> Vec<Vec<u8>> {
+pub(super) fn answers(bench: &mut Bench) -> Vec<Vec<u8>> {
     bench.sent(Side::Outside).iter().map(|frame| bench.peer.open(frame).unwrap()).collect()
 }
 
@@ -215,7 +215,8 @@ fn access_rules_pass_icmp_errors_about_allowed_flows_and_silently_drop_the_other
         forwarded(&mut bench, &[frame::icmp_packet(CLIENT, COMMON, &error)])
     });
     assert_eq!(about, [1, 0, 0]);
-    assert_eq!(bench.drops(), [(DropReason::AccessDenied, 2)].into());
+    let drops = [(DropReason::SelectorMismatch, 1), (DropReason::AccessDenied, 1)];
+    assert_eq!(bench.drops(), drops.into());
     assert_eq!(bench.metric(Metric::UnreachableReported), 0);
 }
 

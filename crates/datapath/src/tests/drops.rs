@@ -236,7 +236,8 @@ const SCENARIOS: &[Scenario] = &[
         bench.publish();
         // The packet is an ICMP error, so dropping it sends no further error.
         let beyond = Ipv4Addr::new(203, 0, 113, 99);
-        let error = icmp::Repr::TimeExceeded { packet: &request(1) };
+        let packet = frame::udp_packet(beyond, 80, CLIENT, 1, b"");
+        let error = icmp::Repr::TimeExceeded { packet: &packet };
         let sealed = bench.peer.seal(&frame::icmp_packet(CLIENT, beyond, &error));
         bench.receive(Side::Outside, &sealed);
     }),

@@ -146,3 +146,23 @@ fn full_fragment_table_evicts_the_least_recently_seen_datagram() {
     }
     assert!(arrive(&mut bench, &forgotten[1..]).is_empty());
 }
+
+#[test]
+fn peer_that_fills_the_queue_of_held_fragments_does_not_displace_another_peers() {
+    let mut bench = Bench::new();
+    let second = parameters(1, holdfast_ipsec::Encapsulation::Esp);
+    bench.install(&second);
+    let mut other = Peer::new(&second);
+    let flood = |bench: &mut Bench| {
+        for identification in 0..200 {
+            assert!(arrive(bench, &request_fragments(9, identification, 600)[1..]).is_empty());
+        }
+    };
+    let long = frame::udp_packet([10, 77, 1, 9].into(), 1, COMMON, 80, &[3; 1_300]);
+    let sealed: Vec<_> = cut(&long, 500).iter().map(|piece| other.seal(piece)).collect();
+    flood(&mut bench);
+    assert!(bench.inbound(&sealed[1..]).is_empty());
+    flood(&mut bench);
+    assert_eq!(bench.inbound(&sealed[..1]).len(), 3);
+    assert_eq!(bench.drops(), [(DropReason::FragmentsFull, 400 - 126)].into());
+}

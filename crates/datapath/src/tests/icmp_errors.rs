@@ -51,7 +51,7 @@ fn echo(from: Ipv4Addr, to: Ipv4Addr, len: usize) -> Vec<u8> {
 
 /// Returns an ICMP error packet that is `len` bytes long.
 fn error(from: Ipv4Addr, to: Ipv4Addr, len: usize) -> Vec<u8> {
-    let quoted = vec![5; len - ipv4::HEADER_LEN - icmp::HEADER_LEN];
+    let quoted = echo(to, from, len - ipv4::HEADER_LEN - icmp::HEADER_LEN);
     frame::icmp_packet(from, to, &icmp::Repr::TimeExceeded { packet: &quoted })
 }
 
@@ -172,12 +172,13 @@ fn oversized_echo_gets_fragmentation_needed_but_oversized_icmp_error_does_not() 
 #[test]
 fn icmp_errors_with_expired_ttl_are_dropped_silently() {
     let mut bench = v6::bench();
-    let error_v6 = icmpv6::Repr::TimeExceeded { packet: &[5; 60] };
     let (service, client) = (OWN.service, v6::CLIENT);
-    let from_target = [error(COMMON, CLIENT, 60), frame::icmpv6_packet(service, client, &error_v6)]
-        .map(with_ttl_1);
-    let from_peer = [error(CLIENT, COMMON, 60), frame::icmpv6_packet(client, service, &error_v6)]
-        .map(with_ttl_1);
+    let error_v6 = |from, to| {
+        let packet = frame::udp_packet_v6(to, 1, from, 1, b"?");
+        frame::icmpv6_packet(from, to, &icmpv6::Repr::TimeExceeded { packet: &packet })
+    };
+    let from_target = [error(COMMON, CLIENT, 60), error_v6(service, client)].map(with_ttl_1);
+    let from_peer = [error(CLIENT, COMMON, 60), error_v6(client, service)].map(with_ttl_1);
     assert!(bench.outbound(&from_target).is_empty());
     let sealed = from_peer.map(|packet| bench.peer.seal(&packet));
     assert!(bench.inbound(&sealed).is_empty());

@@ -1,11 +1,14 @@
-//! Tests of ICMP errors whose own header does not match an SA's traffic selectors. The packet
-//! quoted in the error is matched instead (RFC 4301, 6.2).
+//! Tests of ICMP errors and traffic selectors. An error belongs to the SA of the packet that it
+//! quotes (RFC 4301, 6.2).
 
+use super::access_rules::{allow, answers, forwarded};
 use super::bench::*;
 use super::ipv6::{self as v6, OWN};
 use crate::{DropReason, Metric};
-use holdfast_ipsec::{AddressRange, Encapsulation, Selectors, TrafficSelector};
-use holdfast_packet::{Side, ethernet, frame, icmp, icmpv6, ipv4, ipv6};
+use holdfast_ipsec::{
+    AccessRule, AddressRange, ChildSaParameters, Encapsulation, Selectors, TrafficSelector,
+};
+use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Side, ethernet, frame, icmp, icmpv6, ipv4, ipv6};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The client and service addresses of a test flow, and the address of a router that no traffic
@@ -174,5 +177,102 @@ fn icmp_error_about_unrelated_traffic_is_dropped_in_both_directions() {
         assert!(bench.outbound(&from_target).is_empty());
         let drops: Vec<_> = bench.drops().into_iter().collect();
         assert_eq!(drops, [(DropReason::SelectorMismatch, 3), (DropReason::NoPolicy, 3)]);
+    }
+}
+
+/// Returns the parameters of SA pair number `n` with one range on each side.
+fn between(n: u32, local: AddressRange, remote: AddressRange) -> ChildSaParameters {
+    let [local, remote] = [local, remote].map(|range| vec![TrafficSelector::any_of(range)]);
+    let selectors = Selectors { local, remote };
+    ChildSaParameters { selectors, ..parameters(n, Encapsulation::Esp) }
+}
+
+fn everything(like: IpAddr) -> AddressRange {
+    match like {
+        IpAddr::V4(address) => TrafficSelector::prefix(address, 0).addresses,
+        IpAddr::V6(address) => AddressRange::prefix_v6(address, 0),
+    }
+}
+
+fn bench_of(sas: &[ChildSaParameters; 2]) -> Bench {
+    let mut bench = Bench::with_sas(&sas[0]);
+    bench.tables.v6 = Some(OWN);
+    bench.install(&sas[1]);
+    bench
+}
+
+#[test]
+fn icmp_error_about_another_peers_flow_is_dropped_even_if_its_own_header_matches() {
+    for ends @ Ends { client, service, router: own } in BOTH_VERSIONS {
+        let other = between(1, AddressRange::only(service), AddressRange::only(client));
+        // The wide selector contains the other peer's address, which the source check protects.
+        for remote in [AddressRange::only(own), everything(own)] {
+            for has_rules in [false, true] {
+                let sas = [between(0, AddressRange::only(service), remote), other.clone()];
+                let mut bench = bench_of(&sas);
+                if has_rules {
+                    let all = TrafficSelector::any_of(everything(service));
+                    allow(&mut bench, &[AccessRule::Network(all)]);
+                }
+                let replies = [Ends { client: own, ..ends }.reply(1), ends.reply(1)];
+                let reaches =
+                    replies.map(|it| forwarded(&mut bench, &[too_big(own, service, &it)]));
+                assert_eq!(reaches, [1, 0], "{remote}, rules: {has_rules}");
+                assert_eq!(bench.drops(), [(DropReason::SelectorMismatch, 1)].into());
+            }
+        }
+    }
+}
+
+#[test]
+fn icmp_error_about_another_peers_flow_is_dropped_in_transport_mode() {
+    let mut bench = Bench::with_sas(&transport(0, Encapsulation::Esp, PEER));
+    let reaches = [PEER, CLIENT].map(|client| {
+        let reply = Ends { client: client.into(), ..BOTH_VERSIONS[0] }.reply(1);
+        forwarded(&mut bench, &[too_big(PEER.into(), COMMON.into(), &reply)])
+    });
+    assert_eq!(reaches, [1, 0]);
+}
+
+#[test]
+fn fragmented_icmp_error_is_dropped_because_its_quote_is_not_checked() {
+    let mut bench = Bench::new();
+    let packet = segment((COMMON.into(), HTTPS), ([10, 78, 0, 1].into(), 1), 200);
+    let error = icmp::Repr::FragmentationNeeded { mtu: 600, packet: &packet };
+    for order in permutations(&cut(&frame::icmp_packet(CLIENT, COMMON, &error), 100)) {
+        assert_eq!(forwarded(&mut bench, &order), 0);
+    }
+}
+
+fn source_of(packet: &[u8]) -> IpAddr {
+    let flow = FlowKey::parse(packet).map(Flow::V4).or(FlowKeyV6::parse(packet).map(Flow::V6));
+    flow.unwrap().addresses().0
+}
+
+#[test]
+fn icmp_errors_into_a_tunnel_have_a_source_within_its_selectors() {
+    // The test peer verifies the ICMP checksum when it reads the quote.
+    for ends @ Ends { client, service, router: host } in BOTH_VERSIONS {
+        let partner = between(0, AddressRange::only(host), AddressRange::only(client));
+        let wide = between(1, AddressRange::only(service), everything(client));
+        let mut bench = bench_of(&[partner, wide]);
+        bench.tables.inside_routes.gateway = Some(Ipv4Addr::new(192, 0, 2, 1));
+        let request = Ends { service: host, ..ends }.request(1);
+        let sources = |bench: &mut Bench, packet: &[u8]| {
+            assert_eq!(forwarded(bench, &[packet.to_vec()]), 0);
+            answers(bench).iter().map(|error| source_of(error)).collect::<Vec<_>>()
+        };
+        bench.publish();
+        let expiring = (1..64).fold(request.clone(), |packet, _| after_a_hop(&packet));
+        assert_eq!(sources(&mut bench, &expiring), [host], "time exceeded");
+        bench.tables.inside_routes.gateway = None;
+        bench.publish();
+        assert_eq!(sources(&mut bench, &request), [host], "not routed");
+        allow(&mut bench, &[]);
+        assert_eq!(sources(&mut bench, &request), [host], "denied");
+
+        let router = if host.is_ipv4() { [192, 0, 2, 1].into() } else { IpAddr::from([0x20; 16]) };
+        let left = bench.outbound(&[too_big(router, client, &request)]);
+        assert_eq!(bench.peer.open(&left[0]), Ok(after_a_hop(&too_big(host, client, &request))));
     }
 }

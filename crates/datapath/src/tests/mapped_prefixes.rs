@@ -127,6 +127,15 @@ fn peer_with_prefix_nat_and_wide_selectors_cannot_send_from_another_peers_prefix
     let forged = Peer::new(&wide).seal(&frame::udp_packet(mapped(1), 1, COMMON, 80, b"?"));
     assert!(bench.inbound(&[forged]).is_empty());
     assert_eq!(bench.drops(), [(DropReason::SelectorMismatch, 1)].into());
+
+    let mut peer = Peer::new(&wide);
+    peer.jump_to(2);
+    let reaches = [HOST, mapped(1)].map(|quoted| {
+        let packet = frame::udp_packet(COMMON, 80, quoted, 1, b"!");
+        let error = icmp::Repr::FragmentationNeeded { mtu: 1_300, packet: &packet };
+        bench.inbound(&[peer.seal(&frame::icmp_packet(HOST, COMMON, &error))]).len()
+    });
+    assert_eq!(reaches, [1, 0], "nor an ICMP error about that peer's flow");
 }
 
 #[test]

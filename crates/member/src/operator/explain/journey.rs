@@ -131,18 +131,30 @@ fn mapping_step(findings: &Findings, is_reply: bool) -> Option<Step> {
 /// the peer's IKE connection has any rules.
 fn access_step(findings: &Findings) -> Option<Step> {
     let found = match (findings.explanation.rule, findings.explanation.to_target) {
-        (Some(AccessRule::Service(_)), _) => {
-            "allowed, because `allow` lists the flow's service".to_owned()
-        }
-        (Some(AccessRule::Network(network)), _) => {
-            format!("allowed by the entry for {} in `allow`", network.addresses)
-        }
+        (Some(rule), _) => verdict_of(rule),
         (None, Err(DropReason::AccessDenied)) => {
             "denied, because no entry in `allow` matches".to_owned()
         }
         (None, _) => return None,
     };
     Some(step("access", found))
+}
+
+fn verdict_of(rule: AccessRule) -> String {
+    let Some(filter) = rule.filter() else {
+        return match rule.denies() {
+            true => "denied by the `deny` entry for the flow's service in `allow`".to_owned(),
+            false => "allowed, because `allow` lists the flow's service".to_owned(),
+        };
+    };
+    let network = filter.destination.addresses;
+    match (filter.denies, filter.established) {
+        (true, _) => format!("denied by the `deny` entry for {network} in `allow`"),
+        (false, true) => format!(
+            "denied if the peer opens the flow; the `established` entry for {network} in `allow` allows only replies"
+        ),
+        (false, false) => format!("allowed by the entry for {network} in `allow`"),
+    }
 }
 
 fn sa_steps(sa: &ChildSa) -> [Step; 2] {
@@ -285,7 +297,7 @@ const fn remedy(reason: DropReason) -> &'static str {
             "send to a service address, or set `addresses.inside_gateway` or `addresses.inside_hosts` to reach other addresses"
         }
         DropReason::AccessDenied => {
-            "add the service or the network to `allow` of the peer's connection"
+            "add the service or the network to `allow` of the peer's connection, before any `deny` entry that matches"
         }
         DropReason::NoRoute => "set `addresses.inside_gateway` to the router on the inside network",
         DropReason::NoTarget => "run `holdfast target list`, then start or undrain a target",
