@@ -136,7 +136,20 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         default: config.addresses.services().collect(),
     };
     let (mut total, mut search) = (0, hidden::Search::new());
+    let own = [config.inside.address.map(IpAddr::V4), config.inside.address_ipv6.map(IpAddr::V6)];
     for (connection, offset) in config.connections.iter().zip(places) {
+        let mut servers = connection.pool.iter().flat_map(|pool| &pool.dns);
+        if let Some(server) = servers.find(|server| own.contains(&Some(**server))) {
+            let what = format!(
+                "connection {:?} gives its peers the DNS server {server}, but peers cannot reach a member's own inside address",
+                connection.name
+            );
+            problems.warn(
+                *offset,
+                what,
+                "run the DNS server at another address, or make it a target",
+            );
+        }
         let Some(rules) = &connection.allow else { continue };
         total += rules.len();
         if total > RULES_TOTAL_MAX {

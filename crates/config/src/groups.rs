@@ -4,8 +4,8 @@
 use super::Traffic;
 use super::read::{At, Problems, Section, flag, list, text};
 use holdfast_ike::{
-    Admission, Connection, Groups, Identity, RemoteAuth, Successor, normal_group,
-    successors_of_restricted,
+    Admission, Connection, Groups, Identity, Overlap, OverlapKind, RemoteAuth, normal_group,
+    overlaps_of_restricted,
 };
 use holdfast_ipsec::AddressRange;
 use std::collections::BTreeMap;
@@ -64,44 +64,56 @@ pub(super) fn admission(s: &Section<'_, '_>) -> Admission {
     }
 }
 
-/// Warns of the peers that `allowed_sources` or `common` excludes from their connection, if a more
-/// general connection used to admit them, or if an alternative gives them more access.
-fn check_excluded_peers(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
-    for Successor { restricted, next, is_alternative } in successors_of_restricted(connections) {
+/// Warns if the peers of a connection with `allowed_sources` or `common` fare differently than in
+/// earlier releases, or get more access outside the restriction.
+fn check_restrictions(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
+    for Overlap { restricted, other, kind } in overlaps_of_restricted(connections) {
         let (Some(own), Some(next), Some(offset)) =
-            (connections.get(restricted), connections.get(next), places.get(restricted))
+            (connections.get(restricted), connections.get(other), places.get(restricted))
         else {
             continue;
         };
-        let peers = match (own.admission.allowed_sources.is_empty(), own.common) {
+        let place = match (own.admission.allowed_sources.is_empty(), own.common) {
             (true, _) => "at another common address",
             (false, None) => "outside its allowed_sources",
             (false, Some(_)) => "outside its allowed_sources or at another common address",
         };
-        let (name, other) = (&own.name, &next.name);
+        let other = &next.name;
         let reaches_more =
             next.local_ts.iter().any(|more| !own.local_ts.iter().any(|it| it.covers(more)));
         let allows_more = reaches_more || own.allow.is_some() && next.allow != own.allow;
-        if !is_alternative {
-            let what = format!(
-                "connection {name:?}: its peers are refused {peers}; earlier releases gave them the more general \
-                 connection {other:?}"
-            );
-            let remedy = "to admit them there, add a connection with the same remote_id, groups and CAs, but without the restriction";
-            problems.warn(*offset, what, remedy);
-        } else if allows_more && next.admission.includes_sources(&own.admission) {
-            let what = format!(
-                "connection {name:?}: its peers get connection {other:?} {peers}, which may allow them more"
-            );
-            let remedy = "if that is not intended, select the peers of the first connection by remote_id or groups";
-            problems.warn(*offset, what, remedy);
-        }
+        let (what, remedy) = match kind {
+            OverlapKind::MoreGeneral => (
+                format!(
+                    "its peers are refused {place}; earlier releases gave them the more general connection {other:?}"
+                ),
+                "to admit them there, add a connection with the same remote_id, groups and CAs, but without the restriction",
+            ),
+            OverlapKind::NarrowerCas => (
+                format!(
+                    "peers that connection {other:?} also accepts get that connection, because it trusts narrower CAs; earlier releases gave them this one"
+                ),
+                "if that is not intended, select the peers of this connection by remote_id or groups",
+            ),
+            OverlapKind::Alternative
+                if allows_more && next.admission.includes_sources(&own.admission) =>
+            {
+                (
+                    format!(
+                        "its peers get connection {other:?} {place}, which may allow them more"
+                    ),
+                    "if that is not intended, select the peers of this connection by remote_id or groups",
+                )
+            }
+            OverlapKind::Alternative => continue,
+        };
+        problems.warn(*offset, format!("connection {:?}: {what}", own.name), remedy);
     }
 }
 
 /// Reports conditions that no peer of a connection can meet, or that have no effect.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
-    check_excluded_peers(&config.connections, places, problems);
+    check_restrictions(&config.connections, places, problems);
     let local = config.groups.with_local_users();
     for (Connection { name, admission, remote_auth, .. }, offset) in
         config.connections.iter().zip(places)

@@ -20,9 +20,6 @@ impl ServiceId {
 }
 
 /// One entry of a connection's `allow` list. The first rule that matches a packet decides.
-///
-/// Members compare digests of the debug output, so the rules that an earlier release knows keep
-/// their own variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AccessRule {
     /// An access rule that allows the flows that the load balancer assigns to this service.

@@ -240,3 +240,11 @@ fn config_check_says_what_happens_to_peers_outside_allowed_sources() {
     assert!(matches!(&found[..], [it] if it.contains("may allow them more")), "{found:?}");
     assert_eq!(about(&[entry("all", "allow = []"), entry("office", office)]), [""; 0]);
 }
+
+#[test]
+fn dns_server_at_the_members_own_inside_address_gets_a_warning() {
+    let member = MEMBER.replace("[inside]\n", "[inside]\naddress = '192.0.2.7'\n");
+    let text = member + &pool("p", "10.9.0.0/24", "dns = ['192.0.2.7']");
+    let found = described(&Config::parse(&text, Path::new("/")).unwrap().warnings);
+    assert_found(&found, "warning", "cannot reach a member's own inside address");
+}

@@ -23,7 +23,8 @@ mod rules;
 
 pub use admission::Admission;
 pub use analysis::{
-    Reassignment, Successor, changed_by_level, shadowed_connections, successors_of_restricted,
+    Overlap, OverlapKind, Reassignment, changed_by_level, overlaps_of_restricted,
+    shadowed_connections,
 };
 pub(crate) use evidence::Authenticated;
 pub use groups::{Groups, normal_group};

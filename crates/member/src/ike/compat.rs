@@ -10,6 +10,7 @@ use crate::plural::counted;
 use holdfast_cluster::level;
 use holdfast_crypto::{AeadAlgorithm, Group};
 use holdfast_ike::{Admission, Connection, RecordFormat};
+use holdfast_ipsec::AccessRule;
 use std::collections::BTreeMap;
 
 /// Returns the newest format of IKE records that all members of a cluster of this level read.
@@ -32,7 +33,11 @@ pub(crate) fn restrict_to_level(connections: &[Connection], level: u32) -> Vec<C
 /// Returns the feature level from which every member enforces all options of a connection.
 fn needed_level(connection: &Connection) -> u32 {
     let has_conditions = connection.admission != Admission::default();
-    if has_conditions || connection.allow.is_some() || !connection.prefix_maps.is_empty() {
+    let is_ordered =
+        |rule: &AccessRule| matches!(rule, AccessRule::DenyService(_) | AccessRule::Filter(_));
+    if connection.allow.as_deref().is_some_and(|rules| rules.iter().any(is_ordered)) {
+        level::STRICT_ACCESS
+    } else if has_conditions || connection.allow.is_some() || !connection.prefix_maps.is_empty() {
         level::SERVICES
     } else if connection.pool.is_some() {
         // A pool address is stored in the record of its IKE SA.
@@ -139,9 +144,27 @@ mod tests {
     use super::*;
     use holdfast_crypto::SecretBytes;
     use holdfast_ike::{EspProposal, IkeProposal};
+    use holdfast_ipsec::ServiceId;
 
     fn proposals<T: std::str::FromStr<Err: std::fmt::Debug>>(texts: &[&str]) -> Vec<T> {
         texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn connection_awaits_the_feature_level_of_its_newest_option() {
+        let plain = Connection::new("road", SecretBytes::from(&b"key"[..]));
+        let allowing = |rule| Connection { allow: Some([rule].into()), ..plain.clone() };
+        let mut grouped = plain.clone();
+        grouped.admission.groups.push("staff".to_owned());
+        for (connection, needed) in [
+            (Connection { pool: Some(Default::default()), ..plain.clone() }, level::ADDRESS_POOLS),
+            (grouped, level::SERVICES),
+            (allowing(AccessRule::Service(ServiceId::DEFAULT)), level::SERVICES),
+            (allowing(AccessRule::DenyService(ServiceId::DEFAULT)), level::STRICT_ACCESS),
+        ] {
+            let awaited = |level| limited(connection.clone(), level).admission.awaited_level;
+            assert_eq!((awaited(needed - 1), awaited(needed)), (Some(needed), None));
+        }
     }
 
     #[test]

@@ -10,9 +10,9 @@ use super::rules::Breadth;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
 
-/// The most successors that are examined for one restricted connection, so that thousands of sites
+/// The most alternatives that are examined for one restricted connection, so that thousands of sites
 /// that differ only in `allowed_sources` do not yield millions of pairs.
-const SUCCESSORS_MAX: usize = 16;
+const OVERLAPS_MAX: usize = 16;
 
 /// A change in which connection some peers get once all cluster members are upgraded to feature
 /// level 15. Both fields are indices into the list of connections.
@@ -26,17 +26,28 @@ pub struct Reassignment {
     pub previous: usize,
 }
 
-/// A less specific connection that also accepts peers which a connection refuses because of its
-/// `allowed_sources` or `common`. The numbers are indices into the list of connections.
+/// A connection that also accepts peers of a connection with `allowed_sources` or `common`. The
+/// numbers are indices into the list of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Successor {
+pub struct Overlap {
     /// The index of the connection with the restriction.
     pub restricted: usize,
-    /// The index of the less specific connection.
-    pub next: usize,
-    /// Whether the less specific connection is written for the same peers, and so takes those that
-    /// the restriction excludes. Otherwise these peers are refused.
-    pub is_alternative: bool,
+    /// The index of the other connection.
+    pub other: usize,
+    /// The result for the peers that both connections select.
+    pub kind: OverlapKind,
+}
+
+/// The result for the peers that a restricted connection and another connection both select.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OverlapKind {
+    /// The other connection is written for the same peers, and takes those that the restriction
+    /// excludes.
+    Alternative,
+    /// The other connection is more general, so the peers that the restriction excludes are refused.
+    MoreGeneral,
+    /// The other connection wins by its CAs, but lost to the restriction in earlier releases.
+    NarrowerCas,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,20 +137,29 @@ impl<'a> Audience<'a> {
         }
     }
 
+    /// Returns whether one peer may have the credentials and the identity for both connections.
+    fn may_share_peers(&self, other: &Self) -> bool {
+        let has_root = |it: &Self| Breadth::of_cas(it.connection).0;
+        // The configuration does not say which root CA has issued an intermediate CA.
+        let shares_anchor =
+            !self.anchors.is_disjoint(&other.anchors) || has_root(self) != has_root(other);
+        // An `eap` connection takes RADIUS users at the addresses without a `radius` connection.
+        let takes_radius_users = |eap: &Self, radius: &Self| {
+            (eap.kind, radius.kind) == (Kind::Password, Kind::Radius)
+                && radius.connection.common.is_some()
+        };
+        (self.kind == other.kind || takes_radius_users(self, other))
+            && shares_anchor
+            && self.shares_identity(other)
+    }
+
     /// Returns whether this connection may accept a peer that `restricted` selects, at an address
     /// that `restricted` does not allow.
     fn reaches_beyond(&self, restricted: &Self) -> bool {
         let (own, other) = (self.connection, restricted.connection);
-        let has_root = |it: &Connection| Breadth::of_cas(it).0;
-        // The configuration does not say which root CA has issued an intermediate CA.
-        let shares_anchor =
-            !self.anchors.is_disjoint(&restricted.anchors) || has_root(own) && !has_root(other);
         let is_within = other.admission.includes_sources(&own.admission)
             && other.common.is_none_or(|common| own.common == Some(common));
-        self.kind == restricted.kind
-            && !is_within
-            && shares_anchor
-            && self.shares_identity(restricted)
+        !is_within && self.may_share_peers(restricted)
     }
 
     fn exact_identity(&self) -> Option<&Identity> {
@@ -179,11 +199,11 @@ pub fn shadowed_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
     hidden.collect()
 }
 
-/// Returns, for each connection with `allowed_sources` or `common`, the less specific connections
-/// that may accept the peers which the restriction excludes: all alternatives, and the first other
+/// Returns, for each connection with `allowed_sources` or `common`, the other connections that may
+/// accept its peers: the first with narrower CAs, all alternatives, and the first more general
 /// connection unless an alternative accepts every peer.
 #[must_use]
-pub fn successors_of_restricted(connections: &[Connection]) -> Vec<Successor> {
+pub fn overlaps_of_restricted(connections: &[Connection]) -> Vec<Overlap> {
     let is_restricted =
         |it: &Connection| it.common.is_some() || !it.admission.allowed_sources.is_empty();
     let mut all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
@@ -195,15 +215,25 @@ pub fn successors_of_restricted(connections: &[Connection]) -> Vec<Successor> {
     let mut found = Vec::new();
     for (restricted, own) in all.iter().enumerate().filter(|(_, it)| is_restricted(it.connection)) {
         let exact = own.exact_identity().and_then(|it| places.get(&Some(it)));
-        let later = exact.into_iter().chain(places.get(&None)).flat_map(|list| {
+        let lists = exact.into_iter().chain(places.get(&None)).map(|list| {
             let is_before = |it: &usize| all.get(*it).is_some_and(|it| it.breadth <= own.breadth);
-            list.iter().skip(list.partition_point(is_before))
+            list.split_at(list.partition_point(is_before))
         });
-        let later = later.filter_map(|next| Some((*next, all.get(*next)?)));
-        let later = later.filter(|(_, it)| it.reaches_beyond(own)).take(SUCCESSORS_MAX);
-        for (next, Audience { connection, .. }) in later {
+        let with_audience = |place: &usize| Some((*place, all.get(*place)?));
+        if matches!(own.kind, Kind::Certificate | Kind::Tls) {
+            let earlier = lists.clone().flat_map(|(earlier, _)| earlier).filter_map(with_audience);
+            let mut winners = earlier
+                .filter(|(_, it)| own.breadth.used_to_beat(it.breadth) && it.may_share_peers(own));
+            let kind = OverlapKind::NarrowerCas;
+            found.extend(winners.next().map(|(other, _)| Overlap { restricted, other, kind }));
+        }
+        let later = lists.flat_map(|(_, later)| later).filter_map(with_audience);
+        let later = later.filter(|(_, it)| it.reaches_beyond(own)).take(OVERLAPS_MAX);
+        for (other, Audience { connection, .. }) in later {
             let is_alternative = connection.selects_no_more_than(own.connection);
-            found.push(Successor { restricted, next, is_alternative });
+            let kind =
+                if is_alternative { OverlapKind::Alternative } else { OverlapKind::MoreGeneral };
+            found.push(Overlap { restricted, other, kind });
             let takes_all =
                 !is_restricted(connection) && own.connection.selects_no_more_than(connection);
             if takes_all || !is_alternative {

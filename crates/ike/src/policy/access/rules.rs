@@ -27,12 +27,14 @@ pub(super) struct Breadth {
     /// when its SA is checked against a new configuration.
     group_rank: usize,
     identities: Identities,
-    sources: u128,
-    is_at_every_address: bool,
     /// Whether the connection trusts a root CA rather than only intermediate CAs, and the number of
     /// CAs that it trusts. Of otherwise equal connections, a peer gets the one with the lower
     /// value.
     cas: (bool, usize),
+    /// The restrictions come last. Otherwise a connection would win the peers of a more specific
+    /// one by being restricted.
+    sources: u128,
+    is_at_every_address: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +63,13 @@ impl Breadth {
             is_at_every_address: connection.common.is_none(),
             cas: Self::of_cas(connection),
         }
+    }
+
+    /// Returns whether `self` loses to `other` by its CAs, but won by its restrictions in releases
+    /// below feature level 20.
+    pub(super) fn used_to_beat(self, other: Self) -> bool {
+        let without_cas = |it: Self| Self { cas: (false, 0), ..it };
+        other < self && without_cas(self) < without_cas(other)
     }
 
     pub(super) fn of_cas(connection: &Connection) -> (bool, usize) {
