@@ -573,6 +573,7 @@ impl Controller {
             let unix_ms = clock::unix_ms();
             self.unix_time.follow(now, unix_ms);
             self.parts.member.set_clock(now, unix_ms / 1_000);
+            self.parts.member.mix_entropy(&*super::start::fresh_seed().map_err(io::Error::other)?);
             self.end_capture_without_reader();
             self.events.handle_timeout(now);
             self.record_events();

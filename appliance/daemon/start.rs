@@ -240,6 +240,8 @@ fn assemble(
     let settings_seed = credentials.cluster_seed("configuration");
     let seeds = [member_config.maglev_seed, member_config.flow_seed];
     let mut member = Member::new(member_config, recovered, *seed, clock::now())?;
+    // Passing the seed by value may have left copies on the stack.
+    member.mix_entropy(&*fresh_seed()?);
     member.offload_jobs();
     if let Some(traffic) = &config.traffic {
         member.set_cas(Arc::clone(&traffic.cas));
@@ -336,7 +338,7 @@ fn create_guardian_handle(config: &Config, process: u64) -> Option<GuardianHandl
     guardian.inspect_err(|error| log::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
 }
 
-fn fresh_seed() -> Result<Zeroizing<[u8; 32]>, DaemonError> {
+pub(super) fn fresh_seed() -> Result<Zeroizing<[u8; 32]>, DaemonError> {
     let mut seed = Zeroizing::new([0; 32]);
     getrandom::fill(&mut *seed).map_err(|error| {
         io("cannot get random numbers from the kernel")(io::Error::other(error))

@@ -3,9 +3,10 @@
 //! This crate is internal to Holdfast and has no stable API.
 //!
 //! The crate provides the ESP ciphers for bursts of packets; the PRFs, integrity algorithms and
-//! AES-CBC that IKEv2 negotiates; Diffie-Hellman groups and ML-KEM; and a self-wiping container for
-//! secrets. It does no I/O, implements neither IKE nor ESP, and takes random number generators as
-//! arguments. It keeps no counters, so the caller must ensure that a nonce is never repeated.
+//! AES-CBC that IKEv2 negotiates; Diffie-Hellman groups and ML-KEM; a random generator that erases
+//! its past; and a self-wiping container for secrets. It does no I/O, implements neither IKE nor
+//! ESP, and takes seeds and generators as arguments. It keeps no counters, so the caller must ensure
+//! that a nonce is never repeated.
 //!
 //! To "seal" is to encrypt and authenticate, and to "open" is to verify and decrypt. A "kernel" is
 //! a SIMD routine, and a [`Level`] selects the instruction set that the kernels use.
@@ -78,6 +79,7 @@ mod kem;
 mod level;
 mod modp;
 pub mod prf;
+mod random;
 mod secret;
 mod selection;
 mod self_test;
@@ -96,6 +98,7 @@ pub use jobs::{AeadBurst, OpenJob, Portable, SealJob};
 pub use kem::{Kem, KemKey};
 pub use level::Level;
 pub use prf::PrfAlgorithm;
+pub use random::Random;
 pub use secret::SecretBytes;
 pub use selection::{Engine, self_test};
 

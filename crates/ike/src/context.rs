@@ -7,9 +7,9 @@ mod shortlists;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use holdfast_crypto::Random;
 use holdfast_ipsec::shard;
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::addressing::spi::SpiAllocator;
@@ -28,7 +28,7 @@ pub(crate) use shortlists::Shortlists;
 pub(crate) struct Context<'a> {
     pub(crate) now: Nanos,
     pub(crate) settings: &'a Settings,
-    pub(crate) random: &'a mut ChaCha20Rng,
+    pub(crate) random: &'a mut Random,
     pub(crate) out: &'a mut Outbox,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Context<'a> {
 pub(crate) struct SaContext<'a> {
     pub(crate) now: Nanos,
     pub(crate) settings: &'a Settings,
-    pub(crate) random: &'a mut ChaCha20Rng,
+    pub(crate) random: &'a mut Random,
     pub(crate) out: &'a mut Outbox,
     /// The table of established IKE SAs, without the IKE SA that is currently handling an exchange.
     pub(crate) sas: &'a mut SaTable,

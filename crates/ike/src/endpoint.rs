@@ -29,10 +29,9 @@ use std::collections::VecDeque;
 use std::mem::take;
 use std::net::IpAddr;
 
+use holdfast_crypto::Random;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
-use rand_core::SeedableRng;
 
 use crate::codec::{ExchangeType, HEADER_LEN, Header, Malformed, PayloadType, Payloads};
 use crate::context::{Outbox, SaContext, Settings};
@@ -57,7 +56,7 @@ use crate::{Change, Datagram, IkeSpi, Outcome, Ready, Refusal, SessionFact};
 #[derive(Debug)]
 pub struct Ike {
     pub(crate) settings: Settings,
-    pub(crate) random: ChaCha20Rng,
+    pub(crate) random: Random,
     pub(crate) out: Outbox,
     pub(crate) sas: SaTable,
     pub(crate) responder: Responder,
@@ -105,8 +104,8 @@ impl Ike {
     /// Creates an IKE endpoint without SAs. `seed` must come from a secure random source and must
     /// never be reused, because nonces, SPIs and private keys are derived from it.
     #[must_use]
-    pub fn new(config: IkeConfig, seed: [u8; 32]) -> Self {
-        let mut random = ChaCha20Rng::from_seed(seed);
+    pub fn new(config: IkeConfig, mut seed: [u8; 32]) -> Self {
+        let mut random = Random::from_seed(&mut seed);
         Self {
             responder: Responder::new(config.half_open_limit, &mut random),
             settings: Settings::new(config),
@@ -119,6 +118,12 @@ impl Ike {
             ready: VecDeque::new(),
             last_ready_id: 0,
         }
+    }
+
+    /// Mixes fresh random bytes into the generator, so that neither the seed nor an earlier copy of
+    /// the process's memory reveals later keys.
+    pub fn mix_entropy(&mut self, entropy: &[u8]) {
+        self.random.mix(entropy);
     }
 
     /// Handles one IKE datagram from the network.

@@ -29,6 +29,7 @@ use holdfast_packet::Nanos;
 use holdfast_replica::{Config, Recovered, Replica};
 use std::collections::BTreeSet;
 use std::fmt;
+use zeroize::Zeroize;
 
 /// One member of the cluster. See the crate documentation for its contract.
 ///
@@ -66,6 +67,12 @@ impl fmt::Debug for Member {
     }
 }
 
+/// Derives a number that reveals nothing about the seed, or about the number for another label.
+fn derive_number(seed: &[u8; 32], label: &[u8]) -> u64 {
+    let derived = PrfAlgorithm::HmacSha256.prf(seed, &[label]);
+    derived.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
 impl Member {
     /// Starts a cluster member from the state recovered from its disk. `seed` must be fresh at
     /// every start, because keys are derived from it.
@@ -75,7 +82,7 @@ impl Member {
     pub fn new(
         config: MemberConfig,
         recovered: Recovered,
-        seed: [u8; 32],
+        mut seed: [u8; 32],
         now: Nanos,
     ) -> Result<Self, MemberError> {
         check(&config)?;
@@ -93,8 +100,7 @@ impl Member {
         replica_config.process = Self::process_of(&seed);
         replica_config.term_floor = config.epoch_floor;
         let replica = Replica::new(replica_config, recovered, now)?;
-        let [a, b, c, d, e, f, g, h, ..] = seed;
-        let jitter_seed = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
+        let jitter_seed = derive_number(&seed, b"holdfast jitter");
         let mut ike = Ike::new(config.ike_config(), seed);
         ike.set_clock(now, config.epoch_floor);
         let mut member = Self {
@@ -120,6 +126,7 @@ impl Member {
                 config,
             },
         };
+        seed.zeroize();
         // Replay the log first. Records from a snapshot have no log entries, so reload them
         // afterwards.
         member.drain_replica(now);
@@ -132,6 +139,11 @@ impl Member {
         member.sas.forget_activity();
         member.run_until_idle(now);
         Ok(member)
+    }
+
+    /// Mixes fresh random bytes into the generator of IKE's keys; see [`Ike::mix_entropy`].
+    pub fn mix_entropy(&mut self, entropy: &[u8]) {
+        self.ike.mix_entropy(entropy);
     }
 
     /// Sets the time, in seconds since 1970, against which certificates and drain deadlines are
@@ -315,8 +327,7 @@ impl Member {
     /// with a label that nothing else uses.
     #[must_use]
     pub fn process_of(seed: &[u8; 32]) -> u64 {
-        let derived = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast process"]);
-        derived.as_bytes().first_chunk().map_or(1, |bytes| u64::from_le_bytes(*bytes).max(1))
+        derive_number(seed, b"holdfast process").max(1)
     }
 
     /// Returns whether `member` has reported that it supports [`Input::MemberDied`].

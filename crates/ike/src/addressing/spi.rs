@@ -1,8 +1,8 @@
 //! Allocation of inbound SPIs. The low bits of an SPI select the worker of its Child SA, so the
 //! choice of an SPI places the SA.
 
+use holdfast_crypto::Random;
 use holdfast_ipsec::{Selectors, Spi, shard};
-use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::context::Settings;
@@ -18,7 +18,7 @@ const HASH_BITS: u32 = 31;
 /// An allocator of inbound SPIs that no Child SA uses or has reserved.
 pub(crate) struct SpiAllocator<'a> {
     pub(crate) settings: &'a Settings,
-    pub(crate) random: &'a mut ChaCha20Rng,
+    pub(crate) random: &'a mut Random,
     pub(crate) sas: &'a SaTable,
 }
 

@@ -11,9 +11,8 @@
 //!
 //! Two such rekeys never collide: while ours is in progress, the peer's is refused temporarily.
 
-use holdfast_crypto::{Kem, KemKey, SecretBytes};
+use holdfast_crypto::{Kem, KemKey, Random, SecretBytes};
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::codec::{
@@ -86,7 +85,7 @@ impl IkeSa {
     /// and appends the ADDITIONAL_KEY_EXCHANGE notification.
     pub(crate) fn await_follow_up(
         &mut self,
-        random: &mut ChaCha20Rng,
+        random: &mut Random,
         now: Nanos,
         halfway: PendingSa,
         chain: &mut Chain,
@@ -189,7 +188,7 @@ impl IkeSa {
 /// Performs the responder's side of the key exchange in an IKE_FOLLOWUP_KE request. Returns the
 /// response payloads and the shared secret, or `None` unless the request has a valid key for `kem`.
 pub(crate) fn encapsulate(
-    random: &mut ChaCha20Rng,
+    random: &mut Random,
     kem: Option<Kem>,
     request: Message<'_>,
 ) -> Option<(Chain, SecretBytes)> {

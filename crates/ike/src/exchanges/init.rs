@@ -5,9 +5,8 @@
 
 use std::net::SocketAddr;
 
-use holdfast_crypto::PrivateKey;
+use holdfast_crypto::{PrivateKey, Random};
 use holdfast_pki::Hashes;
-use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::addressing::nat::{Nat, nat_hash};
@@ -325,7 +324,7 @@ impl crate::IkeProposal {
 }
 
 /// Returns a random nonce for an IKE exchange.
-pub(crate) fn draw_nonce(random: &mut ChaCha20Rng) -> Vec<u8> {
+pub(crate) fn draw_nonce(random: &mut Random) -> Vec<u8> {
     let mut nonce = vec![0; NONCE_LEN];
     random.fill_bytes(&mut nonce);
     nonce

@@ -1,8 +1,8 @@
 //! Handles the response to our IKE_AUTH request: authenticates the peer and establishes the IKE SA
 //! (RFC 7296 section 1.2).
 
+use holdfast_crypto::Random;
 use holdfast_ipsec::{ChildSaParameters, Spi, TrafficSelector};
-use rand_chacha::ChaCha20Rng;
 
 use crate::codec::{Chain, ExchangeType, Header, Malformed, Notify, NotifyType, Payloads};
 use crate::context::{Outbox, SaContext, Settings};
@@ -75,7 +75,7 @@ impl Auth {
     /// on its Child SA.
     pub(crate) fn send_authentication_failed(
         &self,
-        random: &mut ChaCha20Rng,
+        random: &mut Random,
         out: &mut Outbox,
         spi: IkeSpi,
         datagram: &Datagram,

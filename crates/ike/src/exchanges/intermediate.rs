@@ -11,7 +11,6 @@
 use std::collections::BTreeSet;
 
 use holdfast_crypto::{Kem, PrfAlgorithm, SecretBytes};
-use rand_core::Rng;
 
 use crate::codec::{
     Chain, HEADER_LEN, Header, Malformed, NONE, Notify, NotifyType, PAYLOAD_HEADER_LEN,
@@ -185,9 +184,7 @@ impl Responder {
         self.half_open.note_progress(spi);
         let request = Request { datagram: datagram.clone(), header: *header, first, content };
         let Ok((kem, public)) = offered else { return self.refuse_intermediate(cx, &request) };
-        let mut seed = vec![0; 32];
-        cx.random.fill_bytes(&mut seed);
-        let work = Work::Encapsulate { kem, public, seed: SecretBytes::new(seed) };
+        let work = Work::Encapsulate { kem, public, random: cx.random.fork() };
         self.start_job(request, Box::new(work));
     }
 
@@ -237,7 +234,7 @@ impl HalfOpen {
         Request { header, first, content, .. }: &Request,
         exchanged: Exchanged,
         room: usize,
-        random: &mut rand_chacha::ChaCha20Rng,
+        random: &mut holdfast_crypto::Random,
     ) -> Result<Vec<Vec<u8>>, Malformed> {
         let kem = self.suite.additional.ok_or(Malformed::Value)?;
         let (ciphertext, shared) = exchanged.ok_or(Malformed::PublicValue)?;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_crypto::Random;
 use holdfast_eap::LoginRateLimiter;
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 
 use crate::codec::{Chain, Header, Notify, NotifyType};
 use crate::context::Outbox;
@@ -38,7 +38,7 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    pub(crate) fn new(half_open_limit: usize, random: &mut ChaCha20Rng) -> Self {
+    pub(crate) fn new(half_open_limit: usize, random: &mut Random) -> Self {
         Self {
             half_open: HalfOpenTable::new(half_open_limit),
             withheld: BTreeSet::new(),

@@ -32,9 +32,9 @@
 
 use std::mem::take;
 
+use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
-use rand_core::{Rng, SeedableRng};
+use rand_core::Rng;
 
 use crate::Outcome;
 use crate::codec::{Chain, ExchangeType};
@@ -163,7 +163,7 @@ fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
 
 impl IkeSa {
     /// Prepares a restored IKE SA for use when its replicated record may be out of date.
-    pub(crate) fn mark_stale(&mut self, random: &mut ChaCha20Rng, sas: &mut SaTable) {
+    pub(crate) fn mark_stale(&mut self, random: &mut Random, sas: &mut SaTable) {
         self.iv_counter = IvCounter::random(random);
         self.recovery.state = MessageIdState::Unknown;
         let Some(outstanding) = self.outstanding.take() else { return };
@@ -283,7 +283,8 @@ impl IkeSa {
 fn probe(sa: &IkeSa, message_id: u32) -> Option<Vec<u8>> {
     let header = sa.request_header(ExchangeType::Informational, message_id);
     let drawn = sa.suite.prf.prf(sa.keys.d.as_bytes(), &[PROBE, &message_id.to_be_bytes()]);
-    let mut random = ChaCha20Rng::from_seed(*drawn.as_bytes().first_chunk()?);
+    let mut seed = *drawn.as_bytes().first_chunk()?;
+    let mut random = Random::from_seed(&mut seed);
     let mut counter = IvCounter::random(&mut random);
     let mut iv = IvSource { counter: &mut counter, random: &mut random };
     sa.outbound_keys().seal(&header, &Chain::new(), None, &mut iv).ok()?.pop()

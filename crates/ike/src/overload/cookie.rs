@@ -1,9 +1,8 @@
 //! Cookies, which avoid keeping state for an initiator until it has proven that it is reachable at
 //! its address (RFC 7296 section 2.6).
 
-use holdfast_crypto::{PrfAlgorithm, SecretBytes};
+use holdfast_crypto::{PrfAlgorithm, Random, SecretBytes};
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 use std::net::SocketAddr;
 use subtle::ConstantTimeEq;
@@ -23,20 +22,20 @@ pub(crate) struct CookieJar {
     previous: SecretBytes,
 }
 
-fn draw(random: &mut ChaCha20Rng) -> SecretBytes {
+fn draw(random: &mut Random) -> SecretBytes {
     let mut secret = vec![0; 32];
     random.fill_bytes(&mut secret);
     SecretBytes::new(secret)
 }
 
 impl CookieJar {
-    pub(crate) fn new(random: &mut ChaCha20Rng) -> Self {
+    pub(crate) fn new(random: &mut Random) -> Self {
         let (current, previous) = (draw(random), draw(random));
         Self { version: 0, since: Nanos::ZERO, current, previous }
     }
 
     /// Replaces the secret for IKE cookies if its lifetime is over.
-    pub(crate) fn refresh(&mut self, now: Nanos, random: &mut ChaCha20Rng) {
+    pub(crate) fn refresh(&mut self, now: Nanos, random: &mut Random) {
         if now.ms_since(self.since) >= SECRET_MS {
             self.since = now;
             self.version = self.version.wrapping_add(1);

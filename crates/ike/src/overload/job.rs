@@ -12,10 +12,8 @@
 
 use std::sync::Arc;
 
-use holdfast_crypto::{Group, Kem, PrivateKey, SecretBytes};
+use holdfast_crypto::{Group, Kem, PrivateKey, Random, SecretBytes};
 use holdfast_pki::{AuthData, CertificatePath, Credential, Hashes, Name, Presented, Trust};
-use rand_chacha::ChaCha20Rng;
-use rand_core::SeedableRng;
 
 use crate::codec::PayloadType;
 use crate::exchanges::responder::Responder;
@@ -60,7 +58,7 @@ pub(crate) enum Work {
     /// The Diffie-Hellman computation of IKE_SA_INIT.
     Agree { private: Arc<PrivateKey>, public: Vec<u8> },
     /// The key encapsulation for the additional key exchange of IKE_INTERMEDIATE.
-    Encapsulate { kem: Kem, public: Vec<u8>, seed: SecretBytes },
+    Encapsulate { kem: Kem, public: Vec<u8>, random: Random },
     /// A public-key job that checks an IKE peer's certificate path, revocation status and
     /// signature.
     Verify {
@@ -150,10 +148,8 @@ impl Job {
                 let shared = private.agree(&public).ok();
                 Output::Agreed(shared.map(|shared| (private.public_bytes(), shared)))
             }
-            Work::Encapsulate { kem, public, seed } => {
-                let random = seed.as_bytes().try_into().ok().map(ChaCha20Rng::from_seed);
-                let made = random.and_then(|mut it| kem.encapsulate(&public, &mut it).ok());
-                Output::Encapsulated(made)
+            Work::Encapsulate { kem, public, mut random } => {
+                Output::Encapsulated(kem.encapsulate(&public, &mut random).ok())
             }
             Work::Verify { trust, unix_s, certificates, name, auth, signed } => {
                 let certificates: Vec<&[u8]> = certificates.iter().map(Vec::as_slice).collect();

@@ -1,8 +1,7 @@
 //! The Encrypted payload (RFC 7296 section 3.14), with AEAD (RFC 5282) and in fragments
 //! (RFC 7383 section 2.5).
 
-use holdfast_crypto::{AeadKey, CbcKey, CryptoError, SecretBytes};
-use rand_chacha::ChaCha20Rng;
+use holdfast_crypto::{AeadKey, CbcKey, CryptoError, Random, SecretBytes};
 use rand_core::Rng;
 
 use crate::codec::{
@@ -51,7 +50,7 @@ pub(crate) struct IvCounter(u64);
 impl IvCounter {
     /// Creates an AES-GCM IV counter that starts at a random value, for a key under which an
     /// unknown number of IVs has been used.
-    pub(crate) fn random(random: &mut ChaCha20Rng) -> Self {
+    pub(crate) fn random(random: &mut Random) -> Self {
         Self(random.next_u64())
     }
 
@@ -81,7 +80,7 @@ impl IvCounter {
 #[derive(Debug)]
 pub(crate) struct IvSource<'a> {
     pub(crate) counter: &'a mut IvCounter,
-    pub(crate) random: &'a mut ChaCha20Rng,
+    pub(crate) random: &'a mut Random,
 }
 
 impl<'a> DirectionKeys<'a> {
@@ -290,7 +289,6 @@ impl<'a> DirectionKeys<'a> {
 mod tests {
     use super::*;
     use holdfast_crypto::{Group, IntegrityAlgorithm, PrfAlgorithm};
-    use rand_core::SeedableRng;
 
     /// RFC 7296 section 3.14 allows the sender to choose any padding length.
     #[test]
@@ -304,7 +302,7 @@ mod tests {
         };
         let (e, a) = (SecretBytes::new(vec![1; 16]), SecretBytes::new(vec![2; 32]));
         let keys = DirectionKeys { suite: &suite, e: &e, a: &a };
-        let mut random = ChaCha20Rng::from_seed([3; 32]);
+        let mut random = Random::from_seed(&mut [3; 32]);
         let mut vectors = std::collections::BTreeSet::new();
         for blocks in 1..=15_u8 {
             let padding = blocks * 16 - 5;

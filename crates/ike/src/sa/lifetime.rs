@@ -1,7 +1,7 @@
 //! The rekey and expiry times of SAs (RFC 7296 section 2.8).
 
+use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::persist::record::{Read, RecordReader, RecordWriter};
@@ -17,7 +17,7 @@ pub(crate) struct Lifetime {
 
 impl Lifetime {
     /// Starts an SA lifetime of `lifetime_s` seconds, or an unlimited one for 0.
-    pub(crate) fn start(random: &mut ChaCha20Rng, now: Nanos, lifetime_s: u32) -> Self {
+    pub(crate) fn start(random: &mut Random, now: Nanos, lifetime_s: u32) -> Self {
         let (rekey_at, expire_at) = lifetime(random, now, lifetime_s);
         Self { rekey_at, expire_at }
     }
@@ -80,7 +80,7 @@ impl Lifetime {
 /// of the lifetime, minus a random jitter of up to 10% so that not all SAs are due at once
 /// (RFC 7296 section 2.8).
 pub(crate) fn lifetime(
-    random: &mut ChaCha20Rng,
+    random: &mut Random,
     now: Nanos,
     lifetime_s: u32,
 ) -> (Option<Nanos>, Option<Nanos>) {

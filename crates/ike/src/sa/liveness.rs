@@ -14,8 +14,8 @@
 //! probe has no timer: a waiting request is processed repeatedly, and each pass advances the probes
 //! that it depends on.
 
+use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::context::SaContext;
@@ -89,7 +89,7 @@ impl Liveness {
 
     /// Moves the next DPD check to a random earlier time. Otherwise all peers would be checked at
     /// once after a failover.
-    pub(crate) fn add_jitter(&mut self, now: Nanos, random: &mut ChaCha20Rng) {
+    pub(crate) fn add_jitter(&mut self, now: Nanos, random: &mut Random) {
         if let Some(at) = self.check_at {
             let wait_ms = random.next_u64() % at.ms_since(now).max(1);
             self.schedule(now, Some(wait_ms.saturating_add(1)));

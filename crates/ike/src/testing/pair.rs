@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use holdfast_crypto::SecretBytes;
+use holdfast_crypto::{Random, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::Nanos;
-use rand_chacha::ChaCha20Rng;
-use rand_core::{Rng, SeedableRng};
+use rand_core::Rng;
 
 use crate::testing::certificates::UNIX_S;
 use crate::testing::{Client, ClientConfig};
@@ -131,7 +130,7 @@ pub struct Pair {
     client_address: IpAddr,
     under_way: BTreeMap<(Nanos, u64), (End, Datagram)>,
     number: u64,
-    random: ChaCha20Rng,
+    random: Random,
 }
 
 impl Pair {
@@ -139,7 +138,8 @@ impl Pair {
     /// from `seed`.
     #[must_use]
     pub fn new(config: IkeConfig, client: ClientConfig, seed: u64) -> Self {
-        let mut random = ChaCha20Rng::seed_from_u64(seed);
+        let mut random = Random::from_seed(&mut [0; 32]);
+        random.mix(&seed.to_le_bytes());
         let mut draw = || {
             let mut seed = [0; 32];
             random.fill_bytes(&mut seed);
