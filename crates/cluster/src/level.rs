@@ -183,6 +183,9 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
             line.strip_prefix(option.as_bytes()).is_some_and(|it| it.starts_with(b" ="))
         })
     };
+    if level < STRICT_ACCESS && section == "connection" && has_domain_pattern(text) {
+        return Some(("a wildcard after a domain in connection.remote_id", STRICT_ACCESS));
+    }
     if level < SERVICES && section == "target" && has_udp_check(text) {
         return Some(("target.check with dns or udp", SERVICES));
     }
@@ -196,6 +199,16 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
         let within = option.split_once('.').filter(|(of, _)| *of == section);
         *needed > level && (*option == name || within.is_some_and(|(_, option)| is_set(option)))
     })
+}
+
+/// Returns whether a connection's `remote_id` is a pattern such as `EU\*`, which older members take
+/// for a literal name.
+fn has_domain_pattern(text: &[u8]) -> bool {
+    let mut lines = text.split(|byte| *byte == b'\n');
+    // In a certificate subject, a backslash is an escape.
+    let id =
+        lines.find_map(|line| line.strip_prefix(b"remote_id =")).filter(|id| !id.contains(&b'='));
+    id.is_some_and(|id| id.windows(2).any(|pair| pair == br"\*"))
 }
 
 /// Returns whether a target's `check` option is a DNS or UDP health check, which feature level
@@ -289,5 +302,20 @@ mod tests {
             option_above(SAFE_OPERATIONS, "pool.phones", b"name = \"reserved = 1\"\n"),
             None
         );
+    }
+
+    #[test]
+    fn remote_id_with_a_wildcard_after_a_domain_needs_its_feature_level() {
+        for (id, is_new) in
+            [(r"'EU\*'", true), (r#""EU\\*@a""#, true), (r"'EU\bob'", false), ("'*@a'", false)]
+        {
+            let text = format!("name = 'a'\nremote_id = {id}\n");
+            assert_eq!(
+                option_above(SHARDS, "connection.a", text.as_bytes()).is_some(),
+                is_new,
+                "{id}"
+            );
+            assert_eq!(option_above(STRICT_ACCESS, "connection.a", text.as_bytes()), None);
+        }
     }
 }

@@ -223,6 +223,7 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     super::access_rules::check(config, at, problems);
     super::prefix_maps::check(&config.connections, at, problems);
     super::peers::check(config, at, problems);
+    super::user_domains::check(config, at, problems);
     super::groups::check(config, at, problems);
     super::additional_vips::check(config, places.addresses, at, problems);
     if config.connections.is_empty() {

@@ -54,6 +54,7 @@ pub mod shared;
 pub mod text;
 pub mod topology;
 mod udp_checks;
+mod user_domains;
 mod users;
 
 pub use additional_vips::AdditionalVip;

@@ -274,7 +274,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     // A running member watches the expiry of certificates itself, by its clock.
     let read_certificates = || Certificates::read(file, origin, crate::now_unix_s());
     let mut certificates = file.problems().outside_status(read_certificates);
-    let radius = users::radius(file, origin);
+    let (radius, default_domain) = users::radius(file, origin).unzip();
     let has_radius = radius.as_ref().is_none_or(|servers| !servers.is_empty());
     let mut selectors = 0_usize;
     let connections = file
@@ -283,7 +283,8 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         .map(|section| {
             let offset = section.offset();
             places.connections.push(offset);
-            let connection = connection(section, origin, &service, pools.as_deref(), &mut certificates, has_radius)?;
+            let mut connection = connection(section, origin, &service, pools.as_deref(), &mut certificates, has_radius)?;
+            connection.default_domain = default_domain.clone().flatten().filter(|_| connection.asks_radius());
             selectors += connection.local_ts.len() + connection.remote_ts.len();
             if selectors > SELECTORS_TOTAL_MAX {
                 let what = format!(
@@ -304,6 +305,10 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         agent_listen_address(s)
     });
     let addresses = addresses?;
+    let mut radius = radius?;
+    for server in &mut radius {
+        server.nas_address.get_or_insert(addresses.common.into());
+    }
     let mut targets = targets?;
     services::leave_default(&mut targets, &sets_default, named);
     for target in &mut targets {
@@ -333,7 +338,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         pools: pools.unwrap_or_default(),
         users: users?,
         groups,
-        radius: radius?,
+        radius,
         targets,
         services: services?,
         agent_listen_address,
@@ -735,6 +740,7 @@ fn connection(
         name: name?.value,
         remote_identity,
         previous_remote_id,
+        default_domain: None,
         local_auth,
         remote_auth,
         admission,

@@ -4,7 +4,7 @@
 use super::encoding::to_utf8;
 use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::groups::{self, UserGroups};
-use super::read::{At, Section, flag, number, text};
+use super::read::{At, Section, flag, number, parsed, text};
 use super::sections::{Origin, path_in};
 use super::{RADIUS_MAX, USERS_MAX, Users};
 use holdfast_crypto::SecretBytes;
@@ -81,10 +81,32 @@ fn user(s: Section<'_, '_>, origin: Origin<'_>) -> Option<(String, PasswordHash)
     Some((name, PasswordHash::of(&password)))
 }
 
-/// Reads the RADIUS servers, in the order in which they are tried.
-pub(super) fn radius(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<Vec<Server>> {
-    let sections = file.tables("radius", RADIUS_MAX).into_iter();
-    sections.map(|section| server(section, origin)).collect()
+/// Reads the RADIUS servers, in the order in which they are tried, and their `default_domain`.
+pub(super) fn radius(
+    file: &Section<'_, '_>,
+    origin: Origin<'_>,
+) -> Option<(Vec<Server>, Option<String>)> {
+    let (mut servers, mut default_domain) = (Vec::new(), None);
+    for section in file.tables("radius", RADIUS_MAX) {
+        let own = section.optional("default_domain", domain).map(|at| at.value);
+        // Either server may answer a login, and a name must mean the same person at both.
+        if !servers.is_empty() && own != default_domain {
+            let what = "this RADIUS server's default_domain differs from that of the first server";
+            let remedy = "set the same default_domain in every [[radius]] entry";
+            section.problems().add(section.offset(), what, remedy);
+        }
+        default_domain = own;
+        servers.push(server(section, origin)?);
+    }
+    Some((servers, default_domain))
+}
+
+fn domain(value: &DeValue<'_>) -> Result<String, String> {
+    let domain = text(value)?.trim().to_lowercase();
+    if domain.is_empty() || domain.contains(['\\', '@', '=', '*']) {
+        return Err("must be the name of a Windows domain, such as \"OFFICE\"".to_owned());
+    }
+    Ok(domain)
 }
 
 fn server(s: Section<'_, '_>, origin: Origin<'_>) -> Option<Server> {
@@ -96,12 +118,22 @@ fn server(s: Section<'_, '_>, origin: Origin<'_>) -> Option<Server> {
     let trust_user_name = s.or("trust_user_name", false, flag).value;
     let disconnect_port =
         s.optional("disconnect_port", number(1, u16::MAX.into())).map(|at| at.value);
+    let nas_address = s.optional("nas_ip_address", parsed("an IP address such as 10.99.0.1"));
+    let nas_address = nas_address.map(|at| at.value);
     s.finish();
     let (_name, access) = (name?, address?.value);
     let accounting =
         accounts.then(|| SocketAddr::new(access.ip(), access.port().saturating_add(1)));
     let secret = SecretBytes::from(secret?.value.as_bytes());
-    Some(Server { access, accounting, secret, timeout_s, trust_user_name, disconnect_port })
+    Some(Server {
+        access,
+        accounting,
+        secret,
+        timeout_s,
+        trust_user_name,
+        disconnect_port,
+        nas_address,
+    })
 }
 
 fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
@@ -239,6 +271,55 @@ mod tests {
         };
         assert_eq!([port(""), port("disconnect_port = 3799")], [Some(None), Some(Some(3799))]);
         assert_eq!([port("disconnect_port = 0"), port("disconnect_port = 65536")], [None; 2]);
+    }
+
+    #[test]
+    fn radius_nas_address_defaults_to_the_common_address() {
+        let addresses = |more: &str| {
+            let traffic = parse("radius", &format!("{SERVER}{more}")).ok()?.traffic?;
+            Some((traffic.radius[0].nas_address?, IpAddr::from(traffic.addresses.common)))
+        };
+        let (default, common) = addresses("").unwrap();
+        assert_eq!(default, common);
+        assert_eq!(addresses("nas_ip_address = 'fd00::1'").unwrap().0.to_string(), "fd00::1");
+        assert_eq!(addresses("nas_ip_address = 'gateway'"), None);
+    }
+
+    #[test]
+    fn radius_default_domain_must_be_a_domain_and_the_same_for_all_servers() {
+        let domain = |first: &str, second: &str| {
+            let backup = SERVER.replace("one", "two").replace(".2", ".3");
+            let config = parse("radius", &format!("{SERVER}{first}\n{backup}{second}")).ok()?;
+            Some(config.traffic?.connections.remove(0).default_domain)
+        };
+        let [eu, us, bad] = ["EU", "US", r"EU\"].map(|it| format!("default_domain = '{it}'"));
+        assert_eq!(domain("", ""), Some(None));
+        assert_eq!(domain(&eu, &eu.to_lowercase()), Some(Some("eu".to_owned())));
+        assert_eq!([domain(&eu, &us), domain(&eu, ""), domain(&bad, &bad)], [None, None, None]);
+    }
+
+    #[test]
+    fn config_check_warns_of_remote_ids_that_may_match_the_wrong_domain() {
+        let default = format!("{SERVER}default_domain = 'EU'\n");
+        for (auth, id, servers, wanted) in [
+            ("radius", "bob", SERVER, Some("in every domain")),
+            ("radius", r"EU\bob", SERVER, Some("not users who log in without a domain")),
+            ("radius", "bob", &default, None),
+            ("radius", r"EU\*", &default, None),
+            ("eap", "alice", SERVER, None),
+            ("eap", r"EU\alice", &default, Some("not local users")),
+            ("eap", r"EU\alice", "", None),
+        ] {
+            let connection = format!(
+                "[[connection]]\nname = 'named'\nauth = '{auth}'\npsk = 'x'\nremote_id = '{id}'\n\
+                 remote_ts = ['10.200.0.0/24']\n"
+            );
+            let warnings = parse("psk", &format!("{connection}{ALICE}{servers}")).unwrap().warnings;
+            let about_id = |text: &String| text.contains("\"named\": remote_id");
+            let found = warnings.iter().map(ToString::to_string).find(about_id);
+            assert_eq!(found.is_some(), wanted.is_some(), "{auth} {id}: {found:?}");
+            assert!(found.zip(wanted).is_none_or(|(found, wanted)| found.contains(wanted)), "{id}");
+        }
     }
 
     #[test]

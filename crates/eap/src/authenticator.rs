@@ -396,7 +396,7 @@ impl Authenticator {
                 }
                 _ => self.fail(Failure::Malformed),
             },
-            Answer::Accept { msk: Some(msk), user_name, mut terms } => {
+            Answer::Accept { msk: Some(msk), mut user_name, mut terms } => {
                 let is_trusted = std::mem::take(&mut terms.trusts_user_name);
                 let proof = match &self.stage {
                     Stage::Certificate { is_begun: true } => Proof::Certificate,
@@ -404,6 +404,7 @@ impl Authenticator {
                         terms.is_name_unproven |= self.routing != Routing::ByMethod
                             && !is_trusted
                             && !relay.proves_name(&self.claimed, user_name.as_deref());
+                        user_name = user_name.map(|name| relay.accepted_name(&self.claimed, name));
                         Proof::Server
                     }
                     // A peer that is accepted on its identity alone has not authenticated.

@@ -26,8 +26,8 @@
 //!   RADIUS server.
 //! * Any unexpected message ends the conversation. The underlying transport is reliable, so there
 //!   are no stray messages.
-//! * A RADIUS server's response to an Access-Request is accepted only with a valid
-//!   Message-Authenticator (CVE-2024-3596).
+//! * An Access-Accept or Access-Challenge is accepted only with a valid Message-Authenticator
+//!   (CVE-2024-3596). An Access-Reject admits nobody, and may lack that attribute.
 //!
 //! # Example
 //!
@@ -67,7 +67,7 @@ pub use authenticator::{
     Success, User,
 };
 pub use mschapv2::PasswordHash;
-pub use name::{UserNames, normal_name};
+pub use name::{UserName, UserNames, normal_name};
 pub use rate_limit::LoginRateLimiter;
 pub use state::SuccessFormat;
 pub use tls::{Received, TlsFragments};

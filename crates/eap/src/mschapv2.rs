@@ -28,6 +28,8 @@ pub(crate) struct Response<'a> {
     pub(crate) nt_response: &'a [u8],
     /// The user name without its domain, which is not hashed (RFC 2759 section 8.2).
     pub(crate) name: &'a [u8],
+    /// The user name with the domain that the peer gave, which a RADIUS server may go by.
+    pub(crate) full_name: &'a [u8],
 }
 
 impl<'a> Response<'a> {
@@ -46,7 +48,13 @@ impl<'a> Response<'a> {
             return Err(EapError::Malformed);
         }
         let domain = name.iter().position(|byte| *byte == b'\\').map_or(0, |at| at + 1);
-        Ok(Self { id, challenge, nt_response, name: name.get(domain..).unwrap_or_default() })
+        Ok(Self {
+            id,
+            challenge,
+            nt_response,
+            name: name.get(domain..).unwrap_or_default(),
+            full_name: name,
+        })
     }
 
     /// Returns the user name in an MSCHAPv2 Response if it is valid UTF-8.

@@ -1,19 +1,87 @@
 //! The normal form of user names.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-/// Returns the form in which user names are compared: in lower case, without surrounding white
-/// space, and without a Windows domain such as `OFFICE\`.
-#[must_use]
-pub fn normal_name(name: &str) -> String {
+/// A user name and its Windows domain, in the form in which they are compared: in lower case and
+/// without surrounding white space.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserName {
+    domain: Option<String>,
+    short: String,
+}
+
+impl UserName {
+    /// Parses a name such as `alice` or `OFFICE\Alice`.
+    #[must_use]
+    pub fn of(name: &str) -> Self {
+        let (domain, short) = split_domain(name);
+        let normal = |text: &str| text.trim().to_lowercase();
+        Self { domain: domain.map(normal), short: normal(short) }
+    }
+
+    /// Returns the Windows domain, if the name has one.
+    #[must_use]
+    pub fn domain(&self) -> Option<&str> {
+        self.domain.as_deref()
+    }
+
+    /// Returns the name without its Windows domain.
+    #[must_use]
+    pub fn short(&self) -> &str {
+        &self.short
+    }
+
+    /// Puts a name that has no domain into `default_domain`, which must be in lower case.
+    #[must_use]
+    pub fn or_domain(self, default_domain: Option<&str>) -> Self {
+        Self { domain: self.domain.or_else(|| default_domain.map(str::to_owned)), ..self }
+    }
+
+    /// Returns whether this name, which an operator or a server wrote, applies to the domain of
+    /// `user`. Either name is in `default_domain` if it has no domain. A name that still has none
+    /// applies to every domain.
+    #[must_use]
+    pub fn covers_domain_of(&self, user: &Self, default_domain: Option<&str>) -> bool {
+        let wanted = self.domain().or(default_domain);
+        wanted.is_none() || wanted == user.domain().or(default_domain)
+    }
+
+    /// Returns whether this name means `user`; see [`covers_domain_of`](Self::covers_domain_of).
+    #[must_use]
+    pub fn selects(&self, user: &Self, default_domain: Option<&str>) -> bool {
+        self.short == user.short && self.covers_domain_of(user, default_domain)
+    }
+}
+
+impl fmt::Display for UserName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.domain {
+            Some(domain) => write!(f, "{domain}\\{}", self.short),
+            None => f.write_str(&self.short),
+        }
+    }
+}
+
+/// Splits a name into its Windows domain and the rest, both as they are spelled.
+pub(crate) fn split_domain(name: &str) -> (Option<&str>, &str) {
     // In a certificate subject such as `CN=Doe\, John`, the backslash is an escape and does not end
     // a domain. A server may read `eve@x\admin` as eve in the realm `x\admin`, so that name must
     // not become admin.
-    let user = match name.rsplit_once('\\') {
-        Some((domain, user)) if !domain.contains(['=', '@']) => user,
-        _ => name,
-    };
-    user.trim().to_lowercase()
+    match name.rsplit_once('\\') {
+        Some((domain, user)) if !domain.contains(['=', '@']) => {
+            (Some(domain).filter(|it| !it.trim().is_empty()), user)
+        }
+        _ => (None, name),
+    }
+}
+
+/// Returns the form in which the names of local users are compared: in lower case, without
+/// surrounding white space, and without a Windows domain such as `OFFICE\`. A RADIUS user's domain
+/// counts, so that name needs a [`UserName`].
+#[must_use]
+pub fn normal_name(name: &str) -> String {
+    split_domain(name).1.trim().to_lowercase()
 }
 
 /// An index from the normal forms of user names to their configured spellings.

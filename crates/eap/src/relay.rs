@@ -2,7 +2,7 @@
 //! server.
 
 use crate::mschapv2::{CHALLENGE, FAILURE, RESPONSE, Response};
-use crate::normal_name;
+use crate::name::{UserName, normal_name, split_domain};
 use crate::packet::{self, Packet};
 use crate::radius::Conversation;
 
@@ -22,7 +22,7 @@ pub(crate) struct Relay {
     /// that (RFC 3748 section 2.1).
     pub(crate) has_method: bool,
     /// Whether the relayed EAP method is plain MSCHAPv2 and the peer's response carried the user
-    /// name that the peer claims as its identity.
+    /// name that the peer claims as its identity, with the same Windows domain or equally without.
     pub(crate) has_claimed_name: bool,
     /// The MSCHAPv2 challenge with which the gateway checks the password itself if the pending
     /// RADIUS request fails. It is not part of the serialized conversation.
@@ -52,17 +52,34 @@ impl Relay {
         if (self.method, response.kind) != (packet::MSCHAPV2, packet::MSCHAPV2) {
             self.has_claimed_name = false;
         } else if response.data.first() == Some(&RESPONSE) {
-            let name = Response::parse(response.data).ok().and_then(|it| it.name());
-            self.has_claimed_name = name.is_some_and(|it| normal_name(it) == normal_name(claimed));
+            let name = Response::parse(response.data)
+                .ok()
+                .and_then(|it| str::from_utf8(it.full_name).ok());
+            self.has_claimed_name =
+                name.is_some_and(|it| UserName::of(it) == UserName::of(claimed));
         }
     }
 
     /// Returns whether a RADIUS Access-Accept with this User-Name authenticates the user's name,
     /// rather than only echoing the name that the peer `claimed`.
     pub(crate) fn proves_name(&self, claimed: &str, user_name: Option<&str>) -> bool {
-        // A server that only adds or strips a realm has still echoed the peer's claim.
+        // A server that only changes a domain or realm has still echoed the peer's claim.
         let without_realm = |name| normal_name(name).split('@').next().map(str::to_owned);
         self.has_claimed_name
             || user_name.is_some_and(|name| without_realm(name) != without_realm(claimed))
+    }
+
+    /// Returns the name of the user whom a RADIUS server has accepted with this User-Name. A server
+    /// that strips the domain which the peer has proven must not turn `US\jsmith` into the `jsmith`
+    /// of the default domain.
+    pub(crate) fn accepted_name(&self, claimed: &str, user_name: String) -> String {
+        let is_stripped = self.has_claimed_name
+            && split_domain(&user_name).0.is_none()
+            && normal_name(&user_name) == normal_name(claimed);
+        if is_stripped && split_domain(claimed).0.is_some() {
+            claimed.to_owned()
+        } else {
+            user_name
+        }
     }
 }

@@ -422,9 +422,15 @@ fn every_offered_eap_method_succeeds_and_is_reported_as_the_method_used() {
 fn eap_user_name_counts_as_authenticated_only_if_the_radius_server_vouches_for_that_name() {
     let by_password =
         |claimed: &str| Peer { identity: claimed.into(), ..Peer::new("bob", &["clientPass"]) };
+    let in_us =
+        |claimed: &str| Peer { identity: claimed.into(), ..Peer::new(r"US\bob", &["clientPass"]) };
     for (peer, user_name, trusts_user_name, is_unproven) in [
         (by_password("bob"), None, false, false),
-        (by_password(r"OFFICE\Bob"), Some(r"OFFICE\Bob"), false, false),
+        (Peer::new(r"OFFICE\bob", &["clientPass"]), Some(r"OFFICE\Bob"), false, false),
+        (by_password(r"OFFICE\Bob"), Some(r"OFFICE\Bob"), false, true),
+        (in_us(r"EU\bob"), None, false, true),
+        (in_us("bob"), None, false, true),
+        (in_us(r"us\BOB"), None, false, false),
         (by_password("admin"), None, false, true),
         (by_password("admin"), Some("admin"), false, true),
         (by_password("admin"), Some("bob"), false, false),
@@ -442,5 +448,16 @@ fn eap_user_name_counts_as_authenticated_only_if_the_radius_server_vouches_for_t
         let success = log_in(begun, peer, user_name, &terms).unwrap();
         let terms = Authorization { is_name_unproven: is_unproven, ..Authorization::default() };
         assert_eq!((success.identity, success.terms), (identity, terms), "{case}");
+    }
+}
+
+#[test]
+fn proven_domain_is_kept_if_the_radius_server_strips_it() {
+    for (user_name, wanted) in [("bob", r"US\bob"), (r"EU\bob", r"EU\bob"), ("robert", "robert")] {
+        let (ours, request) = Authenticator::begin(Offer::Relay, "", 0);
+        let begun = (ours.with_routing(Routing::LocalFirst), request);
+        let peer = Peer::new(r"US\bob", &["clientPass"]);
+        let success = log_in(begun, peer, Some(user_name), &Authorization::default()).unwrap();
+        assert_eq!(success.identity, wanted);
     }
 }

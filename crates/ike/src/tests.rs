@@ -12,6 +12,7 @@ mod clients;
 mod collisions;
 mod crowd;
 mod devices;
+mod domains;
 mod eap;
 mod flows;
 mod groups;

@@ -12,7 +12,7 @@
 //! whereas a request to another server would send the user a second push notification.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
@@ -21,8 +21,8 @@ use super::authorization::read_authorization;
 use super::packet::{
     ACCESS_ACCEPT, ACCESS_CHALLENGE, ACCESS_REJECT, ACCESS_REQUEST, ACCOUNTING_REQUEST,
     ACCOUNTING_RESPONSE, ACCT_SESSION_ID, Builder, CALLING_STATION_ID, EAP_MESSAGE, FRAMED_MTU,
-    MESSAGE_AUTHENTICATOR, MPPE_RECV_KEY, MPPE_SEND_KEY, NAS_IDENTIFIER, NAS_PORT_TYPE, Packet,
-    SERVICE_TYPE, STATE, USER_NAME, VALUE_MAX,
+    MESSAGE_AUTHENTICATOR, MPPE_RECV_KEY, MPPE_SEND_KEY, NAS_IDENTIFIER, NAS_IP_ADDRESS,
+    NAS_IPV6_ADDRESS, NAS_PORT_TYPE, Packet, SERVICE_TYPE, STATE, USER_NAME, VALUE_MAX,
 };
 use super::{Accounting, Answer, Authorization, Conversation, Question};
 use crate::EapError;
@@ -65,6 +65,9 @@ pub struct Server {
     pub trust_user_name: bool,
     /// The local UDP port at which the RADIUS server may send Disconnect-Requests, if it may.
     pub disconnect_port: Option<u16>,
+    /// The address by which the RADIUS server knows the cluster. Without it, a server takes the
+    /// source of a request instead, and sees a new session after each failover.
+    pub nas_address: Option<IpAddr>,
 }
 
 impl Server {
@@ -79,7 +82,16 @@ impl Server {
             timeout_s,
             trust_user_name: false,
             disconnect_port: None,
+            nas_address: None,
         }
+    }
+
+    fn put_nas_address(&self, builder: &mut Builder) {
+        match self.nas_address {
+            Some(IpAddr::V4(address)) => builder.put(NAS_IP_ADDRESS, &address.octets()),
+            Some(IpAddr::V6(address)) => builder.put(NAS_IPV6_ADDRESS, &address.octets()),
+            None => builder,
+        };
     }
 }
 
@@ -297,6 +309,7 @@ impl Client {
             Subject::Accounting(accounting) => {
                 let mut builder = Builder::new(ACCOUNTING_REQUEST, slot.1, [0; 16]);
                 builder.put(NAS_IDENTIFIER, self.name.as_bytes());
+                server.put_nas_address(&mut builder);
                 accounting.put(&mut builder);
                 builder.finish_accounting_request(&server.secret)
             }
@@ -313,6 +326,7 @@ impl Client {
                     .put(CALLING_STATION_ID, origin.calling_station.as_bytes())
                     .number(FRAMED_MTU, EAP_MTU)
                     .put(ACCT_SESSION_ID, origin.session_id.as_bytes());
+                server.put_nas_address(&mut builder);
                 if let Some(Conversation { state, .. }) = &question.conversation
                     && !state.is_empty()
                 {
@@ -358,8 +372,12 @@ impl Client {
             Subject::Accounting(_) => open.payload.get(4..).and_then(|rest| rest.first_chunk()),
         };
         let Some(authenticator) = authenticator else { return };
+        // FreeRADIUS sends some rejects without a Message-Authenticator. Forging one admits nobody.
+        let is_plain_reject =
+            packet.code == ACCESS_REJECT && packet.first(MESSAGE_AUTHENTICATOR).is_none();
         let is_authentic = packet.has_valid_response_authenticator(authenticator, &server.secret)
             && (packet.code == ACCOUNTING_RESPONSE
+                || is_plain_reject
                 || packet.has_valid_message_authenticator(authenticator, &server.secret));
         if !is_authentic {
             self.counters.forged += 1;

@@ -17,7 +17,10 @@ use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 
 use super::Server;
-use super::packet::{Builder, CLASS, MESSAGE_AUTHENTICATOR, NAS_IDENTIFIER, NAS_PORT_TYPE, Packet};
+use super::packet::{
+    Builder, CLASS, MESSAGE_AUTHENTICATOR, NAS_IDENTIFIER, NAS_IP_ADDRESS, NAS_IPV6_ADDRESS,
+    NAS_PORT_TYPE, Packet,
+};
 use super::session_filter::{SESSION_ATTRIBUTES, SessionFilter};
 
 const DISCONNECT_REQUEST: u8 = 40;
@@ -26,17 +29,15 @@ const DISCONNECT_NAK: u8 = 42;
 const COA_REQUEST: u8 = 43;
 const COA_NAK: u8 = 45;
 
-const NAS_IP_ADDRESS: u8 = 4;
 const REPLY_MESSAGE: u8 = 18;
 const PROXY_STATE: u8 = 33;
 const ACCT_TERMINATE_CAUSE: u8 = 49;
 const EVENT_TIMESTAMP: u8 = 55;
-const NAS_IPV6_ADDRESS: u8 = 95;
 const ERROR_CAUSE: u8 = 101;
 
 /// The attributes of a RADIUS Disconnect-Request that are ignored when sessions are matched. They
-/// include the NAS address, which a server takes from the source of our requests, so that it is the
-/// address of whichever member was the owner at that time.
+/// include the NAS address. A server may have recorded the one that we send, or the source of our
+/// requests, or may name the member to which it sends the request.
 const NOT_SELECTING: [u8; 8] = [
     NAS_IP_ADDRESS,
     NAS_IPV6_ADDRESS,

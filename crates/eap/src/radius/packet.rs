@@ -17,6 +17,7 @@ pub(super) const ACCOUNTING_RESPONSE: u8 = 5;
 pub(super) const ACCESS_CHALLENGE: u8 = 11;
 
 pub(super) const USER_NAME: u8 = 1;
+pub(super) const NAS_IP_ADDRESS: u8 = 4;
 pub(super) const SERVICE_TYPE: u8 = 6;
 pub(super) const FRAMED_IP_ADDRESS: u8 = 8;
 pub(super) const FILTER_ID: u8 = 11;
@@ -33,6 +34,7 @@ pub(super) const NAS_PORT_TYPE: u8 = 61;
 pub(super) const EAP_MESSAGE: u8 = 79;
 pub(super) const MESSAGE_AUTHENTICATOR: u8 = 80;
 pub(super) const ACCT_INTERIM_INTERVAL: u8 = 85;
+pub(super) const NAS_IPV6_ADDRESS: u8 = 95;
 pub(super) const FRAMED_INTERFACE_ID: u8 = 96;
 pub(super) const FRAMED_IPV6_PREFIX: u8 = 97;
 pub(super) const FRAMED_IPV6_ADDRESS: u8 = 168;

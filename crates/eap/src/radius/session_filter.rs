@@ -8,8 +8,8 @@ use super::packet::{
     ACCT_SESSION_ID, CALLING_STATION_ID, FRAMED_INTERFACE_ID, FRAMED_IP_ADDRESS,
     FRAMED_IPV6_ADDRESS, FRAMED_IPV6_PREFIX, USER_NAME, attribute,
 };
+use crate::UserName;
 use crate::codec::Reader;
-use crate::normal_name;
 
 /// The types of the RADIUS attributes that identify a session in a Disconnect-Request.
 pub(super) const SESSION_ATTRIBUTES: [u8; 7] = [
@@ -31,8 +31,10 @@ const TERMS_MAX: usize = 8;
 pub struct Session<'a> {
     /// The number whose hexadecimal form is the Acct-Session-Id.
     pub id: u64,
-    /// The user's name, in the form that [`normal_name`] returns.
-    pub normal_name: String,
+    /// The user's name in accounting messages.
+    pub name: UserName,
+    /// The Windows domain of names that have none, in lower case.
+    pub default_domain: Option<&'a str>,
     /// The user's current outer address.
     pub peer: IpAddr,
     /// The user's outer address at the login, if it was recorded.
@@ -51,7 +53,7 @@ pub struct SessionFilter {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Term {
-    UserName(String),
+    UserName(UserName),
     SessionId(u64),
     CallingStation(IpAddr),
     Address(IpAddr),
@@ -98,7 +100,7 @@ impl SessionFilter {
         };
         let has_id = || self.terms.contains(&Term::SessionId(session.id));
         self.terms.iter().all(|term| match term {
-            Term::UserName(name) => *name == session.normal_name,
+            Term::UserName(name) => name.selects(&session.name, session.default_domain),
             Term::SessionId(id) => *id == session.id,
             // A server knows a roaming user by the address of the login or of some interim update.
             // The addresses in between are not recorded, but a session ID leaves no doubt.
@@ -119,7 +121,7 @@ impl Term {
         use ErrorCause::{InvalidAttributeValue as Invalid, SessionNotFound};
         let text = || std::str::from_utf8(value).ok().filter(|it| !it.is_empty()).ok_or(Invalid);
         Ok(match (kind, value) {
-            (USER_NAME, _) => Self::UserName(normal_name(text()?)),
+            (USER_NAME, _) => Self::UserName(UserName::of(text()?)),
             // Text of another form is valid, but names a session of some other device.
             (ACCT_SESSION_ID, _) => {
                 let is_ours = value.len() == 16 && value.iter().all(u8::is_ascii_hexdigit);
@@ -153,7 +155,7 @@ impl Term {
 impl fmt::Display for SessionFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let terms = self.terms.iter().map(|term| match term {
-            Term::UserName(name) => format!("user {name:?}"),
+            Term::UserName(name) => format!("user {:?}", name.to_string()),
             Term::SessionId(id) => format!("session {id:016x}"),
             Term::CallingStation(peer) => format!("peer {peer}"),
             Term::Address(address) => format!("inner address {address}"),

@@ -32,6 +32,20 @@ fn origin() -> Origin {
     Origin { calling_station: "198.51.100.7".into(), session_id: "5e55".into() }
 }
 
+fn accounting(status: Status) -> Accounting {
+    Accounting {
+        status,
+        session_id: "5e55".into(),
+        user_name: "eve".into(),
+        calling_station: "198.51.100.7".into(),
+        class: Vec::new(),
+        address: None,
+        address_v6: Some([0xFD; 16].into()),
+        traffic: Traffic::default(),
+        delay_s: 0,
+    }
+}
+
 fn sent(client: &mut Client) -> Vec<Datagram> {
     std::iter::from_fn(|| client.poll_datagram()).collect()
 }
@@ -133,6 +147,40 @@ fn forged_misdirected_and_duplicate_radius_responses_are_ignored() {
     assert_eq!((client.poll_answer(), client.poll_timeout()), (None, None), "once");
 }
 
+#[test]
+fn only_an_access_reject_is_honoured_without_a_message_authenticator() {
+    let mut client = client();
+    client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM).unwrap();
+    let request = sent(&mut client).remove(0);
+    client.handle_datagram(&answer(&request, ACCESS_ACCEPT, 1, &[], false));
+    client.handle_datagram(&answer(&request, ACCESS_REJECT, 2, &[], false));
+    let wrong: [(u8, &[u8]); 1] = [(MESSAGE_AUTHENTICATOR, &[1; 16])];
+    client.handle_datagram(&answer(&request, ACCESS_REJECT, 1, &wrong, false));
+    assert_eq!((client.poll_answer(), client.counters().forged), (None, 3));
+    client.handle_datagram(&answer(&request, ACCESS_REJECT, 1, &[], false));
+    assert_eq!(client.poll_answer(), Some((7, Answer::Reject)));
+}
+
+#[test]
+fn access_and_accounting_requests_carry_the_nas_address() {
+    for (address, wanted) in
+        [("198.51.100.100", [Some(4), None]), ("2001:db8::1", [None, Some(16)])]
+    {
+        let server = Server { nas_address: address.parse().ok(), ..server(1) };
+        let mut client = Client::new("gateway", vec![server]);
+        client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM).unwrap();
+        client.account(Nanos::ZERO, 8, accounting(Status::Start)).unwrap();
+        let requests = sent(&mut client);
+        assert_eq!(requests.len(), 2);
+        for request in requests {
+            let packet = Packet::parse(&request.payload).unwrap();
+            let found = [NAS_IP_ADDRESS, NAS_IPV6_ADDRESS].map(|kind| packet.first(kind));
+            assert_eq!(found.map(|value| value.map(<[u8]>::len)), wanted);
+            assert!(found[0].is_none_or(|value| value == [198, 51, 100, 100]));
+        }
+    }
+}
+
 /// Runs the RADIUS client until all requests have timed out, and returns each transmission with its
 /// time in milliseconds.
 fn transmissions(client: &mut Client) -> Vec<(u64, Datagram)> {
@@ -210,11 +258,11 @@ fn radius_server_that_has_answered_gets_its_full_timeout_and_identical_retransmi
 #[test]
 fn unverifiable_radius_responses_are_reported_as_invalid_instead_of_as_a_timeout() {
     // The first answer has another secret, and the second has no Message-Authenticator.
-    for (secret_of, proves) in [(2, true), (1, false)] {
+    for (code, secret_of, proves) in [(ACCESS_REJECT, 2, true), (ACCESS_ACCEPT, 1, false)] {
         let mut client = client();
         client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM).unwrap();
         let request = sent(&mut client).remove(0);
-        client.handle_datagram(&answer(&request, ACCESS_REJECT, secret_of, &[], proves));
+        client.handle_datagram(&answer(&request, code, secret_of, &[], proves));
         assert_eq!(transmissions(&mut client).len(), 3, "a forger cannot end the request");
         assert_eq!(client.poll_answer(), Some((7, Answer::Invalid)));
     }
@@ -409,17 +457,6 @@ fn radius_accounting_stop_carries_the_session_counters_and_is_acknowledged() {
 
 #[test]
 fn radius_accounting_requests_go_only_to_servers_with_an_accounting_address() {
-    let accounting = |status| Accounting {
-        status,
-        session_id: "5e55".into(),
-        user_name: "eve".into(),
-        calling_station: "198.51.100.7".into(),
-        class: Vec::new(),
-        address: None,
-        address_v6: Some([0xFD; 16].into()),
-        traffic: Traffic::default(),
-        delay_s: 0,
-    };
     let without = |number| Server { accounting: None, ..server(number) };
     let mut client = Client::new("gateway", vec![without(1), server(2)]);
     client.account(Nanos::ZERO, 7, accounting(Status::Start)).unwrap();

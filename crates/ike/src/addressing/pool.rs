@@ -77,6 +77,7 @@ impl Connection {
             name: self.name.clone(),
             remote_identity: self.remote_identity.clone(),
             previous_remote_id: self.previous_remote_id.clone(),
+            default_domain: self.default_domain.clone(),
             remote_auth: self.remote_auth.clone(),
             admission: self.admission.clone(),
             psk: self.psk.clone(),

@@ -17,14 +17,14 @@ impl Ike {
     ) -> impl Iterator<Item = (IkeSpi, Option<Session<'_>>)> {
         let first = spi.map_or(Bound::Unbounded, Bound::Excluded);
         let sas = self.sas.by_spi.range((first, Bound::Unbounded));
-        sas.map(|(spi, sa)| (*spi, sa.radius_session()))
+        sas.map(|(spi, sa)| (*spi, sa.radius_session(&self.settings)))
     }
 
     /// Returns the RADIUS session of an IKE SA, unless the IKE SA is being deleted and has no Child
     /// SA left.
     #[must_use]
     pub fn open_radius_session(&self, spi: IkeSpi) -> Option<Session<'_>> {
-        self.sas.by_spi.get(&spi).filter(|sa| !sa.is_cut_off())?.radius_session()
+        self.sas.by_spi.get(&spi).filter(|sa| !sa.is_cut_off())?.radius_session(&self.settings)
     }
 
     /// Ends the VPN session of an IKE SA without waiting for the peer. RADIUS accounting reports

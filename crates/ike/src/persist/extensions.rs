@@ -90,7 +90,10 @@ impl RecordReader<'_> {
                 }
                 MOBIKE => sa.mobike = true,
                 OWN_ADDRESS => sa.path.local = Some(self.host()?),
-                LOGIN => sa.authenticated.login = Some(self.login()?.into()),
+                LOGIN => {
+                    sa.authenticated.login = Some(self.login()?.into());
+                    sa.authenticated.restore_domain();
+                }
                 ADMISSION => {
                     let login = sa.authenticated.login.as_mut().ok_or(Malformed::Value)?;
                     self.admission(Arc::make_mut(login))?;

@@ -234,7 +234,7 @@ impl RecordWriter {
 
     fn identity(&mut self, sa: &IkeSa) {
         self.writer.u64(sa.remote_spi()).u8(sa.is_original_initiator().into());
-        self.bytes(&sa.authenticated.identity().emit());
+        self.bytes(&sa.authenticated.recorded_identity());
         self.bytes(sa.authenticated.connection().as_bytes());
         self.writer.u16(sa.path.local_port);
         self.endpoint(sa.path.remote);

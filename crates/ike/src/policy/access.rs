@@ -13,6 +13,7 @@
 mod admission;
 mod analysis;
 mod coverage;
+mod domains;
 mod evidence;
 mod expiry;
 mod fall_through;

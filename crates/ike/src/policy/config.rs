@@ -115,6 +115,9 @@ pub struct Connection {
     pub prefix_maps: Vec<PrefixMap>,
     /// The only shard that serves the connection, or `None` if every shard does.
     pub shard: Option<u8>,
+    /// The Windows domain, in lower case, of RADIUS users and of names in the configuration that
+    /// have none.
+    pub default_domain: Option<String>,
 }
 
 /// The handling of an identity's other IKE SAs when a peer sends INITIAL_CONTACT (RFC 7296 section
@@ -386,6 +389,7 @@ impl Connection {
             name: name.to_owned(),
             remote_identity: None,
             previous_remote_id: None,
+            default_domain: None,
             local_auth: LocalAuth::Psk,
             remote_auth: RemoteAuth::Psk,
             admission: Admission::default(),

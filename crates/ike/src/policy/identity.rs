@@ -5,6 +5,7 @@ use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
+use holdfast_eap::UserName;
 use holdfast_pki::DistinguishedName;
 
 use crate::codec::{Cursor, Malformed};
@@ -127,7 +128,10 @@ impl fmt::Display for Identity {
         match self {
             Self::Ipv4(address) => write!(f, "{address}"),
             Self::Ipv6(address) => write!(f, "{address}"),
-            Self::Fqdn(name) | Self::Email(name) => write!(f, "{}", name.escape_debug()),
+            // Operators type the backslash after a Windows domain once.
+            Self::Fqdn(name) | Self::Email(name) => {
+                f.write_str(&name.escape_debug().to_string().replace(r"\\", r"\"))
+            }
             Self::KeyId(id) => write!(f, "keyid:{}", id.escape_ascii()),
             Self::Distinguished(name) => write!(f, "{name}"),
             Self::Other(kind, data) => write!(f, "id{kind}:{}", data.escape_ascii()),
@@ -160,7 +164,9 @@ impl Identity {
         let Ok(identity) = text.parse::<Self>();
         let is_pattern = match &identity {
             Self::Fqdn(name) | Self::Email(name) => {
-                name.strip_prefix('*').is_some_and(|suffix| !suffix.contains('*'))
+                let is_wild = |name: &str| name.starts_with('*');
+                name.matches('*').count() == 1
+                    && (is_wild(name) || is_wild(UserName::of(name).short()))
             }
             Self::Distinguished(name) => name.wildcards() > 0,
             _ => false,
@@ -234,17 +240,23 @@ fn from_hex(digits: &str) -> Option<Vec<u8>> {
     hex::decode(digits).ok().filter(|bytes| !bytes.is_empty())
 }
 
-/// An identity with wildcards: a domain name or e-mail address that starts with `*`, or a subject
-/// in which the value of an attribute is `*`.
+/// An identity with wildcards: a domain name or e-mail address that starts with `*`, a user name
+/// that does so after its Windows domain (`EU\*`), or a subject in which the value of an attribute
+/// is `*`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Pattern(Box<Identity>);
 
 impl Pattern {
+    pub(crate) fn written(&self) -> &Identity {
+        &self.0
+    }
+
     fn matches(&self, peer: &Identity) -> bool {
         match (&*self.0, peer) {
             (Identity::Fqdn(pattern), Identity::Fqdn(name))
             | (Identity::Email(pattern), Identity::Email(name)) => {
-                let suffix = pattern.as_bytes().get(1..).unwrap_or_default();
+                // A pattern with a Windows domain matches only users, by their evidence.
+                let Some(suffix) = pattern.as_bytes().strip_prefix(b"*") else { return false };
                 // The wildcard stands for at least one character.
                 let start = name.len().checked_sub(suffix.len()).filter(|start| *start > 0);
                 let end = start.and_then(|start| name.as_bytes().get(start..));

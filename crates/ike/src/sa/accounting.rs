@@ -13,7 +13,7 @@
 use std::net::IpAddr;
 
 use holdfast_eap::radius::{Authorization, Cause, Session, Traffic};
-use holdfast_eap::{Success, normal_name};
+use holdfast_eap::{Success, UserName};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
@@ -195,10 +195,11 @@ impl IkeSa {
 
     /// Returns the facts by which a Disconnect-Request can select this IKE SA's session, or `None`
     /// if no RADIUS server authenticated the user.
-    pub(crate) fn radius_session(&self) -> Option<Session<'_>> {
+    pub(crate) fn radius_session<'a>(&'a self, settings: &'a Settings) -> Option<Session<'a>> {
         Some(Session {
             id: self.account.as_ref()?.session.0,
-            normal_name: normal_name(&self.authenticated.account_name()),
+            name: UserName::of(&self.authenticated.account_name()),
+            default_domain: settings.connection_index.default_domain.as_deref(),
             peer: self.path.remote.ip(),
             login_peer: self.authenticated.login.as_ref().and_then(|login| login.from),
             addresses: &self.lease,

@@ -164,7 +164,7 @@ fn user_names_match_remote_id_after_normalization() {
     let pair = log_in(gateway(&["radius", r"radius office\BOB"]), client);
     assert_eq!(connection_of(&pair).unwrap(), r"radius office\BOB");
     let sa = pair.gateway.sas.by_spi.values().next().unwrap();
-    assert_eq!(sa.authenticated.identity.to_string(), "bob");
+    assert_eq!(sa.authenticated.identity.to_string(), r"office\bob");
     assert_eq!(sa.authenticated.account_name(), r"OFFICE\Bob");
 }
 

@@ -126,8 +126,12 @@ fn fixed_pool_addresses_match_normalized_user_names_and_other_identities_exactly
     let fixed = entries.map(|(name, n)| (name.parse().unwrap(), inner(n))).to_vec();
     let pool = AddressPool { fixed, ..pool() };
     let mut crowd = with_server(pool.clone());
-    for (name, n) in [("bob", 7), ("jürg", 8), ("ann@example.org", 9)] {
+    for (name, n) in [(r"office\bob", 7), ("jürg", 8), (r"Office\ann@example.org", 9)] {
         assert_eq!(log_in(&mut crowd, name, at(n), Authorization::default()), [inner(n)], "{name}");
+    }
+    for name in ["bob", r"HOME\bob"] {
+        let lease = log_in(&mut with_server(pool.clone()), name, at(1), Authorization::default());
+        assert!(lease.len() == 1 && lease != [inner(7)], "{name}");
     }
     let by_key = ClientConfig { identity: Identity::Fqdn("bob".to_owned()), ..at(1) };
     assert_ne!(Crowd::new(gateway(pool)).log_in(by_key), [inner(7)]);

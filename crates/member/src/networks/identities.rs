@@ -5,6 +5,7 @@
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_crypto::PrfAlgorithm;
 use holdfast_datapath::PeerIdentity;
+use holdfast_eap::normal_name;
 use holdfast_ike::{Identity, identity_of};
 use holdfast_ipsec::{Selectors, Spd, Spi};
 use std::collections::BTreeMap;
@@ -59,6 +60,9 @@ impl Identities {
 /// Returns a keyed, case-insensitive digest of an identity.
 fn digest(identity: &Identity, seed: u64) -> u32 {
     let name = identity.to_string().to_ascii_lowercase();
+    // A record's identity has a domain only if the user left it out, and a user who logs in both
+    // ways must get the same target.
+    let name = if identity.has_domain() { normal_name(&name) } else { name };
     let digest = PrfAlgorithm::HmacSha256.prf(&seed.to_be_bytes(), &[name.as_bytes()]);
     digest.as_bytes().first_chunk().copied().map_or(0, u32::from_be_bytes)
 }

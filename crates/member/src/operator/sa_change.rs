@@ -10,6 +10,7 @@ use crate::operator::Operations;
 use crate::sas::renewals::Subject;
 use holdfast_api::{ChangeSas, ChangedSas, Failure, FailureKind, ResponseKind, SaChange};
 use holdfast_cluster::IkeSpi;
+use holdfast_eap::UserName;
 use holdfast_ike::{Ike, IkeSaSummary};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -57,6 +58,8 @@ impl SaSelection {
             name.parse() == Ok(sa.peer.ip())
                 || name.parse() == Ok(sa.peer)
                 || *name == sa.identity.to_string()
+                || sa.identity.has_domain()
+                    && UserName::of(name).selects(&UserName::of(&sa.identity.to_string()), None)
         };
         let is_selected = sa.state == "established"
             && self.ike_spi.is_none_or(|spi| [sa.spi.0, sa.spi_i, sa.spi_r].contains(&spi))

@@ -103,8 +103,14 @@ fn disconnect_request_matches_a_session_only_if_all_its_attributes_do() {
     let addresses: [IpAddr; 2] = [[10, 0, 0, 9].into(), v6.into()];
     let peer = [198, 51, 100, 7].into();
     let login_peer = Some([203, 0, 113, 1].into());
-    let session =
-        Session { id: 0x5e55, normal_name: "eve".into(), peer, login_peer, addresses: &addresses };
+    let session = Session {
+        id: 0x5e55,
+        name: crate::UserName::of("eve"),
+        default_domain: None,
+        peer,
+        login_peer,
+        addresses: &addresses,
+    };
     let matches = |attributes: &[(u8, &[u8])]| match disconnect(attributes) {
         Disposition::Disconnect(_, filter) => {
             assert_eq!(SessionFilter::parse(filter.attributes()).as_ref(), Ok(&filter));
@@ -126,6 +132,7 @@ fn disconnect_request_matches_a_session_only_if_all_its_attributes_do() {
         assert!(matches(&[(kind, right)]) && !matches(&[EVE, (kind, wrong)]), "attribute {kind}");
     }
     assert!(matches(&[EVE, (NAS_IDENTIFIER, b"gateway"), (NAS_IP_ADDRESS, &[10, 99, 0, 3])]));
+    assert!(matches(&[EVE, (NAS_IPV6_ADDRESS, &v6)]));
     assert!(matches(&[EVE, (CALLING_STATION_ID, b"203.0.113.1")]), "the address of the login");
     let in_between: Attribute = (CALLING_STATION_ID, b"203.0.113.2");
     assert!(matches(&[in_between, (ACCT_SESSION_ID, b"0000000000005e55")]));

@@ -4,8 +4,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use holdfast_eap::Offer;
-
 use super::Login;
 use super::ranges::{Ranges, address_of, default_address_hash};
 use crate::IkeSpi;
@@ -108,7 +106,7 @@ impl Login<'_> {
     ) -> Choice {
         let Login { sa, connection, pool } = *self;
         let (identity, is_v6) = (sa.authenticated.identity(), wish.is_ipv6());
-        let mut candidates = pool.fixed_for(identity, connection.offer().is_some());
+        let mut candidates = pool.fixed_for(&sa.authenticated, connection);
         let fixed: BTreeSet<IpAddr> = pool.fixed.iter().map(|(_, address)| *address).collect();
         if let Some(address) = sa.assigned(is_v6).filter(|address| pool.contains(*address)) {
             if fixed.contains(&address) && !candidates.contains(&address) {
@@ -177,7 +175,7 @@ impl Login<'_> {
     /// Returns whether a RADIUS server can assign addresses of the login's pool.
     fn has_server(&self, settings: &Settings) -> bool {
         let asks_server = |connection: &Connection| {
-            matches!(connection.offer(), Some(Offer::Relay | Offer::PasswordsOrRelay))
+            connection.asks_radius()
                 && connection.pool.as_ref().is_some_and(|pool| pool.name == self.pool.name)
         };
         self.sa.account.is_some() || settings.eap_connections().any(asks_server)

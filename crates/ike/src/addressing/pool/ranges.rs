@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use holdfast_eap::normal_name;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 
-use crate::policy::config::Identity;
+use crate::policy::access::Authenticated;
+use crate::policy::config::{Connection, Identity};
 
 /// The inner addresses for the peers of a connection, and the settings that are sent with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,18 +53,13 @@ impl AddressPool {
         !self.reserved.iter().copied().all(is_dns)
     }
 
-    /// Returns the pool addresses that are always assigned to a peer identity. The identity of an
-    /// EAP user is a name in its normal form.
-    pub(super) fn fixed_for(&self, identity: &Identity, is_user: bool) -> Vec<IpAddr> {
-        let is_own = |entry: &Identity| match (entry, identity) {
-            _ if entry == identity => true,
-            (
-                Identity::Fqdn(entry) | Identity::Email(entry),
-                Identity::Fqdn(name) | Identity::Email(name),
-            ) => is_user && normal_name(entry) == *name,
-            _ => false,
-        };
-        self.fixed.iter().filter(|(entry, _)| is_own(entry)).map(|(_, address)| *address).collect()
+    /// Returns the pool addresses that are always assigned to a peer of `connection`. Entries that
+    /// name the user's Windows domain come first.
+    pub(super) fn fixed_for(&self, peer: &Authenticated, connection: &Connection) -> Vec<IpAddr> {
+        let own = self.fixed.iter().filter(|(entry, _)| peer.is_meant_by(entry, connection));
+        let mut own: Vec<_> = own.collect();
+        own.sort_by_key(|(entry, _)| !entry.has_domain());
+        own.into_iter().map(|(_, address)| *address).collect()
     }
 
     /// Returns the pool addresses of one IP version that are not reserved.

@@ -66,6 +66,8 @@ struct Audience<'a> {
     breadth: Breadth,
     /// The peer identity that the connection admits (`remote_id`), with a user's name normalized.
     identity: Option<Identity>,
+    /// The only Windows domain whose users the connection admits.
+    domain: Option<String>,
     /// The connection's pre-shared keys, or the hashes of the keys of its trusted CAs.
     anchors: BTreeSet<Anchor<'a>>,
 }
@@ -99,9 +101,16 @@ impl<'a> Audience<'a> {
             (Some(Identity::Fqdn(name) | Identity::Email(name)), Kind::Password | Kind::Radius) => {
                 Some(Identity::named(&normal_name(name)))
             }
+            (Some(pattern), Kind::Password | Kind::Radius) if pattern.has_domain() => {
+                pattern.as_user().and_then(|it| Identity::parse_remote(it.short()))
+            }
             (identity, _) => identity.clone(),
         };
-        Self { connection, kind, breadth: Breadth::of(connection), identity, anchors }
+        let user = connection.remote_identity.as_ref().and_then(Identity::as_user);
+        let domain = user.filter(|_| connection.asks_radius()).and_then(|user| {
+            user.domain().or(connection.default_domain.as_deref()).map(str::to_owned)
+        });
+        Self { connection, kind, breadth: Breadth::of(connection), identity, domain, anchors }
     }
 
     /// Returns whether this connection shadows `later`, so that every peer of `later` gets this
@@ -109,7 +118,7 @@ impl<'a> Audience<'a> {
     fn hides(&self, later: &Self) -> bool {
         let (own, other) = (self.connection, later.connection);
         (self.kind, self.breadth, own.common) == (later.kind, later.breadth, other.common)
-            && self.identity == later.identity
+            && (&self.identity, &self.domain) == (&later.identity, &later.domain)
             && later.anchors.is_subset(&self.anchors)
             && own.admission.includes(&other.admission)
             // The order of connections with groups decides before the algorithms do.
@@ -131,6 +140,9 @@ impl<'a> Audience<'a> {
 
     fn shares_identity(&self, other: &Self) -> bool {
         match (&self.identity, &other.identity) {
+            _ if self.domain.as_ref().zip(other.domain.as_ref()).is_some_and(|(a, b)| a != b) => {
+                false
+            }
             (Some(Identity::Pattern(a)), Some(Identity::Pattern(b))) => a.overlaps(b),
             (Some(a), Some(b)) => a.matches(b) || b.matches(a),
             _ => true,

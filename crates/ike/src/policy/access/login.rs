@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 
-use holdfast_eap::{PasswordHash, Proof, Success, UserNames, normal_name};
+use holdfast_eap::{PasswordHash, Proof, Success, UserNames};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
 use subtle::ConstantTimeEq;
@@ -213,14 +213,14 @@ fn by_eap<'a>(
         Proof::Password => (Identity::named(name), Evidence::Password),
         Proof::Server => {
             let is_name_proven = !success.terms.is_name_unproven;
-            let compared = if rules.is_current() { normal_name(name) } else { name.clone() };
+            let identity = match rules.is_current() {
+                true => Identity::of_radius_user(name, rules.index.default_domain.as_deref()),
+                false => Identity::named(name),
+            };
             let groups: BTreeSet<String> =
                 success.terms.groups.iter().map(|it| normal_group(it)).collect();
             let groups = Some(groups.into_iter().collect());
-            (
-                Identity::named(&compared),
-                Evidence::Server { name: name.clone(), is_name_proven, groups },
-            )
+            (identity, Evidence::Server { name: name.clone(), is_name_proven, groups })
         }
         Proof::Certificate => {
             let path = CertificatePath::from_bytes(&success.terms.certificate_path);

@@ -39,8 +39,10 @@ pub(super) struct Breadth {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Identities {
+    OneWithDomain,
     #[default]
     One,
+    PatternWithDomain(usize),
     Pattern(usize),
     All,
 }
@@ -57,7 +59,13 @@ impl Breadth {
             group_rank: 0,
             identities: match &connection.remote_identity {
                 None => Identities::All,
+                Some(id @ Identity::Pattern(it)) if id.has_domain() => {
+                    Identities::PatternWithDomain(it.breadth())
+                }
                 Some(Identity::Pattern(pattern)) => Identities::Pattern(pattern.breadth()),
+                Some(id) if id.has_domain() && connection.asks_radius() => {
+                    Identities::OneWithDomain
+                }
                 Some(_) => Identities::One,
             },
             is_at_every_address: connection.common.is_none(),
@@ -104,12 +112,15 @@ pub(crate) struct ConnectionIndex {
     /// The cluster VIPs at which connections with `auth = "radius"` accept peers. `None` stands for
     /// all VIPs.
     radius_at: Vec<Option<IpAddr>>,
+    /// The domain of RADIUS users who give none, on which all connections agree.
+    pub(crate) default_domain: Option<String>,
 }
 
 impl ConnectionIndex {
     pub(crate) fn of(connections: &[Connection]) -> Self {
         let breadths = connections.iter().enumerate().map(Breadth::at).collect();
-        let mut index = Self { breadths, ..Self::default() };
+        let default_domain = connections.iter().find_map(|it| it.default_domain.clone());
+        let mut index = Self { breadths, default_domain, ..Self::default() };
         let mut sorted: Vec<_> = connections.iter().enumerate().collect();
         sorted.sort_by_key(|(place, _)| index.breadths.get(*place).copied());
         for (place, connection) in sorted {
@@ -127,7 +138,8 @@ impl ConnectionIndex {
     }
 }
 
-/// Returns a hash that is the same for identities that are equal, or that name the same user.
+/// Returns a hash that is the same for identities that are equal, or that name the same user in any
+/// domain.
 fn key_of(identity: &Identity) -> u64 {
     let mut hasher = DefaultHasher::new();
     match identity {
@@ -351,12 +363,10 @@ pub(super) fn admits(
     evidence: Option<&Evidence>,
 ) -> bool {
     let Some(wanted) = &connection.remote_identity else { return true };
-    match (evidence, wanted, identity) {
-        (
-            Some(Evidence::Password | Evidence::Server { .. }),
-            Identity::Fqdn(wanted) | Identity::Email(wanted),
-            Identity::Fqdn(name) | Identity::Email(name),
-        ) => normal_name(wanted) == normal_name(name),
+    match evidence {
+        Some(Evidence::Password | Evidence::Server { .. }) => {
+            connection.means_user(wanted, identity, evidence)
+        }
         _ => wanted.matches(identity),
     }
 }
