@@ -107,8 +107,9 @@ impl Probe {
         let to = |port: &u16| SocketAddr::from((check.address, *port));
         let mut transport = match &check.check {
             Check::Tcp { port } => Transport::connect(own, to(port), Exchange::Nothing)?,
-            Check::Http { port, path } => {
-                let (unsent, parser) = (http::request(to(port), path), StatusParser::default());
+            Check::Http { port, path, host } => {
+                let unsent = http::request(to(port), host.as_deref(), path);
+                let parser = StatusParser::default();
                 Transport::connect(own, to(port), Exchange::Http { unsent, parser })?
             }
             Check::Tls { port, name } => {

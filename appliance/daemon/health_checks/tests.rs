@@ -101,8 +101,26 @@ fn tls_health_check_passes_only_if_the_certificate_matches_the_name() {
 #[test]
 fn http_health_check_names_every_port_but_80_in_its_host_header() {
     for (port, host) in [(80, "127.0.0.1"), (443, "127.0.0.1:443"), (8_080, "127.0.0.1:8080")] {
-        let request = String::from_utf8(http::request((HERE, port).into(), "/")).unwrap();
+        let request = String::from_utf8(http::request((HERE, port).into(), None, "/")).unwrap();
         assert!(request.contains(&format!("\r\nHost: {host}\r\n")), "{request}");
+    }
+}
+
+#[test]
+fn http_health_check_with_a_host_name_reaches_that_virtual_server() {
+    for (host, is_healthy) in [(Some("www.example.org"), true), (None, false)] {
+        let listener = TcpListener::bind((HERE, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let lines = io::BufRead::lines(io::BufReader::new(&stream)).map_while(Result::ok);
+            let request: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            if request.contains(&format!("Host: www.example.org:{port}")) {
+                stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
+            }
+        });
+        let check = Check::Http { port, path: "/".into(), host: host.map(str::to_owned) };
+        assert_eq!(run_check(HERE, HERE, &check).is_ok(), is_healthy, "{host:?}");
     }
 }
 
@@ -117,10 +135,11 @@ fn http_health_check_passes_only_on_a_final_2xx_or_3xx_status() {
         ("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 503 No\r\n\r\n", false),
         ("HTTP/1.1 103 Early Hints\r\n\r\n", false),
         ("HTTP/1.1 101 Switching Protocols\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", false),
+        ("HTTP/1.1 103 Hints\r\nbad name: a\r\n\r\nHTTP/1.1 200 OK\r\n\0\r\n\r\n", true),
         ("SSH-2.0-OpenSSH_9.2p1\r\n", false),
         ("", false),
     ] {
-        let check = Check::Http { port: serve(answer), path: "/health".into() };
+        let check = Check::Http { port: serve(answer), path: "/health".into(), host: None };
         assert_eq!(run_check(HERE, HERE, &check).is_ok(), is_healthy, "{answer:?}");
     }
     // Keep the port bound, or the check could get it as its source port and connect to itself.
@@ -244,7 +263,7 @@ fn failed_health_check_thread_is_reported_as_a_local_fault_and_restarted() {
 #[test]
 fn hung_health_check_does_not_delay_the_check_of_another_target() {
     let silent = TcpListener::bind((HERE, 0)).unwrap();
-    let page = |port| Check::Http { port, path: "/".into() };
+    let page = |port| Check::Http { port, path: "/".into(), host: None };
     let (mut checker, wait) = checker(Some(HERE));
     checker.set_targets(
         &[
@@ -269,7 +288,7 @@ fn health_check_of_a_target_that_answers_byte_by_byte_fails_at_the_deadline() {
             thread::sleep(IO_TIMEOUT / 4);
         }
     });
-    let answer = run_check(HERE, HERE, &Check::Http { port, path: "/".into() });
+    let answer = run_check(HERE, HERE, &Check::Http { port, path: "/".into(), host: None });
     let Err(Failure::Target(error)) = answer else { panic!("{answer:?}") };
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
 }
@@ -383,7 +402,8 @@ fn service(id: u64, check: Check) -> ServiceConfig {
 #[test]
 fn identical_health_checks_run_once_and_report_under_each_backend_id() {
     // The server answers only one request.
-    let check = Check::Http { port: serve("HTTP/1.1 200 OK\r\n\r\n"), path: "/".into() };
+    let check =
+        Check::Http { port: serve("HTTP/1.1 200 OK\r\n\r\n"), path: "/".into(), host: None };
     let targets = [target(1, check.clone())];
     let services: Vec<_> = (1..=40).map(|id| service(id, check.clone())).collect();
     let (mut checker, wait) = checker(Some(HERE));

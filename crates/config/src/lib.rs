@@ -33,6 +33,7 @@ pub mod encoding;
 pub mod files;
 mod findings;
 mod groups;
+mod health_checks;
 mod lints;
 mod mapped_ports;
 mod overlaps;

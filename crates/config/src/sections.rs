@@ -25,7 +25,7 @@ use holdfast_ipsec::{
     Limits, NARROWED_MAX, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
 };
 use holdfast_member::limits::TARGETS_MAX;
-use holdfast_member::{Check, Delivery, Takeback, TargetConfig};
+use holdfast_member::{Delivery, Takeback, TargetConfig};
 use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -825,7 +825,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let grace_period_s =
         s.or("grace_period_s", GRACE_PERIOD_S, number(0, GRACE_PERIOD_S_MAX)).value;
     let member = s.optional("member", number(1, u64::from(u32::MAX))).map(|at| at.value);
-    let check = s.optional("check", health_check).map(|at| at.value);
+    let check = crate::health_checks::read(&s);
     let in_default_service = s.or("default_service", true, flag).value;
     let slow_start_s: u32 = s.or("slow_start_s", 0, number(0, 3_600)).value;
     s.finish();
@@ -844,33 +844,6 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
         check,
         slow_start_ms: u64::from(slow_start_s).saturating_mul(1_000),
     })
-}
-
-/// Parses a health check: `tcp:80`, `http:80/health`, `tls:443/www.example.org`,
-/// `dns:53/www.example.org` or `udp:514`.
-pub(super) fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
-    let text = text(value)?;
-    let wrong = || {
-        format!(
-            "{text:?} is not a health check such as \"tcp:80\", \"http:80/health\", \"tls:443/www.example.org\", \"dns:53/www.example.org\" or \"udp:514\""
-        )
-    };
-    let (kind, rest) = text.split_once(':').ok_or_else(wrong)?;
-    let (port, place) = rest.split_once('/').map_or((rest, None), |(port, it)| (port, Some(it)));
-    let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(wrong)?;
-    let is_plain = |it: &str| it.bytes().all(|byte| byte.is_ascii_graphic());
-    match (kind, place) {
-        ("tcp", None) => Ok(Check::Tcp { port }),
-        ("http", place) if place.is_none_or(is_plain) => {
-            Ok(Check::Http { port, path: format!("/{}", place.unwrap_or_default()) })
-        }
-        ("tls", Some(name)) if !name.is_empty() && is_plain(name) => {
-            Ok(Check::Tls { port, name: name.to_owned() })
-        }
-        ("dns", Some(name)) => crate::udp_checks::dns(port, name),
-        ("udp", bytes) => crate::udp_checks::udp(port, bytes),
-        _ => Err(wrong()),
-    }
 }
 
 fn agent_listen_address(s: Section<'_, '_>) -> Option<SocketAddr> {

@@ -6,7 +6,7 @@ pub(super) use conflicts::check;
 
 use super::protocols::{WITH_PORTS, port_range, protocol};
 use super::read::{At, Section, flag, list, number, parsed, text, word};
-use super::sections::{AFFINITIES, ANY_ADDRESS, Offsets, health_check};
+use super::sections::{AFFINITIES, ANY_ADDRESS, Offsets};
 use super::{Addresses, target_id};
 use holdfast_datapath::Affinity;
 use holdfast_ipsec::{AddressRange, ServiceId, TrafficSelector};
@@ -111,7 +111,7 @@ fn service(
     let ports = s.optional("ports", short_list(|it| port_range(&number_or_text(it)?)));
     let target_port = s.optional("target_port", number::<u16>(1, u16::MAX.into()));
     let listed = s.required("targets", list(listed_target));
-    let check = s.optional("check", health_check).map(|at| at.value);
+    let check = crate::health_checks::read(&s);
     let affinity = s.or("affinity", defaults.affinity, word(AFFINITIES)).value;
     // A default in place of an invalid list would cause errors about overlaps that do not exist.
     let is_invalid = s.has("addresses") && addresses.is_none()

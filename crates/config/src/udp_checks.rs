@@ -9,14 +9,19 @@ const LABEL_BYTES_MAX: usize = 63;
 /// never fragmented.
 const PAYLOAD_BYTES_MAX: usize = 512;
 
-/// Parses the domain name in the health check `dns:PORT/NAME`. A single dot is the DNS root.
-pub(crate) fn dns(port: u16, name: &str) -> Result<Check, String> {
+/// Returns whether `name` is a domain name other than the root, with or without a final dot.
+pub(crate) fn is_domain_name(name: &str) -> bool {
     let is_label = |label: &str| {
         (1..=LABEL_BYTES_MAX).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     let labels = name.strip_suffix('.').unwrap_or(name);
-    if name == "." || labels.len() <= NAME_BYTES_MAX && labels.split('.').all(is_label) {
+    labels.len() <= NAME_BYTES_MAX && labels.split('.').all(is_label)
+}
+
+/// Parses the domain name in the health check `dns:PORT/NAME`. A single dot is the DNS root.
+pub(crate) fn dns(port: u16, name: &str) -> Result<Check, String> {
+    if name == "." || is_domain_name(name) {
         return Ok(Check::Dns { port, name: name.to_owned() });
     }
     Err(format!("{name:?} in the DNS health check is not a domain name such as www.example.org"))

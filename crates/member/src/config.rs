@@ -533,6 +533,8 @@ pub enum Check {
         port: u16,
         /// The URL path that the HTTP health check requests.
         path: String,
+        /// The name in the request's Host header; `None` for the target's address.
+        host: Option<String>,
     },
     /// The target must complete a TLS handshake with a certificate for the given name.
     Tls {

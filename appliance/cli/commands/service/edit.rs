@@ -41,6 +41,9 @@ pub(in crate::cli::commands) struct NewService {
     /// udp:514.
     #[arg(long)]
     check: Option<String>,
+    /// The host name that an http or tls health check asks for.
+    #[arg(long, value_name = "NAME")]
+    check_host: Option<String>,
     /// The flows that go to the same target.
     #[arg(long, value_parser = ["flow", "peer", "identity"])]
     affinity: Option<String>,
@@ -51,7 +54,8 @@ pub(in crate::cli::commands) struct NewService {
     /// repeated.
     #[arg(long, value_name = "OPTION")]
     #[arg(value_parser = [
-        "addresses", "protocols", "ports", "target_port", "check", "affinity", "backup",
+        "addresses", "protocols", "ports", "target_port", "check", "check_host", "affinity",
+        "backup",
     ])]
     unset: Vec<String>,
     /// Keep the listed targets in the default service, by setting their option `default_service`.
@@ -182,6 +186,7 @@ impl NewService {
             ("ports", list(&self.ports)),
             ("target_port", self.target_port.map(|port| i64::from(port).into())),
             ("check", self.check.clone().map(Value::from)),
+            ("check_host", self.check_host.clone().map(Value::from)),
             ("affinity", self.affinity.clone().map(Value::from)),
         ];
         entry.extend(options.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));

@@ -237,7 +237,7 @@ fn with_targets(affinity: Affinity, states: &[BackendState<'_>]) -> BalancedServ
 fn check_text(check: &Check) -> String {
     match check {
         Check::Tcp { port } => format!("tcp:{port}"),
-        Check::Http { port, path } => format!("http:{port}{path}"),
+        Check::Http { port, path, .. } => format!("http:{port}{path}"),
         Check::Tls { port, name } => format!("tls:{port}/{name}"),
         Check::Dns { port, name } => format!("dns:{port}/{name}"),
         Check::Udp { port, payload, answer: None } if payload.is_empty() => format!("udp:{port}"),

@@ -43,7 +43,7 @@ fn service(id: u16, targets: &[u64]) -> ServiceConfig {
         ports: vec![(id, id)],
         target_port: None,
         backends: targets.iter().map(backend).collect(),
-        check: Some(Check::Http { port: 80, path: "/health".into() }),
+        check: Some(Check::Http { port: 80, path: "/health".into(), host: None }),
         affinity: holdfast_datapath::Affinity::Peer,
     }
 }
