@@ -18,7 +18,7 @@ const POLLS_PER_URL: usize = 600;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CrlCommand {
-    /// List the CRL from each crl_url, and the result of its last download.
+    /// List the CRL from each crl_url and its delta CRL, with the result of the last download.
     ///
     /// Only the owner knows about failed downloads. The exit code is 3 if the last download of a
     /// URL failed, or if a URL has no CRL yet.
@@ -71,6 +71,7 @@ fn render(crls: &[Crl], width: Width) -> String {
     let mut text = Table::new(width, crls)
         .column(Column::Text("CA"), |crl| crl.ca.clone())
         .column(Column::Text("URL"), |crl| crl.url.clone())
+        .column(Column::Text("TYPE"), |crl| if crl.delta { "delta" } else { "base" }.to_owned())
         .column(Column::Number("REVOKED"), |crl| match crl.bytes {
             0 => "-".to_owned(),
             _ => crl.revoked.to_string(),
@@ -84,6 +85,10 @@ fn render(crls: &[Crl], width: Width) -> String {
     for crl in crls.iter().filter(|crl| !crl.error.is_empty()) {
         let (url, error) = (escape(&crl.url), escape(&crl.error));
         text.push_str(&format!("\nThe last download of {url} failed: {error}"));
+    }
+    for crl in crls.iter().filter(|crl| !crl.delta_skipped.is_empty()) {
+        let (url, reason) = (escape(&crl.url), escape(&crl.delta_skipped));
+        text.push_str(&format!("\nThe CRL from {url} may be outdated: {reason}."));
     }
     text
 }

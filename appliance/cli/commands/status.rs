@@ -89,6 +89,12 @@ pub(super) fn screen(status: &Status, width: Width) -> String {
     sheet.field("Ports", &ports(status), PORT_LINES);
     sheet.field("Drops", &drops(status), DROP_LINES);
     sheet.problems(status);
+    if let Some(crl) = status.crls.iter().find(|crl| !crl.delta_skipped.is_empty())
+        && sheet.lines_left() > 0
+    {
+        let notice = format!("the CRL of CA {} may be outdated: {}", crl.ca, crl.delta_skipped);
+        sheet.field("Notice", &escape(&notice), sheet.lines_left());
+    }
     sheet.lines.join("\n")
 }
 

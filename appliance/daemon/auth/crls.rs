@@ -1,7 +1,8 @@
 //! The two threads that download and parse certificate revocation lists (CRLs).
 //!
 //! Parsing has its own thread, so that a slow server never delays a CRL that is already in the log.
-//! Only configured URLs and their redirects are requested, and never through a proxy.
+//! Only configured URLs, the URLs of their CRLs' delta CRLs, and redirects are requested, and never
+//! through a proxy.
 
 use crate::common::clock;
 use crate::config::files::{CERTIFICATE_BYTES_MAX, read};

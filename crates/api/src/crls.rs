@@ -8,13 +8,14 @@ use serde::Serialize;
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RefreshCrls {}
 
-/// The state of the CRL from one configured URL. Times are Unix milliseconds, and 0 if unknown.
+/// The state of the CRL from one URL. Times are Unix milliseconds, and 0 if unknown.
 #[derive(Clone, PartialEq, Eq, Message, Serialize)]
 pub struct Crl {
     /// The name of the `[[ca]]` section that has the CRL's download URL.
     #[prost(string, tag = "1")]
     pub ca: String,
-    /// The configured URL from which the CRL is downloaded.
+    /// The URL from which the CRL is downloaded: a configured URL, or the first URL at which a
+    /// complete CRL announces its delta CRL.
     #[prost(string, tag = "2")]
     pub url: String,
     /// The issuer of the CRL in use; empty before the first download.
@@ -48,4 +49,10 @@ pub struct Crl {
     /// Whether a CRL download is requested or running, or its result is not in use yet.
     #[prost(bool, tag = "12")]
     pub in_progress: bool,
+    /// Whether the CRL is a delta CRL.
+    #[prost(bool, tag = "13")]
+    pub delta: bool,
+    /// The reason why the delta CRLs that this CRL announces are not downloaded; otherwise empty.
+    #[prost(string, tag = "14")]
+    pub delta_skipped: String,
 }

@@ -8,6 +8,11 @@ use crate::{CodecError, Refusal, limits, wire};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The prefix that turns the URL of a complete CRL into the name under which the delta CRL that it
+/// announces is stored. The delta CRL's own URL would not do, because a CA may change it with each
+/// complete CRL. Such names are written from [`crate::level::STRICT_ACCESS`] on.
+pub const DELTA_CRL_PREFIX: &str = "delta:";
+
 /// A Raft log command that changes the cluster's downloaded certificate revocation lists (CRLs).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrlCommand {
@@ -148,7 +153,7 @@ impl Crls {
     pub fn check_room(&self, url: &str, bytes: usize) -> Result<(), Refusal> {
         let others = || self.lists.iter().filter(|(other, _)| *other != url);
         let total = others().fold(bytes, |sum, (_, list)| sum.saturating_add(list.size()));
-        if url.len() > limits::CRL_URL_BYTES_MAX {
+        if url.strip_prefix(DELTA_CRL_PREFIX).unwrap_or(url).len() > limits::CRL_URL_BYTES_MAX {
             Err(Refusal::TooLarge("the URL of the CRL"))
         } else if bytes > limits::CRL_BYTES_MAX {
             Err(Refusal::TooLarge("the CRL"))

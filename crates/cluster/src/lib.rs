@@ -81,7 +81,7 @@ mod wire;
 pub use codec::CodecError;
 pub use command::{Command, Direction, GrantItem, StateChange};
 pub use configuration::Configuration;
-pub use crls::{CrlCommand, CrlOrigin, Crls, StoredCrl};
+pub use crls::{CrlCommand, CrlOrigin, Crls, DELTA_CRL_PREFIX, StoredCrl};
 pub use effect::{Effect, Refusal};
 pub use identity::{Epoch, IkeSpi, Incarnation, MemberId, Owner, TargetId};
 pub use membership::{MemberChange, MemberCommand, MemberRecord, Membership, ProcessIdentity};

@@ -150,8 +150,10 @@ pub const CRL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum total bytes of all downloaded CRLs, which every snapshot contains.
 pub const CRLS_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The maximum number of downloaded CRLs: 16 for each of the 64 CAs of a configuration.
-pub const CRLS_MAX: usize = 1_024;
+/// The maximum number of downloaded CRLs: 16 for each of the 64 CAs of a configuration, and a delta
+/// CRL for each of those. Below feature level 20, there are no delta CRLs and members accept half as
+/// many.
+pub const CRLS_MAX: usize = 2_048;
 
 /// The number of bytes of a CRL that one Raft log entry carries. The entry is small, so that it
 /// delays an allocation of ESP sequence numbers by at most a few milliseconds. The value is part of

@@ -18,12 +18,12 @@ use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use files::Content;
 use holdfast_eap::Offer;
 use holdfast_ike::{LocalAuth, RemoteAuth};
-use holdfast_pki::{CaEntry, CaStore, Credential, CrlProblem, CrlUrls, PkiError, Trust};
+use holdfast_pki::{
+    CaEntry, CaStore, Credential, CrlProblem, CrlUrls, PkiError, Trust, expires_soon,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The number of days before a certificate expires at which warnings start.
-const EXPIRY_WARNING_DAYS: u64 = 30;
 const DAY_S: u64 = 24 * 3_600;
 
 /// The option that replaces a private key with its digest in the output of `holdfast config show`.
@@ -257,7 +257,9 @@ fn credential(
         let what = format!("{whose}: the certificate is not valid yet");
         problems.warn(certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
     }
-    warn_of_expiry(problems, certificate.offset, &whose, until, now_unix_s);
+    if expires_soon((since, until), now_unix_s) {
+        warn_of_expiry(problems, certificate.offset, &whose, until, now_unix_s);
+    }
     Some(Some(Arc::new(credential)))
 }
 
@@ -291,12 +293,10 @@ fn authority(
     let (offset, remedy) = match error {
         PkiError::Crl => (crl_offset, "provide the CA's CRL as PEM or DER"),
         PkiError::TooManyCrls => (crl_offset, "keep only the newest CRL of each CA"),
-        PkiError::DeltaCrl
-        | PkiError::IndirectCrl
-        | PkiError::PartialCrl
-        | PkiError::CrlExtension => {
-            (crl_offset, "provide only complete (base) CRLs that the CA has signed itself")
-        }
+        PkiError::IndirectCrl | PkiError::PartialCrl | PkiError::CrlExtension => (
+            crl_offset,
+            "provide only base and delta CRLs for all revocation reasons that the CA has signed itself",
+        ),
         _ => (certificate.offset, "provide CA certificates as PEM, DER or PKCS#7"),
     };
     problems.add(offset, format!("certificate authority {name:?}: {error}"), remedy);
@@ -308,16 +308,37 @@ impl Authority {
     /// known.
     fn check(&self, store: &CaStore, index: usize, now_unix_s: u64, problems: &Problems<'_>) {
         let whose = format!("certificate authority {:?}", self.name);
-        let (end, next_crl) = store.expiry_times(index);
-        warn_of_expiry(problems, self.certificate, &whose, end, now_unix_s);
+        if let Some(end) = store.near_expiry(index, now_unix_s) {
+            warn_of_expiry(problems, self.certificate, &whose, end, now_unix_s);
+        }
+        let (_, next_crl) = store.expiry_times(index);
         // A download may replace an expired CRL or supply a missing CRL. The member's status reports
         // it if that does not happen.
         if !self.has_crl_url && next_crl.is_some_and(|next| next < now_unix_s) {
             let what = format!("{whose}: its revocation list (CRL) is out of date");
             problems.fault(self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
         }
+        if !self.has_crl_url && store.has_expired_delta(index, now_unix_s) {
+            let what = format!("{whose}: its delta CRL is out of date");
+            problems.warn(
+                self.crl,
+                what,
+                "install a current delta CRL; until then, later revocations are unknown",
+            );
+        }
+        if let Some(issuer) = store.issuer_without_delta(index).filter(|_| !self.has_crl_url) {
+            let what = format!(
+                "{whose}: the CRL of {issuer:?} announces delta CRLs, but crl_file has none, so revocations since that CRL are unknown"
+            );
+            problems.warn(
+                self.crl,
+                what,
+                "set crl_url to the URL of the base CRL, or append the delta CRL to crl_file",
+            );
+        }
         for problem in store.problems(index) {
-            if self.has_crl_url && matches!(problem, CrlProblem::Missing(_)) {
+            if self.has_crl_url && matches!(problem, CrlProblem::Missing(_) | CrlProblem::NoBase(_))
+            {
                 continue;
             }
             let offset = if matches!(problem, CrlProblem::Revoked(_) | CrlProblem::Unusable(_)) {
@@ -354,10 +375,12 @@ fn warn_of_expiry(problems: &Problems<'_>, offset: usize, whose: &str, until: u6
     if until < now {
         let what = format!("{whose}: the certificate has expired");
         problems.fault(offset, what, "install a renewed certificate");
-    } else if until.saturating_sub(now) < EXPIRY_WARNING_DAYS * DAY_S {
-        let days = until.saturating_sub(now) / DAY_S;
-        let what =
-            format!("{whose}: the certificate expires in {}", crate::plural::counted(days, "day"));
+    } else {
+        let left = match until.saturating_sub(now) / DAY_S {
+            0 => "less than a day".to_owned(),
+            days => crate::plural::counted(days, "day"),
+        };
+        let what = format!("{whose}: the certificate expires in {left}");
         problems.warn(offset, what, "install a renewed certificate before then");
     }
 }

@@ -8,20 +8,23 @@
 //! Only the lists are replicated. The schedule and the last error belong to the owner, so a new
 //! owner starts by downloading every URL.
 
+mod deltas;
 mod job;
 mod report;
 mod schedule;
 
+pub(crate) use deltas::check_level;
 pub use job::{CrlJob, CrlJobResult, CrlRequest};
 
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::member::Member;
+use deltas::{Skipped, configured_url};
 use holdfast_cluster::{Command, CrlCommand, StoredCrl, level};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CaStore, DownloadedCrl};
-use job::{Download, DownloadFailure, Outcome, ParsedLists};
+use job::{Download, DownloadFailure, DownloadPlan, Outcome, ParsedLists};
 use schedule::Schedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,8 +43,13 @@ enum Transfer {
     /// replicated CRLs when the download began.
     Downloading { url: String, version: u64 },
     /// The downloaded CRL `list` is being written to the Raft log in parts, and part number `next`
-    /// is proposed next.
-    Storing { url: String, list: Box<StoredCrl>, next_update: Option<u64>, next: u32 },
+    /// is proposed next. `result` is recorded once the CRL is stored.
+    Storing {
+        url: String,
+        list: Box<StoredCrl>,
+        result: Result<Option<u64>, DownloadFailure>,
+        next: u32,
+    },
 }
 
 /// This member's state about downloaded CRLs.
@@ -51,7 +59,13 @@ pub(crate) struct CrlKeeper {
     stores: Vec<Arc<CaStore>>,
     /// The revision of the configuration from which the CRL URLs were taken.
     revision: u64,
+    /// The downloads, by the name under which their CRL is stored: a configured URL, or the name of
+    /// the delta CRL that the CRL from such a URL announces.
     urls: BTreeMap<String, Schedule>,
+    /// The configured URLs whose CRLs announce delta CRLs that are not downloaded.
+    skipped_deltas: BTreeMap<String, Skipped>,
+    /// Whether the cluster's feature level allows replicating delta CRLs.
+    allows_deltas: bool,
     parsed: Arc<ParsedLists>,
     is_parsing: bool,
     is_owner: bool,
@@ -92,22 +106,26 @@ impl CrlKeeper {
             let kept = before.remove(&url).filter(|it| it.source == source);
             self.urls.entry(url).or_insert_with(|| kept.unwrap_or_else(|| Schedule::new(source)));
         }
+        self.urls.extend(before.into_iter().filter(|(_, it)| it.is_announced()));
         let old = std::mem::replace(&mut self.stores, stores);
         if !old.is_empty() {
             cx.out.push(Output::Discard(Discarded::new("CA stores", old)));
         }
         (self.revision, self.check_at) = (revision, Nanos::ZERO);
+        // The new configuration may have the missing base CRL.
+        self.retry(Schedule::needs_base);
         self.install(cx);
     }
 
-    /// Returns the parsed CRL of a configured URL, if a CA of that URL has signed it.
-    fn in_use(&self, url: &str) -> Option<&DownloadedCrl> {
-        let (schedule, list) = (self.urls.get(url)?, self.parsed.lists.get(url)?);
+    /// Returns the parsed CRL that is stored as `name`, if a CA of its configured URL has signed it.
+    fn in_use(&self, name: &str) -> Option<&DownloadedCrl> {
+        let (schedule, list) = (self.urls.get(configured_url(name))?, self.parsed.lists.get(name)?);
         list.crl.as_ref().filter(|crl| schedule.source.accepts(&crl.signer()))
     }
 
-    fn install(&self, cx: &mut Context) {
-        let crls: Vec<_> = self.urls.keys().filter_map(|url| self.in_use(url)).collect();
+    fn install(&mut self, cx: &mut Context) {
+        self.plan_deltas();
+        let crls: Vec<_> = self.parsed.lists.keys().filter_map(|name| self.in_use(name)).collect();
         for old in self.stores.iter().filter_map(|store| store.use_downloads(&crls)) {
             cx.out.push(Output::Discard(Discarded::new("CRLs", old)));
         }
@@ -141,6 +159,12 @@ impl CrlKeeper {
             self.is_parsing = true;
             let job = CrlJob::parse(Arc::clone(&self.parsed), cx.replica.state().crls().clone());
             cx.out.push(Output::RunCrlJob(job));
+        }
+        if !self.allows_deltas && cx.level() >= level::STRICT_ACCESS {
+            self.allows_deltas = true;
+            self.plan_deltas();
+            // A configured URL may have failed only because it serves a delta CRL.
+            self.retry(|it| it.failure.is_some());
         }
         self.has_caught_up = cx.is_owner() && !self.holds_logins(cx);
         if std::mem::replace(&mut self.is_owner, cx.is_owner()) != cx.is_owner() {
@@ -179,7 +203,7 @@ impl CrlKeeper {
     }
 
     fn store_next_part(&mut self, cx: &mut Context, now: Nanos, unix_s: u64) {
-        let Transfer::Storing { url, list, next_update, next } = &self.transfer else { return };
+        let Transfer::Storing { url, list, result, next } = &self.transfer else { return };
         if let Some(part) = list.part(url, *next) {
             if self.propose(cx, now, part)
                 && let Transfer::Storing { next, .. } = &mut self.transfer
@@ -190,7 +214,7 @@ impl CrlKeeper {
         }
         let stored = cx.replica.state().crls().lists().get(url);
         let outcome = match stored.is_some_and(|it| it.digest() == list.digest()) {
-            true => Ok(*next_update),
+            true => result.clone(),
             false => Err(DownloadFailure::not_stored()),
         };
         let url = url.clone();
@@ -211,17 +235,24 @@ impl CrlKeeper {
         if !matches!(self.transfer, Transfer::Idle) || !self.may_change(cx) || self.is_behind(cx) {
             return;
         }
-        if let Some(url) = self.parsed.lists.keys().find(|url| self.in_use(url).is_none()) {
+        if let Some(url) = self.parsed.lists.keys().find(|url| self.is_obsolete(url)) {
             self.propose(cx, now, CrlCommand::Remove { url: url.clone() });
             return;
         }
-        let due = self.urls.iter_mut().filter(|(_, it)| it.due <= now);
-        let Some((url, schedule)) = due.min_by_key(|(_, it)| it.due) else { return };
+        let due = self.urls.iter().filter(|(_, it)| it.due <= now);
+        let next = due.min_by_key(|(name, it)| (it.due, self.is_delta(name)));
+        let Some((name, schedule)) = next else { return };
+        let url = configured_url(name);
         let Some(cas) = self.stores.iter().find(|it| it.has_crl_url(url)) else { return };
-        schedule.is_requested = false;
-        let (url, cas) = (url.clone(), Arc::clone(cas));
-        let job = CrlJob::download(url.clone(), cas, self.in_use(&url).cloned());
-        cx.out.push(Output::RunCrlJob(job));
+        let base = self.in_use(url).filter(|_| schedule.is_announced());
+        cx.out.push(Output::RunCrlJob(CrlJob::download(DownloadPlan {
+            url: url.to_owned(),
+            announced: base.map(|base| (base.clone(), schedule.mirrors.clone())),
+            cas: Arc::clone(cas),
+            in_use: self.in_use(name).cloned(),
+        })));
+        let url = name.clone();
+        self.urls.entry(url.clone()).and_modify(|it| it.is_requested = false);
         self.transfer = Transfer::Downloading { url, version: self.parsed.version };
     }
 
@@ -241,15 +272,19 @@ impl CrlKeeper {
             return cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", outcome)));
         }
         let outcome = match outcome {
-            Ok(Download { next_update, changed: Some(list) }) => {
+            Ok(delta @ Download { is_delta: true, .. }) if !self.allows_deltas => {
+                cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", delta)));
+                Err(DownloadFailure::below_level())
+            }
+            Ok(Download { result, changed: Some(list), .. }) => {
                 if crls.check_room(&url, list.size()).is_ok() {
-                    self.transfer = Transfer::Storing { url, list, next_update, next: 0 };
+                    self.transfer = Transfer::Storing { url, list, result, next: 0 };
                     return;
                 }
                 cx.out.push(Output::Discard(Discarded::new("a downloaded CRL", list)));
                 Err(DownloadFailure::no_room())
             }
-            outcome => outcome.map(|unchanged| unchanged.next_update),
+            outcome => outcome.and_then(|unchanged| unchanged.result),
         };
         self.conclude(cx, now, unix_s, &url, outcome);
     }
@@ -264,24 +299,36 @@ impl CrlKeeper {
         outcome: Result<Option<u64>, DownloadFailure>,
     ) {
         let Some(schedule) = self.urls.get_mut(url) else { return };
+        let needed_base = schedule.needs_base();
         schedule.record(now, unix_s, outcome);
-        if let Some(failure) = &schedule.failure {
-            let (ca, reason) = (schedule.source.ca.clone(), failure.reason.clone());
-            cx.out.event(MemberEvent::CrlDownloadFailed { ca, url: url.to_owned(), reason });
+        let Some(failure) = &schedule.failure else { return };
+        let (ca, url) = (schedule.source.ca.clone(), schedule.url(url).to_owned());
+        let reason = failure.reason.clone();
+        if failure.needs_base {
+            // Further attempts follow the delta CRL's backoff, because a server may issue a new
+            // base CRL for every request.
+            let due = if needed_base { schedule.due } else { now };
+            self.hasten_bases(&ca, due, !needed_base);
         }
+        cx.out.event(MemberEvent::CrlDownloadFailed { ca, url, reason });
     }
 
     fn on_parsed(&mut self, cx: &mut Context, parsed: ParsedLists) {
         self.is_parsing = false;
         let old = std::mem::replace(&mut self.parsed, Arc::new(parsed));
         self.install(cx);
-        for (url, schedule) in &self.urls {
-            if let Some(crl) = self.in_use(url)
-                && old.digest_of(url) != self.parsed.digest_of(url)
+        let mut has_new_base = false;
+        for (name, schedule) in &self.urls {
+            if let Some(crl) = self.in_use(name)
+                && old.digest_of(name) != self.parsed.digest_of(name)
             {
-                let (ca, revoked) = (schedule.source.ca.clone(), crl.revoked());
-                cx.out.event(MemberEvent::CrlUpdated { ca, url: url.clone(), revoked });
+                has_new_base |= !crl.is_delta();
+                let (ca, url) = (schedule.source.ca.clone(), schedule.url(name).to_owned());
+                cx.out.event(MemberEvent::CrlUpdated { ca, url, revoked: crl.revoked() });
             }
+        }
+        if has_new_base {
+            self.retry(Schedule::needs_base);
         }
         cx.out.push(Output::Discard(Discarded::new("CRLs", old)));
     }

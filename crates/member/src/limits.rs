@@ -630,10 +630,6 @@ pub const UNKNOWN_SPI_PEERS_MAX: usize = 256;
 /// After this time, the owner uses the level that all members are known to support.
 pub const LEVEL_TIMEOUT_MS: u64 = 3_000;
 
-/// An IKE certificate that expires within this many days is reported as a problem, which leaves
-/// time to replace it.
-pub const CERTIFICATE_WARNING_DAYS: u64 = 30;
-
 /// The interval between checks for connections to initiate, when no event triggers a check. It is
 /// too short for a person to notice.
 pub const INITIATE_CHECK_MS: u64 = 1_000;

@@ -302,7 +302,10 @@ impl Member {
                 self.settings.plans.on_read(&mut self.cx, operator, outcome)
             }
             ReadingPurpose::Proposal(proposal) if proposal == self.settings.asked.1 => {
-                let check = outcome.map(|prepared| std::mem::take(&mut prepared.shard_check));
+                let check = outcome.and_then(|prepared| {
+                    crate::crls::check_level(&prepared.shared.cas, self.cx.level())?;
+                    Ok(std::mem::take(&mut prepared.shard_check))
+                });
                 self.settings.judge(&self.cx, &mut self.succession, now, proposal, check);
             }
             ReadingPurpose::InForce(generation) if generation == self.settings.asked.0 => {

@@ -15,15 +15,21 @@ use rustls_pki_types::pem::PemObject;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::der_parser::der::parse_der_integer;
+use x509_parser::extensions::{CRLDistributionPoints, ParsedExtension, X509Extension};
 use x509_parser::num_bigint::BigUint;
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, ReasonCode};
 
 /// The maximum number of CRLs in one file. Each CRL is verified against the configured CAs when it
 /// is loaded.
 const CRLS_MAX: usize = 4_096;
 
-/// A complete CRL of the CA that signed it.
+/// The OID of the Delta CRL Indicator extension (2.5.29.27).
+const DELTA_INDICATOR: &[u8] = &[0x55, 29, 27];
+/// The OID of the Freshest CRL extension (2.5.29.46).
+const FRESHEST_CRL: &[u8] = &[0x55, 29, 46];
+
+/// A complete CRL or a delta CRL of the CA that signed it.
 #[derive(Debug)]
 pub(crate) struct Crl {
     pub(crate) der: Vec<u8>,
@@ -37,9 +43,23 @@ pub(crate) struct Crl {
     pub(crate) next_update: Option<u64>,
     pub(crate) scope: Scope,
     pub(crate) revoked: BTreeSet<Vec<u8>>,
+    /// The serial numbers in `revoked` whose reason is certificateHold, which a delta CRL can lift.
+    pub(crate) on_hold: BTreeSet<Vec<u8>>,
+    pub(crate) kind: Kind,
     /// Whether the CRL was found in a file of CA certificates. Such a CRL might not be kept up to
     /// date, so it revokes the certificates that it lists and has no other effect.
     pub(crate) only_revokes: bool,
+}
+
+/// The part that a CRL plays in a series of base and delta CRLs (RFC 5280 section 5.2.4).
+#[derive(Debug)]
+pub(crate) enum Kind {
+    /// A CRL with all revocations of its scope. `delta_points` has the names in its Freshest CRL
+    /// extension (section 5.2.6), and is `None` without that extension.
+    Complete { delta_points: Option<Vec<Vec<u8>>> },
+    /// A CRL with the changes since the complete CRL number `base`. `released` has the serial
+    /// numbers whose reason is removeFromCRL.
+    Delta { base: BigUint, released: BTreeSet<Vec<u8>> },
 }
 
 /// The scope of a CRL: the subset of its CA's certificates that it covers, such as only end-entity
@@ -65,6 +85,9 @@ impl Crl {
                     return Err(PkiError::TooManyCrls);
                 }
                 let crl = Self::parse(der.map_err(|_| PkiError::Crl)?.to_vec())?;
+                if crl.is_delta() {
+                    return Err(PkiError::DeltaCrl);
+                }
                 Ok(Arc::new(Self { only_revokes: true, ..crl }))
             },
         )
@@ -75,8 +98,21 @@ impl Crl {
             return Err(PkiError::Crl);
         };
         let (mut scope, mut key_id) = (Scope::default(), None);
+        let (mut base, mut delta_points) = (None, None);
         for extension in crl.extensions() {
+            if extension.oid.as_bytes() == DELTA_INDICATOR {
+                let number = parse_der_integer(extension.value).ok();
+                base = Some(number.and_then(|(_, it)| it.as_biguint().ok()).ok_or(PkiError::Crl)?);
+                continue;
+            }
             check(extension)?;
+            if extension.oid.as_bytes() == FRESHEST_CRL {
+                // An unreadable extension does not make the revocations in this CRL less valid.
+                let points = CRLDistributionPoints::from_der(extension.value);
+                let points = points.map(|(_, it)| it.points).unwrap_or_default();
+                let names = points.iter().flat_map(|point| &point.distribution_point);
+                delta_points = Some(names.flat_map(point_names).collect());
+            }
             match extension.parsed_extension() {
                 ParsedExtension::AuthorityKeyIdentifier(ca) => {
                     key_id = ca.key_identifier.as_ref().map(|id| id.0);
@@ -97,11 +133,18 @@ impl Crl {
                 _ => {}
             }
         }
-        let mut revoked = BTreeSet::new();
+        let [mut revoked, mut on_hold, mut released] = [const { BTreeSet::new() }; 3];
         for entry in crl.iter_revoked_certificates() {
             entry.extensions().iter().try_for_each(check)?;
-            revoked.insert(serial_of(entry.raw_serial()));
+            let serial = serial_of(entry.raw_serial());
+            match entry.reason_code().map(|(_, reason)| reason) {
+                Some(ReasonCode::RemoveFromCRL) if base.is_some() => released.insert(serial),
+                Some(ReasonCode::CertificateHold) => on_hold.insert(serial),
+                _ => revoked.insert(serial),
+            };
         }
+        // A certificate that is listed both as on hold and as revoked is revoked for good.
+        on_hold.retain(|serial| revoked.insert(serial.clone()));
         let name = crl.issuer().as_raw();
         Ok(Self {
             digest: digest(&der),
@@ -112,6 +155,9 @@ impl Crl {
             next_update: crl.next_update().map(|at| u64::try_from(at.timestamp()).unwrap_or(0)),
             scope,
             revoked,
+            on_hold,
+            kind: base
+                .map_or(Kind::Complete { delta_points }, |base| Kind::Delta { base, released }),
             only_revokes: false,
             der: der.clone(),
         })
@@ -128,10 +174,44 @@ impl Crl {
         })
     }
 
-    /// Returns whether the CRL lists this serial number as revoked. A CA's serial numbers are
-    /// unique, so the scope does not matter.
-    pub(crate) fn lists(&self, serial: &[u8]) -> bool {
-        self.revoked.contains(serial)
+    pub(crate) const fn is_delta(&self) -> bool {
+        matches!(self.kind, Kind::Delta { .. })
+    }
+
+    /// Returns whether a certificate that this CRL does not list may be taken as not revoked.
+    pub(crate) const fn is_exhaustive(&self) -> bool {
+        !self.only_revokes && !self.is_delta()
+    }
+
+    /// Returns whether this is a complete CRL with all revocations that `delta`, which is from the
+    /// same CA, leaves out.
+    pub(crate) fn is_base_for(&self, delta: &Self) -> bool {
+        let Kind::Delta { base, .. } = &delta.kind else { return false };
+        !self.is_delta()
+            && self.scope == delta.scope
+            && self.number.as_ref().is_some_and(|own| own >= base)
+    }
+
+    /// Returns whether this is a delta CRL that lifts the hold of `serial` in `complete`, which is
+    /// from the same CA.
+    pub(crate) fn releases(&self, serial: &[u8], complete: &Self) -> bool {
+        matches!(&self.kind, Kind::Delta { released, .. } if released.contains(serial))
+            && complete.on_hold.contains(serial)
+            && complete.is_base_for(self)
+            && complete.number < self.number
+    }
+
+    /// Returns whether this delta CRL accounts for every change in the earlier delta CRL `old`,
+    /// without the help of a complete CRL.
+    pub(crate) fn repeats(&self, old: &Self) -> bool {
+        let (
+            Kind::Delta { base, released },
+            Kind::Delta { base: old_base, released: old_released },
+        ) = (&self.kind, &old.kind)
+        else {
+            return false;
+        };
+        base <= old_base || old.revoked.is_subset(&self.revoked) && old_released.is_subset(released)
     }
 
     /// Returns whether this CRL would list `certificate`, which is from the same CA, if it were
@@ -140,19 +220,21 @@ impl Crl {
         let Scope { points, only_peers, only_cas } = &self.scope;
         let is_other_kind = if certificate.is_ca { *only_peers } else { *only_cas };
         let named = &certificate.crl_points;
-        !self.only_revokes
+        self.is_exhaustive()
             && !is_other_kind
             && (points.is_empty() || named.is_empty() || named.iter().any(|it| points.contains(it)))
     }
 
     /// Returns whether this CRL is a newer version of `other`, which is from the same CA. If the
     /// issue dates and the CRL numbers disagree on which is newer, neither CRL replaces the other.
+    /// A delta CRL never replaces a complete CRL.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         let numbers = self.number.as_ref().zip(other.number.as_ref());
         let by_number = numbers.map_or(Ordering::Equal, |(own, other)| own.cmp(other));
         let order = [self.this_update.cmp(&other.this_update), by_number];
         self.scope == other.scope
             && (other.only_revokes || !self.only_revokes)
+            && (other.is_delta() || !self.is_delta())
             && order.contains(&Ordering::Greater)
             && !order.contains(&Ordering::Less)
     }
@@ -166,7 +248,7 @@ fn check(extension: &X509Extension<'_>) -> Result<(), PkiError> {
         ParsedExtension::UnsupportedExtension { .. } | ParsedExtension::ParseError { .. }
     );
     match extension.oid.as_bytes() {
-        [0x55, 29, 27] => Err(PkiError::DeltaCrl),
+        DELTA_INDICATOR => Err(PkiError::Crl),
         [0x55, 29, 29] => Err(PkiError::IndirectCrl),
         [0x55, 29, 28] if !is_understood => Err(PkiError::Crl),
         // Issuer alternative name, CRL number, reason code, invalidity date, issuing distribution

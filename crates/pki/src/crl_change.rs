@@ -1,12 +1,15 @@
 //! Compares the current CRLs with the CRLs that are about to replace them.
 
 use crate::crl::Crl;
+use crate::crl_set::current;
+use crate::record::IssuerHint;
 use std::sync::Arc;
 
 /// A change of CRLs that could undo revocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrlLoss {
-    /// The new configuration replaces a CA's CRL with an older one.
+    /// The new configuration replaces a CA's CRL with an older one, or drops a delta CRL that its
+    /// own CRLs do not supersede.
     Older,
     /// The new configuration has no CRL for a CA that had one.
     Removed,
@@ -30,8 +33,13 @@ impl NewCrls {
     pub fn loss(&self, in_force: &str) -> Option<CrlLoss> {
         read(in_force).iter().find_map(|old| {
             let same_ca = || self.0.iter().filter(|new| new.hint.agrees_with(&old.hint));
-            if same_ca().next().is_none() {
+            if same_ca().all(|new| new.is_delta() && !old.is_delta()) {
                 return Some(CrlLoss::Removed);
+            }
+            if old.is_delta() && same_ca().all(|new| new.digest != old.digest) {
+                let all: Vec<_> = same_ca().chain([old]).cloned().collect();
+                let left = current(&all, IssuerHint::agrees_with);
+                return left.iter().any(|it| Arc::ptr_eq(it, old)).then_some(CrlLoss::Older);
             }
             let is_kept = same_ca().any(|new| new.digest == old.digest || new.supersedes(old));
             (!is_kept && same_ca().any(|new| old.supersedes(new))).then_some(CrlLoss::Older)

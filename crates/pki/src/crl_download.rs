@@ -1,14 +1,37 @@
 //! The CRLs that are downloaded from the URLs of a `[[ca]]` section: their verification, and their
 //! use together with the configured CRLs.
 //!
-//! The URLs come only from the configuration. This module performs no download itself.
+//! The URLs come only from the configuration, and from the Freshest CRL extension of a verified CRL.
+//! This module performs no download itself.
 
 use crate::certificate::Certificate;
-use crate::crl::Crl;
-use crate::record::KeyHash;
+use crate::crl::{Crl, Kind};
+use crate::crl_set::has_base;
+use crate::record::{IssuerHint, KeyHash};
 use crate::{CaEntry, CaStore, PkiError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// Checks that a CRL can be downloaded from `url`, which may have up to `bytes_max` bytes.
+///
+/// # Errors
+/// Returns the requirement that the URL does not meet. The text leaves out the URL, because the URL
+/// might contain a password.
+pub fn check_crl_url(url: &str, bytes_max: usize) -> Result<(), String> {
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next()).unwrap_or_default();
+    if host.is_empty() || host.starts_with(':') {
+        Err("must start with http:// or https:// and a host name".to_owned())
+    } else if host.contains('@') {
+        Err("must not contain a user name or password, because status and logs show it".to_owned())
+    } else if !url.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\".contains(&byte)) {
+        Err("must have spaces and special characters percent-encoded, as in %20".to_owned())
+    } else if url.len() > bytes_max {
+        Err(format!("must not be longer than {bytes_max} bytes"))
+    } else {
+        Ok(())
+    }
+}
 
 /// The options of one `[[ca]]` section for downloading its CRLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,6 +96,17 @@ pub enum CrlRefusal {
     /// The CRL has an earlier date or a lower number than the CRL in use.
     #[error("the CRL is older than the CRL in use")]
     Older,
+    /// The URL serves a delta CRL after a complete CRL, or the reverse.
+    #[error("a delta CRL and a complete CRL cannot replace each other")]
+    OtherKind,
+    /// The response from a URL that a complete CRL announces is not a delta CRL for that CRL.
+    #[error(
+        "the response is not a delta CRL with the issuer, signing key and scope of its base CRL"
+    )]
+    NotItsDelta,
+    /// The delta CRL lists the changes since a complete CRL that is newer than any in use.
+    #[error("the delta CRL needs a newer base CRL than the one in use")]
+    NoBase,
 }
 
 impl CrlRefusal {
@@ -81,7 +115,7 @@ impl CrlRefusal {
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::Unusable(_) | Self::Several => {
-                "set crl_url to a URL that serves one complete CRL, as DER or PEM"
+                "set crl_url to a URL that serves one CRL, as DER or PEM"
             }
             Self::TooLarge { .. } => {
                 "have the CA leave expired certificates out of its CRL, or partition the CRL and list each part in crl_url"
@@ -92,7 +126,11 @@ impl CrlRefusal {
             Self::OtherKey(_) => {
                 "give each key of the CA its own URL; if this URL now belongs to the new key, put the old key's last CRL into crl_file, then remove the URL from crl_url and add it again"
             }
-            Self::OtherScope(_) | Self::Older => {
+            Self::NotItsDelta => "have the CA publish its delta CRL at this URL",
+            Self::NoBase => {
+                "publish the CA's current base CRL at a URL in crl_url, or put it into crl_file; then run `holdfast crl refresh`"
+            }
+            Self::OtherScope(_) | Self::OtherKind | Self::Older => {
                 "publish the CA's current CRL at this URL; to accept the CRL anyway, remove the URL from crl_url and add it again"
             }
         }
@@ -152,6 +190,40 @@ impl DownloadedCrl {
         self.crl.revoked.len()
     }
 
+    /// Returns whether this is a delta CRL, which lists only the changes since a complete CRL.
+    #[must_use]
+    pub fn is_delta(&self) -> bool {
+        self.crl.is_delta()
+    }
+
+    /// Returns whether this is a delta CRL with the same signing key, issuer and scope as `base`.
+    #[must_use]
+    pub fn is_delta_of(&self, base: &Self) -> bool {
+        self.is_delta()
+            && self.signer == base.signer
+            && self.crl.hint.has_name_of(&base.crl.hint)
+            && self.crl.scope == base.crl.scope
+    }
+
+    /// Returns whether this complete CRL is newer than `delta`, and so contains its changes.
+    #[must_use]
+    pub fn absorbs(&self, delta: &Self) -> bool {
+        !self.is_delta() && delta.is_delta_of(self) && self.crl.supersedes(&delta.crl)
+    }
+
+    /// Returns the HTTP and HTTPS URLs of at most `bytes_max` bytes at which this CRL announces its
+    /// delta CRL, or `None` if it announces no delta CRL.
+    #[must_use]
+    pub fn delta_urls(&self, bytes_max: usize) -> Option<impl Iterator<Item = String>> {
+        let Kind::Complete { delta_points: Some(names) } = &self.crl.kind else { return None };
+        Some(names.iter().filter_map(move |name| {
+            // Some CAs write the scheme in upper case, or leave the spaces of their name unencoded.
+            let (scheme, rest) = str::from_utf8(name).ok()?.split_once(':')?;
+            let url = format!("{}:{}", scheme.to_ascii_lowercase(), rest.replace(' ', "%20"));
+            check_crl_url(&url, bytes_max).is_ok().then_some(url)
+        }))
+    }
+
     /// Checks that this downloaded CRL may replace `old`: it must have the same signing key and
     /// scope, and must not be older. An on-path attacker could otherwise undo revocations by
     /// serving an earlier CRL, or another CRL of the same `[[ca]]` section, over HTTP.
@@ -163,6 +235,9 @@ impl DownloadedCrl {
         // A URL holds one CRL, so the first key would lose its CRL and with it its revocations.
         if !is_same_key {
             return Err(CrlRefusal::OtherKey(new.issuer.clone()));
+        }
+        if new.is_delta() != old.is_delta() {
+            return Err(CrlRefusal::OtherKind);
         }
         let numbers = new.number.as_ref().zip(old.number.as_ref());
         // The number decides (RFC 5280, 5.2.3), so that one CRL with a date in the future does not
@@ -226,6 +301,13 @@ impl CaStore {
         self.cas_of_url(url).map(|it| it.der.clone()).collect()
     }
 
+    /// Returns whether `crl` is a delta CRL for which no complete CRL in use is recent enough.
+    #[must_use]
+    pub fn lacks_base_for(&self, crl: &DownloadedCrl) -> bool {
+        crl.is_delta()
+            && !has_base(&self.crls_in_use(&crl.signer), &crl.crl, IssuerHint::has_name_of)
+    }
+
     /// Parses and verifies the response from `url`, in DER or PEM. Returns `None` if the response
     /// is the CRL `in_use`. This takes about a second for the largest CRLs. A CRL of more than
     /// `bytes_max` bytes as DER is refused before it is parsed.
@@ -252,6 +334,14 @@ impl CaStore {
         let signer = signer.ok_or_else(|| CrlRefusal::Signature(crl.issuer.clone()))?;
         let new = DownloadedCrl { crl: Arc::new(crl), signer };
         in_use.map_or(Ok(()), |old| new.check_replaces(old))?;
+        // The revocations of the previous delta CRL may have moved to a base CRL that is missing.
+        if let Some(old) = in_use
+            && self.lacks_base_for(&new)
+            && !new.crl.repeats(&old.crl)
+            && self.crls_in_use(&old.signer).iter().any(|it| it.digest == old.crl.digest)
+        {
+            return Err(CrlRefusal::NoBase);
+        }
         Ok(Some(new))
     }
 }

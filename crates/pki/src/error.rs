@@ -85,8 +85,8 @@ pub enum PkiError {
     /// The data cannot be parsed as a certificate revocation list (CRL).
     #[error("the certificate revocation list (CRL) is missing or malformed")]
     Crl,
-    /// The CRL is a delta CRL, which lists only the changes since another CRL.
-    #[error("the CRL is a delta CRL, which lists only recent changes and is not supported")]
+    /// A file of CA certificates contains a delta CRL, which is not applied from there.
+    #[error("the CRL is a delta CRL, which is applied only from crl_file or from a URL")]
     DeltaCrl,
     /// The CRL lists certificates from CAs other than its signer.
     #[error(

@@ -10,11 +10,12 @@
 //! `Trust` of the store judges peers by that second store.
 
 use crate::certificate::Certificate;
-use crate::crl::Crl;
+use crate::crl::{Crl, Kind};
+use crate::crl_set::{current, has_base, revokes, revoking};
 use crate::distinguished_name::text_of;
 use crate::record::{IssuerHint, KeyHash, LINKS_MAX, Link};
 use crate::trust::read_certificates;
-use crate::{CrlUrls, DownloadedCrl, PkiError};
+use crate::{CrlUrls, DownloadedCrl, PkiError, expires_soon};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -83,6 +84,10 @@ pub enum CrlProblem {
     /// The CA needs a CRL and has none, so its peers are refused.
     #[error("the CA \"{0}\" has no revocation list (CRL), so its peers are refused")]
     Missing(String),
+    /// A delta CRL lists the changes since a complete CRL that is missing, so revocations may be
+    /// unknown.
+    #[error("the delta CRL of \"{0}\" needs a newer base CRL, so some revocations may be unknown")]
+    NoBase(String),
     /// The named CA, or one above it in its certificate chain, has been revoked, so its peers are
     /// refused.
     #[error("the CA \"{0}\" is revoked, so its peers are refused")]
@@ -104,6 +109,7 @@ impl CrlProblem {
             Self::Missing(_) => {
                 "add the CA's CRL to crl_file or its URL to crl_url, or set allow_missing_crl = true in the [[ca]] section"
             }
+            Self::NoBase(_) => "add the CA's current base CRL to crl_file, or its URL to crl_url",
             Self::Revoked(_) => {
                 "replace or remove the revoked CA certificate in the [[ca]] section"
             }
@@ -254,18 +260,23 @@ impl CaStore {
     /// configuration alone, so that all cluster members agree. If the issuer is not a configured
     /// CA, the CRLs that name that issuer and that no configured CA has signed apply.
     pub(crate) fn lists(&self, link: &Link) -> bool {
-        let lists = |crl: &Arc<Crl>| crl.lists(&link.serial);
         match self.bound.get(&link.issuer) {
             Some(crls) => {
                 // After a re-key, some CAs list the certificates of all their keys in the CRL of
                 // the newest key. Those that keep a CRL for each key do not repeat serial numbers.
                 let others = self.other_keys.get(&link.issuer).into_iter().flatten();
-                crls.iter().chain(others.filter_map(|key| self.bound.get(key)).flatten()).any(lists)
+                let others = others.filter_map(|key| self.bound.get(key));
+                std::iter::once(crls).chain(others).any(|crls| revokes(crls, &link.serial))
             }
-            None => {
-                self.current_unbound.iter().filter(|it| it.hint.agrees_with(&link.hint)).any(lists)
-            }
+            None => revoking(&self.current_unbound, &link.serial, IssuerHint::has_key_id_of)
+                .any(|crl| crl.hint.agrees_with(&link.hint)),
         }
+    }
+
+    /// Returns the current CRLs of a configured CA key, including the downloaded CRLs.
+    pub(crate) fn crls_in_use(&self, key: &KeyHash) -> Vec<Arc<Crl>> {
+        let store = self.with_downloads();
+        store.as_deref().unwrap_or(self).bound.get(key).cloned().unwrap_or_default()
     }
 
     /// Returns the current CRLs that `issuer`, a CA on a verified path, has signed.
@@ -306,13 +317,52 @@ impl CaStore {
         self.current_unbound.iter().filter(|crl| own.iter().any(|it| it.digest == crl.digest))
     }
 
+    fn bound_of(&self, entry: usize) -> impl Iterator<Item = &Vec<Arc<Crl>>> {
+        self.cas_of(entry).filter_map(|ca| self.bound.get(&ca.certificate.key_hash))
+    }
+
+    /// Returns whether any `[[ca]]` section has a delta CRL in its configuration.
+    #[must_use]
+    pub fn has_configured_delta(&self) -> bool {
+        self.entries.iter().flat_map(|it| &it.crls).any(|crl| crl.is_delta())
+    }
+
+    /// Returns the issuer of a CRL of a `[[ca]]` section that announces delta CRLs, none of which is
+    /// present.
+    #[must_use]
+    pub fn issuer_without_delta(&self, entry: usize) -> Option<&str> {
+        let lacking = self.bound_of(entry).find_map(|crls| {
+            crls.iter().find(|crl| {
+                matches!(crl.kind, Kind::Complete { delta_points: Some(_) })
+                    && crl.is_exhaustive()
+                    && !crls.iter().any(|it| it.is_delta() && it.scope == crl.scope)
+            })
+        });
+        lacking.map(|crl| crl.issuer.as_str())
+    }
+
+    /// Returns whether a current delta CRL of a `[[ca]]` section has expired at the Unix time `now`.
+    #[must_use]
+    pub fn has_expired_delta(&self, entry: usize, now: u64) -> bool {
+        let mut deltas = self.bound_of(entry).flatten().filter(|crl| crl.is_delta());
+        deltas.any(|crl| crl.next_update.is_some_and(|end| end < now))
+    }
+
+    /// Returns the earliest expiry among the certificates of a `[[ca]]` section for which
+    /// [`expires_soon`] is true at the Unix time `now`.
+    #[must_use]
+    pub fn near_expiry(&self, entry: usize, now: u64) -> Option<u64> {
+        let validities = self.cas_of(entry).map(|ca| ca.certificate.validity);
+        validities.filter(|it| expires_soon(*it, now)).map(|(_, until)| until).min()
+    }
+
     /// Returns the times, in seconds since 1970, at which the first certificate and the first
-    /// current CRL of a `[[ca]]` section expire.
+    /// current complete CRL of a `[[ca]]` section expire.
     #[must_use]
     pub fn expiry_times(&self, entry: usize) -> (u64, Option<u64>) {
         let certificates = self.cas_of(entry).map(|ca| ca.certificate.validity.1).min();
-        let bound = self.cas_of(entry).filter_map(|ca| self.bound.get(&ca.certificate.key_hash));
-        let crls = bound.flatten().filter(|crl| !crl.only_revokes).chain(self.unbound_of(entry));
+        let crls = self.bound_of(entry).flatten().chain(self.unbound_of(entry));
+        let crls = crls.filter(|crl| crl.is_exhaustive());
         (certificates.unwrap_or(0), crls.filter_map(|crl| crl.next_update).min())
     }
 
@@ -328,7 +378,7 @@ impl CaStore {
         for ca in self.cas_of(entry) {
             let key = ca.certificate.key_hash;
             let has_crl =
-                self.bound.get(&key).is_some_and(|crls| crls.iter().any(|it| !it.only_revokes));
+                self.bound.get(&key).is_some_and(|crls| crls.iter().any(|it| it.is_exhaustive()));
             // A CA above another one usually issues no certificates to peers.
             let is_parent = || self.cas.iter().flat_map(|it| &it.link).any(|it| it.issuer == key);
             let name = || text_of(&ca.certificate.subject);
@@ -337,6 +387,11 @@ impl CaStore {
             } else if expects_crl && !has_crl && !is_parent() {
                 problems.insert(CrlProblem::Missing(name()));
             }
+        }
+        for crls in self.bound_of(entry) {
+            let deltas = crls.iter().filter(|crl| crl.is_delta());
+            let orphans = deltas.filter(|delta| !has_base(crls, delta, IssuerHint::has_name_of));
+            problems.extend(orphans.map(|delta| CrlProblem::NoBase(delta.issuer.clone())));
         }
         let error = self.entries.get(entry).and_then(|it| it.embedded_error);
         problems.extend(error.map(|error| CrlProblem::Unusable(error.to_string())));
@@ -367,11 +422,4 @@ fn link_of(certificate: &Certificate, all: &[&Certificate]) -> Option<Link> {
     let issuer = all.iter().copied().find(|issuer| certificate.is_issued_by(issuer));
     let is_root = issuer.is_some_and(|issuer| issuer.key_hash == certificate.key_hash);
     (!is_root).then(|| Link::new(certificate, issuer))
-}
-
-/// Returns the CRLs that no other one of the same issuer supersedes.
-fn current(crls: &[Arc<Crl>], is_same: fn(&IssuerHint, &IssuerHint) -> bool) -> Vec<Arc<Crl>> {
-    let is_old =
-        |old: &Crl| crls.iter().any(|new| is_same(&new.hint, &old.hint) && new.supersedes(old));
-    crls.iter().filter(|crl| !is_old(crl)).cloned().collect()
 }

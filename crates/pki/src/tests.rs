@@ -2,6 +2,7 @@
 
 mod certificate_info;
 mod credential;
+mod deltas;
 mod downloads;
 mod formats;
 mod hostile;

@@ -1,6 +1,7 @@
 //! Verification of peers' certificates against the trusted CAs.
 
 use crate::certificate::Certificate;
+use crate::crl_set::revokes;
 use crate::path::candidates;
 use crate::record::{KeyHash, Link};
 use crate::signature::verify;
@@ -105,7 +106,7 @@ impl Trust {
     }
 
     /// Returns the times, in seconds since 1970, at which the first CA certificate and the first
-    /// current CRL expire.
+    /// current complete CRL expire.
     #[must_use]
     pub fn expiry_times(&self) -> (u64, Option<u64>) {
         if let Some(trust) = self.with_downloads() {
@@ -114,6 +115,22 @@ impl Trust {
         let ends: Vec<_> = self.entries.iter().map(|at| self.store.expiry_times(*at)).collect();
         let certificates = ends.iter().map(|(end, _)| *end).min();
         (certificates.unwrap_or(0), ends.iter().filter_map(|(_, end)| *end).min())
+    }
+
+    /// Returns the earliest expiry among the trusted CAs that expire soon; see
+    /// [`CaStore::near_expiry`].
+    #[must_use]
+    pub fn near_expiry(&self, now: u64) -> Option<u64> {
+        self.entries.iter().filter_map(|at| self.store.near_expiry(*at, now)).min()
+    }
+
+    /// Returns whether a current delta CRL of the trusted CAs has expired at the Unix time `now`.
+    #[must_use]
+    pub fn has_expired_delta(&self, now: u64) -> bool {
+        if let Some(trust) = self.with_downloads() {
+            return trust.has_expired_delta(now);
+        }
+        self.entries.iter().any(|at| self.store.has_expired_delta(*at, now))
     }
 
     /// Returns the problems with the CRLs of the trusted CAs.
@@ -288,7 +305,7 @@ impl Trust {
         for (depth, (certificate, issuer)) in chain.iter().zip(chain.iter().skip(1)).enumerate() {
             let link = Link::new(certificate, Some(issuer));
             let mut crls = self.store.crls_of(issuer);
-            if self.store.lists(&link) || crls.iter().any(|crl| crl.lists(&link.serial)) {
+            if self.store.lists(&link) || revokes(&crls, &link.serial) {
                 return Err(PkiError::Revoked);
             }
             crls.retain(|crl| crl.covers(certificate));

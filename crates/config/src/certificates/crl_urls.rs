@@ -2,12 +2,12 @@
 
 use crate::read::{Section, list, number, text};
 use holdfast_cluster::limits::{CRL_URL_BYTES_MAX, CRLS_MAX};
-use holdfast_pki::CrlUrls;
+use holdfast_pki::{CrlUrls, check_crl_url};
 use toml::de::DeValue;
 
 /// The maximum number of CRL URLs of one `[[ca]]`, so that the replicated state has room for the
-/// CRLs of all entries.
-const URLS_MAX: usize = CRLS_MAX / crate::AUTHORITIES_MAX;
+/// CRLs of all entries and a delta CRL for each.
+const URLS_MAX: usize = CRLS_MAX / crate::AUTHORITIES_MAX / 2;
 const REFRESH_S_DEFAULT: u32 = 3_600;
 /// The shortest allowed interval between CRL downloads, in seconds, which spares the CA's server.
 const REFRESH_S_MIN: u64 = 60;
@@ -32,18 +32,5 @@ fn urls(value: &DeValue<'_>) -> Result<Vec<String>, String> {
 
 fn url(value: &DeValue<'_>) -> Result<String, String> {
     let url = text(value)?;
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-    let host = rest.and_then(|rest| rest.split(['/', '?', '#']).next()).unwrap_or_default();
-    // The messages leave out the URL, because it might contain a password.
-    if host.is_empty() || host.starts_with(':') {
-        Err("must start with http:// or https:// and a host name".to_owned())
-    } else if host.contains('@') {
-        Err("must not contain a user name or password, because status and logs show it".to_owned())
-    } else if !url.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>\\".contains(&byte)) {
-        Err("must have spaces and special characters percent-encoded, as in %20".to_owned())
-    } else if url.len() > CRL_URL_BYTES_MAX {
-        Err(format!("must not be longer than {CRL_URL_BYTES_MAX} bytes"))
-    } else {
-        Ok(url)
-    }
+    check_crl_url(&url, CRL_URL_BYTES_MAX).map(|()| url)
 }

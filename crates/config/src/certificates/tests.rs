@@ -195,6 +195,34 @@ fn an_expiring_certificate_is_a_warning_and_an_expired_one_is_a_fault() {
 }
 
 #[test]
+fn short_lived_certificate_is_a_warning_only_in_the_last_fifth_of_its_lifetime() {
+    use crate::read::{Problems, Section};
+    let key = KeyPair::generate().unwrap();
+    let mut own = CertificateParams::new(["vpn.example.org".to_owned()]).unwrap();
+    (own.not_before, own.not_after) = (date_time_ymd(1970, 1, 1), date_time_ymd(1970, 1, 6));
+    let mut ca = own.clone();
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let [own, ca] = [own, ca].map(|it| it.self_signed(&key).unwrap().pem());
+    let text = format!(
+        "[[credential]]\nname = 'a'\ncertificate = {own:?}\nkey = {:?}\n[[ca]]\nname = 'b'\ncertificate = {ca:?}\n",
+        key.serialize_pem()
+    );
+    for (hour, expected) in [(1, 0), (96, 0), (97, 2)] {
+        let (problems, table) = (Problems::of(&text), toml::de::DeTable::parse(&text).unwrap());
+        let origin = crate::sections::Origin::new(Path::new("/"));
+        super::Certificates::read(
+            &Section::whole(table.get_ref(), &problems),
+            origin,
+            hour * 3_600,
+        );
+        let said: Vec<_> =
+            problems.into_sorted().unwrap().iter().map(ToString::to_string).collect();
+        assert!(said.iter().all(|it| it.contains("expires in less than a day")), "{said:?}");
+        assert_eq!(said.len(), expected, "{said:?}");
+    }
+}
+
+#[test]
 fn certificates_and_keys_are_read_with_a_byte_order_mark_or_in_utf_16() {
     let folder = folder();
     let expected = Document::parse(&example(), folder.path()).unwrap();

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_X509_EXT_DELTA_CRL_INDICATOR;
 
 /// The maximum total number of attempts to match a private key with a certificate.
 const KEY_TRIALS_MAX: usize = 1_024;
@@ -79,7 +80,8 @@ pub(super) struct Certificates {
     hosts: Vec<PathBuf>,
     keys: Vec<PathBuf>,
     pub(super) cas: Vec<Authority>,
-    /// The CRL files that the importer found but that cannot be read or belong to none of the CAs.
+    /// The CRL files that the importer found but that cannot be read, are delta CRLs or belong to
+    /// none of the CAs.
     pub(super) unused_crls: Vec<PathBuf>,
     /// The gateway certificates that imported connections use.
     pub(super) own: Vec<GatewayCertificate>,
@@ -374,10 +376,39 @@ fn facts_of(bytes: &[u8]) -> Option<CertificateNames> {
 }
 
 /// Returns when a CRL was issued, and its issuer in a form that does not depend on the encoding.
+/// Returns `None` for a delta CRL, which must not take the place of its base CRL.
 fn crl_of(bytes: &[u8]) -> Option<(i64, String)> {
     let pem = CertificateRevocationListDer::from_pem_slice(bytes).ok();
     let der = pem.as_ref().map_or(bytes, AsRef::as_ref);
     let (_, crl) = x509_parser::parse_x509_crl(der).ok()?;
+    if crl.extensions().iter().any(|it| it.oid == OID_X509_EXT_DELTA_CRL_INDICATOR) {
+        return None;
+    }
     let issuer = DistinguishedName::from_der(crl.issuer().as_raw())?;
     Some((crl.last_update().timestamp(), issuer.to_string().to_lowercase()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::crl_of;
+    use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
+
+    #[test]
+    fn delta_crl_is_not_imported_as_the_crl_of_its_ca() {
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let parameters = rcgen::CertificateRevocationListParams {
+            this_update: date_time_ymd(2026, 1, 1),
+            next_update: date_time_ymd(2027, 1, 1),
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: Vec::new(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let mut der = parameters.signed_by(&issuer).unwrap().der().to_vec();
+        assert!(crl_of(&der).is_some());
+        // The CRL number (2.5.29.20) and the delta CRL indicator (2.5.29.27) have the same form.
+        let at = der.windows(5).position(|it| it == [6, 3, 0x55, 29, 20]).unwrap();
+        der[at + 4] = 27;
+        assert_eq!(crl_of(&der), None);
+    }
 }

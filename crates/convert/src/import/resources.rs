@@ -363,8 +363,8 @@ impl Resources {
         if let Some(path) = self.certificates.unused_crls.first() {
             let path = path.display();
             source.wider.push(format!(
-                "{path}: this CRL cannot be read or belongs to no imported CA, so the \
-                 certificates that it revokes are accepted"
+                "{path}: this CRL is a delta CRL, cannot be read or belongs to no imported CA, so \
+                 the certificates that it revokes are accepted"
             ));
         }
         let is_trusted = |ca: &&Authority| source.cas.is_empty() || source.cas.contains(&ca.name);

@@ -1,8 +1,9 @@
 //! The slow work on CRLs, which the I/O shell runs outside the time-critical thread.
 
+use super::deltas::Skipped;
 use holdfast_cluster::limits::{CRL_BYTES_MAX, CRLS_BYTES_MAX};
 use holdfast_cluster::{CrlOrigin, Crls, StoredCrl};
-use holdfast_pki::{CaStore, DownloadedCrl};
+use holdfast_pki::{CaStore, CrlRefusal, DownloadedCrl};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -15,14 +16,24 @@ const REASON_BYTES_MAX: usize = 300;
 pub struct CrlJob(Work);
 
 enum Work {
-    Download { url: String, cas: Arc<CaStore>, in_use: Option<DownloadedCrl> },
+    Download(DownloadPlan),
     Parse { known: Arc<ParsedLists>, crls: Crls },
+}
+
+/// The parameters of one CRL download.
+pub(super) struct DownloadPlan {
+    /// The configured URL, whose CAs may sign the CRL.
+    pub(super) url: String,
+    /// For the download of an announced delta CRL, the complete CRL from `url` and the URLs to try.
+    pub(super) announced: Option<(DownloadedCrl, Vec<String>)>,
+    pub(super) cas: Arc<CaStore>,
+    pub(super) in_use: Option<DownloadedCrl>,
 }
 
 /// An HTTP request for a CRL, which the I/O shell performs.
 #[derive(Debug)]
 pub struct CrlRequest<'a> {
-    /// The configured URL from which to download the CRL.
+    /// The URL from which to download the CRL.
     pub url: &'a str,
     /// The DER certificates of the CA whose CRL is downloaded. That CA may also have issued the
     /// HTTPS server's certificate.
@@ -42,7 +53,9 @@ pub(super) enum Outcome {
 /// A downloaded and verified CRL.
 #[derive(Debug)]
 pub(super) struct Download {
-    pub(super) next_update: Option<u64>,
+    /// The CRL's expiry time, or the fault of a CRL that is applied nevertheless.
+    pub(super) result: Result<Option<u64>, DownloadFailure>,
+    pub(super) is_delta: bool,
     /// The downloaded CRL, or `None` if it is the same as the CRL already in use.
     pub(super) changed: Option<Box<StoredCrl>>,
 }
@@ -52,17 +65,31 @@ pub(super) struct Download {
 pub(super) struct DownloadFailure {
     pub(super) reason: String,
     pub(super) remedy: &'static str,
+    /// Whether a newer base CRL would remove the failure.
+    pub(super) needs_base: bool,
+}
+
+impl From<CrlRefusal> for DownloadFailure {
+    fn from(refusal: CrlRefusal) -> Self {
+        let needs_base = refusal == CrlRefusal::NoBase;
+        Self { needs_base, ..Self::new(&refusal.to_string(), refusal.remedy()) }
+    }
 }
 
 impl DownloadFailure {
     pub(super) fn new(reason: &str, remedy: &'static str) -> Self {
         let start = reason.get(..reason.floor_char_boundary(REASON_BYTES_MAX)).unwrap_or_default();
-        Self { reason: start.replace(char::is_control, " "), remedy }
+        Self { reason: start.replace(char::is_control, " "), remedy, needs_base: false }
     }
 
     pub(super) fn no_room() -> Self {
         let reason = format!("the downloaded CRLs would exceed {} MiB", CRLS_BYTES_MAX >> 20);
         Self::new(&reason, "remove a URL from crl_url, or have the CAs issue smaller CRLs")
+    }
+
+    pub(super) fn below_level() -> Self {
+        let remedy = "finish the upgrade of all members; see `holdfast cluster status`";
+        Self::new(Skipped::Level.reason(), remedy)
     }
 
     pub(super) fn not_stored() -> Self {
@@ -107,12 +134,8 @@ impl ParsedLists {
 }
 
 impl CrlJob {
-    pub(super) const fn download(
-        url: String,
-        cas: Arc<CaStore>,
-        in_use: Option<DownloadedCrl>,
-    ) -> Self {
-        Self(Work::Download { url, cas, in_use })
+    pub(super) const fn download(plan: DownloadPlan) -> Self {
+        Self(Work::Download(plan))
     }
 
     pub(super) const fn parse(known: Arc<ParsedLists>, crls: Crls) -> Self {
@@ -123,7 +146,7 @@ impl CrlJob {
     /// delay the jobs that parse CRLs.
     #[must_use]
     pub const fn is_download(&self) -> bool {
-        matches!(self.0, Work::Download { .. })
+        matches!(self.0, Work::Download(_))
     }
 
     /// Downloads or parses CRLs at the time `unix_s`, in seconds since 1970. For a download,
@@ -131,34 +154,70 @@ impl CrlJob {
     pub fn run(
         self,
         unix_s: u64,
-        fetch: impl FnOnce(&CrlRequest<'_>) -> Result<Vec<u8>, String>,
+        fetch: impl FnMut(&CrlRequest<'_>) -> Result<Vec<u8>, String>,
     ) -> CrlJobResult {
+        CrlJobResult(match self.0 {
+            Work::Parse { known, crls } => Outcome::Parsed(known.update(&crls)),
+            Work::Download(plan) => Outcome::Downloaded(plan.run(unix_s, fetch)),
+        })
+    }
+}
+
+impl DownloadPlan {
+    fn urls(&self) -> &[String] {
+        self.announced.as_ref().map_or(std::slice::from_ref(&self.url), |(_, mirrors)| mirrors)
+    }
+
+    /// Tries the URLs until one serves a CRL that has not expired. Otherwise returns the first
+    /// acceptable CRL, or else the first failure.
+    fn run(
+        &self,
+        unix_s: u64,
+        mut fetch: impl FnMut(&CrlRequest<'_>) -> Result<Vec<u8>, String>,
+    ) -> Result<Download, DownloadFailure> {
         const UNREACHABLE: &str = "check crl_url, and that every member can resolve and reach the server from its host; then run `holdfast crl refresh`";
-        let (url, cas, in_use) = match self.0 {
-            Work::Parse { known, crls } => {
-                return CrlJobResult(Outcome::Parsed(known.update(&crls)));
+        const DELTA_UNREACHABLE: &str = "let every member reach this URL, or add another URL of the delta CRL to crl_url; then run `holdfast crl refresh`";
+        let remedy = if self.announced.is_some() { DELTA_UNREACHABLE } else { UNREACHABLE };
+        let mut outcomes = Vec::new();
+        for url in self.urls() {
+            let request =
+                CrlRequest { url, ca_certificates: self.cas.certificates_of_url(&self.url) };
+            let body = fetch(&request).map_err(|reason| DownloadFailure::new(&reason, remedy));
+            match body.and_then(|body| self.verify(unix_s, &body)) {
+                Ok(it)
+                    if it.result.as_ref().is_ok_and(|end| end.is_none_or(|end| unix_s < end)) =>
+                {
+                    return Ok(it);
+                }
+                outcome => outcomes.push(outcome),
             }
-            Work::Download { url, cas, in_use } => (url, cas, in_use),
+        }
+        let best = outcomes.into_iter().min_by_key(Result::is_err);
+        best.unwrap_or_else(|| Err(DownloadFailure::new("the CRL has no URL", remedy)))
+    }
+
+    fn verify(&self, unix_s: u64, body: &[u8]) -> Result<Download, DownloadFailure> {
+        let new = self.cas.verify_download(&self.url, body, self.in_use.as_ref(), CRL_BYTES_MAX)?;
+        let crl = new.as_ref().or(self.in_use.as_ref());
+        let is_delta = crl.is_some_and(DownloadedCrl::is_delta);
+        if crl.zip(self.announced.as_ref()).is_some_and(|(crl, (base, _))| !crl.is_delta_of(base)) {
+            return Err(CrlRefusal::NotItsDelta.into());
+        }
+        let result = match crl.is_some_and(|crl| self.cas.lacks_base_for(crl)) {
+            true => Err(CrlRefusal::NoBase.into()),
+            false => Ok(crl.and_then(DownloadedCrl::next_update)),
         };
-        let request = CrlRequest { url: &url, ca_certificates: cas.certificates_of_url(&url) };
-        let body = fetch(&request).map_err(|reason| DownloadFailure::new(&reason, UNREACHABLE));
-        let new = body.and_then(|body| {
-            cas.verify_download(&url, &body, in_use.as_ref(), CRL_BYTES_MAX)
-                .map_err(|refusal| DownloadFailure::new(&refusal.to_string(), refusal.remedy()))
+        let changed = new.map(|new| {
+            Box::new(StoredCrl::new(new.der(), CrlOrigin { signer: new.signer(), unix_s }))
         });
-        CrlJobResult(Outcome::Downloaded(new.map(|new| Download {
-            next_update: new.as_ref().or(in_use.as_ref()).and_then(DownloadedCrl::next_update),
-            changed: new.map(|new| {
-                Box::new(StoredCrl::new(new.der(), CrlOrigin { signer: new.signer(), unix_s }))
-            }),
-        })))
+        Ok(Download { result, is_delta, changed })
     }
 }
 
 impl fmt::Debug for CrlJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Work::Download { url, .. } => write!(f, "download {url}"),
+            Work::Download(plan) => write!(f, "download {}", plan.urls().join(" or ")),
             Work::Parse { .. } => f.write_str("parse the downloaded CRLs"),
         }
     }

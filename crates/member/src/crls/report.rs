@@ -1,5 +1,6 @@
 //! The operator's view of the downloaded CRLs, and the command that downloads them now.
 
+use super::deltas::configured_url;
 use super::{CrlKeeper, Transfer};
 use crate::context::Context;
 use crate::plural::counted;
@@ -9,10 +10,13 @@ use holdfast_packet::Nanos;
 const NOT_SHARED: &str = "CRLs are downloaded only with a cluster-wide configuration at feature level 17; see `holdfast config show` and `holdfast cluster status`";
 
 impl CrlKeeper {
-    /// Returns the download status and the current CRL's details for each configured CRL URL.
+    /// Returns the download status and the current CRL's details for each CRL URL, with
+    /// each announced delta CRL after its base CRL.
     pub(crate) fn replies(&self, cx: &Context, now: Nanos, unix_s: u64) -> Vec<Crl> {
         let ms = |unix_s: u64| unix_s.saturating_mul(1_000);
-        let replies = self.urls.iter().map(|(url, schedule)| {
+        let mut all: Vec<_> = self.urls.iter().collect();
+        all.sort_by_key(|(name, it)| (configured_url(name), it.is_announced()));
+        let replies = all.into_iter().map(|(url, schedule)| {
             let crl = self.in_use(url);
             let stored = self.parsed.lists.get(url).filter(|_| crl.is_some()).map(|it| &it.stored);
             let stored_s = stored.map_or(0, |it| it.origin().unix_s);
@@ -25,7 +29,7 @@ impl CrlKeeper {
             let next_download_ms = ms(unix_s).saturating_add(schedule.due.ms_since(now));
             Crl {
                 ca: schedule.source.ca.clone(),
-                url: url.clone(),
+                url: schedule.url(url).to_owned(),
                 issuer: crl.map(|it| it.issuer().to_owned()).unwrap_or_default(),
                 revoked: crl.map_or(0, |it| it.revoked() as u64),
                 bytes: stored.map_or(0, |it| it.size() as u64),
@@ -36,6 +40,8 @@ impl CrlKeeper {
                 failures: schedule.failures,
                 error: schedule.failure.as_ref().map(|it| it.reason.clone()).unwrap_or_default(),
                 in_progress: schedule.is_requested || is_transferred || self.is_behind(cx),
+                delta: self.is_delta(url),
+                delta_skipped: self.skipped_deltas.get(url).map_or("", |it| it.reason()).to_owned(),
             }
         });
         replies.collect()
@@ -43,8 +49,10 @@ impl CrlKeeper {
 
     /// Reports as problems the CRL URLs whose last download failed, or that have no CRL yet.
     pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
-        for (url, schedule) in &self.urls {
-            let (ca, has_crl) = (&schedule.source.ca, self.in_use(url).is_some());
+        for (name, schedule) in &self.urls {
+            let (ca, has_crl) = (&schedule.source.ca, self.in_use(name).is_some());
+            let (url, kind) =
+                (schedule.url(name), if self.is_delta(name) { "delta CRL" } else { "CRL" });
             if let Some(failure) = &schedule.failure {
                 let kept = match has_crl {
                     true => "the last downloaded CRL stays in use",
@@ -52,7 +60,7 @@ impl CrlKeeper {
                 };
                 let reason = &failure.reason;
                 add(
-                    format!("cannot update the CRL of CA {ca} from {url}: {reason}; {kept}"),
+                    format!("cannot update the {kind} of CA {ca} from {url}: {reason}; {kept}"),
                     failure.remedy,
                 );
             } else if !has_crl {
@@ -61,7 +69,7 @@ impl CrlKeeper {
                     false => NOT_SHARED,
                 };
                 add(
-                    format!("the CRL of CA {ca} has not been downloaded from {url} yet"),
+                    format!("the {kind} of CA {ca} has not been downloaded from {url} yet"),
                     next_action,
                 );
             }

@@ -16,8 +16,10 @@ const RETRY_S_MAX: u64 = 600;
 #[derive(Debug)]
 pub(super) struct Schedule {
     pub(super) source: CrlSource,
+    /// The URLs of a delta CRL that a complete CRL announces; empty for a configured URL.
+    pub(super) mirrors: Vec<String>,
     pub(super) due: Nanos,
-    /// Whether an operator has asked for a CRL download that has not started yet.
+    /// Whether `holdfast crl refresh` must wait for a CRL download that has not started yet.
     pub(super) is_requested: bool,
     /// The time of the last successful CRL download, in seconds since 1970, or 0.
     pub(super) last_success_s: u64,
@@ -30,13 +32,37 @@ impl Schedule {
     /// Creates the download schedule of a CRL URL, with the first download due at once.
     pub(super) const fn new(source: CrlSource) -> Self {
         let due = Nanos::ZERO;
-        Self { source, due, is_requested: false, last_success_s: 0, failures: 0, failure: None }
+        Self {
+            source,
+            mirrors: Vec::new(),
+            due,
+            is_requested: false,
+            last_success_s: 0,
+            failures: 0,
+            failure: None,
+        }
     }
 
     /// Forgets the results of this URL's CRL downloads when this member becomes or stops being the
     /// owner.
     pub(super) fn restart(&mut self) {
-        *self = Self::new(self.source.clone());
+        *self =
+            Self { mirrors: std::mem::take(&mut self.mirrors), ..Self::new(self.source.clone()) };
+    }
+
+    /// Returns whether this is the download of a delta CRL that a complete CRL announces.
+    pub(super) const fn is_announced(&self) -> bool {
+        !self.mirrors.is_empty()
+    }
+
+    /// Returns the URL by which the operator knows the CRL that is stored as `name`.
+    pub(super) fn url<'a>(&'a self, name: &'a str) -> &'a str {
+        self.mirrors.first().map_or(name, String::as_str)
+    }
+
+    /// Returns whether the last download gave a delta CRL that needs a newer base CRL.
+    pub(super) fn needs_base(&self) -> bool {
+        self.failure.as_ref().is_some_and(|it| it.needs_base)
     }
 
     /// Records the result of a download, which is the expiry time of the CRL or a failure, and

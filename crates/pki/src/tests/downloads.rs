@@ -5,21 +5,21 @@ use super::*;
 use crate::{CaEntry, CaStore, CrlRefusal, CrlUrls, DownloadedCrl};
 use std::sync::Arc;
 
-const URL: &str = "http://ca.example.org/ca.crl";
-const BYTES_MAX: usize = 1 << 20;
+pub(super) const URL: &str = "http://ca.example.org/ca.crl";
+pub(super) const BYTES_MAX: usize = 1 << 20;
 
-fn store(cas: &[&TestCa], crls: &[&[u8]], allow_missing_crl: bool) -> Arc<CaStore> {
+pub(super) fn store(cas: &[&TestCa], crls: &[&[u8]], allow_missing_crl: bool) -> Arc<CaStore> {
     let cas: String = cas.iter().map(|ca| ca.pem.as_str()).collect();
     let urls = CrlUrls { ca: "company".into(), urls: vec![URL.into()], refresh_s: 60 };
     let entry = CaEntry::new(&[cas.as_bytes()], crls, allow_missing_crl).unwrap();
     Arc::new(CaStore::new(vec![entry.with_crl_urls(urls, allow_missing_crl)]))
 }
 
-fn download(store: &CaStore, pem: &str) -> DownloadedCrl {
+pub(super) fn download(store: &CaStore, pem: &str) -> DownloadedCrl {
     store.verify_download(URL, pem.as_bytes(), None, BYTES_MAX).unwrap().unwrap()
 }
 
-fn verdict(trust: &Trust, ca: &TestCa, serial: u64) -> Result<(), PkiError> {
+pub(super) fn verdict(trust: &Trust, ca: &TestCa, serial: u64) -> Result<(), PkiError> {
     sign_and_verify(trust, &peer(ca, serial), &alice_name())
 }
 

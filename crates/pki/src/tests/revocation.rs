@@ -6,7 +6,7 @@ use crate::{CaEntry, CaStore, CrlProblem, ItemKind, plain_pem};
 use rcgen::{CrlDistributionPoint, SerialNumber, SigningKey};
 use std::sync::Arc;
 
-fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+pub(super) fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let [high, low] = u16::try_from(content.len()).unwrap().to_be_bytes();
     let header = match content.len() {
@@ -236,7 +236,7 @@ fn crls_that_cannot_be_applied_are_refused_with_the_reason() {
     let having = |extension| List { extensions: vec![extension], ..plain.clone() };
     let entry = |extension| List { entry_extension: Some(extension), ..plain.clone() };
     for (list, expected) in [
-        (having(extension(27, true, &[2, 1, 1])), "delta CRL"),
+        (having(extension(27, true, &[5, 0])), "malformed"),
         (having(extension(28, true, &[0x30, 3, 0x84, 1, 0xff])), "indirect CRL"),
         (entry(extension(29, true, &[0x30, 3, 0x82, 1, b'a'])), "indirect CRL"),
         (having(extension(28, true, &[0x30, 4, 0x83, 2, 6, 0x40])), "only some"),

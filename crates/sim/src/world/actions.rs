@@ -123,10 +123,19 @@ impl World {
     /// Answers the CRL download that a member waits for with a body or an error. Returns false if
     /// the member waits for none.
     pub fn serve_crl(&mut self, id: MemberId, response: Result<&[u8], &str>) -> bool {
+        self.serve_crl_by_url(id, |_| response.map(<[u8]>::to_vec).map_err(str::to_owned))
+    }
+
+    /// Answers the CRL download that a member waits for with the result of `server` for each URL.
+    /// Returns false if the member waits for none.
+    pub fn serve_crl_by_url(
+        &mut self,
+        id: MemberId,
+        mut server: impl FnMut(&str) -> Result<Vec<u8>, String>,
+    ) -> bool {
         let job = self.nodes.get_mut(&id).and_then(|node| node.crl_download.take());
         let Some(job) = job else { return false };
-        let response = response.map(<[u8]>::to_vec).map_err(str::to_owned);
-        let result = job.run(holdfast_ike::testing::certificates::UNIX_S, |_| response);
+        let result = job.run(holdfast_ike::testing::certificates::UNIX_S, |it| server(it.url));
         self.input(id, Input::CrlJobDone(result));
         true
     }

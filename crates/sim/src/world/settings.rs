@@ -125,7 +125,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
     let spread = if settings.contains_key("spread") { Affinity::Identity } else { tunnel.spread };
     let shared = SharedConfig {
         credentials: ike.credentials.clone(),
-        cas: Default::default(),
+        cas: text("authority", "crl").map(cas_with_crl).transpose()?.unwrap_or_default(),
         connections,
         connection_digests: None,
         users: users.collect(),
@@ -149,6 +149,12 @@ fn groups(settings: &SettingMap) -> holdfast_ike::Groups {
     let users = settings.keys().filter_map(|name| name.strip_prefix("member_of."));
     let of = |user: &str| Some((user.to_owned(), words(text(settings, "member_of", user)?)));
     holdfast_ike::Groups::new(users.filter_map(of).collect(), [].into())
+}
+
+/// Returns a CA store with the test CA and the CRLs in the PEM text `crls`.
+fn cas_with_crl(crls: &str) -> Result<std::sync::Arc<holdfast_pki::CaStore>, String> {
+    let trust = holdfast_pki::Trust::new(&[CA.as_bytes()], &[crls.as_bytes()]);
+    trust.map(|it| std::sync::Arc::clone(it.shared_store())).map_err(|error| error.to_string())
 }
 
 fn words(text: &str) -> Vec<String> {

@@ -1,5 +1,7 @@
 //! Downloaded CRLs across failovers and restarts.
 
+mod deltas;
+
 use super::*;
 use holdfast_api::{RefreshCrls, RequestKind};
 use holdfast_cluster::limits::CRL_PART_BYTES;
@@ -46,7 +48,12 @@ fn crl(number: u64, serials: std::ops::Range<u64>) -> Vec<u8> {
 }
 
 fn use_crl_url(config: &mut MemberConfig) {
-    let urls = CrlUrls { ca: "company".into(), urls: vec![URL.into()], refresh_s: 3_600 };
+    use_crl_urls(config, &[URL]);
+}
+
+fn use_crl_urls(config: &mut MemberConfig, urls: &[&str]) {
+    let urls = urls.iter().map(|url| (*url).to_owned()).collect();
+    let urls = CrlUrls { ca: "company".into(), urls, refresh_s: 3_600 };
     let entry = CaEntry::new(&[CA.1.as_bytes()], &[], false).unwrap().with_crl_urls(urls, false);
     let trust = Arc::new(Trust::of(&Arc::new(CaStore::new(vec![entry])), &[0]));
     for connection in &mut traffic_of(config).ike.connections {
@@ -83,12 +90,12 @@ fn owner_state(world: &World) -> &holdfast_cluster::State {
     world.node(owner(world)).unwrap().member().state()
 }
 
-/// Returns a simulated cluster that has downloaded its first CRL, and a connected peer that ignores
-/// requests to disconnect.
-fn with_first_crl() -> World {
+/// Returns a simulated cluster whose CRL URLs `edit` sets, and whose peer has not connected yet.
+fn with_urls(edit: fn(&mut MemberConfig), level_max: u32) -> World {
     let logins = vec![Login::Certificate];
-    let mut world = world(Setup { peers: 1, logins, shared_settings: true, ..Setup::default() });
-    MEMBERS.into_iter().for_each(|id| world.edit(id, use_crl_url));
+    let mut world =
+        world(Setup { peers: 1, logins, shared_settings: true, level_max, ..Setup::default() });
+    MEMBERS.into_iter().for_each(|id| world.edit(id, edit));
     restart_all(&mut world);
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(rcgen::DnType::CommonName, "client");
@@ -98,6 +105,13 @@ fn with_first_crl() -> World {
     let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
     let pem = parameters.signed_by(&key, &CA.0).unwrap().pem() + &key.serialize_pem();
     world.peers_mut()[0].set_credential(credential(&pem).unwrap());
+    world
+}
+
+/// Returns a simulated cluster that has downloaded its first CRL, and a connected peer that ignores
+/// requests to disconnect.
+fn with_first_crl() -> World {
+    let mut world = with_urls(use_crl_url, Setup::default().level_max);
     serve(&mut world, Ok(&crl(1, 2..4)));
     world.run_for_ms(100);
     let mut world = connect(world);

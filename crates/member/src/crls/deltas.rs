@@ -1,0 +1,123 @@
+//! The downloads of the delta CRLs that the downloaded complete CRLs announce.
+//!
+//! Each configured URL has at most one such delta CRL, which is stored under that URL with the
+//! prefix [`DELTA_CRL_PREFIX`]. Every member derives the same downloads from the replicated CRLs.
+
+use super::CrlKeeper;
+use super::schedule::Schedule;
+use holdfast_cluster::limits::CRL_URL_BYTES_MAX;
+use holdfast_cluster::{DELTA_CRL_PREFIX, level};
+use holdfast_packet::Nanos;
+use holdfast_pki::{CaStore, DownloadedCrl};
+
+/// The maximum number of URLs that one download of a delta CRL tries. CAs announce one or two, and
+/// each can delay the other downloads by a minute.
+const MIRRORS_MAX: usize = 4;
+
+/// The reason why the delta CRLs that a complete CRL announces are not downloaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Skipped {
+    /// Members of an older release could not apply a delta CRL.
+    Level,
+    NoHttpUrl,
+}
+
+impl Skipped {
+    pub(super) const fn reason(self) -> &'static str {
+        match self {
+            Self::Level => "delta CRLs are not applied until the cluster reaches feature level 20",
+            Self::NoHttpUrl => "its delta CRL is not applied, because it has no HTTP or HTTPS URL",
+        }
+    }
+}
+
+/// Returns the configured URL to which the name of a stored CRL belongs.
+pub(super) fn configured_url(name: &str) -> &str {
+    name.strip_prefix(DELTA_CRL_PREFIX).unwrap_or(name)
+}
+
+/// Checks that all members of a cluster at feature level `level` can read the CRLs in `cas`.
+pub(crate) fn check_level(cas: &CaStore, level: u32) -> Result<(), String> {
+    if level < level::STRICT_ACCESS && cas.has_configured_delta() {
+        return Err(format!(
+            "a delta CRL in crl_file needs feature level {}, and the cluster is at feature level \
+             {level}; finish the upgrade of all members, or leave the delta CRL out",
+            level::STRICT_ACCESS
+        ));
+    }
+    Ok(())
+}
+
+impl CrlKeeper {
+    /// Adds, updates and removes the downloads of announced delta CRLs, so that they match the
+    /// complete CRLs in use.
+    pub(super) fn plan_deltas(&mut self) {
+        let configured = || self.urls.iter().filter(|(_, it)| !it.is_announced());
+        let in_use = || configured().filter_map(|(url, it)| Some((url, it, self.in_use(url)?)));
+        let deltas: Vec<_> = in_use().map(|(.., crl)| crl).filter(|crl| crl.is_delta()).collect();
+        let (mut wanted, mut skipped) = (Vec::new(), Vec::new());
+        for (url, schedule, base) in in_use() {
+            let Some(mirrors) = base.delta_urls(CRL_URL_BYTES_MAX) else { continue };
+            // The operator has named another place for this delta CRL.
+            if deltas.iter().any(|delta| delta.is_delta_of(base)) {
+                continue;
+            }
+            let mirrors: Vec<_> = mirrors.take(MIRRORS_MAX).collect();
+            if mirrors.is_empty() {
+                skipped.push((url.clone(), Skipped::NoHttpUrl));
+            } else if !self.allows_deltas {
+                skipped.push((url.clone(), Skipped::Level));
+            } else {
+                wanted.push((format!("{DELTA_CRL_PREFIX}{url}"), schedule.source.clone(), mirrors));
+            }
+        }
+        let mut before = std::mem::take(&mut self.urls);
+        for (name, source, mirrors) in wanted {
+            let kept =
+                before.remove(&name).filter(|it| it.source == source && it.mirrors == mirrors);
+            let schedule = kept.unwrap_or_else(|| {
+                let mut new = Schedule::new(source);
+                // `holdfast crl refresh` waits for the delta CRL of a base CRL that it has fetched.
+                (new.mirrors, new.is_requested) = (mirrors, self.is_owner);
+                new
+            });
+            self.urls.insert(name, schedule);
+        }
+        self.urls.extend(before.into_iter().filter(|(_, it)| !it.is_announced()));
+        self.skipped_deltas = skipped.into_iter().collect();
+    }
+
+    /// Returns whether the CRL with this name is, or will be, a delta CRL.
+    pub(super) fn is_delta(&self, name: &str) -> bool {
+        name.starts_with(DELTA_CRL_PREFIX) || self.in_use(name).is_some_and(DownloadedCrl::is_delta)
+    }
+
+    /// Returns whether the stored CRL with this name can be removed. A delta CRL that is no longer
+    /// announced stays until its base CRL contains its revocations.
+    pub(super) fn is_obsolete(&self, name: &str) -> bool {
+        self.in_use(name).is_none_or(|crl| {
+            !self.urls.contains_key(name)
+                && self.in_use(configured_url(name)).is_some_and(|base| base.absorbs(crl))
+        })
+    }
+
+    /// Brings the downloads of the complete CRLs of `ca` forward to `due`, because a delta CRL
+    /// needs a newer base CRL.
+    pub(super) fn hasten_bases(&mut self, ca: &str, due: Nanos, is_requested: bool) {
+        let of_ca =
+            self.urls.iter().filter(|(name, it)| it.source.ca == ca && !self.is_delta(name));
+        for name in of_ca.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            if let Some(schedule) = self.urls.get_mut(&name) {
+                schedule.due = schedule.due.min(due);
+                schedule.is_requested |= is_requested;
+            }
+        }
+    }
+
+    /// Repeats at once the failed downloads that `may_succeed` selects.
+    pub(super) fn retry(&mut self, may_succeed: fn(&Schedule) -> bool) {
+        for schedule in self.urls.values_mut().filter(|it| may_succeed(it)) {
+            (schedule.due, schedule.is_requested) = (Nanos::ZERO, true);
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Delta CRLs that the cluster downloads, across failovers and upgrades.
+
+use super::*;
+use holdfast_cluster::level;
+use rcgen::SigningKey;
+
+const DELTA_URL: &str = "http://ca.example.org/ca+.crl";
+const MIRROR_URL: &str = "https://mirror.example.org/ca+.crl";
+const LDAP_URL: &str = "ldap:///CN=ca?deltaRevocationList";
+const PEER: u8 = PEER_SERIAL as u8;
+
+fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let content = parts.concat();
+    let [high, low] = u16::try_from(content.len()).unwrap().to_be_bytes();
+    let header = match content.len() {
+        ..128 => vec![tag, low],
+        128..256 => vec![tag, 0x81, low],
+        _ => vec![tag, 0x82, high, low],
+    };
+    [header, content].concat()
+}
+
+/// Returns the X.509 extension with the OID 2.5.29.`number`.
+fn extension(number: u8, value: &[u8]) -> Vec<u8> {
+    der(0x30, &[&[6, 3, 0x55, 29, number], &der(4, &[value])])
+}
+
+/// Encodes a CRL with one revoked certificate. rcgen cannot write the extensions of delta CRLs.
+fn signed(number: u8, revoked: u8, more: &[u8]) -> Vec<u8> {
+    let algorithm = der(0x30, &[&[6, 3, 0x2b, 0x65, 0x70]]);
+    let name = der(0x30, &[&der(0x31, &[&der(0x30, &[&[6, 3, 0x55, 4, 3], &der(12, &[b"ca"])])])]);
+    let [issued, expires] = [b"260101000000Z", b"490101000000Z"].map(|it| der(0x17, &[it]));
+    let entries = der(0x30, &[&der(0x30, &[&[2, 1, revoked], &issued])]);
+    let extensions = der(0xa0, &[&der(0x30, &[&extension(20, &[2, 1, number]), more])]);
+    let body =
+        der(0x30, &[&[2, 1, 1], &algorithm, &name, &issued, &expires, &entries, &extensions]);
+    der(0x30, &[&body, &algorithm, &der(3, &[&[0], &CA.0.key().sign(&body).unwrap()])])
+}
+
+fn base(number: u8, revoked: u8, delta_urls: &[&str]) -> Vec<u8> {
+    let names: Vec<u8> = delta_urls.iter().flat_map(|url| der(0x86, &[url.as_bytes()])).collect();
+    let points = der(0x30, &[&der(0x30, &[&der(0xa0, &[&der(0xa0, &[&names])])])]);
+    signed(number, revoked, &if names.is_empty() { Vec::new() } else { extension(46, &points) })
+}
+
+fn delta(since: u8, number: u8, revoked: u8) -> Vec<u8> {
+    signed(number, revoked, &extension(27, &[2, 1, since]))
+}
+
+/// Answers the owner's downloads from `files` for two seconds, and returns the requested URLs.
+fn publish(world: &mut World, files: &[(&str, &[u8])]) -> Vec<String> {
+    let mut requested = Vec::new();
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).unwrap();
+    for _ in 0..100 {
+        world.serve_crl_by_url(owner(world), |url| {
+            requested.push(url.to_owned());
+            let file = files.iter().find(|(own, _)| *own == url);
+            file.map(|(_, body)| body.to_vec()).ok_or_else(|| "no route".to_owned())
+        });
+        world.run_for_ms(20);
+    }
+    requested
+}
+
+fn refresh_from(world: &mut World, files: &[(&str, &[u8])]) -> Vec<String> {
+    ask(world, owner(world), OperatorRequest::Api(RequestKind::RefreshCrls(RefreshCrls {})));
+    publish(world, files)
+}
+
+fn crl_problems(world: &mut World) -> String {
+    let all = problems(world, owner(world)).into_iter().map(|(what, _)| what);
+    all.filter(|what| what.contains("CRL")).collect::<Vec<_>>().join("\n")
+}
+
+fn can_log_in(world: &mut World) -> bool {
+    let logins =
+        |world: &World| world.node(owner(world)).unwrap().member().ike_counters().established;
+    let (before, now) = (logins(world), world.now());
+    world.peers_mut()[0].forget();
+    world.peers_mut()[0].connect(now);
+    world.run_for_ms(1_000);
+    logins(world) > before
+}
+
+#[test]
+fn announced_delta_crl_disconnects_the_peer_and_a_new_owner_applies_it_without_the_server() {
+    let mut world = with_urls(use_crl_url, level::LEVEL);
+    let base = base(1, 9, &[LDAP_URL, DELTA_URL, MIRROR_URL]);
+    let requested = publish(&mut world, &[(URL, &base), (MIRROR_URL, &delta(1, 2, 8))]);
+    assert_eq!(requested, [URL, DELTA_URL, MIRROR_URL]);
+    assert_eq!(crl_problems(&mut world), "");
+    let mut world = connect(world);
+    world.peers_mut()[0].set_ignoring_requests(true);
+
+    refresh_from(&mut world, &[(URL, &base), (DELTA_URL, &delta(1, 3, PEER))]);
+    world.run_until(TIMEOUT_MS, |world| owner_state(world).children().len() == 0).unwrap();
+    let first = owner(&world);
+    world.kill(first);
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|it| it != first)).unwrap();
+    assert!(!can_log_in(&mut world));
+
+    publish(&mut world, &[(URL, &base), (DELTA_URL, &delta(1, 2, 8))]);
+    let found = crl_problems(&mut world);
+    assert!(
+        found.contains(&format!("delta CRL of CA company from {DELTA_URL}: the CRL is older")),
+        "{found}"
+    );
+    assert!(!can_log_in(&mut world), "a replayed delta CRL undid a revocation");
+    refresh_from(&mut world, &[(URL, &base), (DELTA_URL, &delta(1, 4, 8))]);
+    assert!(can_log_in(&mut world), "the CA has withdrawn the revocation");
+}
+
+#[test]
+fn delta_crl_stays_in_force_until_a_base_crl_accounts_for_its_revocations() {
+    let mut world = with_urls(use_crl_url, level::LEVEL);
+    let first = base(1, 9, &[DELTA_URL]);
+    publish(&mut world, &[(URL, &first), (DELTA_URL, &delta(1, 3, PEER))]);
+
+    let requested = refresh_from(&mut world, &[(URL, &first), (DELTA_URL, &delta(4, 5, 8))]);
+    assert_eq!(requested, [URL, DELTA_URL, URL]);
+    assert!(crl_problems(&mut world).contains("needs a newer base CRL"));
+    assert!(!can_log_in(&mut world));
+
+    refresh_from(&mut world, &[(URL, &base(2, 9, &[]))]);
+    assert_eq!(crl_problems(&mut world), "");
+    assert!(!can_log_in(&mut world), "the delta CRL is newer than the base CRL that drops it");
+
+    refresh_from(&mut world, &[(URL, &base(4, 9, &[]))]);
+    assert_eq!(owner_state(&world).crls().lists().len(), 1);
+    assert!(can_log_in(&mut world));
+}
+
+#[test]
+fn delta_crl_that_cannot_be_downloaded_is_reported_and_refuses_nobody() {
+    let mut world = with_urls(use_crl_url, level::LEVEL);
+    assert_eq!(publish(&mut world, &[(URL, &base(1, 9, &[LDAP_URL]))]), [URL]);
+    let at = owner(&world);
+    assert!(status(&mut world, at).crls[0].delta_skipped.contains("no HTTP or HTTPS URL"));
+    assert_eq!(crl_problems(&mut world), "");
+    assert!(can_log_in(&mut world));
+
+    let second = base(2, 9, &[DELTA_URL]);
+    refresh_from(&mut world, &[(URL, &second)]);
+    assert!(crl_problems(&mut world).contains(&format!("from {DELTA_URL}: no route")));
+    refresh_from(&mut world, &[(URL, &second), (DELTA_URL, &second)]);
+    assert!(crl_problems(&mut world).contains("is not a delta CRL"));
+    assert!(can_log_in(&mut world));
+}
+
+#[test]
+fn configured_delta_crl_url_takes_the_place_of_the_announced_url() {
+    let mut world = with_urls(|config| use_crl_urls(config, &[URL, MIRROR_URL]), level::LEVEL);
+    let (base, delta) = (base(1, 9, &[DELTA_URL]), delta(1, 2, PEER));
+    let files = [(URL, base.as_slice()), (MIRROR_URL, &delta)];
+    publish(&mut world, &files);
+    assert_eq!(refresh_from(&mut world, &files), [URL, MIRROR_URL]);
+    assert_eq!(crl_problems(&mut world), "");
+    assert!(!can_log_in(&mut world));
+}
+
+#[test]
+fn delta_crls_are_replicated_only_once_every_member_is_upgraded() {
+    let (base, delta) = (base(1, 9, &[DELTA_URL]), delta(1, 2, PEER));
+    let files = [(URL, base.as_slice()), (DELTA_URL, &delta)];
+    fn use_both(config: &mut MemberConfig) {
+        use_crl_urls(config, &[URL, DELTA_URL]);
+    }
+    fn upgrade<const URLS: usize>(config: &mut MemberConfig) {
+        use_crl_urls(config, &[URL, DELTA_URL][..URLS]);
+        config.level_max = u32::MAX;
+    }
+    for (urls, before, after) in
+        [(1, use_crl_url as fn(&mut _), upgrade::<1> as fn(&mut _)), (2, use_both, upgrade::<2>)]
+    {
+        let mut world = with_urls(before, level::STRICT_ACCESS - 1);
+        assert_eq!(publish(&mut world, &files).len(), urls);
+        assert_eq!(owner_state(&world).crls().lists().len(), 1);
+        let at = owner(&world);
+        let crls = status(&mut world, at).crls;
+        assert!(crls.iter().any(|it| it.delta_skipped.contains("feature level 20")), "{crls:?}");
+        // A problem would stop a rolling upgrade, so only a configured URL may cause one.
+        assert_eq!(crl_problems(&mut world).is_empty(), urls == 1);
+        assert!(can_log_in(&mut world));
+
+        MEMBERS.into_iter().for_each(|id| world.edit(id, after));
+        restart_all(&mut world);
+        world.run_for_ms(5_000);
+        publish(&mut world, &files);
+        assert_eq!(crl_problems(&mut world), "");
+        assert!(!can_log_in(&mut world));
+    }
+}
+
+#[test]
+fn configured_delta_crl_is_refused_until_every_member_is_upgraded() {
+    use crate::settings::{change, configured, edit};
+    let pem =
+        |der: &[u8]| holdfast_pki::plain_pem(der, holdfast_pki::ItemKind::Crls, None).unwrap();
+    for (level_max, crl, is_accepted) in [
+        (level::STRICT_ACCESS - 1, base(1, 9, &[DELTA_URL]), true),
+        (level::STRICT_ACCESS - 1, delta(1, 2, 9), false),
+        (level::STRICT_ACCESS, delta(1, 2, 9), true),
+    ] {
+        let mut world = configured(Setup { level_max, ..Setup::default() });
+        let at = owner(&world);
+        let reply =
+            format!("{:?}", change(&mut world, at, edit("authority.crl", Some(&pem(&crl)))));
+        assert_eq!(reply.contains("needs feature level 20"), !is_accepted, "{reply}");
+        assert_eq!(owner_state(&world).settings().generation() == 2, is_accepted);
+    }
+}
