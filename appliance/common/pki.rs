@@ -18,7 +18,7 @@ mod credentials;
 pub(crate) mod files;
 mod rotation;
 
-pub use credentials::{Credentials, days_left};
+pub use credentials::{Credentials, Expiry};
 pub use rotation::CredentialFiles;
 
 use files::read;
@@ -329,8 +329,22 @@ mod tests {
         let credentials = load_member(dir.path(), 1).unwrap();
         // 2119-12-31T12:00 and 2120-01-02T00:00.
         let (before, after) = (4_733_510_400_000 - 43_200_000, 4_733_510_400_000 + 86_400_000);
-        assert_eq!(credentials.own_days_left(before), Some(0));
-        assert_eq!(credentials.ca_days_left(after), Some(-1));
+        assert_eq!(credentials.own_expiry(before), Some(Expiry { days: 0, is_near: true }));
+        assert_eq!(credentials.ca_expiry(after), Some(Expiry { days: -1, is_near: true }));
+    }
+
+    #[test]
+    fn expiry_of_a_short_lived_member_certificate_is_near_only_in_its_last_fifth() {
+        let mut parameters = CertificateParams::default();
+        parameters.not_before = date_time_ymd(1970, 1, 1);
+        parameters.not_after = date_time_ymd(1970, 1, 11);
+        let certificate = parameters.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        for (day, days, is_near) in [(0, 10, false), (8, 2, false), (9, 1, true)] {
+            assert_eq!(
+                Expiry::of(certificate.der(), day * 86_400_000),
+                Some(Expiry { days, is_near })
+            );
+        }
     }
 
     #[test]

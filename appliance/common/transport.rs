@@ -38,7 +38,7 @@ pub use redundant::{Addresses, RedundantTransport};
 pub use refusal::{Refusal, RefusalCounters};
 
 use crate::common::log;
-use crate::common::pki::{Credentials, belongs_to, days_left, expected_name};
+use crate::common::pki::{Credentials, Expiry, belongs_to, expected_name};
 use greeting::{GREETING_BYTES, Greeting, Purpose};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Lane, MessageBytes};
@@ -303,14 +303,14 @@ impl Transport {
         known.filter(|(_, purpose)| *purpose == Purpose::Guardian).map(|(member, _)| member)
     }
 
-    /// Returns the days until the certificates of this member and the connected members expire.
+    /// Returns the remaining validity of the certificates of this member and the connected members.
     #[must_use]
-    pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
-        let own = self.credentials.own_days_left(now_unix_ms).map(|days| (self.own, days));
+    pub fn certificate_expiries(&self, now_unix_ms: u64) -> BTreeMap<u64, Expiry> {
+        let own = self.credentials.own_expiry(now_unix_ms).map(|left| (self.own, left));
         let certificates = self.incoming.certificates();
         let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
         let others = of_lanes.filter_map(|((member, _), certificate)| {
-            Some((member, days_left(certificate, now_unix_ms)?))
+            Some((member, Expiry::of(certificate, now_unix_ms)?))
         });
         own.into_iter().chain(others).collect()
     }

@@ -7,15 +7,13 @@
 use super::nics;
 use super::tuning::Tuning;
 use crate::cli::shards::daemon_unit;
-use crate::common::pki::Credentials;
+use crate::common::pki::{Credentials, Expiry};
 use crate::common::plural::counted;
 use crate::common::topology::{cpus_in, free_mb, used_by_daemon_mb};
 use crate::config::{Config, Dpdk, Traffic};
 use std::fs;
 use std::path::Path;
 
-/// The number of days before a certificate's expiry from which `holdfast doctor` warns about it.
-const EXPIRY_WARNING_DAYS: i64 = 30;
 /// The minimum percentage of CPU time that the kernel's real-time throttling must allow. The
 /// daemon's controller thread stays below it even under a packet flood.
 const REAL_TIME_PERCENT_MIN: i64 = 90;
@@ -107,8 +105,8 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
             );
             finding(CHECK, Verdict::Fault, what, copy_certificates_command(config))
         }
-        Ok(credentials) => match credentials.own_days_left(now_unix_ms) {
-            Some(days) if days < EXPIRY_WARNING_DAYS => {
+        Ok(credentials) => match credentials.own_expiry(now_unix_ms) {
+            Some(Expiry { days, is_near: true }) => {
                 let verdict = if days < 0 { Verdict::Fault } else { Verdict::Advice };
                 let what = match days {
                     ..0 => "this member's certificate has expired".to_owned(),
@@ -118,8 +116,8 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
                     "renew the certificate with `holdfast cluster renew`; see docs/operate.md";
                 finding(CHECK, verdict, what, remedy)
             }
-            days => {
-                let days = counted(days.unwrap_or_default(), "day");
+            left => {
+                let days = counted(left.map_or(0, |it| it.days), "day");
                 passed(CHECK, format!("this member's certificate is valid for another {days}"))
             }
         },

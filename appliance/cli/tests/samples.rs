@@ -217,6 +217,7 @@ fn member(number: u64, role: Role) -> MemberInfo {
         standing: "voter".into(),
         round_trip_us: (number != 1).then_some(340),
         certificate_days: None,
+        certificate_expiring: None,
         missing_ways: Vec::new(),
         unready_sas: None,
         unverified: Vec::new(),

@@ -258,14 +258,35 @@ impl ClientCertVerifier for HintingVerifier<dyn ClientCertVerifier> {
     }
 }
 
-/// Returns the whole days from `now_unix_ms` until a certificate expires. The result is negative if
-/// it has expired, and `None` if it cannot be parsed.
-#[must_use]
-pub fn days_left(certificate: &CertificateDer<'_>, now_unix_ms: u64) -> Option<i64> {
-    const DAY_S: i64 = 24 * 3_600;
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate.as_ref()).ok()?;
-    let now_s = i64::try_from(now_unix_ms / 1_000).ok()?;
-    Some(parsed.validity().not_after.timestamp().saturating_sub(now_s).div_euclid(DAY_S))
+/// The remaining validity of a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The whole days until the certificate expires; negative if it has expired.
+    pub days: i64,
+    /// Whether the expiry is near enough to be reported; see [`holdfast_pki::expires_soon`].
+    pub is_near: bool,
+}
+
+impl Expiry {
+    /// Returns the remaining validity of a certificate, or `None` if it cannot be parsed.
+    #[must_use]
+    pub fn of(certificate: &CertificateDer<'_>, now_unix_ms: u64) -> Option<Self> {
+        const DAY_S: i64 = 24 * 3_600;
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate.as_ref()).ok()?;
+        let (validity, now_s) = (parsed.validity(), now_unix_ms / 1_000);
+        let (since, until) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+        let unsigned = |at: i64| u64::try_from(at).unwrap_or(0);
+        Some(Self {
+            days: until.saturating_sub(i64::try_from(now_s).ok()?).div_euclid(DAY_S),
+            is_near: holdfast_pki::expires_soon((unsigned(since), unsigned(until)), now_s),
+        })
+    }
+
+    /// Returns the earlier of two expiries, which is near if either of them is.
+    #[must_use]
+    pub fn earlier(self, other: Self) -> Self {
+        Self { days: self.days.min(other.days), is_near: self.is_near || other.is_near }
+    }
 }
 
 /// The certificates, keys and trusted CAs of a cluster member or a backend agent, for mutual TLS.
@@ -382,16 +403,20 @@ impl Credentials {
         newest.is_some_and(|newest| newest.as_ref() != hint(ca).as_ref())
     }
 
-    /// Returns the days until our newest certificate expires; see [`days_left`].
+    /// Returns the remaining validity of our newest certificate.
     #[must_use]
-    pub fn own_days_left(&self, now_unix_ms: u64) -> Option<i64> {
-        days_left(&self.own_certificates.0.first()?.certificate, now_unix_ms)
+    pub fn own_expiry(&self, now_unix_ms: u64) -> Option<Expiry> {
+        Expiry::of(&self.own_certificates.0.first()?.certificate, now_unix_ms)
     }
 
-    /// Returns the days until the first of the trusted CAs expires; see [`days_left`].
+    /// Returns the remaining validity of the trusted CA that expires first.
     #[must_use]
-    pub fn ca_days_left(&self, now_unix_ms: u64) -> Option<i64> {
-        self.cas.trusted.iter().filter_map(|one| days_left(one, now_unix_ms)).min()
+    pub fn ca_expiry(&self, now_unix_ms: u64) -> Option<Expiry> {
+        self.cas
+            .trusted
+            .iter()
+            .filter_map(|one| Expiry::of(one, now_unix_ms))
+            .reduce(Expiry::earlier)
     }
 
     /// Derives a hash seed for `purpose` from the cluster's original CA certificate. All members

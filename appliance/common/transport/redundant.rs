@@ -12,7 +12,7 @@
 
 use super::{Transport, TransportEvent};
 use crate::common::log;
-use crate::common::pki::Credentials;
+use crate::common::pki::{Credentials, Expiry};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Lane, MessageBytes};
 use mio::{Registry, Token};
@@ -137,16 +137,16 @@ let registry = registry.try_clone().ok()?;
         missing
     }
 
-    /// Returns, for this cluster member and each connected member, the days until its TLS
-    /// certificate expires.
+    /// Returns, for this cluster member and each connected member, the remaining validity of its
+    /// TLS certificate.
     #[must_use]
-    pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
-        let mut days = BTreeMap::new();
-        for (member, left) in self.all().flat_map(|link| link.certificate_days(now_unix_ms)) {
-            let known = days.entry(member).or_insert(left);
-            *known = left.min(*known);
+    pub fn certificate_expiries(&self, now_unix_ms: u64) -> BTreeMap<u64, Expiry> {
+        let mut expiries = BTreeMap::new();
+        for (member, left) in self.all().flat_map(|link| link.certificate_expiries(now_unix_ms)) {
+            let known = expiries.entry(member).or_insert(left);
+            *known = left.earlier(*known);
         }
-        days
+        expiries
     }
 
     /// Returns the numbers of refused TLS connections by reason, separately for each cluster

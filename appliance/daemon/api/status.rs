@@ -2,6 +2,7 @@
 //! and counters, and the Unix time.
 
 use crate::common::clock::{self, UnixTimeConverter};
+use crate::common::pki::Expiry;
 use crate::common::plural::counted;
 use crate::common::port_losses::port_loss_names;
 use crate::common::store::DiskMetrics;
@@ -22,10 +23,6 @@ use holdfast_member::{
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of days before expiry from which a certificate is reported as a problem. It leaves a
-/// month to replace it.
-const EXPIRY_WARNING_DAYS: i64 = 30;
-
 /// The daemon's state that control API responses include but the member's state machine does not
 /// know.
 #[derive(Debug)]
@@ -40,9 +37,9 @@ pub struct Context<'a> {
     pub started_unix_ms: u64,
     /// The numbers of refused connections from members and targets, by reason.
     pub refusals: Vec<(Refusal, u64)>,
-    /// The days until the certificates expire: for each known member, and for the CA that expires
-    /// first.
-    pub certificate_days: (BTreeMap<u64, i64>, Option<i64>),
+    /// The remaining validity of the certificates: for each known member, and for the CA that
+    /// expires first.
+    pub certificate_expiries: (BTreeMap<u64, Expiry>, Option<Expiry>),
     /// The members and targets that still present a certificate from the CA that is being replaced.
     pub using_previous_ca: Vec<String>,
     /// The IDs of the other members to which this member is connected.
@@ -274,12 +271,12 @@ fn most_frequent(drops: impl Iterator<Item = api::DropReason>) -> Vec<api::DropR
 /// Returns a problem for each certificate that expires soon. After the expiry, members would refuse
 /// each other.
 fn expiring_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
-    let (members, ca) = &context.certificate_days;
+    let (members, ca) = &context.certificate_expiries;
     let own =
-        members.iter().map(|(member, days)| (format!("the certificate of member {member}"), *days));
-    let ca = ca.map(|days| ("a CA certificate in ca.pem".to_owned(), days));
-    let ending = own.chain(ca).filter(|(_, days)| *days < EXPIRY_WARNING_DAYS);
-    ending.map(|(whose, days)| Problem {
+        members.iter().map(|(member, left)| (format!("the certificate of member {member}"), *left));
+    let ca = ca.map(|left| ("a CA certificate in ca.pem".to_owned(), left));
+    let ending = own.chain(ca).filter(|(_, left)| left.is_near);
+    ending.map(|(whose, Expiry { days, .. })| Problem {
         what: format!("{whose} is valid for only {}", counted(days.max(0), "more day")),
         next_action: "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md".to_owned(),
     })
@@ -321,7 +318,7 @@ fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStat
         hold_down_ms: reply.succession.hold_down_ms,
         preference: reply.succession.preference.iter().map(|member| member.0).collect(),
         successors_ready: reply.successors_ready.map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
-        authority_days: context.certificate_days.1,
+        authority_days: context.certificate_expiries.1.map(|it| it.days),
         of_former_authority: context.using_previous_ca.clone(),
         level_held_back: reply.level_held_back,
         held_back: reply.level_held_back.map_or_else(Vec::new, |to| {
@@ -364,7 +361,8 @@ fn member(
         release: reply.version.as_ref().map(|(release, _)| release.clone()).unwrap_or_default(),
         level: reply.version.as_ref().map_or(0, |(_, level)| *level),
         round_trip_us: reply.round_trip_ns.map(|ns| ns / 1_000),
-        certificate_days: context.certificate_days.0.get(&reply.id.0).copied(),
+        certificate_days: context.certificate_expiries.0.get(&reply.id.0).map(|it| it.days),
+        certificate_expiring: context.certificate_expiries.0.get(&reply.id.0).map(|it| it.is_near),
         missing_ways: context.failed_links.get(&reply.id.0).cloned().unwrap_or_default(),
         unready_sas: Some(reply.unready_sas).filter(|left| *left > 0),
         unverified: reply.fitness.as_ref().map(unverified).unwrap_or_default(),

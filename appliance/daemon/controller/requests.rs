@@ -122,14 +122,14 @@ impl Controller {
 
     fn context(&self, now: Nanos) -> Context<'_> {
         let (transport, now_unix_ms) = (&self.parts.transport, clock::unix_ms());
-        let ca_days_left = transport.credentials().ca_days_left(now_unix_ms);
+        let ca_expiry = transport.credentials().ca_expiry(now_unix_ms);
         Context {
             config: &self.parts.config,
             now,
             calendar: self.unix_time,
             started_unix_ms: self.started_unix_ms,
             refusals: self.refusals(),
-            certificate_days: (transport.certificate_days(now_unix_ms), ca_days_left),
+            certificate_expiries: (transport.certificate_expiries(now_unix_ms), ca_expiry),
             using_previous_ca: self.holders_of_previous_ca(),
             connected: transport.connected_members(),
             failed_links: transport.failed_links(),

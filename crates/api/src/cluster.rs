@@ -141,6 +141,11 @@ pub struct MemberInfo {
     #[prost(int64, optional, tag = "64")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_days: Option<i64>,
+    /// Whether the cluster member's certificate has less than 30 days and less than a fifth of its
+    /// lifetime left. Known only for connected members.
+    #[prost(bool, optional, tag = "160")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_expiring: Option<bool>,
     /// The failed management links to a cluster member that has two redundant links, numbered from
     /// 1. The remaining link carries the traffic.
     #[prost(uint32, repeated, tag = "65")]

@@ -194,3 +194,15 @@ tests:
         eval_time: 80s
         exp_samples:
           - { labels: '{alertname="HoldfastMemberUnfit", member="2"}', value: 1 }
+
+  - name: a short-lived certificate raises an alert only near its end
+    interval: 15s
+    input_series:
+      - { series: 'holdfast_certificate_days{job="holdfast", instance="m1", member="1"}', values: 5x12 }
+      - { series: 'holdfast_certificate_expiring{job="holdfast", instance="m1", member="1"}', values: 0x12 }
+      - { series: 'holdfast_certificate_days{job="holdfast", instance="m1", member="2"}', values: 0x12 }
+      - { series: 'holdfast_certificate_expiring{job="holdfast", instance="m1", member="2"}', values: 1x12 }
+    promql_expr_test:
+      - expr: group by (member) (ALERTS{alertstate="firing", alertname="HoldfastCertificateEnds"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{member="2"}', value: 1 }]

@@ -258,6 +258,13 @@ pub(super) const FAMILIES: &[Family] = &[
         |it| by_member(it, |member| member.certificate_days.map(|days| days as f64)),
     )
     .labels(&["member"]),
+    gauge(
+        "certificate_expiring",
+        "1 if the cluster certificate of the labelled member has less than 30 days and less than a \
+         fifth of its lifetime left.",
+        |it| by_member(it, |member| member.certificate_expiring.map(truth)),
+    )
+    .labels(&["member"]),
     gauge("authority_days", "Days until the cluster's CA certificate expires.", |it| {
         of_cluster(it, |cluster| cluster.authority_days.map(|days| days as f64))
     }),
@@ -402,7 +409,9 @@ pub(super) const FAMILIES: &[Family] = &[
 ];
 
 fn by_crl(sample: &Sample, value: impl Fn(&holdfast_api::Crl) -> Option<f64>) -> Series {
-    let crls = sample.status.crls.iter();
+    // Several base CRLs may announce the same delta CRL, but a scrape must not repeat a series.
+    let mut seen = std::collections::BTreeSet::new();
+    let crls = sample.status.crls.iter().filter(|it| seen.insert((&it.ca, &it.url)));
     crls.filter_map(|it| Some((vec![it.ca.clone(), it.url.clone()], value(it)?))).collect()
 }
 

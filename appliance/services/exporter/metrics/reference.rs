@@ -93,6 +93,7 @@ fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
         members: vec![MemberInfo {
             round_trip_us: Some(1),
             certificate_days: Some(1),
+            certificate_expiring: Some(true),
             ..MemberInfo::default()
         }],
         successors_ready: Some(1),
