@@ -70,6 +70,8 @@ pub struct ClientSettings {
     /// set.
     pub(super) ike: Vec<String>,
     pub(super) esp: Vec<String>,
+    /// Whether the connection has no `local_ts`, so that its networks change with the services.
+    pub(super) follows_services: bool,
     common: Vec<IpAddr>,
 }
 
@@ -124,6 +126,7 @@ impl ClientSettings {
             user_certificate: options.user_certificate.clone(),
             ike: words(settings, name, "ike_proposals"),
             esp: words(settings, name, "esp_proposals"),
+            follows_services: words(settings, name, "local_ts").is_empty(),
             common: config.addresses.common_addresses().collect(),
             connection,
         })

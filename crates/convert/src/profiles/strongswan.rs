@@ -74,7 +74,11 @@ pub(super) fn swanctl(access: &ClientSettings) -> Zeroizing<String> {
     whole.extend((!ike.is_empty()).then_some(("proposals", ike.as_str())));
     let certificate = format!("{name}.pem");
     let auth = if connection.local_auth == LocalAuth::Psk { "psk" } else { "pubkey" };
-    let behind = networks(access.networks());
+    // The gateway narrows a request for everything to the service addresses of the moment.
+    let behind = match access.follows_services {
+        true => "0.0.0.0/0, ::/0".to_owned(),
+        false => networks(access.networks()),
+    };
     let mut child = Vec::new();
     if connection.pool.is_none() {
         child.extend([swanctl::OWN_ADDRESS, ("local_ts", own_networks.as_str())]);

@@ -300,12 +300,14 @@ fn the_strongswan_profile_requests_a_virtual_ip_only_with_a_pool() {
     };
     let leased = text(PEOPLE);
     assert!(leased.contains("vips = 0.0.0.0\n") && !leased.contains("local_ts"), "{}", *leased);
+    let listed = text(&format!("{PEOPLE}\nlocal_ts = [\"203.0.113.8/32\"]"));
+    assert!(listed.contains("remote_ts = 203.0.113.8\n"), "{}", *listed);
     let own = text("psk = \"abc\"\nremote_ts = [\"10.80.0.0/16\"]\nesn = \"require\"");
     assert!(!own.contains("vips"), "{}", *own);
     for line in [
         "remote_addrs = 198.51.100.100",
         "local_ts = 10.80.0.0/16",
-        "remote_ts = 203.0.113.8, fd00::8",
+        "remote_ts = 0.0.0.0/0, ::/0",
         "esp_proposals = aes256gcm16-aes128gcm16-esn, aes256-aes128-sha256-esn",
     ] {
         assert!(own.lines().any(|it| it.trim() == line), "{line}: {}", *own);

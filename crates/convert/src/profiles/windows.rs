@@ -214,6 +214,9 @@ fn routes(access: &ClientSettings, text: &mut String) {
         .collect();
     if !routes.is_empty() {
         text.push_str("\n# Route the networks behind the gateway through the tunnel.\n");
+        if access.follows_services {
+            text.push_str("# A service with a new address needs a new version of this script.\n");
+        }
     }
     for route in routes {
         let _infallible = writeln!(
