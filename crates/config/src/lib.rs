@@ -48,6 +48,7 @@ mod protocols;
 mod psk;
 pub mod psk_formats;
 mod read;
+mod remote_networks;
 mod sections;
 mod services;
 pub mod shards;

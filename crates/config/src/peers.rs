@@ -1,7 +1,6 @@
 //! Checks the peer identities, keys and networks of connections for likely mistakes.
 
 use super::Traffic;
-use super::overlaps::nested;
 use super::read::{At, Problems, Section, text};
 use holdfast_eap::normal_name;
 use holdfast_ike::{
@@ -60,7 +59,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     reachability(config, places, problems);
     check_eap_gateway_auth(&config.connections, places, problems);
     shared_keys(&config.connections, places, problems);
-    nested_networks(&config.connections, places, problems);
+    super::remote_networks::check(&config.connections, places, problems);
     let users =
         LazyCell::new(|| BTreeSet::from_iter(config.users.keys().map(|it| normal_name(it))));
     for (connection, offset) in config.connections.iter().zip(places) {
@@ -239,24 +238,6 @@ fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems
             );
             problems.warn(*offset, what, "give each peer its own key");
         }
-    }
-}
-
-/// Warns of a connection's remote network that lies within the wider network of another connection.
-fn nested_networks(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
-    let ranges = connections.iter().enumerate().flat_map(|(index, connection)| {
-        let remote_ts = connection.mapped_remote_ts().into_owned();
-        remote_ts.into_iter().map(move |selector| (selector.addresses, index))
-    });
-    for (index, (part, (whole, other))) in nested(ranges.collect()) {
-        let found = (connections.get(index), connections.get(other), places.get(index));
-        let (Some(narrow), Some(wide), Some(offset)) = found else { continue };
-        let (name, other) = (&narrow.name, &wide.name);
-        let what = format!(
-            "the network {part} of connection {name:?} lies within {whole} of connection {other:?}, so peers of \
-             {other:?} cannot use addresses in the smaller network"
-        );
-        problems.warn(*offset, what, "if that is not intended, correct remote_ts or the pool");
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod mutation;
 pub(crate) mod punts;
 pub(crate) mod ring;
 pub(crate) mod routes;
+pub(crate) mod sa_connections;
 pub(crate) mod service_map;
 pub(crate) mod services;
 pub(crate) mod shards;

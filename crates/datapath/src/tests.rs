@@ -31,6 +31,7 @@ mod nat_traversal;
 mod ordered_rules;
 mod outer_header;
 mod outside_v6;
+mod ownership;
 mod reassembly;
 mod sa_loading;
 mod scattered_fragments;

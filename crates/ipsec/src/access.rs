@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use holdfast_packet::{Flow, Nanos, siphash_2_4};
 
+use crate::ownership::{ConfiguredSelectors, RangeWidths, Side};
 use crate::{AddressRange, PrefixMap, TrafficSelector};
 
 /// The ID of a load-balanced service. It is derived from the service's name, so it is the same on
@@ -231,6 +232,8 @@ pub struct ConnectionRules {
     pub allow: Option<Arc<AllowList>>,
     /// The NAT prefix mappings that translate the networks of the connection's peers.
     pub maps: Box<[PrefixMap]>,
+    /// The connection's traffic selectors; see [`RuleBook::with_selectors`].
+    pub selectors: ConfiguredSelectors,
 }
 
 /// The access rules and mapped prefixes of all connections of one configuration.
@@ -240,6 +243,8 @@ pub struct RuleBook {
     /// including the connections that have none.
     connections: Vec<(ConnectionId, ConnectionRules)>,
     has_rules: bool,
+    /// The narrowest remote ranges of all connections, or nothing if no ranges nest.
+    narrowest: RangeWidths,
 }
 
 impl RuleBook {
@@ -253,13 +258,72 @@ impl RuleBook {
             Arc::clone(lists.entry(rules).or_insert_with(|| Arc::new(AllowList::new(rules))))
         };
         let connections = connections.into_iter().map(|(name, allow, maps)| {
-            let rules = ConnectionRules { allow: allow.map(&mut compile), maps: maps.into() };
+            let (allow, selectors) = (allow.map(&mut compile), ConfiguredSelectors::default());
+            let rules = ConnectionRules { allow, maps: maps.into(), selectors };
             (ConnectionId::of(name), rules)
         });
         let mut connections: Vec<_> = connections.collect();
         connections.sort_unstable_by_key(|(id, _)| *id);
         let has_rules = connections.iter().any(|(_, it)| it.allow.is_some() || !it.maps.is_empty());
-        Self { connections, has_rules }
+        Self { connections, has_rules, narrowest: RangeWidths::default() }
+    }
+
+    /// Adds the traffic selectors of the connections, each given as its name, its `local_ts` and
+    /// its `remote_ts`. `elsewhere` are the ranges of peers that other shards serve.
+    #[must_use]
+    pub fn with_selectors<'a>(
+        mut self,
+        all: impl IntoIterator<Item = (&'a str, &'a [TrafficSelector], &'a [TrafficSelector])>,
+        elsewhere: impl IntoIterator<Item = AddressRange>,
+    ) -> Self {
+        let (mut locals, mut remotes) = (BTreeMap::new(), BTreeMap::new());
+        for (name, local, remote) in all {
+            let at = self.connections.binary_search_by_key(&ConnectionId::of(name), |(id, _)| *id);
+            let Some((_, rules)) = at.ok().and_then(|at| self.connections.get_mut(at)) else {
+                continue;
+            };
+            let local = locals.entry(local).or_insert_with(|| Arc::new(Side::new(&[], local)));
+            let remote = remotes
+                .entry((remote, rules.maps.clone()))
+                .or_insert_with(|| Arc::new(Side::new(&rules.maps, remote)));
+            rules.selectors =
+                ConfiguredSelectors { local: Arc::clone(local), remote: Arc::clone(remote) };
+        }
+        let elsewhere = elsewhere.into_iter().map(|range| (range, range.span()));
+        let ranges: Vec<_> = remotes.values().flat_map(|it| it.runs()).chain(elsewhere).collect();
+        self.narrowest = RangeWidths::of_nested(&ranges);
+        self
+    }
+
+    /// Returns whether any connection loses addresses to a narrower one.
+    #[must_use]
+    pub fn has_nested_ranges(&self) -> bool {
+        !self.narrowest.is_empty()
+    }
+
+    /// Returns whether `address` belongs to a connection whose remote range is narrower than
+    /// `width`.
+    #[must_use]
+    pub fn has_narrower(&self, address: IpAddr, width: u128) -> bool {
+        self.narrowest.at(address).is_some_and(|narrowest| narrowest < width)
+    }
+
+    /// Returns the connections that would lose addresses to the ranges of `others`.
+    pub fn wider_than(&self, others: &RangeWidths) -> impl Iterator<Item = ConnectionId> {
+        let loses = |rules: &ConnectionRules| {
+            !others.is_empty()
+                && rules.selectors.remote_runs().any(|run| others.narrower_in(&run).is_some())
+        };
+        self.connections.iter().filter(move |(_, rules)| loses(rules)).map(|(id, _)| *id)
+    }
+
+    /// Returns whether every connection of `before` still exists with the same traffic selectors.
+    #[must_use]
+    pub fn keeps_selectors_of(&self, before: &Self) -> bool {
+        let is_kept = |(id, rules): &(ConnectionId, ConnectionRules)| {
+            self.get(*id).is_some_and(|now| now.selectors == rules.selectors)
+        };
+        before.connections.iter().all(is_kept)
     }
 
     /// Returns the access rules and NAT prefix mappings of an IKE connection, or `None` if the

@@ -52,7 +52,7 @@ holdfast_packet::counter_enum! {
         NextHeader, "next_header", "The ESP packet belongs to a tunnel mode SA, but its Next Header field does not announce an IP packet that the SA can carry.";
         DummyPacket, "dummy_packet", "The packet is an ESP dummy packet for traffic flow confidentiality, which is meant to be discarded.";
         InnerMalformed, "inner_malformed", "The decrypted inner packet is not a well-formed IP packet.";
-        SelectorMismatch, "selector_mismatch", "The decrypted inner packet does not match the traffic selectors of its Child SA.";
+        SelectorMismatch, "selector_mismatch", "The decrypted inner packet does not match the traffic selectors of its Child SA or its connection, or its source address belongs to another peer or connection.";
         EcnCongested, "ecn_congested", "The outer header signals congestion, but the inner packet is not ECN-capable (RFC 6040 section 4.2).";
         FragmentAlone, "fragment_alone", "An inner IP fragment timed out while waiting for the first fragment of its datagram, whose ports identify the flow.";
         FragmentsFull, "fragments_full", "The queue of inner IP fragments that wait for the first fragment of their datagram is full, and the fragment's SA has the largest share of it.";
@@ -64,7 +64,7 @@ holdfast_packet::counter_enum! {
         MarkKeyMissing, "mark_key_missing", "The target uses GUE delivery, and the key with which the current owner authenticates GUE packets is not available yet.";
         // Outbound traffic.
         IpOptions, "ip_options", "The packet has IP options, which are not supported in transport mode.";
-        NoPolicy, "no_policy", "The outbound packet matches the traffic selectors of no Child SA, and packets are never sent to peers unencrypted.";
+        NoPolicy, "no_policy", "The outbound packet matches the traffic selectors of no Child SA whose connection may carry it, and packets are never sent to peers unencrypted.";
         NoSa, "no_sa", "The Child SA for the outbound packet is not installed on this worker thread.";
         RangeExhausted, "range_exhausted", "The Child SA has used all outbound sequence numbers that the cluster reserved for it, and the next reservation is not replicated yet.";
         SequenceEnd, "sequence_end", "The Child SA has used its last sequence number and must be rekeyed.";

@@ -68,6 +68,7 @@ mod esp;
 mod inbound;
 mod limit;
 mod outbound;
+mod ownership;
 mod parameters;
 mod prefix_map;
 mod processing_path;
@@ -91,6 +92,7 @@ pub use inbound::{
 };
 pub use limit::{Limiter, Limits};
 pub use outbound::{EtmEncapsulator, OutboundSa, Sealing};
+pub use ownership::{ConfiguredSelectors, RangeWidths, RankedRange, remote_ranges};
 pub use parameters::{ChildSaParameters, Encapsulation, FULL_SIZE_KEY_PAIRS_MAX, Mode, SaKey};
 pub use prefix_map::{PrefixMap, mapped_selectors};
 pub use replay::{

@@ -12,7 +12,7 @@ mod table;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use holdfast_packet::{FlowKey, FlowKeyV6};
+use holdfast_packet::{Flow, FlowKey, FlowKeyV6};
 
 use crate::{AddressRange, Selectors};
 use address::Address;
@@ -99,6 +99,21 @@ impl<T> Spd<T> {
     #[must_use]
     pub fn lookup_narrower_v6(&self, flow: &FlowKeyV6, addresses: &AddressRange) -> Option<&T> {
         self.v6.lookup_narrower(flow, addresses).map(|policy| &policy.value)
+    }
+
+    /// Returns the value and the width of the best security policy for an outbound packet, among
+    /// those for which `limit` returns a width. A policy ranks by the span of its remote range, or
+    /// by that limit if it is smaller.
+    #[must_use]
+    pub fn lookup_limited(
+        &self,
+        flow: &Flow,
+        limit: impl Fn(&T) -> Option<u128>,
+    ) -> Option<(&T, u128)> {
+        match flow {
+            Flow::V4(flow) => self.v4.lookup_limited(flow, limit),
+            Flow::V6(flow) => self.v6.lookup_limited(flow, limit),
+        }
     }
 
     /// Prefetches the entries that [`lookup`](Self::lookup) reads for a packet to `host`, so that

@@ -284,13 +284,11 @@ impl Initiator {
             side.iter().any(|one| one.addresses.covers(&AddressRange::only(address)))
         };
         for connection in cx.config.lookups().into_iter().flat_map(|it| it.on_demand()) {
-            let mapped = connection.prefix_maps.iter().find_map(|map| map.to_peer(destination));
-            // An address in the peer's own numbering is not the peer's as seen from inside.
-            let is_hidden =
-                || connection.prefix_maps.iter().any(|it| it.peer.contains(destination));
             let takes = names(&connection.local_ts, source)
-                && names(&connection.remote_ts, mapped.unwrap_or(destination))
-                && (mapped.is_some() || !is_hidden());
+                && cx
+                    .config
+                    .lookups()
+                    .is_some_and(|it| it.tables.owns(&connection.name, destination));
             if takes && let Some(entry) = self.connections.get_mut(&connection.name) {
                 entry.note_traffic();
             }

@@ -10,6 +10,7 @@ mod host_probes;
 mod identities;
 pub(crate) mod neighbours;
 pub(crate) mod network;
+mod outdated;
 pub(crate) mod paths;
 pub(crate) mod shards;
 pub(crate) mod tables;

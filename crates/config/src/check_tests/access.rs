@@ -248,3 +248,30 @@ fn dns_server_at_the_members_own_inside_address_gets_a_warning() {
     let found = described(&Config::parse(&text, Path::new("/")).unwrap().warnings);
     assert_found(&found, "warning", "cannot reach a member's own inside address");
 }
+
+#[test]
+fn config_check_names_every_connection_that_loses_addresses_to_a_narrower_one() {
+    let sites = site("all", "10.64.0.0/12") + &site("wide", "10.77.0.0/16");
+    let found = findings(&(sites + &site("partner", "10.77.4.0/24")));
+    for wide in ["all", "wide"] {
+        assert_found(&found, "warning", &format!("peers of {wide:?} cannot use addresses"));
+    }
+    let found = findings(&(site("a", "10.77.0.0/24") + &pool("p", "10.77.0.250-10.77.1.9", "")));
+    assert_found(&found, "warning", "overlaps 10.77.0.0/24 of connection \"a\"");
+}
+
+#[test]
+fn config_check_warns_of_equal_networks_only_if_they_take_each_others_traffic() {
+    let second = |options: &str| {
+        let b = connection("b", &format!("remote_ts = ['10.77.0.0/24']\n{options}"));
+        findings(&(site("a", "10.77.0.0/24") + &b))
+    };
+    assert_found(&second(""), "warning", "\"a\" and \"b\" have the same remote network");
+    for harmless in [
+        "metric = 1",
+        "map_remote = ['10.77.0.0/24 -> 10.201.0.0/24']",
+        "local_ts = ['10.6.0.0/24']",
+    ] {
+        assert!(!second(harmless).concat().contains("same remote network"), "{harmless}");
+    }
+}

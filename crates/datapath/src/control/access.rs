@@ -1,4 +1,4 @@
-//! The table of access rules and mapped prefixes.
+//! The table of access rules, mapped prefixes and configured traffic selectors.
 //!
 //! ```text
 //!   inbound SA --its connection's ID--------------------------> rules of the connection
@@ -8,10 +8,18 @@
 //! An SA carries the ID of its connection from the moment that it is installed. The rules therefore
 //! hold for a new SA before any tables mention it, and a change of rules reaches all SAs of a
 //! connection with one publication. An SA whose connection is unknown may reach nothing.
+//!
+//! An SA's negotiated selectors may include traffic that its connection must not carry: addresses
+//! that belong to a narrower connection, or networks that a change has taken away. While that is
+//! possible, the table [checks selectors](AccessTable::checks_selectors) in both directions.
 
+use crate::control::sa_connections::SaConnections;
+use crate::control::tables::SaRef;
 use holdfast_ipsec::{
-    AllowList, ConnectionId, ConnectionRules, InboundSa, PrefixMap, RuleBook, Selectors, Spi,
+    AllowList, ConfiguredSelectors, ConnectionId, ConnectionRules, InboundSa, PrefixMap, RuleBook,
+    Selectors, Spd, Spi,
 };
+use holdfast_packet::Flow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -59,6 +67,35 @@ pub(crate) struct SaRules<'a> {
     /// network. `None` if the SA has no translation, or until its outbound policy is published to
     /// the workers.
     pub(crate) mapped_selectors: Option<&'a Selectors>,
+    /// The traffic that the SA's connection may carry, or `None` if selectors need no check.
+    pub(crate) scope: Option<Scope<'a>>,
+}
+
+/// The traffic that one connection may carry: its configured selectors, without the addresses that
+/// belong to narrower connections. All addresses are those after prefix NAT.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Scope<'a> {
+    selectors: &'a ConfiguredSelectors,
+    book: &'a RuleBook,
+}
+
+impl Scope<'_> {
+    /// Returns the width of the remote range by which the connection owns the source of a flow from
+    /// a peer, or `None` if the connection must not carry the flow.
+    pub(crate) fn width(&self, flow: &Flow) -> Option<u128> {
+        let (source, _) = flow.addresses();
+        self.selectors.inbound_width(flow).filter(|own| !self.book.has_narrower(source, *own))
+    }
+
+    /// Returns whether the connection loses `address` to a narrower connection.
+    pub(crate) fn is_outranked_at(&self, address: IpAddr) -> bool {
+        self.selectors.remote_width(address).is_some_and(|own| self.book.has_narrower(address, own))
+    }
+
+    /// Returns whether the connection's remote selectors name a protocol or ports.
+    pub(crate) fn has_remote_ports(&self) -> bool {
+        self.selectors.has_remote_ports()
+    }
 }
 
 impl SaRules<'_> {
@@ -73,6 +110,8 @@ impl SaRules<'_> {
 #[derive(Debug, Clone, Default)]
 pub struct AccessTable {
     is_enforced: bool,
+    /// Whether workers check packets against the configured selectors. It implies `is_enforced`.
+    checks_selectors: bool,
     book: Arc<RuleBook>,
     /// The access rules of the previous configuration. They hold for the SAs of a renamed or
     /// removed connection until these SAs have moved to another connection or ended.
@@ -81,19 +120,24 @@ pub struct AccessTable {
     /// configuration is loaded.
     suspended: Arc<BTreeSet<ConnectionId>>,
     exceptions: Arc<Vec<Arc<BTreeMap<Spi, SaException>>>>,
+    /// The connections of the SAs for outbound packets, because a security policy has only an SPI.
+    connections: SaConnections,
 }
 
 impl AccessTable {
     /// Creates the access rule table from the first configuration that a member loads.
     #[must_use]
     pub fn new(book: Arc<RuleBook>) -> Self {
-        Self { is_enforced: book.has_rules(), book, ..Self::default() }
+        let mut table = Self { book, ..Self::default() };
+        table.settle();
+        table
     }
 
     /// Switches to the access rules of a new configuration. The previous rules remain in force for
     /// SAs whose connection was renamed or removed, until [`settle`](Self::settle) is called.
     pub fn follow(&mut self, book: Arc<RuleBook>) {
-        self.is_enforced |= book.has_rules();
+        self.checks_selectors |= book.has_nested_ranges();
+        self.is_enforced |= book.has_rules() || self.checks_selectors;
         let previous = std::mem::replace(&mut self.book, book);
         self.previous = self.is_enforced.then_some(previous);
         self.suspended = Arc::default();
@@ -102,14 +146,30 @@ impl AccessTable {
     /// Discards the access rules of the previous configuration. Call this once every SA belongs to
     /// a connection of the current configuration.
     pub fn settle(&mut self) {
-        self.is_enforced = self.book.has_rules() || !self.suspended.is_empty();
+        self.checks_selectors = self.book.has_nested_ranges() || !self.suspended.is_empty();
+        self.is_enforced = self.book.has_rules() || self.checks_selectors;
         self.previous = None;
+    }
+
+    /// Makes workers check packets against the configured selectors until the next
+    /// [`settle`](Self::settle), because an SA may have wider selectors than its connection.
+    pub const fn check_selectors(&mut self) {
+        (self.is_enforced, self.checks_selectors) = (true, true);
+    }
+
+    /// Returns whether workers have to check packets against the configured selectors.
+    #[must_use]
+    #[inline]
+    pub const fn checks_selectors(&self) -> bool {
+        self.checks_selectors
     }
 
     /// Makes the access rules deny all packets of these IPsec connections until the next
     /// configuration is loaded.
     pub fn suspend(&mut self, connections: BTreeSet<ConnectionId>) {
-        self.is_enforced |= !connections.is_empty();
+        if !connections.is_empty() {
+            self.check_selectors();
+        }
         self.suspended = Arc::new(connections);
     }
 
@@ -126,6 +186,56 @@ impl AccessTable {
     #[must_use]
     pub fn current(&self, connection: ConnectionId) -> Option<&ConnectionRules> {
         self.book.get(connection)
+    }
+
+    /// Returns the access rules of all connections in the current configuration.
+    #[must_use]
+    pub const fn book(&self) -> &Arc<RuleBook> {
+        &self.book
+    }
+
+    /// Sets or removes the connection whose selectors limit an SA's outbound packets.
+    pub fn set_connection(&mut self, spi: Spi, connection: Option<ConnectionId>) {
+        self.connections.set(spi, connection);
+    }
+
+    /// Returns the SA of the best security policy for an outbound flow, among the SAs whose
+    /// connections may carry the flow.
+    #[must_use]
+    pub fn policy(&self, spd: &Spd<SaRef>, flow: &Flow) -> Option<SaRef> {
+        match flow {
+            _ if self.checks_selectors => self.ranked_policy(spd, flow).map(|(sa, _)| sa),
+            Flow::V4(flow) => spd.lookup(flow).copied(),
+            Flow::V6(flow) => spd.lookup_v6(flow).copied(),
+        }
+    }
+
+    /// Returns the [policy](Self::policy) for an outbound flow while selectors are checked, and the
+    /// width of its remote range. The part that an SA has lost does not count towards that width,
+    /// so a rekey of only one of two redundant tunnels does not change their order.
+    #[inline(never)]
+    pub(crate) fn ranked_policy(&self, spd: &Spd<SaRef>, flow: &Flow) -> Option<(SaRef, u128)> {
+        let inbound = flow.reversed();
+        let limit = |sa: &SaRef| match *sa {
+            SaRef::MEMBER => Some(0),
+            SaRef { spi, .. } => self.width(spi, &inbound),
+        };
+        spd.lookup_limited(flow, limit).map(|(sa, width)| (*sa, width))
+    }
+
+    /// Returns [`Scope::width`] for the connection of the SA `spi`.
+    pub(crate) fn width(&self, spi: Spi, inbound: &Flow) -> Option<u128> {
+        let (rules, book) = self.find(self.connections.get(spi)?)?;
+        Scope { selectors: &rules.selectors, book }.width(inbound)
+    }
+
+    /// Returns the rules that are in force for a connection, and the configuration that has them.
+    fn find(&self, connection: ConnectionId) -> Option<(&ConnectionRules, &RuleBook)> {
+        if self.suspended.contains(&connection) {
+            return None;
+        }
+        let mut books = std::iter::once(&self.book).chain(&self.previous);
+        books.find_map(|book| Some((book.get(connection)?, &**book)))
     }
 
     /// Returns an SA's entry in the access rule table, which it has if its peer's addresses are
@@ -158,11 +268,7 @@ impl AccessTable {
     pub(crate) fn rules_of(&self, sa: &InboundSa) -> Option<SaRules<'_>> {
         let exception = self.exception(sa.spi());
         let connection = exception.map_or(sa.connection(), |it| it.connection);
-        if self.suspended.contains(&connection) {
-            return None;
-        }
-        let rules =
-            self.book.get(connection).or_else(|| self.previous.as_ref()?.get(connection))?;
+        let (rules, book) = self.find(connection)?;
         let mapping = exception.and_then(|it| it.mapping.as_ref());
         let maps: &[PrefixMap] = match mapping {
             Some(mapping) => &mapping.maps,
@@ -170,7 +276,8 @@ impl AccessTable {
             None => &rules.maps,
         };
         let mapped_selectors = mapping.map(|it| &*it.selectors);
-        Some(SaRules { allow: rules.allow.as_deref(), maps, mapped_selectors })
+        let scope = self.checks_selectors.then_some(Scope { selectors: &rules.selectors, book });
+        Some(SaRules { allow: rules.allow.as_deref(), maps, mapped_selectors, scope })
     }
 }
 

@@ -83,18 +83,15 @@ impl<P: Port> Nodes<P> {
         let context = &Context { lease, ..*context };
         let tables = context.tables;
         let (seed, now) = (tables.flow_seed, context.now);
-        let (sa, known) = match flow {
-            Flow::V4(flow) => (
-                tables.spd.lookup(&flow.reversed()),
-                self.v4.flows.peek(flow.quick_hash(seed), &flow.packed(), now),
-            ),
-            Flow::V6(flow) => (
-                tables.spd.lookup_v6(&flow.reversed()),
-                self.v6.flows.peek(flow.packed().quick_hash(seed), &flow.packed(), now),
-            ),
+        let sa = tables.access.policy(&tables.spd, &flow.reversed());
+        let known = match flow {
+            Flow::V4(flow) => self.v4.flows.peek(flow.quick_hash(seed), &flow.packed(), now),
+            Flow::V6(flow) => {
+                self.v6.flows.peek(flow.packed().quick_hash(seed), &flow.packed(), now)
+            }
         };
-        let reply_sa = sa.map(|named| self.nearest(context, *named));
-        let sa = sa.map(|named| self.decrypted_here(context, *named));
+        let reply_sa = sa.map(|named| self.nearest(context, named));
+        let sa = sa.map(|named| self.decrypted_here(context, named));
         let hash = tables.tunnel.spread.hash(flow, seed, &tables.identities);
         let arrival = Arrival { flow: *flow, opens: true };
         let (_, destination) = flow.addresses();

@@ -16,7 +16,7 @@ use crate::nodes::fragments::Known;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inbound::Finished;
 use crate::nodes::inner::Inner;
-use crate::nodes::source_check::check_source;
+use crate::nodes::source_check::{check_scope, check_source, is_only_source};
 use crate::state::key::Key;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
@@ -67,11 +67,16 @@ pub(crate) enum Passing {
 pub(crate) fn passes_unchanged<K: Key>(tables: &Tables, sa: &InboundSa, flow: K) -> Passing {
     let rules = tables.access.rules_of(sa).filter(|rules| rules.maps.is_empty());
     let Some(rules) = rules else { return Passing::Nothing };
-    let Some(allow) = rules.allow else { return Passing::Destination };
     let flow = flow.into_flow();
+    let at_most = match rules.scope {
+        Some(scope) if scope.width(&flow).is_none() => return Passing::Nothing,
+        Some(scope) if scope.has_remote_ports() || !is_only_source(sa, &flow) => Passing::Flow,
+        _ => Passing::Destination,
+    };
+    let Some(allow) = rules.allow else { return at_most };
     let is_open = |flow: &Flow| allow.allows_destination(flow, || tables.service_of(flow));
     if is_open(&flow) && tables.with_service_port(&flow).is_none_or(|it| is_open(&it)) {
-        Passing::Destination
+        at_most
     } else if allows(tables, allow, &flow, false) && allows(tables, allow, &flow, true) {
         Passing::Flow
     } else {
@@ -101,6 +106,9 @@ pub(crate) fn map_source<'a>(
         };
         translated.ok_or(DropReason::InnerMalformed)?;
         counters.add(Metric::MappedIn, 1);
+    }
+    if let Some(scope) = &rules.scope {
+        check_scope(scope, finished, esp)?;
     }
     if let Some(networks) = sa.networks() {
         let networks = rules.mapped_selectors.unwrap_or(networks);

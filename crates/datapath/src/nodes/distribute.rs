@@ -316,7 +316,8 @@ impl<P: Port> Nodes<P> {
         buf: &mut P::Buf,
         flow: &K,
     ) {
-        let answers = flow.reversed().policy(&context.tables.spd);
+        let answers =
+            context.tables.access.policy(&context.tables.spd, &flow.reversed().into_flow());
         let pair = answers.map(|named| self.decrypted_here(context, named));
         let inbound =
             pair.and_then(|pair| self.sad.inbound(self.sad.find_inbound(pair.spi.get())?));

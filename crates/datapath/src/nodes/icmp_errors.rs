@@ -8,11 +8,10 @@
 //! An error into a tunnel gets another source address if the SA's selectors require it.
 
 use crate::control::counters::Metric;
-use crate::control::tables::{SaRef, Tables};
+use crate::control::tables::Tables;
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::OutboundBurst;
 use crate::worker::{Context, Nodes, Origin};
-use holdfast_ipsec::Spd;
 use holdfast_packet::address_translation::change_address;
 use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::{
@@ -172,9 +171,8 @@ impl<P: Port> Nodes<P> {
         };
         let message = error.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
         change_port(message, End::Source, |_, _, _| peers_port);
-        let spd = &context.tables.spd;
-        let replies = fit_to_tunnel::<PackedFlow>(spd, message);
-        let replies_v6 = fit_to_tunnel::<PackedFlowV6>(spd, message);
+        let replies = fit_to_tunnel::<PackedFlow>(context.tables, message);
+        let replies_v6 = fit_to_tunnel::<PackedFlowV6>(context.tables, message);
         if replies.is_none() && replies_v6.is_none() {
             // The packet was too short to have ports, so no SA is known to cover its flow.
             return;
@@ -317,10 +315,11 @@ impl<P: Port> Nodes<P> {
 /// Most peers match only an error's own header against their selectors. If that header does not
 /// select the same SA, the error gets the quoted packet's destination as its source.
 #[cold]
-pub(crate) fn fit_to_tunnel<K: Inner>(spd: &Spd<SaRef>, error: &mut [u8]) -> Option<K> {
+pub(crate) fn fit_to_tunnel<K: Inner>(tables: &Tables, error: &mut [u8]) -> Option<K> {
     let replies = K::reply_key_of_icmp_error(error)?;
     let (own, _) = K::parse_packet(error).ok()?;
-    if own.policy(spd) != replies.policy(spd) {
+    let policy = |flow: K| tables.access.policy(&tables.spd, &flow.into_flow());
+    if policy(own) != policy(replies) {
         let (source, _) = replies.into_flow().addresses();
         change_address(error, End::Source, |address| (address != source).then_some(source));
     }

@@ -699,12 +699,17 @@ impl Finished {
         esp: &[u8],
         check: impl Fn(&Flow) -> Result<(), DropReason>,
     ) -> Result<(), DropReason> {
-        let (own, quoted) = match self {
-            Self::V4(opened) => (Flow::V4(opened.flow), quoted_flow(opened, esp)?.map(Flow::V4)),
-            Self::V6(opened) => (Flow::V6(opened.flow), quoted_flow(opened, esp)?.map(Flow::V6)),
-        };
+        let (own, quoted) = self.flows(esp)?;
         check(&own)?;
         quoted.as_ref().map_or(Ok(()), check)
+    }
+
+    /// Returns the flow of the packet in `esp` and, for an ICMP error, the flow that it is about.
+    pub(crate) fn flows(&self, esp: &[u8]) -> Result<(Flow, Option<Flow>), DropReason> {
+        Ok(match self {
+            Self::V4(opened) => (Flow::V4(opened.flow), quoted_flow(opened, esp)?.map(Flow::V4)),
+            Self::V6(opened) => (Flow::V6(opened.flow), quoted_flow(opened, esp)?.map(Flow::V6)),
+        })
     }
 }
 

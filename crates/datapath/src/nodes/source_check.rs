@@ -1,9 +1,11 @@
-//! Source address checks for SAs that cover whole networks. If the selectors of two peers overlap,
-//! an address belongs to the peer with the narrower selector.
+//! Source address checks. An address belongs to the connections with the narrowest configured
+//! range. Among their peers, it belongs to the peer with the narrowest negotiated selector.
 
-use crate::control::tables::Tables;
+use crate::control::access::Scope;
+use crate::control::tables::{SaRef, Tables};
+use crate::nodes::inbound::Finished;
 use crate::nodes::inner::Inner;
-use holdfast_ipsec::{AddressRange, DropReason, Selectors, Spi};
+use holdfast_ipsec::{AddressRange, DropReason, InboundSa, Selectors, Spi};
 use holdfast_packet::Flow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,8 +45,39 @@ pub(crate) fn belongs_to_other_peer<K: Inner>(
     flow: &K,
     around: &AddressRange,
 ) -> bool {
-    let owner = flow.reversed().narrower_policy(&tables.spd, around);
-    owner.is_some_and(|owner| owner.spi != spi && !tables.nested.contains(spi, owner.spi))
+    let is_other = |owner: SaRef| owner.spi != spi && !tables.nested.contains(spi, owner.spi);
+    flow.reversed().narrower_policy(&tables.spd, around).is_some_and(is_other)
+        && (!tables.access.checks_selectors()
+            || narrower_owner(tables, spi, &flow.into_flow(), around).is_some_and(is_other))
+}
+
+/// Returns the SA for replies to a flow on SA `spi` if its policy is narrower than `around`. It
+/// ignores the policies and the parts of selectors that their connections must not use.
+#[cold]
+fn narrower_owner(tables: &Tables, spi: Spi, flow: &Flow, around: &AddressRange) -> Option<SaRef> {
+    let (owner, width) = tables.access.ranked_policy(&tables.spd, &flow.reversed())?;
+    let configured = tables.access.width(spi, flow).unwrap_or(u128::MAX);
+    (width < around.span().min(configured)).then_some(owner)
+}
+
+/// Rejects the decrypted packet in `esp` unless its SA's connection may carry it.
+pub(crate) fn check_scope(
+    scope: &Scope<'_>,
+    finished: &Finished,
+    esp: &[u8],
+) -> Result<(), DropReason> {
+    let (own, quoted) = finished.flows(esp)?;
+    // The router that sends an ICMP error may have an address outside the selectors.
+    let is_allowed =
+        !scope.is_outranked_at(own.addresses().0) && scope.width(&quoted.unwrap_or(own)).is_some();
+    if is_allowed { Ok(()) } else { Err(DropReason::SelectorMismatch) }
+}
+
+/// Returns whether `sa` accepts no other source address of that IP version than the flow's.
+pub(crate) fn is_only_source(sa: &InboundSa, flow: &Flow) -> bool {
+    let (source, _) = flow.addresses();
+    let mut remote = sa.selectors().remote.iter().filter(|it| it.is_v6() == source.is_ipv6());
+    remote.all(|it| it.addresses == AddressRange::only(source))
 }
 
 /// Rejects a decrypted packet whose inner source address belongs to another peer. `networks` are

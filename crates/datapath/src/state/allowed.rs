@@ -28,7 +28,7 @@ impl AllowedCache {
     }
 
     /// Returns whether the access rules allow a TCP or UDP flow on `sa`, and the flow needs no
-    /// prefix NAT. An answer is cached if it is positive for every source port.
+    /// prefix NAT. An answer is cached if it is positive for every source and port.
     #[inline(always)]
     pub(crate) fn permits<K: Key>(&mut self, tables: &Tables, sa: &InboundSa, flow: &K) -> bool {
         let (high, low, rest) = match *flow.words().as_ref() {

@@ -1,13 +1,12 @@
 //! The policy lookup node, which selects the SA for packets from inside.
 
-use crate::control::tables::SaRef;
+use crate::control::tables::{SaRef, Tables};
 use crate::nodes::icmp_errors::fit_to_tunnel;
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::OutboundPacket;
 use crate::state::runs::Runs;
 use crate::worker::Context;
 use arrayvec::ArrayVec;
-use holdfast_ipsec::Spd;
 use holdfast_packet::{BURST, PacketBuf, ethernet};
 
 /// Looks up the security policy of each outbound flow and appends its SA to `named`.
@@ -18,23 +17,50 @@ pub(crate) fn policies<K: Inner, B: PacketBuf>(
     outgoing: &mut ArrayVec<OutboundPacket<B>, BURST>,
     named: &mut Runs<Option<SaRef>>,
 ) {
-    let spd = &context.tables.spd;
+    let tables = context.tables;
+    let is_complete = if tables.access.checks_selectors() {
+        checked_policies(tables, flows, named)
+    } else {
+        look_up(flows, named, |flow| flow.policy(&tables.spd))
+    };
+    if !is_complete {
+        *named = policies_of_errors::<K, B>(tables, named, outgoing);
+    }
+}
+
+/// Appends the SA of each flow to `named`, and returns whether every flow has one.
+#[inline(always)]
+fn look_up<K: Inner>(
+    flows: &Runs<K>,
+    named: &mut Runs<Option<SaRef>>,
+    policy: impl Fn(K) -> Option<SaRef>,
+) -> bool {
     let mut is_complete = true;
     for (flow, packets) in flows.iter() {
-        let policy = flow.policy(spd);
+        let policy = policy(flow);
         is_complete &= policy.is_some();
         named.extend(policy, packets);
     }
-    if !is_complete {
-        *named = policies_of_errors::<K, B>(spd, named, outgoing);
-    }
+    is_complete
+}
+
+/// Looks up the flows' SAs like [`look_up`], and passes over SAs whose connections must not carry
+/// them.
+#[cold]
+#[inline(never)]
+fn checked_policies<K: Inner>(
+    tables: &Tables,
+    flows: &Runs<K>,
+    named: &mut Runs<Option<SaRef>>,
+) -> bool {
+    look_up(flows, named, |flow| tables.access.policy(&tables.spd, &flow.into_flow()))
 }
 
 /// Returns the SA of each packet in a burst in which some flow has no policy. An ICMP error without
 /// a policy uses the SA for replies to the packet that it quotes (RFC 4301, 6.2).
 #[cold]
 fn policies_of_errors<K: Inner, B: PacketBuf>(
-    spd: &Spd<SaRef>,
+    tables: &Tables,
     by_flow: &Runs<Option<SaRef>>,
     outgoing: &mut ArrayVec<OutboundPacket<B>, BURST>,
 ) -> Runs<Option<SaRef>> {
@@ -47,8 +73,9 @@ fn policies_of_errors<K: Inner, B: PacketBuf>(
         for packet in packets {
             let frame = packet.buf.as_mut().map(PacketBuf::bytes_mut).unwrap_or_default();
             let error = frame.get_mut(ethernet::HEADER_LEN..);
-            let answers = error.and_then(|error| fit_to_tunnel::<K>(spd, error));
-            named.extend(answers.and_then(|answers| answers.policy(spd)), 1);
+            let answers = error.and_then(|error| fit_to_tunnel::<K>(tables, error));
+            let policy = |answers: K| tables.access.policy(&tables.spd, &answers.into_flow());
+            named.extend(answers.and_then(policy), 1);
         }
     }
     named

@@ -8,8 +8,9 @@
 //!
 //! No peer gets an address that another peer holds. A peer that requests a superset of other peers'
 //! addresses keeps its selectors unchanged, because they could not be narrowed again when a further
-//! peer connects. Where selectors overlap, the narrowest policy decides for each packet, in both
-//! directions.
+//! peer connects. Where selectors overlap, the workers decide for each packet, in both
+//! directions: first by the configured ranges, and then by the narrowest policy. A claim therefore
+//! counts only while its connection owns the addresses.
 //!
 //! Addresses are indexed and compared after the connection's prefix maps have been applied, so
 //! peers whose connections map the same network to different prefixes do not compete.
@@ -102,12 +103,14 @@ impl AddressClaims {
     /// A range conflicts if it contains all of `wanted`, or overlaps it and extends beyond it. No
     /// peer gets a part of what others hold, so the holders of the narrowest ranges came first. A
     /// range that is a proper subset of `wanted` does not conflict: its holder keeps it, and the
-    /// requester gets the rest.
-    fn conflicts(&self, wanted: &AddressRange) -> Vec<Spi> {
+    /// requester gets the rest. Only the Child SAs for which `counts` is true are considered.
+    fn conflicts(&self, wanted: &AddressRange, counts: impl Fn(&Spi) -> bool) -> Vec<Spi> {
         if wanted.is_empty() {
             return Vec::new();
         }
-        let of_host = if wanted.span() == 0 { self.of_host(wanted.first()) } else { Vec::new() };
+        let mut of_host =
+            if wanted.span() == 0 { self.of_host(wanted.first()) } else { Vec::new() };
+        of_host.retain(&counts);
         if !of_host.is_empty() {
             return of_host;
         }
@@ -121,7 +124,7 @@ impl AddressClaims {
             let within = if *span < own_span { (last - span).saturating_add(1) } else { first };
             let against = held.range(before).chain(held.range(within..=last));
             let holders: BTreeSet<Spi> =
-                against.flat_map(|(_, holders)| holders).copied().collect();
+                against.flat_map(|(_, holders)| holders).copied().filter(&counts).collect();
             if !holders.is_empty() {
                 return holders.into_iter().collect();
             }
@@ -135,9 +138,6 @@ impl AddressClaims {
 struct Holder {
     ike: IkeSpi,
     child: Spi,
-    /// Whether the contested inner addresses now belong to the requesting peer's connection,
-    /// because its `remote_ts` is narrower than that of the current holder.
-    is_outranked: bool,
 }
 
 impl SaTable {
@@ -209,8 +209,8 @@ impl SaTable {
     ) -> Vec<TrafficSelector> {
         let claims = claims(connection, &remote);
         let is_free = |range: &AddressRange| {
-            settings.narrower_connection(sa, connection, range).is_none()
-                && self.holders(settings, sa, connection, range).iter().all(|it| it.is_outranked)
+            settings.narrower_connection(connection, range).is_none()
+                && self.holders(settings, sa, connection, range).is_empty()
         };
         remote.retain(|wanted| {
             let range = &wanted.addresses;
@@ -223,20 +223,42 @@ impl SaTable {
 
     /// Returns, as an integer, the furthest end of the inner address ranges that contain `address`
     /// and that a peer holds exclusively.
-    pub(crate) fn held_up_to(&self, address: IpAddr) -> Option<u128> {
-        let (is_v6, (number, _)) = (address.is_ipv6(), AddressRange::only(address).ends());
+    pub(crate) fn held_up_to(&self, settings: &Settings, address: IpAddr) -> Option<u128> {
+        let host = AddressRange::only(address);
+        let (is_v6, (number, _)) = (address.is_ipv6(), host.ends());
+        let narrowest = settings.shortlists.narrowest.at(address);
+        let counts = |child: &Spi| self.competes(settings, *child, &host, narrowest);
         let widths = self.claims.networks.range((is_v6, 0)..=(is_v6, u128::MAX));
         let ends = widths.filter_map(|((_, span), held)| {
-            let (first, _) = held.range(number.saturating_sub(*span)..=number).next_back()?;
+            let mut around = held.range(number.saturating_sub(*span)..=number);
+            let (first, _) = around.rfind(|(_, holders)| holders.iter().any(counts))?;
             Some(first.saturating_add(*span))
         });
-        ends.max().or_else(|| (!self.claims.of_host(address).is_empty()).then_some(number))
+        ends.max().or_else(|| self.claims.of_host(address).iter().any(counts).then_some(number))
     }
 
     /// Returns the IKE SA of the peer that holds an inner address exclusively.
     pub(crate) fn claimant_of(&self, address: IpAddr) -> Option<&IkeSa> {
-        let children = self.claims.conflicts(&AddressRange::only(address));
+        let children = self.claims.conflicts(&AddressRange::only(address), |_| true);
         self.of_child(*children.first()?)
+    }
+
+    /// Returns whether the claim of a Child SA counts against a connection that contains `range` in
+    /// a range of this `width`. It does not if its own connection is wider there, or no longer has
+    /// these addresses.
+    fn competes(
+        &self,
+        settings: &Settings,
+        child: Spi,
+        range: &AddressRange,
+        width: Option<u128>,
+    ) -> bool {
+        let theirs = self.of_child(child).map(|sa| sa.authenticated.connection());
+        theirs.and_then(|name| settings.connection(name)).is_none_or(|theirs| {
+            theirs.remote_ranges().any(|(own, own_width)| {
+                own.intersect(range).is_some() && width.is_none_or(|width| own_width <= width)
+            })
+        })
     }
 
     /// Returns a log message that names the other connection or peer that the inner addresses in a
@@ -249,7 +271,7 @@ impl SaTable {
         remote: &[TrafficSelector],
     ) -> Option<String> {
         mapped_claims(connection, remote).iter().find_map(|range| {
-            if let Some(other) = settings.narrower_connection(sa, connection, range) {
+            if let Some(other) = settings.narrower_connection(connection, range) {
                 return Some(format!("{range} is reserved for connection {}", other.name));
             }
             let holders = self.holders(settings, sa, connection, range);
@@ -268,9 +290,10 @@ impl SaTable {
         connection: &Connection,
         range: &AddressRange,
     ) -> Vec<Holder> {
-        let own_width = width(connection, range);
+        let own_width = settings.configured_width(connection, range);
+        let counts = |child: &Spi| self.competes(settings, *child, range, own_width);
         let mut holders = Vec::new();
-        for child in self.claims.conflicts(range) {
+        for child in self.claims.conflicts(range, counts) {
             let Some(ike) = self.child_owners.get(&child).copied() else { continue };
             let other = self.by_spi.get(&ike);
             if ike == sa.local_spi || other.is_some_and(|other| settings.is_same_peer(other, sa)) {
@@ -285,30 +308,32 @@ impl SaTable {
             if theirs.as_ref().is_some_and(|theirs| theirs.is_alternative_to(connection)) {
                 continue;
             }
-            let their_width = theirs.and_then(|theirs| width(&theirs, range));
-            let is_outranked = their_width.is_some() && their_width > own_width;
-            holders.push(Holder { ike, child, is_outranked });
+            holders.push(Holder { ike, child });
         }
         holders
     }
 }
 
 impl Settings {
-    /// Returns another connection that has priority for the inner addresses `range`, because it
-    /// contains them in a narrower `remote_ts` and this peer cannot use it.
-    fn narrower_connection(
+    /// Returns another connection that owns the inner addresses `range`, because it contains them
+    /// in a narrower `remote_ts` or pool.
+    pub(crate) fn narrower_connection(
         &self,
-        sa: &IkeSa,
         connection: &Connection,
         range: &AddressRange,
     ) -> Option<&Connection> {
-        let own_width = width(connection, range)?;
-        let identity = sa.authenticated.identity();
-        self.covering(range, own_width).find(|other| {
-            width(other, range).is_some_and(|width| width < own_width)
-                && !(other.admits(identity, self.record_format)
-                    && other.shares_proof_with(connection))
-        })
+        if self.shortlists.narrowest.is_empty() {
+            return None;
+        }
+        let own_width = self.configured_width(connection, range)?;
+        self.covering(range, own_width)
+            .find(|other| width(other, range).is_some_and(|width| width < own_width))
+    }
+
+    /// Returns the [`width`] of a connection as it is configured. `connection` itself may have been
+    /// narrowed to one peer's lease.
+    fn configured_width(&self, connection: &Connection, range: &AddressRange) -> Option<u128> {
+        width(self.connection(&connection.name).unwrap_or(connection), range)
     }
 
     /// Returns whether two IKE SAs have the same peer. An equal identity is sufficient only if no
@@ -372,18 +397,15 @@ impl IkeSa {
             return false;
         }
         let ranges = mapped_claims(connection, wanted).into_iter();
-        let mine = ranges
-            .filter(|range| cx.settings.narrower_connection(self, connection, range).is_none());
+        let mine =
+            ranges.filter(|range| cx.settings.narrower_connection(connection, range).is_none());
         let holders: BTreeSet<Holder> =
             mine.flat_map(|range| cx.sas.holders(cx.settings, self, connection, &range)).collect();
         let (mut inquiry, mut waits) =
             (ProbePass::without_deadline(cx.now, since.unwrap_or(cx.now)), false);
         for holder in holders {
             *since = Some(inquiry.since);
-            let presence = match holder.is_outranked {
-                true => Presence::Gone,
-                false => inquiry.probe(cx, holder.ike),
-            };
+            let presence = inquiry.probe(cx, holder.ike);
             waits |= presence == Presence::Pending;
             if presence == Presence::Gone
                 && let Some(mut other) = cx.sas.by_spi.remove(&holder.ike)
@@ -400,9 +422,8 @@ impl IkeSa {
 /// Returns the size (span) of the connection's narrowest remote selector that contains all of
 /// `range`, whose addresses are those after prefix NAT.
 fn width(connection: &Connection, range: &AddressRange) -> Option<u128> {
-    let range = &connection.peer_range(range)?;
-    let around = connection.remote_ts.iter().filter(|own| own.addresses.covers(range));
-    around.map(|own| own.addresses.span()).min()
+    let around = connection.remote_ranges().filter(|(own, _)| own.covers(range));
+    around.map(|(_, width)| width).min()
 }
 
 /// Returns the inner address ranges that a peer claims exclusively: everything that it requests
@@ -463,7 +484,11 @@ mod tests {
             // This includes inverted ranges, which end before they start.
             for wanted in ends().map(|(first, last)| range(first, last)) {
                 let expected = by_definition(&held, &wanted);
-                assert_eq!(holdings.conflicts(&wanted), expected, "{wanted:?} beside {held:?}");
+                assert_eq!(
+                    holdings.conflicts(&wanted, |_| true),
+                    expected,
+                    "{wanted:?} beside {held:?}"
+                );
             }
             for (spi, range) in held {
                 let remote = vec![TrafficSelector::any_of(range)];

@@ -217,7 +217,7 @@ impl Login<'_> {
             match *choice {
                 Choice::Address(address) => lease.push(address),
                 Choice::AssignedTaken(address) => {
-                    let owner = cx.sas.describe_owner(pool, address);
+                    let owner = self.describe_owner(cx, address);
                     sa.report_assignment(cx.out, Refusal::AddressTaken, address, BY_SERVER, owner);
                     return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
                 }
@@ -247,7 +247,7 @@ impl Login<'_> {
         // Only now is it certain that the user gets the substitute.
         for choice in choices {
             if let Choice::FixedTaken { fixed, substitute } = *choice {
-                let mut owner = cx.sas.describe_owner(pool, fixed);
+                let mut owner = self.describe_owner(cx, fixed);
                 owner.extend(substitute.map(|other| format!("; the user got {other} instead")));
                 sa.report_assignment(cx.out, Refusal::AddressTaken, fixed, BY_POOL, owner);
             }
@@ -259,13 +259,16 @@ impl Login<'_> {
         }
         Ok(lease)
     }
-}
 
-impl SaTable {
     /// Describes, for the operator, why a user cannot get the pool address assigned to them: which
-    /// peer holds it, or for whom it is fixed.
-    fn describe_owner(&self, pool: &AddressPool, address: IpAddr) -> String {
-        let holder = self.holders_of(address).next().or_else(|| self.claimant_of(address));
+    /// connection owns it, which peer holds it, or for whom it is fixed.
+    fn describe_owner(&self, cx: &SaContext<'_>, address: IpAddr) -> String {
+        let Login { connection, pool, .. } = *self;
+        let host = AddressRange::only(address);
+        if let Some(other) = cx.settings.narrower_connection(connection, &host) {
+            return format!("{address} is reserved for connection {}", other.name);
+        }
+        let holder = cx.sas.holders_of(address).next().or_else(|| cx.sas.claimant_of(address));
         match (holder, pool.fixed.iter().find(|(_, fixed)| *fixed == address)) {
             (Some(holder), _) => {
                 let (identity, peer) = (holder.authenticated.identity(), holder.path.remote.ip());
@@ -275,7 +278,9 @@ impl SaTable {
             (None, None) => format!("{address} is in use"),
         }
     }
+}
 
+impl SaTable {
     /// Records that an IKE SA holds these pool addresses from now on.
     pub(crate) fn take_lease(&mut self, sa: &mut IkeSa, lease: Vec<IpAddr>) {
         for address in &lease {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use holdfast_ipsec::AddressRange;
+use holdfast_ipsec::{AddressRange, RangeWidths};
 
 use super::Settings;
 use crate::IkeProposal;
@@ -48,9 +48,11 @@ pub(crate) struct Shortlists {
     /// A hash of each connection's name and prefix NAT mappings, with the connection's position.
     /// The list is sorted, so that two configurations can be compared in microseconds.
     mappings: Vec<(u64, usize)>,
-    /// An index of the address ranges in all connections' `remote_ts`, grouped by size. Each entry
+    /// An index of the mapped ranges in all connections' `remote_ts`, grouped by width. Each entry
     /// is a range's first address and the position of its connection.
     ranges: BTreeMap<u128, BTreeSet<(u128, usize)>>,
+    /// The narrowest remote ranges of all connections, or nothing if no ranges nest.
+    pub(crate) narrowest: RangeWidths,
     /// The distinct IKE proposals of all connections.
     pub(crate) ike_proposals: Vec<IkeProposal>,
     /// The number of connections whose peers authenticate with a pre-shared key.
@@ -59,7 +61,8 @@ pub(crate) struct Shortlists {
 
 impl Shortlists {
     pub(crate) fn of(connections: &[Connection]) -> Self {
-        let mut lists = Self::default();
+        let ranges: Vec<_> = connections.iter().flat_map(Connection::remote_ranges).collect();
+        let mut lists = Self { narrowest: RangeWidths::of_nested(&ranges), ..Self::default() };
         for (place, connection) in connections.iter().enumerate() {
             lists.by_name.add(connection.name.as_str(), place);
             lists.by_remote_ts.add(&connection.remote_ts, place);
@@ -76,8 +79,8 @@ impl Shortlists {
             }
             lists.eap.extend(connection.offer().map(|_| place));
             lists.mappings.push((hash_of(&(&connection.name, &connection.prefix_maps)), place));
-            for range in connection.remote_ts.iter().map(|selector| selector.addresses) {
-                lists.ranges.entry(range.span()).or_default().insert((range.ends().0, place));
+            for (range, width) in connection.remote_ranges() {
+                lists.ranges.entry(width).or_default().insert((range.ends().0, place));
             }
             for proposal in &connection.ike_proposals {
                 if !lists.ike_proposals.contains(proposal) {

@@ -5,7 +5,9 @@
 
 use std::borrow::Cow;
 
-use holdfast_ipsec::{AddressRange, PrefixMap, TrafficSelector, mapped_selectors};
+use holdfast_ipsec::{
+    AddressRange, PrefixMap, RankedRange, TrafficSelector, mapped_selectors, remote_ranges,
+};
 
 use crate::policy::config::Connection;
 
@@ -26,16 +28,10 @@ impl Connection {
         if self.prefix_maps.is_empty() { ranges } else { translated(&self.prefix_maps, &ranges) }
     }
 
-    /// Reverses the connection's prefix NAT: returns the range of the peer's addresses that the
-    /// inside network sees as `mapped`, or `None` if no single range appears there.
-    pub(crate) fn peer_range(&self, mapped: &AddressRange) -> Option<AddressRange> {
-        let maps = &self.prefix_maps;
-        match maps.iter().find(|map| map.mapped.covers(mapped)) {
-            Some(map) => {
-                translated(&[PrefixMap { peer: map.mapped, mapped: map.peer }], &[*mapped]).pop()
-            }
-            None => maps.iter().all(|map| map.peer.intersect(mapped).is_none()).then_some(*mapped),
-        }
+    /// Returns the connection's remote ranges as the inside network sees them, each with the width
+    /// that decides which connection owns its addresses.
+    pub fn remote_ranges(&self) -> impl Iterator<Item = RankedRange> {
+        remote_ranges(&self.prefix_maps, &self.remote_ts)
     }
 }
 

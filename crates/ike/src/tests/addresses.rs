@@ -6,7 +6,7 @@ use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{Selectors, Spi, TrafficSelector};
 
 use super::crowd::{Crowd, outer};
-use super::{client, config};
+use super::{client, config, devices, lease};
 use crate::codec::{Chain, Notify, NotifyType};
 use crate::policy::algorithm::ChildSuite;
 use crate::testing::ClientConfig;
@@ -229,16 +229,14 @@ fn for_domain(name: &str, remote: TrafficSelector) -> Connection {
 }
 
 #[test]
-fn peer_gets_an_inner_address_of_a_wildcard_remote_id_connection_only_after_the_upgrade() {
-    for (format, expected) in
-        [(RecordFormat::Accounts, vec![]), (RecordFormat::Newest, vec![inner(5)])]
-    {
+fn peer_of_a_wider_connection_gets_no_address_of_a_narrower_one_that_would_also_admit_it() {
+    for format in [RecordFormat::Accounts, RecordFormat::Newest] {
         let mut both = config();
         both.connections[0].remote_identity = Some(peer(1, inner(5)).identity);
         both.connections.push(for_domain("boss", inner(5)));
         let mut crowd = Crowd::new(both);
         crowd.gateway.set_record_format(format);
-        assert_eq!(crowd.connect(peer(1, inner(5))), expected, "{format:?}");
+        assert_eq!(crowd.connect(peer(1, inner(5))), [], "{format:?}");
     }
 }
 
@@ -360,7 +358,7 @@ fn claimed_inner_address_follows_changes_of_the_prefix_map_and_ends_with_the_sa(
         assert_eq!(claimed_networks(&crowd), [to.unwrap_or(77)]);
     }
     crowd.log_out(1);
-    assert_eq!(crowd.gateway.sas.held_up_to([10, 202, 0, 5].into()), None);
+    assert_eq!(crowd.gateway.sas.held_up_to(&crowd.gateway.settings, [10, 202, 0, 5].into()), None);
 }
 
 #[test]
@@ -370,4 +368,73 @@ fn tunnels_to_one_subnet_back_each_other_up_only_if_their_prefix_nat_mappings_ar
     let alternatives =
         [Some(201), Some(202), None].map(|to| primary.is_alternative_to(&backup(to)));
     assert_eq!(alternatives, [true, false, false]);
+}
+
+#[test]
+fn claim_ends_when_a_change_gives_its_address_to_another_connection() {
+    let elsewhere = TrafficSelector::prefix(Ipv4Addr::new(10, 77, 9, 0), 24);
+    for remote_ts in [network(16), elsewhere] {
+        let connections = vec![partner(1, 16, None)];
+        let mut crowd = Crowd::new(crate::IkeConfig { connections, ..config() });
+        assert_eq!(connect_partner(&mut crowd, 1, network(23)), [network(23)]);
+        let first = Connection { remote_ts: vec![remote_ts], ..partner(1, 16, None) };
+        let changed = vec![first, partner(2, 24, None)];
+        crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(changed));
+        assert_eq!(connect_partner(&mut crowd, 2, inner(5)), [inner(5)]);
+        assert_eq!(crowd.committed_for(outer(1)), [network(23)], "it keeps the rest");
+    }
+}
+
+#[test]
+fn mapped_prefix_of_a_narrower_connection_is_reserved() {
+    let connections = vec![partner(1, 0, None), partner(2, 24, Some(202))];
+    let mut crowd = Crowd::new(crate::IkeConfig { connections, ..config() });
+    assert_eq!(connect_partner(&mut crowd, 1, TrafficSelector::host([10, 202, 0, 5].into())), []);
+    assert_eq!(connect_partner(&mut crowd, 1, inner(5)), [inner(5)]);
+}
+
+/// Returns the connection of test peer 9, with the remote addresses 10.9.0.`first` to `last`.
+fn site_at_the_pool(first: u8, last: u8) -> Connection {
+    let remote_ts = vec![TrafficSelector::any_of(devices::range(first, last))];
+    Connection { remote_ts, ..partner(9, 16, None) }
+}
+
+#[test]
+fn pool_leases_no_address_of_a_narrower_connection() {
+    let mut config = devices::gateway(lease::pool());
+    config.connections.push(site_at_the_pool(1, 99));
+    let mut crowd = Crowd::new(config);
+    let wishing = |n| devices::wishing(devices::at(n), devices::inner(5));
+    assert_eq!(crowd.log_in(wishing(1)), [devices::inner(100)]);
+    let identity = "other@example.org".parse().unwrap();
+    assert!(crowd.log_in(ClientConfig { identity, ..wishing(2) }).is_empty());
+}
+
+#[test]
+fn claim_of_a_wider_connection_does_not_block_a_pool() {
+    let mut config = devices::gateway(lease::pool());
+    config.connections.push(site_at_the_pool(0, 255));
+    let mut crowd = Crowd::new(config);
+    let half = TrafficSelector::any_of(devices::range(0, 127));
+    assert_eq!(connect_partner(&mut crowd, 9, half), [half]);
+    assert_eq!(crowd.log_in(devices::at(1)).len(), 1);
+    assert_eq!([1, 9].map(|n| crowd.committed_for(outer(n)).len()), [1, 1]);
+}
+
+#[test]
+fn narrowing_deletes_only_the_child_sas_with_nothing_left_also_after_a_rename() {
+    for name in ["partner1", "renamed"] {
+        let connections = vec![partner(1, 16, None)];
+        let mut crowd = Crowd::new(crate::IkeConfig { connections, ..config() });
+        connect_partner(&mut crowd, 1, network(23));
+        crowd.ask(outer(1), TrafficSelector::host([10, 77, 9, 9].into()), false);
+        assert_eq!(crowd.committed_for(outer(1)).len(), 2);
+        let narrowed = vec![Connection { name: name.to_owned(), ..partner(1, 24, None) }];
+        crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(narrowed));
+        let spi = *crowd.gateway.sas.by_spi.keys().next().unwrap();
+        let verdict = crowd.gateway.review(spi, true);
+        crowd.gateway.enforce(crowd.now, spi, verdict);
+        crowd.run_ms(100);
+        assert_eq!(crowd.committed_for(outer(1)), [network(23)], "{name}");
+    }
 }

@@ -234,25 +234,28 @@ fn no_pool_address_is_leased_before_the_new_active_node_has_loaded_all_sas() {
 #[test]
 fn pool_address_allocation_skips_a_subnet_held_by_a_site_to_site_peer() {
     let network = v6("fd00:9::", 64).addresses;
-    let spare = "fd00:a::1".parse().unwrap();
-    let mut config =
-        gateway(AddressPool { ranges: vec![network, AddressRange::only(spare)], ..pool() });
+    // The office shares the pool's range, and claims all of it but the last address.
+    let (first, last) = network.ends();
+    let (held, spare) =
+        (AddressRange::V6(first.into(), (last - 1).into()), IpAddr::V6(last.into()));
+    let held = TrafficSelector::any_of(held);
+    let mut config = gateway(AddressPool { ranges: vec![network], ..pool() });
     config.connections.push(Connection {
         name: "office".to_owned(),
         psk: b"another key"[..].into(),
-        remote_ts: vec![v6("fd00::", 16)],
+        remote_ts: vec![v6("fd00:9::", 64)],
         pool: None,
         ..config.connections[0].clone()
     });
     let mut crowd = Crowd::new(config);
     let office = ClientConfig {
         psk: b"another key"[..].into(),
-        local_ts: vec![v6("fd00:9::", 48)],
+        local_ts: vec![held],
         remote_ts: vec![v6("::", 0)],
         configuration: Vec::new(),
         ..other_user(1)
     };
-    assert_eq!(crowd.connect(office), [v6("fd00:9::", 48)]);
+    assert_eq!(crowd.connect(office), [held]);
     assert_eq!(crowd.log_in(dual_stack(at(2))), [spare]);
     assert!(crowd.log_in(dual_stack(other_user(3))).is_empty());
 }

@@ -69,6 +69,27 @@ impl<A: Address, T> Policies<A, T> {
         (span < than.span()).then_some(policy)
     }
 
+    /// Returns the best of the policies that `limit` accepts; see
+    /// [`Spd::lookup_limited`](super::Spd::lookup_limited).
+    pub(super) fn lookup_limited<'a>(
+        &'a self,
+        flow: &A::Flow,
+        limit: impl Fn(&T) -> Option<u128>,
+    ) -> Option<(&'a T, u128)> {
+        let (destination, _) = flow.destination();
+        let ranked = |policy: &'a Policy<A, T>| {
+            let limit = policy.matches(flow).then(|| limit(&policy.value))??;
+            Some((policy, limit.min(policy.selectors.remote_span(destination.into())?)))
+        };
+        let networks = self.networks.iter().map(|(length, table)| (*length, &**table));
+        let tables = networks.chain([(A::BITS, &self.hosts)]);
+        let newest = tables
+            .filter_map(|(length, table)| table.all(destination.network(length)).find_map(&ranked));
+        let found = newest.chain(self.ranges.iter().filter_map(&ranked));
+        let (policy, width) = found.min_by_key(|(it, width)| (*width, Reverse(it.priority)))?;
+        Some((&policy.value, width))
+    }
+
     /// Compares `found`, the best security policy for a host or prefix, with the matching policies
     /// in `ranges`. Returns the policy with the narrowest range; ties go to the newest.
     #[cold]

@@ -55,6 +55,14 @@ impl<A: Address, T> Shard<A, T> {
         self.older.as_ref()?.get(&address)?.iter().find(|policy| policy.matches(flow))
     }
 
+    /// Returns the security policies for the remote address `address`, newest first.
+    pub(super) fn all(&self, address: A) -> impl Iterator<Item = &Policy<A, T>> {
+        let entry = self.find(address).ok().and_then(|at| self.slots.get(at)?.as_ref());
+        let older =
+            entry.filter(|it| it.has_older).and_then(|_| self.older.as_ref()?.get(&address));
+        entry.map(|it| &it.newest).into_iter().chain(older.into_iter().flatten())
+    }
+
     #[inline]
     pub(super) fn prefetch(&self, address: A) {
         if let Some(slot) = self.slots.get(self.home(address)) {

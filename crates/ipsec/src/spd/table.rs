@@ -34,6 +34,11 @@ impl<A: Address, T> Table<A, T> {
         self.shards.get(address.shard() % SHARDS)?.lookup(address, flow)
     }
 
+    /// Returns the security policies for `address`, newest first.
+    pub(super) fn all(&self, address: A) -> impl Iterator<Item = &Policy<A, T>> {
+        self.shards.get(address.shard() % SHARDS).into_iter().flat_map(move |it| it.all(address))
+    }
+
     #[inline]
     pub(super) fn prefetch(&self, address: A) {
         if let Some(shard) = self.shards.get(address.shard() % SHARDS) {

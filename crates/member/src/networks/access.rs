@@ -5,7 +5,8 @@
 //! record keeps the name under which it was negotiated, even if the IKE SA moves to another
 //! connection.
 
-use holdfast_cluster::{ChildRecord, Mutation, Setting, Settings, State, mutated};
+use super::outdated;
+use holdfast_cluster::{ChildRecord, Mutation, Settings, State, mutated};
 use holdfast_datapath::{AccessTable, Mapping, SaException};
 use holdfast_ike::Connection;
 use holdfast_ipsec::{ConnectionId, RuleBook, Selectors, Spi, mapped_selectors};
@@ -13,11 +14,17 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Compiles the access rules and mapped prefixes of all connections.
+/// Compiles the access rules, mapped prefixes and traffic selectors of all connections.
 pub(crate) fn rule_book(connections: &[Connection]) -> Arc<RuleBook> {
     let rules = connections.iter();
     let rules = rules.map(|it| (it.name.as_str(), it.allow.as_deref(), it.prefix_maps.as_slice()));
-    Arc::new(RuleBook::new(rules))
+    let selectors =
+        connections.iter().map(|it| (it.name.as_str(), &it.local_ts[..], &it.remote_ts[..]));
+    let mut seen = BTreeSet::new();
+    let pools = connections.iter().filter_map(|it| it.pool.as_ref());
+    let pools = pools.filter(|pool| seen.insert(Arc::as_ptr(pool)));
+    let elsewhere = pools.flat_map(|pool| pool.other_shards.iter().copied());
+    Arc::new(RuleBook::new(rules).with_selectors(selectors, elsewhere))
 }
 
 /// Returns the name of the connection that a Child SA belongs to now.
@@ -47,6 +54,8 @@ pub(super) struct Access {
     pub(super) sweep: Option<Bound<Spi>>,
     /// The Child SAs whose connection is not in the configuration. They are about to move or end.
     orphans: BTreeSet<Spi>,
+    /// The Child SAs whose negotiated selectors are wider than those of their connection.
+    exceeding: BTreeSet<Spi>,
     /// The removed Child SAs that still have an entry in the access rule table. A worker gets the
     /// tables without an SA's policy before it removes the SA, and needs the entry until then.
     removed: BTreeSet<Spi>,
@@ -59,6 +68,7 @@ impl Access {
             table: AccessTable::new(book),
             sweep: None,
             orphans: BTreeSet::new(),
+            exceeding: BTreeSet::new(),
             removed: BTreeSet::new(),
             has_unpublished_rules: false,
         }
@@ -66,20 +76,26 @@ impl Access {
 
     /// Switches to the access rules and NAT prefix mappings of a new configuration, and starts to
     /// apply them to all Child SAs if there are or were any.
-    pub(super) fn follow(&mut self, book: Arc<RuleBook>) {
+    ///
+    /// Unless the new configuration `keeps_selectors`, any SA may now be wider than its connection.
+    /// Workers therefore check the selectors at once, and stop if the sweep finds no such SA.
+    pub(super) fn follow(&mut self, book: Arc<RuleBook>, keeps_selectors: bool) {
+        if !keeps_selectors || !self.orphans.is_empty() {
+            self.table.check_selectors();
+        }
         self.table.follow(book);
         self.has_unpublished_rules = self.table.is_enforced();
         self.sweep = self.table.is_enforced().then_some(Bound::Unbounded);
     }
 
-    /// Denies the traffic of the connections whose access rules or NAT prefix mappings may have
-    /// changed after configuration revision `used`.
+    /// Denies the traffic of the connections whose access rules, NAT prefix mappings or addresses
+    /// may have changed after configuration revision `used`.
     pub(super) fn suspend_outdated(&mut self, used: u64, settings: &Settings) {
-        self.table.suspend(outdated_connections(used, settings));
+        self.table.suspend(outdated::connections(used, settings, self.table.book()));
     }
 
-    pub(super) const fn is_enforced(&self) -> bool {
-        self.table.is_enforced()
+    pub(super) const fn table(&self) -> &AccessTable {
+        &self.table
     }
 
     pub(super) const fn is_sweeping(&self) -> bool {
@@ -114,6 +130,35 @@ impl Access {
     /// returns what changed.
     pub(super) fn update(&mut self, child: &ChildRecord, state: &State) -> Change {
         let (spi, name) = (child.parameters.inbound_spi, connection_of(child, state));
+        let connection = ConnectionId::of(name);
+        self.table.set_connection(spi, Some(connection));
+        let change = self.update_exception(child, name, connection);
+        let rules = self.table.current(connection);
+        match rules.map(|rules| rules.selectors.covers(self.selectors(child))) {
+            None => {
+                self.orphans.insert(spi);
+            }
+            Some(true) => {
+                self.orphans.remove(&spi);
+                self.exceeding.remove(&spi);
+            }
+            Some(false) => {
+                self.orphans.remove(&spi);
+                self.exceeding.insert(spi);
+                self.has_unpublished_rules |= !self.table.checks_selectors();
+                self.table.check_selectors();
+            }
+        }
+        change
+    }
+
+    fn update_exception(
+        &mut self,
+        child: &ChildRecord,
+        name: &str,
+        connection: ConnectionId,
+    ) -> Change {
+        let spi = child.parameters.inbound_spi;
         if self.removed.remove(&spi) {
             self.table.set_exception(spi, None);
         }
@@ -124,15 +169,8 @@ impl Access {
         if !has_moved && !self.table.is_enforced() {
             return Change::Nothing;
         }
-        let connection = ConnectionId::of(name);
         let mapped_before = before.and_then(|it| it.mapping.as_ref());
-        let rules = self.table.current(connection);
-        if rules.is_none() && self.table.is_enforced() {
-            self.orphans.insert(spi);
-        } else {
-            self.orphans.remove(&spi);
-        }
-        let mapping = match rules {
+        let mapping = match self.table.current(connection) {
             None => mapped_before.cloned(),
             // In transport mode, the peer's address is that of the tunnel itself.
             Some(rules) if rules.maps.is_empty() || child.parameters.mode.is_transport() => None,
@@ -157,6 +195,8 @@ impl Access {
     /// Schedules the removal of a deleted Child SA from the access rule table.
     pub(super) fn remove(&mut self, spi: Spi) {
         self.orphans.remove(&spi);
+        self.exceeding.remove(&spi);
+        self.table.set_connection(spi, None);
         if self.table.exception(spi).is_some() {
             self.removed.insert(spi);
         }
@@ -172,36 +212,10 @@ impl Access {
         // This follows the clone, because the last orphans leave the workers after these tables.
         if self.sweep.is_none() && self.orphans.is_empty() {
             self.table.settle();
+            if !self.exceeding.is_empty() {
+                self.table.check_selectors();
+            }
         }
         table
-    }
-}
-
-/// Returns the connections that have access rules or mapped prefixes in the active revision, and
-/// that may have been edited after revision `used`. A member that has not parsed the active
-/// revision knows only its text, which is stored with one `option = value` on each line.
-fn outdated_connections(used: u64, settings: &Settings) -> BTreeSet<ConnectionId> {
-    if used >= settings.generation() || mutated(Mutation::OutdatedRulesUsed) {
-        return BTreeSet::new();
-    }
-    let has_rules = |setting: &Setting| {
-        let mut lines = setting.text().as_bytes().split(|byte| *byte == b'\n');
-        lines.any(|line| line.starts_with(b"allow =") || line.starts_with(b"map_remote ="))
-    };
-    let restricted = |name: &String| {
-        let connection = name.strip_prefix("connection.")?;
-        has_rules(settings.active().get(name)?).then(|| ConnectionId::of(connection))
-    };
-    let later = || settings.revisions().filter(|revision| revision.generation > used);
-    if later().any(|revision| revision.generation - 1 == used) {
-        let edited = later().flat_map(|it| it.undo.with_prefix("connection."));
-        edited.map(|(name, _)| name).filter_map(restricted).collect()
-    } else {
-        settings
-            .active()
-            .with_prefix("connection.")
-            .map(|(name, _)| name)
-            .filter_map(restricted)
-            .collect()
     }
 }

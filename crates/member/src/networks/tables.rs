@@ -158,7 +158,7 @@ impl TablesKeeper {
         if !self.configured.to_reorder.is_empty() {
             self.begin_reordering(state);
         }
-        self.follow_rules(Arc::clone(&self.configured.rules), state);
+        self.follow_rules(state);
         self.balancer.follow(config);
         self.dirty = true;
     }
@@ -244,11 +244,7 @@ impl TablesKeeper {
     /// Returns the SA for an outbound flow, according to the security policies that will next be
     /// published to the workers.
     pub(crate) fn policy(&self, flow: &Flow) -> Option<SaRef> {
-        let found = match flow {
-            Flow::V4(flow) => self.policies.lookup(flow),
-            Flow::V6(flow) => self.policies.lookup_v6(flow),
-        };
-        found.copied().filter(|sa| *sa != SaRef::MEMBER)
+        self.access.table().policy(&self.policies, flow).filter(|sa| *sa != SaRef::MEMBER)
     }
 
     /// Returns the SA pairs that protect the same traffic as `sa`, starting with `sa`.
@@ -311,7 +307,7 @@ impl TablesKeeper {
         let selectors = self.access.shared_selectors(child);
         // The peer's first packets on a mapped SA need its mapped selectors.
         self.has_unpublished_sas |= self.access.is_mapped(spi);
-        self.dirty |= self.has_unpublished_sas;
+        self.dirty |= self.has_unpublished_sas || self.access.has_unpublished_rules();
         let age = age_of(child);
         self.note_nested(child, state);
         self.identities.add(child, age, &selectors, state);
@@ -554,7 +550,9 @@ impl TablesKeeper {
         (self.dirty, self.has_unpublished_sas) = (false, false);
         let access = self.access.publish();
         // Without rules, the next tables take the workers back to their fastest path.
-        self.dirty |= access.is_enforced() != self.access.is_enforced();
+        let next = self.access.table();
+        self.dirty |= access.is_enforced() != next.is_enforced()
+            || access.checks_selectors() != next.checks_selectors();
         self.published = Some(now);
         self.generation = self.generation.saturating_add(1);
         let Traffic { addresses, port_macs: stations, own, ike, tunnel, .. } = traffic;

@@ -82,6 +82,11 @@ impl Count {
             let (peers, children) = match rules.verdict(spi, record, &mut budget, judge) {
                 Verdict::Stays => (0, 0),
                 Verdict::Moves(to) => {
+                    let new = index.find(policy.connections(), &to);
+                    let children = state.children_of(spi).filter_map(|child| state.child(child));
+                    let lost = children.filter(|child| {
+                        new.is_some_and(|it| !it.overlaps(&child.parameters.selectors))
+                    });
                     let sum = self.moves.entry(((*record.connection).to_owned(), to)).or_default();
                     sum.ike_sas = sum.ike_sas.saturating_add(1);
                     if self.named < limits::MOVING_PEERS_NAMED_MAX {
@@ -89,7 +94,7 @@ impl Count {
                         let identity = identity_of(record.state.as_bytes());
                         sum.identities.extend(identity.map(|it| it.to_string()));
                     }
-                    (0, 0)
+                    (0, lost.count() as u64)
                 }
                 Verdict::Loses(children) => (0, children.len() as u64),
                 Verdict::Ends => (1, 0),

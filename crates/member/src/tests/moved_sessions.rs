@@ -6,12 +6,17 @@ use holdfast_cluster::{Command, IkeSpi, State, StateChange, UnknownFields};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::SaRef;
 use holdfast_ike::Connection;
+use holdfast_ipsec::Selectors;
 use holdfast_packet::{Flow, FlowKey};
+
+fn connection(name: &str) -> Connection {
+    let Selectors { local: local_ts, remote: remote_ts } = child(0).selectors;
+    Connection { local_ts, remote_ts, ..Connection::new(name, SecretBytes::new(vec![1; 32])) }
+}
 
 /// Returns a member with two Child SAs for the same traffic on different workers, and a copy of its
 /// state. The Child SAs belong to the connection `peers`, and to one or two IKE SAs.
 fn two_sas(ike_sas: u32) -> (Member, State) {
-    let connection = |name: &str| Connection::new(name, SecretBytes::new(vec![1; 32]));
     let mut config = config();
     config.traffic.as_mut().unwrap().ike.connections = vec![
         connection("peers"),
@@ -70,7 +75,7 @@ fn standby_applies_per_worker_of_a_connection_that_it_learns_after_the_sas_have_
     let (mut member, mut state) = two_sas(1);
     let sa = move_to(&mut member, &mut state, IkeSpi(1), "renamed");
     assert_eq!(member.tables.pairs_like(&state, sa).len(), 1);
-    let renamed = Connection::new("renamed", SecretBytes::new(vec![1; 32]));
+    let renamed = connection("renamed");
     let connections = vec![Connection { per_worker: true, ..renamed }];
     let shared = crate::SharedConfig { connections, ..settings::empty() };
     let basis = crate::Basis::of(&member.cx).unwrap();

@@ -571,10 +571,15 @@ fn changed_connection_metric_reorders_security_policies_in_batches() {
     assert_eq!(moved(&member), 0);
 
     // A second change, of another connection, arrives before the first is complete.
+    let connection = |name: &str| Connection {
+        local_ts: child(0).selectors.local,
+        remote_ts: vec![holdfast_ipsec::TrafficSelector::prefix(Ipv4Addr::new(10, 0, 0, 0), 8)],
+        ..Connection::new(name, SecretBytes::new(vec![1; 32]))
+    };
+    member.cx.config.traffic.as_mut().unwrap().ike.connections = vec![connection("peers")];
     for name in ["backup", "other"] {
-        let connection = Connection::new(name, SecretBytes::new(vec![1; 32]));
         let traffic = member.cx.config.traffic.as_mut().unwrap();
-        traffic.ike.connections.push(Connection { metric: 1, ..connection });
+        traffic.ike.connections.push(Connection { metric: 1, ..connection(name) });
         let mut lookups = crate::Lookups::of(&traffic.ike.connections, &traffic.ike.users, 1);
         lookups.tables.compare_with(&traffic.lookups.tables);
         traffic.lookups = lookups.into();

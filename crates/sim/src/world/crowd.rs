@@ -29,7 +29,7 @@ const MARKER: &[u8; 12] = b"of the crowd";
 const FIRST_SPI: u32 = 0x1_0000;
 
 /// The address of the client behind the bulk traffic generator's first SA.
-const FIRST_CLIENT: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
+pub(super) const FIRST_CLIENT: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 
 /// A UDP header from port 7 to port 7 without a checksum.
 const UDP_HEADER: [u8; 8] = [0, 7, 0, 7, 0, UDP_LEN as u8, 0, 0];

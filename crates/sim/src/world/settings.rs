@@ -4,7 +4,7 @@
 //!   connection.NAME   the peers' network, "10.77.0.0/16", and optionally a start mode,
 //!                     "10.77.0.0/16 now"; further lines may hold "allow = default 192.0.2.0/24"
 //!                     (where "udp:13" is that port of the first service address)
-//!                     and "map_remote = 10.77.0.0/24 -> 10.201.0.0/24"
+//!                     and "map_remote = 10.77.0.0/24 -> 10.201.0.0/24", or remote_ts = ["..."]
 //!   renamed.NAME      the new name of a connection
 //!   identity.NAME     the `remote_id` of a connection: an IPv4 address or a name
 //!   key.NAME          the pre-shared key of a connection
@@ -185,6 +185,8 @@ fn read_access_option(connection: &mut Connection, line: &str) -> Option<()> {
             }
         }
         connection.allow = Some(allow.into());
+    } else if let Some(list) = line.strip_prefix("remote_ts =") {
+        connection.remote_ts = list.split('"').filter_map(network).collect();
     } else {
         let (peer, mapped) = line.strip_prefix("map_remote = ")?.split_once(" -> ")?;
         let (peer, mapped) = (network(peer)?.addresses, network(mapped)?.addresses);

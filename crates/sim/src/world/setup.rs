@@ -349,6 +349,9 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     let (clients, length) =
         if setup.transport { (COMMON, 24) } else { (Ipv4Addr::new(10, 77, 0, 0), 16) };
     connection.remote_ts = vec![TrafficSelector::prefix(clients, length)];
+    if setup.crowd_sas > 0 {
+        connection.remote_ts.push(TrafficSelector::prefix(super::crowd::FIRST_CLIENT, 9));
+    }
     if setup.phones {
         connection.local_ts = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
     }

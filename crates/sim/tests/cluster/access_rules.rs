@@ -219,3 +219,83 @@ fn peers_with_the_same_subnet_are_kept_apart_by_nat_across_failovers_and_a_mappi
     assert_eq!(step(&journey, "mapping"), expected);
     assert_invariants(&mut world);
 }
+
+/// Returns whether the targets get packets from a peer's client, and whether the peer gets replies.
+fn is_served(world: &mut World, peer: u8) -> [bool; 2] {
+    let counts = |world: &World| {
+        let client = Ipv4Addr::new(10, 77, 0, 10 + peer);
+        let requests: u64 = world.targets().iter().map(|it| it.received_from(client)).sum();
+        [requests, world.peers()[usize::from(peer)].answers()]
+    };
+    let before = counts(world);
+    world.run_for_ms(50);
+    let after = counts(world);
+    [after[0] > before[0], after[1] > before[1]]
+}
+
+#[test]
+fn address_of_a_disconnected_partner_is_taken_from_a_wider_tunnel_at_once_and_after_a_failover() {
+    let start = Some(Start::Never);
+    let mut world = configured(Setup { peers: 2, start, ..Setup::default() });
+    let now = world.now();
+    world.peers_mut()[0].connect(now);
+    world.run_until(TIMEOUT_MS, |world| world.peers()[0].is_connected()).expect("a tunnel");
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(1_000));
+    assert_eq!(is_served(&mut world, 0), [true; 2]);
+    set(&mut world, "connection.site1", "10.77.0.8/30");
+    assert_eq!(is_served(&mut world, 0), [false; 2]);
+    fail_over(&mut world);
+    assert_eq!(is_served(&mut world, 0), [false; 2]);
+    let journey = explain(&mut world, [10, 77, 0, 10].into(), [198, 51, 100, 100].into());
+    assert_eq!(journey.drop_reason, "selector_mismatch");
+    set(&mut world, "connection.site1", "10.77.0.0/16");
+    world.run_for_ms(2_000);
+    assert_eq!(is_served(&mut world, 0), [true; 2]);
+}
+
+#[test]
+fn child_sa_keeps_what_is_left_of_its_network_across_a_rename_a_failover_and_a_rollback() {
+    let mut world = configured(Setup { policy: TakeoverPolicy::Sync, ..Setup::default() });
+    world.peers_mut()[0].set_local_ts(TrafficSelector::prefix([10, 77, 0, 0].into(), 16));
+    let mut world = connect(world);
+    let lost = Ipv4Addr::new(10, 77, 9, 9);
+    let passes = |world: &mut World| {
+        let count = |world: &World| world.targets().iter().map(|it| it.received_from(lost)).sum();
+        let (now, before): (_, u64) = (world.now(), count(world));
+        world.peers_mut()[0].send_as(now, lost);
+        assert_eq!(is_served(world, 0), [true; 2]);
+        count(world) > before
+    };
+    assert!(passes(&mut world));
+    set(&mut world, "connection.peers", "10.77.0.8/29");
+    assert!(!passes(&mut world));
+    set(&mut world, "renamed.peers", "staff");
+    assert!(!passes(&mut world));
+    fail_over(&mut world);
+    assert!(!passes(&mut world));
+    set(&mut world, "connection.peers", "10.77.0.0/16");
+    assert!(passes(&mut world));
+}
+
+#[test]
+fn new_active_node_blocks_a_connection_that_may_lose_addresses_in_an_unparsed_revision() {
+    // The first edit narrows the connection itself, and the second gives its address to a partner.
+    for (edited, network) in [("site0", "10.77.9.0/24"), ("site1", "10.77.0.10/32")] {
+        let setup = Setup { peers: 2, start: Some(Start::Never), ..Setup::default() };
+        let mut world = connect(configured(setup));
+        let first = owner(&world);
+        let others: Vec<_> = world.nodes().map(|(id, _)| id).filter(|id| *id != first).collect();
+        let generation =
+            |world: &World| world.node(first).unwrap().member().state().settings().generation();
+        let text = format!("10.77.0.0/16\nremote_ts = [\"{network}\"]");
+        world.ask(first, request(&format!("connection.{edited}"), &text));
+        world.run_until(TIMEOUT_MS, |world| generation(world) == 2).expect("the revision");
+        others.iter().for_each(|id| world.stall_parser(*id, true));
+        world.kill(first);
+        world.run_until(TIMEOUT_MS, |it| it.owner().is_some_and(|id| id != first)).expect("one");
+        world.run_for_ms(500);
+        assert_eq!(testing::used_revision(world.node(owner(&world)).unwrap().member()), 1);
+        assert_eq!(is_served(&mut world, 0), [false; 2], "{edited}");
+    }
+}

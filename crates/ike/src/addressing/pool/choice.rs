@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use holdfast_ipsec::{AddressRange, RangeWidths};
+
 use super::Login;
 use super::ranges::{Ranges, address_of, default_address_hash};
 use crate::IkeSpi;
@@ -14,7 +16,7 @@ use crate::sa::{IkeSa, SaTable};
 
 /// The number of unavailable address ranges that the search for a free pool address skips before it
 /// gives up. A run of consecutive leased addresses counts as one range, whatever its size, and so
-/// does a fixed address or a range that a Child SA holds.
+/// does a fixed address or a range that a Child SA holds or a narrower connection owns.
 const SEARCH_STEPS_MAX: usize = 16_384;
 /// The maximum number of leased addresses that one login examines for dead peers when the address
 /// pool is full.
@@ -44,6 +46,25 @@ pub(super) enum Choice {
 struct Dynamic {
     ranges: Ranges,
     fixed: BTreeSet<IpAddr>,
+    outranked: Outranked,
+}
+
+/// The addresses of a pool that belong to narrower connections.
+struct Outranked(RangeWidths);
+
+impl Outranked {
+    fn of(settings: &Settings, connection: &Connection) -> Self {
+        let nests = !settings.shortlists.narrowest.is_empty();
+        let configured = settings.connection(&connection.name).filter(|_| nests);
+        Self(RangeWidths::new(configured.into_iter().flat_map(Connection::remote_ranges)))
+    }
+
+    /// Returns, as an integer, the end of the addresses around `address` that belong to narrower
+    /// connections.
+    fn up_to(&self, settings: &Settings, address: IpAddr) -> Option<u128> {
+        let own = (AddressRange::only(address), self.0.at(address)?);
+        settings.shortlists.narrowest.narrower_in(&own).map(|(run, _)| run.ends().1)
+    }
 }
 
 impl IkeSa {
@@ -58,10 +79,16 @@ impl IkeSa {
         &self,
         cx: &mut SaContext<'_>,
         inquiry: &mut ProbePass,
+        outranked: &Outranked,
         address: IpAddr,
     ) -> Presence {
+        if outranked.up_to(cx.settings, address).is_some() {
+            return Presence::Present;
+        }
         // A peer of a connection without a pool has claimed the address.
-        if cx.sas.holders_of(address).next().is_none() && cx.sas.held_up_to(address).is_some() {
+        if cx.sas.holders_of(address).next().is_none()
+            && cx.sas.held_up_to(cx.settings, address).is_some()
+        {
             return Presence::Present;
         }
         let rivals = cx.sas.other_holders(self, address);
@@ -85,7 +112,7 @@ impl IkeSa {
         });
         let mut choice = Choice::Exhausted;
         for address in leased.collect::<Vec<_>>() {
-            match self.probe_holders(cx, inquiry, address) {
+            match self.probe_holders(cx, inquiry, &dynamic.outranked, address) {
                 Presence::Gone => return Choice::Address(address),
                 Presence::Pending => choice = Choice::Pending,
                 Presence::Present => {}
@@ -108,11 +135,12 @@ impl Login<'_> {
         let (identity, is_v6) = (sa.authenticated.identity(), wish.is_ipv6());
         let mut candidates = pool.fixed_for(&sa.authenticated, connection);
         let fixed: BTreeSet<IpAddr> = pool.fixed.iter().map(|(_, address)| *address).collect();
+        let outranked = Outranked::of(cx.settings, connection);
         if let Some(address) = sa.assigned(is_v6).filter(|address| pool.contains(*address)) {
             if fixed.contains(&address) && !candidates.contains(&address) {
                 return Choice::AssignedTaken(address);
             }
-            return match sa.probe_holders(cx, inquiry, address) {
+            return match sa.probe_holders(cx, inquiry, &outranked, address) {
                 Presence::Gone => Choice::Address(address),
                 Presence::Pending => Choice::Pending,
                 Presence::Present => Choice::AssignedTaken(address),
@@ -122,12 +150,12 @@ impl Login<'_> {
             .retain(|address| address.is_ipv6() == is_v6 && !sa.authenticated.is_name_unproven());
         let own = candidates.clone();
         let ranges = pool.unreserved(is_v6).starting_at(default_address_hash(identity));
-        let dynamic = Dynamic { ranges, fixed };
+        let dynamic = Dynamic { ranges, fixed, outranked };
         candidates.extend(self.preferred(cx.settings, cx.sas, &dynamic, wish));
         // Continue past a pending candidate, so that all relevant probes run in parallel.
         let (mut is_pending, mut found) = (false, None);
         for address in candidates {
-            match sa.probe_holders(cx, inquiry, address) {
+            match sa.probe_holders(cx, inquiry, &dynamic.outranked, address) {
                 Presence::Gone => {
                     found = Some(address);
                     break;
@@ -136,7 +164,7 @@ impl Login<'_> {
                 Presence::Present => {}
             }
         }
-        let choice = match found.or_else(|| cx.sas.first_free(&dynamic)) {
+        let choice = match found.or_else(|| cx.sas.first_free(cx.settings, &dynamic)) {
             Some(address) => Choice::Address(address),
             None => sa.reclaim(cx, inquiry, &dynamic),
         };
@@ -204,14 +232,16 @@ impl SaTable {
     }
 
     /// Returns the first pool address that is neither in use nor set aside for a particular user.
-    fn first_free(&self, dynamic: &Dynamic) -> Option<IpAddr> {
+    fn first_free(&self, settings: &Settings, dynamic: &Dynamic) -> Option<IpAddr> {
         let mut ranges = dynamic.ranges.ends.iter().copied();
         let (mut next, mut last) = ranges.next()?;
         for _ in 0..SEARCH_STEPS_MAX {
             let address = address_of(dynamic.ranges.is_v6, next);
             let leased = self.leases.run_around(address.is_ipv6(), next).map(|(_, end)| end);
             let fixed = dynamic.fixed.contains(&address).then_some(next);
-            let Some(end) = leased.max(fixed).max(self.held_up_to(address)) else {
+            let outranked = dynamic.outranked.up_to(settings, address);
+            let held = || self.held_up_to(settings, address);
+            let Some(end) = leased.max(fixed).max(outranked).or_else(held) else {
                 return Some(address);
             };
             (next, last) = if end < last { (end + 1, last) } else { ranges.next()? };

@@ -1,7 +1,10 @@
 //! Compares the Child SAs and addresses of an established IKE SA with a connection's selectors.
 
-use holdfast_ipsec::{AddressRange, Selectors};
+use std::collections::BTreeSet;
 
+use holdfast_ipsec::{AddressRange, Selectors, Spi, TrafficSelector};
+
+use crate::context::SaContext;
 use crate::exchanges::rekey_child::within;
 use crate::policy::config::Connection;
 use crate::sa::{Child, IkeSa};
@@ -14,9 +17,19 @@ impl Connection {
         within(&selectors.local, &self.local_ts) && within(&selectors.remote, &self.remote_ts)
     }
 
+    /// Returns whether any traffic that a Child SA selects lies within this connection. Such a
+    /// Child SA stays, and the workers drop the rest of its traffic.
+    #[must_use]
+    pub fn overlaps(&self, selectors: &Selectors) -> bool {
+        let remote = common_kinds(&selectors.remote, &self.remote_ts);
+        common_kinds(&selectors.local, &self.local_ts).into_iter().any(|(is_v6, protocol)| {
+            let fits = |other: u8| protocol == 0 || other == 0 || other == protocol;
+            remote.iter().any(|other| other.0 == is_v6 && fits(other.1))
+        })
+    }
+
     pub(super) fn allows_child(&self, child: &Child) -> bool {
-        // The selectors of transport mode name the two hosts themselves.
-        child.parameters.mode.is_transport() || self.covers(&child.parameters.selectors)
+        self.overlaps(&child.parameters.selectors)
     }
 
     pub(super) fn includes_lease_of(&self, sa: &IkeSa) -> bool {
@@ -24,8 +37,30 @@ impl Connection {
         leased.all(|address| self.remote_ts.iter().any(|it| it.addresses.covers(&address)))
     }
 
+    /// Returns whether an IKE SA would keep its addresses and some of its traffic, if it has any,
+    /// under this connection.
     pub(super) fn can_take_over(&self, sa: &IkeSa) -> bool {
-        let mut children = sa.children.values();
-        self.includes_lease_of(sa) && children.all(|child| self.covers(&child.parameters.selectors))
+        let keeps_traffic = sa.children.values().any(|child| self.allows_child(child));
+        self.includes_lease_of(sa) && (keeps_traffic || sa.children.is_empty())
     }
+}
+
+impl IkeSa {
+    /// Deletes the Child SAs of which the IKE SA's connection allows nothing.
+    pub(super) fn withdraw_children_outside(&mut self, cx: &mut SaContext<'_>) {
+        let Some(connection) = cx.settings.connection(self.authenticated.connection()) else {
+            return;
+        };
+        let outside = self.children.iter().filter(|(_, child)| !connection.allows_child(child));
+        for child in outside.map(|(spi, _)| *spi).collect::<Vec<Spi>>() {
+            self.withdraw_child(cx.out, cx.sas, child);
+        }
+    }
+}
+
+/// Returns the IP versions (true for IPv6) and the protocols of the traffic that both lists of
+/// selectors match.
+fn common_kinds(one: &[TrafficSelector], other: &[TrafficSelector]) -> BTreeSet<(bool, u8)> {
+    let common = one.iter().flat_map(|one| other.iter().filter_map(|other| one.intersect(other)));
+    common.map(|selector| (selector.is_v6(), selector.protocol)).collect()
 }

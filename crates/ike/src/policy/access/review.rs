@@ -23,8 +23,8 @@ use crate::{EndReason, IkeSpi, RecordFormat};
 pub enum Verdict {
     /// The IKE SA is still allowed by the configuration, and stays unchanged.
     Stays,
-    /// Under the new configuration, the IKE SA belongs to the named connection, which allows all of
-    /// the peer's Child SAs and addresses.
+    /// Under the new configuration, the IKE SA belongs to the named connection, which allows the
+    /// peer's addresses and some of its traffic. Child SAs with none of that traffic are deleted.
     Moves(String),
     /// The IKE SA stays under the new configuration, but these Child SAs are deleted, because they
     /// are outside the connection's traffic selectors.
@@ -125,7 +125,7 @@ impl Rules<'_> {
 
     /// Returns the connection that an IKE SA's peer would get if it logged in now with the same
     /// credentials. Its current connection wins against equally specific ones, and any other
-    /// connection must allow all of the peer's Child SAs and addresses.
+    /// connection must allow the peer's addresses and some of its traffic.
     fn connection_by_evidence<'s>(
         &'s self,
         sa: &'s IkeSa,
@@ -233,6 +233,7 @@ impl IkeSa {
                 cx.sas.change_connection(self, connection);
                 // The claims depend on the connection's `remote_ts` and prefix maps.
                 cx.sas.add_all_claims(cx.settings, self);
+                self.withdraw_children_outside(cx);
             }
             Verdict::Loses(children) => {
                 children.into_iter().for_each(|child| self.withdraw_child(cx.out, cx.sas, child));

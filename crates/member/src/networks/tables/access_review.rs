@@ -5,17 +5,18 @@ use super::{TablesKeeper, age_of, place};
 use crate::limits;
 use crate::networks::access::{Change, connection_of};
 use holdfast_cluster::{ChildRecord, State};
-use holdfast_ipsec::{RuleBook, Selectors, Spi};
+use holdfast_ipsec::{Selectors, Spi};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 impl TablesKeeper {
-    /// Switches to the access rules and NAT prefix mappings of a new configuration. The rules apply
-    /// to all SAs when the workers' tables are next published. The mappings follow in batches,
-    /// because security policies have to be replaced.
-    pub(super) fn follow_rules(&mut self, book: Arc<RuleBook>, state: &State) {
-        self.access.follow(book);
+    /// Switches to the access rules and NAT prefix mappings of a new configuration. The rules and
+    /// the traffic selectors apply to all SAs when the workers' tables are next published. The
+    /// mappings follow in batches, because security policies have to be replaced.
+    pub(super) fn follow_rules(&mut self, state: &State) {
+        let keeps_selectors = self.configured.keeps_selectors_of(self.access.table().book());
+        self.access.follow(Arc::clone(&self.configured.rules), keeps_selectors);
         for spi in self.held_back.iter().map(|held| held.sa.spi).collect::<Vec<_>>() {
             self.review_access(spi, state);
         }
@@ -48,6 +49,7 @@ impl TablesKeeper {
         let is_added = self.selectors.contains_key(&spi) || is_held();
         let Some(child) = state.child(spi).filter(|_| is_added) else { return false };
         let change = self.access.update(child, state);
+        self.dirty |= self.access.has_unpublished_rules();
         if change == Change::Nothing {
             return false;
         }

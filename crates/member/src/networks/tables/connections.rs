@@ -5,6 +5,7 @@ use crate::networks::access::rule_book;
 use holdfast_ike::{Connection, Start};
 use holdfast_ipsec::{ConnectionId, Limits, RuleBook, Selectors, Spd, mapped_selectors};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The options of all IKE connections that affect the packet workers' lookup tables. A clone shares
@@ -27,7 +28,9 @@ pub(crate) struct ConnectionTables {
     pub(super) rules: Arc<RuleBook>,
     /// The access rules of the previous configuration, which stay in use for a moment. Holding them
     /// here keeps the time-critical thread from freeing them.
-    _previous_rules: Option<Arc<RuleBook>>,
+    previous_rules: Option<Arc<RuleBook>>,
+    /// Whether all connections of `previous_rules` still exist with the same traffic selectors.
+    keeps_selectors: bool,
 }
 
 impl Default for ConnectionTables {
@@ -53,7 +56,8 @@ impl ConnectionTables {
             limits: Arc::new(limited.map(|it| (it.name.clone(), it.limits)).collect()),
             awaited: Arc::new(awaited),
             rules: rule_book(connections),
-            _previous_rules: None,
+            previous_rules: None,
+            keeps_selectors: false,
         }
     }
 
@@ -73,6 +77,21 @@ impl ConnectionTables {
         let is_new = |name: &&String| before.rules.get(ConnectionId::of(name)).is_none();
         let added = self.per_worker.iter().filter(is_new);
         self.to_reorder = Arc::new(changed.chain(added).cloned().collect());
-        self._previous_rules = Some(Arc::clone(&before.rules));
+        self.previous_rules = Some(Arc::clone(&before.rules));
+        self.keeps_selectors = self.rules.keeps_selectors_of(&before.rules);
+    }
+
+    /// Returns whether all connections of `rules` are known to exist with the same traffic
+    /// selectors.
+    pub(super) fn keeps_selectors_of(&self, rules: &Arc<RuleBook>) -> bool {
+        self.keeps_selectors
+            && self.previous_rules.as_ref().is_some_and(|it| Arc::ptr_eq(it, rules))
+    }
+
+    /// Returns whether an address, as the inside network sees it, belongs to a connection.
+    pub(crate) fn owns(&self, connection: &str, address: IpAddr) -> bool {
+        let rules = self.rules.get(ConnectionId::of(connection));
+        let width = rules.and_then(|it| it.selectors.remote_width(address));
+        width.is_some_and(|width| !self.rules.has_narrower(address, width))
     }
 }
