@@ -214,6 +214,21 @@ fn cli_status_output_always_fits_one_screen() {
 }
 
 #[test]
+fn cli_status_shows_notices_within_the_screen_and_keeps_its_exit_code() {
+    let notice = |number| holdfast_api::Problem {
+        what: format!("connection site{number} has no Child SA"),
+        next_action: String::new(),
+    };
+    let notices: Vec<_> = (0..21).map(notice).collect();
+    let ran = status_of(&Status { notices: notices.clone(), ..samples::status() }, &["status"]);
+    assert_eq!(ran.exit, Exit::Ok);
+    assert!(ran.out.contains("Notice          connection site0 has no Child SA"), "{}", ran.out);
+    assert!(ran.out.contains(" more notices; see `holdfast connection list`"), "{}", ran.out);
+    let worst = status_of(&Status { notices, ..samples::worst_status(5_000) }, &["status"]);
+    assert!([ran.out, worst.out].iter().all(|out| out.lines().count() <= LINES_MAX));
+}
+
+#[test]
 fn cli_status_lists_sas_not_ready_for_failover_problems_and_the_suggested_fix() {
     let ran = status_of(&samples::worst_status(5_000), &["status"]);
     assert_eq!(ran.exit, Exit::Degraded);
@@ -461,6 +476,7 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
             "inside_address",
             "inside_up",
             "lease_left_us",
+            "notices",
             "now_unix_ms",
             "outside_up",
             "problems",

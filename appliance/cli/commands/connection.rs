@@ -5,7 +5,7 @@ mod key;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
-use crate::cli::render::{Column, Table, Width, duration, escape};
+use crate::cli::render::{Column, Table, Width, duration, escape, wrap_indented};
 use crate::cli::request::{DaemonClient, call, unexpected_response};
 use crate::cli::settings::{ChangeOptions, entry_or_new, find, put, read_key, remove, set_others};
 use crate::cli::shards::{Row, Shards};
@@ -15,8 +15,8 @@ use crate::common::programs::examples;
 use access::{Access, AccessArguments};
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    Dial, Dials, DialsRequest, RefusalsRequest, RequestKind, ResponseKind, SaListRequest,
-    StartConnection,
+    Dial, Dials, DialsRequest, MissingSubnets, RefusalsRequest, RequestKind, ResponseKind,
+    SaListRequest, StartConnection,
 };
 use key::KeyArguments;
 use serde_json::json;
@@ -137,6 +137,7 @@ pub(super) fn run(shards: &Shards, command: ConnectionCommand, screen: &mut Scre
 #[derive(Debug, Default, serde::Serialize)]
 pub(in crate::cli) struct ConnectionRow {
     pub(in crate::cli) name: String,
+    /// True if the connection has a Child SA, and lacks none that the gateway has to request.
     pub(in crate::cli) up: bool,
     pub(in crate::cli) peers: u64,
     pub(in crate::cli) child_sas: u64,
@@ -154,6 +155,10 @@ pub(in crate::cli) struct ConnectionRow {
     /// The latest reason why the gateway refused a peer of this IKE connection, or the peer refused
     /// the gateway. Only the owner (active node) knows it.
     pub(in crate::cli) last_refusal: String,
+    /// The first subnet pairs that should have a Child SA and have none. Only the owner knows them.
+    pub(in crate::cli) missing_subnets: Vec<MissingSubnets>,
+    /// The number of missing subnet pairs that `missing_subnets` leaves out.
+    pub(in crate::cli) more_missing_subnets: u64,
     #[serde(flatten)]
     pub(in crate::cli) access: Access,
 }
@@ -183,10 +188,10 @@ fn rows(socket: &Path) -> Result<Vec<ConnectionRow>, Fault> {
     let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
     let ResponseKind::SaList(sas) = sas else { return Err(unexpected_response()) };
     for sa in &sas.ike_sas {
-        row_of(&sa.connection, &|row| (row.up, row.peers) = (true, row.peers + 1));
+        row_of(&sa.connection, &|row| row.peers += 1);
     }
     for sa in &sas.child_sas {
-        row_of(&sa.connection, &|row| row.child_sas += 1);
+        row_of(&sa.connection, &|row| (row.up, row.child_sas) = (true, row.child_sas + 1));
     }
     let refused = DaemonClient::connect(socket)?.ask(RequestKind::Refusals(RefusalsRequest {}))?;
     let ResponseKind::Refusals(refused) = refused else { return Err(unexpected_response()) };
@@ -202,6 +207,9 @@ fn rows(socket: &Path) -> Result<Vec<ConnectionRow>, Fault> {
         for dial in &dials.dials {
             row_of(&dial.connection, &|row| {
                 row.start.clone_from(&dial.start);
+                row.up &= dial.state == "up";
+                row.missing_subnets.clone_from(&dial.missing_subnets);
+                row.more_missing_subnets = dial.more_missing_subnets.unwrap_or(0);
                 if dial.state == "dialling" {
                     row.dialling_since_unix_ms = dial.since_unix_ms;
                 }
@@ -222,7 +230,7 @@ fn list(shards: &Shards, view: &ListOptions, width: Width) -> Outcome {
     let (mut rows, coverage) = shards.rows(rows)?;
     // A connection that is up in one shard is not down because another shard has none of its peers.
     let up: BTreeSet<_> = rows.iter().filter(|row| row.up).map(|row| row.name.clone()).collect();
-    rows.retain(|row| row.up || !up.contains(&row.name));
+    rows.retain(|row| row.up || !row.missing_subnets.is_empty() || !up.contains(&row.name));
     let picked = view.pick_rows(&mut rows, "connection");
     let answer = coverage.answer(connections(&rows, width), &json!({ "connections": rows }))?;
     Ok(picked.complete(answer))
@@ -232,10 +240,15 @@ fn list(shards: &Shards, view: &ListOptions, width: Width) -> Outcome {
 /// is down.
 fn state(row: &ConnectionRow) -> String {
     let now = unix_ms();
+    // The Child SAs of a peer that does not answer carry nothing.
+    let is_refused = |it: &MissingSubnets| !matches!(&*it.answer, "" | "peer_unresponsive");
     match () {
         () if row.up => "up".to_owned(),
         () if row.dialling_since_unix_ms > 0 => {
             format!("initiating for {}", duration(now.saturating_sub(row.dialling_since_unix_ms)))
+        }
+        () if row.child_sas > 0 && row.missing_subnets.iter().any(is_refused) => {
+            "partial".to_owned()
         }
         () if row.next_attempt_unix_ms > 0 => {
             format!("retry in {}", duration(row.next_attempt_unix_ms.saturating_sub(now)))
@@ -265,6 +278,9 @@ pub(in crate::cli) fn connections(rows: &[Row<ConnectionRow>], width: Width) -> 
     let rows: Vec<_> = rows.iter().filter(|row| names.insert(&row.name)).collect();
     let up = rows.iter().filter(|row| row.up).count();
     let mut text = format!("{}\n{}, {up} up.", table.render(), counted(rows.len(), "connection"));
+    for row in &rows {
+        text += &missing_subnets(row, width);
+    }
     let previous = rows.iter().filter(|row| row.former_key).map(|row| escape(&row.name));
     let previous: Vec<String> = previous.collect();
     if !previous.is_empty() {
@@ -272,6 +288,18 @@ pub(in crate::cli) fn connections(rows: &[Row<ConnectionRow>], width: Width) -> 
             &format!("\nThe previous pre-shared key is still valid for: {}", previous.join(", "));
     }
     text
+}
+
+/// Renders a line for each subnet pair that a connection lacks.
+fn missing_subnets(row: &ConnectionRow, width: Width) -> String {
+    let name = &row.name;
+    let pairs = row.missing_subnets.iter().map(|MissingSubnets { local, remote, answer }| {
+        let answer = if answer.is_empty() { "no answer yet" } else { answer }.replace('_', " ");
+        format!("{name} lacks {local} - {remote}: {answer}")
+    });
+    let more = counted(row.more_missing_subnets, "more subnet pair");
+    let more = (row.more_missing_subnets > 0).then(|| format!("{name} lacks {more}"));
+    pairs.chain(more).map(|line| format!("\n{}", wrap_indented(&line, 2, width))).collect()
 }
 
 /// Renders one line with the state of each connection that the cluster can initiate.

@@ -40,6 +40,8 @@ const PORT_LINES: usize = 1;
 const DROP_LINES: usize = 1;
 const PROBLEMS_SHOWN: usize = 2;
 const ACTION_LINES: usize = 3;
+/// The line limit of one notice. Notices get only the lines that the other fields leave.
+const NOTICE_LINES: usize = 3;
 
 const _: () = assert!(
     LINES_MAX
@@ -95,6 +97,7 @@ pub(super) fn screen(status: &Status, width: Width) -> String {
         let notice = format!("the CRL of CA {} may be outdated: {}", crl.ca, crl.delta_skipped);
         sheet.field("Notice", &escape(&notice), sheet.lines_left());
     }
+    sheet.notices(status);
     sheet.lines.join("\n")
 }
 
@@ -182,6 +185,21 @@ impl StatusScreen {
 
     const fn lines_left(&self) -> usize {
         LINES_MAX.saturating_sub(self.lines.len())
+    }
+
+    /// Shows as many notices as fit into the lines that the problems have left.
+    fn notices(&mut self, status: &Status) {
+        let mut rest = status.notices.as_slice();
+        while let [notice, others @ ..] = rest
+            && let room @ 1.. = self.lines_left().saturating_sub(usize::from(!others.is_empty()))
+        {
+            self.field("Notice", &escape(&notice.what), room.min(NOTICE_LINES));
+            rest = others;
+        }
+        if !rest.is_empty() && self.lines_left() > 0 {
+            let more = counted(rest.len(), "more notice");
+            self.field("Notice", &format!("{more}; see `holdfast connection list`"), 1);
+        }
     }
 
     fn problems(&mut self, status: &Status) {

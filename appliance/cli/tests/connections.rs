@@ -4,7 +4,7 @@ use super::*;
 use crate::cli::commands::connection::{ConnectionRow, connections};
 use crate::cli::render::Width;
 use crate::common::clock::unix_ms;
-use holdfast_api::{Dial, Dials, StartConnection};
+use holdfast_api::{Dial, Dials, MissingSubnets, StartConnection};
 
 #[test]
 fn cli_connection_start_sends_the_name_to_the_daemon_and_prints_the_tunnel_state() {
@@ -37,8 +37,14 @@ fn cli_connection_start_sends_the_name_to_the_daemon_and_prints_the_tunnel_state
 fn connection_list_shows_initiation_and_retry_states() {
     let row = |name: &str| ConnectionRow { name: name.to_owned(), ..ConnectionRow::default() };
     let (before, after) = (unix_ms() - 61_000, unix_ms() + 3_630_000);
+    let missing_subnets = vec![MissingSubnets {
+        local: "192.0.2.80".to_owned(),
+        remote: "10.77.1.0/24".to_owned(),
+        answer: "selectors_unacceptable".to_owned(),
+    }];
     let rows = [
         ConnectionRow { up: true, peers: 1, ..row("up") },
+        ConnectionRow { child_sas: 1, missing_subnets, ..row("half") },
         ConnectionRow { dialling_since_unix_ms: before, ..row("under-way") },
         ConnectionRow { next_attempt_unix_ms: after, ..row("later") },
         row("waits"),
@@ -53,5 +59,10 @@ fn connection_list_shows_initiation_and_retry_states() {
     assert!(state("up").starts_with("up"), "{text}");
     assert!(state("under-way").starts_with("initiating for 1 min"), "{text}");
     assert!(state("later").starts_with("retry in 1 h"), "{text}");
+    assert!(state("half").starts_with("partial"), "{text}");
+    assert!(
+        text.contains("half lacks 192.0.2.80 - 10.77.1.0/24: selectors unacceptable"),
+        "{text}"
+    );
     assert!(state("waits").starts_with("down"), "{text}");
 }

@@ -294,6 +294,7 @@ pub(in crate::cli) fn status() -> Status {
         disconnects_dropped: 1,
         connections: 1,
         connections_unresolved: 0,
+        notices: Vec::new(),
         users: 0,
         aead: "vaes512".into(),
         child_sas_total: 0,

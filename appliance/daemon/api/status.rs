@@ -176,6 +176,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         version: env!("HOLDFAST_VERSION").to_owned(),
         health: health.into(),
         problems: reply.problems,
+        notices: reply.notices,
         crls: reply.crls,
         shard: reply.shard,
         connections: reply.connections as u64,
@@ -407,7 +408,15 @@ fn initiator_status(initiator: InitiatorStatus, context: &Context<'_>) -> api::D
             initiator.refusal.map_or("", holdfast_ike::Refusal::name),
         ),
     };
+    let more = initiator.missing_total.saturating_sub(initiator.missing.len());
+    let missing = initiator.missing.iter().map(|(pair, answer)| api::MissingSubnets {
+        local: pair.local.addresses.to_string(),
+        remote: pair.remote.addresses.to_string(),
+        answer: answer.map_or("", holdfast_member::PeerAnswer::name).to_owned(),
+    });
     api::Dial {
+        missing_subnets: missing.collect(),
+        more_missing_subnets: (more > 0).then_some(more as u64),
         connection: initiator.connection,
         start: initiator.start.name().to_owned(),
         state: state.to_owned(),

@@ -47,7 +47,8 @@ pub struct Dial {
     /// The trigger for initiating the IKE connection: `now`, `on-traffic` or `never`.
     #[prost(string, tag = "2")]
     pub start: String,
-    /// The state of the IKE connection: `up`, `dialling` (being initiated) or `down`.
+    /// The state of the IKE connection: `up`, `dialling` (being initiated) or `down`. A connection
+    /// that lacks the Child SAs of some subnets is not `up`.
     #[prost(string, tag = "3")]
     pub state: String,
     /// The peer address of the current or next attempt to initiate the IKE connection, or a DNS
@@ -66,4 +67,26 @@ pub struct Dial {
     /// once the connection is up.
     #[prost(string, tag = "7")]
     pub last_refusal: String,
+    /// The first subnet pairs that should have a Child SA and have none.
+    #[prost(message, repeated, tag = "8")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missing_subnets: Vec<MissingSubnets>,
+    /// The number of missing subnet pairs that `missing_subnets` leaves out.
+    #[prost(uint64, optional, tag = "9")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub more_missing_subnets: Option<u64>,
+}
+
+/// A pair of a connection's subnets that has no Child SA.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct MissingSubnets {
+    /// The subnet on the gateway's side.
+    #[prost(string, tag = "1")]
+    pub local: String,
+    /// The subnet on the peer's side.
+    #[prost(string, tag = "2")]
+    pub remote: String,
+    /// The peer's answer to the last request for the pair, in one word; empty if there is none yet.
+    #[prost(string, tag = "3")]
+    pub answer: String,
 }

@@ -22,6 +22,9 @@ pub struct Status {
     /// The current health problems of the node and its cluster, most urgent first.
     #[prost(message, repeated, tag = "3")]
     pub problems: Vec<Problem>,
+    /// The connections that should be up and are not. They do not affect `health`.
+    #[prost(message, repeated, tag = "240")]
+    pub notices: Vec<Problem>,
     /// The common address (cluster VIP).
     #[prost(string, tag = "4")]
     pub common_address: String,

@@ -14,6 +14,7 @@ pub(crate) mod initiate_auth;
 pub(crate) mod initiate_jobs;
 pub(crate) mod intermediate;
 pub(crate) mod message;
+pub(crate) mod open_child;
 pub(crate) mod rekey_child;
 pub(crate) mod rekey_ike;
 pub(crate) mod responder;

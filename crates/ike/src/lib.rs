@@ -122,6 +122,7 @@ pub use policy::config::{Connection, Identity, IkeConfig, OtherKey, TakeoverPoli
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
 pub use policy::peer_address::{ParsePeerAddressError, PeerAddress};
+pub use policy::subnet_pairs::SubnetPair;
 pub use ready::{Change, Datagram, Outcome, Ready};
 pub use sa::accounting::{SessionChange, SessionEvent};
 pub use sa::session_log::{EndReason, SessionFact};

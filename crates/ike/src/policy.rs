@@ -5,6 +5,7 @@ pub(crate) mod access;
 pub(crate) mod algorithm;
 pub(crate) mod auto_start;
 pub(crate) mod backup_tunnel;
+pub(crate) mod child_offers;
 pub(crate) mod config;
 pub(crate) mod credentials;
 pub(crate) mod eap_methods;

@@ -119,9 +119,8 @@ pub enum Outcome {
     },
     /// An accounting event for the session of a RADIUS-authenticated user.
     Session(Box<SessionEvent>),
-    /// No IKE message has arrived from this peer recently, and a liveness check (DPD) is about to
-    /// be sent. If its Child SAs have received new packets, report that with
-    /// [`Ike::report_alive`](crate::Ike::report_alive).
+    /// This peer has not answered an IKE request recently. If its Child SAs have received new
+    /// packets, report that with [`Ike::report_alive_since`](crate::Ike::report_alive_since).
     Silent(IkeSpi),
     /// A peer authenticated on a connection that accepts several pre-shared keys, such as the
     /// literal text and its hexadecimal decoding, or the current and the previous key. Reported
@@ -186,8 +185,8 @@ pub enum Outcome {
         /// The reason why initiating the IKE SA failed.
         reason: Refusal,
     },
-    /// The peer refused an additional Child SA that was requested by
-    /// [`Ike::create_missing_children`](crate::Ike::create_missing_children).
+    /// The peer refused a new Child SA, such as one that was requested by
+    /// [`Ike::request_pairs`](crate::Ike::request_pairs).
     ChildRefused {
         /// The name of the connection for which the peer refused an additional Child SA.
         connection: String,

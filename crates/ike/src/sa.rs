@@ -6,12 +6,13 @@ pub(crate) mod half_open;
 pub(crate) mod keys;
 pub(crate) mod lifetime;
 pub(crate) mod liveness;
+pub(crate) mod one_way;
 pub(crate) mod reassembly;
 pub(crate) mod session_log;
 pub(crate) mod table;
 pub(crate) mod window;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use holdfast_crypto::{Group, Kem};
@@ -27,12 +28,12 @@ use crate::exchanges::create_child::AddressConflict;
 use crate::exchanges::follow_up::{AwaitedFollowUp, FollowUp};
 use crate::exchanges::follow_up_child::ChildFollowUp;
 use crate::exchanges::message::Message;
+use crate::exchanges::open_child::WantedChild;
 use crate::exchanges::rekey_child::{ChildRekey, RekeyFailures};
 use crate::exchanges::rekey_ike::IkeRekey;
 use crate::failover::counter_sync::{MessageIdSync, SyncState};
 use crate::failover::stale_records::Recovery;
 use crate::policy::algorithm::IkeSuite;
-use crate::policy::subnet_pairs::AdditionalChild;
 use crate::ready::KEEPALIVE;
 use crate::sa::accounting::AccountingSession;
 use crate::sa::encryption::{DirectionKeys, IvCounter};
@@ -196,9 +197,8 @@ pub(crate) enum Task {
     CloseChild(Spi),
     RekeyChild(Spi),
     RekeyIke,
-    /// A queued request for an additional Child SA, identified by its index in
-    /// `Connection::child_selectors`.
-    OpenChild(u16),
+    /// The request for the first of the [wanted Child SAs](IkeSa::wanted_children).
+    OpenChild,
     ReportStaleSpi(StaleSpi),
     Liveness,
 }
@@ -265,7 +265,7 @@ pub(crate) struct Outstanding {
 ///
 /// State with an invariant of its own is kept in parts whose fields are private: [`IvCounter`],
 /// [`Window`], [`Lifetime`], [`Liveness`], [`SyncState`], [`Recovery`], [`AccountingSession`],
-/// [`AdditionalChild`], [`PreviousPath`] and [`AddressConflict`]. The crate can reach these parts,
+/// [`WantedChild`], [`PreviousPath`] and [`AddressConflict`]. The crate can reach these parts,
 /// but only the module that defines a part can look into it.
 ///
 /// Nearly every exchange and the record codec use the SA's identity and negotiated parameters,
@@ -313,9 +313,9 @@ pub(crate) struct IkeSa {
     /// The time at which the expiry of the peer's certificate is compared with the clock. Not
     /// replicated: a new owner derives it from the recorded expiry.
     pub(crate) expiry_check_at: Option<Nanos>,
-    /// The pending request for an additional Child SA. Not replicated: a new owner (the active node
-    /// after a failover) works out which Child SAs are missing.
-    pub(crate) additional_child: Option<AdditionalChild>,
+    /// The Child SAs to request, of which the first may be outstanding. Not replicated: a new owner
+    /// (the active node after a failover) works out which Child SAs are missing.
+    pub(crate) wanted_children: VecDeque<WantedChild>,
     /// The UDP endpoints before the peer's last address change. Boxed, because few peers move.
     pub(crate) previous_path: Option<Box<PreviousPath>>,
     pub(crate) address_conflict: Option<AddressConflict>,
@@ -369,7 +369,7 @@ impl IkeSa {
             sync: SyncState::default(),
             lifetime: Lifetime::default(),
             expiry_check_at: None,
-            additional_child: None,
+            wanted_children: VecDeque::new(),
             previous_path: None,
             address_conflict: None,
             end_reason: None,

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::event::{LossCause, MemberEvent};
 use crate::io::{Discarded, Output};
 use crate::member::Member;
+use crate::networks::access::connection_of;
 use crate::sas::Sas;
 use holdfast_cluster::{Command, Effect, RecordName, Refusal};
 use holdfast_ipsec::Spi;
@@ -145,7 +146,11 @@ impl Member {
                 cx.out.event(MemberEvent::RecordHeld { record, hold });
             }
             Effect::ChildInstalled(spi) => {
-                sas.on_child_installed(cx, tables, networks, now, ours, spi)
+                sas.on_child_installed(cx, tables, networks, now, ours, spi);
+                let state = cx.replica.state();
+                if let Some(child) = state.child(spi).filter(|_| ours) {
+                    self.initiator.on_child_installed(now, connection_of(child, state));
+                }
             }
             Effect::ChildRedirected(spi) => sas.on_child_redirected(cx, networks, now, ours, spi),
             Effect::ChildRemoved(spi) => {

@@ -114,14 +114,14 @@ pub enum MemberEvent {
         /// failover.
         delta: u64,
     },
-    /// An IKE SA is being re-established after a failover.
+    /// An IKE SA is being re-established, after a failover or a refused rekey.
     IkeReestablishing {
-        /// The SPI of the IKE SA that is being re-established after a failover.
+        /// The SPI of the IKE SA that is being re-established.
         ike: IkeSpi,
     },
     /// An IKE SA was re-established, and the old IKE SA is being deleted.
     IkeReestablished {
-        /// The SPI of the IKE SA that was replaced after a failover.
+        /// The SPI of the IKE SA that was replaced.
         old: IkeSpi,
         /// The SPI of the IKE SA that replaced an old IKE SA after a failover.
         new: IkeSpi,
@@ -471,7 +471,7 @@ pub enum MemberEvent {
         /// The reason why the gateway could not initiate the IKE connection.
         reason: String,
     },
-    /// The peer refused one of a connection's several Child SAs.
+    /// The peer refused a Child SA that the gateway requested.
     ChildNotOpened {
         /// The name of the configured IKE connection.
         connection: String,
@@ -624,7 +624,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             Self::IkeSynchronising { ike, delta } => {
                 write!(f, "asking the peer of IKE SA {ike} to advance its ESP sequence numbers by {delta} (RFC 6311)")
             }
-            Self::IkeReestablishing { ike } => write!(f, "re-establishing IKE SA {ike} after the failover"),
+            Self::IkeReestablishing { ike } => write!(f, "re-establishing IKE SA {ike}"),
             Self::IkeReestablished { old, new } => {
                 write!(f, "IKE SA {old} was re-established as IKE SA {new}")
             }

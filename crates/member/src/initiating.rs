@@ -8,6 +8,7 @@
 mod connection;
 mod duplicates;
 mod names;
+mod pairs;
 mod problems;
 
 use crate::config::MemberConfig;
@@ -17,15 +18,16 @@ use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::operator::OperatorReply;
 use crate::sas::renewals::mix;
-use connection::ConnectionInitiator;
 pub use connection::InitiatorState;
+use connection::{ConnectionInitiator, Step};
 use duplicates::Action;
 use holdfast_api::{Failure, FailureKind};
-use holdfast_ike::{Connection, Ike, PeerAddress, Refusal, Start};
+use holdfast_ike::{Connection, Ike, PeerAddress, Refusal, Start, SubnetPair};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
-use holdfast_packet::Nanos;
+use holdfast_packet::{Nanos, udp};
 pub use names::LOOKUP_TIMEOUT_MS;
-use problems::Problems;
+pub use pairs::PeerAnswer;
+use problems::{Problems, describe_missing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Bound;
@@ -46,6 +48,11 @@ pub struct InitiatorStatus {
     pub unresolved: Option<String>,
     /// The reason why the last attempt to initiate the connection failed.
     pub refusal: Option<Refusal>,
+    /// The first subnet pairs that should have a Child SA and have none, each with the peer's answer
+    /// if there is one yet.
+    pub missing: Vec<(SubnetPair, Option<PeerAnswer>)>,
+    /// The number of all missing subnet pairs.
+    pub missing_total: usize,
 }
 
 /// A pending operator request to initiate a connection.
@@ -193,8 +200,12 @@ impl Initiator {
         };
         let (mut begun, mut last, mut removed) = (0, None, Vec::new());
         let mut rest = self.connections.range_mut((from, Bound::Unbounded));
-        for (name, entry) in rest.by_ref().take(limits::INITIATORS_PER_ROUND) {
+        let mut cost = 0;
+        while cost < limits::INITIATORS_PER_ROUND
+            && let Some((name, entry)) = rest.next()
+        {
             last = Some(name);
+            cost += entry.review_cost();
             if cx.config.connection(name).is_none() {
                 self.problems.note(name, None);
                 removed.push(name.clone());
@@ -205,35 +216,40 @@ impl Initiator {
                 let silence = Err("the resolver did not answer in time".to_owned());
                 end_lookup(&mut cx.out, now, name, entry, silence);
             }
-            let wanted = entry.review(now, seen);
-            if wanted && begun < limits::INITIATIONS_PER_ROUND {
-                begun += 1;
-                match entry.address() {
-                    Some(PeerAddress::Ip(address)) => {
-                        entry.duplicates.note_initiation();
-                        initiate(cx, ike, now, name, entry, address);
+            if let Some(ike) = entry.unannounced.take_if(|_| seen.has_child) {
+                log_initiated(&mut cx.out, name.clone(), ike);
+            }
+            let may_begin = begun < limits::INITIATIONS_PER_ROUND;
+            match entry.review(now, &seen, may_begin) {
+                Some(Step::Initiate) => {
+                    begun += 1;
+                    match entry.address() {
+                        Some(PeerAddress::Ip(address)) => {
+                            entry.duplicates.note_initiation();
+                            initiate(cx, ike, now, name, entry, address);
+                        }
+                        Some(PeerAddress::Name(host)) => {
+                            let has_failed = entry.names.failures.contains_key(&host);
+                            self.lookups.entry(host.clone()).or_default().insert(name.clone());
+                            entry.begin_lookup(now, host.clone());
+                            cx.out.push(Output::ResolveName { name: host, has_failed });
+                        }
+                        None => {}
                     }
-                    Some(PeerAddress::Name(host)) => {
-                        let has_failed = entry.names.failures.contains_key(&host);
-                        self.lookups.entry(host.clone()).or_default().insert(name.clone());
-                        entry.begin_lookup(now, host.clone());
-                        cx.out.push(Output::ResolveName { name: host, has_failed });
-                    }
-                    None => {}
                 }
+                Some(Step::Request(spi, pairs)) => {
+                    begun += 1;
+                    ike.request_pairs(now, spi, &pairs);
+                }
+                Some(Step::GiveUp(spi, reason)) => {
+                    // An error means that the IKE SA is already closing.
+                    drop(ike.delete_ike(now, spi));
+                    fail(&mut cx.out, now, name, entry, reason);
+                }
+                None => {}
             }
             resolve_duplicates(ike, now, name, entry);
             self.problems.note(name, Some(entry));
-            if let Some(spi) = seen.ike {
-                if entry.should_request_children(now, seen) {
-                    // If the IKE SA is being rekeyed, the next review finds its replacement.
-                    drop(ike.create_missing_children(now, spi));
-                }
-                if entry.should_close_childless(now, seen) {
-                    // Only a new IKE SA can repeat the full offer to the peer.
-                    drop(ike.delete_ike(now, spi));
-                }
-            }
             let next = entry.due().map(|due| due.max(now.plus_ms(limits::INITIATE_PAUSE_MS)));
             due = due.min(next.unwrap_or(due));
         }
@@ -300,13 +316,27 @@ impl Initiator {
     pub(crate) fn on_established(
         &mut self,
         out: &mut Outputs,
+        engine: &Ike,
         now: Nanos,
         connection: String,
         ike: holdfast_ike::IkeSpi,
     ) {
-        let ike = holdfast_cluster::IkeSpi(ike.0);
-        out.event(MemberEvent::Initiated { connection, ike });
+        let has_child = engine.summary_of(ike).is_some_and(|sa| !sa.children.is_empty());
+        if let Some(entry) = self.connections.get_mut(&connection) {
+            entry.established(now, has_child);
+            entry.unannounced = (!has_child).then_some(ike);
+        }
+        if has_child {
+            log_initiated(out, connection, ike);
+        }
         self.review_soon(now);
+    }
+
+    /// Handles a new Child SA of a connection, which may be one that the connection lacked.
+    pub(crate) fn on_child_installed(&mut self, now: Nanos, connection: &str) {
+        if self.connections.get(connection).is_some_and(|entry| !entry.is_up()) {
+            self.review_soon(now);
+        }
     }
 
     /// Handles a failed attempt to initiate a connection.
@@ -318,25 +348,21 @@ impl Initiator {
         reason: Refusal,
     ) {
         let Some(entry) = self.connections.get_mut(&connection) else { return };
-        let address = entry.address();
-        let is_news = entry.failed(now, reason);
+        fail(out, now, &connection, entry, reason);
         self.review_soon(now);
-        if let Some(address) = address.filter(|_| is_news) {
-            let reason = reason.name().replace('_', " ");
-            out.event(MemberEvent::InitiationFailed { connection, address, reason });
-        }
     }
 
-    /// Logs that the peer refused one of a connection's several Child SAs.
+    /// Handles the peer's refusal of a Child SA, and logs it unless it only repeats the last one.
     pub(crate) fn on_child_refused(
-        &self,
+        &mut self,
         out: &mut Outputs,
+        now: Nanos,
         name: String,
         selectors: &Selectors,
         reason: Refusal,
     ) {
-        let entry = self.connections.get(&name);
-        if entry.is_some_and(ConnectionInitiator::asks_first_time) {
+        let entry = self.connections.get_mut(&name);
+        if entry.is_none_or(|entry| entry.child_refused(selectors, reason)) {
             let list = |side: &[TrafficSelector]| {
                 side.iter().map(|one| one.addresses.to_string()).collect::<Vec<_>>().join(", ")
             };
@@ -344,6 +370,7 @@ impl Initiator {
             let reason = reason.name().replace('_', " ");
             out.event(MemberEvent::ChildNotOpened { connection: name, pair, reason });
         }
+        self.review_soon(now);
     }
 
     /// Handles an operator's request to start a connection. The reply is sent when the connection
@@ -413,8 +440,7 @@ impl Initiator {
                 out.refuse_failed(*operator, "the connection was removed from the configuration");
                 continue;
             };
-            let is_up = matches!(entry.state(), InitiatorState::Up { .. });
-            if is_up || *until <= now {
+            if entry.is_up() && !entry.is_requested() || *until <= now {
                 let reply = reply_of(connection, entry);
                 out.reply(*operator, OperatorReply::Initiators(vec![reply]));
             } else if !entry.is_requested() {
@@ -425,7 +451,7 @@ impl Initiator {
                     .and_then(|it| names.failures.get_key_value(it))
                 {
                     Some((host, reason)) => format!("cannot resolve {host}: {reason}"),
-                    None => entry.refusal().map_or("unknown", Refusal::name).replace('_', " "),
+                    None => describe_missing(entry),
                 };
                 let message = format!("could not initiate connection {connection}: {reason}");
                 let next_action = match entry.refusal() {
@@ -446,7 +472,10 @@ impl Initiator {
 }
 
 fn reply_of(name: &str, entry: &ConnectionInitiator) -> InitiatorStatus {
+    let (missing, missing_total) = entry.missing();
     InitiatorStatus {
+        missing,
+        missing_total,
         connection: name.to_owned(),
         start: entry.start,
         state: entry.state(),
@@ -467,9 +496,10 @@ fn initiate(
     address: IpAddr,
 ) {
     let known = cx.config.connection(name);
+    entry.set_peer((address, udp::PORT_IKE).into());
     let (refusal, reason) = if known.is_some_and(|it| !it.admission.allows_source(address)) {
         (Refusal::SourceForbidden, "the address is not in `allowed_sources`".to_owned())
-    } else if let Err(error) = ike.initiate_connection(now, name, address) {
+    } else if let Err(error) = ike.initiate_again(now, name, address, entry.failed_rounds()) {
         (Refusal::SaLimit, error.to_string())
     } else {
         entry.begun(now);
@@ -479,6 +509,20 @@ fn initiate(
         let (connection, address) = (name.to_owned(), address.into());
         cx.out.event(MemberEvent::InitiationFailed { connection, address, reason });
     }
+}
+
+/// Records a failed attempt to initiate a connection, and logs it if its reason is new.
+fn fail(out: &mut Outputs, now: Nanos, name: &str, entry: &mut ConnectionInitiator, why: Refusal) {
+    let address = entry.address();
+    let is_news = entry.failed(now, why);
+    if let Some(address) = address.filter(|_| is_news) {
+        let (connection, reason) = (name.to_owned(), why.name().replace('_', " "));
+        out.event(MemberEvent::InitiationFailed { connection, address, reason });
+    }
+}
+
+fn log_initiated(out: &mut Outputs, connection: String, ike: holdfast_ike::IkeSpi) {
+    out.event(MemberEvent::Initiated { connection, ike: holdfast_cluster::IkeSpi(ike.0) });
 }
 
 /// Ends a connection's pending DNS lookup. If the lookup failed for a new reason, logs that reason.
@@ -498,7 +542,7 @@ fn end_lookup(
 /// Resolves duplicate IKE SAs after both sides initiated at once. Both sides keep the same IKE
 /// SA, once the peer has shown that it has that SA.
 fn resolve_duplicates(ike: &mut Ike, now: Nanos, name: &str, entry: &mut ConnectionInitiator) {
-    let has_answered = |spi, since| ike.has_heard_since(spi, since);
+    let has_answered = |spi, since| ike.has_answered_since(spi, since);
     match entry.duplicates.review(now, ike.find_duplicate(name), has_answered) {
         Some(Action::CheckLiveness(both)) => {
             for spi in both {

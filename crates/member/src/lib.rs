@@ -148,7 +148,7 @@ pub use crls::{CrlJob, CrlJobResult, CrlRequest};
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;
-pub use initiating::{InitiatorState, InitiatorStatus, LOOKUP_TIMEOUT_MS};
+pub use initiating::{InitiatorState, InitiatorStatus, LOOKUP_TIMEOUT_MS, PeerAnswer};
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;

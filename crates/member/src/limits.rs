@@ -680,9 +680,16 @@ pub const DUPLICATE_MEMORY_MS: u64 = 600_000;
 /// attempt may continue afterwards.
 pub const INITIATE_TIMEOUT_MS: u64 = 20_000;
 
-/// The delay before an additional Child SA that the peer refused is requested again. The peer's
-/// operator may have added the subnet.
-pub const EXTRA_CHILD_RETRY_MS: u64 = 60_000;
+/// The maximum number of subnet pairs for which one refusal is recorded, which is as many as IKE
+/// reports as missing.
+pub const REFUSED_PAIRS_MAX: usize = 1_024;
+
+/// The number of subnet pairs that take about as long to check as one more connection; see
+/// [`INITIATORS_PER_ROUND`].
+pub const PAIRS_PER_INITIATOR: usize = 8;
+
+/// The maximum number of a connection's missing subnet pairs that are named to the operator.
+pub const MISSING_PAIRS_SHOWN: usize = 16;
 
 /// The maximum number of user sessions waiting for traffic counters. Workers answer within a
 /// millisecond or not at all.

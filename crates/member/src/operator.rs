@@ -123,7 +123,12 @@ impl Member {
             RequestKind::ServiceList(request) => OperatorReply::Response(
                 ResponseKind::ServiceList(self.list_services(now, &request)),
             ),
-            RequestKind::Refusals(_) => OperatorReply::RefusedPeers(self.exchanges.refused_peers()),
+            RequestKind::Refusals(_) => {
+                let mut rows = self.exchanges.refused_peers();
+                rows.extend(self.initiator.refusals(cx));
+                rows.sort_by_key(|row| std::cmp::Reverse(row.last));
+                OperatorReply::RefusedPeers(rows)
+            }
             RequestKind::Dials(_) => OperatorReply::Initiators(self.initiator.replies(cx, None)),
             RequestKind::MoreDials(request) => {
                 OperatorReply::Initiators(self.initiator.replies(cx, Some(request.after)))

@@ -28,7 +28,8 @@ pub(in crate::cli) fn run(shards: &Shards, width: Width) -> Outcome {
         _ => Health::Failed,
     };
     let problems = [problems(&replies), differences].concat();
-    let whole = Status { health: health.into(), problems, ..first.clone() };
+    let notices = running().flat_map(|it| it.notices.clone()).collect();
+    let whole = Status { health: health.into(), problems, notices, ..first.clone() };
     let advice = imbalance(first, &replies);
 
     let mut sheet = StatusScreen { columns: width.room(0), lines: Vec::new() };
@@ -36,7 +37,9 @@ pub(in crate::cli) fn run(shards: &Shards, width: Width) -> Outcome {
     let address = format!("{}, served by {} shards", escape(&whole.common_address), replies.len());
     sheet.field("Common address", &address, 1);
     sheet.lines.push(format!("\n{}", table(&replies, width)));
-    for (label, list) in [("Problem", &whole.problems), ("Advice", &advice)] {
+    for (label, list) in
+        [("Problem", &whole.problems), ("Notice", &whole.notices), ("Advice", &advice)]
+    {
         for problem in list {
             sheet.field(label, &escape(&problem.what), usize::MAX);
             sheet.field("NEXT ACTION", &escape(&problem.next_action), usize::MAX);

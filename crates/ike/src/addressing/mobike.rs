@@ -63,6 +63,7 @@ impl IkeSa {
             if is_move {
                 let nat = Nat::detect(contents, self.spi_i(), self.spi_r(), own, datagram.remote);
                 self.nat = if detects { nat } else { self.nat };
+                self.keep_nat_mapping(cx.now);
                 self.relocate(cx, Path::of(datagram));
                 self.tasks.insert(Task::Liveness);
                 self.retransmit_now(cx.now);

@@ -56,7 +56,7 @@ impl IkeSa {
             return None;
         };
         let path = Path { local: self.path.local, local_port, remote };
-        let may = self.nat.remote && !self.nat.local;
+        let may = self.nat.remote && !self.nat.local || self.is_path_broken();
         let same_version = self.path.remote.is_ipv4() == remote.is_ipv4();
         let left = self.previous_path.as_deref();
         let too_soon =
@@ -65,10 +65,11 @@ impl IkeSa {
     }
 
     /// Moves the IKE SA and its Child SAs to the path of an authenticated, non-replayed message.
-    /// Does nothing if the gateway is behind a NAT, if the peer uses MOBIKE and so announces
-    /// address changes itself (RFC 4555 section 3.8), or if its connection forbids the address.
+    /// Does nothing if the gateway is behind a NAT and the current path still works, if the peer
+    /// uses MOBIKE and so announces address changes itself (RFC 4555 section 3.8), or if its
+    /// connection forbids the address.
     pub(crate) fn follow_peer(&mut self, cx: &mut SaContext<'_>, path: Path) {
-        if !self.nat.local
+        if (!self.nat.local || self.is_path_broken())
             && !self.mobike
             && self.path != path
             && !self.refuse_move(cx, path.remote)

@@ -16,9 +16,8 @@ use std::net::IpAddr;
 
 use holdfast_ipsec::{AddressRange, Mode, Selectors, TrafficSelector, narrow};
 
-use crate::codec::{Chain, Malformed, Notify, NotifyType, Payloads};
+use crate::codec::{Chain, Malformed, Notify, NotifyType, Payloads, parse_selectors};
 use crate::context::Settings;
-use crate::exchanges::child_negotiation::proposed;
 use crate::exchanges::rekey_child::accepted_selectors;
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::policy::config::Connection;
@@ -69,7 +68,7 @@ impl IkeSa {
             return Ok(None);
         }
         let (ts_i, ts_r) = contents.selectors()?;
-        let sides = self.sides(settings, &proposed(ts_r)?, &proposed(ts_i)?);
+        let sides = self.sides(settings, &parse_selectors(ts_r)?, &parse_selectors(ts_i)?);
         let Some((mode, offered)) = sides else { return Ok(None) };
         let selectors = Selectors {
             local: narrow(&offered.local, &connection.local_ts),
@@ -93,7 +92,7 @@ impl IkeSa {
     ) -> Result<ModeAndSelectors, Malformed> {
         let coverage = if asks_for_transport(contents) {
             let (ts_i, ts_r) = contents.selectors()?;
-            let sides = self.sides(settings, &proposed(ts_i)?, &proposed(ts_r)?);
+            let sides = self.sides(settings, &parse_selectors(ts_i)?, &parse_selectors(ts_r)?);
             let is_allowed = |(_, selectors): &ModeAndSelectors| connection.covers(selectors);
             sides.filter(is_allowed).ok_or(Malformed::Value)?
         } else {

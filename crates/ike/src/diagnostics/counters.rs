@@ -61,6 +61,7 @@ holdfast_packet::counter_enum! {
         WrongShard, "wrong_shard", "The peer's connection is pinned to another shard than the one that the peer reached.";
         CommonAddressForbidden, "common_address_forbidden", "The connection that selects the peer accepts it only at another common address (cluster VIP).";
         FeatureLevel, "feature_level", "The peer's connection has options that not every member can enforce at the cluster's current feature level.";
+        RekeyRefused, "rekey_refused", "The peer refused or ignored the gateway's request to rekey a Child SA.";
     }
 }
 

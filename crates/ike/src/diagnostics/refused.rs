@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 
+use holdfast_ipsec::{Selectors, Spi};
 use holdfast_pki::METHOD_SHARED_KEY;
 
 use crate::Refusal;
 use crate::codec::{Payloads, Proposal, Transform, TransformType, parse_selectors};
 use crate::context::{Outbox, SaContext, Settings};
+use crate::policy::algorithm::ChildSuite;
 use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
 
@@ -205,6 +207,23 @@ impl IkeSa {
         cx.out.remark(Remark::Refused(self.refusal(reason, shortened(offered), accepted)));
     }
 
+    /// Reports that the peer refused to rekey a Child SA, for the reason `answer`.
+    pub(crate) fn report_refused_rekey(&self, cx: &mut SaContext<'_>, spi: Spi, answer: Refusal) {
+        let connection = cx.settings.connection(self.authenticated.connection());
+        let Some((connection, child)) = connection.zip(self.children.get(&spi)) else { return };
+        let Selectors { local, remote } = &child.parameters.selectors;
+        let answer = answer.name().replace('_', " ");
+        let offered = format!("no rekey ({answer}) of {} to {}", ranges(remote), ranges(local));
+        let cipher = child.parameters.inbound_key.algorithm();
+        let proposals = connection.proposals_with(cipher).map(|proposal| {
+            let plain = ChildSuite::plain(cipher, child.parameters.esn);
+            format_proposal(&plain.offer(1, Vec::new(), &proposal.groups))
+        });
+        let accepted = format!("a rekey with {}", proposals.collect::<Vec<_>>().join(", "));
+        let row = self.refusal(Refusal::RekeyRefused, shortened(offered), shortened(accepted));
+        cx.out.remark(Remark::Refused(row));
+    }
+
     /// Returns the report that tells the operator why this IKE SA's peer, or one of its requests,
     /// was refused.
     pub(crate) fn refusal(
@@ -262,7 +281,7 @@ impl Refusal {
 impl Connection {
     /// Formats the connection's ESP proposals in configuration syntax.
     fn format_esp_proposals(&self) -> String {
-        let Ok(spi) = holdfast_ipsec::Spi::new(u32::MAX) else { return String::new() };
+        let Ok(spi) = Spi::new(u32::MAX) else { return String::new() };
         self.esp_offers(spi).iter().map(format_proposal).collect::<Vec<_>>().join(", ")
     }
 }

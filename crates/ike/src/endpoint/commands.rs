@@ -1,12 +1,12 @@
 //! Local commands for established IKE SAs and their Child SAs.
 
-use holdfast_ipsec::Spi;
+use holdfast_ipsec::{Selectors, Spi};
 use holdfast_packet::Nanos;
 
 use crate::context::SaContext;
 use crate::policy::access::Verdict;
 use crate::sa::{ChildPhase, IkeSa, Pending, Phase, Task};
-use crate::{EndReason, Ike, IkeError, IkeSpi};
+use crate::{EndReason, Ike, IkeError, IkeSpi, SubnetPair};
 
 impl IkeSa {
     fn add_task(&mut self, cx: &mut SaContext<'_>, task: Task) {
@@ -117,25 +117,35 @@ impl Ike {
         Ok(())
     }
 
-    /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
-    /// Child SA that the peer refuses is reported as
+    /// Requests Child SAs for these subnet pairs of an IKE SA's connection. If the peer narrows a
+    /// request, the rest is requested too. What the peer refuses is reported as
     /// [`Outcome::ChildRefused`](crate::Outcome::ChildRefused).
-    ///
-    /// # Errors
-    /// Returns [`IkeError::NoIkeSa`] if the IKE SA does not exist. Returns [`IkeError::Busy`] if it
-    /// is being replaced or closed, or has no connection or no Child SA to use as a template.
-    pub fn create_missing_children(&mut self, now: Nanos, ike: IkeSpi) -> Result<(), IkeError> {
-        let sa = self.sas.by_spi.get(&ike).ok_or(IkeError::NoIkeSa(ike))?;
-        let connection = self.settings.connection_of(sa).filter(|_| !sa.children.is_empty());
-        let connection = connection.filter(|_| sa.phase == Phase::Established);
-        let coverages = connection.ok_or(IkeError::Busy)?.child_selectors();
-        let missing = (0..).zip(&coverages).filter(|(_, coverage)| !sa.protects(coverage));
-        let tasks: Vec<Task> = missing.map(|(number, _)| Task::OpenChild(number)).collect();
+    pub fn request_pairs(&mut self, now: Nanos, ike: IkeSpi, pairs: &[SubnetPair]) {
+        let name = self.sas.by_spi.get(&ike).map(|sa| sa.authenticated.connection());
+        if let Some(connection) = name.and_then(|name| self.settings.connection(name)) {
+            self.request_children(now, ike, connection.child_selectors_for(pairs));
+        }
+    }
+
+    /// Requests a Child SA for each of these traffic selectors that the IKE SA does not carry yet,
+    /// as [`request_pairs`](Self::request_pairs) does.
+    pub fn request_children(&mut self, now: Nanos, ike: IkeSpi, selectors: Vec<Selectors>) {
         self.update(now, ike, |sa, cx| {
-            sa.tasks.extend(tasks);
+            sa.want_children(selectors);
             sa.start_next(cx);
         });
-        Ok(())
+    }
+
+    /// Applies a changed DPD interval of an IKE SA's connection.
+    pub fn follow_dpd_interval(&mut self, now: Nanos, spi: IkeSpi) {
+        let Some(sa) = self.sas.by_spi.get(&spi) else { return };
+        let interval_ms = sa.dpd_interval_ms(&self.settings);
+        if sa.phase == Phase::Established && interval_ms != sa.liveness.interval_ms() {
+            self.update(now, spi, |sa, cx| {
+                sa.liveness.schedule(now, interval_ms);
+                sa.liveness.add_jitter(now, cx.random);
+            });
+        }
     }
 
     /// Applies the result of checking an IKE SA against the configuration: keeps the SA, moves it

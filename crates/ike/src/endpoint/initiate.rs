@@ -14,11 +14,12 @@ use crate::exchanges::initiate::{
 use crate::exchanges::initiate_auth::AUTH_ID;
 use crate::exchanges::initiate_jobs::{AuthResponse, InitResults, Response};
 use crate::exchanges::message::Message;
+use crate::exchanges::open_child;
 use crate::exchanges::responder::Responder;
 use crate::failover::counter_sync::{SyncState, SyncSupport};
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::PeerProof;
-use crate::policy::subnet_pairs;
+use crate::policy::subnet_pairs::split;
 use crate::sa::encryption::DirectionKeys;
 use crate::sa::{IkeSa, Phase, SaTable};
 use crate::{Datagram, Ike, IkeError, IkeSpi, Refusal};
@@ -41,11 +42,29 @@ impl Ike {
         connection: &str,
         address: IpAddr,
     ) -> Result<(), IkeError> {
+        self.initiate_again(now, connection, address, 0)
+    }
+
+    /// Initiates as [`initiate_connection`](Self::initiate_connection) does, after `failures` failed
+    /// attempts. Each attempt puts another subnet pair into IKE_AUTH, because some peers close the
+    /// IKE SA if they refuse its first Child SA.
+    ///
+    /// # Errors
+    /// As for [`initiate_connection`](Self::initiate_connection).
+    pub fn initiate_again(
+        &mut self,
+        now: Nanos,
+        connection: &str,
+        address: IpAddr,
+        failures: usize,
+    ) -> Result<(), IkeError> {
         let known = self.settings.connection(connection);
         let known = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
         let nothing = IkeError::CannotBegin(
             "local_ts and remote_ts of the connection have no IP version in common",
         );
+        let children = known.child_selectors();
+        let first = failures.checked_rem(children.len()).and_then(|place| children.get(place));
         let params = InitiateParams {
             connection: known.name.clone(),
             local: self.settings.config.source_address_for(known, address),
@@ -55,15 +74,15 @@ impl Ike {
                 .remote_id(self.settings.record_format)
                 .filter(|it| !matches!(it, Identity::Pattern(_)))
                 .cloned(),
-            selectors: known.child_selectors().into_iter().next().ok_or(nothing)?,
+            selectors: first.cloned().ok_or(nothing)?,
             replaces: None,
         };
         self.initiate(now, params)
     }
 
-    /// Initiates a new IKE SA to replace one that was inherited in a failover, using the parameters
-    /// in its record. Once the new SA is established, a Delete for the old SA is sent under the old
-    /// keys. [`Outcome::Reestablished`](crate::Outcome::Reestablished) or
+    /// Initiates a new IKE SA to replace an old one, using the parameters in its record. Once the
+    /// new SA is established, a Delete for the old SA is sent under the old keys, and each of its
+    /// Child SAs is requested again. [`Outcome::Reestablished`](crate::Outcome::Reestablished) or
     /// [`Outcome::NotReestablished`](crate::Outcome::NotReestablished) reports the result.
     ///
     /// # Errors
@@ -74,23 +93,20 @@ impl Ike {
         if sa.phase != Phase::Established {
             return Err(IkeError::Busy);
         }
-        let mut selectors = Selectors::default();
-        for child in sa.children.values() {
-            join(&mut selectors.local, &child.parameters.selectors.local);
-            join(&mut selectors.remote, &child.parameters.selectors.remote);
-        }
-        if let Some(first) =
-            self.settings.connection_of(sa).and_then(|known| known.first_of_several())
-        {
-            selectors = first;
-        }
+        let known = self.settings.connection_of(sa);
+        let selectors = known.and_then(|known| {
+            let mut previous = sa.usable_children().map(|child| &child.parameters.selectors);
+            let first = previous.find_map(|selectors| known.configured_part(selectors));
+            let may_initiate = !known.remote_addresses.is_empty();
+            first.or_else(|| known.child_selectors().into_iter().next().filter(|_| may_initiate))
+        });
         let params = InitiateParams {
             connection: sa.authenticated.connection().to_owned(),
             local: sa.path.local,
             local_port: sa.path.local_port,
             peer: sa.path.remote,
             identity: Some(sa.authenticated.identity().clone()),
-            selectors,
+            selectors: selectors.unwrap_or_default(),
             replaces: Some(old),
         };
         self.initiate(now, params)
@@ -350,8 +366,19 @@ impl Ike {
         self.out.report_psk_interpretation(&connection, key);
         sa.start_timers(&mut self.sa_context(now));
         let asked = &begun.params.selectors.remote;
+        let old = begun.params.replaces.and_then(|old| self.sas.by_spi.get(&old));
+        let previous = old.into_iter().flat_map(|old| old.usable_children());
+        let previous: Vec<Selectors> = previous.map(|it| it.parameters.selectors.clone()).collect();
         // The peer keeps its current pool addresses.
-        let lease = connection.leased_among(asked);
+        let mut held = asked.clone();
+        previous.iter().for_each(|selectors| join(&mut held, &selectors.remote));
+        let lease = connection.leased_among(&held);
+        let has_other_pairs = match refusal_of(contents) {
+            _ if begun.params.replaces.is_some() || contents.error().is_none() => false,
+            _ if connection.per_subnet_pair => connection.child_selectors().len() > 1,
+            Refusal::SelectorsUnacceptable => !split(&begun.params.selectors).is_empty(),
+            _ => false,
+        };
         let connection = connection.for_lease(&lease);
         self.sas.take_lease(&mut sa, lease);
         match auth.accept_first_child(&self.settings, &self.sas, &sa, &connection, contents, asked)
@@ -362,7 +389,17 @@ impl Ike {
                 if let Some(old) = begun.params.replaces {
                     auth.delete_replaced(&mut self.sa_context(now), old);
                 }
+                let others = previous.iter().filter_map(|it| connection.configured_part(it));
+                sa.want_children(others.filter(|it| *it != begun.params.selectors));
                 self.out.outcomes.push_back(begun.success_outcome(spi));
+            }
+            // The IKE SA stands without its first Child SA (RFC 7296 section 2.21.2), and the peer
+            // may accept the other pairs.
+            Err(_) if has_other_pairs => {
+                self.out.outcomes.push_back(begun.success_outcome(spi));
+                let cx = &mut self.sa_context(now);
+                cx.forget_unanswered(&connection, sa.authenticated.identity());
+                sa.report_refusal(cx, begun.params.selectors.clone(), refusal_of(contents));
             }
             Err(_) => {
                 // The IKE SA is useless without the Child SA that it was initiated for.
@@ -460,5 +497,5 @@ fn verify(
 }
 
 fn refusal_of(contents: &Payloads<'_>) -> Refusal {
-    contents.error().map_or(Refusal::BadResponse, |error| subnet_pairs::refusal_of(error.kind))
+    contents.error().map_or(Refusal::BadResponse, |error| open_child::refusal_of(error.kind))
 }

@@ -12,7 +12,8 @@ use crate::exchanges::rekey_child::is_closing;
 use crate::overload::fairness::Source;
 use crate::policy::access::Verdict;
 use crate::policy::auto_start::{ConnectionState, DuplicateSas};
-use crate::policy::config::{Connection, Unique};
+use crate::policy::config::Unique;
+use crate::policy::subnet_pairs::missing_pairs;
 use crate::sa::half_open::HalfOpen;
 use crate::sa::{IkeSa, Phase};
 use crate::{Datagram, Ike, IkeCounters, IkeSpi};
@@ -143,26 +144,34 @@ impl Ike {
         source.unwrap_or(Source::UNVERIFIED)
     }
 
-    /// Returns whether a configured connection has an IKE SA and Child SAs, or is being initiated.
+    /// Compares the SAs of a configured connection with the traffic that it should carry.
     #[must_use]
     pub fn connection_state(&self, connection: &str) -> ConnectionState {
         let is_initiating = self.initiator.by_spi.values().any(|begun| begun.is_for(connection));
-        let answering = self.sas.established_of(connection).filter(|sa| !sa.is_unanswered());
-        let Some(sa) = answering.max_by_key(|sa| sa.children.len()) else {
+        let answering = || self.sas.established_of(connection).filter(|sa| !sa.is_unanswered());
+        let Some(sa) = answering().max_by_key(|sa| sa.children.len()) else {
             return ConnectionState { is_initiating, ..ConnectionState::default() };
         };
-        let known = self.settings.connection(connection);
-        let has_all = |known: &Connection| known.child_selectors().iter().all(|it| sa.protects(it));
+        let children = || answering().flat_map(IkeSa::usable_children).map(|it| &it.parameters);
+        let has_child = children().next().is_some();
+        // A peer with a pool address or in transport mode is one host, not a list of subnets.
+        let has_host =
+            has_child && !sa.lease.is_empty() || children().any(|child| child.mode.is_transport());
+        let known = self.settings.connection(connection).filter(|_| !has_host);
+        let selectors = children().map(|child| &child.selectors);
+        let missing = known.map(|it| missing_pairs(&it.local_ts, &it.remote_ts, selectors));
         ConnectionState {
             ike: Some(sa.local_spi),
-            has_child: !sa.children.is_empty(),
-            is_complete: known.is_none_or(|known| !known.per_subnet_pair || has_all(known)),
+            peer: Some(sa.path.remote),
+            has_child,
+            missing: missing.unwrap_or_default(),
+            is_requesting: answering().any(IkeSa::is_requesting_children),
             is_initiating,
         }
     }
 
-    /// Returns two IKE SAs of a connection that have the same peer identity and address, unless the
-    /// connection allows duplicates.
+    /// Returns two IKE SAs of a connection that have the same peer identity and address, and of
+    /// which one carries all the traffic of the other, unless the connection allows duplicates.
     ///
     /// Duplicates arise when both ends initiate at once, or when an old SA recovers while its
     /// replacement is being initiated. They also arise when the peer reauthenticates, in which case
@@ -174,21 +183,27 @@ impl Ike {
             return None;
         }
         let all: Vec<&IkeSa> = self.sas.established_of(connection).collect();
-        let (one, other) = all.iter().enumerate().find_map(|(place, one)| {
-            let other = all.iter().skip(place + 1).find(|other| other.has_same_peer(one))?;
-            Some((*one, *other))
-        })?;
         // Both ends see the same Child SAs and the same SPIs.
-        let rank = |sa: &IkeSa| (sa.children.is_empty(), sa.spi_i(), sa.spi_r());
-        let (keep, close) = if rank(one) < rank(other) { (one, other) } else { (other, one) };
+        let rank = |sa: &IkeSa| (sa.spi_i(), sa.spi_r());
+        let (keep, close) = all.iter().enumerate().find_map(|(place, &one)| {
+            let mut others = all.iter().skip(place + 1).filter(|other| other.has_same_peer(one));
+            others.find_map(|&other| {
+                match (one.makes_redundant(other), other.makes_redundant(one)) {
+                    (true, true) if rank(other) < rank(one) => Some((other, one)),
+                    (true, _) => Some((one, other)),
+                    (false, true) => Some((other, one)),
+                    (false, false) => None,
+                }
+            })
+        })?;
         let count = all.iter().filter(|sa| sa.has_same_peer(keep)).count();
         Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count })
     }
 
-    /// Returns whether the peer of an IKE SA has shown a sign of life after `since`.
+    /// Returns whether the peer of an IKE SA has answered a request after `since`.
     #[must_use]
-    pub fn has_heard_since(&self, ike: IkeSpi, since: Nanos) -> bool {
-        self.sas.by_spi.get(&ike).is_some_and(|sa| sa.liveness.heard_at() > since)
+    pub fn has_answered_since(&self, ike: IkeSpi, since: Nanos) -> bool {
+        self.sas.by_spi.get(&ike).is_some_and(|sa| sa.liveness.answered_at() > since)
     }
 
     /// Returns the Unix time in seconds, based on [`set_clock`](Self::set_clock).

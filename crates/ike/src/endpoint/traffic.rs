@@ -11,14 +11,18 @@ use crate::sa::{Phase, StaleSpi, Task};
 use crate::{Ike, IkeError, IkeSpi};
 
 impl Ike {
-    /// Reports that an authenticated packet with a new highest sequence number arrived on this
-    /// Child SA, which proves that the peer is alive (RFC 7296 section 2.4).
+    /// Reports that an authenticated packet with a new highest sequence number has just arrived on
+    /// this Child SA. It shows that the peer is alive, but not that our packets reach the peer.
     pub fn report_alive(&mut self, now: Nanos, inbound: Spi) {
+        self.note_esp(now, inbound, now);
+    }
+
+    fn note_esp(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
         let Some(&spi) = self.sas.child_owners.get(&inbound) else { return };
         self.update(now, spi, |sa, cx| {
             // A replaced IKE SA needs no further DPD.
             if sa.phase == Phase::Established {
-                sa.note_alive(cx.settings, now);
+                sa.note_esp(cx, since);
             }
             // ESP proves that the peer received the IKE_AUTH response, so a long response with
             // certificates can be dropped.
@@ -35,7 +39,7 @@ impl Ike {
         let sa =
             self.sas.child_owners.get(&inbound).and_then(|owner| self.sas.by_spi.get_mut(owner));
         if sa.is_some_and(|sa| sa.liveness.note_packet(now, since)) {
-            self.report_alive(now, inbound);
+            self.note_esp(now, inbound, since);
         }
     }
 
@@ -43,9 +47,9 @@ impl Ike {
     /// packet on the Child SA `inbound` with the highest sequence number so far.
     ///
     /// Returns whether the address was updated. It is not updated if it is already `remote`, if it
-    /// changed only recently, or if the peer is not behind a NAT. It is also not updated if the
-    /// gateway is behind a NAT, because a single packet resent from another address could then
-    /// break the connection, or if `allowed_sources` of the connection does not list `remote`.
+    /// changed only recently, or if `allowed_sources` of the connection does not list `remote`. If
+    /// the peer is not behind a NAT, or the gateway is, a single packet resent from another address
+    /// could break the connection. The address is then updated only if the current path is broken.
     pub fn update_peer_address(&mut self, now: Nanos, inbound: Spi, remote: SocketAddr) -> bool {
         let Some(sa) = self.sas.of_child(inbound) else { return false };
         let Some(path) = sa.rebound_path(now, inbound, remote) else { return false };
@@ -55,8 +59,8 @@ impl Ike {
             if is_refused {
                 return sa.start_next(cx);
             }
-            sa.note_alive(cx.settings, now);
             sa.relocate(cx, path);
+            sa.note_esp(cx, now);
             sa.retransmit_now(now);
             sa.start_next(cx);
             cx.out.step.dirty.insert(sa.local_spi);

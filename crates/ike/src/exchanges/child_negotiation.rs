@@ -2,7 +2,9 @@
 //! selectors, and building its parameters (RFC 7296 sections 2.7, 2.9 and 2.17).
 
 use holdfast_crypto::{CryptoError, Group, PrivateKey, SecretBytes};
-use holdfast_ipsec::{ChildSaParameters, Mode, SaKey, Selectors, Spi, TrafficSelector, narrow};
+use holdfast_ipsec::{
+    ChildSaParameters, Mode, NARROWED_MAX, SaKey, Selectors, Spi, TrafficSelector, narrow,
+};
 
 use crate::Refusal;
 use crate::addressing::transport_mode::{ModeAndSelectors, use_transport};
@@ -20,10 +22,10 @@ use crate::sa::keys::{ChildKeys, Nonces};
 use crate::sa::lifetime::lifetime;
 use crate::sa::{Child, IkeSa, SaTable, Task};
 
-/// The maximum number of traffic selectors per side of a Child SA. Each selector costs a comparison
-/// with ours, and every cluster member stores the whole set. A peer that proposes more gets the
-/// first ones (RFC 7296 section 2.9).
-const PROPOSED_SELECTORS_MAX: usize = 64;
+/// The maximum number of overlaps between proposed and configured traffic selectors that are
+/// examined on each side of a Child SA, because each is compared with all that were granted before.
+/// A peer that repeats the selectors that we granted stays far below it.
+const OVERLAPS_MAX: usize = 4 * NARROWED_MAX;
 
 /// The reason why a Child SA cannot be created. The enclosing exchange continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,8 +175,8 @@ impl IkeSa {
         contents: &Payloads<'_>,
         old: Option<Spi>,
     ) -> Result<ModeAndSelectors, ChildRefusal> {
-        let known = old.and_then(|old| self.children.get(&old));
-        let known = known.map_or(&[][..], |old| &old.parameters.selectors.remote);
+        let old = old.and_then(|old| self.children.get(&old)).map(|old| &old.parameters.selectors);
+        let known = old.map_or(&[][..], |old| &old.remote);
         if let Some((mode, selectors)) =
             self.agree_transport(cx.settings, cx.sas, connection, contents)?
         {
@@ -185,7 +187,11 @@ impl IkeSa {
                 return Ok((mode, selectors));
             }
         }
-        let Selectors { local, remote } = narrowed(connection, contents)?;
+        let configured = narrowed(connection, contents)?;
+        let Selectors { local, remote } = match old.and_then(|old| connection.keeping(old)) {
+            Some(wider) => narrowed(&wider, contents)?,
+            None => configured,
+        };
         let allowed = remote.len();
         let selectors = Selectors {
             local,
@@ -350,8 +356,8 @@ pub(crate) fn narrowed(
     let unacceptable =
         ChildRefusal::new(NotifyType::TS_UNACCEPTABLE, Refusal::SelectorsUnacceptable);
     let (ts_i, ts_r) = contents.selectors()?;
-    let mut remote = narrow(&proposed(ts_i)?, &connection.remote_ts);
-    let mut local = narrow(&proposed(ts_r)?, &connection.local_ts);
+    let mut remote = narrow_proposed(ts_i, &connection.remote_ts)?;
+    let mut local = narrow_proposed(ts_r, &connection.local_ts)?;
     // There is usually one selector but capacity for four, and the vectors live as long as the
     // Child SA.
     [&mut remote, &mut local].into_iter().for_each(Vec::shrink_to_fit);
@@ -359,10 +365,18 @@ pub(crate) fn narrowed(
     if selectors.share_ip_version() { Ok(selectors) } else { Err(unacceptable) }
 }
 
-/// Parses the body of a Traffic Selector payload, keeping at most `PROPOSED_SELECTORS_MAX`
-/// selectors.
-pub(crate) fn proposed(body: &[u8]) -> Result<Vec<TrafficSelector>, Malformed> {
-    let mut proposed = parse_selectors(body)?;
-    proposed.truncate(PROPOSED_SELECTORS_MAX);
-    Ok(proposed)
+/// Narrows the selectors in the body of a Traffic Selector payload to the `configured` ones. A peer
+/// whose selectors overlap them too often gets the first ones (RFC 7296 section 2.9).
+fn narrow_proposed(
+    body: &[u8],
+    configured: &[TrafficSelector],
+) -> Result<Vec<TrafficSelector>, Malformed> {
+    let (mut proposed, mut overlaps) = (parse_selectors(body)?, 0);
+    proposed.retain(|selector| {
+        let has_room = overlaps < OVERLAPS_MAX;
+        overlaps +=
+            configured.iter().filter(|own| has_room && own.intersect(selector).is_some()).count();
+        has_room
+    });
+    Ok(narrow(&proposed, configured))
 }

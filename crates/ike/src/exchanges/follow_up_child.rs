@@ -188,7 +188,7 @@ impl IkeSa {
         let ChildFollowUp { asked, answer: (first, answer), key } = under_way;
         cx.sas.child_owners.remove(&asked.inbound);
         if let Some(error) = contents.error() {
-            return self.child_rekey_refused(cx, &asked, error);
+            return self.child_rekey_refused(cx, &asked, Some(error));
         }
         let expected = asked.suite.additional.map(Kem::transform_id);
         let ke = contents.key_exchange().ok().flatten().filter(|ke| Some(ke.group) == expected);

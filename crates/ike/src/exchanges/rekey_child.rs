@@ -1,6 +1,6 @@
 //! Child SA rekeys that we initiate (RFC 7296 sections 1.3.3, 2.8 and 2.8.1).
 
-use holdfast_crypto::{AeadAlgorithm, Group, Kem, PrivateKey, SecretBytes};
+use holdfast_crypto::{PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
@@ -9,11 +9,13 @@ use crate::codec::{
     Chain, ExchangeType, Malformed, Notify, NotifyType, PayloadType, Payloads, Proposal,
     emit_selectors, parse_selectors,
 };
-use crate::context::{Outbox, SaContext, Settings};
+use crate::context::{Outbox, SaContext};
 use crate::exchanges::create_child::mark_replaced;
 use crate::exchanges::follow_up_child::yield_to_peer_rekey;
 use crate::exchanges::init::draw_nonce;
-use crate::policy::algorithm::{ChildSuite, EspProposal};
+use crate::exchanges::open_child::refusal_of;
+use crate::policy::algorithm::ChildSuite;
+use crate::policy::child_offers::ChildOffers;
 use crate::policy::config::Connection;
 use crate::sa::keys::{ChildKeys, Nonces};
 use crate::sa::{ChildPhase, Collision, IkeSa, Pending, Phase, Task};
@@ -26,9 +28,9 @@ pub(crate) const RETRY_REFUSED_MS: u64 = 60_000;
 /// Milliseconds of repeated TEMPORARY_FAILURE responses after which the peer's IKE SA state is
 /// assumed to be out of sync with ours (RFC 7296 section 2.25: "several minutes").
 const TEMPORARY_FAILURE_LIMIT_MS: u64 = 300_000;
-/// The maximum number of consecutive retries of a rekey with another Diffie-Hellman group: the IKE
-/// SA's group, the group that the peer asks for, and one more.
-const GROUP_RETRIES_MAX: u8 = 3;
+/// The maximum number of consecutive retries of a request with another Diffie-Hellman group: the
+/// IKE SA's group, the group that the peer asks for, and one more.
+pub(crate) const GROUP_RETRIES_MAX: u8 = 3;
 
 /// An IKE SA's history of failed rekeys, which can make us close that IKE SA. A new Child SA resets
 /// the history.
@@ -102,19 +104,12 @@ impl IkeSa {
         if let Some(until) = self.is_being_replaced(cx.now, old) {
             return self.retry_child_rekey(cx.out, old, until);
         }
-        let Some(connection) = cx.settings.connection_of(self) else {
-            // Without a connection, there is no policy for the selectors of the new SA.
+        let connection = cx.settings.connection(self.authenticated.connection());
+        let Some(suite) =
+            connection.and_then(|it| it.expected_suite(Some(child), self.suite.group))
+        else {
+            // Without a connection, there is no policy for the new SA.
             return self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));
-        };
-        let wanted = connection.esp_proposals.first();
-        let additional = child.additional.or(wanted.and_then(EspProposal::required_kem));
-        let group = child.group.or(wanted_group(&connection));
-        let suite = ChildSuite {
-            cipher: child.parameters.inbound_key.algorithm(),
-            esn: child.parameters.esn,
-            // An additional key exchange requires a primary key exchange.
-            group: group.or(additional.map(|_| self.suite.group)),
-            additional,
         };
         let coverage = (child.parameters.mode, child.parameters.selectors.clone());
         let mut chain = Chain::new();
@@ -139,14 +134,11 @@ impl IkeSa {
         cx.sas.child_owners.insert(inbound, self.local_spi);
         let nonce = draw_nonce(cx.random);
         let private = suite.group.map(|group| PrivateKey::generate(group, cx.random));
-        // With PFS, also offer the other allowed groups, so that the peer can ask for one of them.
-        let others =
-            suite.group.map(|_| self.groups_for(cx.settings, suite.cipher)).unwrap_or_default();
-        let proposal = suite.offer(1, inbound.get().to_be_bytes().to_vec(), &others);
+        let offers = self.child_offers(cx, old, suite).map(|offers| offers.proposals(inbound));
         if mode.is_transport() {
             use_transport(&mut chain);
         }
-        chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
+        chain.push(PayloadType::SA, Proposal::emit_all(&offers.unwrap_or_default()));
         chain.push(PayloadType::NONCE, nonce.clone());
         if let Some(private) = &private {
             let group = private.group().transform_id();
@@ -158,17 +150,30 @@ impl IkeSa {
         self.send_request(cx, ExchangeType::CreateChildSa, &chain, Pending::RekeyChild(asked));
     }
 
-    /// Handles the peer's response to our Child SA rekey request.
+    /// Returns the proposals of a request that expects `suite` for a Child SA that replaces `old`.
+    fn child_offers(&self, cx: &SaContext<'_>, old: Spi, suite: ChildSuite) -> Option<ChildOffers> {
+        let connection = cx.settings.connection(self.authenticated.connection())?;
+        let cipher = self.children.get(&old).map(|old| old.parameters.inbound_key.algorithm());
+        Some(ChildOffers::new(connection, self.suite.group, suite, cipher == Some(suite.cipher)))
+    }
+
+    /// Handles the peer's response to our request for a Child SA.
     pub(crate) fn child_rekeyed(
         &mut self,
         cx: &mut SaContext<'_>,
-        asked: ChildRekey,
+        mut asked: ChildRekey,
         contents: &Payloads<'_>,
     ) {
         cx.sas.child_owners.remove(&asked.inbound);
         if let Some(error) = contents.error() {
-            return self.child_rekey_refused(cx, &asked, error);
+            return self.child_rekey_refused(cx, &asked, Some(error));
         }
+        let offers = self.child_offers(cx, asked.old, asked.suite);
+        let Some(suite) = offers.and_then(|it| it.chosen(&contents.proposals().ok()?)) else {
+            return self.conclude_child_rekey(cx, asked, contents, Err(Malformed::Value));
+        };
+        asked.suite = suite;
+        asked.private = asked.private.filter(|_| suite.group.is_some());
         match asked.suite.additional {
             Some(kem) => self.follow_up_child(cx, asked, kem, contents),
             None => self.conclude_child_rekey(cx, asked, contents, Ok(SecretBytes::default())),
@@ -207,10 +212,15 @@ impl IkeSa {
                 } else {
                     close(self, old);
                 }
+                self.child_opened(cx, inbound);
             }
             Err(malformed) => {
                 // The peer now has an SA that we cannot use, so delete it (RFC 7296 section 2.21).
-                cx.out.counters.count(Refusal::BadResponse);
+                if self.is_opening(inbound) {
+                    self.opening_failed(cx, inbound, Refusal::BadResponse);
+                } else {
+                    cx.out.counters.count(Refusal::BadResponse);
+                }
                 self.close_on_invalid_public_value(malformed);
                 self.tasks.insert(Task::CloseChild(inbound));
                 self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));
@@ -218,12 +228,13 @@ impl IkeSa {
         }
     }
 
-    /// Handles the peer's refusal of a Child SA rekey or of an additional Child SA.
+    /// Handles the peer's refusal of a Child SA rekey or of a new Child SA. Without an `error`, the
+    /// peer has ignored the request.
     pub(crate) fn child_rekey_refused(
         &mut self,
         cx: &mut SaContext<'_>,
         asked: &ChildRekey,
-        error: &Notify<'_>,
+        error: Option<&Notify<'_>>,
     ) {
         let ChildRekey { old, suite, collision, .. } = asked;
         if let Some(peers) = collision {
@@ -236,21 +247,27 @@ impl IkeSa {
             }
             return;
         }
+        let connection = cx.settings.connection(self.authenticated.connection());
+        let next = connection.zip(error);
+        let next = next.and_then(|(it, error)| it.suite_after(*suite, error, self.suite.group));
+        let reason = error.map_or(Refusal::PeerUnresponsive, |error| refusal_of(error.kind));
         if !self.children.contains_key(old) {
-            return self.opening_refused(cx, *suite, error);
+            if !next.is_some_and(|next| self.retry_opening(asked, next)) {
+                self.opening_failed(cx, asked.inbound, reason);
+            }
+            return;
         }
-        let tried = suite.group;
-        match error.kind {
+        match error.map(|error| error.kind) {
             // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
-            NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND => {
+            Some(NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND) => {
                 self.note_temporary_failure(cx.now);
                 self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_TEMPORARY_MS));
             }
             // The peer requested this SA but has not received our response yet. It will retransmit.
-            NotifyType::CHILD_SA_NOT_FOUND if peer_may_not_know(self, *old) => {
+            Some(NotifyType::CHILD_SA_NOT_FOUND) if peer_may_not_know(self, *old) => {
                 self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_TEMPORARY_MS));
             }
-            NotifyType::CHILD_SA_NOT_FOUND => {
+            Some(NotifyType::CHILD_SA_NOT_FOUND) => {
                 cx.out.counters.count(Refusal::ChildSaNotFound);
                 match self.children.get_mut(old) {
                     // Request a new SA without REKEY_SA, and remove the old SA once the new one
@@ -262,43 +279,30 @@ impl IkeSa {
                     _ => self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_REFUSED_MS)),
                 }
             }
-            NotifyType::INVALID_KE_PAYLOAD => {
-                let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
-                let group = wanted.and_then(Group::from_transform_id);
-                let allowed = self.groups_for(cx.settings, suite.cipher);
-                let other = |group: &Group| tried != Some(*group) && allowed.contains(group);
-                self.retry_with_group(cx, *old, group.filter(other), suite.additional);
-            }
-            // Some peers insist on a Diffie-Hellman exchange when rekeying, often in another group
-            // than that of the IKE SA.
-            NotifyType::NO_PROPOSAL_CHOSEN if tried.is_none() => {
-                let allowed = self.groups_for(cx.settings, suite.cipher);
-                let own = allowed.iter().find(|group| **group == self.suite.group);
-                self.retry_with_group(cx, *old, own.or(allowed.first()).copied(), None);
-            }
-            // Other peers insist on an additional key exchange.
-            NotifyType::NO_PROPOSAL_CHOSEN
-                if suite.additional.is_none()
-                    && self.additional_for(cx.settings, suite.cipher).is_some() =>
-            {
-                let additional = self.additional_for(cx.settings, suite.cipher);
-                self.retry_with_group(cx, *old, tried, additional);
-            }
-            _ => {
-                cx.out.counters.count(Refusal::BadResponse);
-                let is_mismatch = error.kind == NotifyType::NO_PROPOSAL_CHOSEN;
-                // The remembered key exchanges no longer work, so the next attempt starts from
-                // scratch.
-                if is_mismatch && let Some(child) = self.children.get_mut(old) {
-                    (child.group, child.additional) = (None, None);
-                }
-                if !self.leave_child_rekey_to_client(cx, *old) {
-                    self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_REFUSED_MS));
-                    cx.out
-                        .outcomes
-                        .extend(is_mismatch.then_some(Outcome::NoCommonGroup(self.local_spi)));
-                }
-            }
+            _ if next.is_some_and(|next| self.retry_with_suite(*old, next)) => {}
+            _ => self.child_rekey_failed(cx, *old, reason),
+        }
+    }
+
+    /// Postpones a rekey that the peer has refused for `reason`, or leaves it to a client.
+    fn child_rekey_failed(&mut self, cx: &mut SaContext<'_>, old: Spi, reason: Refusal) {
+        let is_mismatch = reason == Refusal::NoProposal;
+        // The remembered key exchanges no longer work, so the next attempt starts from scratch.
+        if is_mismatch && let Some(child) = self.children.get_mut(&old) {
+            (child.group, child.additional) = (None, None);
+        }
+        cx.out.counters.count(Refusal::RekeyRefused);
+        if reason != Refusal::InvalidKe {
+            cx.out.counters.count(Refusal::BadResponse);
+        }
+        let is_client = self.leave_child_rekey_to_client(cx, old);
+        // Many clients refuse every rekey, and nothing needs to be fixed for them.
+        if !is_client || is_mismatch || reason == Refusal::InvalidKe {
+            self.report_refused_rekey(cx, old, reason);
+        }
+        if !is_client {
+            self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));
+            cx.out.outcomes.extend(is_mismatch.then_some(Outcome::NoCommonGroup(self.local_spi)));
         }
     }
 
@@ -311,47 +315,17 @@ impl IkeSa {
         }
     }
 
-    /// Retries a refused Child SA rekey with other key exchange methods. If none are left to try,
-    /// postpones the rekey or waits for the client to rekey the SA itself.
-    fn retry_with_group(
-        &mut self,
-        cx: &mut SaContext<'_>,
-        spi: Spi,
-        group: Option<Group>,
-        additional: Option<Kem>,
-    ) {
-        let Some(child) = self.children.get_mut(&spi) else { return };
-        if group.is_none() || child.group_retries >= GROUP_RETRIES_MAX {
-            if !self.leave_child_rekey_to_client(cx, spi) {
-                self.retry_child_rekey(cx.out, spi, cx.now.plus_ms(RETRY_REFUSED_MS));
-            }
-            return;
-        }
-        (child.group, child.additional) = (group, additional);
+    /// Retries a refused Child SA rekey with the key exchanges of `suite`, unless that has been
+    /// tried too often. Returns whether it does.
+    fn retry_with_suite(&mut self, spi: Spi, suite: ChildSuite) -> bool {
+        let child = self.children.get_mut(&spi);
+        let Some(child) = child.filter(|child| child.group_retries < GROUP_RETRIES_MAX) else {
+            return false;
+        };
+        (child.group, child.additional) = (suite.group, suite.additional);
         child.group_retries = child.group_retries.saturating_add(1);
         self.tasks.insert(Task::RekeyChild(spi));
-    }
-
-    /// Returns the additional key exchange allowed for rekeying a Child SA with this cipher, if
-    /// any.
-    fn additional_for(&self, settings: &Settings, cipher: AeadAlgorithm) -> Option<Kem> {
-        let connection = settings.connection_of(self)?;
-        let mut proposals = connection.esp_proposals.iter();
-        let allowed = proposals.find(|proposal| proposal.ciphers.contains(&cipher))?;
-        allowed.additional.iter().copied().flatten().next()
-    }
-
-    /// Returns the Diffie-Hellman groups allowed for rekeying a Child SA with this cipher.
-    pub(crate) fn groups_for(&self, settings: &Settings, cipher: AeadAlgorithm) -> Vec<Group> {
-        let connection = settings.connection_of(self);
-        let proposals = connection.as_ref().map_or(&[][..], |own| own.esp_proposals.as_slice());
-        let mut named = proposals.iter().filter(|proposal| proposal.ciphers.contains(&cipher));
-        let named = named.find(|proposal| !proposal.groups.is_empty());
-        match (named, &connection) {
-            (Some(proposal), _) => proposal.groups.clone(),
-            (None, Some(connection)) => connection.fallback_pfs_groups(self.suite.group),
-            (None, None) => Vec::new(),
-        }
+        true
     }
 
     /// Validates the response to our Child SA request and derives the new SA's keys. Also returns
@@ -381,7 +355,10 @@ impl IkeSa {
                 .map_err(|_| Malformed::Value)?;
         let old = self.children.get(&asked.old);
         let held = old.map_or(&[][..], |old| &old.parameters.selectors.remote);
-        let coverage = self.accepted_coverage(cx.settings, cx.sas, connection, contents, held)?;
+        let wider = old.and_then(|old| connection.keeping(&old.parameters.selectors));
+        let allowing = wider.as_ref().unwrap_or(connection);
+        let coverage = self.accepted_coverage(cx.settings, cx.sas, allowing, contents, held)?;
+        connection.configured_part(&coverage.1).ok_or(Malformed::Value)?;
         let (spis, keys) = ([*inbound, outbound_spi], [keys.from_responder, keys.from_initiator]);
         let parameters =
             self.child_parameters(cx.settings, connection, spis, keys, suite.esn, coverage);
@@ -389,16 +366,10 @@ impl IkeSa {
     }
 }
 
-/// Returns the preferred PFS group in the connection's configuration.
-pub(crate) fn wanted_group(connection: &Connection) -> Option<Group> {
-    connection.esp_proposals.first()?.groups.first().copied()
-}
-
-/// Returns the peer's SPI after checking that it accepted our proposal unchanged (RFC 7296 section
-/// 3.3.6).
+/// Returns the peer's SPI after checking that its response has exactly this suite.
 pub(crate) fn accepted_spi(suite: &ChildSuite, chosen: &[Proposal]) -> Result<Spi, Malformed> {
     let [chosen] = chosen else { return Err(Malformed::Value) };
-    let unchanged = chosen.is_unchanged(&suite.proposal(1, chosen.spi.clone()));
+    let unchanged = chosen.is_unchanged(&suite.proposal(chosen.number, chosen.spi.clone()));
     let spi = chosen.spi.as_slice().try_into().map(u32::from_be_bytes);
     match spi.map(Spi::new) {
         Ok(Ok(spi)) if unchanged => Ok(spi),
@@ -440,7 +411,7 @@ fn close_with_replacements(sa: &mut IkeSa, old: Spi, heirs: impl IntoIterator<It
 }
 
 /// Marks a Child SA as closing and queues its deletion.
-fn close(sa: &mut IkeSa, spi: Spi) {
+pub(crate) fn close(sa: &mut IkeSa, spi: Spi) {
     if let Some(child) = sa.children.get_mut(&spi) {
         child.phase = ChildPhase::Closing;
         child.rekey_at = None;

@@ -247,10 +247,9 @@ impl IkeSa {
         if self.phase == Phase::Closing {
             new.close_like(self);
         }
-        let of_children = |task: &Task| {
-            matches!(task, Task::CloseChild(_) | Task::RekeyChild(_) | Task::OpenChild(_))
-        };
+        let of_children = |task: &Task| matches!(task, Task::CloseChild(_) | Task::RekeyChild(_));
         new.tasks.extend(std::mem::take(&mut self.tasks).into_iter().filter(of_children));
+        new.wanted_children = std::mem::take(&mut self.wanted_children);
         // Applied in `Ike::flush`. Code must not read an initiation before that flush.
         cx.out.step.rekeyed.push((self.local_spi, new.local_spi));
         new.account = self.account.take();

@@ -8,16 +8,13 @@ use holdfast_packet::Nanos;
 use crate::codec::{
     Chain, Delete, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads,
 };
-use crate::context::{Outbox, SaContext, Settings};
+use crate::context::{Outbox, SaContext};
 use crate::exchanges::message::Message;
 use crate::exchanges::rekey_child::ChildRekey;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::lifetime::Lifetime;
 use crate::sa::{ChildPhase, Fate, IkeSa, Outstanding, Path, Pending, Phase, Task};
 use crate::{Datagram, EndReason, Outcome, Refusal};
-
-/// The DPD interval, in seconds, for an IKE SA whose connection was removed.
-const LIVENESS_S: u32 = 30;
 
 pub(crate) const INFORMATIONAL: ExchangeType = ExchangeType::Informational;
 
@@ -77,6 +74,7 @@ impl IkeSa {
         if repeated {
             self.repeat_response(cx.out, datagram);
             self.report_stale_child(cx);
+            self.note_repeated_request(cx);
             return None;
         }
         if self.synchronising() && header.exchange == ExchangeType::CreateChildSa {
@@ -97,8 +95,8 @@ impl IkeSa {
             self.probe_soon(cx.out, cx.now);
             return None;
         }
-        self.note_alive(cx.settings, cx.now);
         self.follow_peer(cx, message.path());
+        self.note_request(cx, message.path());
         self.answers_arrived(cx.now);
         if header.exchange == ExchangeType::CreateChildSa && self.is_unanswered() {
             // A peer that requests a rekey after ignoring ours many times is refusing ours, which
@@ -273,7 +271,7 @@ impl IkeSa {
         if matches!(outstanding.pending, Pending::Search) {
             self.finish_probing(outstanding.message_id);
         }
-        self.note_alive(cx.settings, cx.now);
+        self.note_answer(cx.settings, cx.now);
         self.follow_peer(cx, message.path());
         cx.out.step.dirty.insert(self.local_spi);
         // A response with an unknown critical payload is treated like a malformed one (section
@@ -335,6 +333,9 @@ impl IkeSa {
         if self.window.is_exhausted() {
             self.close();
         }
+        if !self.wanted_children.is_empty() && self.outstanding.is_none() {
+            self.tasks.insert(Task::OpenChild);
+        }
         while self.outstanding.is_none() {
             if self.recovery.is_lost() && !self.tasks.is_empty() {
                 return self.start_search(cx.out, cx.now);
@@ -353,7 +354,7 @@ impl IkeSa {
                 Task::CloseChild(spi) => self.close_children(cx, spi),
                 Task::RekeyChild(spi) => self.start_child_rekey(cx, spi),
                 Task::RekeyIke => self.start_ike_rekey(cx),
-                Task::OpenChild(number) => self.open_child(cx, number),
+                Task::OpenChild => self.open_child(cx),
                 Task::ReportStaleSpi(stray) => self.send_stale_spi_report(cx, stray),
                 Task::Liveness => {
                     self.send_request(cx, INFORMATIONAL, &Chain::new(), Pending::Liveness);
@@ -374,29 +375,23 @@ impl IkeSa {
         self.send_request(cx, INFORMATIONAL, &chain, Pending::CloseChildren(spis));
     }
 
-    /// Records that the peer is alive after a new, authenticated message, and restarts the DPD
-    /// timer (RFC 7296 section 2.4).
-    pub(crate) fn note_alive(&mut self, settings: &Settings, now: Nanos) {
-        let connection = settings.connection(self.authenticated.connection());
-        let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
-        self.liveness.record_alive(now, after.map(|after| u64::from(after) * 1000));
-        if self.nat.local {
-            self.liveness.start_keepalives(now);
-        }
-    }
-
     /// Sets the rekey, expiry and DPD timers of a new IKE SA.
     pub(crate) fn start_timers(&mut self, cx: &mut SaContext<'_>) {
         let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
         self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
         self.watch_expiry(cx, false);
-        self.note_alive(cx.settings, cx.now);
+        self.note_answer(cx.settings, cx.now);
     }
 
     /// Retransmits the outstanding IKE request, or gives up on the peer.
     fn repeat_request(&mut self, cx: &mut SaContext<'_>) -> Fate {
+        self.watch_request(cx.now);
+        let schedule = &cx.settings.config.retransmit;
+        let has_time_left = self.liveness.has_time_left(cx.now, schedule.total_timeout_ms());
         let Some(outstanding) = &mut self.outstanding else { return Fate::Keep };
-        outstanding.attempt = outstanding.attempt.saturating_add(1);
+        if outstanding.attempt < schedule.attempts || !has_time_left {
+            outstanding.attempt = outstanding.attempt.saturating_add(1);
+        }
         let attempt = outstanding.attempt;
         let Some(wait_ms) = cx.settings.config.retransmit.wait_ms(attempt) else {
             let lives = self.take_silence_for_refusal(cx);
@@ -434,7 +429,7 @@ impl IkeSa {
                 true => self.continue_probing(cx).is_none(),
                 false => self.repeat_request(cx) == Fate::Discard,
             };
-        if is_dead {
+        if is_dead || self.one_way_timeout(cx) == Fate::Discard {
             cx.out.counters.count(Refusal::PeerUnresponsive);
             self.note_end(EndReason::PeerUnresponsive);
             self.ends_because(Cause::LostCarrier);
@@ -454,11 +449,11 @@ impl IkeSa {
             let replaced = self.phase != Phase::Established;
             self.tasks.insert(if replaced { Task::CloseIke } else { Task::RekeyIke });
         }
-        let [is_look_due, is_check_due] = self.liveness.take_due(now);
-        if is_look_due && self.outstanding.is_none() && self.phase == Phase::Established {
+        let [is_look_due, is_check_due] = self.liveness.take_due(now, self.outstanding.is_some());
+        if is_look_due && self.phase == Phase::Established {
             cx.out.outcomes.push_back(Outcome::Silent(self.local_spi));
         }
-        if is_check_due && self.outstanding.is_none() {
+        if is_check_due {
             self.tasks.insert(Task::Liveness);
         }
         if self.liveness.take_due_keepalive(now) {

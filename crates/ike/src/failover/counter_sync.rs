@@ -288,7 +288,7 @@ impl IkeSa {
             cx.out.counters.count(Refusal::MessageId);
             return Some(());
         }
-        self.note_alive(cx.settings, cx.now);
+        self.note_answer(cx.settings, cx.now);
         // Also skip the IDs used by a Message ID search, whose requests may still be in flight.
         let unused = self.recovery.end_search().max(self.window.next_request());
         let answer =

@@ -272,7 +272,7 @@ impl IkeSa {
         }
         cx.sas.child_owners.extend(self.children.keys().map(|child| (*child, spi)));
         cx.sas.child_owners.extend(self.reserved_spi().map(|child| (child, spi)));
-        self.note_alive(cx.settings, cx.now);
+        self.note_answer(cx.settings, cx.now);
         self.liveness.add_jitter(cx.now, cx.random);
         self.start_next(cx);
         cx.sas.put_back(self);

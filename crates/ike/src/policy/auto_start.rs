@@ -5,12 +5,12 @@
 //! retransmissions.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::SocketAddr;
 
-use crate::EndReason;
-use crate::IkeSpi;
 use crate::context::SaContext;
 use crate::policy::config::{Connection, Identity};
 use crate::sa::{IkeSa, Phase};
+use crate::{EndReason, IkeSpi, SubnetPair};
 
 /// The number of retransmissions after which a peer counts as unresponsive, about 15 seconds by
 /// default. The peer may have restarted and lost the IKE SA.
@@ -45,17 +45,21 @@ impl Start {
     }
 }
 
-/// The status of a configured connection: whether it has an IKE SA and Child SAs, or is being
-/// initiated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The SAs of a configured connection, compared with the traffic that it should carry. Only IKE SAs
+/// whose peer is responsive count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionState {
-    /// An established IKE SA of the connection whose peer is responsive, if there is one.
+    /// The established IKE SA with the most Child SAs, if there is one.
     pub ike: Option<IkeSpi>,
-    /// Whether the connection's established IKE SA has a Child SA.
+    /// The address and port of the peer of `ike`.
+    pub peer: Option<SocketAddr>,
+    /// Whether the connection has a Child SA.
     pub has_child: bool,
-    /// Whether the connection's established IKE SA has all Child SAs that the connection requires.
-    /// See [`Ike::create_missing_children`](crate::Ike::create_missing_children).
-    pub is_complete: bool,
+    /// The subnet pairs that no Child SA carries, in the order of the configuration. It is empty
+    /// without an IKE SA. See [`Ike::request_pairs`](crate::Ike::request_pairs).
+    pub missing: Vec<SubnetPair>,
+    /// Whether the gateway is requesting new Child SAs for the connection.
+    pub is_requesting: bool,
     /// Whether the gateway is currently initiating an IKE SA for the connection.
     pub is_initiating: bool,
 }
@@ -101,6 +105,11 @@ impl IkeSa {
     /// times.
     pub(crate) fn is_unanswered(&self) -> bool {
         self.outstanding.as_ref().is_some_and(|asked| asked.attempt >= UNANSWERED_MAX)
+    }
+
+    /// Returns whether closing the IKE SA `other` would leave all of its traffic with a Child SA.
+    pub(crate) fn makes_redundant(&self, other: &Self) -> bool {
+        other.usable_children().all(|child| self.carries(&child.parameters.selectors))
     }
 
     /// Returns whether the IKE SA `other` has the same peer identity and address.

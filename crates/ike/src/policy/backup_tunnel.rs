@@ -44,7 +44,7 @@ impl IkeSa {
         let waits =
             (ASKED_AFTER..attempt).filter_map(|asked| cx.settings.config.retransmit.wait_ms(asked));
         let asked_ms_ago = waits.sum::<u64>();
-        let is_open = |other: &Self| cx.now.ms_since(other.liveness.heard_at()) <= asked_ms_ago;
+        let is_open = |other: &Self| cx.now.ms_since(other.liveness.answered_at()) <= asked_ms_ago;
         reserve.iter().filter_map(|spi| cx.sas.by_spi.get(spi)).any(|other| is_open(other))
     }
 
@@ -56,7 +56,7 @@ impl IkeSa {
         connections
             .filter(|other| other.metric > own.metric && other.is_alternative_to(&own))
             .flat_map(|other| sas.established_of(&other.name))
-            .filter(|other| !other.children.is_empty())
+            .filter(|other| other.usable_children().next().is_some())
             .map(|other| other.local_spi)
             .collect()
     }

@@ -8,12 +8,16 @@
 use holdfast_ipsec::Spi;
 
 use crate::Outcome;
-use crate::codec::{Chain, Notify, NotifyType, Payloads};
+use crate::codec::{Chain, Payloads};
 use crate::context::{SaContext, Settings};
 use crate::exchanges::window::INFORMATIONAL;
 use crate::policy::credentials::RemoteAuth;
 use crate::sa::lifetime::{Lifetime, lifetime};
 use crate::sa::{IkeSa, Pending, Phase};
+
+/// Milliseconds in which a peer that has ignored a rekey must answer an empty request. The peer may
+/// have died since its last sign of life, and must not get the full timeout a second time.
+const ANSWER_MS: u64 = 15_000;
 
 impl IkeSa {
     /// Returns whether the peer is a remote access client, meaning that it has a pool address or
@@ -80,8 +84,7 @@ impl IkeSa {
         match asked.pending {
             Pending::RekeyChild(rekey) => {
                 cx.sas.child_owners.remove(&rekey.inbound);
-                let refusal = Notify::new(NotifyType::NO_ADDITIONAL_SAS, &[]);
-                self.child_rekey_refused(cx, &rekey, &refusal);
+                self.child_rekey_refused(cx, &rekey, None);
             }
             Pending::RekeyIke(rekey) => {
                 self.ike_rekey_failed(cx, &Payloads::default(), rekey.collision);
@@ -90,6 +93,7 @@ impl IkeSa {
         }
         self.window.send_from(asked.message_id);
         self.send_request(cx, INFORMATIONAL, &Chain::new(), Pending::Liveness);
+        self.demand_answer(cx.now, ANSWER_MS);
         true
     }
 }

@@ -1,136 +1,171 @@
-//! Multiple Child SAs with one peer, for the many site-to-site devices that accept only one pair of
-//! subnets per Child SA.
+//! Subnet pairs, the unit in which the traffic that a connection should carry is compared with its
+//! Child SAs.
 //!
-//! The first Child SA is created in IKE_AUTH. The others are created one at a time with
-//! CREATE_CHILD_SA (RFC 7296 section 1.3.1) and differ from the first only in their traffic
-//! selectors. The missing Child SAs can be derived from the configuration and the existing Child
-//! SAs, so no extra state is replicated for a failover.
+//! Many site-to-site devices accept only one pair of subnets per Child SA. The missing pairs follow
+//! from the configuration and the existing Child SAs, so nothing is replicated for a failover.
 
-use holdfast_crypto::Group;
-use holdfast_ipsec::Selectors;
+use std::collections::BTreeMap;
+use std::fmt;
 
-use crate::codec::{Chain, Notify, NotifyType};
-use crate::context::SaContext;
-use crate::exchanges::rekey_child::{wanted_group, within};
-use crate::policy::algorithm::ChildSuite;
+use holdfast_ipsec::{Selectors, TrafficSelector, narrow};
+
+use crate::exchanges::rekey_child::within;
 use crate::policy::config::Connection;
-use crate::sa::{CHILDREN_MAX, IkeSa, Task};
-use crate::{Outcome, Refusal};
+use crate::sa::{CHILDREN_MAX, Child, ChildPhase, IkeSa};
 
-/// The maximum number of times that a Child SA request is retried with the Diffie-Hellman group
-/// that the peer wants.
-const GROUP_RETRIES_MAX: u8 = 2;
+/// The maximum number of missing subnet pairs that are tracked for one connection. Further pairs
+/// get their turn once earlier ones have a Child SA.
+const PAIRS_MAX: usize = 1_024;
 
-/// The state of a pending request for an additional Child SA.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AdditionalChild {
-    /// The index of the requested Child SA among those that the connection should have; see
-    /// [`Connection::child_selectors`].
-    number: u16,
-    /// The Diffie-Hellman group to retry with, after the peer has refused a request.
-    group: Option<Group>,
-    group_retries: u8,
+/// The maximum number of subnet pairs that are requested one by one after the peer has refused them
+/// together. Each costs an exchange at every retry. More pairs need `per_subnet_pair`.
+const SPLIT_MAX: usize = 16;
+
+/// One of a connection's local subnets and one of its remote subnets, of the same IP version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SubnetPair {
+    /// The subnet on the gateway's side.
+    pub local: TrafficSelector,
+    /// The subnet on the peer's side.
+    pub remote: TrafficSelector,
+}
+
+impl SubnetPair {
+    /// Returns the pairs that these subnets form.
+    pub fn all<'a>(
+        local: &'a [TrafficSelector],
+        remote: &'a [TrafficSelector],
+    ) -> impl Iterator<Item = Self> + 'a {
+        let pairs_of = move |&local| remote.iter().map(move |&remote| Self { local, remote });
+        local.iter().flat_map(pairs_of).filter(|pair| pair.local.is_v6() == pair.remote.is_v6())
+    }
+
+    /// Returns whether `selectors` include all traffic between the two subnets.
+    #[must_use]
+    pub fn is_within(&self, selectors: &Selectors) -> bool {
+        within(&[self.local], &selectors.local) && within(&[self.remote], &selectors.remote)
+    }
+
+    fn selectors(self) -> Selectors {
+        Selectors { local: vec![self.local], remote: vec![self.remote] }
+    }
+}
+
+impl fmt::Display for SubnetPair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} - {}", self.local.addresses, self.remote.addresses)
+    }
+}
+
+/// Returns the pairs of these subnets of which none of the Child SAs `children` carries any part.
+/// A peer may narrow a subnet to the addresses that it has (RFC 7296 section 2.9), and would only
+/// give the same answer again.
+pub(crate) fn missing_pairs<'a>(
+    local: &[TrafficSelector],
+    remote: &[TrafficSelector],
+    children: impl Iterator<Item = &'a Selectors>,
+) -> Vec<SubnetPair> {
+    let touched = |subnets: &[TrafficSelector], side: &[TrafficSelector]| -> Vec<bool> {
+        subnets.iter().map(|it| side.iter().any(|own| own.intersect(it).is_some())).collect()
+    };
+    // For each local subnet, the remote subnets that it reaches.
+    let mut carried = Vec::new();
+    for child in children {
+        if child.local == local && child.remote == remote {
+            return Vec::new();
+        }
+        carried.resize(local.len(), vec![false; remote.len()]);
+        let reached = touched(remote, &child.remote);
+        let rows = carried.iter_mut().zip(touched(local, &child.local));
+        for (row, _) in rows.filter(|(_, is_touched)| *is_touched) {
+            row.iter_mut().zip(&reached).for_each(|(cell, is_reached)| *cell |= is_reached);
+        }
+    }
+    carried.resize(local.len(), vec![false; remote.len()]);
+    let rows = local.iter().zip(&carried).flat_map(|(&local, row)| {
+        let open = remote.iter().zip(row).filter(|(_, is_carried)| !**is_carried);
+        open.map(move |(&remote, _)| SubnetPair { local, remote })
+    });
+    rows.filter(|pair| pair.local.is_v6() == pair.remote.is_v6()).take(PAIRS_MAX).collect()
+}
+
+/// Returns the traffic selectors of few Child SAs that together have exactly these pairs.
+pub(crate) fn grouped(pairs: &[SubnetPair]) -> Vec<Selectors> {
+    let mut by_remote: BTreeMap<TrafficSelector, Vec<TrafficSelector>> = BTreeMap::new();
+    pairs.iter().for_each(|pair| by_remote.entry(pair.remote).or_default().push(pair.local));
+    let mut by_locals: BTreeMap<Vec<TrafficSelector>, Vec<TrafficSelector>> = BTreeMap::new();
+    for (remote, locals) in by_remote {
+        by_locals.entry(locals).or_default().push(remote);
+    }
+    by_locals.into_iter().map(|(local, remote)| Selectors { local, remote }).collect()
+}
+
+/// Returns a request for each pair of `selectors`, or nothing if there is only one pair or there
+/// are too many.
+pub(crate) fn split(selectors: &Selectors) -> Vec<Selectors> {
+    let pairs = SubnetPair::all(&selectors.local, &selectors.remote).take(SPLIT_MAX + 1);
+    let singles: Vec<Selectors> = pairs.map(SubnetPair::selectors).collect();
+    if (2..=SPLIT_MAX).contains(&singles.len()) { singles } else { Vec::new() }
 }
 
 impl Connection {
-    /// Returns the traffic selectors of each Child SA that we request for this connection.
+    /// Returns the traffic selectors of each Child SA that we request for this connection while it
+    /// has none.
     pub(crate) fn child_selectors(&self) -> Vec<Selectors> {
-        let all = || Selectors { local: self.local_ts.clone(), remote: self.remote_ts.clone() };
-        let pairs = || {
-            let pairs_of = |local| self.remote_ts.iter().map(move |remote| (local, remote));
-            let pairs = self.local_ts.iter().flat_map(pairs_of);
-            pairs.map(|(local, remote)| Selectors { local: vec![*local], remote: vec![*remote] })
-        };
-        let coverages = if self.per_subnet_pair { pairs().collect() } else { vec![all()] };
-        coverages.into_iter().filter(Selectors::share_ip_version).take(CHILDREN_MAX).collect()
+        if self.per_subnet_pair {
+            let pairs = SubnetPair::all(&self.local_ts, &self.remote_ts);
+            return pairs.take(CHILDREN_MAX).map(SubnetPair::selectors).collect();
+        }
+        let all = Selectors { local: self.local_ts.clone(), remote: self.remote_ts.clone() };
+        Some(all).filter(Selectors::share_ip_version).into_iter().collect()
     }
 
-    /// Returns the traffic selectors of the first Child SA, if we initiate one Child SA per subnet
-    /// pair.
-    pub(crate) fn first_of_several(&self) -> Option<Selectors> {
-        let follow = self.per_subnet_pair && !self.remote_addresses.is_empty();
-        self.child_selectors().into_iter().next().filter(|_| follow)
+    /// Returns the traffic selectors of each Child SA that we request for some of the connection's
+    /// pairs.
+    pub(crate) fn child_selectors_for(&self, pairs: &[SubnetPair]) -> Vec<Selectors> {
+        let all = SubnetPair::all(&self.local_ts, &self.remote_ts).take(PAIRS_MAX);
+        if self.per_subnet_pair {
+            pairs.iter().copied().map(SubnetPair::selectors).collect()
+        } else if all.eq(pairs.iter().copied()) {
+            self.child_selectors()
+        } else {
+            grouped(pairs)
+        }
+    }
+
+    /// Returns the part of a Child SA's traffic selectors that the connection allows, if there is
+    /// any.
+    pub(crate) fn configured_part(&self, selectors: &Selectors) -> Option<Selectors> {
+        let local = narrow(&selectors.local, &self.local_ts);
+        let remote = narrow(&selectors.remote, &self.remote_ts);
+        Some(Selectors { local, remote }).filter(Selectors::share_ip_version)
+    }
+
+    /// Returns the connection under which a Child SA with the selectors `old` is rekeyed. If the
+    /// configuration has lost a part of them, they are allowed all the same, because a rekey must
+    /// not narrow them (RFC 7296 section 2.9.2). The workers pass only the configured part.
+    pub(crate) fn keeping(&self, old: &Selectors) -> Option<Self> {
+        if self.covers(old) || self.configured_part(old).is_none() {
+            return None;
+        }
+        let mut wider = self.clone();
+        wider.local_ts.extend(&old.local);
+        wider.remote_ts.extend(&old.remote);
+        Some(wider)
     }
 }
 
 impl IkeSa {
-    /// Returns whether an existing Child SA has these selectors, or a narrowed subset of them.
-    pub(crate) fn protects(&self, coverage: &Selectors) -> bool {
-        let mut selectors = self.children.values().map(|child| &child.parameters.selectors);
-        selectors
-            .any(|own| within(&own.local, &coverage.local) && within(&own.remote, &coverage.remote))
+    /// Returns the Child SAs that are not being deleted.
+    pub(crate) fn usable_children(&self) -> impl Iterator<Item = &Child> {
+        self.children.values().map(Box::as_ref).filter(|child| child.phase != ChildPhase::Closing)
     }
 
-    /// Requests an additional Child SA, unless an existing Child SA already covers its traffic.
-    pub(crate) fn open_child(&mut self, cx: &mut SaContext<'_>, number: u16) {
-        let Some(connection) = cx.settings.connection_of(self).filter(|_| self.has_room()) else {
-            return;
-        };
-        let coverage = connection.child_selectors().into_iter().nth(number.into());
-        let coverage = coverage.filter(|coverage| !self.protects(coverage));
-        // A Child SA that had its own key exchange shows which group the peer wants.
-        let sibling = self.children.values().max_by_key(|child| child.group.is_some());
-        let Some((selectors, sibling)) = coverage.zip(sibling) else { return };
-        let known = self.additional_child.filter(|opening| opening.number == number);
-        let opening = known.unwrap_or(AdditionalChild { number, group: None, group_retries: 0 });
-        let suite = ChildSuite {
-            cipher: sibling.parameters.inbound_key.algorithm(),
-            esn: sibling.parameters.esn,
-            group: opening.group.or(sibling.group).or(wanted_group(&connection)),
-            additional: sibling.additional,
-        };
-        let coverage = (sibling.parameters.mode, selectors);
-        self.additional_child = Some(opening);
-        // This Child SA replaces no other, so pass an unused SPI as the old SPI.
-        let none = cx.child_spis().on_any_worker();
-        self.request_child(cx, none, suite, coverage, Chain::new());
-    }
-
-    /// Handles the peer's refusal of an additional Child SA: retries with another group if that may
-    /// help, and otherwise reports the failure.
-    pub(crate) fn opening_refused(
-        &mut self,
-        cx: &mut SaContext<'_>,
-        tried: ChildSuite,
-        error: &Notify<'_>,
-    ) {
-        let Some(opening) = self.additional_child.take() else { return };
-        let allowed = self.groups_for(cx.settings, tried.cipher);
-        let group = match error.kind {
-            NotifyType::INVALID_KE_PAYLOAD => {
-                let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
-                wanted.and_then(Group::from_transform_id)
-            }
-            // The peer may require perfect forward secrecy (PFS).
-            NotifyType::NO_PROPOSAL_CHOSEN if tried.group.is_none() => Some(self.suite.group),
-            _ => None,
-        };
-        let group = group.filter(|group| allowed.contains(group) && tried.group != Some(*group));
-        if group.is_some() && opening.group_retries < GROUP_RETRIES_MAX {
-            let group_retries = opening.group_retries + 1;
-            self.additional_child = Some(AdditionalChild { group, group_retries, ..opening });
-            self.tasks.insert(Task::OpenChild(opening.number));
-            return;
-        }
-        let reason = refusal_of(error.kind);
-        cx.out.counters.count(reason);
-        let coverages = cx.settings.connection_of(self).map(|it| it.child_selectors());
-        let coverage = coverages.and_then(|all| all.into_iter().nth(opening.number.into()));
-        if let Some(selectors) = coverage {
-            let connection = self.authenticated.connection().to_owned();
-            cx.out.outcomes.push_back(Outcome::ChildRefused { connection, selectors, reason });
-        }
-    }
-}
-
-/// Maps the peer's error notification to the reason why a Child SA was not created.
-pub(crate) const fn refusal_of(kind: NotifyType) -> Refusal {
-    match kind {
-        NotifyType::NO_PROPOSAL_CHOSEN => Refusal::NoProposal,
-        NotifyType::INVALID_KE_PAYLOAD => Refusal::InvalidKe,
-        NotifyType::TS_UNACCEPTABLE => Refusal::SelectorsUnacceptable,
-        NotifyType::NO_ADDITIONAL_SAS => Refusal::SaLimit,
-        NotifyType::TEMPORARY_FAILURE => Refusal::TemporaryFailure,
-        _ => Refusal::BadResponse,
+    /// Returns whether the Child SAs together include all traffic of `selectors`.
+    pub(crate) fn carries(&self, selectors: &Selectors) -> bool {
+        let own = || self.usable_children().map(|child| &child.parameters.selectors);
+        let mut pairs = SubnetPair::all(&selectors.local, &selectors.remote).enumerate();
+        own().any(|own| own == selectors)
+            || pairs.all(|(count, pair)| count < PAIRS_MAX && own().any(|it| pair.is_within(it)))
     }
 }

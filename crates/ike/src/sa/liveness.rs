@@ -1,6 +1,14 @@
 //! Dead peer detection (DPD, RFC 7296 section 2.4): the signs of life of a peer and the timer of
 //! its next liveness check. The timer of NAT keepalives is also here.
 //!
+//! Only the answer to one of our requests shows that the path on which we send works, so ESP from
+//! the peer never postpones a check. A peer's request postpones it only while no ESP arrives.
+//!
+//! ```text
+//!   answer --- the DPD interval without an IKE message on the path -----------------> check
+//!          '-- the interval, but 30 s at most --> read the ESP counters: packets --> check
+//! ```
+//!
 //! A *probe* is a fast liveness check of a *holder*: a peer that holds an address or a device slot
 //! that another peer needs.
 //!
@@ -18,13 +26,16 @@ use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
 use rand_core::Rng;
 
-use crate::context::SaContext;
-use crate::sa::{IkeSa, Phase, Task};
+use crate::context::{SaContext, Settings};
+use crate::sa::one_way::OneWay;
+use crate::sa::{IkeSa, Path, Phase, Task};
 use crate::{IkeSpi, Outcome};
 
-/// The time, in milliseconds, before a liveness check (DPD) at which the IKE engine asks its caller
-/// whether ESP has arrived from the peer, which would make the check unnecessary.
-const TRAFFIC_CHECK_MS: u64 = 250;
+/// The DPD interval, in seconds, for an IKE SA whose connection was removed.
+const LIVENESS_S: u32 = 30;
+/// The longest time, in milliseconds, for which an answer vouches for the path to a peer that keeps
+/// sending. With the time that [`OneWay`] allows, it stays below a minute.
+const PATH_VALID_MS: u64 = 30_000;
 /// Milliseconds in which a peer must answer a liveness check to keep an inner address, or a place
 /// within its user's device limit, that another peer needs.
 const ANSWER_MS: u64 = 2_000;
@@ -52,11 +63,24 @@ const KEEPALIVE_S: u64 = 20;
 /// The dead peer detection (DPD) timers and state of an IKE SA, and its NAT keepalive timer.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
-    /// The time of the next liveness check (DPD).
+    /// The DPD interval in milliseconds, or `None` if DPD is off.
+    interval_ms: Option<u64>,
+    /// The time of the next liveness check (DPD) if the peer stays idle.
     check_at: Option<Nanos>,
-    /// The time, shortly before the liveness check at `check_at`, at which the IKE engine asks its
-    /// caller whether ESP has arrived from the peer.
+    /// The time at which the IKE engine next asks its caller whether ESP has arrived from the peer.
     traffic_check_at: Option<Nanos>,
+    /// The time from which the peer's last answer no longer vouches for the path.
+    path_expires_at: Nanos,
+    /// Whether the peer has been active since its last answer, so that it gets a liveness check at
+    /// `path_expires_at`.
+    is_active: bool,
+    /// The time at which an idle peer would have been checked, if it was checked earlier because it
+    /// was active.
+    advanced_from: Option<Nanos>,
+    /// The watch over a request that the peer has not answered in time.
+    pub(super) one_way: Option<Box<OneWay>>,
+    /// The time at which the peer last answered a request.
+    answered_at: Nanos,
     /// The time of the peer's last sign of life, for dead peer detection.
     heard_at: Nanos,
     /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
@@ -71,29 +95,58 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    /// Records a sign of life from the peer, and schedules the next DPD check in `interval_ms`.
-    pub(crate) fn record_alive(&mut self, now: Nanos, interval_ms: Option<u64>) {
-        (self.heard_at, self.is_unconfirmed) = (now, false);
+    /// Records an answer from the peer, and schedules the next DPD check in `interval_ms`.
+    fn record_answer(&mut self, now: Nanos, interval_ms: Option<u64>) {
+        self.record_heard(now);
+        (self.answered_at, self.advanced_from, self.one_way) = (now, None, None);
         self.schedule(now, interval_ms);
+    }
+
+    const fn record_heard(&mut self, now: Nanos) {
+        (self.heard_at, self.is_unconfirmed) = (now, false);
+    }
+
+    /// Records a new request that arrived on the path on which we send. A peer that checks the path
+    /// itself need not be woken up by our checks.
+    fn record_request(&mut self, now: Nanos) {
+        self.check_at = self.interval_ms.map(|ms| now.plus_ms(ms));
     }
 
     pub(crate) const fn heard_at(&self) -> Nanos {
         self.heard_at
     }
 
-    /// Schedules a liveness check in `ms` milliseconds, or cancels it if `ms` is `None`.
+    pub(crate) const fn answered_at(&self) -> Nanos {
+        self.answered_at
+    }
+
+    pub(crate) const fn interval_ms(&self) -> Option<u64> {
+        self.interval_ms
+    }
+
+    /// Starts the DPD timers for an interval of `ms` milliseconds, or stops them if it is `None`.
     pub(crate) fn schedule(&mut self, now: Nanos, ms: Option<u64>) {
+        (self.interval_ms, self.is_active) = (ms, false);
         self.check_at = ms.map(|ms| now.plus_ms(ms));
-        self.traffic_check_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(TRAFFIC_CHECK_MS)));
+        self.traffic_check_at = ms.map(|ms| now.plus_ms(ms.min(PATH_VALID_MS)));
+        self.path_expires_at = self.traffic_check_at.unwrap_or(now);
     }
 
     /// Moves the next DPD check to a random earlier time. Otherwise all peers would be checked at
     /// once after a failover.
     pub(crate) fn add_jitter(&mut self, now: Nanos, random: &mut Random) {
-        if let Some(at) = self.check_at {
-            let wait_ms = random.next_u64() % at.ms_since(now).max(1);
-            self.schedule(now, Some(wait_ms.saturating_add(1)));
-        }
+        let Some(interval_ms) = self.interval_ms else { return };
+        let drawn = random.next_u64();
+        let within = |ms: u64| now.plus_ms((drawn % ms.max(1)).saturating_add(1));
+        self.path_expires_at = within(interval_ms.min(PATH_VALID_MS));
+        self.traffic_check_at = Some(self.path_expires_at);
+        self.check_at = Some(within(interval_ms));
+    }
+
+    /// Returns whether to keep retransmitting a request whose `timeout_ms` are over. A device that
+    /// fell asleep just after it was active gets as much time as one that was idle all along.
+    pub(crate) fn has_time_left(&self, now: Nanos, timeout_ms: u64) -> bool {
+        self.advanced_from.is_some_and(|due| now < due.plus_ms(timeout_ms))
     }
 
     /// Notes that we answered the peer's only IKE_AUTH request. The peer's next sign of life
@@ -121,14 +174,27 @@ impl Liveness {
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
-        [self.traffic_check_at.or(self.check_at), self.keepalive_at].into_iter().flatten().min()
+        let path = self.is_active.then_some(self.path_expires_at);
+        let one_way = self.one_way.as_deref().map(OneWay::deadline);
+        let timers = [self.traffic_check_at, self.check_at, path, one_way, self.keepalive_at];
+        timers.into_iter().flatten().min()
     }
 
-    /// Stops the expired DPD timers. Returns whether it is time to ask the caller about ESP
-    /// traffic, and whether it is time for a DPD check.
-    pub(crate) fn take_due(&mut self, now: Nanos) -> [bool; 2] {
-        [&mut self.traffic_check_at, &mut self.check_at]
-            .map(|at| at.take_if(|at| *at <= now).is_some())
+    /// Handles the expired DPD timers. Returns whether it is time to ask the caller about ESP
+    /// traffic, and whether it is time for a DPD check. Neither is needed while a request is
+    /// outstanding, whose answer restarts the timers.
+    pub(crate) fn take_due(&mut self, now: Nanos, is_outstanding: bool) -> [bool; 2] {
+        let is_look_due = self.traffic_check_at.is_some_and(|at| at <= now);
+        if is_look_due {
+            self.traffic_check_at = self.interval_ms.map(|ms| now.plus_ms(ms.min(PATH_VALID_MS)));
+        }
+        let is_idle_due = self.check_at.take_if(|at| *at <= now).is_some();
+        let is_path_due = self.is_active && self.path_expires_at <= now;
+        self.is_active &= !is_path_due;
+        if is_path_due && !is_outstanding {
+            self.advanced_from = self.check_at;
+        }
+        [is_look_due, is_idle_due || is_path_due].map(|is_due| is_due && !is_outstanding)
     }
 
     /// Notes an ESP packet that arrived at some time after `since`. Returns whether the packet is a
@@ -241,6 +307,61 @@ impl ProbePass {
 }
 
 impl IkeSa {
+    /// Returns the DPD interval of the IKE SA's connection in milliseconds, or `None` if DPD is off.
+    pub(crate) fn dpd_interval_ms(&self, settings: &Settings) -> Option<u64> {
+        let connection = settings.connection(self.authenticated.connection());
+        let interval_s = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
+        interval_s.map(|interval_s| u64::from(interval_s) * 1000)
+    }
+
+    /// Records that the peer has answered, or that the IKE SA is new to this member, and restarts
+    /// the DPD timers (RFC 7296 section 2.4).
+    pub(crate) fn note_answer(&mut self, settings: &Settings, now: Nanos) {
+        self.liveness.record_answer(now, self.dpd_interval_ms(settings));
+        self.keep_nat_mapping(now);
+    }
+
+    /// Starts the NAT keepalives if the gateway is behind a NAT.
+    pub(crate) fn keep_nat_mapping(&mut self, now: Nanos) {
+        if self.nat.local {
+            self.liveness.start_keepalives(now);
+        }
+    }
+
+    /// Records a new request that arrived on `path`. Its response returns there, so the request says
+    /// nothing about another path on which we send.
+    pub(crate) fn note_request(&mut self, cx: &mut SaContext<'_>, path: Path) {
+        self.liveness.record_heard(cx.now);
+        self.keep_nat_mapping(cx.now);
+        if path == self.path {
+            self.liveness.record_request(cx.now);
+            self.note_packet_without_answer(cx, cx.now);
+        } else {
+            self.note_activity(cx, cx.now);
+        }
+    }
+
+    /// Records a retransmitted request, which suggests that our response did not reach the peer.
+    /// Anyone can replay a request, so it counts only shortly after a fresh sign of life.
+    pub(crate) fn note_repeated_request(&mut self, cx: &mut SaContext<'_>) {
+        if cx.now.ms_since(self.liveness.heard_at) < 2 * PATH_VALID_MS {
+            self.note_activity(cx, cx.now);
+        }
+    }
+
+    /// Records new ESP packets that arrived after `since`.
+    pub(crate) fn note_esp(&mut self, cx: &mut SaContext<'_>, since: Nanos) {
+        self.liveness.record_heard(cx.now);
+        self.note_activity(cx, since);
+    }
+
+    /// Records authentic packets that arrived after `since` and do not show that our own packets
+    /// reach the peer.
+    fn note_activity(&mut self, cx: &mut SaContext<'_>, since: Nanos) {
+        self.liveness.is_active = self.liveness.interval_ms.is_some();
+        self.note_packet_without_answer(cx, since);
+    }
+
     /// Returns whether the IKE SA is being deleted or its peer has failed a liveness check, so that
     /// it must give up its address to a request that began to wait at `since`.
     pub(crate) fn is_silent(&self, now: Nanos, since: Nanos) -> bool {
@@ -262,10 +383,12 @@ impl IkeSa {
     /// Checks that the peer is alive (DPD): sends an empty IKE request, or retransmits the
     /// outstanding request at once.
     fn send_liveness_check(&mut self, cx: &mut SaContext<'_>) {
+        let is_regenerated = self.recovery.is_lost() || self.synchronising();
         match &mut self.outstanding {
+            // Other peers can trigger this repeatedly, so it must neither use up nor postpone the
+            // regular retransmissions.
+            Some(_) if !is_regenerated => self.resend_request(cx),
             Some(outstanding) => {
-                // This does not count against the retransmission limit, because other peers can
-                // trigger it repeatedly.
                 outstanding.attempt = outstanding.attempt.saturating_sub(1);
                 outstanding.deadline = cx.now;
             }

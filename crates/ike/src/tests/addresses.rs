@@ -251,18 +251,21 @@ fn peer_with_a_wildcard_connections_psk_cannot_displace_a_live_peer_of_the_same_
 }
 
 #[test]
-fn excess_traffic_selectors_are_dropped_and_the_ike_sa_stays_up() {
+fn a_peer_gets_as_many_traffic_selectors_as_a_payload_holds_also_in_a_rekey() {
     let networks = |count: u8| -> Vec<TrafficSelector> {
         (0..count).map(|n| TrafficSelector::prefix(Ipv4Addr::new(10, 77, n, 0), 24)).collect()
     };
     let mut crowd = Crowd::new(config());
-    let office = ClientConfig { local_ts: networks(70), ..peer(1, inner(1)) };
-    assert_eq!(crowd.connect(office), networks(64), "in IKE_AUTH");
+    let office = ClientConfig { local_ts: networks(255), ..peer(1, inner(1)) };
+    assert_eq!(crowd.connect(office), networks(255), "in IKE_AUTH");
+    crowd.ask_all(outer(1), networks(255), true);
+    assert_eq!(crowd.gateway.counters().child_rekeys, 1);
+    assert_eq!(crowd.held_by(outer(1)), networks(255), "in a rekey");
     let mut crowd = Crowd::new(config());
     crowd.connect(peer(1, inner(1)));
-    crowd.ask_all(outer(1), networks(70), false);
+    crowd.ask_all(outer(1), networks(255), false);
     let held = crowd.held_by(outer(1));
-    assert_eq!((held.len(), crowd.gateway.sas().count()), (65, 1), "in CREATE_CHILD_SA");
+    assert_eq!((held.len(), crowd.gateway.sas().count()), (256, 1), "in CREATE_CHILD_SA");
 }
 
 #[test]

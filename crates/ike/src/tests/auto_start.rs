@@ -20,15 +20,21 @@ fn initiate_now(pair: &mut Pair) {
     pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).unwrap();
 }
 
+/// Requests the subnet pairs that the gateway's connection lacks.
+pub(super) fn request_missing(pair: &mut Pair) {
+    let state = pair.gateway.connection_state("road");
+    pair.gateway.request_pairs(pair.now, state.ike.unwrap(), &state.missing);
+}
+
 fn assert_up(pair: &mut Pair) -> IkeSpi {
     let ike = the_ike_sa(pair);
     let connection = "road".to_owned();
     assert_eq!(outcomes(pair), [Outcome::Initiated { connection, ike }]);
     let state = ConnectionState {
         ike: Some(ike),
+        peer: pair.gateway.summary_of(ike).map(|sa| sa.peer),
         has_child: true,
-        is_complete: true,
-        is_initiating: false,
+        ..ConnectionState::default()
     };
     assert_eq!(pair.gateway.connection_state("road"), state);
     the_child(pair);
@@ -204,16 +210,16 @@ fn each_pair_of_subnets_gets_a_child_sa() {
     pair.run_ms(1_000);
     let ike = the_ike_sa(&pair);
     assert_eq!(pair.committed.children.len(), 1);
-    assert!(!pair.gateway.connection_state("road").is_complete);
-    pair.gateway.create_missing_children(pair.now, ike).unwrap();
+    assert!(!pair.gateway.connection_state("road").missing.is_empty());
+    request_missing(&mut pair);
     pair.run_ms(1_000);
     // The new owner requests only the missing Child SAs.
     let before = pair.committed.children.len();
     assert!((10..110).contains(&before), "{before}");
     pair.take_over();
-    pair.gateway.create_missing_children(pair.now, ike).unwrap();
+    request_missing(&mut pair);
     pair.run_ms(10_000);
-    assert!(pair.gateway.connection_state("road").is_complete);
+    assert!(pair.gateway.connection_state("road").missing.is_empty());
     assert_eq!(pair.committed.children.len(), 120);
     assert_agreement(&mut pair);
     let single = |child: &ChildSaParameters| {
@@ -235,9 +241,8 @@ fn refused_subnet_pairs_are_reported_and_the_other_child_sas_are_created() {
     pair.client.insist_on("aes256gcm16-ecp256");
     initiate_now(&mut pair);
     pair.run_ms(1_000);
-    let ike = the_ike_sa(&pair);
     outcomes(&mut pair);
-    pair.gateway.create_missing_children(pair.now, ike).unwrap();
+    request_missing(&mut pair);
     pair.run_ms(20_000);
     assert_eq!(pair.committed.children.len(), 108, "in the group that the peer wants");
     let refused = outcomes(&mut pair);

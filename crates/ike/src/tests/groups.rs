@@ -4,7 +4,7 @@
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::Pair;
-use crate::{Outcome, Refusal};
+use crate::{Outcome, Refusal, Remark};
 
 /// Returns a simulated gateway and client whose IKE SA uses Curve25519, and whose client requires
 /// `proposal` for Child SA rekeys.
@@ -55,6 +55,9 @@ fn only_configured_pfs_groups_are_offered() {
     let ike = the_ike_sa(&pair);
     assert_eq!(pair.gateway.poll_outcome(), Some(Outcome::ChildNotRekeyed(child)));
     assert_eq!(pair.gateway.poll_outcome(), Some(Outcome::NoCommonGroup(ike)));
+    let Some(Remark::Refused(row)) = pair.gateway.poll_remark() else { panic!("no report") };
+    assert_eq!((row.reason, &*row.connection), (Refusal::RekeyRefused, "road"));
+    assert!(row.offered.contains("no proposal") && row.accepted.contains("ecp384"), "{row:?}");
     assert_agreement(&mut pair);
     // A new IKE SA needs no PFS group for its first Child SA.
     pair.gateway.reestablish(pair.now, ike).unwrap();
@@ -93,4 +96,46 @@ fn a_rekey_is_postponed_after_repeated_invalid_ke_payload_responses() {
     assert_eq!(asked, 4);
     assert_eq!(pair.gateway.poll_outcome(), Some(Outcome::ChildNotRekeyed(child)));
     assert_eq!(pair.gateway.counters().refused(Refusal::BadResponse), 0);
+}
+
+#[test]
+fn a_rekey_offers_every_configured_proposal_with_the_cipher_of_the_child_sa() {
+    let cases: [(&[&str], &str, usize); 6] = [
+        (&["aes256gcm16-ecp256", "aes256gcm16-modp2048"], "aes256gcm16-modp2048", 2),
+        (&["aes256gcm16", "aes256gcm16-modp1024"], "aes256gcm16-modp1024", 2),
+        (&["aes256gcm16-ecp256", "aes256gcm16"], "aes256gcm16", 1),
+        (&["aes128gcm16-ecp256", "aes256gcm16-ecp384"], "aes256gcm16-ecp384", 1),
+        (&["aes256gcm16-ecp256-ke1_mlkem768", "aes256gcm16-ecp256"], "aes256gcm16-ecp256", 1),
+        (
+            &["aes256gcm16-ecp256", "aes256gcm16-ecp256-ke1_mlkem768"],
+            "aes256gcm16-ecp256-ke1_mlkem768",
+            // The request with the ML-KEM key has two fragments.
+            3,
+        ),
+    ];
+    for (seed, (ours, theirs, requests)) in (720..).zip(cases) {
+        let mut config = config();
+        config.connections[0].esp_proposals = ours.iter().map(|it| it.parse().unwrap()).collect();
+        let mut pair = Pair::new(config, client(), seed);
+        assert!(pair.connect());
+        pair.client.insist_on(theirs);
+        // A peer whose proposal names no group must not accept any that the gateway offers.
+        pair.client.ike().settings.config.connections[0].rekey_groups.clear();
+        let theirs = pair.client.ike().sas.by_spi.values_mut();
+        theirs.for_each(|sa| sa.suite.group = holdfast_crypto::Group::Modp1024);
+        if ours[0].starts_with("aes128") {
+            // The Child SA has the first cipher, which the configuration then loses.
+            pair.gateway.settings.config.connections[0].esp_proposals.remove(0);
+        }
+        assert_eq!(requests_of_a_rekey(&mut pair), requests, "{ours:?}");
+        // The next owner accepts the peer's choice among the proposals that this owner sent.
+        let before = the_child(&pair);
+        pair.gateway.rekey_child(pair.now, before).unwrap();
+        pair.collect();
+        let running = pair.gateway.settings.config.clone();
+        pair.take_over_with(running);
+        pair.run_ms(2_000);
+        assert_ne!(the_child(&pair), before, "{ours:?}");
+        assert_agreement(&mut pair);
+    }
 }

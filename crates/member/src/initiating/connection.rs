@@ -1,44 +1,74 @@
-//! The initiator state machine of one connection: when to initiate, to which address, and when to
-//! retry. It takes observations and returns decisions, without calling the member or IKE.
+//! The initiator state machine of one connection. It takes observations and returns decisions,
+//! without calling the member or IKE.
+//!
+//! There is one rule: while `start = "now"`, traffic or an operator wants the connection, request
+//! what it lacks, with backoff.
 //!
 //! ```text
-//!                 start = now, traffic, operator                   IKE SA established
-//!   Down{next} -------------------------------> Initiating -------------------------------> Up
-//!      ^  ^                                         |                                       |
-//!      |  '--- failed: back off, with jitter -------'                                       |
-//!      '--- lost: retry at once, or back off if the IKE SA was short-lived -----------------'
+//!   no IKE SA that answers       --> initiate one, to each address in turn
+//!   subnet pairs are missing     --> request Child SAs for them
+//!   all refused, no Child SA     --> close the IKE SA: this attempt has failed
 //! ```
 //!
 //! An attempt at a DNS name begins with a lookup, and fails once all the name's addresses have.
 
 use super::duplicates::Duplicates;
 use super::names::{LOOKUP_TIMEOUT_MS, Names};
+use super::pairs::{MissingPairs, PeerAnswer};
 use crate::limits;
 use crate::sas::renewals::mix;
-use holdfast_ike::{Connection, ConnectionState, PeerAddress, Refusal, Start};
+use holdfast_ike::{Connection, ConnectionState, IkeSpi, PeerAddress, Refusal, Start, SubnetPair};
+use holdfast_ipsec::{Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// The state of a connection that the gateway can initiate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InitiatorState {
-    /// The configured IKE connection is down: it has no IKE SA.
+    /// The configured IKE connection is down: it has no IKE SA, or lacks Child SAs.
     Down {
         /// The time of the next attempt to initiate; `None` while nothing triggers the connection.
         next: Option<Nanos>,
     },
-    /// The gateway is initiating the IKE connection.
+    /// The gateway is initiating an IKE SA, or requesting the missing Child SAs.
     Initiating {
         /// The start of the attempt to initiate the IKE connection, or the time of the failover if
         /// one has happened since.
         since: Nanos,
     },
-    /// The IKE connection is established, whether the gateway or the peer initiated it.
+    /// The IKE connection can carry its traffic, whether the gateway or the peer initiated it.
     Up {
         /// The time at which the IKE connection was established, or the time of the failover if one
         /// has happened since.
         since: Nanos,
     },
+}
+
+/// The next action for a connection that lacks an SA.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Initiate,
+    Request(IkeSpi, Vec<SubnetPair>),
+    /// Close an IKE SA on which the peer grants no Child SA. Another address may do better, and so
+    /// may a new IKE SA, whose first Child SA needs neither CREATE_CHILD_SA nor a PFS group.
+    GiveUp(IkeSpi, Refusal),
+}
+
+/// The failed attempts since a connection was last up.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Failures {
+    pub(super) peer: SocketAddr,
+    pub(super) count: u64,
+    pub(super) first: Nanos,
+    pub(super) last: Nanos,
+}
+
+/// Returns the pause after a failure that follows `earlier` others. It doubles each time, and
+/// jitter shortens it by up to half.
+pub(super) fn backoff_ms(earlier: u32, seed: u64, now: Nanos) -> u64 {
+    let doubled = limits::INITIATE_RETRY_MS.checked_shl(earlier.min(16));
+    let most_ms = doubled.unwrap_or(u64::MAX).min(limits::INITIATE_RETRY_MS_MAX);
+    most_ms.saturating_sub(mix(seed, now.0) % (most_ms / 2).max(1))
 }
 
 /// The state that decides when, and to which peer address, the gateway initiates one IKE
@@ -47,7 +77,10 @@ pub enum InitiatorState {
 pub(super) struct ConnectionInitiator {
     pub(super) start: Start,
     addresses: Vec<PeerAddress>,
+    /// The subnets that the connection should carry.
+    subnets: Selectors,
     pub(super) names: Names,
+    /// The state of the connection's IKE SA, regardless of its Child SAs.
     state: InitiatorState,
     /// The number of consecutive failed attempts to initiate the connection.
     failures: u32,
@@ -55,14 +88,13 @@ pub(super) struct ConnectionInitiator {
     /// operator.
     requested_attempts: u32,
     refusal: Option<Refusal>,
-    /// The time at which the gateway last asked the peer to create the connection's missing Child
-    /// SAs, and the number of such requests since the connection came up.
-    completed: Option<(Nanos, u32)>,
-    /// The time since which the IKE SA has had no Child SA.
-    childless_since: Option<Nanos>,
-    /// The number of IKE SAs without a Child SA that were closed since the connection last worked,
-    /// and when the last one was.
-    childless_closed: (u32, Nanos),
+    has_child: bool,
+    pairs: MissingPairs,
+    /// The peer of the connection's IKE SA, or of the last attempt to initiate one.
+    peer: Option<SocketAddr>,
+    history: Option<Failures>,
+    /// The IKE SA that the gateway has initiated, until its first Child SA has been logged.
+    pub(super) unannounced: Option<IkeSpi>,
     pub(super) duplicates: Duplicates,
     /// The seed for the random variation (jitter) of the delay between attempts to initiate the
     /// connection.
@@ -77,14 +109,20 @@ impl ConnectionInitiator {
         (!addresses.is_empty()).then_some(Self {
             start: connection.start,
             addresses,
+            subnets: Selectors {
+                local: connection.local_ts.clone(),
+                remote: connection.remote_ts.clone(),
+            },
             names: Names::default(),
             state: InitiatorState::Down { next: Some(now) },
             failures: 0,
             requested_attempts: 0,
             refusal: None,
-            completed: None,
-            childless_since: None,
-            childless_closed: (0, now),
+            has_child: false,
+            pairs: MissingPairs::default(),
+            peer: None,
+            history: None,
+            unannounced: None,
             duplicates: Duplicates::default(),
             seed,
         })
@@ -99,8 +137,20 @@ impl ConnectionInitiator {
             state => state,
         };
         let is_same_peer = before.addresses == self.addresses;
+        let mut added = Vec::new();
+        if before.has_child && (before.subnets != self.subnets || !before.pairs.added().is_empty())
+        {
+            let is_new = |pair: &SubnetPair| {
+                !pair.is_within(&before.subnets) || before.pairs.added().contains(pair)
+            };
+            added.extend(self.all_pairs().take(limits::REFUSED_PAIRS_MAX).filter(is_new));
+        }
         Self {
             state,
+            has_child: before.has_child,
+            pairs: before.pairs.reconfigured(added),
+            peer: before.peer,
+            unannounced: before.unannounced,
             names: if is_same_peer { before.names.clone() } else { Names::default() },
             requested_attempts: before.requested_attempts,
             duplicates: before.duplicates.clone(),
@@ -108,18 +158,100 @@ impl ConnectionInitiator {
         }
     }
 
-    /// Returns whether the IKE connection is down, being initiated or established.
+    /// Returns whether the connection is down, being initiated or up. A peer that initiates may
+    /// use any part of the subnets, so pairs count as missing only if the gateway wants them.
     pub(super) fn state(&self) -> InitiatorState {
-        match self.state {
+        let needs_pairs = self.is_wanted() || self.pairs.has_failed();
+        let is_lacking = !self.has_child || needs_pairs && !self.pairs.missing().is_empty();
+        let state = match (self.state, self.pairs.round_since()) {
+            (InitiatorState::Up { .. }, Some(since)) if is_lacking => {
+                InitiatorState::Initiating { since }
+            }
+            (InitiatorState::Up { .. }, None) if is_lacking => {
+                InitiatorState::Down { next: self.pairs.next() }
+            }
+            (state, _) => state,
+        };
+        match state {
             InitiatorState::Down { .. } if !self.is_wanted() => InitiatorState::Down { next: None },
             state => state,
         }
     }
 
-    /// Returns the reason why the last attempt to initiate failed, unless the connection has come
-    /// up since.
-    pub(super) const fn refusal(&self) -> Option<Refusal> {
-        self.refusal
+    /// Returns whether the connection can carry its traffic.
+    pub(super) fn is_up(&self) -> bool {
+        matches!(self.state(), InitiatorState::Up { .. })
+    }
+
+    const fn has_ike_sa(&self) -> bool {
+        matches!(self.state, InitiatorState::Up { .. })
+    }
+
+    /// Returns whether the connection is not up although it should be. An idle on-demand connection
+    /// lacks nothing.
+    pub(super) fn is_lacking(&self) -> bool {
+        let has_failed = self.pairs.has_failed() || self.history.is_some();
+        !self.is_up() && (self.is_wanted() || has_failed)
+    }
+
+    /// Returns whether `holdfast status` mentions the connection. Nothing would clear the failure of
+    /// a connection that only an operator starts.
+    pub(super) fn needs_notice(&self) -> bool {
+        self.is_lacking() && (self.start != Start::Never || self.has_ike_sa())
+    }
+
+    fn all_pairs(&self) -> impl Iterator<Item = SubnetPair> + '_ {
+        SubnetPair::all(&self.subnets.local, &self.subnets.remote)
+    }
+
+    /// Returns the work of one [review](Self::review), in units of a connection with few subnets.
+    pub(super) const fn review_cost(&self) -> usize {
+        let pairs = self.subnets.local.len().saturating_mul(self.subnets.remote.len());
+        1 + pairs / limits::PAIRS_PER_INITIATOR
+    }
+
+    /// Returns the first subnet pairs that the connection [lacks](Self::is_lacking), each with the
+    /// peer's answer, and the number of all of them.
+    pub(super) fn missing(&self) -> (Vec<(SubnetPair, Option<PeerAnswer>)>, usize) {
+        let of_ike = self.refusal.map(PeerAnswer::Refused);
+        let most = limits::MISSING_PAIRS_SHOWN;
+        if !self.is_lacking() {
+            (Vec::new(), 0)
+        } else if self.has_ike_sa() {
+            let first = self.pairs.missing().iter().take(most);
+            let first = first.map(|pair| (*pair, self.pairs.answer(pair)));
+            (first.collect(), self.pairs.missing().len())
+        } else {
+            let first = self.all_pairs().take(most);
+            let first = first.map(|pair| (pair, of_ike.or(self.pairs.answer(&pair))));
+            let count = |side: &[TrafficSelector], is_v6: bool| {
+                side.iter().filter(|it| it.is_v6() == is_v6).count()
+            };
+            let pairs =
+                |is_v6| count(&self.subnets.local, is_v6) * count(&self.subnets.remote, is_v6);
+            (first.collect(), pairs(false) + pairs(true))
+        }
+    }
+
+    /// Returns the failed attempts since the connection was last up.
+    pub(super) const fn history(&self) -> Option<Failures> {
+        self.history
+    }
+
+    fn note_failure(&mut self, now: Nanos) {
+        let (count, first) = self.history.map_or((0, now), |it| (it.count, it.first));
+        let count = count.saturating_add(1);
+        self.history = self.peer.map(|peer| Failures { peer, count, first, last: now });
+    }
+
+    /// Returns the reason why the last attempt failed, unless the connection has come up since.
+    pub(super) fn refusal(&self) -> Option<Refusal> {
+        self.refusal.or_else(|| self.pairs.refusal().filter(|_| self.is_lacking()))
+    }
+
+    /// Returns the number of times that all of the peer's addresses have failed in a row.
+    pub(super) fn failed_rounds(&self) -> usize {
+        usize::try_from(self.failures / self.all_addresses().max(1)).unwrap_or(0)
     }
 
     /// Returns whether a requested attempt to initiate the connection is pending or in progress.
@@ -146,15 +278,16 @@ impl ConnectionInitiator {
     /// immediately, starting with the first.
     pub(super) fn request_start(&mut self, now: Nanos) {
         self.requested_attempts = self.all_addresses();
+        self.pairs.hurry();
         if let InitiatorState::Down { next } = &mut self.state {
             (*next, self.failures) = (Some(now), 0);
         }
     }
 
-    /// Triggers the initiation of an on-demand IKE connection, because there is traffic for it.
+    /// Triggers an on-demand connection, because there is traffic for it that no Child SA carries.
     /// Traffic does not shorten the backoff after failed attempts.
     pub(super) fn note_traffic(&mut self) {
-        if self.start == Start::OnTraffic && !matches!(self.state, InitiatorState::Up { .. }) {
+        if self.start == Start::OnTraffic {
             self.requested_attempts = self.requested_attempts.max(self.all_addresses());
         }
     }
@@ -164,23 +297,64 @@ impl ConnectionInitiator {
     }
 
     /// Updates a connection's initiator state from the SAs that the IKE state machine reports in
-    /// `seen`. Returns whether to initiate the connection now.
-    pub(super) fn review(&mut self, now: Nanos, seen: ConnectionState) -> bool {
-        if seen.ike.is_some() {
-            match self.state {
-                InitiatorState::Up { since }
-                    if now.ms_since(since) >= limits::CONNECTION_STABLE_MS =>
-                {
+    /// `seen`, and returns what to do now. Unless `may_begin` is set, requests have to wait.
+    pub(super) fn review(
+        &mut self,
+        now: Nanos,
+        seen: &ConnectionState,
+        may_begin: bool,
+    ) -> Option<Step> {
+        let had_child = std::mem::replace(&mut self.has_child, seen.has_child);
+        self.peer = seen.peer.or(self.peer);
+        match seen.ike {
+            Some(ike) => self.review_children(now, ike, seen, may_begin),
+            None => {
+                (self.needs_ike_sa(now, seen, had_child) && may_begin).then_some(Step::Initiate)
+            }
+        }
+    }
+
+    fn review_children(
+        &mut self,
+        now: Nanos,
+        ike: IkeSpi,
+        seen: &ConnectionState,
+        may_begin: bool,
+    ) -> Option<Step> {
+        match self.state {
+            InitiatorState::Up { since } => {
+                if seen.has_child && now.ms_since(since) >= limits::CONNECTION_STABLE_MS {
                     self.failures = 0;
                 }
-                InitiatorState::Up { .. } => {}
-                _ => self.state = InitiatorState::Up { since: now },
             }
-            (self.requested_attempts, self.refusal) = (0, None);
-            self.names = Names::default();
-            return false;
+            _ => self.state = InitiatorState::Up { since: now },
         }
-        (self.completed, self.childless_since) = (None, None);
+        if seen.has_child {
+            (self.refusal, self.names) = (None, Names::default());
+        }
+        let ended = self.pairs.observe(now, seen, self.seed);
+        if let Some(reason) = ended.and_then(|it| it.refusal).filter(|_| !seen.has_child) {
+            return Some(Step::GiveUp(ike, reason));
+        }
+        if ended.is_some() && !seen.missing.is_empty() {
+            self.note_failure(now);
+        } else if seen.has_child && !self.pairs.has_failed() {
+            self.history = None;
+        }
+        let may_request = may_begin && self.is_wanted() && !seen.is_requesting;
+        let is_satisfied =
+            ended.is_some() || seen.missing.is_empty() && self.pairs.added().is_empty();
+        if is_satisfied {
+            self.requested_attempts = 0;
+            return None;
+        }
+        let due = may_request.then(|| self.pairs.begin_round(now, self.seed))?;
+        (!due.is_empty()).then_some(Step::Request(ike, due))
+    }
+
+    /// Returns whether to initiate an IKE SA now for a connection that has none that answers.
+    fn needs_ike_sa(&mut self, now: Nanos, seen: &ConnectionState, had_child: bool) -> bool {
+        let is_unfinished = self.pairs.lose_ike_sa() || !had_child;
         if seen.is_initiating {
             if !matches!(self.state, InitiatorState::Initiating { .. }) {
                 self.state = InitiatorState::Initiating { since: now };
@@ -191,7 +365,14 @@ impl ConnectionInitiator {
             InitiatorState::Up { since } if now.ms_since(since) >= limits::CONNECTION_STABLE_MS => {
                 (self.state, self.failures) = (InitiatorState::Down { next: Some(now) }, 0);
             }
-            InitiatorState::Up { .. } => self.wait(now),
+            InitiatorState::Up { .. } => {
+                // The peer closed the IKE SA instead of granting what was requested.
+                if is_unfinished && self.is_wanted() {
+                    self.requested_attempts = self.requested_attempts.saturating_sub(1);
+                    self.note_failure(now);
+                }
+                self.wait(now);
+            }
             InitiatorState::Initiating { .. } if self.names.pending.is_some() => {}
             // IKE was reloaded, or the connection's configuration changed.
             InitiatorState::Initiating { .. } => {
@@ -202,46 +383,21 @@ impl ConnectionInitiator {
         self.due().is_some_and(|due| due <= now)
     }
 
-    /// Returns whether to ask the peer now for the configured Child SAs that the connection lacks.
-    /// A peer that refused them before may accept them later.
-    pub(super) fn should_request_children(&mut self, now: Nanos, seen: ConnectionState) -> bool {
-        let asked = self.completed.map_or(0, |(_, asked)| asked);
-        let is_due =
-            self.completed.is_none_or(|(at, _)| now.ms_since(at) >= limits::EXTRA_CHILD_RETRY_MS);
-        let should_request_children = seen.has_child && !seen.is_complete && is_due;
-        if should_request_children {
-            self.completed = Some((now, asked.saturating_add(1)));
-        }
-        should_request_children
+    /// Records that the IKE SA that the gateway initiated is established. The peer does not create
+    /// the remaining Child SAs of such an IKE SA, so they are requested at once.
+    pub(super) const fn established(&mut self, now: Nanos, has_child: bool) {
+        (self.state, self.has_child) = (InitiatorState::Up { since: now }, has_child);
+        self.pairs.hurry();
     }
 
-    /// Returns whether to close the IKE SA of an always-on connection because it has had no Child
-    /// SA for some time. That time doubles with each close, because some peers answer every Delete
-    /// with another childless IKE SA.
-    pub(super) fn should_close_childless(&mut self, now: Nanos, seen: ConnectionState) -> bool {
-        let (closed, closed_at) = self.childless_closed;
-        let since = self.childless_since.take().unwrap_or(now);
-        if self.start != Start::Now || seen.has_child {
-            if now.ms_since(closed_at) >= limits::CONNECTION_STABLE_MS {
-                self.childless_closed = (0, now);
-            }
-            return false;
-        }
-        let timeout_ms =
-            (limits::INITIATE_CHECK_MS << closed.min(16)).min(limits::INITIATE_RETRY_MS_MAX);
-        let is_over = now.ms_since(since) >= timeout_ms;
-        if is_over {
-            self.childless_closed = (closed.saturating_add(1), now);
-        } else {
-            self.childless_since = Some(since);
-        }
-        is_over
+    /// Records that the peer refused a Child SA. Returns whether that should be logged.
+    pub(super) fn child_refused(&mut self, selectors: &Selectors, reason: Refusal) -> bool {
+        self.pairs.refused(SubnetPair::all(&selectors.local, &selectors.remote), reason)
     }
 
-    /// Returns whether the peer was asked for the IKE connection's missing Child SAs only once, so
-    /// that a refusal is worth logging.
-    pub(super) fn asks_first_time(&self) -> bool {
-        self.completed.is_some_and(|(_, asked)| asked <= 1)
+    /// Records the address to which the gateway is about to initiate.
+    pub(super) const fn set_peer(&mut self, peer: SocketAddr) {
+        self.peer = Some(peer);
     }
 
     /// Returns the time of the next attempt to initiate the connection.
@@ -320,6 +476,8 @@ impl ConnectionInitiator {
     /// Records a failed attempt to initiate the IKE connection. Returns whether the reason changed
     /// and should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
+        self.note_failure(now);
+        self.pairs.lose_ike_sa();
         self.names.addresses.pop_front();
         (self.names.pending, self.names.last_failed) = (None, None);
         if self.names.addresses.is_empty() {
@@ -332,39 +490,71 @@ impl ConnectionInitiator {
     }
 
     /// Schedules the next attempt to initiate the connection. The next address is tried
-    /// immediately. After the last address the backoff doubles, and jitter shortens it by up to
-    /// half.
+    /// immediately. The last address is followed by a backoff.
     fn wait(&mut self, now: Nanos) {
         self.failures = self.failures.saturating_add(1);
         let rounds = self.failures / self.all_addresses().max(1);
         let is_last = self.failures.is_multiple_of(self.all_addresses().max(1));
-        let most_ms = match rounds.checked_sub(1).filter(|_| is_last) {
-            None => 0,
-            Some(before) => {
-                let doubled = limits::INITIATE_RETRY_MS.checked_shl(before.min(16));
-                doubled.unwrap_or(u64::MAX).min(limits::INITIATE_RETRY_MS_MAX)
-            }
-        };
-        let jitter_ms = mix(self.seed, now.0) % (most_ms / 2).max(1);
-        self.state =
-            InitiatorState::Down { next: Some(now.plus_ms(most_ms.saturating_sub(jitter_ms))) };
+        let earlier = rounds.checked_sub(1).filter(|_| is_last);
+        let pause_ms = earlier.map_or(0, |earlier| backoff_ms(earlier, self.seed, now));
+        self.state = InitiatorState::Down { next: Some(now.plus_ms(pause_ms)) };
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_ike::IkeSpi;
 
-    const UP: ConnectionState = ConnectionState {
-        ike: Some(IkeSpi(1)),
-        has_child: true,
-        is_complete: true,
+    const NOTHING: &ConnectionState = &ConnectionState {
+        ike: None,
+        peer: None,
+        has_child: false,
+        missing: Vec::new(),
+        is_requesting: false,
         is_initiating: false,
     };
-    const BEGUN: ConnectionState = ConnectionState { is_initiating: true, ..NOTHING };
-    const NOTHING: ConnectionState =
-        ConnectionState { ike: None, has_child: false, is_complete: false, is_initiating: false };
+    const UP: &ConnectionState = &ConnectionState {
+        ike: Some(IkeSpi(1)),
+        peer: None,
+        has_child: true,
+        missing: Vec::new(),
+        is_requesting: false,
+        is_initiating: false,
+    };
+    const BEGUN: &ConnectionState = &ConnectionState {
+        ike: None,
+        peer: None,
+        has_child: false,
+        missing: Vec::new(),
+        is_requesting: false,
+        is_initiating: true,
+    };
+
+    impl ConnectionInitiator {
+        fn step(&mut self, now: Nanos, seen: &ConnectionState) -> Option<Step> {
+            self.review(now, seen, true)
+        }
+
+        fn initiates(&mut self, now: Nanos, seen: &ConnectionState) -> bool {
+            self.step(now, seen) == Some(Step::Initiate)
+        }
+    }
+
+    fn pair(third: u8) -> SubnetPair {
+        let local = TrafficSelector::host([192, 0, 2, 80].into());
+        SubnetPair { local, remote: TrafficSelector::prefix([10, 77, third, 0].into(), 24) }
+    }
+
+    fn lacking(has_child: bool, thirds: &[u8]) -> ConnectionState {
+        let missing = thirds.iter().copied().map(pair).collect();
+        ConnectionState { has_child, missing, ..UP.clone() }
+    }
+
+    fn refuse(initiator: &mut ConnectionInitiator, third: u8) {
+        let SubnetPair { local, remote } = pair(third);
+        let selectors = Selectors { local: vec![local], remote: vec![remote] };
+        initiator.child_refused(&selectors, Refusal::SelectorsUnacceptable);
+    }
 
     fn initiator(start: Start, addresses: u8) -> ConnectionInitiator {
         let mut connection = Connection::new("site", b"key"[..].into());
@@ -382,13 +572,13 @@ mod tests {
         while attempts.len() < count {
             let Some(due) = initiator.due() else { break };
             now = now.max(due);
-            assert!(initiator.review(now, NOTHING));
+            assert!(initiator.initiates(now, NOTHING));
             let Some(PeerAddress::Ip(IpAddr::V4(address))) = initiator.address() else {
                 panic!("no address")
             };
             attempts.push((address.octets()[3], now.ms_since(before)));
             initiator.begun(now);
-            assert!(!initiator.review(now, BEGUN));
+            assert!(!initiator.initiates(now, BEGUN));
             before = now;
             initiator.failed(now, Refusal::PeerUnresponsive);
         }
@@ -418,28 +608,76 @@ mod tests {
     fn stable_connection_is_reinitiated_at_once_and_short_lived_one_after_backoff() {
         let mut initiator = initiator(Start::Now, 1);
         let long = Nanos::from_ms(limits::CONNECTION_STABLE_MS);
-        assert!(!initiator.review(Nanos::ZERO, UP));
-        assert!(!initiator.review(long, UP));
-        assert!(initiator.review(long, NOTHING), "at once");
-        assert!(!initiator.review(long, UP));
+        assert!(!initiator.initiates(Nanos::ZERO, UP));
+        assert!(!initiator.initiates(long, UP));
+        assert!(initiator.initiates(long, NOTHING), "at once");
+        assert!(!initiator.initiates(long, UP));
         let soon = long.plus_ms(50);
-        assert!(!initiator.review(soon, NOTHING), "a short-lived IKE SA leads to a backoff");
+        assert!(!initiator.initiates(soon, NOTHING), "a short-lived IKE SA leads to a backoff");
         assert!(initiator.due().is_some_and(|due| due > soon && due <= soon.plus_ms(1_000)));
     }
 
     #[test]
-    fn initiator_backs_off_exponentially_in_closing_ike_sas_that_have_no_child_sa() {
+    fn refused_pair_is_requested_with_backoff_and_does_not_delay_another_pair() {
         let mut initiator = initiator(Start::Now, 1);
-        let bare = ConnectionState { has_child: false, ..UP };
-        let closed =
-            (0..200).filter(|s| initiator.should_close_childless(Nanos::from_secs(*s), bare));
-        assert_eq!(closed.collect::<Vec<_>>(), [1, 4, 9, 18, 35, 68, 129, 190]);
-        assert!(!initiator.should_close_childless(Nanos::from_secs(200), UP));
-        assert!(!initiator.should_close_childless(Nanos::from_secs(201), bare));
-        assert!(
-            initiator.should_close_childless(Nanos::from_secs(202), bare),
-            "the connection worked"
-        );
+        let mut asked = Vec::new();
+        for tenth in 0..3_000 {
+            if initiator.step(Nanos::from_ms(100 * tenth), &lacking(true, &[1])).is_some() {
+                refuse(&mut initiator, 1);
+                asked.push(tenth);
+            }
+        }
+        assert!((9..=16).contains(&asked.len()), "{asked:?}");
+        assert!(asked.windows(2).all(|two| two[1] - two[0] <= 601), "{asked:?}");
+        assert_eq!(initiator.refusal(), Some(Refusal::SelectorsUnacceptable));
+        let is_requested = |step| matches!(step, Step::Request(_, due) if due.contains(&pair(2)));
+        assert!((3_000..3_013).any(|tenth| {
+            let now = Nanos::from_ms(100 * tenth);
+            initiator.step(now, &lacking(true, &[1, 2])).is_some_and(is_requested)
+        }));
+    }
+
+    #[test]
+    fn ike_sa_is_given_up_only_if_the_peer_refuses_and_no_child_sa_is_left() {
+        for has_child in [true, false] {
+            let (mut initiator, seen) = (initiator(Start::Now, 1), lacking(has_child, &[1]));
+            initiator.established(Nanos::ZERO, has_child);
+            let request = Step::Request(IkeSpi(1), vec![pair(1)]);
+            assert_eq!(initiator.step(Nanos::ZERO, &seen), Some(request));
+            refuse(&mut initiator, 1);
+            let give_up = Step::GiveUp(IkeSpi(1), Refusal::SelectorsUnacceptable);
+            assert_eq!(initiator.step(Nanos::from_ms(10), &seen), (!has_child).then_some(give_up));
+        }
+    }
+
+    #[test]
+    fn peer_that_initiates_may_use_a_part_of_the_subnets_until_an_operator_starts_them_all() {
+        let (mut initiator, seen) = (initiator(Start::Never, 1), lacking(true, &[1]));
+        assert!((0..5).all(|s| initiator.step(Nanos::from_secs(s), &seen).is_none()));
+        assert!(initiator.is_up() && !initiator.needs_notice());
+        let now = Nanos::from_secs(5);
+        initiator.request_start(now);
+        assert!(initiator.step(now, &seen).is_some());
+        refuse(&mut initiator, 1);
+        assert!((6..99).all(|s| initiator.step(Nanos::from_secs(s), &seen).is_none()));
+        assert!(!initiator.is_up() && !initiator.is_requested() && initiator.needs_notice());
+    }
+
+    #[test]
+    fn subnet_that_a_configuration_change_widens_is_requested_once() {
+        let configured = |length| {
+            let mut it = initiator(Start::Now, 1);
+            let remote = TrafficSelector::prefix([10, 77, 0, 0].into(), length);
+            it.subnets = Selectors { local: vec![pair(0).local], remote: vec![remote] };
+            it
+        };
+        let mut before = configured(24);
+        before.step(Nanos::ZERO, UP);
+        for (length, requests) in [(16, 1), (24, 0), (25, 0)] {
+            let mut after = configured(length).with_state_of(Some(&before));
+            let steps = (1..99).filter_map(|s| after.step(Nanos::from_secs(s), UP));
+            assert_eq!(steps.count(), requests, "/{length}");
+        }
     }
 
     #[test]
@@ -447,16 +685,16 @@ mod tests {
         let mut never = initiator(Start::Never, 2);
         assert_eq!((never.state(), never.due()), (InitiatorState::Down { next: None }, None));
         never.note_traffic();
-        assert!(!never.review(Nanos::ZERO, NOTHING));
+        assert!(!never.initiates(Nanos::ZERO, NOTHING));
         never.request_start(Nanos::ZERO);
         assert_eq!(attempts(&mut never, 9).len(), 2, "each address once");
         let mut on_traffic = initiator(Start::OnTraffic, 1);
-        assert!(!on_traffic.review(Nanos::ZERO, NOTHING));
+        assert!(!on_traffic.initiates(Nanos::ZERO, NOTHING));
         on_traffic.note_traffic();
         assert_eq!(attempts(&mut on_traffic, 9).len(), 1);
         on_traffic.note_traffic();
-        assert!(!on_traffic.review(Nanos::ZERO, NOTHING), "not sooner than after the pause");
-        assert!(on_traffic.review(Nanos::from_secs(1), NOTHING));
+        assert!(!on_traffic.initiates(Nanos::ZERO, NOTHING), "not sooner than after the pause");
+        assert!(on_traffic.initiates(Nanos::from_secs(1), NOTHING));
     }
 
     #[test]
@@ -467,7 +705,7 @@ mod tests {
         initiator.request_start(now);
         initiator.begin_lookup(now, host.to_owned());
         initiator.end_lookup(now, Err("too slow".to_owned()));
-        assert!(initiator.review(now, NOTHING));
+        assert!(initiator.initiates(now, NOTHING));
         initiator.begun(now);
         initiator.use_late_answer(now, host, vec![IpAddr::from([192, 0, 2, 9])]);
         assert_eq!(initiator.address(), Some(IpAddr::from([192, 0, 2, 1]).into()));
@@ -480,9 +718,9 @@ mod tests {
         let mut initiator = initiator(Start::Now, 1);
         attempts(&mut initiator, 12);
         let now = Nanos::from_ms(1);
-        assert!(!initiator.review(now, NOTHING));
+        assert!(!initiator.initiates(now, NOTHING));
         initiator.request_start(now);
-        assert!(initiator.review(now, NOTHING) && initiator.is_requested());
+        assert!(initiator.initiates(now, NOTHING) && initiator.is_requested());
         initiator.begun(now);
         assert!(
             !initiator.failed(now, Refusal::PeerUnresponsive),

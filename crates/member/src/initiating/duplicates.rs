@@ -39,7 +39,7 @@ pub(super) struct Duplicates {
 
 impl Duplicates {
     /// Returns the next action, such as a liveness check, for resolving a pair of duplicate IKE SAs
-    /// with one peer, if there is a pair. `has_answered` returns whether the peer was heard on an
+    /// with one peer, if there is a pair. `has_answered` returns whether the peer answered on an
     /// IKE SA after a given time.
     pub(super) fn review(
         &mut self,

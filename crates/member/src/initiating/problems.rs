@@ -1,33 +1,61 @@
-//! The problems of initiated connections that `holdfast status` reports. They are noted when a
-//! connection changes, so that a status does not have to visit every connection.
+//! The problems and outages of initiated connections that `holdfast status` and `holdfast refusals`
+//! report. They are noted when a connection changes, so that a report does not have to visit every
+//! connection.
 
 use super::Initiator;
 use super::connection::ConnectionInitiator;
 use crate::context::Context;
+use crate::ike::refused_peers::RefusedPeerReply;
 use crate::limits;
 use crate::plural::counted;
+use holdfast_api::Problem;
 use holdfast_ike::Start;
 use std::collections::BTreeSet;
 
-/// The names of the connections whose peer's DNS name does not resolve, or that keep duplicate IKE
-/// SAs.
+/// The names of the connections whose peer's DNS name does not resolve, that keep duplicate IKE
+/// SAs, or that lack Child SAs.
 #[derive(Debug, Default)]
 pub(super) struct Problems {
     unresolved: BTreeSet<String>,
     duplicated: BTreeSet<String>,
+    lacking: BTreeSet<String>,
+    /// The connections that lack Child SAs after an attempt that has failed.
+    refused: BTreeSet<String>,
+}
+
+/// Names the subnet pairs that a connection lacks, and the peer's answers.
+pub(super) fn describe_missing(entry: &ConnectionInitiator) -> String {
+    let (missing, total) = entry.missing();
+    let groups = missing.chunk_by(|(_, one), (_, other)| one == other).map(|group| {
+        let pairs: Vec<String> = group.iter().map(|(pair, _)| pair.to_string()).collect();
+        let answer = group.first().and_then(|(_, answer)| *answer);
+        let answer = answer.map_or("no answer yet", |answer| answer.name()).replace('_', " ");
+        format!("{} ({answer})", pairs.join(", "))
+    });
+    let more = match total.saturating_sub(missing.len()) {
+        0 => String::new(),
+        more => format!(" and {}", counted(more, "more subnet pair")),
+    };
+    match total {
+        0 => "no Child SA".to_owned(),
+        _ => format!("no Child SA for {}{more}", groups.collect::<Vec<_>>().join(", ")),
+    }
 }
 
 impl Problems {
-    /// Records whether an IKE connection has an unresolved peer DNS name or duplicate IKE SAs.
+    /// Records whether an IKE connection has an unresolved DNS name, duplicate or missing SAs.
     /// `entry` is `None` once the connection has been removed.
     pub(super) fn note(&mut self, name: &str, entry: Option<&ConnectionInitiator>) {
         // Nothing would clear the failure of a connection that only an operator starts.
         let is_unresolved =
             entry.is_some_and(|it| it.start != Start::Never && !it.names.failures.is_empty());
         let is_duplicated = entry.is_some_and(|it| it.duplicates.kept().is_some());
-        for (names, applies) in
-            [(&mut self.unresolved, is_unresolved), (&mut self.duplicated, is_duplicated)]
-        {
+        for (names, applies) in [
+            (&mut self.unresolved, is_unresolved),
+            (&mut self.duplicated, is_duplicated),
+            (&mut self.lacking, entry.is_some_and(ConnectionInitiator::needs_notice)),
+            (&mut self.refused, entry.is_some_and(|it| it.is_lacking() && it.history().is_some())),
+        ] {
             if !applies {
                 names.remove(name);
             } else if !names.contains(name) {
@@ -44,13 +72,55 @@ impl Initiator {
         if cx.is_owner() { self.problems.unresolved.len() } else { 0 }
     }
 
+    /// Returns a notice for each connection that should be up and is not. The fault is usually the
+    /// peer's, so it does not count against the cluster's health.
+    pub(crate) fn notices(&self, cx: &Context) -> Vec<Problem> {
+        if !cx.is_owner() {
+            return Vec::new();
+        }
+        let lacking = &self.problems.lacking;
+        let shown = lacking.iter().take(limits::INITIATORS_SHOWN).filter_map(|name| {
+            Some(format!("connection {name} has {}", describe_missing(self.connections.get(name)?)))
+        });
+        let more = lacking.len().saturating_sub(limits::INITIATORS_SHOWN);
+        let more = (more > 0)
+            .then(|| format!("Child SAs are missing in {}", counted(more, "more connection")));
+        let next_action = "see `holdfast connection list`; check that the peer is reachable, and compare its subnets and proposals with the connection's";
+        shown
+            .chain(more)
+            .map(|what| Problem { what, next_action: next_action.to_owned() })
+            .collect()
+    }
+
+    /// Returns a row of `holdfast refusals` for each connection that lacks what it has requested.
+    pub(crate) fn refusals(&self, cx: &Context) -> Vec<RefusedPeerReply> {
+        let most = if cx.is_owner() { limits::REFUSED_PEERS_MAX } else { 0 };
+        let row = |name: &String| {
+            let entry = self.connections.get(name)?;
+            let history = entry.history()?;
+            let answer = entry.missing().0.into_iter().find_map(|(_, answer)| answer)?;
+            Some(RefusedPeerReply {
+                peer: history.peer,
+                identity: String::new(),
+                connection: name.clone(),
+                reason: answer.name(),
+                offered: describe_missing(entry),
+                accepted: "a Child SA for each pair of local_ts and remote_ts".to_owned(),
+                count: history.count,
+                first: history.first,
+                last: history.last,
+            })
+        };
+        self.problems.refused.iter().take(most).filter_map(row).collect()
+    }
+
     /// Reports the peers whose names cannot be resolved, and the connections that keep duplicate
     /// IKE SAs.
     pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
         if !cx.is_owner() {
             return;
         }
-        let Problems { unresolved, duplicated } = &self.problems;
+        let Problems { unresolved, duplicated, .. } = &self.problems;
         if let Some(name) = unresolved.first()
             && let Some(entry) = self.connections.get(name)
             && let Some((host, reason)) = entry.names.failures.first_key_value()

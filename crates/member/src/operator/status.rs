@@ -46,6 +46,8 @@ pub struct StatusReply {
     pub inside_up: bool,
     /// The problems that `holdfast status` reports, worst first.
     pub problems: Vec<Problem>,
+    /// The outages of peers that `holdfast status` reports. They do not affect the cluster's health.
+    pub notices: Vec<Problem>,
     /// The status of Raft replication and of the cluster's members.
     pub cluster: ClusterStatusReply,
     /// The state of each downloaded CRL.
@@ -180,6 +182,7 @@ impl Member {
             outside_up: self.succession.is_port_up(Side::Outside),
             inside_up: self.succession.is_port_up(Side::Inside),
             problems: self.problems(now),
+            notices: self.initiator.notices(&self.cx),
             cluster: self.cluster_status(now),
             crls: self.crls.replies(&self.cx, now, self.ike.unix_s(now)),
             connections: self.cx.config.connections().len(),

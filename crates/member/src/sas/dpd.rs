@@ -1,8 +1,7 @@
-//! Checks the workers' counters for inbound traffic before IKE sends a DPD request (RFC 7296, 2.4).
+//! Reads the workers' counters of inbound traffic for dead peer detection (RFC 7296 section 2.4).
 //!
 //! ```text
-//!   IKE: peer is silent --> read its SAs' counters --> increased: the peer is alive
-//!                                                 '--> unchanged: IKE sends a DPD request
+//!   IKE: no answer for a while --> read the SAs' counters --> increased: the peer is sending
 //! ```
 //!
 //! Only accepted packets count, which are authenticated and not replayed. A counter does not show
@@ -56,8 +55,8 @@ impl Sas {
     }
 }
 
-/// Asks the workers for the Child SA packet counters of peers whose IKE SAs have long been silent,
-/// before dead peer detection sends these peers a request.
+/// Asks the workers for the Child SA packet counters of peers that have not answered an IKE
+/// request for a while.
 pub(super) fn query_inbound_counts(cx: &mut Context, silent: &[IkeSpi]) {
     let state = cx.replica.state();
     let mut of_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();

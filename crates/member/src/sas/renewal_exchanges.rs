@@ -214,17 +214,26 @@ impl Member {
                 }
                 Outcome::Reestablished { old, new } => {
                     let (old, new) = (IkeSpi(old.0), IkeSpi(new.0));
+                    if !engine.has_ike_sa(holdfast_ike::IkeSpi(old.0)) {
+                        request_recorded_children(cx, engine, now, old, new);
+                    }
                     sas.renewals.finished(Subject::Ike(old));
                     cx.out.event(MemberEvent::IkeReestablished { old, new });
                 }
                 Outcome::Initiated { connection, ike } => {
-                    self.initiator.on_established(&mut cx.out, now, connection, ike)
+                    self.initiator.on_established(&mut cx.out, engine, now, connection, ike)
                 }
                 Outcome::InitiationFailed { connection, reason } => {
                     self.initiator.on_failed(&mut cx.out, now, connection, reason)
                 }
                 Outcome::ChildRefused { connection, selectors, reason } => {
-                    self.initiator.on_child_refused(&mut cx.out, connection, &selectors, reason);
+                    self.initiator.on_child_refused(
+                        &mut cx.out,
+                        now,
+                        connection,
+                        &selectors,
+                        reason,
+                    );
                 }
                 Outcome::NotReestablished { old, reason } => {
                     sas.renewals.not_reestablished(cx, engine, now, IkeSpi(old.0), reason);
@@ -289,4 +298,13 @@ fn initiate_params(cx: &Context, ike: IkeSpi) -> Option<InitiateParams> {
         selectors: parameters.selectors.clone(),
         replaces: Some(holdfast_ike::IkeSpi(ike.0)),
     })
+}
+
+/// Requests the other Child SAs of a re-established IKE SA whose own record was unreadable, so that
+/// IKE did not know them.
+fn request_recorded_children(cx: &Context, engine: &mut Ike, now: Nanos, old: IkeSpi, new: IkeSpi) {
+    let state = cx.replica.state();
+    let others = state.children_of(old).filter_map(|spi| state.child(spi)).skip(1);
+    let selectors = others.map(|child| child.parameters.selectors.clone()).collect();
+    engine.request_children(now, holdfast_ike::IkeSpi(new.0), selectors);
 }

@@ -102,3 +102,20 @@ fn redundant_tunnels_are_kept_if_all_their_peers_are_silent() {
     world.run_for_ms(1_000);
     assert_eq!(way(&mut world), 0);
 }
+
+#[test]
+fn backup_carries_the_traffic_while_the_preferred_tunnel_has_no_child_sa_or_works_one_way() {
+    let mut world = two_ways(4);
+    let now = world.now();
+    world.peers_mut()[0].delete_child(now);
+    world.run_for_ms(100);
+    assert_eq!(way(&mut world), 1);
+    world.run_for_ms(3_000);
+    assert_eq!(way(&mut world), 0);
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(500_000));
+    world.peers_mut()[0].set_deaf(true);
+    world.run_for_ms(GIVEN_UP_MS);
+    world.peers_mut()[0].set_traffic(now, None);
+    assert_eq!(way(&mut world), 1);
+}

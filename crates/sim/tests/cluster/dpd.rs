@@ -1,29 +1,81 @@
-//! Dead peer detection (DPD) runs only when no other traffic arrives from the peer.
+//! Dead peer detection (DPD) tests the path on which the cluster sends.
 
 use super::*;
+use holdfast_api::{RefusalsRequest, RequestKind};
+use holdfast_ike::Start;
 
-/// Returns the replicated record of the simulation's only IKE SA. The record changes with every IKE
-/// exchange.
-fn exchanges(world: &World) -> Vec<u8> {
-    let state = world.node(owner(world)).unwrap().member().state();
-    let (_, record) = state.ike_sas().next().expect("an IKE SA");
-    record.state.as_bytes().to_vec()
+fn ike_sas(world: &World) -> usize {
+    let owner = world.owner().and_then(|owner| world.node(owner));
+    owner.map_or(usize::MAX, |node| node.member().state().ike_sas().len())
+}
+
+/// Returns a simulation whose peer has sent two packets a second for `ms` milliseconds.
+fn sending(setup: Setup, ms: u64) -> World {
+    let mut world = connected(setup);
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(500_000));
+    world.run_for_ms(ms);
+    world
 }
 
 #[test]
-fn dpd_is_skipped_while_esp_arrives_from_the_peer() {
-    let mut world = connected(Setup::default());
-    let now = world.now();
-    world.peers_mut()[0].set_traffic(now, Some(2_000_000));
-    world.run_for_ms(1_000);
-    let before = exchanges(&world);
+fn busy_peer_gets_one_dpd_request_in_each_interval() {
+    let mut world = sending(Setup::default(), 1_000);
+    let before = world.peers()[0].ike_messages();
     world.run_for_ms(70_000);
-    assert!(exchanges(&world) == before, "ESP traffic makes DPD unnecessary");
-    let now = world.now();
-    world.peers_mut()[0].set_traffic(now, None);
-    world.run_for_ms(65_000);
-    assert!(exchanges(&world) != before, "a silent peer gets a DPD request");
+    assert_eq!(world.peers()[0].ike_messages() - before, 4, "two requests and their responses");
     assert_invariants(&mut world);
+}
+
+#[test]
+fn sa_is_closed_within_a_minute_if_esp_arrives_but_replies_reach_nobody() {
+    for nat in [false, true] {
+        let mut world = sending(Setup { nat, ..Setup::default() }, 100);
+        world.peers_mut()[0].set_deaf(true);
+        let start = world.now();
+        while ike_sas(&world) > 0 && world.now().ms_since(start) < 60_000 {
+            world.run_for_ms(5_000);
+            // A NAT that keeps changing its ports must not restart the timeout.
+            if nat {
+                world.peers_mut()[0].remap();
+            }
+        }
+        assert_eq!(ike_sas(&world), 0, "NAT: {nat}");
+        let member = owner(&world);
+        match ask(
+            &mut world,
+            member,
+            OperatorRequest::Api(RequestKind::Refusals(RefusalsRequest {})),
+        ) {
+            OperatorReply::RefusedPeers(rows) => assert_eq!(rows[0].reason, "peer_unresponsive"),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn busy_peer_that_restarts_has_a_new_tunnel_after_45_seconds_at_most() {
+    let mut world = world(Setup { start: Some(Start::Now), nat: true, ..Setup::default() });
+    world.run_until(TIMEOUT_MS, |world| world.peers()[0].sending().is_some()).expect("a tunnel");
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(500_000));
+    world.run_for_ms(31_000);
+    world.peers_mut()[0].forget();
+    world.run_until(47_000, |world| world.peers()[0].sending().is_some()).expect("a new tunnel");
+}
+
+#[test]
+fn busy_peer_survives_an_outage_of_both_directions() {
+    let mut world = sending(Setup::default(), 29_000);
+    let before = world.peers()[0].sending();
+    world.set_peer_plugged(0, false);
+    world.run_for_ms(70_000);
+    world.set_peer_plugged(0, true);
+    world.run_for_ms(35_000);
+    let now = world.now();
+    world.run_for_ms(1_000);
+    assert!(world.peers()[0].was_answered_since(now));
+    assert_eq!(world.peers()[0].sending(), before);
 }
 
 /// Makes a second peer request the inner address of a first peer, which has sent packets and then

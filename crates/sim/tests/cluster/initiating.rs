@@ -1,7 +1,7 @@
 //! Connections that the cluster initiates.
 
 use super::*;
-use holdfast_api::{RequestKind, StartConnection};
+use holdfast_api::{RefusalsRequest, RequestKind, StartConnection};
 use holdfast_ike::Start;
 use holdfast_member::{
     InitiatorState, InitiatorStatus, RequestedSettings, SettingsRequest, limits,
@@ -99,8 +99,13 @@ fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
 fn failover_during_initiation_leaves_exactly_one_tunnel() {
     for after_us in moments(6_000, 250) {
         let mut world = world(Setup { seed: after_us + 1, ..initiating(Start::Now) });
-        let begun =
-            |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
+        // In a cluster's first milliseconds, a successor cannot trust the records and abandons the
+        // attempt instead of continuing it.
+        world.set_peer_plugged(0, false);
+        world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
+        world.run_for_ms(200);
+        world.set_peer_plugged(0, true);
+        let begun = |world: &World| world.peers()[0].ike_messages() > 0;
         world.run_until(TIMEOUT_MS, begun).expect("an attempt");
         let first = owner(&world);
         world.run_for_us(after_us);
@@ -306,4 +311,114 @@ fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_aft
     world.run_for_ms(2 * limits::INITIATE_CHECK_MS);
     assert!(!is_reported(&mut world));
     assert_one_tunnel(&mut world);
+}
+
+/// Returns the texts of the owner's notices, and the reason and text of each row of its refusals.
+/// Asserts that the owner has no problem.
+fn reports(world: &mut World) -> (Vec<String>, Vec<(&'static str, String)>) {
+    let member = owner(world);
+    assert_eq!(problems(world, member), []);
+    let notices = status(world, member).notices.into_iter().map(|it| it.what).collect();
+    match ask(world, member, OperatorRequest::Api(RequestKind::Refusals(RefusalsRequest {}))) {
+        OperatorReply::RefusedPeers(rows) => {
+            (notices, rows.into_iter().map(|row| (row.reason, row.offered)).collect())
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+fn start_site(world: &mut World) -> OperatorReply {
+    let (member, name) = (owner(world), "site0".to_owned());
+    ask(world, member, OperatorRequest::Api(RequestKind::StartConnection(StartConnection { name })))
+}
+
+#[test]
+fn child_sa_that_the_peer_deletes_returns_on_the_same_ike_sa_when_it_is_wanted() {
+    for start in Start::ALL {
+        let mut world = world(Setup { per_worker: true, workers: 2, ..initiating(start) });
+        world.run_for_ms(3_000);
+        start_site(&mut world);
+        world.run_for_ms(100);
+        let now = world.now();
+        world.peers_mut()[0].delete_child(now);
+        world.run_for_ms(100);
+        let first = owner(&world);
+        world.kill(first);
+        takeover_done(&mut world, first);
+        world.run_for_ms(3_000);
+        let member = owner(&world);
+        let state = initiator_status(&mut world, member).state;
+        assert_eq!(matches!(state, InitiatorState::Up { .. }), start == Start::Now, "{start:?}");
+        match start {
+            Start::Now => {}
+            Start::OnTraffic => world.send_from_target(0, [10, 77, 0, 10].into()),
+            Start::Never => assert!(matches!(start_site(&mut world), OperatorReply::Initiators(_))),
+        }
+        world.run_for_ms(100);
+        assert_one_tunnel(&mut world);
+        assert_eq!(world.node(member).unwrap().member().ike_counters().begun, 0, "{start:?}");
+    }
+}
+
+#[test]
+fn refused_subnets_are_named_with_the_peers_answer_and_return_when_the_peer_has_them() {
+    let subnet =
+        |third, length| holdfast_ipsec::TrafficSelector::prefix([10, 77, third, 0].into(), length);
+    let mut world = world(Setup { subnets: 3, ..initiating(Start::Now) });
+    world.peers_mut()[0].set_local_ts(subnet(2, 24));
+    world.run_for_ms(TIMEOUT_MS);
+    let member = owner(&world);
+    assert_eq!(world.node(member).unwrap().member().ike_counters().begun, 1);
+    assert_eq!(world.peers()[0].child_sas(), 1);
+    let connection = initiator_status(&mut world, member);
+    assert!(matches!(connection.state, InitiatorState::Down { next: Some(_) }), "{connection:?}");
+    assert_eq!(connection.missing_total, 2);
+    let names_both = |text: &str| {
+        text.contains("10.77.0.0/24") && text.contains("10.77.1.0/24 (selectors unacceptable)")
+    };
+    let (notices, rows) = reports(&mut world);
+    assert!(matches!(&notices[..], [it] if it.contains("site0") && names_both(it)), "{notices:?}");
+    assert!(matches!(&rows[..], [("selectors_unacceptable", it)] if names_both(it)), "{rows:?}");
+    assert_eq!(count(&world, |event| matches!(event, MemberEvent::ChildNotOpened { .. })), 2);
+    let reply = start_site(&mut world);
+    assert!(matches!(&reply, OperatorReply::Refused(it) if names_both(&it.message)), "{reply:?}");
+    world.peers_mut()[0].set_local_ts(subnet(0, 16));
+    let has_all = |world: &World| world.peers()[0].child_sas() == 3;
+    world.run_until(limits::INITIATE_RETRY_MS_MAX, has_all).expect("every subnet");
+    world.run_for_ms(100);
+    assert_eq!(reports(&mut world), (vec![], vec![]));
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn outage_of_a_peer_is_a_notice_and_not_a_problem() {
+    let mut world = world(initiating(Start::Now));
+    world.peers_mut()[0].set_silent(true);
+    world.run_for_ms(35_000);
+    let (notices, rows) = reports(&mut world);
+    assert!(
+        matches!(&notices[..], [it] if it.contains("10.77.0.0/16 (peer unresponsive)")),
+        "{notices:?}"
+    );
+    assert!(matches!(&rows[..], [("peer_unresponsive", _)]), "{rows:?}");
+}
+
+#[test]
+fn peer_that_deletes_every_child_sa_or_refuses_every_pair_is_asked_with_backoff() {
+    let mut deleting = up(initiating(Start::Now));
+    let mut deleted = std::collections::BTreeSet::new();
+    for _ in 0..400 {
+        let now = deleting.now();
+        deleted.extend(deleting.peers()[0].sending());
+        deleting.peers_mut()[0].delete_child(now);
+        deleting.run_for_ms(100);
+    }
+    assert!((5..=9).contains(&deleted.len()), "{} Child SAs in 40 s", deleted.len());
+    let mut refusing = world(Setup { subnets: 3, ..initiating(Start::Now) });
+    refusing.peers_mut()[0]
+        .set_local_ts(holdfast_ipsec::TrafficSelector::host([10, 99, 0, 1].into()));
+    refusing.run_for_ms(40_000);
+    let begun = refusing.node(owner(&refusing)).unwrap().member().ike_counters().begun;
+    assert!((5..=8).contains(&begun), "{begun} IKE SAs in 40 s");
+    assert_eq!(count(&refusing, |event| matches!(event, MemberEvent::Initiated { .. })), 0);
 }

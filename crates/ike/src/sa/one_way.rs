@@ -1,0 +1,163 @@
+//! Detects a one-way path: authentic packets arrive from a peer that gets none of ours. A silent
+//! peer may come back, so it has minutes. This peer has no working tunnel and may not know it, so
+//! its IKE SA is closed within seconds.
+//!
+//! ```text
+//!   first retransmission --> read the ESP counters every 4 s; on new packets, resend the request
+//!     --> packets have arrived for 11 s --> resend every second --> after 4 s, close the IKE SA
+//! ```
+//!
+//! An answer ends the watch at any point. It is not replicated, so a new owner starts again.
+
+use holdfast_packet::Nanos;
+
+use crate::context::SaContext;
+use crate::diagnostics::refused::Remark;
+use crate::sa::{Fate, IkeSa, Phase};
+use crate::{Outcome, Refusal};
+
+/// The interval, in milliseconds, at which the ESP counters of a peer that does not answer are read.
+const LOOK_MS: u64 = 4_000;
+/// The same interval once the peer has been silent for [`FORGET_MS`]. It bounds the work when all
+/// peers are cut off at once.
+const SILENT_LOOK_MS: u64 = 12_000;
+/// Milliseconds for which packets must arrive without an answer before the last attempts begin.
+const SUSPECT_MS: u64 = 11_000;
+/// Milliseconds without a packet after which earlier packets no longer count. The peer was then cut
+/// off in both directions, like a phone without coverage.
+const FORGET_MS: u64 = 30_000;
+/// Milliseconds that the last attempts take.
+const LAST_ATTEMPTS_MS: u64 = 4_000;
+/// The minimum milliseconds between two retransmissions outside the regular schedule.
+const RESEND_MS: u64 = 1_000;
+/// The number of regular retransmissions after which the current path counts as broken, so that
+/// nothing is lost by trying another.
+const BROKEN_AFTER: u32 = 3;
+
+/// The watch over an IKE request that the peer has not answered.
+#[derive(Debug)]
+pub(crate) struct OneWay {
+    began: Nanos,
+    /// The time at which the ESP counters are next read, or the next of the last attempts is made.
+    next: Nanos,
+    resent_at: Nanos,
+    /// The first and the latest time at which packets were found since the watch began.
+    heard: Option<(Nanos, Nanos)>,
+    close_at: Option<Nanos>,
+}
+
+impl OneWay {
+    const fn new(now: Nanos) -> Self {
+        Self { began: now, next: now, resent_at: now, heard: None, close_at: None }
+    }
+
+    pub(super) fn deadline(&self) -> Nanos {
+        self.close_at.map_or(self.next, |at| at.min(self.next))
+    }
+
+    /// Ends the watch in `ms` milliseconds, after the last attempts.
+    fn close_in(&mut self, now: Nanos, ms: u64) {
+        self.close_at = Some(now.plus_ms(ms));
+        self.next = now.plus_ms(ms.saturating_sub(LAST_ATTEMPTS_MS).saturating_add(RESEND_MS));
+    }
+}
+
+impl IkeSa {
+    /// Returns whether the outstanding request is one that a reachable peer answers at once. A
+    /// request that searches for or synchronizes Message IDs is not.
+    fn awaits_answer(&self) -> bool {
+        self.outstanding.is_some()
+            && self.phase == Phase::Established
+            && !self.recovery.is_lost()
+            && !self.synchronising()
+    }
+
+    /// Returns whether several retransmissions on the current path have had no answer.
+    pub(crate) fn is_path_broken(&self) -> bool {
+        self.outstanding.as_ref().is_some_and(|asked| asked.attempt >= BROKEN_AFTER)
+    }
+
+    /// Starts to watch the outstanding request, unless DPD is off.
+    pub(crate) fn watch_request(&mut self, now: Nanos) {
+        if self.liveness.interval_ms().is_some() && self.awaits_answer() {
+            self.liveness.one_way.get_or_insert_with(|| Box::new(OneWay::new(now)));
+        }
+    }
+
+    /// Gives the peer `ms` milliseconds to answer the outstanding request.
+    pub(crate) fn demand_answer(&mut self, now: Nanos, ms: u64) {
+        self.liveness.one_way.insert(Box::new(OneWay::new(now))).close_in(now, ms);
+    }
+
+    /// Notes authentic packets that arrived after `since`. If a request was already unanswered then,
+    /// resends it, because the path may have just recovered.
+    pub(super) fn note_packet_without_answer(&mut self, cx: &mut SaContext<'_>, since: Nanos) {
+        let (now, awaits_answer) = (cx.now, self.awaits_answer());
+        let watch = self.liveness.one_way.as_deref_mut();
+        let Some(watch) = watch.filter(|watch| awaits_answer && watch.began <= since) else {
+            return;
+        };
+        let recent = watch.heard.filter(|(_, latest)| now.ms_since(*latest) < FORGET_MS);
+        let first = recent.map_or(now, |(first, _)| first);
+        watch.heard = Some((first, now));
+        if watch.close_at.is_none() {
+            watch.next = watch.next.min(now.plus_ms(LOOK_MS));
+            if now.ms_since(first) >= SUSPECT_MS {
+                watch.close_in(now, LAST_ATTEMPTS_MS);
+            }
+        }
+        if now.ms_since(watch.resent_at) >= RESEND_MS {
+            watch.resent_at = now;
+            self.resend_request(cx);
+        }
+    }
+
+    /// Sends the outstanding request again without affecting its retransmission schedule.
+    pub(super) fn resend_request(&self, cx: &mut SaContext<'_>) {
+        if let Some(outstanding) = &self.outstanding {
+            cx.out.counters.retransmissions += 1;
+            cx.out.send(self.path, &outstanding.messages);
+        }
+    }
+
+    /// Handles the timer of the watch, and returns whether the IKE SA survives.
+    pub(crate) fn one_way_timeout(&mut self, cx: &mut SaContext<'_>) -> Fate {
+        let now = cx.now;
+        if !self.awaits_answer() {
+            self.liveness.one_way = None;
+        }
+        let watch = self.liveness.one_way.as_deref_mut();
+        let Some(watch) = watch.filter(|watch| watch.deadline() <= now) else { return Fate::Keep };
+        let OneWay { began, heard, close_at, .. } = *watch;
+        match close_at {
+            None => {
+                let silent_ms = now.ms_since(heard.map_or(began, |(_, latest)| latest));
+                watch.next =
+                    now.plus_ms(if silent_ms < FORGET_MS { LOOK_MS } else { SILENT_LOOK_MS });
+                cx.out.outcomes.push_back(Outcome::Silent(self.local_spi));
+            }
+            Some(at) if now < at => {
+                (watch.next, watch.resent_at) = (now.plus_ms(RESEND_MS), now);
+                self.resend_request(cx);
+            }
+            // Some peers ignore rekeys, so only an empty request decides.
+            Some(_) if self.take_silence_for_refusal(cx) => {
+                self.demand_answer(now, LAST_ATTEMPTS_MS);
+                self.liveness.one_way.iter_mut().for_each(|watch| watch.heard = heard);
+            }
+            Some(_) => {
+                if heard.is_some() {
+                    self.report_one_way_path(cx);
+                }
+                return Fate::Discard;
+            }
+        }
+        Fate::Keep
+    }
+
+    fn report_one_way_path(&self, cx: &mut SaContext<'_>) {
+        let offered = "authentic packets, but no answer to DPD".to_owned();
+        let accepted = "a peer that receives the gateway's packets; check the NAT and the firewalls on the path to the peer".to_owned();
+        cx.out.remark(Remark::Refused(self.refusal(Refusal::PeerUnresponsive, offered, accepted)));
+    }
+}
