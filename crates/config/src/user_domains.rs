@@ -28,6 +28,13 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         let has_default = connection.default_domain.is_some();
         let with_domain = |subject: &str, id: &Identity| {
             let (whom, remedy) = match (id.has_domain(), is_local(id), has_default) {
+                (false, false, false) if !id.to_string().contains('@') => {
+                    let what =
+                        format!("{subject} {id} matches RADIUS users of that name in every domain");
+                    let remedy = "if the server knows several Windows domains, write the domain as in \
+                        'OFFICE\\bob', or set default_domain in [[radius]]";
+                    return Some((what, remedy));
+                }
                 (true, true, _) => ("local users", "remove the domain from the name"),
                 (true, false, false) => (
                     "users who log in without a domain",
@@ -43,12 +50,6 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         if let Some(id) = &connection.remote_identity {
             let subject = format!("connection {:?}: remote_id", connection.name);
             if let Some((what, remedy)) = with_domain(&subject, id) {
-                problems.warn(*offset, what, remedy);
-            } else if !id.has_domain() && !has_default && !is_local(id) {
-                let what =
-                    format!("{subject} {id} matches RADIUS users of that name in every domain");
-                let remedy = "if the server knows several Windows domains, write the domain as in \
-                    'OFFICE\\bob', or set default_domain in [[radius]]";
                 problems.warn(*offset, what, remedy);
             }
         }

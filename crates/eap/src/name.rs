@@ -32,19 +32,25 @@ impl UserName {
         &self.short
     }
 
-    /// Puts a name that has no domain into `default_domain`, which must be in lower case.
+    /// Returns the Windows domain that the name has or implies. A name with a realm, such as
+    /// `jsmith@us.example.com`, says itself where it belongs, and so implies no default.
+    #[must_use]
+    pub fn domain_or<'a>(&'a self, default_domain: Option<&'a str>) -> Option<&'a str> {
+        self.domain().or(default_domain.filter(|_| !self.short.contains('@')))
+    }
+
+    /// Puts a name that has no domain or realm into `default_domain`, which must be in lower case.
     #[must_use]
     pub fn or_domain(self, default_domain: Option<&str>) -> Self {
-        Self { domain: self.domain.or_else(|| default_domain.map(str::to_owned)), ..self }
+        Self { domain: self.domain_or(default_domain).map(str::to_owned), ..self }
     }
 
     /// Returns whether this name, which an operator or a server wrote, applies to the domain of
-    /// `user`. Either name is in `default_domain` if it has no domain. A name that still has none
-    /// applies to every domain.
+    /// `user`. A name that [implies](Self::domain_or) no domain applies to every domain.
     #[must_use]
     pub fn covers_domain_of(&self, user: &Self, default_domain: Option<&str>) -> bool {
-        let wanted = self.domain().or(default_domain);
-        wanted.is_none() || wanted == user.domain().or(default_domain)
+        let wanted = self.domain_or(default_domain);
+        wanted.is_none() || wanted == user.domain_or(default_domain)
     }
 
     /// Returns whether this name means `user`; see [`covers_domain_of`](Self::covers_domain_of).

@@ -8,7 +8,7 @@ use super::access::{connection_of, gateway, log_in, verdict};
 use super::logins::device;
 use super::the_ike_sa;
 use crate::testing::Pair;
-use crate::{IkeConfig, RemoteAuth, Verdict, shadowed_connections};
+use crate::{IkeConfig, Refusal, RemoteAuth, Verdict, shadowed_connections};
 
 fn with_default(descriptions: &[&str], domain: Option<&str>) -> IkeConfig {
     let mut config = gateway(descriptions);
@@ -36,6 +36,7 @@ fn remote_id_with_a_domain_matches_only_radius_users_of_that_domain() {
         (3, None, r"US\bob", 1),
         (3, Some("ap"), "bob", 2),
         (3, Some("eu"), r"US\bob", 0),
+        (3, Some("ap"), "bob@us.example.com", 0),
     ] {
         let config = with_default(&all[..count], default);
         let mut pair = log_in_as(name, &config);
@@ -45,6 +46,18 @@ fn remote_id_with_a_domain_matches_only_radius_users_of_that_domain() {
     let both = gateway(&[r"radius EU\bob", r"radius US\bob", r"radius eu\Bob"]);
     assert_eq!(shadowed_connections(&both.connections), [(2, 0)]);
     assert_eq!(connection_of(&log_in_as(r"AP\bob", &both)), None);
+}
+
+#[test]
+fn user_who_leaves_out_the_domain_of_a_named_connection_does_not_get_a_general_one() {
+    for (kind, name) in [("radius", "bob"), ("eap", "alice")] {
+        let config = gateway(&[kind, &format!(r"{kind} EU\{name}")]);
+        let pair = log_in_as(name, &config);
+        assert_eq!(connection_of(&pair), None, "{kind}");
+        assert_eq!(pair.gateway.counters().refused(Refusal::NameUnproven), 1, "{kind}");
+    }
+    let config = with_default(&["radius", r"radius EU\bob"], Some("us"));
+    assert_eq!(connection_of(&log_in_as("bob", &config)).unwrap(), "radius");
 }
 
 #[test]

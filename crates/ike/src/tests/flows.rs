@@ -636,3 +636,16 @@ fn ike_handshake_and_rekeys_succeed_on_a_lossy_network() {
         assert_eq!(pair.committed.ike_sas.len(), 1, "seed {seed}");
     }
 }
+
+#[test]
+fn entropy_that_is_mixed_in_changes_the_key_exchange_of_equally_seeded_gateways() {
+    let response = |entropy: Option<&[u8]>| {
+        let mut pair = Pair::new(config(), client(), 7);
+        entropy.into_iter().for_each(|it| pair.gateway.mix_entropy(it));
+        assert!(pair.connect());
+        pair.sent.iter().find(|(is_ours, _)| *is_ours).unwrap().1.payload.clone()
+    };
+    assert_eq!(response(None), response(None));
+    assert_ne!(response(Some(b"one")), response(None));
+    assert_ne!(response(Some(b"one")), response(Some(b"other")));
+}

@@ -108,7 +108,7 @@ impl<'a> Audience<'a> {
         };
         let user = connection.remote_identity.as_ref().and_then(Identity::as_user);
         let domain = user.filter(|_| connection.asks_radius()).and_then(|user| {
-            user.domain().or(connection.default_domain.as_deref()).map(str::to_owned)
+            user.domain_or(connection.default_domain.as_deref()).map(str::to_owned)
         });
         Self { connection, kind, breadth: Breadth::of(connection), identity, domain, anchors }
     }

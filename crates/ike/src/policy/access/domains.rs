@@ -68,6 +68,24 @@ impl Connection {
         // Without a RADIUS server there are no domains, and nobody to mistake a local user for.
         is_same_name && (!self.asks_radius() || written.covers_domain_of(&user, default_domain))
     }
+
+    /// Returns whether `remote_id` is an EAP user's name with a domain, and the user's own domain is
+    /// unknown. The connection may then be meant for that user, but does not admit the user.
+    pub(super) fn may_mean_user(&self, identity: &Identity, evidence: &Evidence) -> bool {
+        let user = match evidence {
+            Evidence::Server { name, .. } => {
+                Some(UserName::of(name).or_domain(self.default_domain.as_deref()))
+            }
+            Evidence::Password => identity.as_user(),
+            _ => None,
+        };
+        let written = self.remote_identity.as_ref().and_then(Identity::as_user);
+        written.zip(user).is_some_and(|(written, user)| {
+            self.asks_radius()
+                && (written.domain().is_some() && user.domain().is_none())
+                && written.short() == user.short()
+        })
+    }
 }
 
 impl Authenticated {

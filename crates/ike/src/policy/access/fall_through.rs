@@ -24,6 +24,8 @@ pub(super) enum Restriction {
     CommonAddress { reached: IpAddr, common: IpAddr },
     /// Not every member enforces the connection at the cluster's feature level.
     FeatureLevel,
+    /// The connection names the user with a Windows domain, and the user's domain is unknown.
+    Domain,
 }
 
 /// A connection that selects a peer and refuses it.
@@ -51,6 +53,12 @@ impl Objection<'_> {
                 Refusal::FeatureLevel,
                 String::new(),
                 "this peer only at a higher feature level (see `holdfast status`)".to_owned(),
+            ),
+            Restriction::Domain => (
+                Refusal::NameUnproven,
+                "a user name without a domain".to_owned(),
+                "this name only with the domain in remote_id (see default_domain in [[radius]])"
+                    .to_owned(),
             ),
         };
         Box::new(RefusedPeer {
@@ -96,12 +104,19 @@ impl<'a> Rules<'a> {
         let peer @ (identity, evidence) = proof.proven()?;
         let accepts =
             rules.accepts_evidence(identity, evidence, proof.key_fingerprint.as_ref(), at);
+        let selects =
+            |it: &Connection| accepts(it) && applicant.is_in_group_of(it, peer) != Some(false);
+        // A user must not escape their own connection by leaving out the domain.
+        let is_general = matches!(chosen.remote_identity, None | Some(Identity::Pattern(_)));
+        let mut namesakes = rules.with_name_of(identity).filter(|_| is_general);
+        if let Some(connection) =
+            namesakes.find(|it| it.may_mean_user(identity, evidence) && selects(it))
+        {
+            return Some(Objection { connection, restriction: Restriction::Domain });
+        }
         let limit = rules.named(&chosen.name).map(|(breadth, _)| breadth);
         let narrower = rules.by_specificity(limit, identity, Some(evidence)).into_iter();
-        let mut selecting = narrower
-            .map(|(_, it)| it)
-            .filter(|it| accepts(it) && applicant.is_in_group_of(it, peer) != Some(false));
-        selecting.find_map(|connection| {
+        narrower.map(|(_, it)| it).filter(|it| selects(it)).find_map(|connection| {
             let elsewhere = at.zip(connection.common).filter(|(at, common)| at != common);
             let elsewhere =
                 elsewhere.map(|(reached, common)| Restriction::CommonAddress { reached, common });

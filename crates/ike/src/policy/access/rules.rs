@@ -281,6 +281,13 @@ impl<'a> Rules<'a> {
         narrow.filter(|(_, it)| admits(it, identity, evidence)).collect()
     }
 
+    /// Returns the connections whose exact `remote_id` may be `identity`, in any Windows domain.
+    pub(super) fn with_name_of(&self, identity: &Identity) -> impl Iterator<Item = &'a Connection> {
+        let exact = self.index.exact.get(&key_of(identity)).into_iter().flatten();
+        let connections = self.connections;
+        exact.filter_map(move |place| connections.get(*place))
+    }
+
     /// Returns whether a peer with a certificate would be moved from `chosen` to a more specific
     /// connection when its SA is next checked against the configuration. That happens if the other
     /// connection trusts a CA in the verified chain but refused the login, for example because the
