@@ -66,6 +66,9 @@ impl Replica {
 
     /// Takes the next pending step of a Raft membership change. Returns whether a step was taken.
     pub(crate) fn advance_membership(&mut self) -> bool {
+        if self.is_leader() {
+            self.first_led.get_or_insert(self.now);
+        }
         if !self.may_propose_membership() {
             return false;
         }
@@ -151,9 +154,14 @@ impl Replica {
         let members = self.configuration.members();
         let lowest = members.iter().filter_map(|id| shown(*id)).fold(level::LEVEL, u32::min);
         let level = self.state.membership().level();
+        // Members that start together answer the first leader at once. The wait ends before the
+        // first owner would give up on the level; see [`Self::continuity`].
+        let has_waited = self
+            .first_led
+            .is_some_and(|since| self.now.since(since) >= self.config.timing.promise_ns() / 2);
         let is_decided = members.iter().all(|id| shown(*id).is_some())
             || lowest <= level
-            || level == level::FIRST && self.configuration.reached(shown).is_some();
+            || level == level::FIRST && has_waited && self.configuration.reached(shown).is_some();
         is_decided.then_some(lowest)
     }
 

@@ -106,6 +106,8 @@ pub struct Replica {
     /// The Raft term and index of the latest membership entry that this leader proposed
     /// automatically, such as one step of a requested membership change.
     pub(crate) membership_proposal: Option<(u64, u64)>,
+    /// The time at which this process first became the leader.
+    pub(crate) first_led: Option<Nanos>,
     /// Whether the current Raft snapshot contains the list of cluster members.
     pub(crate) snapshot_has_members: bool,
     /// Whether this member reports that it could serve immediately as the owner.
@@ -178,6 +180,7 @@ impl Replica {
             lease: Lease::default(),
             members_changed: true,
             membership_proposal: None,
+            first_led: None,
             healthy: true,
             election_timed_out: false,
             diverged: false,

@@ -99,13 +99,8 @@ fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
 fn failover_during_initiation_leaves_exactly_one_tunnel() {
     for after_us in moments(6_000, 250) {
         let mut world = world(Setup { seed: after_us + 1, ..initiating(Start::Now) });
-        // In a cluster's first milliseconds, a successor cannot trust the records and abandons the
-        // attempt instead of continuing it.
-        world.set_peer_plugged(0, false);
-        world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
-        world.run_for_ms(200);
-        world.set_peer_plugged(0, true);
-        let begun = |world: &World| world.peers()[0].ike_messages() > 0;
+        let begun =
+            |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
         world.run_until(TIMEOUT_MS, begun).expect("an attempt");
         let first = owner(&world);
         world.run_for_us(after_us);
