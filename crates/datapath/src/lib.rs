@@ -112,13 +112,13 @@ pub use control::services::{BackendState, Services};
 pub use control::shards::{PinnedPeers, ShardTable};
 pub use control::siblings::Siblings;
 pub use control::single_worker::Controls;
+pub use control::spi_map::SpiMap;
 pub use control::tables::{
     AddressesV6, ConnectionCount, DontFragment, FlowLabel, FurtherCommon, Keeps, OutsideV6,
     PortMacs, Prefix, SaRef, Tables, TablesPublisher, TablesReader, TargetDelivery, TargetEntry,
     TargetTable, TunnelRules, VirtualRouter, next_hop,
 };
 pub use holdfast_ipsec::DropReason;
-pub use nodes::source_check::Nested;
 pub use sharing::{CipherGroup, CipherJob};
 pub use state::flows::{FLOWS, FLOWS_LISTED_MAX, FlowInfo, OTHER_IDLE_S, TCP_IDLE_S, WAYS};
 pub use state::holding::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};

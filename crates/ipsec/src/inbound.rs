@@ -452,7 +452,8 @@ impl InboundSa {
     /// Returns the selectors if the SA is a tunnel to remote networks.
     ///
     /// These networks may contain addresses that belong to other peers, so the caller of
-    /// [`finish`](Self::finish) must check which peer owns each packet's source address.
+    /// [`finish`](Self::finish) must check which peer owns each packet's source address, and the
+    /// flow that an ICMP error quotes.
     #[must_use]
     pub fn networks(&self) -> Option<&Selectors> {
         self.networks.as_deref()
@@ -566,7 +567,9 @@ impl InboundSa {
     /// Returns whether a decapsulated packet matches the selectors (RFC 4301 section 5.2, step 4).
     ///
     /// An ICMP error matches only if replies to the packet that it quotes would match (section 6.2).
-    /// Its receiver acts on the quote, and its source may be any router on the peer's side.
+    /// Its receiver acts on the quote, and its source may be any router on the peer's side. An error
+    /// from within [`networks`](Self::networks) may be about another SA of the peer, so the caller
+    /// checks that quote.
     #[inline]
     fn allows<F: IpFlow>(&self, flow: &F, packet: &F::View<'_>) -> bool {
         let selected = |flow: &F| match (&self.pair, flow.as_v4()) {
@@ -574,7 +577,9 @@ impl InboundSa {
             _ => self.selectors().matches_inbound(flow),
         };
         if F::is_icmp_error(packet) {
-            return F::reply_key_of_icmp_error(packet).is_some_and(|answers| selected(&answers));
+            return F::reply_key_of_icmp_error(packet).is_some_and(|answers| {
+                selected(&answers) || self.networks.is_some() && selected(flow)
+            });
         }
         selected(flow)
     }

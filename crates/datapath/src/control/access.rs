@@ -13,7 +13,7 @@
 //! that belong to a narrower connection, or networks that a change has taken away. While that is
 //! possible, the table [checks selectors](AccessTable::checks_selectors) in both directions.
 
-use crate::control::sa_connections::SaConnections;
+use crate::control::spi_map::SpiMap;
 use crate::control::tables::SaRef;
 use holdfast_ipsec::{
     AllowList, ConfiguredSelectors, ConnectionId, ConnectionRules, InboundSa, PrefixMap, RuleBook,
@@ -121,7 +121,7 @@ pub struct AccessTable {
     suspended: Arc<BTreeSet<ConnectionId>>,
     exceptions: Arc<Vec<Arc<BTreeMap<Spi, SaException>>>>,
     /// The connections of the SAs for outbound packets, because a security policy has only an SPI.
-    connections: SaConnections,
+    connections: SpiMap<ConnectionId>,
 }
 
 impl AccessTable {

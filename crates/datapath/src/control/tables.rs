@@ -11,7 +11,7 @@ use crate::control::routes::InsideRoutes;
 use crate::control::services::Services;
 use crate::control::shards::ShardTable;
 use crate::control::siblings::Siblings;
-use crate::nodes::source_check::Nested;
+use crate::control::spi_map::SpiMap;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
 use crate::state::placement::Placement;
 use holdfast_ipsec::{Spd, Spi};
@@ -336,9 +336,9 @@ pub struct Tables {
     /// The groups of interchangeable SAs, from which a worker may use its own SA instead of the SA
     /// that [`spd`](Self::spd) selects.
     pub siblings: Siblings,
-    /// The pairs of SAs of one peer whose address ranges are nested, which the source address check
-    /// must not treat as different peers.
-    pub nested: Nested,
+    /// For each SA of a peer that has SAs for several networks, a number that these SAs share. The
+    /// source address checks must not treat them as different peers.
+    pub peers: SpiMap<u64>,
     /// The access rules and address translations (prefix NAT) of the SAs.
     pub access: AccessTable,
     /// The load balancer's targets (backends) that receive packets from peers.
@@ -392,7 +392,7 @@ impl Tables {
             identities: Spd::default(),
             on_demand: Arc::default(),
             siblings: Siblings::default(),
-            nested: Nested::default(),
+            peers: SpiMap::default(),
             access: AccessTable::default(),
             targets: TargetTable {
                 table: Arc::new(Table::new(&[], 2, 0)),

@@ -16,7 +16,7 @@ use crate::nodes::fragments::Known;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inbound::Finished;
 use crate::nodes::inner::Inner;
-use crate::nodes::source_check::{check_scope, check_source, is_only_source};
+use crate::nodes::source_check::{check_scope, check_sources, is_only_source};
 use crate::state::key::Key;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
@@ -112,7 +112,7 @@ pub(crate) fn map_source<'a>(
     }
     if let Some(networks) = sa.networks() {
         let networks = rules.mapped_selectors.unwrap_or(networks);
-        finished.check_sources(esp, |flow| check_source(tables, sa.spi(), networks, flow))?;
+        check_sources(tables, sa.spi(), networks, finished, esp)?;
     }
     Ok(rules.allow)
 }

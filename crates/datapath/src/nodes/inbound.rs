@@ -24,7 +24,7 @@ use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Connections, Inner, Parts};
 use crate::nodes::nat_rebinding::{source_of_newest, udp_source};
 use crate::nodes::outer::{ECN_NOT_ECT, combine_ecn, identification};
-use crate::nodes::source_check::{belongs_to_other_peer, check_source};
+use crate::nodes::source_check::{belongs_to_other_peer, check_sources};
 use crate::nodes::transport::{OuterHeader, outer_header};
 use crate::state::parked::{Parked, Parking};
 use crate::state::runs::Runs;
@@ -623,8 +623,7 @@ impl<P: Port> Nodes<P> {
             if context.tables.access.is_enforced() {
                 allow = map_source(context, &inbound.sa, &mut finished, buf.bytes_mut())?;
             } else if let Some(networks) = inbound.sa.networks() {
-                let check = |flow: &Flow| check_source(context.tables, spi, networks, flow);
-                finished.check_sources(buf.bytes(), check)?;
+                check_sources(context.tables, spi, networks, &finished, buf.bytes())?;
             }
             Ok(finished)
         });
@@ -692,18 +691,6 @@ pub(crate) enum Finished {
 }
 
 impl Finished {
-    /// Calls `check` with each flow whose source address the peer claims with the packet in `esp`:
-    /// the packet's own flow and, for an ICMP error, the flow that the error is about.
-    pub(crate) fn check_sources(
-        &self,
-        esp: &[u8],
-        check: impl Fn(&Flow) -> Result<(), DropReason>,
-    ) -> Result<(), DropReason> {
-        let (own, quoted) = self.flows(esp)?;
-        check(&own)?;
-        quoted.as_ref().map_or(Ok(()), check)
-    }
-
     /// Returns the flow of the packet in `esp` and, for an ICMP error, the flow that it is about.
     pub(crate) fn flows(&self, esp: &[u8]) -> Result<(Flow, Option<Flow>), DropReason> {
         Ok(match self {

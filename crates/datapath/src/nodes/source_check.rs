@@ -7,33 +7,10 @@ use crate::nodes::inbound::Finished;
 use crate::nodes::inner::Inner;
 use holdfast_ipsec::{AddressRange, DropReason, InboundSa, Selectors, Spi};
 use holdfast_packet::Flow;
-use std::collections::BTreeSet;
-use std::sync::Arc;
 
-/// Pairs of SAs of the same peer in which one SA's addresses lie within the other's networks. The
-/// wider SA may carry those addresses too.
-#[derive(Debug, Clone, Default)]
-pub struct Nested(Arc<BTreeSet<(Spi, Spi)>>);
-
-impl Nested {
-    /// Records that the SA `narrow` has the same peer as the SA `wide` and covers some of its
-    /// addresses.
-    pub fn insert(&mut self, wide: Spi, narrow: Spi) {
-        Arc::make_mut(&mut self.0).insert((wide, narrow));
-    }
-
-    /// Forgets that one SA's addresses lie within another's, wherever either of the two SAs is in
-    /// `gone`.
-    pub fn remove(&mut self, gone: &BTreeSet<Spi>) {
-        let is_gone = |(wide, narrow): &(Spi, Spi)| gone.contains(wide) || gone.contains(narrow);
-        if self.0.iter().any(is_gone) {
-            Arc::make_mut(&mut self.0).retain(|pair| !is_gone(pair));
-        }
-    }
-
-    fn contains(&self, wide: Spi, narrow: Spi) -> bool {
-        self.0.contains(&(wide, narrow))
-    }
+/// Returns whether two SAs lead to the same peer.
+fn is_same_peer(tables: &Tables, one: Spi, other: Spi) -> bool {
+    one == other || tables.peers.get(one).is_some_and(|peer| tables.peers.get(other) == Some(peer))
 }
 
 /// Returns whether the inner source address of a flow received on SA `spi` belongs to another peer.
@@ -45,7 +22,7 @@ pub(crate) fn belongs_to_other_peer<K: Inner>(
     flow: &K,
     around: &AddressRange,
 ) -> bool {
-    let is_other = |owner: SaRef| owner.spi != spi && !tables.nested.contains(spi, owner.spi);
+    let is_other = |owner: SaRef| !is_same_peer(tables, spi, owner.spi);
     flow.reversed().narrower_policy(&tables.spd, around).is_some_and(is_other)
         && (!tables.access.checks_selectors()
             || narrower_owner(tables, spi, &flow.into_flow(), around).is_some_and(is_other))
@@ -80,9 +57,34 @@ pub(crate) fn is_only_source(sa: &InboundSa, flow: &Flow) -> bool {
     remote.all(|it| it.addresses == AddressRange::only(source))
 }
 
-/// Rejects a decrypted packet whose inner source address belongs to another peer. `networks` are
-/// the selectors of the SA `spi`. Both they and `flow` have the addresses after prefix NAT.
-pub(crate) fn check_source(
+/// Rejects the decrypted packet in `esp` if its source address belongs to another peer, or if it is
+/// an ICMP error about another peer's flow. `networks` are the selectors of the SA `spi`. Both they
+/// and the packet have the addresses after prefix NAT.
+pub(crate) fn check_sources(
+    tables: &Tables,
+    spi: Spi,
+    networks: &Selectors,
+    finished: &Finished,
+    esp: &[u8],
+) -> Result<(), DropReason> {
+    let (own, quoted) = finished.flows(esp)?;
+    check_source(tables, spi, networks, &own)?;
+    let Some(quoted) = quoted else { return Ok(()) };
+    let is_selected = match &quoted {
+        Flow::V4(flow) => networks.matches_inbound(flow),
+        Flow::V6(flow) => networks.matches_inbound(flow),
+    };
+    if is_selected {
+        return check_source(tables, spi, networks, &quoted);
+    }
+    // A peer with one SA for each subnet chooses the SA by the address of the router that sends the
+    // error. Path MTU discovery for its other subnets depends on these errors.
+    let owner = tables.access.policy(&tables.spd, &quoted.reversed());
+    let is_own = owner.is_some_and(|owner| is_same_peer(tables, spi, owner.spi));
+    if is_own { Ok(()) } else { Err(DropReason::SelectorMismatch) }
+}
+
+fn check_source(
     tables: &Tables,
     spi: Spi,
     networks: &Selectors,

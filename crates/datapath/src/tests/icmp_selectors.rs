@@ -225,6 +225,25 @@ fn icmp_error_about_another_peers_flow_is_dropped_even_if_its_own_header_matches
 }
 
 #[test]
+fn icmp_error_may_be_about_another_subnet_only_if_the_same_peer_has_it() {
+    for ends @ Ends { client, service, router } in BOTH_VERSIONS {
+        let subnet = match router {
+            IpAddr::V4(address) => TrafficSelector::prefix(address, 30).addresses,
+            IpAddr::V6(address) => AddressRange::prefix_v6(address, 126),
+        };
+        let local = AddressRange::only(service);
+        let sas = [between(0, local, subnet), between(1, local, AddressRange::only(client))];
+        let mut bench = bench_of(&sas);
+        let reaches = [[None, None], [Some(1), Some(2)], [Some(1), Some(1)]].map(|peers| {
+            sas.iter().zip(peers).for_each(|(sa, it)| bench.tables.peers.set(sa.inbound_spi, it));
+            bench.publish();
+            forwarded(&mut bench, &[too_big(router, service, &ends.reply(1))])
+        });
+        assert_eq!(reaches, [0, 0, 1]);
+    }
+}
+
+#[test]
 fn icmp_error_about_another_peers_flow_is_dropped_in_transport_mode() {
     let mut bench = Bench::with_sas(&transport(0, Encapsulation::Esp, PEER));
     let reaches = [PEER, CLIENT].map(|client| {

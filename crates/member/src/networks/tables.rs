@@ -17,7 +17,7 @@ use crate::succession::Succession;
 use crate::targets::Targets;
 use crate::targets::retention::Retention;
 use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
-use holdfast_datapath::{IkeSpis, Nested, Placement, SaRef, Siblings, Tables, VirtualRouter};
+use holdfast_datapath::{IkeSpis, Placement, SaRef, Siblings, SpiMap, Tables, VirtualRouter};
 use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
 use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
@@ -60,15 +60,12 @@ pub(crate) struct TablesKeeper {
     /// The traffic selectors of each Child SA, for finding its security policies when it is
     /// removed.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
-    nested: Nested,
+    peers: SpiMap<u64>,
     ike_spis: IkeSpis,
     identities: Identities,
     access: Access,
     /// The configured connections' options that affect the workers' forwarding tables.
     configured: ConnectionTables,
-    /// The Child SAs whose remote traffic selectors cover whole networks. Without such an SA, no
-    /// SA's remote selectors can lie inside another's.
-    wide: BTreeSet<Spi>,
     /// The Child SAs of the connections that have the option `per_worker`, each with its
     /// [age](age_of).
     spread: BTreeMap<Spi, (u64, SaRef)>,
@@ -135,12 +132,11 @@ impl TablesKeeper {
             newest: 0,
             held_back: Vec::new(),
             selectors: BTreeMap::new(),
-            nested: Nested::default(),
+            peers: SpiMap::default(),
             ike_spis: IkeSpis::default(),
             identities: Identities::new(config.flow_seed),
             access: Access::new(Arc::clone(&configured.rules)),
             configured,
-            wide: BTreeSet::new(),
             unreviewed: VecDeque::new(),
             reordering: None,
             review_due: Nanos::ZERO,
@@ -309,7 +305,7 @@ impl TablesKeeper {
         self.has_unpublished_sas |= self.access.is_mapped(spi);
         self.dirty |= self.has_unpublished_sas || self.access.has_unpublished_rules();
         let age = age_of(child);
-        self.note_nested(child, state);
+        self.note_peer(child, state);
         self.identities.add(child, age, &selectors, state);
         let connection = connection_of(child, state);
         if self.configured.per_worker.contains(connection) {
@@ -322,31 +318,14 @@ impl TablesKeeper {
         }
     }
 
-    /// Records which Child SAs of the same peer have remote traffic selectors that lie inside one
-    /// another.
-    fn note_nested(&mut self, child: &ChildRecord, state: &State) {
-        let has_part = |wide: &ChildRecord, narrow: &ChildRecord| {
-            let [wide, narrow] = [wide, narrow].map(|it| &self.access.selectors(it).remote);
-            wide != narrow
-                && narrow.iter().any(|part| {
-                    let around = |whole: &TrafficSelector| whole.addresses.covers(&part.addresses);
-                    wide.iter().any(around)
-                })
-        };
-        let spi = child.parameters.inbound_spi;
-        if child.parameters.selectors.has_remote_networks() {
-            self.wide.insert(spi);
-        }
-        if self.wide.is_empty() {
-            return;
-        }
-        for other in state.children_of(child.ike).filter_map(|other| state.child(other)) {
-            if has_part(child, other) {
-                self.nested.insert(spi, other.parameters.inbound_spi);
-            }
-            if has_part(other, child) {
-                self.nested.insert(other.parameters.inbound_spi, spi);
-            }
+    /// Records that the Child SAs of `child`'s IKE SA lead to one peer, if they are for different
+    /// networks. All of them get the IKE SA's current SPI, which a rekey may have changed.
+    fn note_peer(&mut self, child: &ChildRecord, state: &State) {
+        let all = || state.children_of(child.ike).filter_map(|other| state.child(other));
+        if all().any(|it| it.parameters.selectors != child.parameters.selectors)
+            && all().any(|it| it.parameters.selectors.has_remote_networks())
+        {
+            all().for_each(|it| self.peers.set(it.parameters.inbound_spi, Some(child.ike.0)));
         }
     }
 
@@ -401,11 +380,10 @@ impl TablesKeeper {
         }
         for spi in gone {
             self.spread.remove(spi);
-            self.wide.remove(spi);
+            self.peers.set(*spi, None);
             self.identities.remove(*spi);
             self.access.remove(*spi);
         }
-        self.nested.remove(gone);
         self.dirty = true;
     }
 
@@ -479,7 +457,6 @@ impl TablesKeeper {
 
     fn review(&mut self, most: usize, state: &State, mask: u32) {
         let count = self.unreviewed.len().min(most);
-        let mut gone = BTreeSet::new();
         for spi in self.unreviewed.drain(..count).collect::<Vec<_>>() {
             let child = state.child(spi);
             self.review_access(spi, state);
@@ -498,15 +475,11 @@ impl TablesKeeper {
             match child {
                 Some(child) => self.add(child, state, mask),
                 None => {
-                    self.wide.remove(&spi);
+                    self.peers.set(spi, None);
                     self.identities.remove(spi);
                     self.access.remove(spi);
-                    gone.insert(spi);
                 }
             }
-        }
-        if !gone.is_empty() {
-            self.nested.remove(&gone);
         }
     }
 
@@ -580,7 +553,7 @@ impl TablesKeeper {
             on_demand: Arc::clone(&self.configured.awaited),
             identities: self.identities.policies().clone(),
             siblings: self.siblings(state),
-            nested: self.nested.clone(),
+            peers: self.peers.clone(),
             access,
             targets: self.balancer.review(
                 cx,

@@ -6,7 +6,6 @@ use crate::limits;
 use crate::networks::access::{Change, connection_of};
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_ipsec::{Selectors, Spi};
-use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -56,8 +55,6 @@ impl TablesKeeper {
         let selectors = self.access.shared_selectors(child);
         if change == Change::Mapping {
             self.identities.add(child, age_of(child), &selectors, state);
-            self.nested.remove(&BTreeSet::from([spi]));
-            self.note_nested(child, state);
         }
         self.replace_policy(child, connection_of(child, state), selectors);
         self.dirty = true;
