@@ -116,7 +116,7 @@ impl IkeSa {
         if !child.unknown_to_peer {
             chain.notify(&Notify::about_esp(NotifyType::REKEY_SA, &old.get().to_be_bytes()));
         }
-        self.extend_lifetime_during_rekey(cx, Some(old));
+        self.extend_lifetimes_during_rekey(cx);
         self.request_child(cx, old, suite, coverage, chain);
     }
 

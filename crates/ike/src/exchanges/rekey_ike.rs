@@ -93,7 +93,7 @@ impl IkeSa {
         chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
         chain.push(PayloadType::NONCE, nonce.clone());
         chain.key_exchange(group, &private.public_bytes());
-        self.extend_lifetime_during_rekey(cx, None);
+        self.extend_lifetimes_during_rekey(cx);
         let pending = Pending::RekeyIke(IkeRekey { spi, nonce, suite, private, collision: None });
         self.send_request(cx, ExchangeType::CreateChildSa, &chain, pending);
     }

@@ -13,7 +13,7 @@ use crate::context::{SaContext, Settings};
 use crate::exchanges::window::INFORMATIONAL;
 use crate::policy::credentials::RemoteAuth;
 use crate::sa::lifetime::{Lifetime, lifetime};
-use crate::sa::{IkeSa, Pending, Phase};
+use crate::sa::{ChildPhase, IkeSa, Pending, Phase};
 
 /// Milliseconds in which a peer that has ignored a rekey must answer an empty request. The peer may
 /// have died since its last sign of life, and must not get the full timeout a second time.
@@ -29,16 +29,18 @@ impl IkeSa {
             || connection.is_some_and(|known| matches!(known.remote_auth, RemoteAuth::Eap(_)))
     }
 
-    /// Extends the lifetime of a client's Child SA or IKE SA, so that it does not expire before our
-    /// rekey request is answered or times out.
-    pub(crate) fn extend_lifetime_during_rekey(&mut self, cx: &SaContext<'_>, child: Option<Spi>) {
+    /// Extends the lifetimes of a client's SAs, so that none expires before our rekey request is
+    /// answered or times out. That includes the SAs whose own rekey has to wait for this request,
+    /// and for the empty request that follows a timeout.
+    pub(crate) fn extend_lifetimes_during_rekey(&mut self, cx: &SaContext<'_>) {
         if !self.is_client(cx.settings) {
             return;
         }
-        let end =
-            cx.now.plus_ms(cx.settings.config.retransmit.total_timeout_ms().saturating_add(1));
-        let Some(spi) = child else { return self.lifetime.extend_to(end) };
-        if let Some(at) = self.children.get_mut(&spi).and_then(|child| child.expire_at.as_mut()) {
+        let timeout_ms = cx.settings.config.retransmit.total_timeout_ms();
+        let end = cx.now.plus_ms(timeout_ms.saturating_add(ANSWER_MS + 1));
+        self.lifetime.extend_to(end);
+        let installed = self.children.values_mut().filter(|it| it.phase == ChildPhase::Installed);
+        for at in installed.filter_map(|child| child.expire_at.as_mut()) {
             *at = end.max(*at);
         }
     }

@@ -81,7 +81,9 @@ fn rekeys_begun(pair: &Pair) -> usize {
 
 #[test]
 fn sas_of_a_client_that_refuses_rekeys_are_kept_until_the_client_rekeys_them() {
-    for (stubborn, seed) in WAYS.into_iter().zip(1_400..) {
+    // The seeds vary how the rekeys of the IKE SA and of the Child SA overlap.
+    let silent = [RekeyRefusal::IsSilent; 6];
+    for (stubborn, seed) in WAYS.into_iter().chain(silent).zip(1_400..) {
         let mut pair = connected(stubborn, seed);
         let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
         pass(&mut pair, 3 * IKE_LIFE_S);
