@@ -7,6 +7,7 @@
 
 use crate::limits;
 use crate::plural::counted;
+use holdfast_api::Problem;
 use holdfast_cluster::level;
 use holdfast_crypto::{AeadAlgorithm, Group};
 use holdfast_ike::{Admission, Connection, RecordFormat};
@@ -65,22 +66,33 @@ impl LevelNeeds {
         Self(needs)
     }
 
-    /// Reports the connections that refuse their peers in a cluster at `level`.
-    pub(crate) fn problems(&self, level: u32, add: &mut impl FnMut(String, &str)) {
-        for (needed, names) in self.0.range(level.saturating_add(1)..) {
+    /// Returns the problems of connections that refuse their peers in a cluster at `level`.
+    pub(crate) fn problems(&self, level: u32) -> impl Iterator<Item = Problem> {
+        self.above(level, |needed| needed != level::ACCESS_RULES)
+    }
+
+    /// Returns the notice for connections whose `remote_id` a cluster at `level` takes literally.
+    /// They did not work before the upgrade either, and a problem would stop a rolling upgrade.
+    pub(crate) fn notices(&self, level: u32) -> impl Iterator<Item = Problem> {
+        self.above(level, |needed| needed == level::ACCESS_RULES)
+    }
+
+    fn above(&self, level: u32, is_wanted: fn(u32) -> bool) -> impl Iterator<Item = Problem> {
+        let above = self.0.range(level.saturating_add(1)..);
+        above.filter(move |(needed, _)| is_wanted(**needed)).map(move |(needed, names)| {
             let (shown, rest) = names.split_at(names.len().min(limits::DIFFERENCES_SHOWN));
             let mut list = shown.join(", ");
             if !rest.is_empty() {
                 list += &format!(" and {} more", rest.len());
             }
             let count = counted(names.len(), "connection");
-            add(
-                format!(
+            Problem {
+                what: format!(
                     "the peers of {count} ({list}) are refused until the cluster is at feature level {needed}; it is at level {level}"
                 ),
-                "finish the upgrade of all members (see `holdfast cluster status`), and check feature_level_max in their files",
-            );
-        }
+                next_action: "finish the upgrade of all members (see `holdfast cluster status`), and check feature_level_max in their files".to_owned(),
+            }
+        })
     }
 }
 
@@ -165,6 +177,23 @@ mod tests {
             let awaited = |level| limited(connection.clone(), level).admission.awaited_level;
             assert_eq!((awaited(needed - 1), awaited(needed)), (Some(needed), None));
         }
+    }
+
+    #[test]
+    fn wildcard_below_its_feature_level_is_a_notice_and_access_rules_are_a_problem() {
+        let named = |name| Connection::new(name, SecretBytes::from(&b"key"[..]));
+        let previous_remote_id = holdfast_ike::Identity::parse_previous_remote("*.example");
+        let needs = LevelNeeds::of(&[
+            Connection { previous_remote_id, ..named("branches") },
+            Connection { allow: Some([].into()), ..named("guests") },
+            named("plain"),
+        ]);
+        let [problems, notices]: [Vec<_>; 2] =
+            [needs.problems(level::CLIENTS).collect(), needs.notices(level::CLIENTS).collect()];
+        assert!(matches!(&problems[..], [it] if it.what.contains("(guests)")), "{problems:?}");
+        assert!(matches!(&notices[..], [it] if it.what.contains("(branches)")), "{notices:?}");
+        let later = level::SERVICES;
+        assert_eq!(needs.problems(later).chain(needs.notices(later)).count(), 0);
     }
 
     #[test]

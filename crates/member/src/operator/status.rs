@@ -5,6 +5,7 @@
 use crate::config::SuccessionPolicy;
 use crate::context::Context;
 use crate::event::FAILING_OPEN;
+use crate::ike::compat::LevelNeeds;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::certificates::certificate_problems;
@@ -46,7 +47,8 @@ pub struct StatusReply {
     pub inside_up: bool,
     /// The problems that `holdfast status` reports, worst first.
     pub problems: Vec<Problem>,
-    /// The outages of peers that `holdfast status` reports. They do not affect the cluster's health.
+    /// The notices of `holdfast status`, such as the outages of peers. They do not affect the cluster's
+    /// health.
     pub notices: Vec<Problem>,
     /// The status of Raft replication and of the cluster's members.
     pub cluster: ClusterStatusReply,
@@ -182,7 +184,7 @@ impl Member {
             outside_up: self.succession.is_port_up(Side::Outside),
             inside_up: self.succession.is_port_up(Side::Inside),
             problems: self.problems(now),
-            notices: self.initiator.notices(&self.cx),
+            notices: self.notices(),
             cluster: self.cluster_status(now),
             crls: self.crls.replies(&self.cx, now, self.ike.unix_s(now)),
             connections: self.cx.config.connections().len(),
@@ -265,6 +267,12 @@ impl Member {
             state_hash: state.hash(),
             refusals: self.operations.refusals(),
         }
+    }
+
+    /// Returns what `holdfast status` reports without counting it against the cluster's health.
+    fn notices(&self) -> Vec<Problem> {
+        let needs = level_needs(&self.cx).into_iter().flat_map(|it| it.notices(self.cx.level()));
+        needs.chain(self.initiator.notices(&self.cx)).collect()
     }
 
     /// Returns the problems that `holdfast status` reports, worst first.
@@ -416,6 +424,12 @@ pub(super) fn readiness(cx: &Context) -> TakeoverReadiness {
     TakeoverReadiness { ready, reason }
 }
 
+/// Returns the feature levels that the connections need, once the cluster has chosen its own level.
+/// A new cluster does that before its first owner.
+fn level_needs(cx: &Context) -> Option<&LevelNeeds> {
+    cx.replica.state().owner().and(cx.config.lookups()).map(|it| &it.level_needs)
+}
+
 fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(String, &str)) {
     if let Some(problem) = keeper.problem() {
         let what = format!("this member cannot use the cluster's configuration: {problem}");
@@ -424,9 +438,8 @@ fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(String,
             "fix the cluster-wide configuration, or fix this member's local file and restart the member",
         );
     }
-    // A new cluster chooses its feature level before its first owner.
-    if let Some(lookups) = cx.config.lookups().filter(|_| cx.replica.state().owner().is_some()) {
-        lookups.level_needs.problems(cx.level(), add);
+    for problem in level_needs(cx).into_iter().flat_map(|it| it.problems(cx.level())) {
+        add(problem.what, &problem.next_action);
     }
     let settings = cx.replica.state().settings();
     if settings.on_trial_s() == Some(ChangeMetadata::UNTIL_CONFIRMED)
