@@ -13,8 +13,9 @@ use std::time::Duration;
 /// The interval at which the CLI asks the daemon whether its CRL downloads have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The maximum number of times per CRL URL that the CLI asks the daemon whether the downloads have
-/// finished. This covers twice the time limit of a download.
-const POLLS_PER_URL: usize = 600;
+/// finished. This covers three times the time limit of a download, because a base CRL and its delta
+/// CRL can take five requests.
+const POLLS_PER_URL: usize = 900;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CrlCommand {

@@ -103,7 +103,7 @@ fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String>
 /// Returns the reason for a failed CRL download, for the operator.
 fn reason_of(error: Error) -> String {
     match error {
-        Error::StatusCode(status) => format!("the server answered with HTTP status {status}"),
+        Error::StatusCode(status) => CrlRequest::status_reason(status),
         Error::Timeout(Timeout::Resolve) => {
             "DNS lookup failed: the resolver did not answer in time".to_owned()
         }

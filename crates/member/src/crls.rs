@@ -42,11 +42,11 @@ enum Transfer {
     /// The daemon is downloading the CRL at `url`. `version` is the version of the set of
     /// replicated CRLs when the download began.
     Downloading { url: String, version: u64 },
-    /// The downloaded CRL `list` is being written to the Raft log in parts, and part number `next`
-    /// is proposed next. `result` is recorded once the CRL is stored.
+    /// The CRL `list` is being written to the Raft log in parts, and part number `next` is proposed
+    /// next. If `url` has a schedule, `result` is recorded once the CRL is stored.
     Storing {
         url: String,
-        list: Box<StoredCrl>,
+        list: Arc<StoredCrl>,
         result: Result<Option<u64>, DownloadFailure>,
         next: u32,
     },
@@ -125,7 +125,8 @@ impl CrlKeeper {
 
     fn install(&mut self, cx: &mut Context) {
         self.plan_deltas();
-        let crls: Vec<_> = self.parsed.lists.keys().filter_map(|name| self.in_use(name)).collect();
+        let names = self.parsed.lists.keys();
+        let crls: Vec<_> = names.filter_map(|it| self.in_use(it).or(self.orphan(it))).collect();
         for old in self.stores.iter().filter_map(|store| store.use_downloads(&crls)) {
             cx.out.push(Output::Discard(Discarded::new("CRLs", old)));
         }
@@ -229,14 +230,19 @@ impl CrlKeeper {
         cx.level() >= level::SERVICES && revision > 0 && revision == self.revision
     }
 
-    /// Removes a replicated CRL that the configuration no longer needs, or else starts the CRL
-    /// download that has been due for the longest time.
+    /// Removes a replicated CRL that is no longer needed, or sets aside a delta CRL that has lost its
+    /// URL, or else starts the CRL download that has been due for the longest time.
     fn begin_transfer(&mut self, cx: &mut Context, now: Nanos) {
         if !matches!(self.transfer, Transfer::Idle) || !self.may_change(cx) || self.is_behind(cx) {
             return;
         }
         if let Some(url) = self.parsed.lists.keys().find(|url| self.is_obsolete(url)) {
             self.propose(cx, now, CrlCommand::Remove { url: url.clone() });
+            return;
+        }
+        if let Some((url, list)) = self.next_to_set_aside(cx.replica.state().crls()) {
+            self.transfer = Transfer::Storing { url, list, result: Ok(None), next: 0 };
+            self.check_at = now;
             return;
         }
         let due = self.urls.iter().filter(|(_, it)| it.due <= now);

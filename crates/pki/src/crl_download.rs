@@ -124,7 +124,7 @@ impl CrlRefusal {
                 "correct crl_url, or add the certificate of the CRL's issuer to certificate_file in the same [[ca]] section"
             }
             Self::OtherKey(_) => {
-                "give each key of the CA its own URL; if this URL now belongs to the new key, put the old key's last CRL into crl_file, then remove the URL from crl_url and add it again"
+                "give each key of the CA its own URL; if this URL now belongs to the new key, put the old key's last base CRL and delta CRL into crl_file, then remove the URL from crl_url and add it again"
             }
             Self::NotItsDelta => "have the CA publish its delta CRL at this URL",
             Self::NoBase => {
@@ -203,12 +203,6 @@ impl DownloadedCrl {
             && self.signer == base.signer
             && self.crl.hint.has_name_of(&base.crl.hint)
             && self.crl.scope == base.crl.scope
-    }
-
-    /// Returns whether this complete CRL is newer than `delta`, and so contains its changes.
-    #[must_use]
-    pub fn absorbs(&self, delta: &Self) -> bool {
-        !self.is_delta() && delta.is_delta_of(self) && self.crl.supersedes(&delta.crl)
     }
 
     /// Returns the HTTP and HTTPS URLs of at most `bytes_max` bytes at which this CRL announces its
@@ -308,6 +302,13 @@ impl CaStore {
             && !has_base(&self.crls_in_use(&crl.signer), &crl.crl, IssuerHint::has_name_of)
     }
 
+    /// Returns whether the downloaded `crl` is in force: its signer is configured, and no newer CRL
+    /// accounts for it.
+    #[must_use]
+    pub fn applies(&self, crl: &DownloadedCrl) -> bool {
+        self.crls_in_use(&crl.signer).iter().any(|it| it.digest == crl.crl.digest)
+    }
+
     /// Parses and verifies the response from `url`, in DER or PEM. Returns `None` if the response
     /// is the CRL `in_use`. This takes about a second for the largest CRLs. A CRL of more than
     /// `bytes_max` bytes as DER is refused before it is parsed.
@@ -338,7 +339,7 @@ impl CaStore {
         if let Some(old) = in_use
             && self.lacks_base_for(&new)
             && !new.crl.repeats(&old.crl)
-            && self.crls_in_use(&old.signer).iter().any(|it| it.digest == old.crl.digest)
+            && self.applies(old)
         {
             return Err(CrlRefusal::NoBase);
         }

@@ -331,14 +331,19 @@ impl CaStore {
     /// present.
     #[must_use]
     pub fn issuer_without_delta(&self, entry: usize) -> Option<&str> {
-        let lacking = self.bound_of(entry).find_map(|crls| {
-            crls.iter().find(|crl| {
-                matches!(crl.kind, Kind::Complete { delta_points: Some(_) })
-                    && crl.is_exhaustive()
-                    && !crls.iter().any(|it| it.is_delta() && it.scope == crl.scope)
-            })
-        });
-        lacking.map(|crl| crl.issuer.as_str())
+        self.bound_of(entry).flat_map(|it| without_delta(it)).next().map(|it| it.issuer.as_str())
+    }
+
+    /// Returns the issuers of the configured CRLs in force that announce delta CRLs, none of which
+    /// is configured or downloaded.
+    #[must_use]
+    pub fn issuers_without_delta(&self) -> Vec<String> {
+        let store = self.with_downloads();
+        let in_force = store.as_deref().unwrap_or(self).bound.values();
+        let configured = || self.entries.iter().flat_map(|it| &it.crls);
+        let lacking = in_force.flat_map(|it| without_delta(it));
+        let lacking = lacking.filter(|crl| configured().any(|it| it.digest == crl.digest));
+        lacking.map(|crl| crl.issuer.clone()).collect()
     }
 
     /// Returns whether a current delta CRL of a `[[ca]]` section has expired at the Unix time `now`.
@@ -397,6 +402,15 @@ impl CaStore {
         problems.extend(error.map(|error| CrlProblem::Unusable(error.to_string())));
         problems
     }
+}
+
+/// Returns those of the current `crls` of one CA key that announce a delta CRL which is missing.
+fn without_delta(crls: &[Arc<Crl>]) -> impl Iterator<Item = &Arc<Crl>> {
+    crls.iter().filter(move |crl| {
+        matches!(crl.kind, Kind::Complete { delta_points: Some(_) })
+            && crl.is_exhaustive()
+            && !crls.iter().any(|it| it.is_delta() && it.scope == crl.scope)
+    })
 }
 
 /// Returns, for each key of a re-keyed CA, the other keys that have the same subject in the same

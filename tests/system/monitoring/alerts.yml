@@ -206,3 +206,16 @@ tests:
       - expr: group by (member) (ALERTS{alertstate="firing", alertname="HoldfastCertificateEnds"})
         eval_time: 2m
         exp_samples: [{ labels: '{member="2"}', value: 1 }]
+
+  - name: a certificate that only older releases report raises an alert 30 days before its end
+    interval: 15s
+    input_series:
+      - { series: 'holdfast_certificate_days{job="holdfast", instance="old", member="1"}', values: 29x12 }
+      - { series: 'holdfast_certificate_days{job="holdfast", instance="old", member="2"}', values: 30x12 }
+      - { series: 'holdfast_certificate_days{job="holdfast", instance="old", member="3"}', values: 5x12 }
+      - { series: 'holdfast_certificate_days{job="holdfast", instance="new", member="3"}', values: 5x12 }
+      - { series: 'holdfast_certificate_expiring{job="holdfast", instance="new", member="3"}', values: 0x12 }
+    promql_expr_test:
+      - expr: group by (member) (ALERTS{alertstate="firing", alertname="HoldfastCertificateEnds"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{member="1"}', value: 1 }]

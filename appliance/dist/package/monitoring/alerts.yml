@@ -122,7 +122,11 @@ groups:
           summary: "The data directory on {{ $labels.instance }} has less than 256 MiB of free disk space"
           action: "Free disk space, because holdfastd exits when the disk is full"
       - alert: HoldfastCertificateEnds
-        expr: min by (cluster, member) (holdfast_certificate_days{job="holdfast"} and holdfast_certificate_expiring{job="holdfast"} == 1)
+        # Releases below feature level 20 do not export holdfast_certificate_expiring.
+        expr: |
+          min by (cluster, member) (
+            (holdfast_certificate_days{job="holdfast"} and holdfast_certificate_expiring{job="holdfast"} == 1)
+            or (holdfast_certificate_days{job="holdfast"} < 30 unless on (cluster, member) holdfast_certificate_expiring{job="holdfast"}))
         labels: { severity: ticket }
         annotations:
           summary: "The certificate of member {{ $labels.member }} expires soon (days left: {{ $value }})"

@@ -373,6 +373,12 @@ fn import_translates_or_flags_access_restrictions_in_swanctl_conf() {
             &["WIDER authorities.c.ocsp_uris"],
         ),
         (
+            "",
+            "authorities { c { cacert = ours.pem; crl_uris = http://x } }",
+            &["WIDER authorities.c.crl_uris = http://x: CRL URLs are not imported, and Holdfast \
+               does not use OCSP; set crl_url"],
+        ),
+        (
             "auth = eap-mschapv2; id = laptops; eap_id = %any",
             "",
             &["!remote_id", "WIDER remote: id = laptops"],

@@ -354,11 +354,11 @@ impl Resources {
     }
 
     fn revocation(&self, source: &mut Source) {
-        const FIX: &str = "set crl_file in the [[ca]] and keep that file up to date";
+        const FIX: &str = "set crl_url in the [[ca]] to the HTTP or HTTPS URL of the CA's CRL";
         if let Some(option) = self.revocation_sources.first() {
-            source
-                .wider
-                .push(format!("{option}: Holdfast does not download CRLs or use OCSP; {FIX}"));
+            source.wider.push(format!(
+                "{option}: CRL URLs are not imported, and Holdfast does not use OCSP; {FIX}"
+            ));
         }
         if let Some(path) = self.certificates.unused_crls.first() {
             let path = path.display();
@@ -375,11 +375,12 @@ impl Resources {
         };
         match &source.strict_revocation {
             Some(option) => source.wider.push(format!(
-                "{option}: revoked certificates are accepted until the CA {name} has a crl_file"
+                "{option}: revoked certificates are accepted until the CA {name} has a crl_file or a \
+                 crl_url"
             )),
             None => source.remark(format!(
-                "revoked certificates are accepted until the CA {name} has a crl_file; Holdfast \
-                 does not use the CRL and OCSP URLs in certificates"
+                "revoked certificates are accepted until the CA {name} has a crl_file or a crl_url; \
+                 Holdfast does not use the CRL and OCSP URLs in certificates"
             )),
         }
     }

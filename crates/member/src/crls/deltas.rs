@@ -2,13 +2,18 @@
 //!
 //! Each configured URL has at most one such delta CRL, which is stored under that URL with the
 //! prefix [`DELTA_CRL_PREFIX`]. Every member derives the same downloads from the replicated CRLs.
+//!
+//! A delta CRL whose URL leaves the configuration is an *orphan*. It stays in force, because the
+//! base CRL from another URL would otherwise admit the peers that only the delta CRL revokes. The
+//! owner moves it to a name of its own, so that a URL that is added again accepts any CRL.
 
 use super::CrlKeeper;
 use super::schedule::Schedule;
 use holdfast_cluster::limits::CRL_URL_BYTES_MAX;
-use holdfast_cluster::{DELTA_CRL_PREFIX, level};
+use holdfast_cluster::{Crls, DELTA_CRL_PREFIX, StoredCrl, level};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CaStore, DownloadedCrl};
+use std::sync::Arc;
 
 /// The maximum number of URLs that one download of a delta CRL tries. CAs announce one or two, and
 /// each can delay the other downloads by a minute.
@@ -34,6 +39,11 @@ impl Skipped {
 /// Returns the configured URL to which the name of a stored CRL belongs.
 pub(super) fn configured_url(name: &str) -> &str {
     name.strip_prefix(DELTA_CRL_PREFIX).unwrap_or(name)
+}
+
+/// Returns the name under which an orphaned delta CRL is kept. No configured URL has this form.
+fn kept_name(list: &StoredCrl) -> String {
+    format!("{DELTA_CRL_PREFIX}kept:{:016x}", list.digest())
 }
 
 /// Checks that all members of a cluster at feature level `level` can read the CRLs in `cas`.
@@ -92,13 +102,35 @@ impl CrlKeeper {
         name.starts_with(DELTA_CRL_PREFIX) || self.in_use(name).is_some_and(DownloadedCrl::is_delta)
     }
 
+    /// Returns the CRL that is stored as `name`, if it is a delta CRL that has lost its URL.
+    pub(super) fn orphan(&self, name: &str) -> Option<&DownloadedCrl> {
+        let crl = self.parsed.lists.get(name)?.crl.as_ref();
+        crl.filter(|crl| crl.is_delta() && self.in_use(name).is_none())
+    }
+
+    /// Returns the new name and the content of an orphan that is still stored under its URL.
+    fn misplaced_orphan(&self, name: &str) -> Option<(String, &Arc<StoredCrl>)> {
+        let list = &self.orphan(name).and(self.parsed.lists.get(name))?.stored;
+        Some((kept_name(list), list)).filter(|(kept, _)| kept != name)
+    }
+
+    /// Returns the next orphan to copy, with its new name. An orphan for whose copy there is no room
+    /// stays in force under its URL.
+    pub(super) fn next_to_set_aside(&self, crls: &Crls) -> Option<(String, Arc<StoredCrl>)> {
+        let mut orphans = self.parsed.lists.keys().filter_map(|name| self.misplaced_orphan(name));
+        let (kept, list) = orphans.find(|(kept, it)| crls.check_room(kept, it.size()).is_ok())?;
+        Some((kept, Arc::clone(list)))
+    }
+
     /// Returns whether the stored CRL with this name can be removed. A delta CRL that is no longer
-    /// announced stays until its base CRL contains its revocations.
+    /// downloaded stays while its signer is configured, until a newer CRL accounts for it.
     pub(super) fn is_obsolete(&self, name: &str) -> bool {
-        self.in_use(name).is_none_or(|crl| {
-            !self.urls.contains_key(name)
-                && self.in_use(configured_url(name)).is_some_and(|base| base.absorbs(crl))
-        })
+        let is_needed = |crl| self.stores.iter().any(|store| store.applies(crl));
+        if let Some(crl) = self.in_use(name) {
+            return !self.urls.contains_key(name) && !is_needed(crl);
+        }
+        let copy = self.misplaced_orphan(name).and_then(|(kept, _)| self.parsed.lists.get(&kept));
+        copy.is_some() || !self.orphan(name).is_some_and(is_needed)
     }
 
     /// Brings the downloads of the complete CRLs of `ca` forward to `due`, because a delta CRL

@@ -40,6 +40,14 @@ pub struct CrlRequest<'a> {
     pub ca_certificates: Vec<Vec<u8>>,
 }
 
+impl CrlRequest<'_> {
+    /// Returns the reason to report for a response with the HTTP error `status`.
+    #[must_use]
+    pub fn status_reason(status: u16) -> String {
+        format!("the server answered with HTTP status {status}")
+    }
+}
+
 /// The result of a [`CrlJob`].
 #[derive(Debug)]
 pub struct CrlJobResult(pub(super) Outcome);
@@ -57,7 +65,7 @@ pub(super) struct Download {
     pub(super) result: Result<Option<u64>, DownloadFailure>,
     pub(super) is_delta: bool,
     /// The downloaded CRL, or `None` if it is the same as the CRL already in use.
-    pub(super) changed: Option<Box<StoredCrl>>,
+    pub(super) changed: Option<Arc<StoredCrl>>,
 }
 
 /// The reason why a download gave no current CRL, and the fix to suggest to the operator.
@@ -168,8 +176,8 @@ impl DownloadPlan {
         self.announced.as_ref().map_or(std::slice::from_ref(&self.url), |(_, mirrors)| mirrors)
     }
 
-    /// Tries the URLs until one serves a CRL that has not expired. Otherwise returns the first
-    /// acceptable CRL, or else the first failure.
+    /// Tries the URLs until one serves a CRL that has not expired. Otherwise returns the first of the
+    /// outcomes with the best [`rank`].
     fn run(
         &self,
         unix_s: u64,
@@ -177,12 +185,17 @@ impl DownloadPlan {
     ) -> Result<Download, DownloadFailure> {
         const UNREACHABLE: &str = "check crl_url, and that every member can resolve and reach the server from its host; then run `holdfast crl refresh`";
         const DELTA_UNREACHABLE: &str = "let every member reach this URL, or add another URL of the delta CRL to crl_url; then run `holdfast crl refresh`";
+        const PLUS_BLOCKED: &str = "if the server is IIS, set allowDoubleEscaping in its request filtering, because it blocks URLs with \"+\" by default; otherwise publish the CRL at this URL; then run `holdfast crl refresh`";
         let remedy = if self.announced.is_some() { DELTA_UNREACHABLE } else { UNREACHABLE };
         let mut outcomes = Vec::new();
         for url in self.urls() {
             let request =
                 CrlRequest { url, ca_certificates: self.cas.certificates_of_url(&self.url) };
-            let body = fetch(&request).map_err(|reason| DownloadFailure::new(&reason, remedy));
+            let body = fetch(&request).map_err(|reason| {
+                let has_plus = url.contains('+') || url.to_ascii_lowercase().contains("%2b");
+                let is_blocked = has_plus && reason == CrlRequest::status_reason(404);
+                DownloadFailure::new(&reason, if is_blocked { PLUS_BLOCKED } else { remedy })
+            });
             match body.and_then(|body| self.verify(unix_s, &body)) {
                 Ok(it)
                     if it.result.as_ref().is_ok_and(|end| end.is_none_or(|end| unix_s < end)) =>
@@ -192,7 +205,7 @@ impl DownloadPlan {
                 outcome => outcomes.push(outcome),
             }
         }
-        let best = outcomes.into_iter().min_by_key(Result::is_err);
+        let best = outcomes.into_iter().min_by_key(rank);
         best.unwrap_or_else(|| Err(DownloadFailure::new("the CRL has no URL", remedy)))
     }
 
@@ -208,10 +221,19 @@ impl DownloadPlan {
             false => Ok(crl.and_then(DownloadedCrl::next_update)),
         };
         let changed = new.map(|new| {
-            Box::new(StoredCrl::new(new.der(), CrlOrigin { signer: new.signer(), unix_s }))
+            Arc::new(StoredCrl::new(new.der(), CrlOrigin { signer: new.signer(), unix_s }))
         });
         Ok(Download { result, is_delta, changed })
     }
+}
+
+/// Ranks the outcome from a URL that served no current CRL; the lowest rank is the most useful. A new
+/// CRL comes first, because it may revoke more. The need for a newer base CRL comes next, because
+/// the owner can meet it.
+fn rank(outcome: &Result<Download, DownloadFailure>) -> impl Ord + use<> {
+    let is_new = outcome.as_ref().is_ok_and(|it| it.changed.is_some());
+    let failure = outcome.as_ref().map_or_else(Some, |it| it.result.as_ref().err());
+    (!is_new, !failure.is_some_and(|it| it.needs_base), outcome.is_err())
 }
 
 impl fmt::Debug for CrlJob {

@@ -4,8 +4,9 @@ use super::deltas::configured_url;
 use super::{CrlKeeper, Transfer};
 use crate::context::Context;
 use crate::plural::counted;
-use holdfast_api::{Crl, Done, Failure, FailureKind};
+use holdfast_api::{Crl, Done, Failure, FailureKind, Problem};
 use holdfast_packet::Nanos;
+use std::collections::BTreeSet;
 
 const NOT_SHARED: &str = "CRLs are downloaded only with a cluster-wide configuration at feature level 17; see `holdfast config show` and `holdfast cluster status`";
 
@@ -45,6 +46,20 @@ impl CrlKeeper {
             }
         });
         replies.collect()
+    }
+
+    /// Returns a notice for each configured base CRL that announces a delta CRL which is neither
+    /// configured nor downloaded.
+    pub(crate) fn notices(&self) -> impl Iterator<Item = Problem> {
+        const FIX: &str =
+            "append the delta CRL to crl_file, or add the URL of the base CRL to crl_url";
+        let issuers = self.stores.iter().flat_map(|store| store.issuers_without_delta());
+        issuers.collect::<BTreeSet<_>>().into_iter().map(|issuer| Problem {
+            what: format!(
+                "the CRL of {issuer:?} in crl_file may be outdated: its delta CRL is missing"
+            ),
+            next_action: FIX.to_owned(),
+        })
     }
 
     /// Reports as problems the CRL URLs whose last download failed, or that have no CRL yet.

@@ -272,7 +272,7 @@ impl Member {
     /// Returns what `holdfast status` reports without counting it against the cluster's health.
     fn notices(&self) -> Vec<Problem> {
         let needs = level_needs(&self.cx).into_iter().flat_map(|it| it.notices(self.cx.level()));
-        needs.chain(self.initiator.notices(&self.cx)).collect()
+        needs.chain(self.crls.notices()).chain(self.initiator.notices(&self.cx)).collect()
     }
 
     /// Returns the problems that `holdfast status` reports, worst first.

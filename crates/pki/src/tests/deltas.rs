@@ -63,6 +63,7 @@ fn delta_crls_are_combined_with_their_base_crl_in_any_file_order() {
         ("lifts a hold", vec![held(1), release(1, 2)], &[]),
         ("lifts no revocation", vec![base(ca, 1, &[1]), release(1, 2)], &[1]),
         ("lifts no later hold", vec![held(3), release(1, 2)], &[1]),
+        ("lifts no hold of the same number and date", vec![held(2), release(1, 2)], &[1]),
         ("lifts nothing without its base", vec![held(1), release(2, 3)], &[1]),
         ("lifts nothing in another scope", vec![held(1), partition(release(1, 2))], &[1]),
         ("held again", vec![held(1), release(1, 2), because(HOLD, delta(ca, 1, 3, &[1]))], &[1]),
@@ -124,6 +125,7 @@ fn downloaded_delta_crl_is_replaced_only_if_no_revocation_is_lost() {
         new.map(|new| store.lacks_base_for(&new.unwrap()))
     };
     store.use_downloads(&[&first, &in_use]);
+    assert!(store.applies(&in_use));
     for (list, expected) in [
         (delta(&ca, 1, 4, &[2, 3]), Ok(false)),
         (delta(&ca, 1, 2, &[]), Err(CrlRefusal::Older)),
@@ -142,7 +144,7 @@ fn downloaded_delta_crl_is_replaced_only_if_no_revocation_is_lost() {
     store.use_downloads(&[&third, &in_use]);
     assert_eq!(outcome(delta(&ca, 5, 6, &[3]), &in_use), Ok(false));
     assert_eq!(outcome(delta(&ca, 7, 8, &[3]), &in_use), Ok(true));
-    assert!(third.absorbs(&in_use) && !first.absorbs(&in_use));
+    assert!(!store.applies(&in_use));
     assert!(
         in_use.is_delta_of(&first) && !get(partition(delta(&ca, 1, 3, &[]))).is_delta_of(&first)
     );

@@ -52,9 +52,13 @@ fn use_crl_url(config: &mut MemberConfig) {
 }
 
 fn use_crl_urls(config: &mut MemberConfig, urls: &[&str]) {
+    use_crls(config, urls, &[]);
+}
+
+fn use_crls(config: &mut MemberConfig, urls: &[&str], files: &[&[u8]]) {
     let urls = urls.iter().map(|url| (*url).to_owned()).collect();
     let urls = CrlUrls { ca: "company".into(), urls, refresh_s: 3_600 };
-    let entry = CaEntry::new(&[CA.1.as_bytes()], &[], false).unwrap().with_crl_urls(urls, false);
+    let entry = CaEntry::new(&[CA.1.as_bytes()], files, false).unwrap().with_crl_urls(urls, false);
     let trust = Arc::new(Trust::of(&Arc::new(CaStore::new(vec![entry])), &[0]));
     for connection in &mut traffic_of(config).ike.connections {
         if let RemoteAuth::Certificate(own) = &mut connection.remote_auth {

@@ -2,10 +2,12 @@
 
 use super::*;
 use holdfast_cluster::level;
+use holdfast_member::CrlRequest;
 use rcgen::SigningKey;
 
 const DELTA_URL: &str = "http://ca.example.org/ca+.crl";
 const MIRROR_URL: &str = "https://mirror.example.org/ca+.crl";
+const MOVED_URL: &str = "http://pki.example.org/ca.crl";
 const LDAP_URL: &str = "ldap:///CN=ca?deltaRevocationList";
 const PEER: u8 = PEER_SERIAL as u8;
 
@@ -27,9 +29,13 @@ fn extension(number: u8, value: &[u8]) -> Vec<u8> {
 
 /// Encodes a CRL with one revoked certificate. rcgen cannot write the extensions of delta CRLs.
 fn signed(number: u8, revoked: u8, more: &[u8]) -> Vec<u8> {
+    signed_until(b"490101000000Z", number, revoked, more)
+}
+
+fn signed_until(end: &[u8; 13], number: u8, revoked: u8, more: &[u8]) -> Vec<u8> {
     let algorithm = der(0x30, &[&[6, 3, 0x2b, 0x65, 0x70]]);
     let name = der(0x30, &[&der(0x31, &[&der(0x30, &[&[6, 3, 0x55, 4, 3], &der(12, &[b"ca"])])])]);
-    let [issued, expires] = [b"260101000000Z", b"490101000000Z"].map(|it| der(0x17, &[it]));
+    let [issued, expires] = [b"260101000000Z", end].map(|it| der(0x17, &[it]));
     let entries = der(0x30, &[&der(0x30, &[&[2, 1, revoked], &issued])]);
     let extensions = der(0xa0, &[&der(0x30, &[&extension(20, &[2, 1, number]), more])]);
     let body =
@@ -130,6 +136,100 @@ fn delta_crl_stays_in_force_until_a_base_crl_accounts_for_its_revocations() {
     assert!(can_log_in(&mut world));
 }
 
+/// Restarts all members with the configuration that `edit` gives.
+fn reconfigure(world: &mut World, edit: fn(&mut MemberConfig)) {
+    MEMBERS.into_iter().for_each(|id| world.edit(id, edit));
+    restart_all(world);
+}
+
+#[test]
+fn delta_crl_outlives_its_url_until_a_newer_crl_accounts_for_it() {
+    let (first, revoking) = (base(1, 9, &[DELTA_URL]), delta(1, 3, PEER));
+    for (before, successor) in [
+        (use_crl_url as fn(&mut _), (MOVED_URL, base(4, 9, &[]))),
+        (|config| use_crl_urls(config, &[URL, DELTA_URL]), (DELTA_URL, delta(1, 4, 8))),
+    ] {
+        let mut world = with_urls(before, level::LEVEL);
+        publish(&mut world, &[(URL, &first), (DELTA_URL, &revoking)]);
+        reconfigure(&mut world, |config| use_crl_urls(config, &[MOVED_URL]));
+        publish(&mut world, &[(MOVED_URL, &first)]);
+        assert!(owner_state(&world).crls().lists().contains_key(MOVED_URL));
+        assert!(!can_log_in(&mut world), "the new base CRL undid a revocation");
+
+        restart_all(&mut world);
+        publish(&mut world, &[(MOVED_URL, &first), (DELTA_URL, &delta(1, 2, 8))]);
+        assert!(!can_log_in(&mut world), "an older delta CRL undid a revocation");
+
+        refresh_from(&mut world, &[(successor.0, &successor.1)]);
+        assert!(can_log_in(&mut world));
+        assert!(owner_state(&world).crls().lists().keys().all(|it| it.ends_with(MOVED_URL)));
+    }
+}
+
+#[test]
+fn url_that_is_added_again_accepts_any_delta_crl_and_the_kept_one_goes_with_its_ca() {
+    let mut world = with_urls(use_crl_url, level::LEVEL);
+    let base = base(1, 9, &[DELTA_URL]);
+    publish(&mut world, &[(URL, &base), (DELTA_URL, &delta(1, 3, PEER))]);
+    reconfigure(&mut world, |config| use_crl_urls(config, &[]));
+    publish(&mut world, &[]);
+    reconfigure(&mut world, use_crl_url);
+    publish(&mut world, &[(URL, &base), (DELTA_URL, &delta(1, 2, 8))]);
+    assert_eq!(crl_problems(&mut world), "");
+    assert!(!can_log_in(&mut world));
+
+    reconfigure(&mut world, |_| {});
+    publish(&mut world, &[]);
+    assert_eq!(owner_state(&world).crls().lists().len(), 0);
+}
+
+#[test]
+fn configured_base_crl_is_reported_while_its_delta_crl_is_missing_despite_a_crl_url() {
+    let edit = |config: &mut _| use_crls(config, &[MIRROR_URL], &[&base(1, 9, &[DELTA_URL])]);
+    let mut world = with_urls(edit, level::LEVEL);
+    publish(&mut world, &[]);
+    let at = owner(&world);
+    let is_reported = |world: &mut World| {
+        status(world, at).notices.iter().any(|it| it.what.contains("\"CN=ca\" in crl_file"))
+    };
+    assert!(is_reported(&mut world));
+    refresh_from(&mut world, &[(MIRROR_URL, &delta(1, 2, 8))]);
+    assert!(!is_reported(&mut world));
+}
+
+#[test]
+fn dead_or_outdated_first_mirror_does_not_hide_the_need_for_a_newer_base_crl() {
+    let base = base(1, 9, &[DELTA_URL, MIRROR_URL]);
+    let expired = signed_until(b"260102000000Z", 3, PEER, &extension(27, &[2, 1, 1]));
+    let newer = delta(4, 5, 8);
+    let files = [(URL, base.as_slice()), (MIRROR_URL, &newer), (DELTA_URL, &expired)];
+    for files in [&files[..2], &files] {
+        let mut world = with_urls(use_crl_url, level::LEVEL);
+        publish(&mut world, &[(URL, &base), (DELTA_URL, &expired)]);
+        assert!(crl_problems(&mut world).contains("on the server has expired"));
+        assert_eq!(refresh_from(&mut world, files), [URL, DELTA_URL, MIRROR_URL, URL]);
+        assert!(crl_problems(&mut world).contains("needs a newer base CRL"));
+    }
+}
+
+#[test]
+fn status_404_for_a_url_with_a_plus_sign_names_the_iis_setting() {
+    for (url, code, expected) in [
+        (DELTA_URL, 404, true),
+        ("http://a/ca%2B.crl", 404, true),
+        (DELTA_URL, 500, false),
+        (MOVED_URL, 404, false),
+    ] {
+        let mut world = with_urls(use_crl_url, level::LEVEL);
+        serve(&mut world, Ok(&base(1, 9, &[url])));
+        serve(&mut world, Err(&CrlRequest::status_reason(code)));
+        let at = owner(&world);
+        let found = problems(&mut world, at);
+        let (_, remedy) = found.iter().find(|(what, _)| what.contains(url)).unwrap();
+        assert_eq!(remedy.contains("allowDoubleEscaping"), expected, "{url} {code}");
+    }
+}
+
 #[test]
 fn delta_crl_that_cannot_be_downloaded_is_reported_and_refuses_nobody() {
     let mut world = with_urls(use_crl_url, level::LEVEL);
@@ -182,8 +282,7 @@ fn delta_crls_are_replicated_only_once_every_member_is_upgraded() {
         assert_eq!(crl_problems(&mut world).is_empty(), urls == 1);
         assert!(can_log_in(&mut world));
 
-        MEMBERS.into_iter().for_each(|id| world.edit(id, after));
-        restart_all(&mut world);
+        reconfigure(&mut world, after);
         world.run_for_ms(5_000);
         publish(&mut world, &files);
         assert_eq!(crl_problems(&mut world), "");
