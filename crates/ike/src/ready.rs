@@ -194,6 +194,8 @@ pub enum Outcome {
         selectors: Selectors,
         /// The reason why the peer refused the Child SA.
         reason: Refusal,
+        /// Whether the peer created a duplicate of another Child SA instead, which we delete.
+        is_redundant: bool,
     },
     /// An attempt to replace an IKE SA through a new handshake has failed. The old IKE SA is
     /// unchanged.

@@ -8,6 +8,7 @@
 mod connection;
 mod duplicates;
 mod names;
+mod narrowing;
 mod pairs;
 mod problems;
 
@@ -306,7 +307,7 @@ impl Initiator {
                     .lookups()
                     .is_some_and(|it| it.tables.owns(&connection.name, destination));
             if takes && let Some(entry) = self.connections.get_mut(&connection.name) {
-                entry.note_traffic();
+                entry.note_traffic(now);
             }
         }
         self.review_soon(now);
@@ -360,9 +361,10 @@ impl Initiator {
         name: String,
         selectors: &Selectors,
         reason: Refusal,
+        is_redundant: bool,
     ) {
         let entry = self.connections.get_mut(&name);
-        if entry.is_none_or(|entry| entry.child_refused(selectors, reason)) {
+        if entry.is_none_or(|entry| entry.child_refused(now, selectors, reason, is_redundant)) {
             let list = |side: &[TrafficSelector]| {
                 side.iter().map(|one| one.addresses.to_string()).collect::<Vec<_>>().join(", ")
             };

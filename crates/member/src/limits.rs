@@ -660,6 +660,13 @@ pub const INITIATE_RETRY_MS: u64 = 1_000;
 /// within a minute.
 pub const INITIATE_RETRY_MS_MAX: u64 = 60_000;
 
+/// The longest delay before a subnet pair is requested again after the first request that disturbed
+/// the working Child SAs. It doubles with each further one.
+pub const SLOW_RETRY_MS: u64 = 240_000;
+
+/// The cap on the backoff of [`SLOW_RETRY_MS`], so that a corrected peer needs no operator.
+pub const SLOW_RETRY_MS_MAX: u64 = 3_600_000;
+
 /// An IKE connection that goes down sooner than this is assumed to have a persistent fault, and is
 /// initiated again only after a backoff.
 pub const CONNECTION_STABLE_MS: u64 = 10_000;

@@ -1,5 +1,6 @@
 //! Read-only questions about the state of an endpoint.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Bound;
 
@@ -13,7 +14,7 @@ use crate::overload::fairness::Source;
 use crate::policy::access::Verdict;
 use crate::policy::auto_start::{ConnectionState, DuplicateSas};
 use crate::policy::config::Unique;
-use crate::policy::subnet_pairs::missing_pairs;
+use crate::policy::subnet_pairs::uncovered_pairs;
 use crate::sa::half_open::HalfOpen;
 use crate::sa::{IkeSa, Phase};
 use crate::{Datagram, Ike, IkeCounters, IkeSpi};
@@ -158,13 +159,18 @@ impl Ike {
         let has_host =
             has_child && !sa.lease.is_empty() || children().any(|child| child.mode.is_transport());
         let known = self.settings.connection(connection).filter(|_| !has_host);
-        let selectors = children().map(|child| &child.selectors);
-        let missing = known.map(|it| missing_pairs(&it.local_ts, &it.remote_ts, selectors));
+        let selectors = || children().map(|child| &child.selectors);
+        let uncovered = known.map(|it| uncovered_pairs(&it.local_ts, &it.remote_ts, selectors()));
+        let [missing, partial] = uncovered.unwrap_or_default();
+        let parts = selectors().filter(|_| !partial.is_empty()).map(|it| (&it.local, &it.remote));
+        let parts = parts.collect::<BTreeSet<_>>().len();
         ConnectionState {
             ike: Some(sa.local_spi),
             peer: Some(sa.path.remote),
             has_child,
-            missing: missing.unwrap_or_default(),
+            missing,
+            partial,
+            parts,
             is_requesting: answering().any(IkeSa::is_requesting_children),
             is_initiating,
         }

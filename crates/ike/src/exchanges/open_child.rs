@@ -8,6 +8,7 @@
 //! ```
 //!
 //! Each request that returns to the queue is smaller or has used up a retry, so the queue drains.
+//! A request that the peer ignores counts as refused once the peer has answered an empty one.
 //! The caller decides when to ask again for what the peer has refused.
 
 use holdfast_ipsec::{Mode, Selectors, Spi};
@@ -17,7 +18,7 @@ use crate::context::SaContext;
 use crate::exchanges::rekey_child::{ChildRekey, GROUP_RETRIES_MAX, close};
 use crate::policy::algorithm::ChildSuite;
 use crate::policy::config::Connection;
-use crate::policy::subnet_pairs::{SubnetPair, grouped, missing_pairs, split};
+use crate::policy::subnet_pairs::{SubnetPair, grouped, split, uncovered_pairs};
 use crate::sa::{CHILDREN_MAX, IkeSa, Pending};
 use crate::{Outcome, Refusal};
 
@@ -34,6 +35,8 @@ pub(crate) struct WantedChild {
     /// The suite to expect, after the peer has refused a request with another key exchange.
     suite: Option<ChildSuite>,
     group_retries: u8,
+    /// Whether the request got no answer, and an empty request has taken its place.
+    is_ignored: bool,
 }
 
 impl IkeSa {
@@ -42,8 +45,13 @@ impl IkeSa {
         for selectors in all {
             let is_queued = self.wanted_children.iter().any(|it| it.selectors == selectors);
             if !is_queued && self.wanted_children.len() < QUEUED_MAX {
-                let wanted =
-                    WantedChild { selectors, inbound: None, suite: None, group_retries: 0 };
+                let wanted = WantedChild {
+                    selectors,
+                    inbound: None,
+                    suite: None,
+                    group_retries: 0,
+                    is_ignored: false,
+                };
                 self.wanted_children.push_back(wanted);
             }
         }
@@ -67,6 +75,9 @@ impl IkeSa {
             let suite = wanted.suite.or(connection.expected_suite(model, self.suite.group));
             match (connection.configured_part(&wanted.selectors), suite) {
                 (Some(selectors), _) if self.carries(&selectors) => {}
+                _ if wanted.is_ignored => {
+                    self.report_refusal(cx, wanted.selectors, Refusal::PeerUnresponsive);
+                }
                 (Some(selectors), Some(suite)) if self.has_room() => {
                     self.request_new_child(cx, &connection, suite, selectors);
                     wanted.inbound = self.reserved_spi();
@@ -127,14 +138,16 @@ impl IkeSa {
         if is_redundant && !pairs().all(|pair| pair.is_within(&granted)) {
             close(self, inbound);
         }
-        let rest = missing_pairs(&asked.local, &asked.remote, std::iter::once(&granted));
+        let [rest, _] = uncovered_pairs(&asked.local, &asked.remote, std::iter::once(&granted));
         let is_progress = pairs().any(|pair| {
-            missing_pairs(&[pair.local], &[pair.remote], std::iter::once(&granted)).is_empty()
+            let [left, _] =
+                uncovered_pairs(&[pair.local], &[pair.remote], std::iter::once(&granted));
+            left.is_empty()
         });
         if is_progress {
             self.want_children(grouped(&rest));
         } else {
-            self.report_refusal(cx, asked, Refusal::SelectorsUnacceptable);
+            self.report_unopened(cx, asked, Refusal::SelectorsUnacceptable, is_redundant);
         }
     }
 
@@ -153,7 +166,12 @@ impl IkeSa {
     /// Ends a request for a new Child SA that has failed. A peer that refuses several pairs together
     /// may have looked only at the first, so each is then requested alone.
     pub(crate) fn opening_failed(&mut self, cx: &mut SaContext<'_>, inbound: Spi, reason: Refusal) {
-        let Some(WantedChild { selectors, .. }) = self.take_wanted(inbound) else { return };
+        let Some(wanted) = self.take_wanted(inbound) else { return };
+        if reason == Refusal::PeerUnresponsive {
+            let ignored = WantedChild { inbound: None, is_ignored: true, ..wanted };
+            return self.wanted_children.push_front(ignored);
+        }
+        let selectors = wanted.selectors;
         let singles = split(&selectors);
         if reason == Refusal::SelectorsUnacceptable && !singles.is_empty() {
             self.want_children(singles);
@@ -169,9 +187,24 @@ impl IkeSa {
         selectors: Selectors,
         reason: Refusal,
     ) {
+        self.report_unopened(cx, selectors, reason, false);
+    }
+
+    fn report_unopened(
+        &self,
+        cx: &mut SaContext<'_>,
+        selectors: Selectors,
+        reason: Refusal,
+        is_redundant: bool,
+    ) {
         cx.out.counters.count(reason);
         let connection = self.authenticated.connection().to_owned();
-        cx.out.outcomes.push_back(Outcome::ChildRefused { connection, selectors, reason });
+        cx.out.outcomes.push_back(Outcome::ChildRefused {
+            connection,
+            selectors,
+            reason,
+            is_redundant,
+        });
     }
 }
 

@@ -153,8 +153,13 @@ impl IkeSa {
     /// Returns the proposals of a request that expects `suite` for a Child SA that replaces `old`.
     fn child_offers(&self, cx: &SaContext<'_>, old: Spi, suite: ChildSuite) -> Option<ChildOffers> {
         let connection = cx.settings.connection(self.authenticated.connection())?;
-        let cipher = self.children.get(&old).map(|old| old.parameters.inbound_key.algorithm());
-        Some(ChildOffers::new(connection, self.suite.group, suite, cipher == Some(suite.cipher)))
+        Some(ChildOffers::new(connection, self.suite.group, suite, self.keeps_cipher(old, suite)))
+    }
+
+    /// Returns whether the Child SA `old` exists and has the cipher of `suite`.
+    fn keeps_cipher(&self, old: Spi, suite: ChildSuite) -> bool {
+        let old = self.children.get(&old);
+        old.is_some_and(|old| old.parameters.inbound_key.algorithm() == suite.cipher)
     }
 
     /// Handles the peer's response to our request for a Child SA.
@@ -220,6 +225,7 @@ impl IkeSa {
                     self.opening_failed(cx, inbound, Refusal::BadResponse);
                 } else {
                     cx.out.counters.count(Refusal::BadResponse);
+                    self.report_refused_rekey(cx, old, Refusal::BadResponse);
                 }
                 self.close_on_invalid_public_value(malformed);
                 self.tasks.insert(Task::CloseChild(inbound));
@@ -249,7 +255,8 @@ impl IkeSa {
         }
         let connection = cx.settings.connection(self.authenticated.connection());
         let next = connection.zip(error);
-        let next = next.and_then(|(it, error)| it.suite_after(*suite, error, self.suite.group));
+        let (group, is_rekey) = (self.suite.group, self.keeps_cipher(*old, *suite));
+        let next = next.and_then(|(it, error)| it.suite_after(*suite, error, group, is_rekey));
         let reason = error.map_or(Refusal::PeerUnresponsive, |error| refusal_of(error.kind));
         if !self.children.contains_key(old) {
             if !next.is_some_and(|next| self.retry_opening(asked, next)) {

@@ -403,6 +403,9 @@ impl IkeSa {
         if self.should_fail_over_to_backup(cx) {
             return Fate::Discard;
         }
+        if self.probe_instead_of_opening(cx) {
+            return Fate::Keep;
+        }
         if cx.settings.config.retransmit.wait_ms(attempt.saturating_add(1)).is_none() {
             // This is the last retransmission. The caller sees the peer's ESP and may know that the
             // peer is alive.

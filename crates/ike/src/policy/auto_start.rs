@@ -14,7 +14,7 @@ use crate::{EndReason, IkeSpi, SubnetPair};
 
 /// The number of retransmissions after which a peer counts as unresponsive, about 15 seconds by
 /// default. The peer may have restarted and lost the IKE SA.
-const UNANSWERED_MAX: u32 = 5;
+pub(crate) const UNANSWERED_MAX: u32 = 5;
 
 /// The condition under which the gateway initiates a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +58,11 @@ pub struct ConnectionState {
     /// The subnet pairs that no Child SA carries, in the order of the configuration. It is empty
     /// without an IKE SA. See [`Ike::request_pairs`](crate::Ike::request_pairs).
     pub missing: Vec<SubnetPair>,
+    /// The subnet pairs of which no Child SA carries more than a part. The peer may have no more
+    /// addresses (RFC 7296 section 2.9), or may only have requested the part that it needed.
+    pub partial: Vec<SubnetPair>,
+    /// The number of Child SAs with different traffic selectors, or 0 if no pair is partial.
+    pub parts: usize,
     /// Whether the gateway is requesting new Child SAs for the connection.
     pub is_requesting: bool,
     /// Whether the gateway is currently initiating an IKE SA for the connection.

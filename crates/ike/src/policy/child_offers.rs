@@ -2,7 +2,8 @@
 //!
 //! A request has one Key Exchange payload at most, so it expects one suite. It also offers all else
 //! that the connection allows, so that the peer can choose a proposal without PFS, or ask for
-//! another group.
+//! another group. A request without that payload offers no group: OpenIKED would accept such a
+//! proposal and skip its key exchange. If the peer refuses, the next request has both.
 
 use holdfast_crypto::{AeadAlgorithm, Group, Kem};
 use holdfast_ipsec::Spi;
@@ -46,6 +47,7 @@ impl ChildOffers {
                 all.add_configured(proposal, cipher, &connection.fallback_pfs_groups(ike_group));
             }
         }
+        all.offers.retain(|offer| expected.group.is_some() || offer.groups.is_empty());
         all.offers.sort_by_key(|offer| {
             let has_group =
                 expected.group.map_or(offer.groups.is_empty(), |it| offer.groups.contains(&it));
@@ -141,6 +143,12 @@ impl Connection {
         self.proposals_with(cipher).flat_map(groups_of).collect()
     }
 
+    /// Returns the first cipher that is allowed with this Diffie-Hellman group.
+    fn cipher_for(&self, group: Group, ike_group: Group) -> Option<AeadAlgorithm> {
+        let mut ciphers = self.esp_proposals.iter().flat_map(|it| &it.ciphers).copied();
+        ciphers.find(|cipher| self.groups_for(*cipher, ike_group).contains(&group))
+    }
+
     /// Returns the additional key exchange that is allowed for a Child SA with this cipher.
     fn additional_for(&self, cipher: AeadAlgorithm) -> Option<Kem> {
         self.proposals_with(cipher).flat_map(|it| &it.additional).find_map(|kem| *kem)
@@ -155,6 +163,7 @@ impl Connection {
     ) -> Option<ChildSuite> {
         let cipher = model.map(|child| child.parameters.inbound_key.algorithm());
         let cipher = cipher.filter(|cipher| self.proposals_with(*cipher).next().is_some());
+        let cipher = cipher.or_else(|| self.cipher_for(model?.group?, ike_group));
         let cipher = cipher.or_else(|| self.esp_proposals.first()?.ciphers.first().copied())?;
         let first = self.proposals_with(cipher).next()?;
         let additional = model.and_then(|child| child.additional).and(self.additional_for(cipher));
@@ -168,24 +177,31 @@ impl Connection {
     }
 
     /// Returns the suite to expect next after the peer has answered a request with `error`, if
-    /// another key exchange may help.
+    /// another key exchange may help. Unless it is a rekey, the request offered every cipher.
     pub(crate) fn suite_after(
         &self,
         tried: ChildSuite,
         error: &Notify<'_>,
         ike_group: Group,
+        is_rekey: bool,
     ) -> Option<ChildSuite> {
         let allowed = self.groups_for(tried.cipher, ike_group);
         let group = match error.kind {
             NotifyType::INVALID_KE_PAYLOAD => {
                 let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
                 let group = wanted.and_then(Group::from_transform_id);
-                group.filter(|group| tried.group != Some(*group) && allowed.contains(group))?
+                let group = group.filter(|group| tried.group != Some(*group))?;
+                if !allowed.contains(&group) {
+                    let cipher = self.cipher_for(group, ike_group).filter(|_| !is_rekey)?;
+                    let additional = tried.additional.and(self.additional_for(cipher));
+                    return Some(ChildSuite { cipher, group: Some(group), additional, ..tried });
+                }
+                group
             }
-            // Some peers insist on a Diffie-Hellman exchange, often in another group than that of
-            // the IKE SA.
+            // Some peers insist on a Diffie-Hellman exchange, most likely in a configured group.
             NotifyType::NO_PROPOSAL_CHOSEN if tried.group.is_none() => {
-                *allowed.iter().find(|group| **group == ike_group).or(allowed.first())?
+                let mut configured = self.proposals_with(tried.cipher).flat_map(|it| &it.groups);
+                configured.next().copied().unwrap_or(ike_group)
             }
             // Other peers insist on an additional key exchange.
             NotifyType::NO_PROPOSAL_CHOSEN if tried.additional.is_none() => {

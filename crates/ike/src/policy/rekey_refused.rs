@@ -11,13 +11,17 @@ use crate::Outcome;
 use crate::codec::{Chain, Payloads};
 use crate::context::{SaContext, Settings};
 use crate::exchanges::window::INFORMATIONAL;
+use crate::policy::auto_start::UNANSWERED_MAX;
 use crate::policy::credentials::RemoteAuth;
 use crate::sa::lifetime::{Lifetime, lifetime};
-use crate::sa::{ChildPhase, IkeSa, Pending, Phase};
+use crate::sa::{ChildPhase, IkeSa, Outstanding, Pending, Phase};
 
 /// Milliseconds in which a peer that has ignored a rekey must answer an empty request. The peer may
 /// have died since its last sign of life, and must not get the full timeout a second time.
 const ANSWER_MS: u64 = 15_000;
+/// Milliseconds in which a peer that has ignored a request for a new Child SA must answer an empty
+/// request before it counts as unresponsive.
+const PROBE_MS: u64 = 2_000;
 
 impl IkeSa {
     /// Returns whether the peer is a remote access client, meaning that it has a pool address or
@@ -83,6 +87,29 @@ impl IkeSa {
             && self.phase == Phase::Established;
         let asked = self.outstanding.take_if(|asked| is_heard && is_rekey(&asked.pending));
         let Some(asked) = asked else { return false };
+        self.replace_with_empty_request(cx, *asked);
+        self.demand_answer(cx.now, ANSWER_MS);
+        true
+    }
+
+    /// Replaces our request for a new Child SA with an empty request when the peer is about to
+    /// count as unresponsive. A peer that only ignores CREATE_CHILD_SA answers it, and keeps its
+    /// other Child SAs. Returns whether the request was replaced.
+    pub(crate) fn probe_instead_of_opening(&mut self, cx: &mut SaContext<'_>) -> bool {
+        let is_opening =
+            matches!(self.pending(), Some(Pending::RekeyChild(it)) if self.is_opening(it.inbound));
+        let asked = self.outstanding.take_if(|it| is_opening && it.attempt == UNANSWERED_MAX);
+        let Some(asked) = asked else { return false };
+        self.replace_with_empty_request(cx, *asked);
+        // A dead peer does not get the whole timeout again.
+        if let Some(probe) = &mut self.outstanding {
+            (probe.attempt, probe.deadline) = (UNANSWERED_MAX - 1, cx.now.plus_ms(PROBE_MS));
+        }
+        true
+    }
+
+    /// Gives up the CREATE_CHILD_SA request `asked`, and sends an empty request with its Message ID.
+    fn replace_with_empty_request(&mut self, cx: &mut SaContext<'_>, asked: Outstanding) {
         match asked.pending {
             Pending::RekeyChild(rekey) => {
                 cx.sas.child_owners.remove(&rekey.inbound);
@@ -95,7 +122,5 @@ impl IkeSa {
         }
         self.window.send_from(asked.message_id);
         self.send_request(cx, INFORMATIONAL, &Chain::new(), Pending::Liveness);
-        self.demand_answer(cx.now, ANSWER_MS);
-        true
     }
 }

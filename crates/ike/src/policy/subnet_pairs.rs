@@ -57,36 +57,53 @@ impl fmt::Display for SubnetPair {
     }
 }
 
-/// Returns the pairs of these subnets of which none of the Child SAs `children` carries any part.
-/// A peer may narrow a subnet to the addresses that it has (RFC 7296 section 2.9), and would only
-/// give the same answer again.
-pub(crate) fn missing_pairs<'a>(
+/// The share of a subnet, or of a subnet pair, that one Child SA carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Share {
+    Nothing,
+    Part,
+    Whole,
+}
+
+impl Share {
+    fn of(subnet: &TrafficSelector, side: &[TrafficSelector]) -> Self {
+        let share = |own: &TrafficSelector| match own.intersect(subnet) {
+            None => Self::Nothing,
+            Some(_) if own.covers(subnet) => Self::Whole,
+            Some(_) => Self::Part,
+        };
+        side.iter().map(share).max().unwrap_or(Self::Nothing)
+    }
+}
+
+/// Returns the pairs of these subnets of which none of the Child SAs `children` carries any part,
+/// and the pairs of which none carries more than a part.
+pub(crate) fn uncovered_pairs<'a>(
     local: &[TrafficSelector],
     remote: &[TrafficSelector],
     children: impl Iterator<Item = &'a Selectors>,
-) -> Vec<SubnetPair> {
-    let touched = |subnets: &[TrafficSelector], side: &[TrafficSelector]| -> Vec<bool> {
-        subnets.iter().map(|it| side.iter().any(|own| own.intersect(it).is_some())).collect()
-    };
-    // For each local subnet, the remote subnets that it reaches.
+) -> [Vec<SubnetPair>; 2] {
+    // For each local subnet, how much it reaches of each remote subnet.
     let mut carried = Vec::new();
     for child in children {
         if child.local == local && child.remote == remote {
-            return Vec::new();
+            return [Vec::new(), Vec::new()];
         }
-        carried.resize(local.len(), vec![false; remote.len()]);
-        let reached = touched(remote, &child.remote);
-        let rows = carried.iter_mut().zip(touched(local, &child.local));
-        for (row, _) in rows.filter(|(_, is_touched)| *is_touched) {
-            row.iter_mut().zip(&reached).for_each(|(cell, is_reached)| *cell |= is_reached);
+        carried.resize(local.len(), vec![Share::Nothing; remote.len()]);
+        let reached: Vec<Share> = remote.iter().map(|it| Share::of(it, &child.remote)).collect();
+        let rows = carried.iter_mut().zip(local.iter().map(|it| Share::of(it, &child.local)));
+        for (row, own) in rows.filter(|(_, own)| *own != Share::Nothing) {
+            row.iter_mut().zip(&reached).for_each(|(cell, far)| *cell = own.min(*far).max(*cell));
         }
     }
-    carried.resize(local.len(), vec![false; remote.len()]);
-    let rows = local.iter().zip(&carried).flat_map(|(&local, row)| {
-        let open = remote.iter().zip(row).filter(|(_, is_carried)| !**is_carried);
-        open.map(move |(&remote, _)| SubnetPair { local, remote })
-    });
-    rows.filter(|pair| pair.local.is_v6() == pair.remote.is_v6()).take(PAIRS_MAX).collect()
+    carried.resize(local.len(), vec![Share::Nothing; remote.len()]);
+    [Share::Nothing, Share::Part].map(|wanted| {
+        let rows = local.iter().zip(&carried).flat_map(|(&local, row)| {
+            let open = remote.iter().zip(row).filter(move |(_, share)| **share == wanted);
+            open.map(move |(&remote, _)| SubnetPair { local, remote })
+        });
+        rows.filter(|pair| pair.local.is_v6() == pair.remote.is_v6()).take(PAIRS_MAX).collect()
+    })
 }
 
 /// Returns the traffic selectors of few Child SAs that together have exactly these pairs.

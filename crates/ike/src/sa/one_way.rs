@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   first retransmission --> read the ESP counters every 4 s; on new packets, resend the request
-//!     --> packets have arrived for 11 s --> resend every second --> after 4 s, close the IKE SA
+//!     --> any new packet after 15 s --> resend every second --> after 4 s, close the IKE SA
 //! ```
 //!
 //! An answer ends the watch at any point. It is not replicated, so a new owner starts again.
@@ -18,14 +18,14 @@ use crate::{Outcome, Refusal};
 
 /// The interval, in milliseconds, at which the ESP counters of a peer that does not answer are read.
 const LOOK_MS: u64 = 4_000;
-/// The same interval once the peer has been silent for [`FORGET_MS`]. It bounds the work when all
+/// The same interval once the peer has been silent for [`SILENT_MS`]. It bounds the work when all
 /// peers are cut off at once.
 const SILENT_LOOK_MS: u64 = 12_000;
-/// Milliseconds for which packets must arrive without an answer before the last attempts begin.
-const SUSPECT_MS: u64 = 11_000;
-/// Milliseconds without a packet after which earlier packets no longer count. The peer was then cut
-/// off in both directions, like a phone without coverage.
-const FORGET_MS: u64 = 30_000;
+/// Milliseconds without an answer after which any new packet starts the last attempts. A phone that
+/// has just regained coverage answers one of them.
+const SUSPECT_MS: u64 = 15_000;
+/// Milliseconds without a packet after which the peer counts as cut off in both directions.
+const SILENT_MS: u64 = 30_000;
 /// Milliseconds that the last attempts take.
 const LAST_ATTEMPTS_MS: u64 = 4_000;
 /// The minimum milliseconds between two retransmissions outside the regular schedule.
@@ -41,8 +41,8 @@ pub(crate) struct OneWay {
     /// The time at which the ESP counters are next read, or the next of the last attempts is made.
     next: Nanos,
     resent_at: Nanos,
-    /// The first and the latest time at which packets were found since the watch began.
-    heard: Option<(Nanos, Nanos)>,
+    /// The latest time at which packets were found since the watch began.
+    heard: Option<Nanos>,
     close_at: Option<Nanos>,
 }
 
@@ -97,12 +97,10 @@ impl IkeSa {
         let Some(watch) = watch.filter(|watch| awaits_answer && watch.began <= since) else {
             return;
         };
-        let recent = watch.heard.filter(|(_, latest)| now.ms_since(*latest) < FORGET_MS);
-        let first = recent.map_or(now, |(first, _)| first);
-        watch.heard = Some((first, now));
+        watch.heard = Some(now);
         if watch.close_at.is_none() {
             watch.next = watch.next.min(now.plus_ms(LOOK_MS));
-            if now.ms_since(first) >= SUSPECT_MS {
+            if now.ms_since(watch.began) >= SUSPECT_MS {
                 watch.close_in(now, LAST_ATTEMPTS_MS);
             }
         }
@@ -131,9 +129,9 @@ impl IkeSa {
         let OneWay { began, heard, close_at, .. } = *watch;
         match close_at {
             None => {
-                let silent_ms = now.ms_since(heard.map_or(began, |(_, latest)| latest));
+                let silent_ms = now.ms_since(heard.unwrap_or(began));
                 watch.next =
-                    now.plus_ms(if silent_ms < FORGET_MS { LOOK_MS } else { SILENT_LOOK_MS });
+                    now.plus_ms(if silent_ms < SILENT_MS { LOOK_MS } else { SILENT_LOOK_MS });
                 cx.out.outcomes.push_back(Outcome::Silent(self.local_spi));
             }
             Some(at) if now < at => {

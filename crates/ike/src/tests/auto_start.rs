@@ -5,7 +5,7 @@ use holdfast_packet::Nanos;
 
 use super::{CLIENT, GATEWAY, assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
-use crate::{ConnectionState, IkeProposal, IkeSpi, Outcome, Refusal, Start};
+use crate::{ConnectionState, IkeProposal, IkeSpi, Outcome, Refusal, Start, SubnetPair};
 
 fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
     std::iter::from_fn(|| pair.gateway.poll_outcome()).collect()
@@ -30,10 +30,13 @@ fn assert_up(pair: &mut Pair) -> IkeSpi {
     let ike = the_ike_sa(pair);
     let connection = "road".to_owned();
     assert_eq!(outcomes(pair), [Outcome::Initiated { connection, ike }]);
+    let known = &config().connections[0];
     let state = ConnectionState {
         ike: Some(ike),
         peer: pair.gateway.summary_of(ike).map(|sa| sa.peer),
         has_child: true,
+        partial: SubnetPair::all(&known.local_ts, &known.remote_ts).collect(),
+        parts: 1,
         ..ConnectionState::default()
     };
     assert_eq!(pair.gateway.connection_state("road"), state);

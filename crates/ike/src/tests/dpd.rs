@@ -139,3 +139,25 @@ fn dpd_that_is_switched_on_applies_to_established_ike_sas() {
     tunnel.pair.gateway.follow_dpd_interval(tunnel.pair.now, the_ike_sa(&tunnel.pair));
     assert!(tunnel.run(60, true).is_some());
 }
+
+#[test]
+fn one_way_path_with_sparse_traffic_is_closed_within_a_minute() {
+    for sends_at in [&[10, 30, 50][..], &[25, 51]] {
+        let mut tunnel = Tunnel::new(Some(30));
+        tunnel.cut();
+        let closed = (0..60).find(|s| tunnel.run(1, sends_at.contains(s)).is_some());
+        assert!(closed.is_some(), "{sends_at:?}");
+    }
+}
+
+#[test]
+fn phone_that_answers_as_soon_as_it_is_back_stays_connected() {
+    for away_s in (5..200).step_by(7) {
+        let mut tunnel = Tunnel::new(Some(30));
+        tunnel.run(28, true);
+        tunnel.cut();
+        assert_eq!(tunnel.run(away_s, false), None);
+        tunnel.pair.network.loss_percent = 0;
+        assert_eq!(tunnel.run(60, true), None, "{away_s} s");
+    }
+}

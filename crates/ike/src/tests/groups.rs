@@ -2,7 +2,13 @@
 //! shows at the first rekey, because IKE_AUTH negotiates no group for the Child SA (RFC 7296
 //! section 1.2).
 
+use holdfast_crypto::Group;
+use holdfast_ipsec::Spi;
+
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
+use crate::codec::TransformType;
+use crate::policy::algorithm::ChildSuite;
+use crate::policy::child_offers::ChildOffers;
 use crate::testing::Pair;
 use crate::{Outcome, Refusal, Remark};
 
@@ -122,7 +128,7 @@ fn a_rekey_offers_every_configured_proposal_with_the_cipher_of_the_child_sa() {
         // A peer whose proposal names no group must not accept any that the gateway offers.
         pair.client.ike().settings.config.connections[0].rekey_groups.clear();
         let theirs = pair.client.ike().sas.by_spi.values_mut();
-        theirs.for_each(|sa| sa.suite.group = holdfast_crypto::Group::Modp1024);
+        theirs.for_each(|sa| sa.suite.group = Group::Modp1024);
         if ours[0].starts_with("aes128") {
             // The Child SA has the first cipher, which the configuration then loses.
             pair.gateway.settings.config.connections[0].esp_proposals.remove(0);
@@ -138,4 +144,52 @@ fn a_rekey_offers_every_configured_proposal_with_the_cipher_of_the_child_sa() {
         assert_ne!(the_child(&pair), before, "{ours:?}");
         assert_agreement(&mut pair);
     }
+}
+
+#[test]
+fn a_request_without_a_key_exchange_offers_no_group() {
+    let mut connection = config().connections.remove(0);
+    let ours = ["aes256gcm16", "aes256gcm16-modp2048", "aes128gcm16-ecp256"];
+    connection.esp_proposals = ours.iter().map(|it| it.parse().unwrap()).collect();
+    let suite = connection.expected_suite(None, Group::Modp1024).unwrap();
+    for (is_rekey, group) in
+        [true, false].into_iter().flat_map(|it| [(it, None), (it, Some(Group::Modp2048))])
+    {
+        let offers =
+            ChildOffers::new(&connection, Group::Modp1024, ChildSuite { group, ..suite }, is_rekey);
+        let proposals = offers.proposals(Spi::new(0x1000).unwrap());
+        let has_group =
+            |wanted| proposals.iter().any(|it| it.mentions(TransformType::DH) == wanted);
+        assert_eq!((has_group(true), has_group(false)), (group.is_some(), true));
+    }
+}
+
+/// A member of the previous release also rejects every choice but the first after a failover.
+#[test]
+fn a_child_sa_is_rekeyed_again_if_the_next_owner_rejects_the_peers_choice() {
+    let mut ours = config();
+    let both = ["aes256gcm16-ecp256", "aes256gcm16"];
+    ours.connections[0].esp_proposals = both.iter().map(|it| it.parse().unwrap()).collect();
+    let mut pair = Pair::new(ours.clone(), client(), 730);
+    assert!(pair.connect());
+    pair.client.insist_on(both[1]);
+    pair.client.ike().settings.config.connections[0].rekey_groups.clear();
+    pair.client.ike().sas.by_spi.values_mut().for_each(|sa| sa.suite.group = Group::Modp1024);
+    let before = the_child(&pair);
+    pair.gateway.rekey_child(pair.now, before).unwrap();
+    pair.collect();
+    let mut narrow = ours.clone();
+    narrow.connections[0].esp_proposals.pop();
+    pair.take_over_with(narrow);
+    pair.run_ms(2_000);
+    assert_eq!(the_child(&pair), before);
+    let Some(Remark::Refused(row)) = pair.gateway.poll_remark() else { panic!("no report") };
+    assert_eq!(row.reason, Refusal::RekeyRefused);
+    pair.gateway.settings.config.connections[0] = ours.connections.remove(0);
+    for _ in 0..70 {
+        pair.run_ms(1_000);
+        assert_agreement(&mut pair);
+        assert_eq!(pair.committed.children.len(), 1);
+    }
+    assert_ne!(the_child(&pair), before);
 }

@@ -83,9 +83,10 @@ fn child_sas_do_not_pile_up_against_a_peer_that_always_narrows() {
     let mut pair = Pair::new(config(), client(), 781);
     initiate(&mut pair);
     let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
-    assert_eq!(missing(&pair), [], "a part of a subnet is the peer's answer for all of it");
     let ours = &config().connections[0];
     let all: Vec<SubnetPair> = SubnetPair::all(&ours.local_ts, &ours.remote_ts).collect();
+    let state = pair.gateway.connection_state("road");
+    assert_eq!((&state.missing[..], &state.partial), (&[][..], &all));
     pair.gateway.request_pairs(pair.now, ike, &all);
     pair.run_ms(1_000);
     assert_eq!(the_child(&pair), child);
@@ -169,4 +170,17 @@ fn child_sa_that_has_lost_a_part_of_its_subnets_is_rekeyed_unchanged_in_both_rol
         assert_agreement(&mut pair);
     }
     assert_eq!(missing(&pair), subnets(&[3]));
+}
+
+#[test]
+fn new_child_sa_is_retried_with_the_group_of_another_cipher() {
+    let mut pair = site(true, &[1, 2, 3]);
+    initiate(&mut pair);
+    let ours = ["aes256gcm16-ecp384", "aes128gcm16-ecp256"];
+    pair.gateway.settings.config.connections[0].esp_proposals =
+        ours.iter().map(|it| it.parse().unwrap()).collect();
+    pair.client.insist_on(ours[1]);
+    repair(&mut pair);
+    assert_eq!(missing(&pair), []);
+    assert_agreement(&mut pair);
 }

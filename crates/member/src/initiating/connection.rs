@@ -66,9 +66,17 @@ pub(super) struct Failures {
 /// Returns the pause after a failure that follows `earlier` others. It doubles each time, and
 /// jitter shortens it by up to half.
 pub(super) fn backoff_ms(earlier: u32, seed: u64, now: Nanos) -> u64 {
-    let doubled = limits::INITIATE_RETRY_MS.checked_shl(earlier.min(16));
-    let most_ms = doubled.unwrap_or(u64::MAX).min(limits::INITIATE_RETRY_MS_MAX);
-    most_ms.saturating_sub(mix(seed, now.0) % (most_ms / 2).max(1))
+    doubled_ms(limits::INITIATE_RETRY_MS, limits::INITIATE_RETRY_MS_MAX, earlier, mix(seed, now.0))
+}
+
+/// Returns the much longer pause after a request that disturbed the working Child SAs.
+pub(super) fn slow_backoff_ms(earlier: u32, seed: u64, now: Nanos) -> u64 {
+    doubled_ms(limits::SLOW_RETRY_MS, limits::SLOW_RETRY_MS_MAX, earlier, mix(seed, now.0))
+}
+
+fn doubled_ms(first_ms: u64, cap_ms: u64, times: u32, jitter: u64) -> u64 {
+    let most_ms = first_ms.checked_shl(times.min(16)).unwrap_or(u64::MAX).min(cap_ms);
+    most_ms.saturating_sub(jitter % (most_ms / 2).max(1))
 }
 
 /// The state that decides when, and to which peer address, the gateway initiates one IKE
@@ -137,18 +145,10 @@ impl ConnectionInitiator {
             state => state,
         };
         let is_same_peer = before.addresses == self.addresses;
-        let mut added = Vec::new();
-        if before.has_child && (before.subnets != self.subnets || !before.pairs.added().is_empty())
-        {
-            let is_new = |pair: &SubnetPair| {
-                !pair.is_within(&before.subnets) || before.pairs.added().contains(pair)
-            };
-            added.extend(self.all_pairs().take(limits::REFUSED_PAIRS_MAX).filter(is_new));
-        }
         Self {
             state,
             has_child: before.has_child,
-            pairs: before.pairs.reconfigured(added),
+            pairs: before.pairs.reconfigured(),
             peer: before.peer,
             unannounced: before.unannounced,
             names: if is_same_peer { before.names.clone() } else { Names::default() },
@@ -286,8 +286,9 @@ impl ConnectionInitiator {
 
     /// Triggers an on-demand connection, because there is traffic for it that no Child SA carries.
     /// Traffic does not shorten the backoff after failed attempts.
-    pub(super) fn note_traffic(&mut self) {
+    pub(super) fn note_traffic(&mut self, now: Nanos) {
         if self.start == Start::OnTraffic {
+            self.pairs.note_traffic(now);
             self.requested_attempts = self.requested_attempts.max(self.all_addresses());
         }
     }
@@ -336,15 +337,13 @@ impl ConnectionInitiator {
         if let Some(reason) = ended.and_then(|it| it.refusal).filter(|_| !seen.has_child) {
             return Some(Step::GiveUp(ike, reason));
         }
-        if ended.is_some() && !seen.missing.is_empty() {
+        if self.pairs.has_failed() && (ended.is_some() || self.history.is_none()) {
             self.note_failure(now);
         } else if seen.has_child && !self.pairs.has_failed() {
             self.history = None;
         }
         let may_request = may_begin && self.is_wanted() && !seen.is_requesting;
-        let is_satisfied =
-            ended.is_some() || seen.missing.is_empty() && self.pairs.added().is_empty();
-        if is_satisfied {
+        if ended.is_some() || self.pairs.missing().is_empty() {
             self.requested_attempts = 0;
             return None;
         }
@@ -354,7 +353,7 @@ impl ConnectionInitiator {
 
     /// Returns whether to initiate an IKE SA now for a connection that has none that answers.
     fn needs_ike_sa(&mut self, now: Nanos, seen: &ConnectionState, had_child: bool) -> bool {
-        let is_unfinished = self.pairs.lose_ike_sa() || !had_child;
+        let is_unfinished = self.pairs.lose_ike_sa(now, self.seed) || !had_child;
         if seen.is_initiating {
             if !matches!(self.state, InitiatorState::Initiating { .. }) {
                 self.state = InitiatorState::Initiating { since: now };
@@ -385,14 +384,21 @@ impl ConnectionInitiator {
 
     /// Records that the IKE SA that the gateway initiated is established. The peer does not create
     /// the remaining Child SAs of such an IKE SA, so they are requested at once.
-    pub(super) const fn established(&mut self, now: Nanos, has_child: bool) {
+    pub(super) fn established(&mut self, now: Nanos, has_child: bool) {
         (self.state, self.has_child) = (InitiatorState::Up { since: now }, has_child);
-        self.pairs.hurry();
+        self.pairs.begin_ike_sa();
     }
 
     /// Records that the peer refused a Child SA. Returns whether that should be logged.
-    pub(super) fn child_refused(&mut self, selectors: &Selectors, reason: Refusal) -> bool {
-        self.pairs.refused(SubnetPair::all(&selectors.local, &selectors.remote), reason)
+    pub(super) fn child_refused(
+        &mut self,
+        now: Nanos,
+        selectors: &Selectors,
+        reason: Refusal,
+        is_redundant: bool,
+    ) -> bool {
+        let pairs = SubnetPair::all(&selectors.local, &selectors.remote);
+        self.pairs.refused(now, pairs, reason, is_redundant, self.seed)
     }
 
     /// Records the address to which the gateway is about to initiate.
@@ -477,7 +483,7 @@ impl ConnectionInitiator {
     /// and should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
         self.note_failure(now);
-        self.pairs.lose_ike_sa();
+        self.pairs.lose_ike_sa(now, self.seed);
         self.names.addresses.pop_front();
         (self.names.pending, self.names.last_failed) = (None, None);
         if self.names.addresses.is_empty() {
@@ -504,12 +510,15 @@ impl ConnectionInitiator {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::ops::Range;
 
     const NOTHING: &ConnectionState = &ConnectionState {
         ike: None,
         peer: None,
         has_child: false,
         missing: Vec::new(),
+        partial: Vec::new(),
+        parts: 0,
         is_requesting: false,
         is_initiating: false,
     };
@@ -518,6 +527,8 @@ mod tests {
         peer: None,
         has_child: true,
         missing: Vec::new(),
+        partial: Vec::new(),
+        parts: 0,
         is_requesting: false,
         is_initiating: false,
     };
@@ -526,6 +537,8 @@ mod tests {
         peer: None,
         has_child: false,
         missing: Vec::new(),
+        partial: Vec::new(),
+        parts: 0,
         is_requesting: false,
         is_initiating: true,
     };
@@ -553,7 +566,7 @@ mod tests {
     fn refuse(initiator: &mut ConnectionInitiator, third: u8) {
         let SubnetPair { local, remote } = pair(third);
         let selectors = Selectors { local: vec![local], remote: vec![remote] };
-        initiator.child_refused(&selectors, Refusal::SelectorsUnacceptable);
+        initiator.child_refused(Nanos::ZERO, &selectors, Refusal::SelectorsUnacceptable, false);
     }
 
     fn initiator(start: Start, addresses: u8) -> ConnectionInitiator {
@@ -663,36 +676,96 @@ mod tests {
         assert!(!initiator.is_up() && !initiator.is_requested() && initiator.needs_notice());
     }
 
+    fn narrowed(thirds: &[u8], parts: usize) -> ConnectionState {
+        ConnectionState { partial: thirds.iter().copied().map(pair).collect(), parts, ..UP.clone() }
+    }
+
+    /// Reviews the connection once a second, and returns the number of requests.
+    fn requests(
+        it: &mut ConnectionInitiator,
+        seconds: Range<u64>,
+        seen: &ConnectionState,
+    ) -> usize {
+        seconds.filter_map(|s| it.step(Nanos::from_secs(s), seen)).count()
+    }
+
     #[test]
-    fn subnet_that_a_configuration_change_widens_is_requested_once() {
-        let configured = |length| {
-            let mut it = initiator(Start::Now, 1);
-            let remote = TrafficSelector::prefix([10, 77, 0, 0].into(), length);
-            it.subnets = Selectors { local: vec![pair(0).local], remote: vec![remote] };
-            it
-        };
-        let mut before = configured(24);
-        before.step(Nanos::ZERO, UP);
-        for (length, requests) in [(16, 1), (24, 0), (25, 0)] {
-            let mut after = configured(length).with_state_of(Some(&before));
-            let steps = (1..99).filter_map(|s| after.step(Nanos::from_secs(s), UP));
-            assert_eq!(steps.count(), requests, "/{length}");
+    fn partly_covered_pair_is_requested_once_for_each_ike_sa_subnet_change_and_lost_child_sa() {
+        let mut it = initiator(Start::Now, 1);
+        assert_eq!(requests(&mut it, 0..1, &narrowed(&[1], 2)), 0);
+        assert!(!it.is_up());
+        assert_eq!(requests(&mut it, 1..100, &narrowed(&[1], 2)), 1);
+        assert!(it.is_up());
+        assert_eq!(requests(&mut it, 100..200, &narrowed(&[1], 1)), 1);
+        let mut it = initiator(Start::Now, 1).with_state_of(Some(&it));
+        assert_eq!(requests(&mut it, 200..300, &narrowed(&[1], 1)), 0);
+        assert_eq!(requests(&mut it, 300..400, &narrowed(&[2], 1)), 1);
+        let other = ConnectionState { ike: Some(IkeSpi(2)), ..narrowed(&[2], 1) };
+        assert_eq!(requests(&mut it, 400..500, &other), 1);
+        it.established(Nanos::from_secs(500), true);
+        assert_eq!(requests(&mut it, 500..600, &narrowed(&[2], 1)), 0, "IKE_AUTH has asked");
+    }
+
+    #[test]
+    fn narrowed_pair_is_requested_again_for_traffic_with_backoff_and_for_an_operator_at_once() {
+        let (mut it, seen) = (initiator(Start::OnTraffic, 1), narrowed(&[1], 1));
+        assert_eq!((requests(&mut it, 0..10, &seen), it.is_up()), (0, true));
+        let asked = (10..3_600).filter(|s| {
+            it.note_traffic(Nanos::from_secs(*s));
+            it.step(Nanos::from_secs(*s), &seen).is_some()
+        });
+        let asked: Vec<u64> = asked.collect();
+        assert!(asked[0] == 10 && (4..=6).contains(&asked.len()), "{asked:?}");
+        it.request_start(Nanos::from_secs(3_600));
+        assert_eq!((requests(&mut it, 3_600..3_602, &seen), it.is_up()), (1, true));
+    }
+
+    #[test]
+    fn pair_for_which_the_peer_grants_a_duplicate_is_rarely_requested() {
+        let (mut it, seen) = (initiator(Start::Now, 1), lacking(true, &[1]));
+        let selectors = Selectors { local: vec![pair(1).local], remote: vec![pair(1).remote] };
+        let mut asked = 0;
+        for now in (0..3_600).map(Nanos::from_secs) {
+            if it.step(now, &seen).is_some() {
+                it.child_refused(now, &selectors, Refusal::SelectorsUnacceptable, true);
+                asked += 1;
+            }
         }
+        assert!((4..=6).contains(&asked), "{asked}");
+        assert_eq!(requests(&mut it, 3_600..3_602, &lacking(false, &[1])), 1, "nothing to disturb");
+    }
+
+    #[test]
+    fn pair_whose_request_costs_the_ike_sa_keeps_its_backoff_on_the_next_one() {
+        let (mut it, seen) = (initiator(Start::Now, 1), lacking(true, &[1]));
+        let mut lost = Vec::new();
+        it.set_peer(([192, 0, 2, 1], 500).into());
+        it.established(Nanos::ZERO, true);
+        for s in 0..3_600 {
+            let now = Nanos::from_secs(s);
+            if it.step(now, &seen).is_some() {
+                it.step(now, NOTHING);
+                it.established(now, true);
+                lost.push(s);
+            }
+        }
+        assert!(lost[..2] == [0, 1] && (5..=7).contains(&lost.len()), "{lost:?}");
+        assert!(it.history().is_some() && it.refusal() == Some(Refusal::PeerUnresponsive));
     }
 
     #[test]
     fn manual_and_on_demand_connections_are_initiated_only_when_triggered() {
         let mut never = initiator(Start::Never, 2);
         assert_eq!((never.state(), never.due()), (InitiatorState::Down { next: None }, None));
-        never.note_traffic();
+        never.note_traffic(Nanos::ZERO);
         assert!(!never.initiates(Nanos::ZERO, NOTHING));
         never.request_start(Nanos::ZERO);
         assert_eq!(attempts(&mut never, 9).len(), 2, "each address once");
         let mut on_traffic = initiator(Start::OnTraffic, 1);
         assert!(!on_traffic.initiates(Nanos::ZERO, NOTHING));
-        on_traffic.note_traffic();
+        on_traffic.note_traffic(Nanos::ZERO);
         assert_eq!(attempts(&mut on_traffic, 9).len(), 1);
-        on_traffic.note_traffic();
+        on_traffic.note_traffic(Nanos::ZERO);
         assert!(!on_traffic.initiates(Nanos::ZERO, NOTHING), "not sooner than after the pause");
         assert!(on_traffic.initiates(Nanos::from_secs(1), NOTHING));
     }

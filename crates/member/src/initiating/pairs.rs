@@ -3,8 +3,12 @@
 //! Each pair has its own backoff, so a pair that the peer always refuses does not delay another.
 //! The backoff ends only when the pair has had a Child SA for some time, so a peer that deletes
 //! every Child SA is not asked in a loop.
+//!
+//! A request that the peer ignores, or answers with a duplicate Child SA, disturbs the Child SAs
+//! that work. While there are any, such a request is followed by a much longer pause.
 
-use super::connection::backoff_ms;
+use super::connection::{backoff_ms, slow_backoff_ms};
+use super::narrowing::Narrowing;
 use crate::limits;
 use holdfast_ike::{ConnectionState, Refusal, SubnetPair};
 use holdfast_packet::Nanos;
@@ -40,6 +44,29 @@ struct Requests {
     next: Nanos,
     answer: Option<PeerAnswer>,
     carried_since: Option<Nanos>,
+    /// The number of requests that disturbed the working Child SAs, and the end of the long pause
+    /// after the last one.
+    disturbances: u32,
+    paused_until: Nanos,
+    /// Whether an IKE SA was lost during a request. The first time, the peer may have restarted.
+    has_lost_ike_sa: bool,
+}
+
+impl Requests {
+    fn pause(&mut self, now: Nanos, seed: u64) {
+        self.paused_until = now.plus_ms(slow_backoff_ms(self.disturbances, seed, now));
+        self.disturbances = self.disturbances.saturating_add(1);
+    }
+
+    /// Returns the end of the long pause, which only protects Child SAs that exist.
+    const fn pause_end(&self, has_child: bool) -> Nanos {
+        if has_child { self.paused_until } else { Nanos::ZERO }
+    }
+
+    fn is_postponed_by_peer(&self) -> bool {
+        self.answer == Some(PeerAnswer::Refused(Refusal::TemporaryFailure))
+            && self.count < TEMPORARY_FAILURES_MAX
+    }
 }
 
 /// The subnet pairs that a connection lacks. This is not replicated: a new owner compares the
@@ -48,9 +75,12 @@ struct Requests {
 pub(super) struct MissingPairs {
     missing: Vec<SubnetPair>,
     requests: BTreeMap<SubnetPair, Requests>,
-    /// The pairs that a configuration change has added or widened. They are requested once even if
-    /// a Child SA carries a part of them.
-    added: Vec<SubnetPair>,
+    narrowing: Narrowing,
+    has_child: bool,
+    /// Whether the Child SA is the peer's answer to our IKE_AUTH, and has not been observed yet.
+    is_first_answer: bool,
+    /// The pairs of the latest round of requests.
+    asked: BTreeSet<SubnetPair>,
     /// The start of the round of requests that is in progress.
     round_since: Option<Nanos>,
     /// The peer's latest final refusal in that round.
@@ -72,16 +102,9 @@ pub(super) struct RoundEnd {
 }
 
 impl MissingPairs {
-    /// Forgets the backoff after a configuration change, which may have fixed the failures and has
-    /// added the pairs `added`.
-    pub(super) fn reconfigured(&self, added: Vec<SubnetPair>) -> Self {
-        let Self { missing, round_since, has_failed, .. } = self.clone();
-        Self { missing, round_since, has_failed, added, ..Self::default() }
-    }
-
-    /// Returns the pairs that wait for the one request that a configuration change causes.
-    pub(super) fn added(&self) -> &[SubnetPair] {
-        &self.added
+    /// Forgets the backoff after a configuration change, which may have fixed the failures.
+    pub(super) fn reconfigured(&self) -> Self {
+        Self { requests: BTreeMap::new(), quiet_until: Nanos::ZERO, ..self.clone() }
     }
 
     /// Compares the pairs with the connection's current Child SAs. Returns the result of a round of
@@ -92,11 +115,23 @@ impl MissingPairs {
         seen: &ConnectionState,
         seed: u64,
     ) -> Option<RoundEnd> {
-        if self.missing != seen.missing && self.round_since.is_none() {
+        let ended = self.round_since.take_if(|_| !seen.is_requesting);
+        let is_first_answer = std::mem::take(&mut self.is_first_answer);
+        self.narrowing.observe(seen);
+        let mut missing = seen.missing.clone();
+        for pair in &seen.partial {
+            let is_postponed = self.requests.get(pair).is_some_and(Requests::is_postponed_by_peer);
+            if is_first_answer || ended.is_some() && self.asked.contains(pair) && !is_postponed {
+                self.narrowing.accept(now, *pair, seed);
+            } else if !self.narrowing.is_accepted(pair) {
+                missing.push(*pair);
+            }
+        }
+        if self.missing != missing && self.round_since.or(ended).is_none() {
             self.quiet_until = now.plus_ms(backoff_ms(0, seed, now));
         }
-        self.missing.clone_from(&seen.missing);
-        let ended = self.round_since.take_if(|_| !seen.is_requesting);
+        (self.missing, self.has_child) = (missing, seen.has_child);
+        let mut is_paused = false;
         let mut earlier = std::mem::take(&mut self.requests);
         for pair in &self.missing {
             let mut requests = earlier.remove(pair).unwrap_or_default();
@@ -104,6 +139,7 @@ impl MissingPairs {
             if requests.count > 0 && (was_carried || ended.is_some()) {
                 requests.answer.get_or_insert(PeerAnswer::Closed);
             }
+            is_paused |= now < requests.pause_end(seen.has_child);
             self.requests.insert(*pair, requests);
         }
         self.requests.extend(earlier.into_iter().filter_map(|(pair, requests)| {
@@ -111,15 +147,23 @@ impl MissingPairs {
             let carried = Requests { carried_since: Some(since), answer: None, ..requests };
             (now.ms_since(since) < limits::CONNECTION_STABLE_MS).then_some((pair, carried))
         }));
-        self.has_failed = !self.missing.is_empty() && (self.has_failed || ended.is_some());
+        self.has_failed =
+            !self.missing.is_empty() && (self.has_failed || ended.is_some() || is_paused);
         self.is_urgent &= !self.missing.is_empty();
         ended.map(|_| RoundEnd { refusal: self.round_refusal.take() })
     }
 
     /// Notes that the connection has no IKE SA. Returns whether that ended a round of requests.
-    pub(super) fn lose_ike_sa(&mut self) -> bool {
-        self.missing.clear();
-        self.added.clear();
+    pub(super) fn lose_ike_sa(&mut self, now: Nanos, seed: u64) -> bool {
+        let was_disturbed = self.round_since.is_some() && self.has_child;
+        for pair in self.missing.drain(..).filter(|it| was_disturbed && self.asked.contains(it)) {
+            let requests = self.requests.entry(pair).or_default();
+            if std::mem::replace(&mut requests.has_lost_ike_sa, true) {
+                requests.answer = Some(PeerAnswer::Refused(Refusal::PeerUnresponsive));
+                requests.pause(now, seed);
+            }
+        }
+        self.is_first_answer = false;
         (self.has_failed, self.round_refusal) = (false, None);
         self.round_since.take().is_some()
     }
@@ -133,37 +177,60 @@ impl MissingPairs {
         let mut due = Vec::new();
         for pair in &self.missing {
             let requests = self.requests.entry(*pair).or_default();
-            if is_urgent || requests.next <= now {
+            if (is_urgent || requests.next <= now) && requests.pause_end(self.has_child) <= now {
                 requests.next = now.plus_ms(backoff_ms(requests.count, seed, now));
                 requests.count = requests.count.saturating_add(1);
                 due.push(*pair);
             }
         }
-        let missing = BTreeSet::from_iter(&self.missing);
-        due.extend(self.added.drain(..).filter(|pair| !missing.contains(pair)));
         if !due.is_empty() {
+            self.asked = due.iter().copied().collect();
             (self.round_since, self.round_refusal) = (Some(now), None);
         }
         due
     }
 
-    /// Makes all missing pairs due at once, in a round of their own.
-    pub(super) const fn hurry(&mut self) {
+    /// Makes all pairs that are not carried whole due at once, in a round of their own.
+    pub(super) fn hurry(&mut self) {
         (self.is_urgent, self.round_since) = (true, None);
+        self.requests.values_mut().for_each(|it| it.paused_until = Nanos::ZERO);
+        self.narrowing.doubt(Nanos::MAX);
     }
 
-    /// Records that the peer refused `pairs`. Returns whether that is news for any of them.
+    /// Makes the missing pairs due at once on an IKE SA that the gateway has just initiated, except
+    /// those whose unanswered requests may be the reason why a new IKE SA was needed.
+    pub(super) fn begin_ike_sa(&mut self) {
+        (self.is_urgent, self.round_since, self.is_first_answer) = (true, None, true);
+        let unanswered = Some(PeerAnswer::Refused(Refusal::PeerUnresponsive));
+        for requests in self.requests.values_mut().filter(|it| it.answer != unanswered) {
+            requests.paused_until = Nanos::ZERO;
+        }
+    }
+
+    /// Notes traffic that no Child SA carries, which may belong to a pair that the peer narrowed.
+    pub(super) fn note_traffic(&mut self, now: Nanos) {
+        self.narrowing.doubt(now);
+    }
+
+    /// Records that the peer refused `pairs`, with a duplicate Child SA if `is_redundant` is set.
+    /// Returns whether that is news for any of them.
     pub(super) fn refused(
         &mut self,
+        now: Nanos,
         pairs: impl Iterator<Item = SubnetPair>,
         reason: Refusal,
+        is_redundant: bool,
+        seed: u64,
     ) -> bool {
         let (answer, mut is_news) = (Some(PeerAnswer::Refused(reason)), false);
         for pair in pairs.take(limits::REFUSED_PAIRS_MAX) {
             let requests = self.requests.entry(pair).or_default();
             is_news |= std::mem::replace(&mut requests.answer, answer) != answer;
-            if reason != Refusal::TemporaryFailure || requests.count >= TEMPORARY_FAILURES_MAX {
+            if !requests.is_postponed_by_peer() {
                 self.round_refusal = Some(reason);
+            }
+            if is_redundant || reason == Refusal::PeerUnresponsive {
+                requests.pause(now, seed);
             }
         }
         is_news
@@ -171,8 +238,9 @@ impl MissingPairs {
 
     /// Returns the time at which the next missing pair is due.
     pub(super) fn next(&self) -> Option<Nanos> {
-        let next = self.missing.iter().filter_map(|pair| self.requests.get(pair)).map(|it| it.next);
-        next.min().map(|next| next.max(self.quiet_until))
+        let all = self.missing.iter().filter_map(|pair| self.requests.get(pair));
+        let next = all.map(|it| it.next.max(it.pause_end(self.has_child))).min();
+        next.map(|next| next.max(self.quiet_until))
     }
 
     /// Returns the start of the round of requests that is in progress, if there is one.

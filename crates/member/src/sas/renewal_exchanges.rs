@@ -226,13 +226,14 @@ impl Member {
                 Outcome::InitiationFailed { connection, reason } => {
                     self.initiator.on_failed(&mut cx.out, now, connection, reason)
                 }
-                Outcome::ChildRefused { connection, selectors, reason } => {
+                Outcome::ChildRefused { connection, selectors, reason, is_redundant } => {
                     self.initiator.on_child_refused(
                         &mut cx.out,
                         now,
                         connection,
                         &selectors,
                         reason,
+                        is_redundant,
                     );
                 }
                 Outcome::NotReestablished { old, reason } => {

@@ -3,6 +3,7 @@
 use super::*;
 use holdfast_api::{RefusalsRequest, RequestKind, StartConnection};
 use holdfast_ike::Start;
+use holdfast_ike::testing::RekeyRefusal;
 use holdfast_member::{
     InitiatorState, InitiatorStatus, RequestedSettings, SettingsRequest, limits,
 };
@@ -416,4 +417,41 @@ fn peer_that_deletes_every_child_sa_or_refuses_every_pair_is_asked_with_backoff(
     let begun = refusing.node(owner(&refusing)).unwrap().member().ike_counters().begun;
     assert!((5..=8).contains(&begun), "{begun} IKE SAs in 40 s");
     assert_eq!(count(&refusing, |event| matches!(event, MemberEvent::Initiated { .. })), 0);
+}
+
+#[test]
+fn rest_of_a_subnet_is_requested_after_the_peer_has_opened_a_child_sa_for_a_part() {
+    let subnet = |length| holdfast_ipsec::TrafficSelector::prefix([10, 77, 0, 0].into(), length);
+    for start in [Start::OnTraffic, Start::Never] {
+        let mut world = world(initiating(start));
+        world.run_for_ms(3_000);
+        let now = world.now();
+        world.peers_mut()[0].set_local_ts(subnet(24));
+        world.peers_mut()[0].initiate(now);
+        world.run_for_ms(3_000);
+        world.peers_mut()[0].set_local_ts(subnet(16));
+        assert_eq!(world.peers()[0].child_sas(), 1);
+        world.send_from_target(0, [10, 77, 5, 9].into());
+        if start == Start::Never {
+            assert!(matches!(start_site(&mut world), OperatorReply::Initiators(_)));
+        }
+        world.run_for_ms(2_000);
+        world.send_from_target(0, [10, 77, 5, 9].into());
+        world.run_for_ms(100);
+        assert_eq!((world.peers()[0].child_sas(), world.peers()[0].calls()), (2, 1), "{start:?}");
+    }
+}
+
+#[test]
+fn peer_that_ignores_requests_for_child_sas_keeps_its_ike_sa_and_its_working_subnet() {
+    let mut world = world(Setup { subnets: 2, ..initiating(Start::Now) });
+    world.peers_mut()[0].refuse_rekeys(RekeyRefusal::IsSilent);
+    world.run_for_ms(60_000);
+    assert_eq!(world.node(owner(&world)).unwrap().member().ike_counters().begun, 1);
+    assert_eq!(world.peers()[0].child_sas(), 1);
+    let (_, rows) = reports(&mut world);
+    assert!(
+        matches!(&rows[..], [("peer_unresponsive", it)] if it.contains("10.77.1.0")),
+        "{rows:?}"
+    );
 }
