@@ -35,9 +35,10 @@ pub(super) fn connections(
     let has_rules = |now: &Setting| lines(Some(now), RULES).next().is_some();
     let mut ranges = Vec::new();
     // Without all edits since its own revision, a member cannot tell which selectors have changed.
+    // The first revision is usually the member's own file, so only access rules wait for it.
     if used == 0 || !later().any(|revision| revision.generation - 1 == used) {
-        let restricted = active.with_prefix("connection.").filter(|(_, now)| has_rules(now));
-        return restricted.filter_map(|(name, _)| id(name)).collect();
+        let all = active.with_prefix("connection.").filter(|(_, now)| used > 0 || has_rules(now));
+        return all.filter_map(|(name, _)| id(name)).collect();
     }
     // The earliest edit of an entry holds its value in revision `used`.
     let edits = later().rev().flat_map(|revision| {
