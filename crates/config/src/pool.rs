@@ -5,7 +5,7 @@ use super::prefix::addresses;
 use super::read::{Section, list, number, parsed, text};
 use super::shards::{WholePool, per_shard};
 use holdfast_ike::{AddressPool, Identity};
-use holdfast_ipsec::AddressRange;
+use holdfast_ipsec::{AddressRange, RangeWidths};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use toml::de::DeValue;
@@ -36,9 +36,11 @@ const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-1
 /// Parses one `[[pool]]` entry, which defines the virtual IP addresses that are leased to peers.
 pub(super) fn pool(s: Section<'_, '_>) -> Option<WholePool> {
     let name = s.required("name", text);
-    let ranges = s.required("addresses", |value| match bounded_list(RANGES_MAX, leased)(value)? {
-        none if none.is_empty() => Err("must contain at least one prefix or range".to_owned()),
-        ranges => Ok(ranges),
+    let ranges = s.required("addresses", |value| {
+        match bounded_list(RANGES_MAX, |it| Ok((leased(it)?, range(it)?.span())))(value)? {
+            none if none.is_empty() => Err("must contain at least one prefix or range".to_owned()),
+            ranges => Ok(ranges),
+        }
     });
     let server = parsed::<IpAddr>("an IP address such as 10.0.0.53");
     let dns = s.or("dns", Vec::new(), bounded_list(DNS_ENTRIES_MAX, server)).value;
@@ -51,7 +53,7 @@ pub(super) fn pool(s: Section<'_, '_>) -> Option<WholePool> {
         .map(|at| at.value);
     if let Some(ranges) = &ranges {
         let is_outside =
-            |part: &&AddressRange| ranges.value.iter().all(|it| it.intersect(part).is_none());
+            |part: &&AddressRange| ranges.value.iter().all(|(it, _)| it.intersect(part).is_none());
         for outside in reserved.value.iter().filter(is_outside) {
             let what = format!("the reserved range {outside} is not part of this pool");
             let remedy = "add the range to addresses as well, or remove it from reserved";
@@ -60,9 +62,20 @@ pub(super) fn pool(s: Section<'_, '_>) -> Option<WholePool> {
     }
     s.finish();
     let (name, ranges, reserved) = (name?.value, ranges?.value, reserved.value);
+    let widths = Arc::new(RangeWidths::new(ranges.iter().copied()));
+    let ranges = ranges.into_iter().map(|(range, _)| range).collect();
     let other_shards = Vec::new();
-    let pool =
-        AddressPool { name, ranges, other_shards, reserved, fixed, devices_per_user, dns, domains };
+    let pool = AddressPool {
+        name,
+        ranges,
+        widths,
+        other_shards,
+        reserved,
+        fixed,
+        devices_per_user,
+        dns,
+        domains,
+    };
     Some(WholePool { selectors: pool.selectors(), pool: Arc::new(pool), shard_addresses })
 }
 

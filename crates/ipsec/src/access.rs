@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_packet::{Flow, Nanos, siphash_2_4};
 
-use crate::ownership::{ConfiguredSelectors, RangeWidths, Side};
+use crate::ownership::{ConfiguredSelectors, RangeWidths, RankedRange, Side};
 use crate::{AddressRange, PrefixMap, TrafficSelector};
 
 /// The ID of a load-balanced service. It is derived from the service's name, so it is the same on
@@ -268,28 +268,28 @@ impl RuleBook {
         Self { connections, has_rules, narrowest: RangeWidths::default() }
     }
 
-    /// Adds the traffic selectors of the connections, each given as its name, its `local_ts` and
-    /// its `remote_ts`. `elsewhere` are the ranges of peers that other shards serve.
+    /// Adds the traffic selectors of the connections, each given as its name, its `local_ts`, its
+    /// `remote_ts` and the [written widths](crate::remote_ranges) of its pool. `elsewhere` are the ranges of peers that other shards serve.
     #[must_use]
     pub fn with_selectors<'a>(
         mut self,
-        all: impl IntoIterator<Item = (&'a str, &'a [TrafficSelector], &'a [TrafficSelector])>,
-        elsewhere: impl IntoIterator<Item = AddressRange>,
+        all: impl IntoIterator<Item = (&'a str, [&'a [TrafficSelector]; 2], Option<&'a RangeWidths>)>,
+        elsewhere: impl IntoIterator<Item = RankedRange>,
     ) -> Self {
         let (mut locals, mut remotes) = (BTreeMap::new(), BTreeMap::new());
-        for (name, local, remote) in all {
+        for (name, [local, remote], written) in all {
             let at = self.connections.binary_search_by_key(&ConnectionId::of(name), |(id, _)| *id);
             let Some((_, rules)) = at.ok().and_then(|at| self.connections.get_mut(at)) else {
                 continue;
             };
-            let local = locals.entry(local).or_insert_with(|| Arc::new(Side::new(&[], local)));
+            let local =
+                locals.entry(local).or_insert_with(|| Arc::new(Side::new(&[], local, None)));
             let remote = remotes
-                .entry((remote, rules.maps.clone()))
-                .or_insert_with(|| Arc::new(Side::new(&rules.maps, remote)));
+                .entry((remote, rules.maps.clone(), written.map(std::ptr::from_ref)))
+                .or_insert_with(|| Arc::new(Side::new(&rules.maps, remote, written)));
             rules.selectors =
                 ConfiguredSelectors { local: Arc::clone(local), remote: Arc::clone(remote) };
         }
-        let elsewhere = elsewhere.into_iter().map(|range| (range, range.span()));
         let ranges: Vec<_> = remotes.values().flat_map(|it| it.runs()).chain(elsewhere).collect();
         self.narrowest = RangeWidths::of_nested(&ranges);
         self

@@ -25,16 +25,20 @@ use crate::{AddressRange, PrefixMap, Selectors, TrafficSelector, mapped_selector
 pub type RankedRange = (AddressRange, u128);
 
 /// Returns a connection's remote ranges with the addresses that the inside network sees. A range
-/// that prefix NAT splits keeps its configured width in every part.
+/// that prefix NAT splits keeps its configured width in every part. If `remote` has only parts of the
+/// configured ranges, as with a pool, `written` has the widths of those ranges.
 pub fn remote_ranges<'a>(
     maps: &'a [PrefixMap],
     remote: &'a [TrafficSelector],
+    written: Option<&'a RangeWidths>,
 ) -> impl Iterator<Item = RankedRange> + 'a {
     remote.iter().flat_map(move |selector| {
         let parts = (!maps.is_empty()).then(|| mapped_selectors(maps, &[*selector]));
         let whole = parts.is_none().then_some(*selector);
         let parts = parts.into_iter().flatten().chain(whole);
-        parts.map(|part| (part.addresses, selector.addresses.span()))
+        let width = written.and_then(|it| it.at(selector.addresses.first()));
+        let width = width.unwrap_or(0).max(selector.addresses.span());
+        parts.map(move |part| (part.addresses, width))
     })
 }
 
@@ -170,10 +174,14 @@ pub(crate) struct Side {
 }
 
 impl Side {
-    pub(crate) fn new(maps: &[PrefixMap], selectors: &[TrafficSelector]) -> Self {
+    pub(crate) fn new(
+        maps: &[PrefixMap],
+        selectors: &[TrafficSelector],
+        written: Option<&RangeWidths>,
+    ) -> Self {
         let has_ports = selectors.iter().any(|it| *it != TrafficSelector::any_of(it.addresses));
         Self {
-            widths: RangeWidths::new(remote_ranges(maps, selectors)),
+            widths: RangeWidths::new(remote_ranges(maps, selectors, written)),
             with_ports: has_ports.then(|| mapped_selectors(maps, selectors).into()),
         }
     }
@@ -289,7 +297,7 @@ mod tests {
     fn partly_mapped_range_keeps_its_configured_width() {
         let network = |second, length| TrafficSelector::prefix([10, second, 0, 0].into(), length);
         let map = PrefixMap { peer: network(1, 24).addresses, mapped: network(201, 24).addresses };
-        let widths = RangeWidths::new(remote_ranges(&[map], &[network(1, 16)]));
+        let widths = RangeWidths::new(remote_ranges(&[map], &[network(1, 16)], None));
         let found = [[10, 1, 0, 7], [10, 201, 0, 7], [10, 1, 9, 7]].map(|it| widths.at(it.into()));
         assert_eq!(found, [None, Some(0xffff), Some(0xffff)]);
     }

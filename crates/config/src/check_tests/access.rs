@@ -275,3 +275,16 @@ fn config_check_warns_of_equal_networks_only_if_they_take_each_others_traffic() 
         assert!(!second(harmless).concat().contains("same remote network"), "{harmless}");
     }
 }
+
+#[test]
+fn pool_ranks_by_its_written_prefix_although_it_leases_fewer_addresses() {
+    let text = site("a", "10.77.0.0/24") + &pool("p", "10.77.0.0/24", "");
+    for connection in traffic(&text).connections {
+        let widths: Vec<_> = connection.remote_ranges().map(|(_, width)| width).collect();
+        assert_eq!(widths, [255], "{}", connection.name);
+    }
+    // A shard has only a part of the pool.
+    let mut shard = traffic(&text).connections.remove(1);
+    shard.remote_ts = vec![TrafficSelector::prefix([10, 77, 0, 64].into(), 26)];
+    assert_eq!(shard.remote_ranges().next().map(|(_, width)| width), Some(255));
+}

@@ -28,7 +28,9 @@ fn configure(bench: &mut Bench, remote: &[(&str, TrafficSelector)], sas: &[&Chil
     let local = [COMMON.into(), OWN.service.into()].map(AddressRange::only);
     let local = local.map(TrafficSelector::any_of);
     let book = RuleBook::new(remote.iter().map(|(name, _)| (*name, None, &[][..])));
-    let all = remote.iter().map(|(name, remote)| (*name, &local[..], std::slice::from_ref(remote)));
+    let all = remote
+        .iter()
+        .map(|(name, remote)| (*name, [&local[..], std::slice::from_ref(remote)], None));
     bench.tables.access = AccessTable::new(Arc::new(book.with_selectors(all, [])));
     bench.tables.access.check_selectors();
     for sa in sas {

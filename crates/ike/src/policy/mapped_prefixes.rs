@@ -6,7 +6,8 @@
 use std::borrow::Cow;
 
 use holdfast_ipsec::{
-    AddressRange, PrefixMap, RankedRange, TrafficSelector, mapped_selectors, remote_ranges,
+    AddressRange, PrefixMap, RangeWidths, RankedRange, TrafficSelector, mapped_selectors,
+    remote_ranges,
 };
 
 use crate::policy::config::Connection;
@@ -31,7 +32,13 @@ impl Connection {
     /// Returns the connection's remote ranges as the inside network sees them, each with the width
     /// that decides which connection owns its addresses.
     pub fn remote_ranges(&self) -> impl Iterator<Item = RankedRange> {
-        remote_ranges(&self.prefix_maps, &self.remote_ts)
+        remote_ranges(&self.prefix_maps, &self.remote_ts, self.written_widths())
+    }
+
+    /// Returns the widths of the pool's ranges as the operator wrote them, if there is a pool.
+    #[must_use]
+    pub fn written_widths(&self) -> Option<&RangeWidths> {
+        self.pool.as_ref().map(|pool| &*pool.widths)
     }
 }
 

@@ -9,7 +9,7 @@ use super::outdated;
 use holdfast_cluster::{ChildRecord, Mutation, Settings, State, mutated};
 use holdfast_datapath::{AccessTable, Mapping, SaException};
 use holdfast_ike::Connection;
-use holdfast_ipsec::{ConnectionId, RuleBook, Selectors, Spi, mapped_selectors};
+use holdfast_ipsec::{AddressRange, ConnectionId, RuleBook, Selectors, Spi, mapped_selectors};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,12 +18,16 @@ use std::sync::Arc;
 pub(crate) fn rule_book(connections: &[Connection]) -> Arc<RuleBook> {
     let rules = connections.iter();
     let rules = rules.map(|it| (it.name.as_str(), it.allow.as_deref(), it.prefix_maps.as_slice()));
-    let selectors =
-        connections.iter().map(|it| (it.name.as_str(), &it.local_ts[..], &it.remote_ts[..]));
+    let selectors = connections
+        .iter()
+        .map(|it| (it.name.as_str(), [&it.local_ts[..], &it.remote_ts[..]], it.written_widths()));
     let mut seen = BTreeSet::new();
     let pools = connections.iter().filter_map(|it| it.pool.as_ref());
     let pools = pools.filter(|pool| seen.insert(Arc::as_ptr(pool)));
-    let elsewhere = pools.flat_map(|pool| pool.other_shards.iter().copied());
+    let elsewhere = pools.flat_map(|pool| {
+        let width = |part: &AddressRange| pool.widths.at(part.first()).unwrap_or(part.span());
+        pool.other_shards.iter().map(move |part| (*part, width(part)))
+    });
     Arc::new(RuleBook::new(rules).with_selectors(selectors, elsewhere))
 }
 

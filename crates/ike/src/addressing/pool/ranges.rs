@@ -1,8 +1,9 @@
 //! The configuration of an address pool, and the arithmetic on its ranges.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
-use holdfast_ipsec::{AddressRange, TrafficSelector};
+use holdfast_ipsec::{AddressRange, RangeWidths, TrafficSelector};
 
 use crate::policy::access::Authenticated;
 use crate::policy::config::{Connection, Identity};
@@ -14,6 +15,10 @@ pub struct AddressPool {
     pub name: String,
     /// The pool's IPv4 and IPv6 address ranges. A peer gets at most one address of each version.
     pub ranges: Vec<AddressRange>,
+    /// The widths of the ranges as the operator wrote them, which decide whether the pool or another
+    /// connection owns an address. `ranges` lack a prefix's first and last address, and the parts of
+    /// other shards.
+    pub widths: Arc<RangeWidths>,
     /// The parts of the configured pool that belong to other shards. They are not in `ranges`.
     pub other_shards: Vec<AddressRange>,
     /// The parts of the address pool's `ranges` that are assigned only by a RADIUS server or by
