@@ -223,7 +223,7 @@ fn cli_status_shows_notices_within_the_screen_and_keeps_its_exit_code() {
     let ran = status_of(&Status { notices: notices.clone(), ..samples::status() }, &["status"]);
     assert_eq!(ran.exit, Exit::Ok);
     assert!(ran.out.contains("Notice          connection site0 has no Child SA"), "{}", ran.out);
-    assert!(ran.out.contains(" more notices; see `holdfast --json status`"), "{}", ran.out);
+    assert!(ran.out.contains(" more notices; see `holdfast status --json`"), "{}", ran.out);
     let worst = status_of(&Status { notices, ..samples::worst_status(5_000) }, &["status"]);
     assert!([ran.out, worst.out].iter().all(|out| out.lines().count() <= LINES_MAX));
 }

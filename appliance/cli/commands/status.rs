@@ -198,7 +198,7 @@ impl StatusScreen {
         }
         if !rest.is_empty() && self.lines_left() > 0 {
             let more = counted(rest.len(), "more notice");
-            self.field("Notice", &format!("{more}; see `holdfast --json status`"), 1);
+            self.field("Notice", &format!("{more}; see `holdfast status --json`"), 1);
         }
     }
 
