@@ -433,13 +433,7 @@ fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRan
     let networks = connection.remote_ts.iter().map(|own| own.addresses);
     let whole: Vec<AddressRange> =
         networks.filter(|network| network.span() > 0 && is_covered(network, &asked)).collect();
-    // A Child SA keeps its selectors when `remote_ts` shrinks, and then has more than a whole network.
-    let has_shrunk = |range: &AddressRange| {
-        whole.iter().any(|network| range.covers(network))
-            && !connection.remote_ts.iter().any(|own| own.addresses.covers(range))
-    };
-    let is_whole = |range: &AddressRange| whole.iter().any(|network| network.covers(range));
-    asked.into_iter().filter(|range| !is_whole(range) && !has_shrunk(range)).collect()
+    asked.into_iter().filter(|range| !whole.iter().any(|network| network.covers(range))).collect()
 }
 
 /// Returns the inner address ranges that a peer claims exclusively, translated by the connection's
@@ -475,16 +469,6 @@ mod tests {
         let against = || held.iter().filter(|(_, range)| is_against(range));
         let fewest = against().map(|(_, range)| range.span()).min();
         against().filter(|(_, range)| Some(range.span()) == fewest).map(|(spi, _)| *spi).collect()
-    }
-
-    #[test]
-    fn child_sa_of_a_whole_network_claims_nothing_after_the_network_has_shrunk() {
-        let network = |length| TrafficSelector::prefix([10, 0, 0, 0].into(), length);
-        let mut connection = Connection::new("sites", b"key"[..].into());
-        connection.remote_ts = vec![network(24)];
-        assert_eq!(claims(&connection, &[network(16)]), []);
-        connection.remote_ts.push(network(8));
-        assert_eq!(claims(&connection, &[network(16)]), [network(16).addresses]);
     }
 
     #[test]
