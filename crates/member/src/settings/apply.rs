@@ -150,6 +150,16 @@ impl Keeper {
         untracked.flat_map(|it| it.undo.keys()).cloned().collect()
     }
 
+    /// Returns whether this member saw the first revision replace the members' files, in a change
+    /// that does not keep users connected. The log does not know the users in the files, so it
+    /// records no revoked logins for that change.
+    fn replaces_files(&self, cx: &Context) -> bool {
+        let mut revisions = cx.replica.state().settings().revisions();
+        self.used == 0
+            && self.watched.contains(&1)
+            && revisions.any(|it| it.generation == 1 && !it.metadata.keep_connected)
+    }
+
     /// Gives each new IKE SA among `changes` the configuration revision under which its peer logs
     /// in. An IKE SA that a rekey made inherits the revision of its predecessor, which the same
     /// exchange records.
@@ -205,12 +215,16 @@ impl Member {
         generation: u64,
         prepared: &mut PreparedConfig,
     ) {
+        let replaces_files = self.settings.replaces_files(&self.cx);
         let untracked = self.settings.untracked_changes(&self.cx, generation);
         let PreparedConfig { shared, parts: Some(parts), .. } = prepared else { return };
         let Some(traffic) = &mut self.cx.config.traffic else { return };
         // The log records the withdrawal of all other users.
         let users = untracked.iter().filter_map(|name| name.strip_prefix("user."));
-        let users = users.filter_map(|name| parts.withdrawn.users.take(name)).collect();
+        let users = match replaces_files {
+            true => std::mem::take(&mut parts.withdrawn.users),
+            false => users.filter_map(|name| parts.withdrawn.users.take(name)).collect(),
+        };
         let withdrawn =
             Withdrawn { selectors: std::mem::take(&mut parts.withdrawn.selectors), users };
         self.ike.swap_connections(&mut parts.connections);

@@ -89,3 +89,31 @@ fn a_client_that_refuses_rekeys_keeps_its_sa_through_a_takeover() {
         assert_invariants(&mut world);
     }
 }
+
+#[test]
+fn first_revision_disconnects_the_users_of_the_files_that_it_changes_or_removes() {
+    use holdfast_member::{RequestedSettings, SettingsRequest};
+    use holdfast_sim::world::setting;
+    let mut world =
+        world(Setup { peers: 3, users: true, shared_settings: true, ..Setup::default() });
+    // The cluster waits a few seconds for this member before it imports the files.
+    world.switch_off(MemberId(3));
+    let mut world = connect(world);
+    assert_eq!(world.revision(), None);
+
+    let settings = [
+        ("connection.peers", "10.77.0.0/16"),
+        ("target.t1", "1"),
+        ("user.user0", "as started"),
+        ("user.user1", "a new password"),
+    ];
+    let settings = settings.into_iter().map(|(name, text)| (name.to_owned(), setting(1, text)));
+    let request = SettingsRequest::new(RequestedSettings::Whole(settings.collect()), String::new());
+    let owner = owner(&world);
+    let reply = ask(&mut world, owner, OperatorRequest::ChangeSettings(Box::new(request)));
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    world.run_for_ms(100);
+    let connected: Vec<bool> = world.peers().iter().map(Peer::is_connected).collect();
+    assert_eq!(connected, [true, false, false]);
+    assert_invariants(&mut world);
+}
