@@ -433,7 +433,14 @@ fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRan
     let networks = connection.remote_ts.iter().map(|own| own.addresses);
     let whole: Vec<AddressRange> =
         networks.filter(|network| network.span() > 0 && is_covered(network, &asked)).collect();
-    asked.into_iter().filter(|range| !whole.iter().any(|network| network.covers(range))).collect()
+    // After a change, a Child SA may be wider than its connection. Only the part that it still
+    // carries can be a claim.
+    let is_within_whole = |range: &AddressRange| {
+        let parts = connection.remote_ts.iter().filter_map(|own| own.addresses.intersect(range));
+        let mut parts = parts.peekable();
+        parts.peek().is_some() && parts.all(|part| whole.iter().any(|it| it.covers(&part)))
+    };
+    asked.into_iter().filter(|range| !is_within_whole(range)).collect()
 }
 
 /// Returns the inner address ranges that a peer claims exclusively, translated by the connection's
