@@ -136,10 +136,23 @@ pub enum Mutation {
     /// A bug injected in simulations: the owner does not tell the standbys about flows whose target
     /// differs from the one that the load-balancing hash now selects.
     PlacementsUnlisted,
+    /// A bug injected in simulations: a Child SA is deleted as soon as its connection loses any part
+    /// of its selectors (`holdfast_ike`).
+    PartialChildDeleted,
+    /// A bug injected in simulations: a `remote_id` matches users of every Windows domain
+    /// (`holdfast_ike`).
+    DomainIgnored,
+    /// A bug injected in simulations: a wider connection uses the addresses of a narrower one while
+    /// that has no tunnel (`holdfast_datapath`).
+    OwnershipNeedsTunnel,
+    /// A bug injected in simulations: a new cluster stays at the first feature level until all its
+    /// members have appeared.
+    FoundersWaitForAll,
 }
 
 impl Mutation {
-    /// All deliberate bugs that a simulation can inject.
+    /// The deliberate bugs that the simulator's seeds detect. The reference model of access detects
+    /// the others.
     #[cfg(any(test, feature = "testing"))]
     pub const ALL: [Self; 46] = [
         Self::LeaseIgnored,

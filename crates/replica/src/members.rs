@@ -21,7 +21,9 @@ use crate::envelope::MemberInfo;
 use crate::output::Output;
 use crate::store::configuration_from_raft;
 use crate::{Replica, ReplicaError};
-use holdfast_cluster::{Command, Effect, MemberCommand, MemberId, MemberRecord, level};
+use holdfast_cluster::{
+    Command, Effect, MemberCommand, MemberId, MemberRecord, Mutation, level, mutated,
+};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry};
 use raft::{ProgressState, SnapshotStatus};
@@ -161,7 +163,10 @@ impl Replica {
             .is_some_and(|since| self.now.since(since) >= self.config.timing.promise_ns() / 2);
         let is_decided = members.iter().all(|id| shown(*id).is_some())
             || lowest <= level
-            || level == level::FIRST && has_waited && self.configuration.reached(shown).is_some();
+            || level == level::FIRST
+                && has_waited
+                && !mutated(Mutation::FoundersWaitForAll)
+                && self.configuration.reached(shown).is_some();
         is_decided.then_some(lowest)
     }
 

@@ -43,6 +43,7 @@ mod nic;
 mod node;
 mod peer;
 mod radius;
+mod scripted;
 mod services;
 mod settings;
 mod setup;
@@ -67,6 +68,7 @@ pub use nic::{Driver, KeyUpdate, Nic, SpiRules, toeplitz};
 pub use node::{Node, RunState};
 pub use peer::Peer;
 pub use radius::INTERIM_S;
+pub use scripted::Shell;
 pub(crate) use services::SERVICES_TARGETS;
 pub use services::service_id;
 pub use settings::{setting, settings_of, traffic_of};
@@ -173,6 +175,8 @@ pub struct World {
     /// replay.
     recording: bool,
     recorded: Vec<Vec<u8>>,
+    /// The IP packets that members sent on the inside network, for a test with a [`Shell`].
+    inside_packets: Vec<Vec<u8>>,
     checks: Checks,
     /// The checker of load balancing and access rules, if the simulation has load-balancing
     /// services.
@@ -225,6 +229,7 @@ impl World {
             impaired: BTreeMap::new(),
             recording: false,
             recorded: Vec::new(),
+            inside_packets: Vec::new(),
             checks: Checks::new([COMMON, INSIDE]),
             watch: None,
             steps: 0,
@@ -552,6 +557,7 @@ impl World {
                 continue;
             };
             self.checks.sent(self.now, id, side, has_lease, &frame);
+            self.capture(side, &frame);
             self.forward(side, Attachment::Member(id), frame);
         }
         outputs.removed.into_iter().for_each(|spi| self.checks.removed(spi));

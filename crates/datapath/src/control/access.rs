@@ -13,6 +13,7 @@
 //! that belong to a narrower connection, or networks that a change has taken away. While that is
 //! possible, the table [checks selectors](AccessTable::checks_selectors) in both directions.
 
+use crate::control::mutation::{Mutation, mutated};
 use crate::control::spi_map::SpiMap;
 use crate::control::tables::SaRef;
 use holdfast_ipsec::{
@@ -84,7 +85,10 @@ impl Scope<'_> {
     /// a peer, or `None` if the connection must not carry the flow.
     pub(crate) fn width(&self, flow: &Flow) -> Option<u128> {
         let (source, _) = flow.addresses();
-        self.selectors.inbound_width(flow).filter(|own| !self.book.has_narrower(source, *own))
+        let is_owner = |own: &u128| {
+            !self.book.has_narrower(source, *own) || mutated(Mutation::OwnershipNeedsTunnel)
+        };
+        self.selectors.inbound_width(flow).filter(is_owner)
     }
 
     /// Returns whether the connection loses `address` to a narrower connection.

@@ -10,6 +10,8 @@ pub enum Mutation {
     LeaseUnheeded,
     /// An injected bug: the packet worker sends packets in clear that it should have encrypted.
     SealSkipped,
+    /// An injected bug: only negotiated selectors decide which connection may use an address.
+    OwnershipNeedsTunnel,
     /// An injected bug: a batch that a helper finishes early leaves before an older one.
     BatchesOvertake,
     /// An injected bug: a packet that another shard forwarded is forwarded again.

@@ -236,7 +236,7 @@ impl IkeConfig {
     /// Returns the shard number that new SPIs must contain.
     pub(crate) fn shard_in_spis(&self) -> Option<u8> {
         #[cfg(any(test, feature = "testing"))]
-        if crate::testing::mutation::omits_shard() {
+        if crate::testing::mutation::mutated(crate::Mutation::ShardOmitted) {
             return None;
         }
         self.shard

@@ -26,11 +26,15 @@ pub enum Mutation {
     RequestBehind,
     /// An injected fault: new SPIs do not contain the shard number.
     ShardOmitted,
+    /// An injected fault: a Child SA ends when its connection no longer covers all its selectors.
+    PartialChildDeleted,
+    /// An injected fault: a `remote_id` matches users of every Windows domain.
+    DomainIgnored,
 }
 
-/// Returns whether [`Mutation::ShardOmitted`] is enabled on this thread.
-pub(crate) fn omits_shard() -> bool {
-    MUTATION.get() == Some(Mutation::ShardOmitted)
+/// Returns whether `mutation` is enabled on this thread.
+pub(crate) fn mutated(mutation: Mutation) -> bool {
+    MUTATION.get() == Some(mutation)
 }
 
 /// Applies the fault that a test has set for injection on this thread, if any, to an IKE SA that
@@ -46,7 +50,7 @@ pub(crate) fn falsify(mut sa: IkeSa) -> IkeSa {
             Mutation::AnsweredAhead => expected = expected.saturating_add(1),
             Mutation::RequestForgotten => sa.outstanding = None,
             Mutation::RequestBehind => next = next.saturating_sub(1),
-            Mutation::ShardOmitted => {}
+            Mutation::ShardOmitted | Mutation::PartialChildDeleted | Mutation::DomainIgnored => {}
         }
         sa.window = crate::sa::window::Window::new(expected, next, response);
     }

@@ -79,6 +79,11 @@ impl Target {
         self.gateway_mac
     }
 
+    /// Returns the gateway's MAC address, once it is known, and the target's own.
+    pub(crate) fn link(&self) -> Option<(MacAddr, MacAddr)> {
+        Some((self.gateway_mac?, self.mac))
+    }
+
     /// Returns the number of requests that the simulated target has received so far.
     #[must_use]
     pub fn received(&self) -> u64 {

@@ -11,6 +11,7 @@ use super::faults::DiskHealth;
 use super::helpers::{HelperSetup, Helpers};
 use super::nic::{Driver, Nic};
 use super::radius::RadiusServer;
+use super::scripted::Shell;
 use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
 use holdfast_datapath::{
     COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
@@ -153,6 +154,7 @@ pub struct Node {
     /// The download of a CRL that waits for [`super::World::serve_crl`].
     pub(super) crl_download: Option<holdfast_member::CrlJob>,
     radius: RadiusServer,
+    shell: Option<Arc<dyn Shell>>,
     /// The accounting messages sent to the RADIUS server.
     accounting: Vec<Accounting>,
     /// The member's answers to RADIUS Disconnect-Requests, by request ID.
@@ -202,6 +204,7 @@ impl Node {
         };
         let mut node = Self::start(config, disk, limits, recovered, random, clock, now)?;
         node.controller = ControllerTime::new(setup);
+        node.shell.clone_from(&setup.shell);
         node.set_nic(setup.nic);
         node.start_helpers(setup.helpers, setup.seed);
         node.aggregation = Aggregation { packets: setup.frame_packets };
@@ -248,6 +251,7 @@ impl Node {
         let mut node = Self::start(config, disk, self.limits, recovered, random, self.clock, now)?;
         node.boots = self.boots + 1;
         node.events = self.events;
+        node.shell = self.shell;
         node.accounting = self.accounting;
         node.disk_health = self.disk_health;
         node.set_nic(self.nic.map(|nic| nic.driver));
@@ -310,6 +314,7 @@ impl Node {
             replies: BTreeMap::new(),
             crl_download: None,
             radius: RadiusServer::default(),
+            shell: None,
             accounting: Vec::new(),
             disconnects: BTreeMap::new(),
             lookups: Vec::new(),
@@ -673,7 +678,10 @@ impl Node {
                 }
                 Output::Operator { id, reply } => drop(self.replies.insert(id, reply)),
                 Output::ReadSettings { purpose, settings, basis } => {
-                    let outcome = super::settings::read(&self.config, &settings);
+                    let outcome = match &self.shell {
+                        Some(shell) => shell.read(&settings),
+                        None => super::settings::read(&self.config, &settings),
+                    };
                     let outcome = outcome.map(|shared| basis.prepare(purpose, shared));
                     let input = Input::SettingsRead { purpose, outcome };
                     match purpose {
@@ -683,7 +691,10 @@ impl Node {
                 }
                 Output::Others { .. } | Output::Discard(_) => {}
                 Output::AskServer { ike, question, .. } => {
-                    let answer = self.radius.answer(ike, &question);
+                    let answer = match &self.shell {
+                        Some(shell) => shell.answer(ike, &question),
+                        None => self.radius.answer(ike, &question),
+                    };
                     self.inbox.push_back(Input::ServerAnswered { ike, answer });
                 }
                 Output::RunCrlJob(job) if job.is_download() => self.crl_download = Some(job),

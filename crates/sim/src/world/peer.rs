@@ -3,6 +3,7 @@
 
 mod observed;
 mod receiving;
+mod scripted;
 
 use super::dual_stack::{select_v6, v6_of};
 use super::login::Login;
@@ -158,6 +159,7 @@ pub struct Peer {
     outside_v6: bool,
     /// The offset that the peer's NAT adds to its ports.
     port_shift: u16,
+    observations: Option<scripted::Observations>,
 }
 
 /// A simulated sender that waits for answers, as TCP does.
@@ -275,6 +277,7 @@ impl Peer {
             ipv6: setup.ipv6,
             outside_v6: setup.outside_v6,
             port_shift: 0,
+            observations: None,
         }
     }
 
@@ -669,7 +672,9 @@ impl Peer {
     }
 
     fn request_as(&mut self, now: Nanos, source: Ipv4Addr) {
-        let Some(pair) = self.sending.and_then(|spi| self.pairs.get_mut(&spi)) else { return };
+        if self.sending.is_none_or(|spi| !self.pairs.contains_key(&spi)) {
+            return;
+        }
         self.requests = self.requests.saturating_add(1);
         let (port, to) = if self.has_several_ports {
             let port = source_port_of(self.requests, self.renewals);
@@ -686,28 +691,7 @@ impl Peer {
         } else {
             frame::udp_packet(source, port, self.destination, to, &payload)
         };
-        let mut buf = HeapBuf::from_frame(&inner);
-        let sealed = match (pair.outbound.is_transport(), self.ipv6) {
-            (true, true) => pair.outbound.seal_transport_v6(&mut buf),
-            (true, false) => pair.outbound.seal_transport(&mut buf),
-            (false, true) => pair.outbound.seal_v6(&mut buf),
-            (false, false) => pair.outbound.seal(&mut buf),
-        };
-        if sealed.is_err() {
-            return;
-        }
-        let encapsulation = pair.parameters.encapsulation;
-        let (own, common) = self.ends();
-        let packet = match encapsulation {
-            Encapsulation::Esp => Some(esp_packet(own, common, buf.bytes())),
-            Encapsulation::Udp { local_port, remote_port } => {
-                let port = local_port.saturating_add(self.port_shift);
-                let (own, common) =
-                    (SocketAddr::new(own, port), SocketAddr::new(common, remote_port));
-                frame::datagram(own, common, buf.bytes())
-            }
-        };
-        let Some(packet) = packet else { return };
+        let Some(packet) = self.seal(&inner) else { return };
         if self.sent.len() < REQUESTS_MAX {
             self.sent.insert(self.requests, now);
         }
@@ -715,6 +699,30 @@ impl Peer {
             self.sent_esp.push(frame::ethernet_frame(mac, self.mac, &packet));
         }
         self.send(&packet);
+    }
+
+    /// Returns the outer packet that carries `inner` on the Child SA that is used for sending.
+    fn seal(&mut self, inner: &[u8]) -> Option<Vec<u8>> {
+        let pair = self.pairs.get_mut(&self.sending?)?;
+        let mut buf = HeapBuf::from_frame(inner);
+        let sealed = match (pair.outbound.is_transport(), self.ipv6) {
+            (true, true) => pair.outbound.seal_transport_v6(&mut buf),
+            (true, false) => pair.outbound.seal_transport(&mut buf),
+            (false, true) => pair.outbound.seal_v6(&mut buf),
+            (false, false) => pair.outbound.seal(&mut buf),
+        };
+        sealed.ok()?;
+        let encapsulation = pair.parameters.encapsulation;
+        let (own, common) = self.ends();
+        match encapsulation {
+            Encapsulation::Esp => Some(esp_packet(own, common, buf.bytes())),
+            Encapsulation::Udp { local_port, remote_port } => {
+                let port = local_port.saturating_add(self.port_shift);
+                let (own, common) =
+                    (SocketAddr::new(own, port), SocketAddr::new(common, remote_port));
+                frame::datagram(own, common, buf.bytes())
+            }
+        }
     }
 
     fn send_datagram(&mut self, local_port: u16, to: SocketAddr, payload: &[u8]) {

@@ -6,6 +6,7 @@ use super::host::{Target, TargetAddresses};
 use super::login::{Login, add_group_connections, configure_gateway};
 use super::nic::{Driver, Nic};
 use super::peer::PeerSetup;
+use super::scripted::Shell;
 use super::settings::settings_of;
 use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
 use holdfast_crypto::SecretBytes;
@@ -168,6 +169,8 @@ pub struct Setup {
     pub guardians: bool,
     /// The affinity key by which new flows are load-balanced over the targets.
     pub spread: Affinity,
+    /// The test's own configuration parser and login servers, if it has any.
+    pub shell: Option<Arc<dyn Shell>>,
     /// A bug to inject on purpose, to show that the simulator's checks detect it.
     pub mutation: Option<Mutation>,
 }
@@ -224,6 +227,7 @@ impl Default for Setup {
             level_max: u32::MAX,
             guardians: false,
             spread: Affinity::Connection,
+            shell: None,
             mutation: None,
         }
     }
@@ -238,12 +242,17 @@ pub(super) fn inject_mutation(setup: &Setup) {
         Some(Mutation::IkeAnsweredAhead) => Some(holdfast_ike::Mutation::AnsweredAhead),
         Some(Mutation::IkeRequestForgotten) => Some(holdfast_ike::Mutation::RequestForgotten),
         Some(Mutation::IkeRequestBehind) => Some(holdfast_ike::Mutation::RequestBehind),
+        Some(Mutation::PartialChildDeleted) => Some(holdfast_ike::Mutation::PartialChildDeleted),
+        Some(Mutation::DomainIgnored) => Some(holdfast_ike::Mutation::DomainIgnored),
         _ => None,
     });
     set_mutation(setup.mutation, setup.small_numbers);
     holdfast_datapath::set_mutation(match setup.mutation {
         Some(Mutation::LeaseUnheeded) => Some(holdfast_datapath::Mutation::LeaseUnheeded),
         Some(Mutation::SealSkipped) => Some(holdfast_datapath::Mutation::SealSkipped),
+        Some(Mutation::OwnershipNeedsTunnel) => {
+            Some(holdfast_datapath::Mutation::OwnershipNeedsTunnel)
+        }
         _ => None,
     });
 }
@@ -456,5 +465,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         file_settings: SettingMap::new(),
     };
     let file = if setup.shared_settings { settings_of(&config) } else { SettingMap::new() };
-    MemberConfig { file_settings: file, ..config }
+    let mut config = MemberConfig { file_settings: file, ..config };
+    setup.shell.iter().for_each(|shell| shell.configure(&mut config));
+    config
 }

@@ -29,10 +29,19 @@ impl Connection {
     }
 
     pub(super) fn allows_child(&self, child: &Child) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if crate::testing::mutation::mutated(crate::Mutation::PartialChildDeleted) {
+            return self.covers(&child.parameters.selectors);
+        }
         self.overlaps(&child.parameters.selectors)
     }
 
+    /// Returns whether an IKE SA's pool addresses suit this connection. A tunnel without such an
+    /// address does not suit a connection with a pool, where it could use every free address.
     pub(super) fn includes_lease_of(&self, sa: &IkeSa) -> bool {
+        if self.pool.is_some() && sa.lease.is_empty() {
+            return sa.children.values().all(|child| child.parameters.mode.is_transport());
+        }
         let mut leased = sa.lease.iter().map(|address| AddressRange::only(*address));
         leased.all(|address| self.remote_ts.iter().any(|it| it.addresses.covers(&address)))
     }

@@ -65,6 +65,10 @@ impl Connection {
             }
             _ => written.short() == user.short(),
         };
+        #[cfg(any(test, feature = "testing"))]
+        if crate::testing::mutation::mutated(crate::Mutation::DomainIgnored) {
+            return is_same_name;
+        }
         // Without a RADIUS server there are no domains, and nobody to mistake a local user for.
         is_same_name && (!self.asks_radius() || written.covers_domain_of(&user, default_domain))
     }

@@ -93,6 +93,7 @@ impl Peer {
         let remote = SocketAddr::new(self.ends().1, datagram.source_port());
         let datagram = Datagram { local: None, local_port, remote, payload: payload.to_vec() };
         self.ike_messages = self.ike_messages.saturating_add(1);
+        self.observations.iter_mut().for_each(|it| it.note_ike_message(payload));
         let flags = datagram.payload.get(FLAGS_OFFSET).copied().unwrap_or(0);
         if self.ignores_requests && flags & RESPONSE_FLAG == 0 {
             return;
@@ -153,7 +154,11 @@ impl Peer {
         let pair = self.pairs.get_mut(&spi).ok_or(DropReason::UnknownSpi)?;
         let mut buf = HeapBuf::from_frame(esp);
         let place = match outer {
-            _ if !pair.inbound.is_transport() => pair.inbound.open_either(buf.bytes_mut())?.0,
+            _ if !pair.inbound.is_transport() => {
+                let opened = pair.inbound.open_either(buf.bytes_mut());
+                self.observations.iter_mut().for_each(|it| it.note_decrypted(buf.bytes()));
+                opened?.0
+            }
             Outer::V4(outer) => pair.inbound.open_transport(&mut buf, *outer)?.inner,
             Outer::V6(outer) => pair.inbound.open_transport_v6(&mut buf, *outer)?.inner,
         };

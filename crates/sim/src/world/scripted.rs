@@ -1,0 +1,87 @@
+//! Support for tests that supply their own configuration, peers and packets.
+
+use super::lan::Attachment;
+use super::peer::{Peer, PeerSetup};
+use super::setup::peer_setup;
+use super::{Target, World};
+use holdfast_cluster::SettingMap;
+use holdfast_eap::radius::{Answer, Question};
+use holdfast_ike::IkeSpi;
+use holdfast_ike::testing::{Client, ClientConfig};
+use holdfast_member::{MemberConfig, SharedConfig};
+use holdfast_packet::{Side, ethernet, frame};
+use std::fmt::Debug;
+use std::net::IpAddr;
+
+/// The parts of the daemon that a test provides in place of the simulator's simplified ones.
+pub trait Shell: Debug + Send + Sync {
+    /// Changes the configuration with which every member starts.
+    fn configure(&self, config: &mut MemberConfig);
+
+    /// Parses the cluster-wide configuration.
+    ///
+    /// # Errors
+    /// Returns the reason why a member cannot use the settings.
+    fn read(&self, settings: &SettingMap) -> Result<SharedConfig, String>;
+
+    /// Answers a step of a login as the RADIUS server or the EAP-TLS server.
+    fn answer(&self, ike: IkeSpi, question: &Question) -> Answer;
+}
+
+impl World {
+    /// Replaces a peer with an IPv4 client of this configuration, and starts its login.
+    pub fn log_in(&mut self, number: u8, config: ClientConfig) {
+        let (IpAddr::V4(address), IpAddr::V4(common)) = (config.address, config.gateway) else {
+            return;
+        };
+        let setup = PeerSetup { address, common, ..peer_setup(&self.setup, number) };
+        let client = Client::new(config, self.random.seed());
+        let now = self.now;
+        self.with_peer(number, |peer| {
+            *peer = Peer::scripted(&setup, client);
+            peer.connect(now);
+        });
+    }
+
+    /// Makes a peer delete its IKE SA.
+    pub fn log_out(&mut self, number: u8) {
+        let now = self.now;
+        self.with_peer(number, |peer| peer.delete_ike(now));
+    }
+
+    /// Makes a peer send an IPv4 packet through its tunnel, whatever its selectors are.
+    pub fn send_from_peer(&mut self, number: u8, packet: &[u8]) {
+        self.with_peer(number, |peer| peer.send_inner(packet));
+    }
+
+    /// Sends an IP packet from the inside network to the cluster's inside address.
+    pub fn send_from_inside(&mut self, packet: &[u8]) {
+        if let Some((cluster, own)) = self.targets.first().and_then(Target::link) {
+            let frame = frame::ethernet_frame(cluster, own, packet);
+            self.forward(Side::Inside, Attachment::Host(0), frame);
+        }
+    }
+
+    /// Takes the IP packets that members have sent on the inside network. They are recorded only if
+    /// the setup has a [`Shell`].
+    pub fn take_inside_packets(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.inside_packets)
+    }
+
+    pub(super) fn capture(&mut self, side: Side, frame: &[u8]) {
+        if self.setup.shell.is_some()
+            && side == Side::Inside
+            && let Ok(view) = ethernet::View::parse(frame)
+            && view.ether_type() != ethernet::TYPE_ARP
+        {
+            self.inside_packets.push(view.payload().to_vec());
+        }
+    }
+
+    fn with_peer(&mut self, number: u8, act: impl FnOnce(&mut Peer)) {
+        if let Some(peer) = self.peers.get_mut(usize::from(number)) {
+            act(peer);
+            self.run_peer(usize::from(number));
+        }
+    }
+}

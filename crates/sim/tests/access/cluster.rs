@@ -1,0 +1,286 @@
+//! Operates a simulated cluster of real members, and reports what it does in the model's terms.
+
+use crate::file::password;
+use crate::packets;
+use crate::shell::{Daemon, PKI, TLS_MSK};
+use crate::terms::{Packet, Peer, Proof, Range, Selectors};
+use holdfast_api::{ResponseKind, SettingsPlan};
+use holdfast_cluster::{MemberId, Mutation, SettingMap, State};
+use holdfast_eap::testing::Peer as EapPeer;
+use holdfast_ike::testing::ClientConfig;
+use holdfast_ipsec::{AddressRange, TrafficSelector};
+use holdfast_member::{OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
+use holdfast_sim::world::{RunState, Setup, World};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+/// The number of peers that can be connected at the same time.
+pub(crate) const DEVICES: u8 = 5;
+
+const MEMBERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
+
+/// The time in which the owner must apply a revision to all tunnels.
+const REVIEW_MS: u64 = 12;
+/// The time in which a packet must arrive.
+const PACKET_MS: u64 = 3;
+/// The time that a new owner gets to load its SAs and to rekey them.
+const RECOVERY_MS: u64 = 30;
+/// The longest wait for anything else.
+const TIMEOUT_MS: u64 = 10_000;
+
+/// The body of a Configuration payload that requests an IPv4 address (RFC 7296 section 3.15).
+const ADDRESS_REQUEST: [u8; 8] = [1, 0, 0, 0, 0, 1, 0, 0];
+
+/// A packet and its sender, which is a device or else a host on the inside network.
+pub(crate) type Probe = (Option<u8>, Packet);
+
+/// The receiver of a packet, which is a device or else the inside network, and the remote address
+/// that the packet has there.
+pub(crate) type Arrival = (Option<u8>, Ipv4Addr);
+
+/// An IKE SA, with the selectors of its Child SA if it has one.
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) connection: String,
+    pub(crate) selectors: Option<Selectors>,
+}
+
+pub(crate) struct Cluster {
+    world: World,
+    /// The number of probes so far, which gives each probe its own flow and tag.
+    probes: u16,
+}
+
+impl Cluster {
+    /// Starts a cluster whose members support `level`, with all three members or only two.
+    pub(crate) fn start(
+        seed: u64,
+        daemon: Arc<Daemon>,
+        level: u32,
+        is_complete: bool,
+        mutation: Option<Mutation>,
+    ) -> Result<Self, String> {
+        let setup = Setup {
+            seed,
+            peers: DEVICES,
+            targets: 2,
+            workers: 1 + u32::from(seed.is_multiple_of(4)),
+            sync_us: 100,
+            phones: true,
+            further_common: true,
+            guardians: true,
+            level_max: level,
+            shell: Some(daemon),
+            mutation,
+            ..Setup::default()
+        };
+        let mut cluster = Self { world: World::new(setup).unwrap(), probes: 0 };
+        if !is_complete {
+            cluster.world.switch_off(MEMBERS[2]);
+        }
+        cluster.wait("an owner", |it| it.world.owner().is_some())?;
+        cluster.world.run_for_ms(100);
+        Ok(cluster)
+    }
+
+    fn wait(&mut self, what: &str, is_done: impl Fn(&Self) -> bool) -> Result<(), String> {
+        for _ in 0..TIMEOUT_MS {
+            if is_done(self) {
+                return Ok(());
+            }
+            self.world.run_for_ms(1);
+        }
+        Err(format!("waited {TIMEOUT_MS} ms for {what}"))
+    }
+
+    fn owner(&self) -> MemberId {
+        self.world.owner().expect("an owner")
+    }
+
+    fn state(&self) -> &State {
+        self.world.node(self.owner()).unwrap().member().state()
+    }
+
+    pub(crate) fn age_ms(&self) -> u64 {
+        self.world.now().ms() - 1_000
+    }
+
+    pub(crate) fn level(&self) -> u32 {
+        self.state().membership().level()
+    }
+
+    /// Returns whether the cluster has a cluster-wide configuration.
+    pub(crate) fn has_revision(&self) -> bool {
+        self.state().settings().generation() > 0
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.world.nodes().all(|(_, node)| node.run_state() == RunState::Running)
+    }
+
+    /// Returns the first violation of the invariants that every simulation checks.
+    pub(crate) fn check_invariants(&mut self) -> Result<(), String> {
+        self.world.final_violations().first().map_or(Ok(()), |it| Err(it.to_string()))
+    }
+
+    fn ask(&mut self, settings: &SettingMap, is_plan: bool) -> Result<OperatorReply, String> {
+        let request =
+            SettingsRequest::new(RequestedSettings::Whole(settings.clone()), "test".into());
+        let request =
+            OperatorRequest::ChangeSettings(Box::new(SettingsRequest { is_plan, ..request }));
+        let owner = self.owner();
+        let question = self.world.ask(owner, request);
+        for _ in 0..TIMEOUT_MS {
+            if let Some(reply) = self.world.answer(owner, question) {
+                return Ok(reply);
+            }
+            self.world.run_for_ms(1);
+        }
+        Err("the owner does not answer a change".to_owned())
+    }
+
+    /// Returns what `holdfast config diff` shows.
+    pub(crate) fn preview(&mut self, settings: &SettingMap) -> Result<SettingsPlan, String> {
+        match self.ask(settings, true)? {
+            OperatorReply::Response(ResponseKind::SettingsPlan(plan)) => Ok(plan),
+            other => Err(format!("the preview failed: {other:?}")),
+        }
+    }
+
+    /// Replaces the configuration. The owner may not have applied it to the tunnels yet.
+    pub(crate) fn apply(&mut self, settings: &SettingMap) -> Result<(), String> {
+        match self.ask(settings, false)? {
+            OperatorReply::Done(_) => Ok(()),
+            other => Err(format!("the change failed: {other:?}")),
+        }
+    }
+
+    pub(crate) fn await_review(&mut self) {
+        self.world.run_for_ms(REVIEW_MS);
+    }
+
+    /// Kills the owner, and starts it again once another member has taken over.
+    pub(crate) fn fail_over(&mut self) -> Result<(), String> {
+        let owner = self.owner();
+        self.world.kill(owner);
+        self.wait("a new owner", |it| it.world.owner().is_some())?;
+        self.start_member(owner)
+    }
+
+    pub(crate) fn start_late_member(&mut self) -> Result<(), String> {
+        self.start_member(MEMBERS[2])
+    }
+
+    fn start_member(&mut self, id: MemberId) -> Result<(), String> {
+        self.world.restart(id, false).map_err(|error| error.to_string())?;
+        self.wait("a member to catch up", |it| {
+            let applied = it.world.node(id).unwrap().member().state().applied();
+            it.world.owner().is_some()
+                && applied == it.state().applied()
+                && (!it.has_revision() || it.world.revision().is_some())
+        })?;
+        self.world.run_for_ms(RECOVERY_MS);
+        Ok(())
+    }
+
+    /// Restarts one member after the other without a limit on its feature level.
+    pub(crate) fn upgrade(&mut self) -> Result<(), String> {
+        for id in MEMBERS {
+            self.world.edit(id, |config| config.level_max = u32::MAX);
+            self.world.kill(id);
+            self.wait("an owner", |it| it.world.owner().is_some())?;
+            self.start_member(id)?;
+        }
+        self.wait("the new level", |it| it.level() == holdfast_cluster::level::LEVEL)?;
+        self.await_review();
+        Ok(())
+    }
+
+    /// Logs a peer in at a device, and returns its session unless it is refused.
+    pub(crate) fn log_in(
+        &mut self,
+        device: u8,
+        peer: &Peer,
+        request: &Selectors,
+        wants_address: bool,
+    ) -> Result<Option<Session>, String> {
+        let key = if let Proof::Key(key) = peer.proof { key } else { "" };
+        let mut client = ClientConfig::new(peer.source, peer.vip, key.as_bytes().into());
+        let selectors = |ranges: &[Range]| {
+            let range = |it: &Range| AddressRange::V4(it.0.into(), it.1.into());
+            ranges.iter().map(range).map(TrafficSelector::any_of).collect()
+        };
+        (client.local_ts, client.remote_ts) =
+            (selectors(&request.remote), selectors(&request.local));
+        client.pretend_nat = device.is_multiple_of(2);
+        client.identity = peer.name.parse().unwrap();
+        client.trust = key.is_empty().then(|| Arc::clone(&PKI.gateway_ca));
+        client.configuration.extend(ADDRESS_REQUEST.into_iter().filter(|_| wants_address));
+        let user = |number| EapPeer::new(peer.name, &[&password(number)]);
+        match peer.proof {
+            Proof::Key(_) => {}
+            Proof::Certificate(_) => client.credential = Some(Arc::clone(&PKI.peers[peer.name].0)),
+            Proof::Password(number) => client.eap = Some(user(number)),
+            Proof::Radius(_) => client.eap = Some(user(0)),
+            Proof::Tls(_) => {
+                client.eap = Some(EapPeer { certificate: Some(TLS_MSK.into()), ..user(0) })
+            }
+        }
+        self.world.log_in(device, client);
+        self.wait("a login", |it| it.world.peers()[usize::from(device)].login_result().is_some())?;
+        Ok(self.session(device))
+    }
+
+    pub(crate) fn log_out(&mut self, device: u8) -> Result<(), String> {
+        self.world.log_out(device);
+        self.wait("a logout", |it| it.session(device).is_none())
+    }
+
+    /// Returns the session that the owner has with a device.
+    pub(crate) fn session(&self, device: u8) -> Option<Session> {
+        let peer = &self.world.peers()[usize::from(device)];
+        let spi = peer.gateway_spi().filter(|_| peer.login_result() == Some(true))?;
+        let ranges = |all: &[TrafficSelector]| {
+            let ends = all.iter().map(|it| it.addresses.ends());
+            ends.map(|(first, last)| Range(first as u32, last as u32)).collect()
+        };
+        let selectors = peer.selectors().filter(|_| self.state().children_of(spi).next().is_some());
+        Some(Session {
+            connection: self.state().ike_sa(spi)?.connection.to_string(),
+            selectors: selectors
+                .map(|it| Selectors { local: ranges(&it.remote), remote: ranges(&it.local) }),
+        })
+    }
+
+    /// Sends each packet in a new flow, and returns where each has arrived.
+    pub(crate) fn send(&mut self, probes: &[Probe]) -> Vec<Vec<Arrival>> {
+        let first = self.probes;
+        for (sender, packet) in probes {
+            let bytes = packets::build(*packet, sender.is_some(), self.probes);
+            self.probes += 1;
+            match sender {
+                Some(device) => self.world.send_from_peer(*device, &bytes),
+                None => self.world.send_from_inside(&bytes),
+            }
+        }
+        self.world.run_for_ms(PACKET_MS);
+        let inside = self.world.take_inside_packets().into_iter().map(|it| (None, it));
+        let peers = (0..).zip(self.world.peers_mut());
+        let outside = peers.flat_map(|(device, peer)| {
+            peer.take_packets().into_iter().map(move |it| (Some(device), it))
+        });
+        let mut arrivals = vec![Vec::new(); probes.len()];
+        for (receiver, bytes) in inside.chain(outside) {
+            if let Some((number, remote)) = packets::identify(&bytes, receiver.is_none())
+                && let Some(place) = number.checked_sub(first)
+            {
+                arrivals[usize::from(place)].push((receiver, remote));
+            }
+        }
+        arrivals
+    }
+
+    pub(crate) fn await_recovery(&mut self) {
+        self.world.run_for_ms(RECOVERY_MS);
+    }
+}

@@ -1,0 +1,425 @@
+//! The reference model of access: the manual's rules, written for clarity and not for speed.
+//!
+//! This module uses no code of the product. [`Model::login`] and [`Model::review`] say which
+//! connection a peer gets, and [`Model::inbound`] and [`Model::outbound`] say which packets pass.
+
+use crate::terms::{
+    Auth, Ca, Certificate, Configuration, Connection, Kind, Packet, Peer, Proof, Protocol, Range,
+    Rule, Selectors, Subject, Tunnel,
+};
+use std::net::Ipv4Addr;
+
+/// A configuration in a cluster at a feature level.
+#[derive(Clone, Copy)]
+pub(crate) struct Model<'a> {
+    pub(crate) config: &'a Configuration,
+    pub(crate) level: u32,
+}
+
+/// The effect of the configuration on an open tunnel.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Fate {
+    /// The tunnel continues under this connection.
+    Continues(String),
+    /// The IKE SA stays without its Child SA.
+    LosesChild,
+    Ends,
+}
+
+// docs/authentication.md, "Which connection a peer gets" and "Withdrawing access".
+impl<'a> Model<'a> {
+    /// Returns the connection that a peer gets at its login.
+    pub(crate) fn login(self, peer: &Peer) -> Option<&'a Connection> {
+        self.choose(peer, None)
+    }
+
+    /// Returns what becomes of an open tunnel.
+    pub(crate) fn review(self, tunnel: &Tunnel) -> Fate {
+        let Some(chosen) = self.choose(&tunnel.peer, Some(tunnel)) else { return Fate::Ends };
+        if self.fits(chosen, tunnel) {
+            Fate::Continues(chosen.name.clone())
+        } else if chosen.name == tunnel.connection && suits_lease(chosen, tunnel) {
+            Fate::LosesChild
+        } else {
+            Fate::Ends
+        }
+    }
+
+    /// Returns whether a tunnel would keep its address and some of its traffic in a connection.
+    fn fits(self, connection: &Connection, tunnel: &Tunnel) -> bool {
+        suits_lease(connection, tunnel) && self.narrow(connection, &tunnel.negotiated).is_some()
+    }
+
+    /// Chooses the connection of a peer, which may have an open tunnel.
+    fn choose(self, peer: &Peer, tunnel: Option<&Tunnel>) -> Option<&'a Connection> {
+        let is_own = |it: &Connection| tunnel.is_some_and(|tunnel| tunnel.connection == it.name);
+        let fits = |it: &Connection| tunnel.is_some_and(|tunnel| self.fits(it, tunnel));
+        let all = self.config.connections.iter().enumerate();
+        let selecting = all.filter(|(_, it)| self.selects(it, peer, is_own(it)));
+        let selecting: Vec<_> = selecting.map(|(place, it)| (rank(place, it), it)).collect();
+        if selecting.iter().any(|(_, it)| is_own(it) && !is_reachable(it, peer)) {
+            return None;
+        }
+        let mut reachable = selecting.iter().filter(|(_, it)| is_reachable(it, peer));
+        let (rank, chosen) = match self.level {
+            15.. => reachable.min_by_key(|(rank, it)| (rank, !is_own(it), !fits(it)))?,
+            _ => reachable.find(|(_, it)| !is_pattern(it))?,
+        };
+        let is_ready = |it: &Connection| level_of(it) <= self.level;
+        let mut passed_over = selecting.iter().filter(|(other, _)| other < rank);
+        let is_allowed = passed_over.all(|(_, it)| match is_reachable(it, peer) {
+            true => is_ready(it),
+            false => is_alternative(chosen, it),
+        });
+        let is_general = chosen.remote_id.is_none() || is_pattern(chosen);
+        let escapes =
+            is_general && self.config.connections.iter().any(|it| self.lacks_domain_for(it, peer));
+        (is_allowed && is_ready(chosen) && !escapes).then_some(chosen)
+    }
+
+    /// Returns whether a connection would select the peer, but names it with a domain while the
+    /// peer's domain is unknown.
+    fn lacks_domain_for(self, connection: &Connection, peer: &Peer) -> bool {
+        let Some((Some(_), name)) = connection.remote_id.map(split) else { return false };
+        let is_unknown = match peer.proof {
+            Proof::Radius(_) => self.config.default_domain.is_none(),
+            proof => matches!(proof, Proof::Password(_)),
+        };
+        let without_domain = Connection { remote_id: Some(name), ..connection.clone() };
+        is_unknown && split(peer.name).0.is_none() && self.selects(&without_domain, peer, false)
+    }
+
+    /// Returns whether a connection accepts the peer's credentials, identity and groups.
+    pub(crate) fn selects(self, connection: &Connection, peer: &Peer, is_own: bool) -> bool {
+        let accepts_credentials = match (&connection.auth, peer.proof) {
+            // A replaced key affects only new logins.
+            (Auth::Psk(key), Proof::Key(used)) => is_own || *key == used,
+            (Auth::Certificate(cas), Proof::Certificate(Certificate { issuer, .. }))
+            | (Auth::EapTls(cas), Proof::Tls(Certificate { issuer, .. })) => {
+                cas.contains(&issuer) || issuer == Ca::Issuing && cas.contains(&Ca::Root)
+            }
+            (Auth::Eap, Proof::Password(used)) => {
+                self.config.users.iter().any(|it| it.name == peer.name && it.password == used)
+            }
+            (Auth::Radius, Proof::Radius(_)) => true,
+            (Auth::Eap, Proof::Radius(_)) => !self.offers(&Auth::Radius, peer.vip),
+            _ => false,
+        };
+        accepts_credentials
+            && connection.remote_id.is_none_or(|id| self.is_named(peer, id))
+            && (connection.groups.is_empty()
+                || self.groups_of(peer).iter().any(|it| connection.groups.contains(it)))
+    }
+
+    /// Returns whether a connection with this method exists at a common address.
+    pub(crate) fn offers(self, auth: &Auth, vip: Ipv4Addr) -> bool {
+        let mut all = self.config.connections.iter();
+        all.any(|it| it.auth == *auth && it.common.is_none_or(|common| common == vip))
+    }
+
+    fn is_named(self, peer: &Peer, remote_id: &str) -> bool {
+        let ((wanted_domain, wanted), (domain, name)) = (split(remote_id), split(peer.name));
+        let default = self.config.default_domain;
+        let is_in_domain = match peer.proof {
+            Proof::Radius(_) => wanted_domain.or(default).is_none_or(|wanted| {
+                domain.or(default).is_some_and(|it| it.eq_ignore_ascii_case(wanted))
+            }),
+            _ => wanted_domain.is_none(),
+        };
+        is_in_domain && matches(wanted, name)
+    }
+
+    fn groups_of(self, peer: &Peer) -> Vec<&'static str> {
+        match peer.proof {
+            Proof::Key(_) => Vec::new(),
+            Proof::Radius(groups) => groups.to_vec(),
+            Proof::Password(_) => {
+                let user = self.config.users.iter().filter(|it| it.name == peer.name);
+                user.flat_map(|it| it.groups.clone()).collect()
+            }
+            Proof::Certificate(Certificate { unit, .. }) | Proof::Tls(Certificate { unit, .. }) => {
+                let by_name = self.config.certificate_groups.iter();
+                let by_name = by_name.filter(|(_, pattern)| matches(pattern, peer.name));
+                by_name.map(|(group, _)| *group).chain([unit]).collect()
+            }
+        }
+    }
+}
+
+/// Returns the criteria by which connections are ordered. The lowest value wins.
+fn rank(place: usize, connection: &Connection) -> impl Ord + use<> {
+    let Connection { groups, allowed_sources, common, .. } = connection;
+    let (domain, name) = connection.remote_id.map(split).unzip();
+    let sources = allowed_sources.iter().map(|it| it.size()).reduce(|a, b| a + b);
+    (
+        name.is_none() || is_pattern(connection),
+        if groups.is_empty() { usize::MAX } else { place },
+        domain.flatten().is_none(),
+        usize::MAX - name.filter(|_| is_pattern(connection)).map_or(0, str::len),
+        rank_of_cas(connection),
+        sources.unwrap_or(u64::MAX),
+        common.is_none(),
+    )
+}
+
+/// Returns whether a peer may get `chosen` after `passed_over` has refused its address.
+fn is_alternative(chosen: &Connection, passed_over: &Connection) -> bool {
+    chosen.remote_id.map(str::to_lowercase) == passed_over.remote_id.map(str::to_lowercase)
+        && rank_of_cas(chosen) == rank_of_cas(passed_over)
+        && chosen.groups.is_empty() == passed_over.groups.is_empty()
+        && chosen.groups.iter().all(|group| passed_over.groups.contains(group))
+}
+
+fn suits_lease(connection: &Connection, tunnel: &Tunnel) -> bool {
+    let is_own = connection.name == tunnel.connection;
+    match tunnel.lease {
+        Some(lease) => within(&connection.remote_ts, lease) && (connection.has_pool || is_own),
+        None => !connection.has_pool,
+    }
+}
+
+fn is_pattern(connection: &Connection) -> bool {
+    connection.remote_id.is_some_and(|id| split(id).1.starts_with('*'))
+}
+
+fn rank_of_cas(connection: &Connection) -> (bool, usize) {
+    match &connection.auth {
+        Auth::Certificate(cas) | Auth::EapTls(cas) => (cas != &[Ca::Issuing], cas.len()),
+        _ => (false, 0),
+    }
+}
+
+fn is_reachable(connection: &Connection, peer: &Peer) -> bool {
+    (connection.allowed_sources.is_empty() || within(&connection.allowed_sources, peer.source))
+        && connection.common.is_none_or(|common| common == peer.vip)
+}
+
+/// Returns the feature level that a connection needs (docs/upgrade.md, "Feature levels").
+pub(crate) fn level_of(connection: &Connection) -> u32 {
+    let is_strict = |rule: &Rule| match rule.subject {
+        Subject::Network { from, established, .. } => rule.is_deny || established || from.is_some(),
+        Subject::Service(_) => rule.is_deny,
+    };
+    let needs = [
+        (connection.has_pool, 10),
+        (is_pattern(connection), 15),
+        (connection.allow.is_some() || !connection.map_remote.is_empty(), 17),
+        (!connection.groups.is_empty() || !connection.allowed_sources.is_empty(), 17),
+        (connection.disconnect_at_expiry, 17),
+        (connection.allow.iter().flatten().any(is_strict), 20),
+    ];
+    needs.iter().filter(|(is_used, _)| *is_used).map(|(_, level)| *level).max().unwrap_or(1)
+}
+
+/// Splits a name into its Windows domain and the rest.
+pub(crate) fn split(name: &str) -> (Option<&str>, &str) {
+    name.split_once('\\').map_or((None, name), |(domain, rest)| (Some(domain), rest))
+}
+
+/// Returns whether a name equals `wanted`, or has its type and ending if `wanted` is a pattern.
+fn matches(wanted: &str, name: &str) -> bool {
+    match wanted.strip_prefix('*') {
+        Some(ending) => name.ends_with(ending) && name.contains('@') == ending.contains('@'),
+        None => name.eq_ignore_ascii_case(wanted),
+    }
+}
+
+// docs/peers.md, "Overlapping subnets", docs/access.md and docs/services.md.
+impl<'a> Model<'a> {
+    /// Returns the source address with which a packet from a tunnel reaches the inside network, or
+    /// `None` if it is dropped.
+    pub(crate) fn inbound(
+        self,
+        tunnels: &[Tunnel],
+        tunnel: &Tunnel,
+        packet: Packet,
+    ) -> Option<Ipv4Addr> {
+        let connection = self.connection(&tunnel.connection);
+        // An ICMP error counts as a reply to the packet that it quotes.
+        let flow = match packet.kind {
+            Kind::ErrorAbout(remote) => Packet { remote, kind: Kind::Udp, ..packet },
+            _ => packet,
+        };
+        let service = self.service_of(flow);
+        let is_allowed = connection.allow.as_ref().is_none_or(|rules| {
+            rules.iter().find(|rule| applies(rule, flow, service)).is_some_and(|it| !it.is_deny)
+        });
+        let is_served = service.is_some() || !within(&self.service_addresses(), flow.local);
+        let may_send = self.may_send(tunnels, tunnel, flow.remote, flow.local);
+        (may_send && is_allowed && is_served).then(|| mapped(connection, packet.remote))
+    }
+
+    /// Returns whether the selectors let the peer of a tunnel send from `source` to `local`.
+    pub(crate) fn may_send(
+        self,
+        tunnels: &[Tunnel],
+        tunnel: &Tunnel,
+        source: Ipv4Addr,
+        local: Ipv4Addr,
+    ) -> bool {
+        let seen = mapped(self.connection(&tunnel.connection), source);
+        within(&self.carried(tunnel).remote, source)
+            && self.holders(tunnels, seen, local).contains(&tunnel)
+    }
+
+    /// Returns the tunnels of which one carries a packet from the inside network, each with the
+    /// destination address that its peer sees. The result is empty if the packet is dropped.
+    pub(crate) fn outbound(self, tunnels: &[Tunnel], packet: Packet) -> Vec<(u8, Ipv4Addr)> {
+        let holders = self.holders(tunnels, packet.remote, packet.local);
+        let best = least(holders, |it| Some(self.connection(&it.connection).metric));
+        let seen = |it: &Tunnel| unmapped(self.connection(&it.connection), packet.remote);
+        best.into_iter().map(|it| (it.device, seen(it).unwrap())).collect()
+    }
+
+    /// Returns the connections that an address belongs to, whether or not they have tunnels.
+    pub(crate) fn owners(self, address: Ipv4Addr) -> Vec<&'a Connection> {
+        least(&self.config.connections, |it| narrowest(it, &it.remote_ts, address))
+    }
+
+    /// Returns the tunnels that may use an address for traffic with `local`: those of the address's
+    /// owners that asked for it most specifically.
+    fn holders(self, tunnels: &[Tunnel], address: Ipv4Addr, local: Ipv4Addr) -> Vec<&Tunnel> {
+        let owners = self.owners(address);
+        least(tunnels, |tunnel| {
+            let owner = owners.iter().find(|it| it.name == tunnel.connection)?;
+            let parts = cut_at_maps(owner, &tunnel.negotiated.remote);
+            let width = narrowest(owner, &parts, address)?.min(narrowest(
+                owner,
+                &owner.remote_ts,
+                address,
+            )?);
+            within(&self.carried(tunnel).local, local).then_some(width)
+        })
+    }
+
+    /// Returns whether a tunnel has a specific claim to `address`, because its selector for the
+    /// address is only a part of one of its connection's networks.
+    pub(crate) fn is_claimed(self, tunnel: &Tunnel, address: Ipv4Addr) -> bool {
+        let connection = self.connection(&tunnel.connection);
+        let Some(own) = unmapped(connection, address) else { return false };
+        let is_part_of_a_network = |range: &Range| {
+            connection.remote_ts.iter().any(|it| it.covers(*range))
+                && !connection.remote_ts.contains(range)
+        };
+        tunnel.negotiated.remote.iter().any(|it| it.contains(own) && is_part_of_a_network(it))
+    }
+
+    /// Returns the selectors that a Child SA carries now.
+    pub(crate) fn carried(self, tunnel: &Tunnel) -> Selectors {
+        self.narrow(self.connection(&tunnel.connection), &tunnel.negotiated).unwrap()
+    }
+
+    /// Returns the part of `selectors` that a connection allows, unless that is nothing.
+    pub(crate) fn narrow(
+        self,
+        connection: &Connection,
+        selectors: &Selectors,
+    ) -> Option<Selectors> {
+        let local = intersection(&selectors.local, &self.local_ts(connection));
+        let remote = intersection(&selectors.remote, &connection.remote_ts);
+        (!local.is_empty() && !remote.is_empty()).then_some(Selectors { local, remote })
+    }
+
+    pub(crate) fn local_ts(self, connection: &Connection) -> Vec<Range> {
+        connection.local_ts.clone().unwrap_or_else(|| self.service_addresses())
+    }
+
+    fn service_addresses(self) -> Vec<Range> {
+        let named = self.config.services.iter().map(|it| &it.address);
+        named.chain(&self.config.service_addresses).map(|it| Range::host(*it)).collect()
+    }
+
+    /// Returns the name of the service that gets a new flow.
+    fn service_of(self, flow: Packet) -> Option<&'static str> {
+        let protocol = protocol_of(flow);
+        let mut here = self.config.services.iter().filter(|it| it.address == flow.local);
+        let fitting = here.clone().filter(|it| {
+            it.protocol.is_none_or(|own| own == protocol)
+                && it.port.is_none_or(|own| own == flow.local_port && protocol != Protocol::Icmp)
+        });
+        let named = fitting.min_by_key(|it| (it.port.is_none(), it.protocol.is_none()));
+        let default = self.config.service_addresses.contains(&flow.local).then_some("default");
+        let for_ping = here.next().filter(|_| protocol == Protocol::Icmp);
+        named.map(|it| it.name).or(default).or(for_ping.map(|it| it.name))
+    }
+
+    pub(crate) fn connection(self, name: &str) -> &'a Connection {
+        self.config.connections.iter().find(|it| it.name == name).unwrap()
+    }
+}
+
+/// Returns whether an entry of `allow` matches a flow of this service.
+fn applies(rule: &Rule, flow: Packet, service: Option<&str>) -> bool {
+    let has_port = |ports: Option<(u16, u16)>, port| {
+        ports.is_none_or(|(first, last)| flow.kind != Kind::Ping && first <= port && port <= last)
+    };
+    match rule.subject {
+        Subject::Service(name) => service == Some(name),
+        Subject::Network { network, protocol, ports, from, established } => {
+            network.contains(flow.local)
+                && protocol.is_none_or(|it| it == protocol_of(flow))
+                && has_port(ports, flow.local_port)
+                && has_port(from, flow.remote_port)
+                && (!established || flow.kind == Kind::Ack)
+        }
+    }
+}
+
+fn protocol_of(packet: Packet) -> Protocol {
+    match packet.kind {
+        Kind::Syn | Kind::Ack => Protocol::Tcp,
+        Kind::Udp => Protocol::Udp,
+        Kind::Ping | Kind::ErrorAbout(_) => Protocol::Icmp,
+    }
+}
+
+/// Returns the address that the inside network sees for an address behind a peer.
+pub(crate) fn mapped(connection: &Connection, address: Ipv4Addr) -> Ipv4Addr {
+    let map = connection.map_remote.iter().find(|(own, _)| own.contains(address));
+    map.map_or(address, |(own, mapped)| mapped.nth(address.to_bits() - own.0))
+}
+
+/// Returns the address behind a peer that the inside network sees as `address`, if there is one.
+fn unmapped(connection: &Connection, address: Ipv4Addr) -> Option<Ipv4Addr> {
+    let map = connection.map_remote.iter().find(|(_, mapped)| mapped.contains(address));
+    let own = map.map_or(address, |(own, mapped)| own.nth(address.to_bits() - mapped.0));
+    (mapped(connection, own) == address).then_some(own)
+}
+
+/// Returns the size of the narrowest of a connection's `ranges` that contains `address` after
+/// mapping.
+pub(crate) fn narrowest(
+    connection: &Connection,
+    ranges: &[Range],
+    address: Ipv4Addr,
+) -> Option<u64> {
+    let own = unmapped(connection, address)?;
+    ranges.iter().filter(|it| it.contains(own)).map(|it| it.size()).min()
+}
+
+/// Splits ranges where a connection's mapped prefixes begin and end (docs/limits.md).
+fn cut_at_maps(connection: &Connection, ranges: &[Range]) -> Vec<Range> {
+    connection.map_remote.iter().fold(ranges.to_vec(), |parts, (own, _)| {
+        intersection(&parts, &[Range(0, own.0 - 1), *own, Range(own.1 + 1, u32::MAX)])
+    })
+}
+
+/// Returns the items that have the lowest key. Items without a key are left out.
+fn least<T, K: Ord>(items: impl IntoIterator<Item = T>, key: impl Fn(&T) -> Option<K>) -> Vec<T> {
+    let mut items: Vec<T> = items.into_iter().collect();
+    let lowest = items.iter().filter_map(&key).min();
+    items.retain(|it| lowest.is_some() && key(it) == lowest);
+    items
+}
+
+fn intersection(some: &[Range], others: &[Range]) -> Vec<Range> {
+    some.iter().flat_map(|it| others.iter().filter_map(|other| it.intersect(*other))).collect()
+}
+
+pub(crate) fn within(ranges: &[Range], address: Ipv4Addr) -> bool {
+    ranges.iter().any(|it| it.contains(address))
+}
+
+pub(crate) fn covers(ranges: &[Range], parts: &[Range]) -> bool {
+    parts.iter().all(|part| ranges.iter().any(|it| it.covers(*part)))
+}

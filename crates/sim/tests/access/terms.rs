@@ -1,0 +1,205 @@
+//! The terms in which the manual describes access: configurations, peers, tunnels and packets.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+/// An inclusive range of IPv4 addresses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Range(pub(crate) u32, pub(crate) u32);
+
+impl Range {
+    pub(crate) const ALL: Self = Self(0, u32::MAX);
+
+    pub(crate) const fn prefix(first: [u8; 4], length: u32) -> Self {
+        let first = u32::from_be_bytes(first);
+        Self(first, first + (u32::MAX as u64 >> length) as u32)
+    }
+
+    pub(crate) const fn host(address: Ipv4Addr) -> Self {
+        Self(address.to_bits(), address.to_bits())
+    }
+
+    pub(crate) fn size(self) -> u64 {
+        u64::from(self.1 - self.0) + 1
+    }
+
+    pub(crate) fn nth(self, number: u32) -> Ipv4Addr {
+        (self.0 + number).into()
+    }
+
+    pub(crate) fn contains(self, address: Ipv4Addr) -> bool {
+        self.covers(Self::host(address))
+    }
+
+    pub(crate) fn covers(self, other: Self) -> bool {
+        self.0 <= other.0 && other.1 <= self.1
+    }
+
+    pub(crate) fn intersect(self, other: Self) -> Option<Self> {
+        Some(Self(self.0.max(other.0), self.1.min(other.1))).filter(|it| it.0 <= it.1)
+    }
+}
+
+impl fmt::Debug for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.size() {
+            size if size.is_power_of_two() && u64::from(self.0).is_multiple_of(size) => {
+                write!(f, "{}/{}", self.nth(0), 32 - size.ilog2())
+            }
+            _ => write!(f, "{}-{}", self.nth(0), Ipv4Addr::from(self.1)),
+        }
+    }
+}
+
+/// The cluster-wide options that affect access.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Configuration {
+    pub(crate) connections: Vec<Connection>,
+    /// The addresses of the default service.
+    pub(crate) service_addresses: Vec<Ipv4Addr>,
+    pub(crate) services: Vec<Service>,
+    pub(crate) users: Vec<User>,
+    /// The `[[group]]` entries, each with one certificate name.
+    pub(crate) certificate_groups: Vec<(&'static str, &'static str)>,
+    pub(crate) default_domain: Option<&'static str>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Connection {
+    pub(crate) name: String,
+    pub(crate) auth: Auth,
+    pub(crate) remote_id: Option<&'static str>,
+    pub(crate) groups: Vec<&'static str>,
+    pub(crate) allowed_sources: Vec<Range>,
+    pub(crate) common: Option<Ipv4Addr>,
+    pub(crate) disconnect_at_expiry: bool,
+    pub(crate) local_ts: Option<Vec<Range>>,
+    /// The option `remote_ts`, or the addresses of the pool.
+    pub(crate) remote_ts: Vec<Range>,
+    pub(crate) has_pool: bool,
+    /// The peer's prefixes, each with its mapped prefix.
+    pub(crate) map_remote: Vec<(Range, Range)>,
+    pub(crate) metric: u8,
+    pub(crate) allow: Option<Vec<Rule>>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Auth {
+    Psk(&'static str),
+    Certificate(Vec<Ca>),
+    Eap,
+    EapTls(Vec<Ca>),
+    Radius,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Ca {
+    Root,
+    /// An intermediate CA below [`Self::Root`].
+    Issuing,
+    OtherRoot,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct User {
+    pub(crate) name: &'static str,
+    pub(crate) password: u32,
+    pub(crate) groups: Vec<&'static str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Service {
+    pub(crate) name: &'static str,
+    pub(crate) address: Ipv4Addr,
+    pub(crate) protocol: Option<Protocol>,
+    pub(crate) port: Option<u16>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Protocol {
+    Tcp,
+    Udp,
+    Icmp,
+}
+
+/// An entry of `allow`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Rule {
+    pub(crate) is_deny: bool,
+    pub(crate) subject: Subject,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Subject {
+    Service(&'static str),
+    Network {
+        network: Range,
+        protocol: Option<Protocol>,
+        ports: Option<(u16, u16)>,
+        from: Option<(u16, u16)>,
+        established: bool,
+    },
+}
+
+/// The facts that a peer proves at its login, and the addresses that it uses for the login.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Peer {
+    pub(crate) name: &'static str,
+    pub(crate) proof: Proof,
+    pub(crate) source: Ipv4Addr,
+    pub(crate) vip: Ipv4Addr,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Proof {
+    Key(&'static str),
+    Certificate(Certificate),
+    Password(u32),
+    Tls(Certificate),
+    /// A login at the RADIUS server, which names these groups.
+    Radius(&'static [&'static str]),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Certificate {
+    pub(crate) issuer: Ca,
+    pub(crate) unit: &'static str,
+}
+
+/// The selectors of a Child SA, named from the gateway's side.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Selectors {
+    pub(crate) local: Vec<Range>,
+    pub(crate) remote: Vec<Range>,
+}
+
+/// An IKE SA with one Child SA.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Tunnel {
+    /// The number of the simulated machine at the other end.
+    pub(crate) device: u8,
+    pub(crate) peer: Peer,
+    pub(crate) connection: String,
+    pub(crate) negotiated: Selectors,
+    pub(crate) lease: Option<Ipv4Addr>,
+}
+
+/// A packet in either direction between an address behind a peer and one behind the gateway.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Packet {
+    pub(crate) remote: Ipv4Addr,
+    pub(crate) remote_port: u16,
+    pub(crate) local: Ipv4Addr,
+    pub(crate) local_port: u16,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Kind {
+    Syn,
+    Ack,
+    Udp,
+    Ping,
+    /// An ICMP error that quotes a UDP packet from the local address to this address.
+    ErrorAbout(Ipv4Addr),
+}
