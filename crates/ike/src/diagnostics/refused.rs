@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use holdfast_ipsec::{Selectors, Spi};
 use holdfast_pki::METHOD_SHARED_KEY;
 
-use crate::Refusal;
 use crate::codec::{Payloads, Proposal, Transform, TransformType, parse_selectors};
 use crate::context::{Outbox, SaContext, Settings};
 use crate::policy::algorithm::ChildSuite;
 use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
+use crate::{EsnPolicy, Refusal};
 
 /// The maximum number of queued diagnostic events for the operator. The limit is large because all
 /// half-open IKE SAs can expire at once.
@@ -281,8 +281,18 @@ impl Refusal {
 impl Connection {
     /// Formats the connection's ESP proposals in configuration syntax.
     fn format_esp_proposals(&self) -> String {
-        let Ok(spi) = Spi::new(u32::MAX) else { return String::new() };
-        self.esp_offers(spi).iter().map(format_proposal).collect::<Vec<_>>().join(", ")
+        let mut texts: Vec<String> = Vec::new();
+        for proposal in &self.esp_proposals {
+            for cipher in &proposal.ciphers {
+                let plain = ChildSuite::plain(*cipher, self.esn != EsnPolicy::Never);
+                let mut offer = plain.offer(1, Vec::new(), &proposal.groups);
+                if self.esn == EsnPolicy::Allow {
+                    offer.transforms.push(Transform::new(TransformType::ESN, 0, None));
+                }
+                texts.extend(Some(format_proposal(&offer)).filter(|it| !texts.contains(it)));
+            }
+        }
+        texts.join(", ")
     }
 }
 

@@ -193,3 +193,17 @@ fn a_child_sa_is_rekeyed_again_if_the_next_owner_rejects_the_peers_choice() {
     }
     assert_ne!(the_child(&pair), before);
 }
+
+#[test]
+fn refusal_of_a_peers_rekey_names_the_required_pfs_group() {
+    let mut ours = config();
+    ours.connections[0].esp_proposals = vec!["aes256gcm16-ecp256".parse().unwrap()];
+    let mut pair = Pair::new(ours, client(), 731);
+    assert!(pair.connect());
+    pair.client.insist_on("aes256gcm16-modp2048");
+    let (now, theirs) = (pair.now, pair.client.ike().sas().next().unwrap());
+    pair.client.ike().rekey_child(now, theirs.children[0]).unwrap();
+    pair.run_ms(1_000);
+    let Some(Remark::Refused(row)) = pair.gateway.poll_remark() else { panic!("no report") };
+    assert!(row.accepted.contains("ecp256"), "{row:?}");
+}
