@@ -43,6 +43,18 @@ impl Ike {
         }
     }
 
+    /// Reports that a Child SA dropped packets as possible replays at some time after `since`, because
+    /// it has not been rekeyed since a failover. They are not a sign of life, but a peer that sends
+    /// them must answer as quickly as any peer that sends.
+    pub fn report_possible_replays_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
+        let Some(&spi) = self.sas.child_owners.get(&inbound) else { return };
+        self.update(now, spi, |sa, cx| {
+            if sa.phase == Phase::Established {
+                sa.note_activity(cx, since);
+            }
+        });
+    }
+
     /// Updates the peer's address to `remote`, the source of an authenticated, UDP-encapsulated
     /// packet on the Child SA `inbound` with the highest sequence number so far.
     ///

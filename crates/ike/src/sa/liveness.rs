@@ -357,7 +357,7 @@ impl IkeSa {
 
     /// Records authentic packets that arrived after `since` and do not show that our own packets
     /// reach the peer.
-    fn note_activity(&mut self, cx: &mut SaContext<'_>, since: Nanos) {
+    pub(crate) fn note_activity(&mut self, cx: &mut SaContext<'_>, since: Nanos) {
         self.liveness.is_active = self.liveness.interval_ms.is_some();
         self.note_packet_without_answer(cx, since);
     }

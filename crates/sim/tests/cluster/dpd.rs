@@ -54,6 +54,19 @@ fn sa_is_closed_within_a_minute_if_esp_arrives_but_replies_reach_nobody() {
 }
 
 #[test]
+fn one_way_path_is_closed_within_a_minute_of_a_failover_although_its_packets_may_be_replays() {
+    let mut world = sending(Setup::default(), 2_000);
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(1_000_000));
+    world.peers_mut()[0].set_deaf(true);
+    let previous = owner(&world);
+    world.kill(previous);
+    world.run_until(60_000, |world| ike_sas(world) == 0).expect("the SA is closed");
+    let workers = world.node(owner(&world)).unwrap().counters();
+    assert!(workers.map(|it| it.dropped(holdfast_ipsec::DropReason::Ambiguous)).sum::<u64>() > 10);
+}
+
+#[test]
 fn busy_peer_that_restarts_has_a_new_tunnel_after_45_seconds_at_most() {
     let mut world = world(Setup { start: Some(Start::Now), nat: true, ..Setup::default() });
     world.run_until(TIMEOUT_MS, |world| world.peers()[0].sending().is_some()).expect("a tunnel");
