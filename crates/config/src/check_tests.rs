@@ -84,7 +84,7 @@ fn config_check_reports_address_pools_that_overlap_cluster_hosts_or_each_other()
             "warning",
             "overlaps pool",
         ),
-        (first.clone() + &pool("q", "10.9.0.254-10.9.1.251", ""), "warning", "in 10.9.0.254"),
+        (first.clone() + &pool("q", "10.9.0.254-10.9.1.9", ""), "warning", "in 10.9.0.254"),
         (first.clone() + &pool("q", "10.9.1.0/24", &fixed("10.9.0.7")), "fault", "in 10.9.0.7"),
         (first.clone() + &pool("q", "10.9.0.0/25", &fixed("10.9.0.7")), "fault", "in 10.9.0.7,"),
         (

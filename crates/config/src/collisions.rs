@@ -284,8 +284,8 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
         } else if let Some((range, (other_range, other))) = overlaps.get(&index) {
             // All pools have one table of leases, so no address is leased twice.
             let what = describe(range.intersect(other_range).unwrap_or(*range), *other);
-            let remedy =
-                "no address is leased twice, but peers of either pool can get these addresses";
+            let remedy = "these addresses belong to the pool with the narrower range, or to both if the ranges are equally \
+                 wide; in earlier releases, peers of either pool could get them";
             problems.warn(*offset, what, remedy);
         }
     }

@@ -18,6 +18,10 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
     for ((narrow, wide), (part, whole)) in nested_networks(connections, &ranges) {
         let found = (connections.get(narrow), connections.get(wide), places.get(narrow));
         let (Some(narrow), Some(wide), Some(offset)) = found else { continue };
+        // Overlapping pools have a warning of their own.
+        if narrow.pool.is_some() && wide.pool.is_some() {
+            continue;
+        }
         let (name, other) = (&narrow.name, &wide.name);
         let relation = if whole.covers(&part) { "lies within" } else { "overlaps" };
         let what = format!(
