@@ -66,6 +66,9 @@ pub(crate) struct TablesKeeper {
     access: Access,
     /// The configured connections' options that affect the workers' forwarding tables.
     configured: ConnectionTables,
+    /// The Child SAs whose remote traffic selectors cover whole networks. Without such an SA, no
+    /// source address check asks which SAs lead to one peer.
+    wide: BTreeSet<Spi>,
     /// The Child SAs of the connections that have the option `per_worker`, each with its
     /// [age](age_of).
     spread: BTreeMap<Spi, (u64, SaRef)>,
@@ -133,6 +136,7 @@ impl TablesKeeper {
             held_back: Vec::new(),
             selectors: BTreeMap::new(),
             peers: SpiMap::default(),
+            wide: BTreeSet::new(),
             ike_spis: IkeSpis::default(),
             identities: Identities::new(config.flow_seed),
             access: Access::new(Arc::clone(&configured.rules)),
@@ -321,6 +325,12 @@ impl TablesKeeper {
     /// Records that the Child SAs of `child`'s IKE SA lead to one peer, if they are for different
     /// networks. All of them get the IKE SA's current SPI, which a rekey may have changed.
     fn note_peer(&mut self, child: &ChildRecord, state: &State) {
+        if child.parameters.selectors.has_remote_networks() {
+            self.wide.insert(child.parameters.inbound_spi);
+        }
+        if self.wide.is_empty() {
+            return;
+        }
         let all = || state.children_of(child.ike).filter_map(|other| state.child(other));
         if all().any(|it| it.parameters.selectors != child.parameters.selectors)
             && all().any(|it| it.parameters.selectors.has_remote_networks())
@@ -380,6 +390,7 @@ impl TablesKeeper {
         }
         for spi in gone {
             self.spread.remove(spi);
+            self.wide.remove(spi);
             self.peers.set(*spi, None);
             self.identities.remove(*spi);
             self.access.remove(*spi);
@@ -475,6 +486,7 @@ impl TablesKeeper {
             match child {
                 Some(child) => self.add(child, state, mask),
                 None => {
+                    self.wide.remove(&spi);
                     self.peers.set(spi, None);
                     self.identities.remove(spi);
                     self.access.remove(spi);
