@@ -243,14 +243,18 @@ fn client_cannot_take_the_traffic_of_another_client_with_overlapping_selectors()
     setup.expect_traffic_of(second);
 }
 
-#[test]
-fn inner_ipv6_reaches_every_target_before_and_after_a_failover() {
+/// Returns the settings of a client that has an IPv4 and an IPv6 address inside its tunnel.
+fn dual_stack() -> Connection {
     let selectors = format!(
         "local_ts = {CLIENT_INNER}/32,{CLIENT_INNER_V6}/128\n\
          remote_ts = {COMMON}/32,{SERVICE_V6}/128"
     );
-    let connection = Connection { child_settings: selectors, ..Connection::default() };
-    let mut setup = TestSetup::build(&connection, "").expect("the testbed starts");
+    Connection { child_settings: selectors, ..Connection::default() }
+}
+
+#[test]
+fn inner_ipv6_reaches_every_target_before_and_after_a_failover() {
+    let mut setup = TestSetup::build(&dual_stack(), "").expect("the testbed starts");
     let stop = Arc::new(AtomicBool::new(false));
     for (number, target) in (1..).zip(&setup.testbed.topology.targets) {
         serve_target_number(target, "inside", number, &stop);
@@ -328,7 +332,11 @@ fn cluster_initiated_tunnel_survives_failover_and_returns_after_peer_restart() {
 #[test]
 fn tunnel_is_initiated_by_target_traffic_or_by_connection_start() {
     let ours = format!("remote_addresses = [\"{CLIENT_OUTER}\"]\nstart = \"on-traffic\"");
-    let mut setup = TestSetup::build(&Connection::default(), &ours).expect("the testbed starts");
+    // The connection is up only if the peer has its subnets of both IP versions.
+    let mut setup = TestSetup::build(&dual_stack(), &ours).expect("the testbed starts");
+    let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n");
+    allow_ipv6(&setup.testbed.topology.client);
+    setup.testbed.topology.client.ip_batch(&address).expect("an address");
     let (owner, _) = setup.owner();
     let listed = |column: &str| {
         let list =
