@@ -278,7 +278,12 @@ impl<'a> Model<'a> {
 
     /// Returns the tunnels that may use an address for traffic with `local`: those of the address's
     /// owners that asked for it most specifically.
-    fn holders(self, tunnels: &[Tunnel], address: Ipv4Addr, local: Ipv4Addr) -> Vec<&Tunnel> {
+    pub(crate) fn holders(
+        self,
+        tunnels: &[Tunnel],
+        address: Ipv4Addr,
+        local: Ipv4Addr,
+    ) -> Vec<&Tunnel> {
         let owners = self.owners(address);
         least(tunnels, |tunnel| {
             let owner = owners.iter().find(|it| it.name == tunnel.connection)?;

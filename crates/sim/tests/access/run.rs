@@ -42,8 +42,19 @@ pub(crate) fn run(
     let cluster = Cluster::start(seed, Arc::clone(&daemon), level, is_complete, mutation)
         .map_err(|difference| format!("seed {seed}: {difference}"))?;
     let (previous, tunnels, probes, history) = (config.clone(), Vec::new(), Vec::new(), Vec::new());
-    let mut run =
-        Run { draw, daemon, cluster, config, previous, level, tunnels, probes, history, counts };
+    let mut run = Run {
+        draw,
+        daemon,
+        cluster,
+        config,
+        previous,
+        level,
+        tunnels,
+        probes,
+        probed: Vec::new(),
+        history,
+        counts,
+    };
     for number in 0..CONFIGURATIONS_PER_SEED {
         run.step(number).map_err(|difference| run.report(seed, number, &difference))?;
     }
@@ -78,6 +89,8 @@ struct Run<'a> {
     tunnels: Vec<Tunnel>,
     /// The packets that were sent last, each with its arrivals.
     probes: Vec<(Probe, Vec<Arrival>)>,
+    /// The tunnels that were open when those packets were sent.
+    probed: Vec<Tunnel>,
     /// The events since the last configuration was fully checked.
     history: Vec<String>,
     counts: &'a mut Counts,
@@ -289,6 +302,14 @@ impl Run<'_> {
         let mut earlier = std::mem::take(&mut self.probes);
         earlier.retain(|((sender, _), _)| sender.is_some_and(|it| users.contains(&it)));
         earlier.retain(|((_, packet), _)| !matches!(packet.kind, Kind::ErrorAbout(_)));
+        // A peer with a whole network gets the addresses that other peers leave.
+        let old = Model { config: &self.previous, level: self.level };
+        let has_ended = |held: &Tunnel| !self.tunnels.iter().any(|it| it.peer == held.peer);
+        earlier.retain(|((sender, packet), _)| {
+            let address = mapped(old.connection(&user.connection), packet.remote);
+            let holders = old.holders(&self.probed, address, packet.local);
+            !holders.into_iter().any(|it| Some(it.device) != *sender && has_ended(it))
+        });
         self.send(earlier.iter().map(|(probe, _)| *probe).collect())?;
         let old = Model { config: &self.previous, level: self.level };
         let versions = [old, self.model()].map(|it| it.connection(&user.connection));
@@ -455,6 +476,7 @@ impl Run<'_> {
         let tunnel_of = |device| self.tunnels.iter().find(|it| it.device == device);
         let arrivals = self.cluster.send(&probes);
         self.probes = probes.into_iter().zip(arrivals).collect();
+        self.probed.clone_from(&self.tunnels);
         for (probe @ (sender, packet), arrivals) in
             self.probes.iter_mut().map(|(probe, it)| (*probe, it))
         {
