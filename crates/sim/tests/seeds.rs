@@ -190,3 +190,12 @@ fn worker_in_a_cipher_group_is_idle_while_frames_wait_for_their_sas() {
     let outcome = run(&Plan::new(4_800_099));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
+
+/// Regression: two owners in turn sent a synchronization request that the peer never got. After a
+/// restore from stale records, the search began above the Message ID that the peer expected, so the
+/// peer's old SAs could not be deleted.
+#[test]
+fn message_id_is_found_after_several_lost_synchronization_requests() {
+    let outcome = run(&Plan::new(6_211_269).keep(&[0, 1, 3, 5, 7, 18]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}

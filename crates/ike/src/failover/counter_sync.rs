@@ -182,6 +182,7 @@ impl IkeSa {
         cx.random.fill_bytes(&mut nonce);
         let send = self.window.next_request().saturating_add(1);
         self.window.send_from(send);
+        self.recovery.note_skipped_id();
         let sync = MessageIdSync { nonce, send, receive: self.window.expected_request() };
         let mut chain = Chain::new();
         chain.notify(&Notify::new(NotifyType::IKEV2_MESSAGE_ID_SYNC, &sync.emit()));
@@ -254,6 +255,7 @@ impl IkeSa {
                 self.window.expect_from(answer.send);
             }
         }
+        self.recovery.forget_skipped_ids();
         out.counters.synchronised += 1;
         let counters = delta.is_some();
         out.outcomes.push_back(Outcome::Synchronised { ike: self.local_spi, counters });

@@ -66,7 +66,8 @@ pub(crate) struct Recovery {
     /// Whether an IKE SA's Message IDs can be trusted, because they may be stale after a restore.
     state: MessageIdState,
     /// The distance from the start of the search for the peer's expected Message ID to the ID that
-    /// the peer most likely expects.
+    /// the peer most likely expects. Before a search, it counts the IDs that unanswered RFC 6311
+    /// synchronization requests have skipped, any of which the peer may still expect.
     lead: u32,
     /// The highest Message ID that any cluster member has tried while searching for the ID that the
     /// peer expects. Requests up to this ID may still be in flight.
@@ -107,6 +108,21 @@ impl Recovery {
         }
     }
 
+    /// Notes that an RFC 6311 synchronization request has skipped a Message ID.
+    pub(crate) const fn note_skipped_id(&mut self) {
+        self.lead = self.lead.saturating_add(1);
+    }
+
+    /// Notes that the peer has agreed to continue after the skipped Message IDs.
+    pub(crate) const fn forget_skipped_ids(&mut self) {
+        self.lead = 0;
+    }
+
+    /// Returns whether a search would start in the wrong place without [`write`](Self::write).
+    pub(crate) fn must_be_recorded(&self) -> bool {
+        self.is_lost() || self.lead > PASSED_OVER
+    }
+
     /// Ends the search for the Message ID that the peer expects, and returns the lowest Message ID
     /// that the search has not used.
     pub(crate) fn end_search(&mut self) -> u32 {
@@ -140,9 +156,10 @@ impl Recovery {
 /// them. An IKE SA that has advanced further has most likely been replaced.
 const ROUNDS: [u32; 4] = [1, 8, 32, 128];
 
-/// The number of Message IDs that an unanswered RFC 6311 synchronisation request skipped. The peer
-/// may not have received that request, so the search for its expected Message ID starts this many
-/// IDs earlier. Lower IDs may have been used for other requests.
+/// The number of Message IDs that an unanswered RFC 6311 synchronisation has skipped, unless the
+/// record says that there were more. The peer may not have received those requests, so the search
+/// for its expected Message ID starts this many IDs earlier. Lower IDs may have been used for other
+/// requests.
 const PASSED_OVER: u32 = 1;
 
 /// The interval between two rounds of the search for the peer's expected Message ID, in
@@ -169,7 +186,7 @@ impl IkeSa {
         let Some(outstanding) = self.outstanding.take() else { return };
         // The peer may not have received the outstanding request.
         if matches!(outstanding.pending, Pending::Synchronise { .. }) {
-            self.recovery.lead = self.window.next_request().min(PASSED_OVER);
+            self.recovery.lead = self.window.next_request().min(self.recovery.lead);
             self.window.send_from(self.window.next_request() - self.recovery.lead);
         } else {
             self.window.send_from(outstanding.message_id);
@@ -267,6 +284,9 @@ impl IkeSa {
         self.follow_renamed_connection(cx);
         self.watch_expiry(cx, true);
         cx.sas.add_all_claims(cx.settings, &self);
+        if self.synchronising() {
+            self.recovery.lead = self.recovery.lead.max(PASSED_OVER);
+        }
         if behind {
             self.mark_stale(cx.random, cx.sas);
         }

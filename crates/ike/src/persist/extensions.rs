@@ -39,7 +39,7 @@ impl RecordWriter {
             MessageIdState::Unknown => 1,
             MessageIdState::Recovered => 2,
         });
-        if sa.recovery.is_lost() {
+        if sa.recovery.must_be_recorded() {
             self.writer.u16(SEARCH);
             sa.recovery.write(self);
         }

@@ -254,12 +254,17 @@ fn synchronised(seed: u64) -> Pair {
 
 #[test]
 fn message_id_search_succeeds_after_a_lost_rfc_6311_sync_request() {
-    for (seed, unanswered_ms) in (890..).zip([0, 300]) {
+    for (seed, unanswered_ms) in (890..).zip([0, 300, 3_000, 12_000, 40_000]) {
         let mut pair = synchronised(seed);
         pair.take_over();
         pair.network = Network { loss_percent: 100, ..Network::GOOD };
         pair.gateway.synchronise(pair.now, the_ike_sa(&pair), 100).unwrap();
         pair.run_ms(unanswered_ms);
+        // Each owner repeats the request with a higher Message ID.
+        if seed % 2 == 1 {
+            pair.take_over();
+            pair.run_ms(100);
+        }
         pair.take_over_stale();
         pair.network = Network::GOOD;
         let old = the_child(&pair);
