@@ -28,7 +28,11 @@ pub(crate) fn rule_book(connections: &[Connection]) -> Arc<RuleBook> {
         let width = |part: &AddressRange| pool.widths.at(part.first()).unwrap_or(part.span());
         pool.other_shards.iter().map(move |part| (*part, width(part)))
     });
-    Arc::new(RuleBook::new(rules).with_selectors(selectors, elsewhere))
+    // A connection's own ranges may nest. A peer that has negotiated the outer range then shares the
+    // inner one with other connections, which the workers see only while they check selectors.
+    let several = connections.iter().filter(|it| it.pool.is_none() && it.remote_ts.len() > 1);
+    let further = elsewhere.chain(several.flat_map(Connection::remote_ranges));
+    Arc::new(RuleBook::new(rules).with_selectors(selectors, further))
 }
 
 /// Returns the name of the connection that a Child SA belongs to now.
@@ -221,5 +225,22 @@ impl Access {
             }
         }
         table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_ipsec::TrafficSelector;
+
+    #[test]
+    fn workers_check_selectors_if_one_connections_own_ranges_nest() {
+        for (second, nests) in [([10, 1, 2, 0], true), ([10, 1, 3, 0], false)] {
+            let mut site = Connection::new("site", b"key"[..].into());
+            site.remote_ts = [([10, 1, 2, 0], 24), (second, 28)]
+                .map(|(network, length)| TrafficSelector::prefix(network.into(), length))
+                .into();
+            assert_eq!(rule_book(&[site]).has_nested_ranges(), nests);
+        }
     }
 }
