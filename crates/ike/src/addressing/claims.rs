@@ -244,8 +244,8 @@ impl SaTable {
     }
 
     /// Returns whether the claim of a Child SA counts against a connection that contains `range` in
-    /// a range of this `width`. It does not if its own connection is wider there, or no longer has
-    /// these addresses.
+    /// a range of this `width`. It does not if its own connection is wider there or no longer has
+    /// these addresses, or if a change has made the claim a whole network of that connection.
     fn competes(
         &self,
         settings: &Settings,
@@ -253,12 +253,16 @@ impl SaTable {
         range: &AddressRange,
         width: Option<u128>,
     ) -> bool {
-        let theirs = self.of_child(child).map(|sa| sa.authenticated.connection());
-        theirs.and_then(|name| settings.connection(name)).is_none_or(|theirs| {
-            theirs.remote_ranges().any(|(own, own_width)| {
+        let Some(sa) = self.of_child(child) else { return true };
+        let Some(theirs) = settings.connection(sa.authenticated.connection()) else { return true };
+        let is_claimed = sa.children.get(&child).is_none_or(|child| {
+            let claims = mapped_claims(theirs, &child.parameters.selectors.remote);
+            claims.iter().any(|claim| claim.intersect(range).is_some())
+        });
+        is_claimed
+            && theirs.remote_ranges().any(|(own, own_width)| {
                 own.intersect(range).is_some() && width.is_none_or(|width| own_width <= width)
             })
-        })
     }
 
     /// Returns a log message that names the other connection or peer that the inner addresses in a

@@ -389,6 +389,17 @@ fn claim_ends_when_a_change_gives_its_address_to_another_connection() {
 }
 
 #[test]
+fn claim_ends_when_a_change_makes_it_a_whole_network_of_its_connection() {
+    let mut crowd = Crowd::new(config());
+    assert_eq!(crowd.connect(peer(1, network(23))), [network(23)]);
+    assert_eq!(crowd.connect(peer(2, inner(5))), []);
+    let mut narrowed = config().connections;
+    narrowed[0].remote_ts = vec![network(24)];
+    crowd.gateway.swap_connections(&mut crate::PreparedConnections::new(narrowed));
+    assert_eq!(crowd.connect(peer(3, inner(5))), [inner(5)]);
+}
+
+#[test]
 fn mapped_prefix_of_a_narrower_connection_is_reserved() {
     let connections = vec![partner(1, 0, None), partner(2, 24, Some(202))];
     let mut crowd = Crowd::new(crate::IkeConfig { connections, ..config() });
