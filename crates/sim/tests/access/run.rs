@@ -297,6 +297,11 @@ impl Run<'_> {
             .tunnels
             .iter()
             .filter(|it| it.connection == user.connection)
+            .filter(|it| {
+                self.probed
+                    .iter()
+                    .any(|old| (&old.peer, &old.connection) == (&it.peer, &it.connection))
+            })
             .map(|it| it.device)
             .collect();
         let mut earlier = std::mem::take(&mut self.probes);
