@@ -22,7 +22,7 @@ pub struct Status {
     /// The current health problems of the node and its cluster, most urgent first.
     #[prost(message, repeated, tag = "3")]
     pub problems: Vec<Problem>,
-    /// The connections that should be up and are not. They do not affect `health`.
+    /// Findings that do not affect `health`, such as a missing tunnel or delta CRL.
     #[prost(message, repeated, tag = "240")]
     pub notices: Vec<Problem>,
     /// The common address (cluster VIP).
