@@ -53,7 +53,7 @@ pub fn check_member(path: &Path) -> Result<Checked<Config>, ConfigError> {
     checks.certificates(files, &format!("member {id}"), |it| pki::belongs_to(it, id));
     if let Some(traffic) = &config.traffic {
         // A joined member's file may lack these, and then is never replicated as a whole.
-        if !traffic.connections.is_empty() && !traffic.targets.is_empty() {
+        if !traffic.connections.is_empty() {
             checks.shared_settings(&text);
         }
         checks.ports(traffic);

@@ -170,6 +170,9 @@ impl StatusScreen {
     }
 
     fn targets(&mut self, status: &Status) {
+        if status.targets.is_empty() {
+            return;
+        }
         let name = |target: &holdfast_api::Target| escape(&target.name);
         let down: Vec<_> =
             status.targets.iter().filter(|target| target.mac.is_empty()).map(name).collect();

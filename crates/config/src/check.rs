@@ -54,7 +54,7 @@ pub(super) fn across_sections(config: &Config, places: &Offsets, problems: &Prob
     addresses(&traffic.addresses, places, problems);
     super::ports::check(traffic, places, problems);
     super::ports::check_addresses(traffic, places, problems);
-    // The file of a joined member may leave its connections and targets to the cluster. Applied
+    // The file of a joined member may leave its connections to the cluster. Applied
     // as a whole, such a file would remove them all.
     let is_partial = config.cluster.join && !places.is_proposed && !places.is_replicated;
     if !(is_partial && traffic.connections.is_empty()) {
@@ -62,9 +62,7 @@ pub(super) fn across_sections(config: &Config, places: &Offsets, problems: &Prob
     }
     super::certificates::acceptance::check(traffic, places, problems);
     super::collisions::check(config, traffic, places, problems);
-    if !(is_partial && traffic.targets.is_empty()) {
-        targets(traffic, places, problems);
-    }
+    targets(traffic, places, problems);
     super::services::check(traffic, places, problems);
     check_targets_listen(config, traffic, places, problems);
     member_targets(config, traffic, places, problems);
@@ -275,7 +273,7 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             let what = format!("pool {:?} contains {taken}, which is used in {user}", pool.name);
             problems.add(*offset, what, "remove that address from the pool");
         }
-        if !has_separate_address {
+        if !has_separate_address && !config.targets.is_empty() {
             let what = format!(
                 "connection {name:?}: phones and Windows clients cannot reach any service, because they send packets for the common address outside the tunnel"
             );
@@ -498,11 +496,6 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             );
             problems.add(*offset, what, "set listen in [targets]");
         }
-    }
-    if config.targets.is_empty() {
-        let what = "the configuration has no [[target]], so no server can receive traffic";
-        let remedy = "add at least one target";
-        problems.add(0, what, remedy);
     }
 }
 

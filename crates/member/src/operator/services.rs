@@ -110,11 +110,11 @@ impl Member {
         let hosts: Hosts<'_> = targets.iter().map(|it| (it.id, it)).collect();
         let services = self.cx.config.services();
         let default = self.default_states(&hosts);
-        if !default.iter().any(|it| it.gets_new_flows) {
+        if !default.is_empty() && !default.iter().any(|it| it.gets_new_flows) {
             let fix = "start a target, or return a drained target to service with `holdfast target undrain NAME`";
             if services.is_empty() {
                 add("no target accepts new flows".to_owned(), fix);
-            } else if !default.is_empty() {
+            } else {
                 add("no target of the default service accepts new flows".to_owned(), fix);
             }
         }
