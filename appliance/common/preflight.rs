@@ -250,7 +250,15 @@ impl<'t> Preflight<'t> {
             self.address(["targets", "listen"], listen.ip());
         }
         self.device(["outside", "device"], &traffic.outside.device);
-        self.device(["inside", "device"], &traffic.inside.device);
+        if !traffic.has_one_port() {
+            self.device(["inside", "device"], &traffic.inside.device);
+        }
+        let ports = [("outside", &traffic.outside), ("inside", &traffic.inside)];
+        for (side, port) in ports.into_iter().take(if traffic.has_one_port() { 1 } else { 2 }) {
+            if let Some(address) = port.shared_interface().and(port.address) {
+                self.address([side, "address"], address.into());
+            }
+        }
         traffic.dpdk.devices.iter().for_each(|device| self.device(["dpdk", "devices"], device));
         let workers = usize::from(traffic.outside.queues);
         self.cpus(["dpdk", "cpus"], &traffic.dpdk.cpus, workers);
@@ -318,9 +326,12 @@ impl std::fmt::Display for DevicePart {
     }
 }
 
-/// Returns the parts of a configured DPDK device that this machine does not have.
+/// Returns the parts of a configured device that this machine does not have.
 pub(crate) fn missing_parts(device: &str) -> Vec<DevicePart> {
-    let Ok(device) = device.parse::<Device>() else { return Vec::new() };
+    let Ok(device) = device.parse::<Device>() else {
+        let missing = os::interface_mtu(device).err();
+        return missing.map(|_| DevicePart::Interface(device.to_owned())).into_iter().collect();
+    };
     // These drivers use an existing interface. Others create the one that `iface` names.
     let uses = ["net_af_packet", "net_af_xdp"].iter().any(|it| device.port_name().starts_with(it));
     let interface = device.interface().filter(|name| uses && os::interface_mtu(name).is_err());

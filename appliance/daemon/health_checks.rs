@@ -109,8 +109,7 @@ impl Checker {
     /// Creates a health checker that connects from this member's inside address, if a kernel
     /// interface has that address. `wake` is called whenever there is something to poll.
     pub fn new(traffic: Option<&Traffic>, wake: Wake) -> Self {
-        let inside = traffic.map(|traffic| &traffic.inside);
-        let own = inside.and_then(|inside| inside.address.filter(|_| inside.kernel.is_some()));
+        let own = traffic.and_then(Traffic::check_source);
         let mut new = Self {
             own,
             checks: BTreeMap::new(),

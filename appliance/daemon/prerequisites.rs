@@ -62,6 +62,7 @@ pub(super) fn wait(config: &Config) -> io::Result<()> {
 fn absences(config: &Config) -> Vec<String> {
     let ports = config.traffic.iter().flat_map(|it| [&it.outside, &it.inside]);
     // The member itself gives these addresses to the kernel.
+    let ports = ports.filter(|it| it.shared_interface().is_none());
     let made: Vec<IpAddr> = ports.filter_map(|it| Some(it.address?.into())).collect();
     let own = config.own_entry().into_iter();
     let own: Vec<_> = own.flat_map(|it| [Some(it.address), it.second_address]).flatten().collect();
@@ -78,6 +79,7 @@ fn absences(config: &Config) -> Vec<String> {
         ("outside.device", &traffic.outside.device),
         ("inside.device", &traffic.inside.device),
     ];
+    devices.dedup_by_key(|(_, device)| *device);
     devices.extend(traffic.local.iter().map(|local| ("local.device", &local.device)));
     devices.extend(traffic.dpdk.devices.iter().map(|device| ("dpdk.devices", device)));
     for (option, device) in devices {

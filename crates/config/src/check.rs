@@ -434,7 +434,7 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     unique(config.targets.iter().map(|t| t.address), at, "target address", problems);
     for (target, offset) in config.targets.iter().zip(at) {
         let is_v6 = target.address.is_ipv6();
-        let lacks_source = config.inside.kernel.is_none() && !places.is_proposed;
+        let lacks_source = config.check_source().is_none() && !places.is_proposed;
         if target.check.is_some() && (is_v6 || lacks_source) {
             let what =
                 format!("target {:?} has a health check that this member cannot run", target.name);

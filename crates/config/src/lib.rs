@@ -403,9 +403,11 @@ impl Addresses {
 /// (`[inside]`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Port {
-    /// The DPDK device of a network port: a PCI address, a port's name or a virtual device with its
-    /// arguments.
+    /// The device of a network port: the name of a kernel interface, a PCI address, or a virtual
+    /// DPDK device with its arguments.
     pub device: String,
+    /// The method of receiving from an interface that is shared with the kernel.
+    pub driver: Driver,
     /// The VLAN ID of the network, or `None` for untagged frames.
     pub vlan: Option<VlanId>,
     /// This member's own IPv4 address on the network, which does not fail over.
@@ -424,12 +426,30 @@ pub struct Port {
     pub mtu: Option<u16>,
 }
 
+/// The method of receiving from an interface that is shared with the kernel.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Driver {
+    /// AF_XDP where the interface allows it, and packet sockets otherwise.
+    #[default]
+    Auto,
+    /// AF_XDP. The daemon does not start without it.
+    AfXdp,
+    /// Packet sockets only.
+    AfPacket,
+}
+
 impl Port {
     /// Creates the configuration of a network port without a VLAN, on which this member has no
     /// address of its own.
     #[must_use]
     pub fn new(device: impl Into<String>, queues: u16) -> Self {
         Self { device: device.into(), queues, ..Self::default() }
+    }
+
+    /// Returns the name of the kernel interface, if the port shares one with the kernel.
+    #[must_use]
+    pub fn shared_interface(&self) -> Option<&str> {
+        self.device.parse::<Device>().is_err().then_some(&self.device)
     }
 
     /// Returns whether the device is a bond of several links.

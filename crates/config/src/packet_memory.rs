@@ -139,9 +139,11 @@ impl<'a> Demand<'a> {
         local: Option<&Local>,
         dpdk: &'a Dpdk,
     ) -> Result<Self, BadDevice> {
-        let second = (!outside.shares_device_with(inside)).then_some(&inside.device);
-        let names = [Some(&outside.device), second, local.map(|local| &local.device)];
-        let devices = names.into_iter().flatten().map(|name| name.parse());
+        let ports = [Some(outside), (!outside.shares_device_with(inside)).then_some(inside)];
+        // The rings of a shared interface are the kernel's, and hold no mbufs.
+        let ports = ports.into_iter().flatten().filter(|port| port.shared_interface().is_none());
+        let names = ports.map(|port| &port.device).chain(local.map(|local| &local.device));
+        let devices = names.map(|name| name.parse());
         let devices = devices.collect::<Result<_, _>>()?;
         let workers = outside.queues.max(1).into();
         Ok(Self { devices, workers, mtu: outside.mtu.max(inside.mtu), dpdk })

@@ -4,7 +4,7 @@
 use super::agent::device as interface_name;
 use super::read::{Problems, Section, flag, list, number, parsed, text, word};
 use super::sections::{ADDRESS, Offsets, from_str};
-use super::{Dpdk, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
+use super::{Dpdk, Driver, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
 use holdfast_crypto::Level;
 use holdfast_datapath::FLOWS;
 use holdfast_dpdk_types::Device;
@@ -15,19 +15,55 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// accept.
 const MTU_MIN: u64 = 1_280;
 const MTU_MAX: u64 = 9_600;
+/// The largest MTU whose frames fit into the buffers of `net_af_xdp`, each of which is one page.
+const AF_XDP_MTU_MAX: u16 = 3_008;
+
+impl Traffic {
+    /// Returns whether one network on one port serves both the peers and the inside hosts.
+    #[must_use]
+    pub fn has_one_port(&self) -> bool {
+        self.outside.shares_device_with(&self.inside) && self.outside.vlan == self.inside.vlan
+    }
+
+    /// Returns the source address of health checks: this member's inside address, if the kernel has
+    /// that address.
+    #[must_use]
+    pub fn check_source(&self) -> Option<Ipv4Addr> {
+        let port = if self.has_one_port() { &self.outside } else { &self.inside };
+        port.address.filter(|_| port.kernel.is_some() || port.shared_interface().is_some())
+    }
+}
+
+/// Parses `[outside]` and `[inside]`. Without `[inside]`, the outside port serves both sides.
+pub(super) fn both(file: &Section<'_, '_>, places: &mut Offsets) -> [Option<Port>; 2] {
+    let outside = file.required_table("outside").and_then(|s| outside(s, places));
+    let section = file.table("inside");
+    places.has_inside = section.is_some();
+    let inside = match section {
+        Some(section) => port(section, Driver::Auto, places),
+        None => outside.clone().map(|port| Port { kernel: None, ..port }),
+    };
+    [outside, inside]
+}
 
 /// Parses `[outside]`, the network port towards the peers, whose network may differ from that of
 /// the other members.
-pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
+fn outside(s: Section<'_, '_>, places: &mut Offsets) -> Option<Port> {
+    const DRIVERS: &[(&str, Driver)] =
+        &[("auto", Driver::Auto), ("af_xdp", Driver::AfXdp), ("af_packet", Driver::AfPacket)];
+
+    let driver = s.or("driver", Driver::Auto, word(DRIVERS)).value;
     let network = s.optional("network", from_str).map(|at| at.value);
     let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
-    inside(s).map(|(port, ..)| Port { network, gateway, ..port })
+    port(s, driver, places).map(|port| Port { network, gateway, ..port })
 }
 
-/// Parses `[inside]`, the network port towards the backend servers, and returns it with the byte
-/// offsets of its `device` and `queues` options.
-pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
-    let device = s.required("device", device_name);
+/// Parses the options that both ports have.
+fn port(s: Section<'_, '_>, driver: Driver, places: &mut Offsets) -> Option<Port> {
+    let device = s.required("device", |value| {
+        let or_interface = |error| format!("{error}, or the name of a kernel interface (eth0)");
+        interface_name(value).or_else(|_| device_name(value)).map_err(or_interface)
+    });
     let address = s.optional("address", parsed::<Ipv4Addr>(ADDRESS));
     let address_ipv6 =
         s.optional("address_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11"));
@@ -36,12 +72,50 @@ pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
         s.optional("vlan", number((*VlanId::RANGE.start()).into(), (*VlanId::RANGE.end()).into()));
     let queues = s.or("queues", 1, number(1, u64::from(QUEUES_MAX)));
     let mtu = s.optional("mtu", number(MTU_MIN, MTU_MAX)).map(|at| at.value);
+    let problems = s.problems();
     s.finish();
     let device = device?;
     let vlan = vlan.and_then(|at| VlanId::new(at.value));
     let (address, address_ipv6) = (address.map(|at| at.value), address_ipv6.map(|at| at.value));
     let port = Port::new(device.value, queues.value);
-    Some((Port { vlan, address, address_ipv6, kernel, mtu, ..port }, device.offset, queues.offset))
+    let port = Port { driver, vlan, address, address_ipv6, kernel, mtu, ..port };
+    check_device(&port, |what, remedy| problems.add(device.offset, what, remedy));
+    (places.inside_device, places.inside_queues) = (device.offset, queues.offset);
+    Some(port)
+}
+
+/// Checks that a port's options suit its kind of device.
+fn check_device(port: &Port, problem: impl Fn(String, &str)) {
+    let Some(name) = port.shared_interface() else {
+        if port.driver != Driver::Auto {
+            let what = format!("driver is set, but {:?} is a DPDK device", port.device);
+            problem(what, "remove driver, or set device to the name of a kernel interface");
+        }
+        let is_af_xdp = port.device.parse::<Device>().is_ok_and(|device| device.is_af_xdp());
+        if is_af_xdp && port.mtu > Some(AF_XDP_MTU_MAX) {
+            let what = format!("net_af_xdp supports an mtu of at most {AF_XDP_MTU_MAX}");
+            problem(what, "lower mtu, or set device to the name of the kernel interface");
+        }
+        return;
+    };
+    let shared = |rest| format!("the interface {name} is shared with the kernel, {rest}");
+    if port.address.is_none() {
+        let remedy = "set address to this machine's IPv4 address on that interface";
+        problem(shared("but address is not set"), remedy);
+    }
+    if port.vlan.is_some() {
+        let remedy = "remove vlan, and set device to the kernel's VLAN interface, such as eth0.100";
+        problem(shared("so vlan cannot be set"), remedy);
+    }
+    if port.kernel.is_some() {
+        problem(shared("so it needs no second kernel interface"), "remove the option kernel");
+    }
+}
+
+/// Returns the kernel interface that a port uses, whether shared or through a DPDK driver.
+fn interface_of(port: &Port) -> Option<String> {
+    let device = port.device.parse::<Device>().ok();
+    port.shared_interface().or_else(|| device.as_ref()?.interface()).map(str::to_owned)
 }
 
 /// Parses the name of a DPDK device, and returns it as it was written.
@@ -145,9 +219,9 @@ pub(super) fn is_kernel_interface(port: &Port) -> bool {
 
 pub(super) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     if config.outside.shares_device_with(&config.inside) {
-        if config.outside.vlan == config.inside.vlan {
-            let remedy =
-                "use two devices or, on a trunk link, set a different vlan in each section";
+        if places.has_inside && config.has_one_port() {
+            let remedy = "remove [inside] to serve both sides on one network, use two devices or, on a \
+                trunk link, set a different vlan in each section";
             let what = "[outside] and [inside] use the same device and the same VLAN";
             problems.add(places.inside_device, what, remedy);
         }
@@ -155,6 +229,13 @@ pub(super) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
             let what = "[outside] and [inside] use the same device but differ in mtu";
             problems.add(places.inside_device, what, "set the same mtu in both sections");
         }
+    } else if let Some(name) = interface_of(&config.outside)
+        && interface_of(&config.inside).as_ref() == Some(&name)
+    {
+        let what = format!("[outside] and [inside] are two ports on the same interface {name}");
+        let remedy = "remove [inside] to serve both sides on one network or, on a trunk link, use the \
+            same device with a different vlan in each section";
+        problems.add(places.inside_device, what, remedy);
     }
     if config.outside.queues != config.inside.queues {
         let what = format!(
@@ -198,10 +279,15 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
         ("outside", &config.outside, shared.outside_prefix, outside_v6.is_some()),
         ("inside", &config.inside, shared.inside_prefix, shared.ipv6.is_some()),
     ];
-    for (side, port, prefix, has_v6) in sides {
+    for (side, port, prefix, has_v6) in sides.into_iter().take(1 + usize::from(places.has_inside)) {
         let problem = |what: String, remedy: &str| problems.add(places.inside_device, what, remedy);
         let own = [port.address.map(IpAddr::from), port.address_ipv6.map(IpAddr::from)];
-        for address in own.into_iter().flatten().filter(|address| taken.contains(address)) {
+        // A single machine may serve its peers at the kernel's own address.
+        let may_serve = |address: &IpAddr| {
+            port.shared_interface().is_some()
+                && (*address == shared.inside || shared.common_addresses().any(|it| it == *address))
+        };
+        for address in own.into_iter().flatten().filter(|it| taken.contains(it) && !may_serve(it)) {
             let what = format!(
                 "the address {address} in [{side}] is already used by the cluster, a router or a target"
             );

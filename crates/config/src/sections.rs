@@ -89,6 +89,8 @@ pub(super) struct Offsets {
     pub(super) addresses: usize,
     pub(super) gateway: usize,
     pub(super) inside_gateway: usize,
+    /// Whether the file has an `[inside]` section. If not, the next two offsets are in `[outside]`.
+    pub(super) has_inside: bool,
     pub(super) inside_device: usize,
     pub(super) inside_queues: usize,
     pub(super) cpus: usize,
@@ -231,12 +233,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let addresses = file.required_table("addresses").and_then(|s| addresses(s, places));
     let shards = file.table("shards").map_or(Some(None), |s| shards::read(s, places).map(Some));
     let addresses = addresses.zip(shards).map(|(it, shards)| Addresses { shards, ..it });
-    let outside = file.required_table("outside").and_then(ports::outside);
-    let inside =
-        file.required_table("inside").and_then(ports::inside).map(|(port, device, queues)| {
-            (places.inside_device, places.inside_queues) = (device, queues);
-            port
-        });
+    let [outside, inside] = ports::both(file, places);
     let mut failback = Takeover::default();
     if addresses.as_ref().is_some_and(|it| it.shard_count() > 1) {
         // Without failback, the shards would pile up on one machine.

@@ -17,7 +17,7 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
     unique(names, &places.services, "service name", problems);
     let targets: BTreeMap<TargetId, &TargetConfig> =
         config.targets.iter().map(|it| (it.id, it)).collect();
-    let lacks_source = config.inside.kernel.is_none() && !places.is_proposed;
+    let lacks_source = config.check_source().is_none() && !places.is_proposed;
     for (service, offset) in config.services.iter().zip(&places.services) {
         let problem = |what: String, remedy: &str| {
             problems.add(*offset, format!("service {:?} {what}", service.name), remedy);

@@ -216,6 +216,9 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let has_agents = traffic.agent_listen_address.is_some() && !places.is_proposed;
     refuse(has_agents, places.agent_listen, "[targets] (holdfast-target agents)");
     refuse(traffic.local.is_some(), places.local, "[local]");
+    let is_shared = outside.shared_interface().or(inside.shared_interface()).is_some();
+    refuse(is_shared, places.inside_device, "an interface that is shared with the kernel");
+    refuse(!places.has_inside, places.inside_device, "one port for both sides");
     refuse(outside.kernel.is_some(), places.shards, "outside.kernel");
     refuse(outside.network.is_some(), places.shards, "outside.network");
     refuse(inside.kernel.is_some(), places.inside_device, "inside.kernel");
