@@ -16,7 +16,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = HORIZON_KINDS;
+pub const LEVEL: u32 = NAT;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -46,6 +46,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (STRICT_ACCESS, "deny and established in access rules, RADIUS domains, delta CRLs"),
         (SELF_KNOWLEDGE, "invitations, clusters of two, members and agents recorded in the log"),
         (HORIZON_KINDS, "short failovers for clients that refuse rekeys, full rate from idle"),
+        (NAT, "source NAT, map_local, one network for both sides, addresses that a hook moves"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -146,6 +147,10 @@ pub const SELF_KNOWLEDGE: u32 = 21;
 /// The cluster feature level from which a Child SA has a [`crate::numbers::HorizonKind`].
 pub const HORIZON_KINDS: u32 = 22;
 
+/// The cluster feature level that introduces source NAT with its port blocks, `map_local`, one
+/// network for both sides, and floating addresses that a hook moves.
+pub const NAT: u32 = 23;
+
 /// The cluster-wide options that were added after [`SETTINGS`], each with the level from which
 /// every member can parse it.
 const OPTIONS: &[(&str, u32)] = &[
@@ -179,6 +184,11 @@ const OPTIONS: &[(&str, u32)] = &[
     ("radius.nas_ip_address", STRICT_ACCESS),
     ("target.check_host", STRICT_ACCESS),
     ("service.check_host", STRICT_ACCESS),
+    ("addresses.moved_by", NAT),
+    ("nat.addresses", NAT),
+    ("nat.host_ports", NAT),
+    ("connection.source_nat", NAT),
+    ("connection.map_local", NAT),
 ];
 
 /// Returns an option in the setting `name` that a member at `level` could not parse, and the level
@@ -204,6 +214,9 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
     if level < STRICT_ACCESS && section == "connection" && has_ordered_rule(text) {
         return Some(("deny, established or from: in connection.allow", STRICT_ACCESS));
     }
+    if level < NAT && section == "target" && has_nat_delivery(text) {
+        return Some(("target.delivery with nat", NAT));
+    }
     OPTIONS.iter().copied().find(|(option, needed)| {
         let within = option.split_once('.').filter(|(of, _)| *of == section);
         *needed > level && (*option == name || within.is_some_and(|(_, option)| is_set(option)))
@@ -228,6 +241,12 @@ fn has_udp_check(text: &[u8]) -> bool {
         let kind = value.iter().skip_while(|byte| b" \"'".contains(byte)).take(4);
         kind.clone().eq(b"dns:") || kind.eq(b"udp:")
     })
+}
+
+fn has_nat_delivery(text: &[u8]) -> bool {
+    let mut lines = text.split(|byte| *byte == b'\n');
+    let value = lines.find_map(|line| line.strip_prefix(b"delivery ="));
+    value.is_some_and(|value| value.windows(3).any(|word| word == b"nat"))
 }
 
 /// Returns whether a connection's `remote_addresses` contain anything but IP addresses.
@@ -258,6 +277,20 @@ fn has_ordered_rule(text: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nat_options_need_their_feature_level() {
+        for (name, text, is_new) in [
+            ("nat.addresses", "addresses = ['192.0.2.9']\n", true),
+            ("connection.a", "name = 'a'\nsource_nat = true\n", true),
+            ("connection.a", "map_local = ['10.0.0.1 -> 10.1.0.1']\n", true),
+            ("target.a", "delivery = \"nat\"\n", true),
+            ("target.nat", "delivery = 'clear'\nname = 'nat'\n", false),
+        ] {
+            let needed = |level| option_above(level, name, text.as_bytes()).map(|it| it.1);
+            assert_eq!((needed(HORIZON_KINDS), needed(NAT)), (is_new.then_some(NAT), None));
+        }
+    }
 
     #[test]
     fn deny_established_and_source_ports_in_access_rules_need_their_feature_level() {
