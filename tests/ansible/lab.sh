@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The lab of docs/start.md: three members and a target in containers. The test's own network namespace holds the
+# The lab of docs/lab.md: three members and a target in containers. The test's own network namespace holds the
 # bridges, and is both Ansible's control node and the VPN client. Sourced by `run`; works in the current directory.
 
 MEMBERS=(m1 m2 m3)

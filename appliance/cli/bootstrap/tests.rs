@@ -381,7 +381,7 @@ fn example(page: &str) -> String {
 
 #[test]
 fn cluster_new_examples_in_the_manual_produce_the_documented_files() {
-    let page = include_str!("../../../docs/start.md");
+    let page = include_str!("../../../docs/lab.md");
     let (_home, lab, ran) = lab(&example(page));
     for printed in [&ran.out, &ran.stderr] {
         let printed = printed.replace(lab.to_str().unwrap(), "lab");

@@ -836,7 +836,7 @@ fn configurations(page: &str) -> Vec<String> {
 fn config_of_the_first_cluster_example_in_the_manual_is_valid() {
     let directory = tempfile::tempdir().unwrap();
     example_in(directory.path());
-    let [first] = &configurations(include_str!("../../../docs/start.md"))[..] else {
+    let [first] = &configurations(include_str!("../../../docs/lab.md"))[..] else {
         panic!("the page has exactly one configuration")
     };
     let config = Config::parse(first, directory.path()).unwrap();
