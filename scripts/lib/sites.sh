@@ -5,6 +5,8 @@
 # those that boot user-mode Linux.
 SLOW_TESTS='binary_id(/^holdfast::(bootstrap|chaos|clients|failover|kernel|policies)$/)'
 SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" openssl python3)
+# The package's dependencies, because a container reaches no mirror, and what the sites themselves run there.
+CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl
 # The commit that `scripts/test upgrade` starts from by default.
 PREVIOUS_RELEASE=e46d6e35
 
@@ -16,13 +18,22 @@ build_for_sites() {
   step "lints, build" cargo build --locked --workspace --bins --test pages
 }
 
+# prepare_containers: installs the Debian that the containers boot, and builds the package for it.
+prepare_containers() {
+  install_packages "${PACKAGE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}"
+  TRIAL_DEBIAN=$CONTAINER_DEBIAN trial_debian "$TARGET/containers/root"
+  HOLDFAST_COMPRESSION=none make_packages "$TARGET/debug" "$TARGET/containers"
+}
+
 run_sites() {
-  /usr/bin/python3 -B tests/system/sites/run.py --programs "$TARGET/debug" --logs "$TARGET/sites" "$@"
+  /usr/bin/python3 -B tests/system/sites/run.py --programs "$TARGET/debug" --debian "$TARGET/containers" \
+    --logs "$TARGET/sites" "$@"
 }
 
 # sites [SITE [PART...]] [--hold]: runs the named site, or else all sites and the slow tests.
 sites() {
   build_for_sites
+  [[ ${1:-} =~ ^(lifecycle|upgrade)$ ]] || step "system and package for containers" prepare_containers
   if [ $# -gt 0 ]; then
     step "sites" run_sites "$@"
     return

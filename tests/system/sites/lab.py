@@ -144,7 +144,7 @@ class Lab:
         """Logs the clients in, and starts the download that must survive from here on."""
         for client in self.clients:
             client.connect()
-        self.download = Download(self.clients[0], FILES, "web2")
+        self.download = Download(self.clients[0].machine, COMMON, FILES, "web2")
 
     def expect_tunnels_deleted(self) -> None:
         """Checks that the cluster has no SAs, as after a disaster, and logs the clients in again."""

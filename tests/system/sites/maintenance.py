@@ -12,7 +12,7 @@ DEADLINE = 6
 def drain(lab: Lab) -> None:
     """Drains web1 while it serves a download. The owner must not have changed, so that its count is complete."""
     owner, road = lab.owner(), lab.clients[0]
-    download = Download(road, SHOP, "web1")
+    download = Download(road.machine, road.server, SHOP, "web1")
     steps = lab.manual.follow(*DRAIN)
     waiting = steps.start(owner, "holdfast target drain")
     eventually(lambda: expect("draining" in owner.run("holdfast target list"), "web1 is not draining"))

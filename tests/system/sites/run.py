@@ -11,15 +11,18 @@ import sys
 import traceback
 from pathlib import Path
 
+import cloud
+import lan
 import lifecycle
 import upgrade
+import vm
 from harness.failure import Failure
 from harness.manual import Manual
-from harness.site import REPOSITORY, ROOT, Site, say
+from harness.site import REPOSITORY, Site, say
 from lab import NEW, OLD
 
-SITES = {"lifecycle": lifecycle, "upgrade": upgrade}
-PAGES = ["operate.md", "upgrade.md"]
+SITES = {"vm": vm, "lan": lan, "cloud": cloud, "lifecycle": lifecycle, "upgrade": upgrade}
+PAGES = ["start.md", "lan.md", "cloud.md", "operate.md", "upgrade.md"]
 FURTHER_SECTIONS = [("targets.md", "Drain a target for maintenance")]
 # The blocks of those pages that no site runs, by their first words, each with the reason.
 EXEMPT = {
@@ -35,6 +38,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--hold", action="store_true", help="keep a failed site until Ctrl-C")
     parser.add_argument("--programs", type=Path, required=True, help="the programs to test")
     parser.add_argument("--previous", type=Path, help="the programs to upgrade from")
+    parser.add_argument("--debian", type=Path, help="the system and the package for containers")
     parser.add_argument("--logs", type=Path, required=True, help="where to save the logs")
     arguments = parser.parse_args()
     known = [part.__name__ for part in SITES[arguments.site].PARTS] if arguments.site else []
@@ -51,7 +55,7 @@ def run_site(name: str, manual: Manual, arguments: argparse.Namespace) -> bool:
             wanted.update(module.NEEDS.get(part, []))
     say(f"Site {name}")
     releases = {OLD: arguments.previous or arguments.programs, NEW: arguments.programs}
-    with Site(releases) as site:
+    with Site(releases, arguments.debian) as site:
         try:
             lab = module.build(site, manual)
             for part in filter(wanted.__contains__, module.PARTS):
@@ -67,8 +71,9 @@ def run_site(name: str, manual: Manual, arguments: argparse.Namespace) -> bool:
             site.save_logs(arguments.logs / name)
             say(f"The machines' logs and files are in {arguments.logs / name}.")
             if arguments.hold:
-                enter = f"nsenter --target {os.environ['SITE_PID']} --mount --net"
-                say(f"Look around with: {enter} {ROOT}/bin/on-machine m1 holdfast status")
+                enter = f"nsenter --all --target $(pgrep --parent {os.environ['SITE_PID']})"
+                for machine in site.machines:
+                    say(f"Run a command on {machine.name}: {enter} {' '.join(machine.enter())} COMMAND")
                 signal.pause()
             return False
 
@@ -86,12 +91,12 @@ def main() -> int:
     arguments = parse_arguments()
     if "SITE_PID" not in os.environ:
         # The sites run in namespaces that end with this process, however it ends.
-        unshare = "setpriv --pdeathsig KILL unshare --net --mount --pid --fork --kill-child --mount-proc"
+        unshare = "setpriv --pdeathsig KILL unshare --cgroup --net --mount --pid --fork --kill-child --mount-proc"
         environment = os.environ | {"SITE_PID": str(os.getpid())}
         os.execvpe("setpriv", [*unshare.split(), sys.executable, "-B", *sys.argv], environment)
     # Process 1 receives only the signals that it handles.
     for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
-        signal.signal(number, lambda received, _: os._exit(128 + received))
+        signal.signal(number, lambda received, _: sys.exit(128 + received))
     manual = Manual(REPOSITORY / "docs")
     if arguments.site:
         return int(not run_site(arguments.site, manual, arguments))

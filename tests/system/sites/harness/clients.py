@@ -58,7 +58,7 @@ class Client:
         self.machine, self.tunnel, self.server = machine, tunnel, server
         self.log = machine.disk / "charon.log"
         self.logins_expected = 0
-        machine.run("mkdir -p /etc/swanctl/{x509,x509ca,private}")
+        machine.run("mkdir -p /etc/swanctl/{conf.d,x509,x509ca,private}")
         conf = STRONGSWAN_CONF.replace("LOG", str(self.log))
         machine.file("/etc/strongswan.conf").write_text(conf)
         machine.run("charon-systemd </dev/null >/dev/null 2>&1 &")
@@ -94,22 +94,20 @@ class Client:
 class Download:
     """One TCP connection that receives data until it is finished."""
 
-    def __init__(self, client: Client, port: int, target: str) -> None:
-        command = f"{traffic(client.machine)} download {client.server} {port} {target}"
-        self.job = client.machine.start(command)
+    def __init__(self, machine: Machine, address: str, port: int, target: str) -> None:
+        self.job = machine.start(f"{traffic(machine)} download {address} {port} {target}")
         self.questions = 0
         self.expect_progress()
 
     def received(self) -> int:
         self.questions += 1
-        expect(self.job.is_running(), f"the download has ended:\n{self.job.output()[-500:]}")
-        assert self.job.process.stdin
-        self.job.process.stdin.write(f"{self.questions}\n".encode())
+        expect(self.job.is_running(), f"{self.job.what}\nhas ended:\n{self.job.output()[-500:]}")
+        self.job.type(str(self.questions))
         return int(self.job.wait_for(rf"(?m)^{self.questions}: (\d+) bytes")[1])
 
     def expect_progress(self) -> None:
         before = self.received()
-        eventually(lambda: expect(self.received() > before, "the download has stalled"))
+        eventually(lambda: expect(self.received() > before, f"{self.job.what}\nhas stalled"))
 
     def finish(self) -> str:
         """Lets the download end, and checks that every byte has arrived."""

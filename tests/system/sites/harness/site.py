@@ -42,7 +42,7 @@ class Job:
     def __init__(self, machine: "Machine", script: str) -> None:
         self.what = f"{machine.name}# {script}"
         self.file = tempfile.TemporaryFile(dir=ROOT, mode="a+b")  # noqa: SIM115 - It lives as long as the job.
-        words = [str(ROOT / "bin/on-machine"), machine.name, "bash", "-eo", "pipefail", "-c", script]
+        words = [*machine.enter(), "bash", "-eo", "pipefail", "-c", script]
         self.process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=self.file, stderr=self.file, bufsize=0)
 
     def output(self) -> str:
@@ -50,6 +50,10 @@ class Job:
 
     def is_running(self) -> bool:
         return self.process.poll() is None
+
+    def type(self, line: str) -> None:
+        assert self.process.stdin
+        self.process.stdin.write(f"{line}\n".encode())
 
     def wait_for(self, pattern: str) -> re.Match[str]:
         """Waits until the script has printed a match."""
@@ -86,10 +90,19 @@ class Machine:
         # The commands that the machine runs at each boot, before it starts its services.
         self.at_boot = ""
         self.init: subprocess.Popen[bytes] | None = None
+        # A port that DPDK has to itself needs finished frames, as on a real wire.
+        self.has_offloads = False
+        self.create_disk()
+
+    def create_disk(self) -> None:
         (self.disk / "etc").mkdir(parents=True)
         (self.disk / "usr/local/bin").mkdir(parents=True)
         shell(f"cd /etc; for it in {FROM_ETC}; do [ ! -e $it ] || cp -a $it {self.disk}/etc; done")
-        (ROOT / "hosts" / name).symlink_to(self.disk)
+        (ROOT / "hosts" / self.name).symlink_to(self.disk)
+
+    def enter(self) -> list[str]:
+        """Returns the words that run a command on the machine."""
+        return [str(ROOT / "bin/on-machine"), self.name]
 
     def boot(self) -> None:
         (self.disk / "control").unlink(missing_ok=True)
@@ -103,19 +116,28 @@ class Machine:
             "sysctl -q -w net.ipv4.conf.{all,default}.rp_filter=0 net.ipv4.ip_forward=0",
             "ip link set lo up",
         ]
-        for index, (network, address) in enumerate(self.ports.items()):
-            port, mac = f"eth{index}", f"02:00:00:00:{self.number:02x}:{index:02x}"
-            shell(
-                f"ip link add {self.cable(network)} master {network} up type veth "
-                f"peer name {port} address {mac} netns {self.init.pid}"
-            )
-            # A real wire carries finished frames.
-            setup.append(f"ethtool -K {port} tx off tso off gso off gro off")
-            setup.append(f"ip link set {port} up; tc qdisc replace dev {port} root pfifo")
+        self.plug_in(self.init.pid)
+        for index, address in enumerate(self.ports.values()):
+            port = f"eth{index}"
+            setup.append(f"ip link set {port} up")
+            if not self.has_offloads:
+                setup.append(f"ethtool -K {port} tx off tso off gso off gro off")
+                setup.append(f"tc qdisc replace dev {port} root pfifo")
             if address:
                 setup.append(f"ip address add {address}/24 dev {port}")
                 self.answer_ssh_at(address)
         self.run("\n".join([*setup, self.at_boot, "systemctl default"]))
+
+    def mac(self, index: int = 0) -> str:
+        return f"02:00:00:00:{self.number:02x}:{index:02x}"
+
+    def plug_in(self, pid: int) -> None:
+        """Creates the machine's ports in the network namespace of a process."""
+        for index, network in enumerate(self.ports):
+            shell(
+                f"ip link add {self.cable(network)} master {network} up type veth "
+                f"peer name eth{index} address {self.mac(index)} netns {pid}"
+            )
 
     def cable(self, network: str) -> str:
         return f"c{self.number}-{list(self.ports).index(network)}"
@@ -132,9 +154,16 @@ class Machine:
         batch = "ip -batch - <<END\n{}\nEND"
         shell(batch.format("\n".join(f"link set {it} nomaster" for it in cables)))
         shell(batch.format("\n".join(f"link delete {it}" for it in cables)))
+        self.kill()
+        self.init = None
+
+    def kill(self) -> None:
+        assert self.init
         self.init.kill()
         self.init.wait()
-        self.init = None
+
+    def logs(self) -> list[Path]:
+        return [*self.disk.glob("*.log"), *self.disk.glob("etc/holdfast*/*.toml")]
 
     def change_address(self, network: str, address: str) -> None:
         """Gives a port another address, now and at later boots."""
@@ -181,8 +210,12 @@ class Machine:
 class Site:
     """The switches, the machines and the installable releases."""
 
-    def __init__(self, releases: dict[str, Path]) -> None:
-        """`releases` maps version numbers to directories with the programs."""
+    def __init__(self, releases: dict[str, Path], debian: Path | None = None) -> None:
+        """`releases` maps version numbers to directories with the programs.
+
+        `debian` is the directory with the system and the real package for containers.
+        """
+        self.debian = debian
         self.machines: list[Machine] = []
         self.networks: list[str] = []
         self.has_two_releases = len(set(releases.values())) > 1
@@ -205,7 +238,7 @@ class Site:
         for machine in self.machines:
             machine.power_off()
         shell("\n".join(f"ip link delete {it}" for it in self.networks))
-        shell("umount --lazy /dev/shm")
+        shell("nft flush ruleset; umount --lazy /dev/shm")
 
     @staticmethod
     def package(version: str) -> Path:
@@ -251,9 +284,17 @@ class Site:
             machine.run(f"apt install {self.package(version)}; mkdir -m 700 /etc/holdfast{{,-target}}")
         return machine
 
+    def add_host(self, name: str, ports: dict[str, str | None], at_boot: str = "") -> Machine:
+        """Boots a new machine whose interfaces keep their default offloads."""
+        machine = Machine(name, len(self.machines) + 1, ports)
+        machine.has_offloads, machine.at_boot = True, f"{at_boot}\n"
+        self.machines.append(machine)
+        machine.boot()
+        return machine
+
     def save_logs(self, directory: Path) -> None:
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
         for machine in self.machines:
-            for file in [*machine.disk.glob("*.log"), *machine.disk.glob("etc/holdfast*/*.toml")]:
+            for file in machine.logs():
                 shutil.copy(file, directory / f"{machine.name}-{file.name}")

@@ -3,6 +3,8 @@
 traffic.py serve NAME PORT...            answers any request with NAME, and /large with a stream
 traffic.py reach ADDRESS PORT NAME...    makes new connections until exactly these targets have answered
 traffic.py download ADDRESS PORT NAME    downloads /large from that target, until standard input ends
+traffic.py echo ADDRESS PORT             exchanges TCP and UDP data, and prints the source that the server saw
+traffic.py knock ADDRESS PORT            prints whether a TCP port is open or closed
 
 The stream is slow and has no length of its own, so that it lasts as long as a site needs it. The
 client knows every byte in advance. It prints its count of bytes for each line of input.
@@ -23,6 +25,11 @@ BLOCK_INTERVAL_S = 0.05
 CONNECT_TIMEOUT_S = 10
 # With two targets, the chance that this many connections miss one is negligible.
 CONNECTIONS_MIN, CONNECTIONS_MAX = 6, 200
+KNOCK_TIMEOUT_S = 2
+# Enough for both kernels to send TCP segments that are much longer than a frame.
+ECHO_BLOCKS = 256
+# The longer datagram needs fragments.
+DATAGRAM_BYTES = [100, 3000]
 
 
 def block(number: int) -> bytes:
@@ -33,6 +40,9 @@ def answer(client: socket.socket, name: str) -> None:
     with client, contextlib.suppress(OSError):
         request = client.recv(BLOCK_BYTES)
         client.sendall(f"HTTP/1.0 200 OK\r\n\r\n{name}\n".encode())
+        if request.startswith(b"GET /echo"):
+            client.sendall("{}:{}\n".format(*client.getpeername()).encode())
+            client.sendall(client.makefile("rb").read(ECHO_BLOCKS * BLOCK_BYTES))
         if request.startswith(b"GET /large"):
             for number in itertools.count():
                 if select.select([client], [], [], BLOCK_INTERVAL_S)[0]:
@@ -41,7 +51,17 @@ def answer(client: socket.socket, name: str) -> None:
                 client.sendall(block(number))
 
 
+def return_datagrams(port: int) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("", port))
+        while True:
+            with contextlib.suppress(OSError):
+                server.sendto(*server.recvfrom(BLOCK_BYTES))
+
+
 def serve(name: str, ports: list[str]) -> None:
+    for port in ports:
+        threading.Thread(target=return_datagrams, args=(int(port),)).start()
     listeners = [socket.create_server(("", int(port))) for port in ports]
     while True:
         for listener in select.select(listeners, [], [])[0]:
@@ -85,6 +105,32 @@ def download(address: str, port: str, wanted: str) -> None:
     print(f"intact: {blocks * BLOCK_BYTES} bytes")
 
 
+def is_returned(client: socket.socket, datagram: bytes) -> bool:
+    client.send(datagram)
+    return bool(select.select([client], [], [], 1)[0]) and client.recv(BLOCK_BYTES) == datagram
+
+
+def echo(address: str, port: str) -> None:
+    _, server, body = get(address, port, "/echo")
+    server.settimeout(None)
+    print(body.readline().decode().strip(), flush=True)
+    data = b"".join(map(block, range(ECHO_BLOCKS)))
+    server.sendall(data)
+    if body.read() != data:
+        sys.exit("the TCP data is damaged or cut short")
+    for size in DATAGRAM_BYTES:
+        with socket.socket(type=socket.SOCK_DGRAM) as client:
+            client.connect((address, int(port)))
+            if not any(is_returned(client, data[:size]) for _ in range(CONNECT_TIMEOUT_S)):
+                sys.exit(f"no UDP datagram of {size} bytes came back")
+
+
+def knock(address: str, port: str) -> None:
+    with socket.socket() as client:
+        client.settimeout(KNOCK_TIMEOUT_S)
+        print("closed" if client.connect_ex((address, int(port))) else "open")
+
+
 match sys.argv[1:]:
     case ["serve", name, *ports]:
         serve(name, ports)
@@ -92,5 +138,9 @@ match sys.argv[1:]:
         reach(address, port, set(names))
     case ["download", address, port, name]:
         download(address, port, name)
+    case ["echo", address, port]:
+        echo(address, port)
+    case ["knock", address, port]:
+        knock(address, port)
     case _:
         sys.exit(__doc__)

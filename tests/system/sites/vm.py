@@ -1,0 +1,156 @@
+"""The site of docs/start.md: one virtual machine with one address, behind 1:1 NAT."""
+
+import subprocess
+
+from gateway import HTTP, SSH, START, Gateway, expect_driver, network_of, one_to_one_nat
+from harness.clients import start_web_server
+from harness.container import Container
+from harness.failure import eventually, expect
+from harness.manual import Manual
+from harness.site import Site, say, shell
+
+OWN, WEB = "10.0.1.10", "10.0.1.20"
+# A server on the site's router, which stands for a provider's metadata service.
+LINK_LOCAL = "169.254.77.1"
+# The network passes only the machine's own address.
+SOURCE_CHECK = f"""nft -f - <<END
+table bridge check {{
+  chain in {{
+    type filter hook prerouting priority 0
+    iifname CABLE ether saddr != MAC drop
+    iifname CABLE ip saddr != {OWN} drop
+    iifname CABLE arp saddr ip != {OWN} drop
+  }}
+}}
+END"""
+DOCKER = """
+ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
+sysctl -q -w net.ipv4.ip_forward=1
+nft -f - <<END
+table ip filter {
+  chain FORWARD {
+    type filter hook forward priority filter; policy drop
+    oifname docker0 ct state related,established accept
+    iifname docker0 accept
+  }
+}
+table ip nat {
+  chain DOCKER { iifname != docker0 tcp dport 8080 dnat to 172.17.0.2:80; }
+  chain PREROUTING { type nat hook prerouting priority dstnat; fib daddr type local jump DOCKER; }
+  chain POSTROUTING { type nat hook postrouting priority srcnat; ip saddr 172.17.0.0/16 oifname != docker0 masquerade; }
+}
+END"""
+FIREWALL = f"""nft -f - <<END
+table inet guard {{
+  chain input {{
+    type filter hook input priority filter; policy drop
+    ct state related,established accept
+    iifname lo accept
+    iifname eth0 meta l4proto {{ tcp, udp }} th dport {SSH} accept
+  }}
+}}
+END"""
+# The settings that a stopped daemon must leave as it found them.
+NETWORK_STATE = """
+ip -brief link; ip link show eth0; ip -4 address; ip -4 route show table all; ip rule
+tc qdisc show; nft list ruleset; sysctl net.ipv4.conf net.ipv4.ip_local_reserved_ports
+"""
+
+
+class OneMachine(Gateway):
+    def __init__(self, site: Site, manual: Manual) -> None:
+        super().__init__(site, manual, [OWN], WEB)
+        self.vm = self.machines[0]
+        self.set_router_rules(one_to_one_nat(OWN))
+        cable = self.vm.cable(network_of(OWN))
+        shell(SOURCE_CHECK.replace("CABLE", cable).replace("MAC", self.vm.mac()))
+        self.install(self.vm)
+        self.untouched = network_state(self.vm)
+
+
+def network_state(vm: Container) -> str:
+    # The machine has no ethtool, which shows that Holdfast needs none.
+    offloads = subprocess.check_output(f"nsenter --net --target {vm.pid} ethtool -k eth0".split(), text=True)
+    return vm.run(NETWORK_STATE) + offloads
+
+
+def build(site: Site, manual: Manual) -> OneMachine:
+    lab = OneMachine(site, manual)
+    manual.follow(START, "Create the gateway").run(lab.vm, "holdfast init")
+    lab.add_user(manual.follow(START, "Add a user"))
+    lab.connect()
+    lab.expect_service(OWN)
+    expect_driver(lab.vm, "af_xdp")
+    return lab
+
+
+def check(lab: OneMachine) -> None:
+    steps = lab.manual.follow(START, "Check the gateway")
+    lab.wait_until_ok()
+    steps.run(lab.vm, "holdfast status")
+    _, port = lab.exchange(WEB, HTTP)
+    steps.run(lab.vm, "holdfast sessions", PORT=port)
+    other = lab.vm.run(f"holdfast sessions --address {OWN} --port {SSH}", codes=(0, 1))
+    expect("bob" not in other, f"bob is named for a port that he never had:\n{other}")
+
+
+def access(lab: OneMachine) -> None:
+    lab.expect_only_services_reachable()
+    lab.router.run(f"ip address add {LINK_LOCAL}/32 dev lo")
+    start_web_server(lab.router, str(HTTP))
+    lab.expect_hidden(lab.vm, LINK_LOCAL, HTTP)
+
+
+def renew(lab: OneMachine) -> None:
+    def serials() -> set[str]:
+        return set(lab.laptop.run("swanctl --list-certs --subject vpn.example.org | grep serial").splitlines())
+
+    before = serials()
+    lab.manual.follow(START, "Renew the certificate").run(lab.vm, "holdfast credential renew")
+    lab.expect_service(OWN)
+    lab.end_downloads()
+    lab.laptop.run("swanctl --flush-certs")
+    lab.client.connect()
+    expect(serials() - before, "the gateway still shows its previous certificate")
+    lab.start_downloads()
+
+
+def restart(lab: OneMachine) -> None:
+    """Crashes and stops the daemon. NAT mappings end with it, because no standby has them."""
+
+    def expect_recovery() -> None:
+        lab.expect_sessions()
+        lab.wait_until_ok()
+        eventually(lambda: lab.exchange(WEB, HTTP))
+        lab.expect_service(OWN)
+        lab.exchange(OWN, SSH)
+        expect_driver(lab.vm, "af_xdp")
+
+    lab.end_downloads()
+    say("    the daemon crashes")
+    lab.vm.run("systemctl kill --signal=KILL holdfastd")
+    expect_recovery()
+    say("    the daemon stops")
+    lab.vm.run("systemctl stop holdfastd")
+    lab.expect_sessions()
+    changes = set(network_state(lab.vm).splitlines()) ^ set(lab.untouched.splitlines())
+    expect(not changes, f"the daemon has left changes behind: {sorted(changes)}")
+    lab.vm.run("systemctl start holdfastd")
+    expect_recovery()
+    lab.start_downloads()
+
+
+def firewall(lab: OneMachine) -> None:
+    """Docker's rules break nothing. A firewall hides only the machine's own services, and `doctor` names it."""
+    lab.vm.run(DOCKER)
+    lab.expect_service(OWN)
+    lab.exchange(OWN, SSH)
+    lab.vm.run(FIREWALL)
+    lab.expect_service(OWN)
+    lab.expect_hidden(lab.web, OWN, SSH)
+    findings = lab.vm.run("holdfast doctor", codes=(0, 1, 3))
+    expect("inet guard" in findings, f"doctor does not name the firewall:\n{findings}")
+
+
+PARTS = [check, access, renew, restart, firewall]
+NEEDS: dict[object, list[object]] = {}
