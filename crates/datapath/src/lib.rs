@@ -19,8 +19,8 @@
 //! ```
 //!
 //! The `control` module holds the communication with the controller and other workers, `state`
-//! holds a worker's tables, `nodes` holds the packet processing stages, and `sharing` lets workers
-//! encrypt and decrypt for each other.
+//! holds a worker's tables, `nodes` holds the packet processing stages, `nat` holds stateful address
+//! translation, and `sharing` lets workers encrypt and decrypt for each other.
 //!
 //! Guarantees:
 //! * Without a valid [`LeaseCell`], the worker does not answer for the cluster's addresses, decrypt
@@ -51,6 +51,8 @@
 //!   sender gets an ICMP error.
 //! * A packet from a peer is forwarded only if the [`AccessTable`] allows it. Mapped prefixes are
 //!   translated right after decryption and right before encryption.
+//! * Stateful NAT uses only the ports that the [`NatTable`] gives to a peer's session, and replies to
+//!   those ports are encrypted only for that session.
 //! * An ICMP error that matches no traffic selector may use an SA that would carry replies to the
 //!   packet it quotes.
 //! * A target whose [`TargetDelivery`] is [`TargetDelivery::Marked`] always receives its packets
@@ -78,6 +80,7 @@
 
 mod capture;
 mod control;
+mod nat;
 mod nodes;
 mod sharing;
 mod state;
@@ -120,6 +123,7 @@ pub use control::tables::{
 };
 pub use control::versions::Versions;
 pub use holdfast_ipsec::DropReason;
+pub use nat::{NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage};
 pub use sharing::{CipherGroup, CipherJob};
 pub use state::flows::{FLOWS, FLOWS_LISTED_MAX, FlowInfo, OTHER_IDLE_S, TCP_IDLE_S, WAYS};
 pub use state::holding::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};

@@ -16,3 +16,4 @@ pub(crate) mod sad;
 pub(crate) mod shift;
 pub(crate) mod spi_table;
 pub(crate) mod switchover_queue;
+pub(crate) mod wait_queue;

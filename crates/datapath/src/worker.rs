@@ -9,6 +9,7 @@ use crate::control::lease::{LeaseCell, LeaseState};
 use crate::control::mutation::{Mutation, mutated};
 use crate::control::ring::RingReceiver;
 use crate::control::tables::{RateLimit, Tables, TablesReader};
+use crate::nat::PortQueue;
 use crate::nodes::backlog::Backlog;
 use crate::nodes::flow_review::FlowReview;
 use crate::nodes::fragmentation::SetAside;
@@ -192,6 +193,9 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
     pub(crate) flow_review: FlowReview,
+    pub(crate) port_queue: PortQueue<P::Buf>,
+    /// Whether any packet may be waiting for its first fragment or for a NAT port.
+    pub(crate) has_waiting: bool,
     /// The IP fragments that the worker holds for reassembly.
     pub(crate) reassembly: Reassembly<P::Buf>,
     pub(crate) handoff: Handoff<P::Buf>,
@@ -236,6 +240,8 @@ impl<P: Port> Worker<P> {
                 v4: Connections::new(parts.limits.flows),
                 v6: Connections::new(parts.limits.flows / FLOWS_PER_FLOW_V6),
                 flow_review: FlowReview::default(),
+                port_queue: PortQueue::new(),
+                has_waiting: false,
                 reassembly: Reassembly::new(),
                 handoff: parts.handoff,
                 sharing: Sharing::new(None),
@@ -306,7 +312,9 @@ impl<P: Port> Worker<P> {
         packets += nodes.process_above_horizon(&context);
         nodes.apply_handover_state(&mut context);
         nodes.expire_reassembly(&context);
-        nodes.expire_fragments(&context);
+        if nodes.has_waiting {
+            nodes.attend_to_waiting(&context);
+        }
         // Without the lease, frames are held or forwarded, and need no room in a batch.
         let is_paused = nodes.sharing.is_paused && context.lease == LeaseState::Valid;
         let received = if is_paused { 0 } else { nodes.receive_all(&context) };
@@ -431,6 +439,15 @@ impl<P: Port> Nodes<P> {
         self.io.begin();
         self.events.begin(now);
         self.reports_left = ReportsLeft::of_a_poll();
+    }
+
+    /// Expires the fragments that wait for their first fragment, and retries the packets that wait
+    /// for a NAT port.
+    #[cold]
+    fn attend_to_waiting(&mut self, context: &Context<'_>) {
+        self.retry_waiting(context);
+        let has_fragments = self.v4.fragments.expire(context) | self.v6.fragments.expire(context);
+        self.has_waiting = has_fragments || !self.port_queue.is_empty();
     }
 
     /// Processes new packets from the ports and from other workers, and returns their number.

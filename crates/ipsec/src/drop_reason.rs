@@ -88,6 +88,9 @@ holdfast_packet::counter_enum! {
         HelperStalled, "helper_stalled", "Another worker thread took the packet to encrypt or decrypt it and did not finish in time, usually because its CPU ran something else.";
         OtherShard, "other_shard", "The packet's SPI belongs to another shard, but that shard does not exist, the packet was already forwarded once, or it was sent to this shard's own address.";
         ShardUnresolved, "shard_unresolved", "The packet belongs to another shard, whose MAC address is unknown because that shard has not answered ARP.";
+        NatPortsExhausted, "nat_ports_exhausted", "The packet needs a new NAT mapping, but its peer has no free port and got no further port block in time.";
+        NatNoMapping, "nat_no_mapping", "The packet is addressed to a NAT port, or is an ICMP error about one, but the mapping has expired, belongs to another session or does not accept this sender.";
+        NatUnsupported, "nat_unsupported", "The packet needs stateful NAT, which translates only TCP, UDP, ICMP echo and their ICMP errors over IPv4.";
     }
 }
 

@@ -59,6 +59,7 @@ impl Member {
             WorkerEvent::Acquire { source, destination } => {
                 self.initiator.on_trigger_traffic(cx, now, source, destination)
             }
+            WorkerEvent::NatPortsLow { .. } => {}
             WorkerEvent::FlowTableFull => targets.on_flow_table_full(cx, now, worker),
             WorkerEvent::UnknownSpi { spi, source } => {
                 if self.may_begin_exchange(now) && self.ike_is_complete() {

@@ -66,6 +66,7 @@ mod ip_flow;
 pub mod ipv4;
 pub mod ipv6;
 pub mod mld;
+pub mod napt;
 pub mod ndp;
 pub mod offload;
 pub mod pmtu;

@@ -52,7 +52,7 @@ impl<'a> Fields<'a> {
 /// Returns a checksum after `change` was added to the data that it covers (RFC 1624, equation 3).
 /// The sum does not depend on byte order (RFC 1071, 2B), so no bytes are swapped.
 #[inline(always)]
-fn corrected(checksum: [u8; 2], change: u16) -> [u8; 2] {
+pub(crate) fn corrected(checksum: [u8; 2], change: u16) -> [u8; 2] {
     let (sum, carry) = (!u16::from_ne_bytes(checksum)).overflowing_add(change);
     (!sum.wrapping_add(carry.into())).to_ne_bytes()
 }

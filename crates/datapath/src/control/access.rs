@@ -233,6 +233,11 @@ impl AccessTable {
         Scope { selectors: &rules.selectors, book }.width(inbound)
     }
 
+    /// Returns the rules of the connection of the SA `spi`, whichever worker has that SA.
+    pub(crate) fn rules_on(&self, spi: Spi) -> Option<&ConnectionRules> {
+        self.find(self.connections.get(spi)?).map(|(rules, _)| rules)
+    }
+
     /// Returns the rules that are in force for a connection, and the configuration that has them.
     fn find(&self, connection: ConnectionId) -> Option<(&ConnectionRules, &RuleBook)> {
         if self.suspended.contains(&connection) {

@@ -282,6 +282,14 @@ pub enum WorkerEvent {
     /// The flow table evicted an established TCP connection, or had no room for one. This event is
     /// rate-limited.
     FlowTableFull,
+    /// A peer's session has few free NAT ports or none. This event is rate-limited, and is repeated
+    /// while packets need new ports.
+    NatPortsLow {
+        /// The session; see [`NatPeer::holder`](crate::NatPeer::holder).
+        holder: u64,
+        /// The address on which the session needs another block.
+        address: std::net::Ipv4Addr,
+    },
     /// The worker received an ESP packet with an unknown SPI. This event is rate-limited.
     UnknownSpi {
         /// The unknown SPI in the ESP packet.

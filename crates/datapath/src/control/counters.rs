@@ -61,6 +61,7 @@ holdfast_packet::counter_enum! {
         MappedOut, "mapped_out", "Packets to peers whose connection has map_remote, which were checked for a prefix to translate.";
         Helped, "helped", "Packets that a worker thread encrypted or decrypted for another worker thread that was falling behind.";
         ShardForwarded, "shard_forwarded", "ESP and IKE packets that were forwarded to the shard that they belong to.";
+        NatMappings, "nat_mappings", "Mappings created for source NAT, NAT delivery and many-to-one map_local.";
     }
 }
 

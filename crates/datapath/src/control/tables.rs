@@ -13,6 +13,7 @@ use crate::control::shards::ShardTable;
 use crate::control::siblings::Siblings;
 use crate::control::spi_map::SpiMap;
 use crate::control::versions::Versions;
+use crate::nat::NatTable;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
 use crate::state::placement::Placement;
 use holdfast_ipsec::{Spd, Spi};
@@ -109,7 +110,7 @@ impl ConnectionCount {
     }
 }
 
-/// The method of delivering packets to a target (backend): unencapsulated, in GUE, or on this host.
+/// The method of delivering packets to a target (backend).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum TargetDelivery {
     /// Packets are sent unencapsulated to the target's MAC address. The inside network is trusted.
@@ -122,6 +123,11 @@ pub enum TargetDelivery {
     /// The target requires authenticated GUE, but the key for the current ownership epoch is not
     /// known yet, so packets are dropped.
     KeyMissing,
+    /// Packets get the target's address as their destination and a NAT address as their source.
+    Nat {
+        /// The target itself or the router to it. [`TargetEntry::mac`] belongs to this address.
+        next_hop: Ipv4Addr,
+    },
 }
 
 /// The load balancer's targets (backends) and the distribution of new flows among them.
@@ -342,6 +348,8 @@ pub struct Tables {
     pub peers: SpiMap<u64>,
     /// The access rules and address translations (prefix NAT) of the SAs.
     pub access: AccessTable,
+    /// The port blocks and mappings of stateful NAT.
+    pub nat: NatTable,
     /// The load balancer's targets (backends) that receive packets from peers.
     pub targets: TargetTable,
     /// The load-balanced services that are defined by address, protocol and port. Flows that match
@@ -393,6 +401,7 @@ impl Tables {
             siblings: Siblings::default(),
             peers: SpiMap::default(),
             access: AccessTable::default(),
+            nat: NatTable::default(),
             targets: TargetTable {
                 table: Arc::new(Table::new(&[], 2, 0)),
                 by_id: BTreeMap::new(),

@@ -46,11 +46,21 @@ pub struct Versions {
     rules: [u32; GROUPS],
     /// The version of the ways in which packets are delivered to the backends.
     deliveries: u64,
+    /// Whether bursts from peers and from inside need port mappings or stateful NAT. A worker tests one
+    /// flag per burst instead of each feature.
+    pub(crate) translates_requests: bool,
+    pub(crate) translates_replies: bool,
 }
 
 impl Default for Versions {
     fn default() -> Self {
-        Self { paths: [1; GROUPS], rules: [1; GROUPS], deliveries: 1 }
+        Self {
+            paths: [1; GROUPS],
+            rules: [1; GROUPS],
+            deliveries: 1,
+            translates_requests: false,
+            translates_replies: false,
+        }
     }
 }
 
@@ -86,6 +96,7 @@ impl Versions {
             neighbours,
             path_mtus,
             access,
+            nat,
             service,
             v6,
             more_services,
@@ -120,6 +131,7 @@ impl Versions {
         let peers = moved().chain(changed(path_mtus, &new.path_mtus));
         let peers = peers.chain(changed(&new.path_mtus, path_mtus));
         let keeps_rules = access.has_same_rules(&new.access)
+            && nat.is_on() == new.nat.is_on()
             && (service, v6, more_services, mapped_ports)
                 == (&new.service, &new.v6, &new.more_services, &new.mapped_ports)
             && Arc::ptr_eq(&services.map, &new.services.map);
@@ -134,6 +146,8 @@ impl Versions {
             paths: raised(versions.paths, keeps_routes, peers.map(group_of)),
             rules: raised(versions.rules, keeps_rules, access.changed_shards(&new.access)),
             deliveries: versions.deliveries + u64::from(!keeps_deliveries),
+            translates_requests: new.nat.is_on() || !new.mapped_ports.is_empty(),
+            translates_replies: new.nat.is_on() || new.translates_ports(),
         }
     }
 }

@@ -54,6 +54,14 @@ fn allows(tables: &Tables, allow: &AllowList, flow: &Flow, is_established: bool)
     rule_for(tables, allow, flow, is_established).is_some_and(|rule| !rule.denies())
 }
 
+/// Returns whether the access rules of the SA `spi` allow a packet of a flow.
+pub(crate) fn allows_on(tables: &Tables, spi: Spi, flow: &Flow, is_established: bool) -> bool {
+    !tables.access.is_enforced()
+        || tables.access.rules_on(spi).is_some_and(|rules| {
+            rules.allow.as_deref().is_none_or(|allow| allows(tables, allow, flow, is_established))
+        })
+}
+
 /// The plain packets that may take the fast path, as the access rules show for one flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Passing {

@@ -1,11 +1,12 @@
 //! Node: rewrites decrypted packets for their backend and sends them.
 //!
 //! One [`Rewrite`] record describes everything that a backend's packets need: the Ethernet header,
-//! the target port, GUE and the port on which they leave. A target has the service address itself,
-//! so the destination address stays.
+//! the target port, GUE and the port on which they leave. Except with NAT delivery, a target has
+//! the service address itself, so the destination address stays.
 
 use crate::control::counters::Metric;
 use crate::control::tables::{Keeps, Tables, TargetDelivery, TargetEntry};
+use crate::nodes::distribute::Passed;
 use crate::nodes::fragmentation::TooLong;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Connections, Inner, Parts};
@@ -17,7 +18,8 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::ethernet::{self, HEADER_LEN};
 use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::rewrite::set_port;
-use holdfast_packet::{MacAddr, PacketBuf, Port, Side, ipv4};
+use holdfast_packet::{MacAddr, PackedFlow, PacketBuf, Port, Side, ipv4};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The changes that turn a decrypted packet into a frame for one backend.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +34,9 @@ pub(crate) struct Rewrite {
     is_local: bool,
     /// Whether all flows stay, and need only the Ethernet header and the inside port.
     is_link_only: bool,
+    /// For NAT delivery, the target's address and the flows that may stay with it. `keeps` then
+    /// includes no flow, so that the other delivery methods need no test for NAT.
+    nat: Option<(Ipv4Addr, Keeps)>,
 }
 
 /// The key and the flow hash for a flow's GUE packets.
@@ -45,7 +50,15 @@ impl Rewrite {
         (port, keeps): (Option<u16>, Keeps),
     ) -> Result<Self, DropReason> {
         let is_local = matches!(target.delivery, TargetDelivery::Local);
-        let is_marked = !is_local && !matches!(target.delivery, TargetDelivery::Clear);
+        let is_marked =
+            matches!(target.delivery, TargetDelivery::Marked(_) | TargetDelivery::KeyMissing);
+        let (nat, keeps) = match (&target.delivery, target.address) {
+            (TargetDelivery::Nat { .. }, IpAddr::V4(address)) => {
+                (Some((address, keeps)), Keeps::Nothing)
+            }
+            (TargetDelivery::Nat { .. }, IpAddr::V6(_)) => return Err(DropReason::NatUnsupported),
+            _ => (None, keeps),
+        };
         let destination = if is_local {
             io.local_mac().ok_or(DropReason::NoTarget)?
         } else {
@@ -60,6 +73,7 @@ impl Rewrite {
             keeps,
             is_marked,
             is_local,
+            nat,
             is_link_only: port.is_none() && keeps == Keeps::All && !is_marked && !is_local,
         })
     }
@@ -142,7 +156,7 @@ pub(crate) fn largest_to<K: Inner, P: Port>(io: &Io<P>, target: &TargetEntry) ->
         // `Io::send_local` fragments these packets.
         TargetDelivery::Local if K::ROUTERS_MAY_FRAGMENT => usize::from(u16::MAX),
         TargetDelivery::Local => io.local_mtu(),
-        TargetDelivery::Clear => io.mtu(Side::Inside),
+        TargetDelivery::Clear | TargetDelivery::Nat { .. } => io.mtu(Side::Inside),
         TargetDelivery::Marked(_) | TargetDelivery::KeyMissing => {
             io.mtu(Side::Inside).saturating_sub(mark_overhead(target.address))
         }
@@ -254,8 +268,36 @@ impl<P: Port> Nodes<P> {
         Some(buf)
     }
 
+    /// Sends packets like [`Self::deliver_known`] if their `known` backend has NAT delivery.
+    pub(crate) fn deliver_known_by_nat(
+        &mut self,
+        context: &Context<'_>,
+        (flow, connection): (PackedFlow, PackedFlow),
+        known: Option<TargetNumber>,
+        packets: &mut impl Iterator<Item = P::Buf>,
+        count: &mut u64,
+    ) -> Option<P::Buf> {
+        let record = known.and_then(|number| self.v4.rewrites.get(number)).copied();
+        let nat =
+            record.and_then(|it| it.nat).filter(|(_, keeps)| keeps.includes(connection.protocol()));
+        let (Some(rewrite), Some((target, _))) = (record, nat) else { return packets.next() };
+        for mut buf in packets {
+            if rewrite
+                .is_exception::<PackedFlow>(buf.bytes(), flow.protocol() == ipv4::PROTOCOL_TCP)
+            {
+                return Some(buf);
+            }
+            if let Some(port) = rewrite.port {
+                use_target_port::<PackedFlow>(buf.bytes_mut(), port);
+            }
+            let passed = Passed { buf, flow, connection };
+            *count += u64::from(self.deliver_by_nat(context, passed, target, &rewrite.link));
+        }
+        None
+    }
+
     /// Sends any packet whose port is translated already to `target`. Returns `false` if the packet
-    /// was set aside for fragmentation instead.
+    /// was set aside for fragmentation instead, or if NAT has held or dropped it.
     pub(crate) fn deliver<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -265,7 +307,11 @@ impl<P: Port> Nodes<P> {
     ) -> Result<bool, DropReason> {
         let rewrite = Rewrite::new::<K, P>(&self.io, context.tables, target, (None, Keeps::All));
         if matches!(rewrite, Err(DropReason::NeighbourUnresolved)) {
-            self.events.resolve(Side::Inside, target.address, context.now, context.counters);
+            let hop = match target.delivery {
+                TargetDelivery::Nat { next_hop } => next_hop.into(),
+                _ => target.address,
+            };
+            self.events.resolve(Side::Inside, hop, context.now, context.counters);
         }
         let rewrite = rewrite?;
         let largest = usize::from(rewrite.largest);
@@ -284,6 +330,11 @@ impl<P: Port> Nodes<P> {
                 TooLong::new(buf, largest, destination.ok_or(DropReason::TooBig)?),
             );
             return Ok(false);
+        }
+        if let Some((address, _)) = rewrite.nat {
+            let v4 = |mut flow: K| flow.as_v4().copied().ok_or(DropReason::NatUnsupported);
+            let passed = Passed { buf, flow: v4(*flow)?, connection: v4(*connection)? };
+            return Ok(self.deliver_by_nat(context, passed, address, &rewrite.link));
         }
         let mark = mark_of(context.tables, target, connection);
         rewrite.send::<K, P>(context, &mut self.io, mark, buf).map(|()| true)

@@ -37,25 +37,25 @@ impl<B: PacketBuf> Passed<B> {
 
 /// The key that determines where a decrypted packet is forwarded on the inside network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct ForwardingKey<K> {
-    connection: K,
+pub(crate) struct ForwardingKey<K> {
+    pub(crate) connection: K,
     /// Whether the packet, such as an ICMP error, is load-balanced by another flow (`connection`)
     /// than the one in its own headers. Such a packet is not grouped with adjacent packets, and its
     /// own flow is stored separately.
-    has_flow: bool,
+    pub(crate) has_flow: bool,
 }
 
 /// Decrypted packets for the targets, grouped into runs of consecutive packets with the same
 /// `ForwardingKey`.
 #[derive(Debug)]
 pub(crate) struct DecryptedPackets<B, K = PackedFlow> {
-    packets: ArrayVec<B, BURST>,
-    forwarding_keys: Runs<ForwardingKey<K>>,
+    pub(crate) packets: ArrayVec<B, BURST>,
+    pub(crate) forwarding_keys: Runs<ForwardingKey<K>>,
     /// The flow table hash for each run of consecutive decrypted packets of one connection.
-    hashes: ArrayVec<u64, BURST>,
+    pub(crate) hashes: ArrayVec<u64, BURST>,
     /// The addresses and ports in the own headers of those decrypted packets that are load-balanced
     /// as part of another flow, such as ICMP errors, in packet order.
-    flows: ArrayVec<K, BURST>,
+    pub(crate) flows: ArrayVec<K, BURST>,
 }
 
 impl<B, K: Inner> DecryptedPackets<B, K> {
@@ -158,8 +158,15 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         onward: &mut DecryptedPackets<P::Buf, K>,
     ) {
-        if !context.tables.mapped_ports.is_empty() {
-            context.map_ports_in(onward.inner_packets());
+        if context.tables.versions.translates_requests {
+            if !context.tables.mapped_ports.is_empty() {
+                context.map_ports_in(onward.inner_packets());
+            }
+            if context.tables.nat.is_on()
+                && let Some(onward) = K::burst_as_v4(onward)
+            {
+                return self.distribute_with_nat(context, onward);
+            }
         }
         let DecryptedPackets { packets, forwarding_keys, hashes, flows } = onward;
         let mut known = ArrayVec::new();
@@ -212,7 +219,7 @@ impl<P: Port> Nodes<P> {
     /// the number sent. This is out of line, so that the loop for backends that need only an Ethernet
     /// header keeps its registers.
     #[inline(never)]
-    fn forward_run<K: Inner>(
+    pub(crate) fn forward_run<K: Inner>(
         &mut self,
         context: &Context<'_>,
         (flow, connection): (K, K),
@@ -240,7 +247,7 @@ impl<P: Port> Nodes<P> {
     }
 
     #[inline]
-    pub(super) fn lookup<K: Inner>(
+    pub(crate) fn lookup<K: Inner>(
         &mut self,
         context: &Context<'_>,
         connection: &K,

@@ -16,7 +16,13 @@ use holdfast_packet::{PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet,
 /// Returns the flow from a peer that a target's packet closes, and how far.
 fn closed_by<K: Inner>(context: &Context<'_>, packet: &[u8]) -> Option<(K, Closed)> {
     let closed = Closed::of(K::tcp_flags(packet)?, Closed::ByTarget)?;
-    let flow = K::parse_packet(packet).ok()?.0.reversed();
+    let (mut reply, _) = K::parse_packet(packet).ok()?;
+    if context.tables.nat.is_on()
+        && let Some(reply) = reply.as_v4()
+    {
+        *reply = context.tables.nat.restored_flow(*reply).unwrap_or(*reply);
+    }
+    let flow = reply.reversed();
     let is_balanced = flow.protocol() == ipv4::PROTOCOL_TCP && flow.is_served(context.tables);
     is_balanced.then_some((flow, closed))
 }

@@ -14,11 +14,11 @@
 use crate::nodes::distribute::{DecryptedPackets, Passed};
 use crate::nodes::inner::{Connections, Inner};
 use crate::state::key::Key;
+use crate::state::wait_queue::WaitQueue;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::{BURST, Nanos, PackedFlow, PackedFlowV6, PacketBuf, Port};
-use std::collections::VecDeque;
 
 /// The number of sets in the cache that maps fragmented datagrams to their connections. With
 /// [`WAYS`] entries each, a worker tracks 1024 datagrams at once across all peers.
@@ -58,23 +58,12 @@ impl<K: Inner> Known<K> {
     }
 }
 
-/// A fragment that waits for the first fragment of its datagram.
-#[derive(Debug)]
-struct Waiting<B, K> {
-    datagram: K,
-    /// The inbound SA that carried the fragment.
-    spi: Spi,
-    buf: B,
-    since: Nanos,
-}
-
 /// A worker's fragment tracking state for one IP version.
 #[derive(Debug)]
 pub(crate) struct FragmentTable<B, K> {
     known: Box<[[Option<Known<K>>; WAYS]]>,
-    waiting: VecDeque<Waiting<B, K>>,
-    /// The SAs that have fragments in `waiting`, each with their number.
-    shares: Vec<(Spi, usize)>,
+    /// The fragments that wait for the first fragment, each with the key of its datagram.
+    waiting: WaitQueue<(K, B)>,
     /// The IP datagrams whose first fragment arrived in this packet burst while out-of-order
     /// fragments were being held.
     begun: ArrayVec<K, BURST>,
@@ -85,8 +74,7 @@ impl<B, K: Key> FragmentTable<B, K> {
     pub(crate) fn new() -> Self {
         Self {
             known: vec![[None; WAYS]; SETS].into_boxed_slice(),
-            waiting: VecDeque::with_capacity(WAITING_MAX),
-            shares: Vec::with_capacity(WAITING_MAX),
+            waiting: WaitQueue::new(WAITING_MAX),
             begun: ArrayVec::new(),
         }
     }
@@ -136,42 +124,16 @@ impl<B, K: Key> FragmentTable<B, K> {
 
     /// Holds a fragment from the SA `spi` until the first fragment arrives. If the queue is full,
     /// the SA with the most fragments loses one, which is returned.
-    fn wait(&mut self, datagram: K, spi: Spi, buf: B, since: Nanos) -> Option<B> {
-        let mut lost = None;
-        if self.waiting.len() >= WAITING_MAX {
-            let own = self.shares.iter().find(|(it, _)| *it == spi).map_or(0, |(_, held)| *held);
-            let largest = self.shares.iter().copied().max_by_key(|(_, held)| *held);
-            let Some((largest, _)) = largest.filter(|(_, held)| *held > own + 1) else {
-                return Some(buf);
-            };
-            let oldest = self.waiting.iter().position(|waiting| waiting.spi == largest);
-            lost = oldest.and_then(|at| self.take(at));
-        }
-        match self.shares.iter_mut().find(|(it, _)| *it == spi) {
-            Some((_, held)) => *held += 1,
-            None => self.shares.push((spi, 1)),
-        }
-        self.waiting.push_back(Waiting { datagram, spi, buf, since });
-        lost.map(|waiting| waiting.buf)
-    }
-
-    /// Removes the held fragment at position `at`.
-    fn take(&mut self, at: usize) -> Option<Waiting<B, K>> {
-        let waiting = self.waiting.remove(at)?;
-        self.shares.retain_mut(|(spi, held)| {
-            *held -= usize::from(*spi == waiting.spi);
-            *held > 0
-        });
-        Some(waiting)
+    pub(crate) fn wait(&mut self, datagram: K, spi: Spi, buf: B, since: Nanos) -> Option<B> {
+        self.waiting.push(spi, (datagram, buf), since).map(|(_, buf)| buf)
     }
 
     /// Removes a held fragment whose first fragment has arrived, and returns it with its datagram's
     /// key.
     pub(crate) fn pop_ready(&mut self) -> Option<(K, B)> {
         while let Some(datagram) = self.begun.last() {
-            let at = self.waiting.iter().position(|waiting| waiting.datagram == *datagram);
-            if let Some(Waiting { datagram, buf, .. }) = at.and_then(|at| self.take(at)) {
-                return Some((datagram, buf));
+            if let Some(ready) = self.waiting.pop_where(|(own, _)| own == datagram) {
+                return Some(ready);
             }
             self.begun.pop();
         }
@@ -179,23 +141,12 @@ impl<B, K: Key> FragmentTable<B, K> {
     }
 
     /// Drops the IP fragments that have waited too long for the first fragment of their datagram.
-    #[inline]
-    fn give_up(&mut self, context: &Context<'_>) {
-        if self.waiting.is_empty() {
-            return;
-        }
-        while self.pop_expired(context.now).is_some() {
+    /// Returns whether any are still waiting.
+    pub(crate) fn expire(&mut self, context: &Context<'_>) -> bool {
+        while self.waiting.pop_expired(context.now, HOLD_TIMEOUT_MS).is_some() {
             context.drop_packet(DropReason::FragmentAlone);
         }
-    }
-
-    /// Removes and returns the oldest held fragment if it has timed out.
-    fn pop_expired(&mut self, now: Nanos) -> Option<B> {
-        let oldest = self.waiting.front()?;
-        if now.ms_since(oldest.since) < HOLD_TIMEOUT_MS {
-            return None;
-        }
-        self.take(0).map(|waiting| waiting.buf)
+        !self.waiting.is_empty()
     }
 }
 
@@ -221,6 +172,7 @@ impl<P: Port> Nodes<P> {
             known.connection
         } else {
             let lost = fragments.wait(datagram, spi, (buf, flow), now);
+            self.has_waiting = true;
             return lost.map_or(Ok(None), |_| Err(DropReason::FragmentsFull));
         };
         Ok(Some(Passed { buf, flow, connection }))
@@ -254,12 +206,5 @@ impl<P: Port> Nodes<P> {
             }
         }
         self.distribute::<K>(context, &mut onward);
-    }
-
-    /// Drops the held IPv4 and IPv6 fragments that have timed out.
-    #[inline]
-    pub(crate) fn expire_fragments(&mut self, context: &Context<'_>) {
-        self.v4.fragments.give_up(context);
-        self.v6.fragments.give_up(context);
     }
 }

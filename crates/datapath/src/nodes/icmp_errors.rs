@@ -9,9 +9,11 @@
 
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;
-use crate::nodes::inner::Inner;
+use crate::nat::Waiter;
+use crate::nodes::inner::{Inner, packet_in};
 use crate::nodes::outbound::OutboundBurst;
 use crate::worker::{Context, Nodes, Origin};
+use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::address_translation::change_address;
 use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::{
@@ -124,6 +126,11 @@ impl<P: Port> Nodes<P> {
         context.counters.add(error_kind.metric(), 1);
         if self.io.local_mac() == Some(mac_address) {
             self.io.send_local(error);
+        } else if mac_address == context.tables.inside_mac
+            && context.tables.nat.reply_flow(packet_in(&error)).is_some()
+        {
+            // The sender is a hairpinned peer. The error waits, because this burst is being numbered.
+            self.wait_or_drop(context, Spi::MAX, Waiter::FromInside(error), DropReason::NoPolicy);
         } else {
             self.io.send(Side::Inside, error);
         }

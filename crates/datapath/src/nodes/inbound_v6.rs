@@ -57,7 +57,7 @@ impl<P: Port> Nodes<P> {
     fn largest_to_any(&self, context: &Context<'_>) -> usize {
         let mtu = self.io.mtu(Side::Inside);
         let largest = context.tables.targets.by_id.values().map(|target| match target.delivery {
-            TargetDelivery::Clear => mtu,
+            TargetDelivery::Clear | TargetDelivery::Nat { .. } => mtu,
             TargetDelivery::Marked(_) | TargetDelivery::KeyMissing => {
                 mtu.saturating_sub(mark_overhead(target.address))
             }

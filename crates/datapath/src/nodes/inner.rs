@@ -5,6 +5,7 @@ use crate::control::events::EventSink;
 use crate::control::tables::{RateLimit, SaRef, Tables};
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::delivery::Rewrites;
+use crate::nodes::distribute::DecryptedPackets;
 use crate::nodes::fragmentation::FragmentDestination;
 use crate::nodes::fragments::FragmentTable;
 use crate::nodes::io::Io;
@@ -72,6 +73,17 @@ pub(crate) trait Inner: Key {
     type Unpacked: IpFlow<Packed = Self>;
 
     fn parts<P: Port>(nodes: &mut Nodes<P>) -> Parts<'_, P, Self>;
+
+    /// Returns the flow if it is IPv4, which stateful NAT requires.
+    #[inline]
+    fn as_v4(&mut self) -> Option<&mut PackedFlow> {
+        None
+    }
+    /// Returns the burst if it is IPv4.
+    #[inline]
+    fn burst_as_v4<B>(_: &mut DecryptedPackets<B, Self>) -> Option<&mut DecryptedPackets<B>> {
+        None
+    }
 
     fn protocol(&self) -> u8;
     #[must_use]
@@ -185,6 +197,16 @@ impl Inner for PackedFlow {
     const ETHER_TYPE: u16 = ethernet::TYPE_IPV4;
     const ROUTERS_MAY_FRAGMENT: bool = true;
     type Unpacked = FlowKey;
+
+    #[inline]
+    fn as_v4(&mut self) -> Option<&mut Self> {
+        Some(self)
+    }
+
+    #[inline]
+    fn burst_as_v4<B>(burst: &mut DecryptedPackets<B>) -> Option<&mut DecryptedPackets<B>> {
+        Some(burst)
+    }
 
     #[inline]
     fn parts<P: Port>(nodes: &mut Nodes<P>) -> Parts<'_, P, Self> {

@@ -21,8 +21,12 @@ impl<P: Port> Nodes<P> {
         }
         let mut outgoing = OutboundBurst::new();
         let mut outgoing_v6 = OutboundBurst::new();
+        let translates = context.tables.versions.translates_replies;
+        if translates && context.tables.nat.is_on() {
+            self.take_nat_replies(context, burst, origin);
+        }
         // A worker that hands a packet off has already translated its ports.
-        if context.tables.translates_ports() && origin == Origin::Port {
+        if translates && context.tables.translates_ports() && origin == Origin::Port {
             self.classify_inside::<true>(context, burst, &mut outgoing, &mut outgoing_v6);
         } else {
             self.classify_inside::<false>(context, burst, &mut outgoing, &mut outgoing_v6);

@@ -3,7 +3,7 @@
 //! ```text
 //!   inner -> policy -> find SA -> prefetch, template current?
 //!         -> [transport: reassemble] -> [rate limits] -> check MTU and TTL, take sequence numbers
-//!         -> [mapped prefixes] -> headers and trailer -> encrypt by kind of cipher -> out
+//!         -> [NAT] -> [mapped prefixes] -> headers and trailer -> encrypt by cipher -> out
 //! ```
 //!
 //! All SAs take this one path. The nodes in brackets run only if an SA of the burst needs them; see
@@ -197,8 +197,13 @@ impl<P: Port> Nodes<P> {
         }
         let mut numbers = ArrayVec::new();
         self.number::<K>(context, &places, outgoing, origin, &mut numbers);
-        if extras.has(Extras::MAPPED) {
-            self.unmap_destinations::<K>(context, &places, outgoing);
+        if extras.has(Extras::NAT.and(Extras::MAPPED)) {
+            if extras.has(Extras::NAT) && K::ETHER_TYPE == ethernet::TYPE_IPV4 {
+                self.restore_replies(context, &places, outgoing);
+            }
+            if extras.has(Extras::MAPPED) {
+                self.unmap_destinations::<K>(context, &places, outgoing);
+            }
         }
         let is_shared = self.sharing.is_active
             && self.share_outbound::<K>(context, &places, &mut numbers, outgoing, extras);
@@ -382,11 +387,16 @@ impl<P: Port> Nodes<P> {
         } else {
             return packet.remaining.add(Remaining::FRAGMENTATION);
         };
-        let Some(buf) = packet.buf.take() else { return };
+        let (spi, Some(mut buf)) = (outbound.outer.id(), packet.buf.take()) else { return };
         self.report_inside(context, buf.bytes(), error_kind);
         let IcmpErrorKind::TooBig(largest) = error_kind else {
             return context.drop_packet(DropReason::TtlExpired);
         };
+        // The fragments will have no ports by which to find a NAT mapping.
+        let whole = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
+        if let Err(reason) = context.tables.restore_reply(spi, whole) {
+            return context.drop_packet(reason);
+        }
         match K::parse_packet(packet_in(&buf))
             .map(|(flow, inner)| K::tunnel_fragment_destination(flow, inner, origin))
         {

@@ -143,6 +143,7 @@ impl Extras {
     pub(crate) const TRANSPORT: Self = Self(2);
     pub(crate) const LIMITED: Self = Self(4);
     pub(crate) const MAPPED: Self = Self(8);
+    pub(crate) const NAT: Self = Self(64);
     /// The flags that say for which IP version [`Outer::shift`] is valid.
     const SHIFTS: [Self; 2] = [Self(16), Self(32)];
 
@@ -224,6 +225,7 @@ impl Outer {
             .only_if(sa.has_separate_integrity())
             .and(Extras::TRANSPORT.only_if(sa.is_transport()))
             .and(Extras::LIMITED.only_if(sa.limiter().is_some()))
+            .and(Extras::NAT.only_if(tables.nat.is_on()))
             .and(Extras::MAPPED.only_if(tables.access.mapping(id).is_some()));
         let (protocol, mut udp) = match sa.encapsulation() {
             Encapsulation::Esp => (ipv4::PROTOCOL_ESP, [0; udp::HEADER_LEN]),

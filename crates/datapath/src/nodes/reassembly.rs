@@ -150,6 +150,26 @@ impl<P: Port> Nodes<P> {
     /// reassembles its datagram. Returns the whole packet if this was the last missing fragment.
     #[cold]
     pub(crate) fn reassemble(&mut self, context: &Context<'_>, buf: P::Buf) -> Option<P::Buf> {
+        self.reassemble_by_source(context, buf, Kind::OutsideFragment)
+    }
+
+    /// Reassembles a fragment from inside that is addressed to a NAT address, like
+    /// [`Self::reassemble`].
+    #[cold]
+    pub(crate) fn reassemble_inside(
+        &mut self,
+        context: &Context<'_>,
+        buf: P::Buf,
+    ) -> Option<P::Buf> {
+        self.reassemble_by_source(context, buf, Kind::InsideFragment)
+    }
+
+    fn reassemble_by_source(
+        &mut self,
+        context: &Context<'_>,
+        buf: P::Buf,
+        kind: Kind,
+    ) -> Option<P::Buf> {
         let workers = u64::from(self.handoff.workers());
         // The hash leaves out the identification, so that the fragmented packets of one peer stay
         // in order.
@@ -157,7 +177,7 @@ impl<P: Port> Nodes<P> {
             (workers > 1)
                 .then(|| (datagram.of_source().hash(context.tables.flow_seed) % workers) as u32)
         };
-        self.reassemble_at(context, buf, Kind::OutsideFragment, worker_of)
+        self.reassemble_at(context, buf, kind, worker_of)
     }
 
     /// Reassembles a fragment from inside that is to be sent with `sa`, like [`Self::reassemble`].

@@ -579,6 +579,7 @@ impl TablesKeeper {
             members: succession.other_port_macs(),
             member: *own,
             ike_spis: self.ike_spis.clone(),
+            nat: holdfast_datapath::NatTable::default(),
             shards: networks.shards.table(config),
         }))
     }

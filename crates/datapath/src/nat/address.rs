@@ -1,0 +1,345 @@
+//! The blocks and mappings of one NAT address.
+//!
+//! A reply finds its mapping directly by its port. A packet from the inner endpoint finds the port
+//! in a hash index, whose entries are only hints: each is verified against the mapping itself.
+
+use crate::nat::block::{Block, NAT_BLOCK_PORTS, Occupancy, PORTS, Ports, Slot, ones};
+use crate::nat::mapping::{Endpoint, Key, Protocol, Purpose, State};
+use crate::nat::table::NatUsage;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+pub(super) const BLOCKS: usize = (1 << u16::BITS) / PORTS;
+/// The size of the index. It is half full when every TCP and UDP port is in use.
+const HINTS: usize = 1 << 18;
+/// The number of consecutive index entries in which a mapping may be. A search does not stop at an
+/// empty entry, so removal needs no tombstones.
+const PROBES_MAX: usize = 64;
+/// The maximum number of attempts to change a state that other threads change at the same time.
+const UPDATES_MAX: usize = 4;
+
+/// The blocks of one holder, by their first ports, in the order in which they are filled.
+#[derive(Clone, Default)]
+struct Holding {
+    blocks: Vec<u16>,
+    occupancy: Arc<[Occupancy; Protocol::ALL.len()]>,
+}
+
+/// One NAT address. Clones share their mappings.
+#[derive(Clone)]
+pub(super) struct Address {
+    pub(super) address: Ipv4Addr,
+    pub(super) seed: u64,
+    /// The index. An entry has 16 bits of a key's hash above its port, or is zero.
+    hints: Arc<[AtomicU32]>,
+    /// Each assigned block with its holder.
+    blocks: Arc<[Option<(u64, Arc<Block>)>; BLOCKS]>,
+    holdings: Arc<BTreeMap<u64, Arc<Holding>>>,
+    /// A bit for each block that has changes to replicate.
+    pub(super) changed: Arc<[AtomicU64; BLOCKS / u64::BITS as usize]>,
+}
+
+#[inline(always)]
+const fn tag(hash: u64) -> u32 {
+    (hash >> 48) as u32 | 1
+}
+
+impl Address {
+    pub(super) fn new(address: Ipv4Addr, seed: u64) -> Self {
+        Self {
+            address,
+            seed,
+            hints: (0..HINTS + PROBES_MAX).map(|_| AtomicU32::new(0)).collect(),
+            blocks: Arc::new([const { None }; BLOCKS]),
+            holdings: Arc::default(),
+            changed: Arc::default(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.holdings.is_empty()
+    }
+
+    #[inline(always)]
+    pub(super) fn holder_of(&self, port: u16) -> Option<u64> {
+        self.blocks[usize::from(port) / PORTS].as_ref().map(|(holder, _)| *holder)
+    }
+
+    /// Gives the block that contains `port` to `holder`, or to nobody, without any mappings.
+    pub(super) fn assign(&mut self, port: u16, holder: Option<u64>) {
+        let first = port - port % NAT_BLOCK_PORTS;
+        self.mappings(first).for_each(Mapped::clear);
+        let block = &mut Arc::make_mut(&mut self.blocks)[usize::from(first) / PORTS];
+        let holdings = Arc::make_mut(&mut self.holdings);
+        if let Some((previous, _)) = block.take()
+            && let Some(holding) = holdings.get_mut(&previous).map(Arc::make_mut)
+        {
+            holding.blocks.retain(|other| *other != first);
+            if holding.blocks.is_empty() {
+                holdings.remove(&previous);
+            }
+        }
+        if let Some(holder) = holder {
+            let holding = Arc::make_mut(holdings.entry(holder).or_default());
+            holding.blocks.push(first);
+            *block = Some((holder, Arc::new(Block::new(Arc::clone(&holding.occupancy)))));
+        }
+    }
+
+    pub(super) fn usage(&self, holder: u64) -> NatUsage {
+        self.holdings.get(&holder).map_or_else(NatUsage::default, |holding| NatUsage {
+            ports: (holding.blocks.len() * PORTS) as u32,
+            used: holding.occupancy.iter().map(|it| it.used.load(Relaxed)).max().unwrap_or(0),
+        })
+    }
+
+    /// Returns a port if it is in an assigned block. It may be free.
+    #[inline(always)]
+    pub(super) fn port(&self, protocol: Protocol, port: u16) -> Option<Mapped<'_>> {
+        let (holder, block) = self.blocks[usize::from(port) / PORTS].as_ref()?;
+        let slot = &block.protocols[protocol as usize].slots[usize::from(port) % PORTS];
+        Some(Mapped { address: self, block, slot, holder: *holder, protocol, port })
+    }
+
+    /// Returns the ports of the block at `first` for which `select` returns a bit.
+    pub(super) fn selected(
+        &self,
+        first: u16,
+        select: fn(&Ports) -> u64,
+    ) -> impl Iterator<Item = Mapped<'_>> {
+        Protocol::ALL.into_iter().flat_map(move |protocol| {
+            let bits = self.port(protocol, first).map_or(0, |it| select(it.ports()));
+            ones(bits).filter_map(move |offset| self.port(protocol, first | offset))
+        })
+    }
+
+    /// Returns the ports in use in the block at `first`.
+    pub(super) fn mappings(&self, first: u16) -> impl Iterator<Item = Mapped<'_>> {
+        self.selected(first, |ports| ports.taken.load(Acquire))
+    }
+
+    #[inline(always)]
+    pub(super) fn hints(&self, hash: u64) -> &[AtomicU32] {
+        let start = hash as usize % HINTS;
+        self.hints.get(start..start + PROBES_MAX).unwrap_or_default()
+    }
+
+    /// Returns the ports that the index suggests for a key's hash.
+    #[inline(always)]
+    pub(super) fn candidates(&self, hash: u64) -> impl Iterator<Item = u16> {
+        let hints = self.hints(hash).iter().map(|hint| hint.load(Acquire));
+        hints.filter(move |hint| hint >> 16 == tag(hash)).map(|hint| hint as u16)
+    }
+
+    pub(super) fn find(&self, key: &Key) -> Option<Mapped<'_>> {
+        let mut ports = self.candidates(key.hash(self.seed));
+        ports.find_map(|port| self.port(key.protocol, port).filter(|it| it.has_key(key)))
+    }
+
+    /// Creates a mapping in one of its holder's blocks. `random` selects the port (RFC 6056).
+    pub(super) fn create(&self, key: &Key, target: Ipv4Addr, random: u32) -> Option<Mapped<'_>> {
+        let Holding { blocks, occupancy } = &**self.holdings.get(&key.holder)?;
+        let Occupancy { used, search_from } = &occupancy[key.protocol as usize];
+        if used.load(Relaxed) as usize >= blocks.len() * PORTS {
+            return None;
+        }
+        let start = search_from.load(Relaxed).min(blocks.len());
+        let new = (start..blocks.len()).chain(0..start).find_map(|at| {
+            let first = *blocks.get(at)?;
+            let offset = self.port(key.protocol, first)?.ports().take(random)?;
+            search_from.store(at, Relaxed);
+            self.port(key.protocol, first | offset)
+        })?;
+        new.fill(key.state, key.remote, target);
+        // If two workers map one endpoint at the same time, both use the first in the index.
+        let first = self.find(key);
+        if first.is_none_or(|first| first.port != new.port) {
+            new.clear();
+        }
+        new.mark_changed();
+        first
+    }
+}
+
+/// One port of one protocol in an assigned block.
+#[derive(Clone, Copy)]
+pub(super) struct Mapped<'a> {
+    address: &'a Address,
+    block: &'a Block,
+    slot: &'a Slot,
+    pub(super) holder: u64,
+    pub(super) protocol: Protocol,
+    port: u16,
+}
+
+impl<'a> Mapped<'a> {
+    #[inline(always)]
+    const fn ports(self) -> &'a Ports {
+        &self.block.protocols[self.protocol as usize]
+    }
+
+    #[inline(always)]
+    const fn offset(self) -> usize {
+        self.port as usize % PORTS
+    }
+
+    #[inline(always)]
+    pub(super) fn prefetch(self) {
+        holdfast_crypto::prefetch_near(self.slot, 1);
+    }
+
+    /// Returns the address and port that remote endpoints see.
+    #[inline(always)]
+    pub(super) const fn external(self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address.address, self.port)
+    }
+
+    #[inline(always)]
+    pub(super) fn state(self) -> State {
+        State(self.slot.state.load(Acquire))
+    }
+
+    #[inline(always)]
+    pub(super) fn remote(self) -> Endpoint {
+        Endpoint(self.slot.remote.load(Relaxed))
+    }
+
+    #[inline(always)]
+    pub(super) fn target(self) -> Ipv4Addr {
+        self.ports().targets[self.offset()].load(Relaxed).into()
+    }
+
+    /// Follows a flow that has moved to another target.
+    pub(super) fn set_target(self, target: Ipv4Addr) {
+        if self.target() != target {
+            self.ports().targets[self.offset()].store(target.into(), Relaxed);
+            self.mark_changed();
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn has_key(self, key: &Key) -> bool {
+        self.holder == key.holder
+            && self.state().without_flags() == key.state
+            && (!key.state.is_for(Purpose::Target) || self.remote() == key.remote)
+    }
+
+    /// Records a packet from the inner endpoint to `remote`.
+    #[inline(always)]
+    pub(super) fn note_request(self, remote: Endpoint, flags: u8) {
+        let (state, is_known) = (self.state(), self.remote() == remote);
+        let after = move |state: State| state.after_request(is_known, flags);
+        if after(state) != state {
+            if state.is_closed() && !after(state).is_closed() {
+                self.slot.remote.store(remote.0, Relaxed);
+            }
+            self.update(state, after);
+        }
+    }
+
+    /// Records a packet from `remote` to the inner endpoint of a mapping that was found in `state`.
+    #[inline(always)]
+    pub(super) fn note_reply(self, state: State, remote: Endpoint, flags: u8) {
+        let is_known = self.remote() == remote;
+        if state.after_reply(is_known, flags) != state {
+            self.update(state, move |state| state.after_reply(is_known, flags));
+        }
+    }
+
+    /// Changes the flags of the mapping that was `seen`, unless it has expired meanwhile.
+    #[cold]
+    fn update(self, seen: State, after: impl Fn(State) -> State) {
+        for _ in 0..UPDATES_MAX {
+            let state = self.state();
+            if state == State::FREE || state.without_flags() != seen.without_flags() {
+                return;
+            }
+            if self.replace(state, after(state)) {
+                if after(state).idle() != state.idle() {
+                    self.mark_changed();
+                }
+                return;
+            }
+        }
+    }
+
+    fn replace(self, old: State, new: State) -> bool {
+        self.slot.state.compare_exchange(old.0, new.0, AcqRel, Relaxed).is_ok()
+    }
+
+    /// Queues the mapping for replication.
+    pub(super) fn mark_changed(self) {
+        if self.ports().changed.fetch_or(1 << self.offset(), AcqRel) == 0 {
+            let (block, bits) = (usize::from(self.port) / PORTS, u64::BITS as usize);
+            self.address.changed[block / bits].fetch_or(1 << (block % bits), AcqRel);
+        }
+    }
+
+    /// Adds the mapping to the index, or removes it.
+    fn set_indexed(self, state: State, is_indexed: bool) {
+        let Self { holder, protocol, address, .. } = self;
+        let key = Key { holder, protocol, state: state.without_flags(), remote: self.remote() };
+        let hash = key.hash(address.seed);
+        let own = tag(hash) << 16 | u32::from(self.port);
+        let (old, new) = if is_indexed { (0, own) } else { (own, 0) };
+        for hint in address.hints(hash).iter().filter(|hint| hint.load(Relaxed) == old) {
+            if hint.compare_exchange(old, new, AcqRel, Relaxed).is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Writes a mapping into a port that this thread has taken.
+    fn fill(self, state: State, remote: Endpoint, target: Ipv4Addr) {
+        self.block.occupancy[self.protocol as usize].used.fetch_add(1, Relaxed);
+        self.ports().targets[self.offset()].store(target.into(), Relaxed);
+        self.slot.remote.store(remote.0, Relaxed);
+        self.slot.state.store(state.active().0, Release);
+        self.set_indexed(state, true);
+    }
+
+    /// Replaces the port's mapping with a replicated one.
+    pub(super) fn overwrite(self, state: State, remote: Endpoint, target: Ipv4Addr) {
+        self.clear();
+        let bit = 1 << self.offset();
+        if state != State::FREE && self.ports().taken.fetch_or(bit, Acquire) & bit == 0 {
+            self.fill(state, remote, target);
+        }
+    }
+
+    pub(super) fn clear(self) {
+        let state = State(self.slot.state.swap(State::FREE.0, AcqRel));
+        if state != State::FREE {
+            self.release(state);
+        }
+    }
+
+    /// Makes the port available after this thread has taken `state` out of it.
+    fn release(self, state: State) {
+        self.set_indexed(state, false);
+        self.ports().taken.fetch_and(!(1 << self.offset()), Release);
+        let occupancy = &self.block.occupancy[self.protocol as usize];
+        occupancy.used.fetch_sub(1, Relaxed);
+        // The oldest blocks are filled first, so that the newest can drain and be given back.
+        occupancy.search_from.store(0, Relaxed);
+    }
+
+    /// Removes the mapping if it has timed out. A packet that passes meanwhile keeps it.
+    pub(super) fn expire(self, now_s: u32) {
+        let (state, active_at) = (self.state(), &self.ports().active_at[self.offset()]);
+        if state != state.idle() {
+            active_at.store(now_s, Relaxed);
+            self.replace(state, state.idle());
+        } else if state != State::FREE
+            && now_s.saturating_sub(active_at.load(Relaxed))
+                > state.timeout_s(self.protocol, self.remote())
+            && self.replace(state, State::FREE)
+        {
+            self.release(state);
+            self.mark_changed();
+        }
+    }
+}

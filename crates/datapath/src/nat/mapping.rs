@@ -1,0 +1,233 @@
+//! The state of one NAT mapping, and its timeouts.
+
+use holdfast_packet::{PackedFlow, ipv4, tcp};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+/// The idle timeout of UDP mappings (RFC 4787, REQ-5).
+const UDP_IDLE_S: u32 = 300;
+/// The idle timeout of a UDP mapping that has only talked to one DNS server (RFC 4787, REQ-5a).
+/// Resolvers use a new port for each query.
+const DNS_IDLE_S: u32 = 30;
+const DNS_PORT: u16 = 53;
+/// The idle timeout of ICMP echo mappings (RFC 5508, REQ-2).
+const ICMP_IDLE_S: u32 = 60;
+/// The idle timeouts of established and of unanswered TCP connections (RFC 5382, REQ-5).
+const ESTABLISHED_IDLE_S: u32 = 7_440;
+const TRANSITORY_IDLE_S: u32 = 240;
+/// The time for which a closed TCP connection keeps its port: the TIME-WAIT of a Linux server.
+const CLOSED_IDLE_S: u32 = 60;
+
+/// A protocol that has its own space of ports. ICMP uses the echo identifier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Tcp,
+    Udp,
+    Icmp,
+}
+
+impl Protocol {
+    pub(super) const ALL: [Self; 3] = [Self::Tcp, Self::Udp, Self::Icmp];
+
+    #[inline(always)]
+    pub(super) const fn of(number: u8) -> Option<Self> {
+        match number {
+            ipv4::PROTOCOL_TCP => Some(Self::Tcp),
+            ipv4::PROTOCOL_UDP => Some(Self::Udp),
+            ipv4::PROTOCOL_ICMP => Some(Self::Icmp),
+            _ => None,
+        }
+    }
+
+    pub(super) const fn number(self) -> u8 {
+        match self {
+            Self::Tcp => ipv4::PROTOCOL_TCP,
+            Self::Udp => ipv4::PROTOCOL_UDP,
+            Self::Icmp => ipv4::PROTOCOL_ICMP,
+        }
+    }
+}
+
+/// An address and a port in 48 bits, with their bytes in the order that [`PackedFlow`] has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Endpoint(pub(super) u64);
+
+impl Endpoint {
+    const ADDRESS: u64 = 0xffff_ffff;
+    const MASK: u64 = (1 << 48) - 1;
+
+    /// Returns the source and the destination of a flow.
+    #[inline(always)]
+    pub(super) const fn both(flow: PackedFlow) -> (Self, Self) {
+        let [addresses, ports] = flow.words();
+        (
+            Self(addresses & Self::ADDRESS | (ports & 0xffff) << 32),
+            Self(addresses >> 32 | (ports & 0xffff_0000) << 16),
+        )
+    }
+
+    /// Returns the flow from this endpoint to `to`. An ICMP flow gets the identifier of `to`.
+    #[inline(always)]
+    pub(super) const fn flow_to(self, to: Self, protocol: u8) -> PackedFlow {
+        let from = if protocol == ipv4::PROTOCOL_ICMP { to } else { self };
+        let ports = from.0 >> 32 | (to.0 >> 32) << 16;
+        PackedFlow::from_words([
+            self.0 & Self::ADDRESS | to.0 << 32,
+            ports | (protocol as u64) << 32,
+        ])
+    }
+
+    /// Returns this endpoint as the remote end of a mapping, which has no ICMP identifier.
+    #[inline(always)]
+    pub(super) const fn as_remote(self, protocol: Protocol) -> Self {
+        if matches!(protocol, Protocol::Icmp) { Self(self.0 & Self::ADDRESS) } else { self }
+    }
+
+    #[inline(always)]
+    pub(super) fn address(self) -> Ipv4Addr {
+        (self.0 as u32).to_le_bytes().into()
+    }
+
+    #[inline(always)]
+    pub(super) const fn port(self) -> u16 {
+        ((self.0 >> 32) as u16).swap_bytes()
+    }
+
+    #[inline(always)]
+    pub(super) fn socket(self) -> SocketAddrV4 {
+        SocketAddrV4::new(self.address(), self.port())
+    }
+}
+
+/// The feature that a mapping serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Source = 1,
+    Target = 2,
+    Local = 3,
+}
+
+/// A mapping's inner endpoint, purpose and flags. Members exchange these bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct State(pub(super) u64);
+
+impl State {
+    pub(super) const FREE: Self = Self(0);
+    const PURPOSE: u64 = 3 << 48;
+    /// The inner endpoint has talked to several remote endpoints, so no FIN or RST ends the mapping.
+    const SHARED: u64 = 1 << 50;
+    /// The remote endpoint has sent a TCP segment, and its latest one was not a reset.
+    const ANSWERED: u64 = 1 << 51;
+    const INNER_FIN: u64 = 1 << 52;
+    const REMOTE_FIN: u64 = 1 << 53;
+    const CLOSED: u64 = Self::INNER_FIN | Self::REMOTE_FIN;
+    /// A packet has passed since the controller last looked. Workers therefore store no time, and
+    /// rarely write to a mapping that other cores read.
+    const ACTIVE: u64 = 1 << 54;
+
+    #[inline(always)]
+    pub(super) const fn new(inner: Endpoint, purpose: Purpose) -> Self {
+        Self(inner.0 | (purpose as u64) << 48)
+    }
+
+    #[inline(always)]
+    pub(super) const fn without_flags(self) -> Self {
+        Self(self.0 & (Endpoint::MASK | Self::PURPOSE))
+    }
+
+    #[inline(always)]
+    pub(super) const fn inner(self) -> Endpoint {
+        Endpoint(self.0 & Endpoint::MASK)
+    }
+
+    #[inline(always)]
+    pub(super) const fn is_for(self, purpose: Purpose) -> bool {
+        self.0 & Self::PURPOSE == (purpose as u64) << 48
+    }
+
+    #[inline(always)]
+    pub(super) const fn active(self) -> Self {
+        Self(self.0 | Self::ACTIVE)
+    }
+
+    pub(super) const fn idle(self) -> Self {
+        Self(self.0 & !Self::ACTIVE)
+    }
+
+    #[inline(always)]
+    const fn has(self, flags: u64) -> bool {
+        self.0 & flags == flags
+    }
+
+    /// Returns whether the mapping's only TCP connection has ended.
+    pub(super) const fn is_closed(self) -> bool {
+        self.has(Self::CLOSED) && !self.has(Self::SHARED)
+    }
+
+    /// Returns the state after a packet from the inner endpoint with these TCP flags. `is_known` says
+    /// whether it goes to the recorded remote endpoint.
+    #[inline(always)]
+    pub(super) const fn after_request(self, is_known: bool, flags: u8) -> Self {
+        let bits = self.active().0;
+        Self(match () {
+            () if flags & tcp::FLAG_SYN != 0 && self.is_closed() => self.without_flags().active().0,
+            () if !is_known => bits | Self::SHARED,
+            () if flags & tcp::FLAG_SYN != 0 => bits & !Self::CLOSED,
+            () if flags & tcp::FLAG_RST != 0 => bits | Self::CLOSED,
+            () if flags & tcp::FLAG_FIN != 0 => bits | Self::INNER_FIN,
+            () => bits,
+        })
+    }
+
+    /// Returns the state after a packet to the inner endpoint. Sequence numbers are not tracked, so a
+    /// reset may be forged: it only shortens the timeout until the next segment (RFC 7857, 2.2).
+    #[inline(always)]
+    pub(super) const fn after_reply(self, is_known: bool, flags: u8) -> Self {
+        let (bits, is_shared) = (self.active().0, self.has(Self::SHARED));
+        Self(match () {
+            () if !is_known && !is_shared => self.0,
+            () if flags == 0 || flags & tcp::FLAG_RST != 0 && is_shared => bits,
+            () if flags & tcp::FLAG_RST != 0 => bits & !Self::ANSWERED,
+            () if flags & tcp::FLAG_FIN != 0 => bits | Self::ANSWERED | Self::REMOTE_FIN,
+            () => bits | Self::ANSWERED,
+        })
+    }
+
+    pub(super) const fn timeout_s(self, protocol: Protocol, remote: Endpoint) -> u32 {
+        match protocol {
+            Protocol::Icmp => ICMP_IDLE_S,
+            Protocol::Udp if remote.port() == DNS_PORT && !self.has(Self::SHARED) => DNS_IDLE_S,
+            Protocol::Udp => UDP_IDLE_S,
+            Protocol::Tcp if self.is_closed() => CLOSED_IDLE_S,
+            Protocol::Tcp if self.has(Self::ANSWERED) => ESTABLISHED_IDLE_S,
+            Protocol::Tcp => TRANSITORY_IDLE_S,
+        }
+    }
+}
+
+/// The identity of a mapping as seen from its inner endpoint.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Key {
+    pub(super) holder: u64,
+    pub(super) protocol: Protocol,
+    /// The inner endpoint and the purpose, without flags.
+    pub(super) state: State,
+    /// The remote endpoint. It is part of the identity only for NAT delivery.
+    pub(super) remote: Endpoint,
+}
+
+impl Key {
+    /// Returns the key for a flow from an inner endpoint, if its protocol can be translated.
+    #[inline(always)]
+    pub(super) fn of(holder: u64, flow: PackedFlow, purpose: Purpose) -> Option<Self> {
+        let (protocol, (inner, remote)) = (Protocol::of(flow.protocol())?, Endpoint::both(flow));
+        let (state, remote) = (State::new(inner, purpose), remote.as_remote(protocol));
+        Some(Self { holder, protocol, state, remote })
+    }
+
+    #[inline(always)]
+    pub(super) const fn hash(&self, seed: u64) -> u64 {
+        let service = if self.state.is_for(Purpose::Target) { self.remote.0 } else { 0 };
+        let inner = self.state.0 | (self.protocol as u64) << 56;
+        PackedFlow::from_words([inner, self.holder ^ service]).quick_hash(seed)
+    }
+}

@@ -1,0 +1,221 @@
+//! The table of NAT peers, addresses and port blocks that the controller publishes.
+
+use crate::control::spi_map::SpiMap;
+use crate::nat::address::{Address, Mapped};
+use crate::nat::block::{NatBlock, PORTS};
+use crate::nat::mapping::{Endpoint, Protocol};
+use holdfast_ipsec::Spi;
+use holdfast_packet::PackedFlow;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+/// The smallest number of free ports with which a holder needs no further block.
+const SPARE_PORTS_MIN: u32 = 32;
+
+/// The stateful translation of one Child SA's traffic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NatPeer {
+    /// The peer's session, which holds the port blocks. It survives rekeys and is never reused.
+    pub holder: u64,
+    /// The address of all new mappings for source NAT and NAT delivery (RFC 4787, REQ-2).
+    pub address: Option<Ipv4Addr>,
+    /// An earlier address, whose mappings remain in use until they expire.
+    pub previous: Option<Ipv4Addr>,
+    /// Whether packets that are routed to the inside network get source NAT.
+    pub source_nat: bool,
+}
+
+/// The occupancy of one holder's blocks on one address.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct NatUsage {
+    /// The number of ports in the blocks.
+    pub ports: u32,
+    /// The number of mappings of the protocol that has the most.
+    pub used: u32,
+}
+
+impl NatUsage {
+    /// Returns whether the holder should get more blocks, before any packet has to wait for them.
+    #[must_use]
+    pub fn is_low(&self) -> bool {
+        self.ports.saturating_sub(self.used) < SPARE_PORTS_MIN.max(self.ports / 4)
+    }
+}
+
+/// The state of stateful NAT. A clone has its own peers and blocks, but shares the mappings.
+#[derive(Clone, Default)]
+pub struct NatTable {
+    peers: SpiMap<NatPeer>,
+    peer_count: usize,
+    /// The addresses that have blocks, as a hash table with linear probing that is at most half full.
+    pub(super) addresses: Arc<[Option<Address>]>,
+    block_count: usize,
+    /// The addresses that peers were given on the inside network. Any other address is only seen by a
+    /// partner, and may mean another host on the inside network.
+    inside: Arc<BTreeSet<Ipv4Addr>>,
+    seed: u64,
+}
+
+impl fmt::Debug for NatTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NatTable")
+            .field("peers", &self.peer_count)
+            .field("blocks", &self.block_count)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns the positions at which an address may be in a table of `len` entries, a power of two.
+#[inline(always)]
+fn positions(address: Ipv4Addr, len: usize) -> impl Iterator<Item = usize> {
+    let bits = address.to_bits() as usize;
+    (0..len).map(move |step| ((bits ^ bits >> 8) + step) & (len - 1))
+}
+
+impl NatTable {
+    /// Sets the secret that keeps a peer from crowding another peer's mappings out of the index. Call
+    /// this before the first block is added. Members need not agree on it.
+    pub const fn set_seed(&mut self, seed: u64) {
+        self.seed = seed;
+    }
+
+    /// Returns whether any packet may need translation.
+    #[must_use]
+    pub const fn is_on(&self) -> bool {
+        self.peer_count > 0 || self.block_count > 0
+    }
+
+    /// Sets or removes the translation of an SA. Publish this no later than the SA's policy.
+    pub fn set_peer(&mut self, spi: Spi, peer: Option<NatPeer>) {
+        self.peer_count += usize::from(peer.is_some());
+        self.peer_count -= usize::from(self.peer(spi).is_some());
+        self.peers.set(spi, peer);
+        for address in peer.iter().flat_map(|it| [it.address, it.previous]).flatten() {
+            if !self.inside.contains(&address) {
+                Arc::make_mut(&mut self.inside).insert(address);
+            }
+        }
+    }
+
+    /// Returns the translation of an SA, if it has one.
+    #[must_use]
+    #[inline(always)]
+    pub fn peer(&self, spi: Spi) -> Option<NatPeer> {
+        self.peers.get(spi)
+    }
+
+    /// Adds a block that the cluster has committed to `holder`. A block that another holder had loses
+    /// its mappings.
+    pub fn add_block(&mut self, block: NatBlock, holder: u64) {
+        if self.address(block.address).is_none() {
+            self.rebuild(Some(Address::new(block.address, self.seed)));
+        }
+        self.assign(block, Some(holder));
+    }
+
+    /// Removes a block with its mappings.
+    pub fn remove_block(&mut self, block: NatBlock) {
+        self.assign(block, None);
+        if self.address(block.address).is_some_and(Address::is_empty) {
+            self.rebuild(None);
+        }
+    }
+
+    fn assign(&mut self, block: NatBlock, holder: Option<u64>) {
+        let previous = self.holder_of(block.address, block.first_port);
+        if previous == holder {
+            return;
+        }
+        let mut addresses = Arc::make_mut(&mut self.addresses).iter_mut().flatten();
+        if let Some(address) = addresses.find(|it| it.address == block.address) {
+            address.assign(block.first_port, holder);
+            self.block_count += usize::from(holder.is_some());
+            self.block_count -= usize::from(previous.is_some());
+        }
+    }
+
+    /// Builds the table of addresses again from those that have blocks, and `new`.
+    fn rebuild(&mut self, new: Option<Address>) {
+        let kept = self.addresses.iter().flatten().filter(|it| !it.is_empty()).cloned();
+        let all: Vec<Address> = kept.chain(new).collect();
+        let mut table = vec![None; (2 * all.len()).next_power_of_two()];
+        for address in all {
+            let free = positions(address.address, table.len()).find(|at| table[*at].is_none());
+            if let Some(at) = free {
+                table[at] = Some(address);
+            }
+        }
+        self.addresses = table.into();
+    }
+
+    #[inline(always)]
+    pub(super) fn address(&self, address: Ipv4Addr) -> Option<&Address> {
+        for at in positions(address, self.addresses.len()) {
+            let entry = self.addresses.get(at)?.as_ref()?;
+            if entry.address == address {
+                return Some(entry);
+            }
+        }
+        None
+    }
+
+    /// Returns the port to which a flow is addressed, if it is in a block.
+    #[inline(always)]
+    pub(super) fn destination_of(&self, flow: PackedFlow) -> Option<Mapped<'_>> {
+        let (_, to) = Endpoint::both(flow);
+        self.address(to.address())?.port(Protocol::of(flow.protocol())?, to.port())
+    }
+
+    /// Returns the holder of the block that contains a port.
+    #[must_use]
+    pub fn holder_of(&self, address: Ipv4Addr, port: u16) -> Option<u64> {
+        self.address(address)?.holder_of(port)
+    }
+
+    /// Returns whether peers are translated to `address` on the inside network.
+    #[must_use]
+    #[inline]
+    pub fn has_address(&self, address: Ipv4Addr) -> bool {
+        self.address(address).is_some() && self.inside.contains(&address)
+    }
+
+    /// Returns whether a port of an address on the inside network is in a block.
+    #[must_use]
+    #[inline]
+    pub fn has_port(&self, address: Ipv4Addr, port: u16) -> bool {
+        self.has_address(address) && self.holder_of(address, port).is_some()
+    }
+
+    /// Returns the occupancy of a holder's blocks on one address.
+    #[must_use]
+    pub fn usage(&self, holder: u64, address: Ipv4Addr) -> NatUsage {
+        self.address(address).map(|it| it.usage(holder)).unwrap_or_default()
+    }
+
+    /// Returns whether a block has no mapping.
+    #[must_use]
+    pub fn is_idle(&self, block: NatBlock) -> bool {
+        self.mappings(block).next().is_none()
+    }
+
+    pub(super) fn mappings(&self, block: NatBlock) -> impl Iterator<Item = Mapped<'_>> {
+        self.address(block.address).into_iter().flat_map(move |it| it.mappings(block.first_port))
+    }
+
+    /// Returns the number of blocks.
+    #[must_use]
+    pub const fn block_count(&self) -> usize {
+        self.block_count
+    }
+
+    /// Returns all blocks with their holders, in no particular order.
+    pub fn blocks(&self) -> impl Iterator<Item = (NatBlock, u64)> {
+        self.addresses.iter().flatten().flat_map(|it| {
+            (0..=u16::MAX).step_by(PORTS).filter_map(|first_port| {
+                Some((NatBlock { address: it.address, first_port }, it.holder_of(first_port)?))
+            })
+        })
+    }
+}
