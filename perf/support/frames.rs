@@ -49,7 +49,7 @@ pub(crate) enum Size {
 
 impl Size {
     /// Returns the repeating sequence of packet sizes in the benchmark's traffic.
-    fn order(self) -> Vec<usize> {
+    pub(crate) fn order(self) -> Vec<usize> {
         match self {
             Self::Octets(bytes) => vec![bytes],
             Self::Imix => {
@@ -242,7 +242,7 @@ impl Load {
     }
 
     /// Wraps `esp` in the outer headers that the peer of `sa` sends.
-    fn outer(&self, sa: u32, esp: &[u8]) -> Vec<u8> {
+    pub(crate) fn outer(&self, sa: u32, esp: &[u8]) -> Vec<u8> {
         let (protocol, udp) = match self.tunnel {
             Tunnel::Udp => {
                 let (destination_port, source_port) = UDP_PORTS;

@@ -4,7 +4,7 @@
 //! ```text
 //! cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
 //!     [--scale | --bursts | --capture | --ciphers | --cold | --features | --handing | --networks]
-//!     [--sharing] [--vpp BUILD]
+//!     [--nat] [--sharing] [--vpp BUILD]
 //! ```
 //!
 //! The graph is saturated: every burst is full. Buffers are filled outside the timed section, 256
@@ -22,6 +22,7 @@ mod ciphers;
 mod cold;
 mod features;
 mod handoff;
+mod nat;
 mod networks;
 mod port;
 mod scale;
@@ -76,6 +77,8 @@ struct Options {
     features: bool,
     /// Measures the cost of handing a packet to another worker instead of the main table.
     handing: bool,
+    /// Measures source NAT instead of the main table.
+    nat: bool,
     /// Compares subnet policies with host policies instead of measuring the main table.
     networks: bool,
     /// Measures one tunnel on two workers instead of the main table.
@@ -98,6 +101,7 @@ impl Options {
             cold: false,
             features: false,
             handing: false,
+            nat: false,
             networks: false,
             sharing: false,
             only: Vec::new(),
@@ -115,6 +119,7 @@ impl Options {
                 "--cold" => options.cold = true,
                 "--features" => options.features = true,
                 "--handing" => options.handing = true,
+                "--nat" => options.nat = true,
                 "--networks" => options.networks = true,
                 "--sharing" => options.sharing = true,
                 "--quick" => options.quick = true,
@@ -175,6 +180,9 @@ fn main() {
     }
     if options.sharing {
         return sharing::run(&options, tsc);
+    }
+    if options.nat {
+        return nat::run(&options, tsc);
     }
     if options.networks {
         return networks::run(&options, tsc);

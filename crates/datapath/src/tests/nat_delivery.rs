@@ -1,0 +1,103 @@
+//! Tests of NAT delivery, in which a target sees its own address and a NAT address.
+
+use super::bench::*;
+use super::services::{configure, service};
+use super::source_nat::*;
+use crate::{DropReason, ServiceDefinition, TargetDelivery, WorkerCommand, WorkerEvent};
+use holdfast_packet::tcp::{FLAG_ACK, FLAG_RST, FLAG_SYN};
+use std::net::Ipv4Addr;
+
+const SERVICE: End = (COMMON, 80);
+
+fn deliver_by_nat(bench: &mut Bench) {
+    for target in bench.tables.targets.by_id.values_mut() {
+        target.delivery = TargetDelivery::Nat { next_hop: ROUTER };
+    }
+    bench.publish();
+}
+
+fn with_one_target() -> (Bench, End) {
+    let mut bench = Bench::with_source_nat();
+    bench.tables.targets = targets(&[1]);
+    deliver_by_nat(&mut bench);
+    (bench, (target_address(1), SERVICE.1))
+}
+
+#[test]
+fn nat_delivery_translates_both_ends_and_accepts_only_the_target_also_after_a_failover() {
+    let ((mut owner, target), (mut bench, _)) = (with_one_target(), with_one_target());
+    for (request, reply) in PROTOCOLS {
+        let seen = owner.map(request(ALICE, SERVICE));
+        replicate(&owner.tables.nat, &bench.tables.nat);
+        for _ in 0..2 {
+            assert_eq!(bench.download(&[reply(target, seen)]), only(&reply(SERVICE, ALICE)));
+            assert_eq!(bench.upload(&[request(ALICE, SERVICE)]), only(&request(seen, target)));
+        }
+        assert_eq!(
+            bench.download(&[error(ROUTER, &request(seen, target))]),
+            only(&error(COMMON, &request(ALICE, SERVICE)))
+        );
+        assert_eq!(
+            bench.upload(&[error(CLIENT, &reply(SERVICE, ALICE))]),
+            only(&error(INSIDE, &reply(target, seen)))
+        );
+        assert!(bench.download(&[reply((ROUTER, 80), seen)]).is_empty());
+    }
+    assert_eq!(bench.drops(), [(DropReason::NatNoMapping, 3)].into());
+}
+
+#[test]
+fn nat_delivery_tells_services_apart_and_follows_a_flow_to_another_target() {
+    let (mut bench, target) = with_one_target();
+    let other = (Ipv4Addr::new(198, 51, 100, 101), 80);
+    bench.tables.more_services = [other.0.into()].into();
+    bench.publish();
+    let all = [SERVICE, other, target].map(|to| (to, bench.map(udp(ALICE, to))));
+    for (to, seen) in all {
+        assert_eq!(bench.download(&[udp(target, seen)]), only(&udp(to, ALICE)));
+    }
+    bench.tables.targets = targets(&[2]);
+    deliver_by_nat(&mut bench);
+    let (seen, next) = (all[0].1, (target_address(2), 80));
+    let sent = bench.upload(&permutations(&cut(&long_udp(ALICE, SERVICE, 2_000), 900))[1]);
+    assert_fragments(&sent, &long_udp(seen, next, 2_000));
+    assert!(bench.download(&[udp(target, seen)]).is_empty());
+    assert_fragments(
+        &bench.download(&[long_udp(next, seen, 1_500)]),
+        &long_udp(SERVICE, ALICE, 1_500),
+    );
+}
+
+#[test]
+fn nat_delivery_uses_the_target_port_and_notices_the_end_of_a_flow() {
+    let (mut bench, target) = (Bench::with_source_nat(), (target_address(1), 8_080));
+    let definition = ServiceDefinition { target_port: Some(target.1), ..service(80, &[1]) };
+    configure(&mut bench, vec![definition], &[1]);
+    deliver_by_nat(&mut bench);
+    let seen = bench.map(tcp(ALICE, SERVICE, FLAG_SYN));
+    assert_eq!(bench.upload(&[tcp(ALICE, SERVICE, FLAG_ACK)]), only(&tcp(seen, target, FLAG_ACK)));
+    for (flags, is_open) in [(FLAG_ACK, true), (FLAG_RST, false)] {
+        assert_eq!(bench.download(&[tcp(target, seen, flags)]), only(&tcp(SERVICE, ALICE, flags)));
+        bench.command(WorkerCommand::ListFlows {
+            request_id: 1,
+            from: 0,
+            flows: Vec::with_capacity(8),
+        });
+        bench.poll();
+        let Some(WorkerEvent::Flows { flows, .. }) = bench.events().pop() else {
+            panic!("no list")
+        };
+        assert_eq!(flows.iter().any(|flow| flow.is_open), is_open);
+    }
+}
+
+#[test]
+fn nat_delivery_resolves_the_router_to_a_target() {
+    let (mut bench, _) = with_one_target();
+    bench.tables.targets.by_id.values_mut().for_each(|target| target.mac = None);
+    bench.publish();
+    assert!(bench.upload(&[udp(ALICE, SERVICE)]).is_empty());
+    assert!(
+        matches!(bench.other_events()[..], [WorkerEvent::Resolve { address, .. }] if address == ROUTER)
+    );
+}
