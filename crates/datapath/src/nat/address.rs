@@ -21,6 +21,9 @@ const PROBES_MAX: usize = 64;
 /// The maximum number of attempts to change a state that other threads change at the same time.
 const UPDATES_MAX: usize = 4;
 
+/// A block's holder and its mappings.
+type Assigned = (u64, Arc<Block>);
+
 /// The blocks of one holder, by their first ports, in the order in which they are filled.
 #[derive(Clone, Default)]
 struct Holding {
@@ -35,8 +38,7 @@ pub(super) struct Address {
     pub(super) seed: u64,
     /// The index. An entry has 16 bits of a key's hash above its port, or is zero.
     hints: Arc<[AtomicU32]>,
-    /// Each assigned block with its holder.
-    blocks: Arc<[Option<(u64, Arc<Block>)>; BLOCKS]>,
+    blocks: Arc<[Option<Assigned>; BLOCKS]>,
     holdings: Arc<BTreeMap<u64, Arc<Holding>>>,
     /// A bit for each block that has changes to replicate.
     pub(super) changed: Arc<[AtomicU64; BLOCKS / u64::BITS as usize]>,

@@ -5,6 +5,7 @@ use crate::nodes::classify::{
     fast_path_to_additional_common, fast_path_to_common, from_outside,
 };
 use crate::nodes::inbound::InboundPacket;
+use crate::nodes::inner::packet_in;
 use crate::nodes::io::finish_checksums;
 use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes, Origin};
@@ -105,6 +106,11 @@ impl<P: Port> Nodes<P> {
             FromOutside::Esp(spi, at) => return Some((spi, InboundPacket::new(buf, at))),
             FromOutside::Fragment => {
                 let whole = self.reassemble(context, buf)?;
+                // If one address serves both sides, only the whole packet shows its side.
+                if context.tables.nat.reply_flow(packet_in(&whole)).is_some() {
+                    self.inside(context, &mut ArrayVec::from_iter([whole]), Origin::Port);
+                    return None;
+                }
                 return self.other_from_outside(context, whole);
             }
             FromOutside::PacketTooBig => self.punt_path_report(context, buf.bytes()),
