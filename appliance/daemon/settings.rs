@@ -491,7 +491,7 @@ fn read(
     let config = parsed.traffic.as_ref().ok_or(WITNESS)?;
     let shard_moves = parsed.own_shard_addresses() != startup.started.own_shard_addresses();
     let sections = [
-        ("[addresses]", config.addresses.need_restart_after(&started.addresses)),
+        ("[addresses]", config.addresses_need_restart_after(started)),
         ("[shards]", shard_moves),
         ("[ike]", config.ike != started.ike),
     ];
@@ -502,7 +502,12 @@ fn read(
     }
     // Until the next start, the other settings must fit the addresses and identities that this
     // process uses.
-    let waits = |name: &str| needs_restart(name) || shard_moves && name.starts_with("shards.");
+    let renumbers = config.can_renumber_after(started);
+    let is_live =
+        |name: &str| renumbers && matches!(name, "addresses.common" | "addresses.moved_by");
+    let waits = |name: &str| {
+        needs_restart(name) && !is_live(name) || shard_moves && name.starts_with("shards.")
+    };
     let mut present = settings.clone();
     present.retain(|name, _| !waits(name));
     let before = startup.started_settings.iter().filter(|(name, _)| waits(name));

@@ -407,6 +407,7 @@ fn member_config(
         traffic: config.traffic.as_ref().map(|traffic| Traffic {
             addresses: addresses_of(traffic, config.shard),
             port_macs: workers.macs(),
+            is_one_port: traffic.has_one_port(),
             lookups: Arc::default(),
             virtual_router: traffic.addresses.virtual_router,
             own: MemberAddresses {
@@ -491,10 +492,13 @@ fn addresses_of(traffic: &config::Traffic, shard: u8) -> Addresses {
             IpAddr::V4(_) => Some(additional.resolve((outside_prefix, gateway.map(IpAddr::from)))),
             IpAddr::V6(_) => Some(additional.resolve(network_v6?)),
         });
+    let no_service =
+        if addresses.is_one_network() { std::net::Ipv4Addr::UNSPECIFIED } else { addresses.common };
     Addresses {
         common: addresses.common,
         inside: addresses.inside,
-        service: addresses.service.first().copied().unwrap_or(addresses.common),
+        moved_by: addresses.moved_by,
+        service: addresses.service.first().copied().unwrap_or(no_service),
         v6: addresses.ipv6,
         more_services: addresses.additional_services().collect(),
         inside_hosts: addresses.inside_hosts.then(|| network(addresses.inside_prefix)),

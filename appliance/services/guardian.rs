@@ -194,7 +194,8 @@ fn report(socket: &Path, watch: &Weak<ProcessWatch>) {
     while let Some(watch) = watch.upgrade().filter(|watch| !watch.finished.load(Ordering::Relaxed))
     {
         let problems = watch.clones().problem().into_iter().collect();
-        let report = ServiceReport { service: Service::Guardian.into(), problems };
+        let report =
+            ServiceReport { service: Service::Guardian.into(), problems, address_hook: None };
         // An older daemon refuses the report, and is watched all the same.
         let answer = Client::connect(socket, STATUS_INTERVAL)
             .and_then(|mut daemon| daemon.call(RequestKind::ServiceReport(report)));

@@ -27,7 +27,9 @@ pub(crate) fn config() -> MemberConfig {
         timing: Timing::DEFAULT,
         traffic: Some(Traffic {
             services: Vec::new(),
+            is_one_port: false,
             addresses: Addresses {
+                moved_by: holdfast_member::MovedBy::Arp,
                 v6: None,
                 common: COMMON,
                 inside: Ipv4Addr::new(192, 0, 2, 100),

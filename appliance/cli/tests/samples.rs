@@ -277,6 +277,8 @@ pub(in crate::cli) fn status() -> Status {
         common_address: "198.51.100.100".into(),
         inside_address: "192.0.2.100".into(),
         further_common_addresses: Vec::new(),
+        floating_addresses: vec!["192.0.2.100".into(), "198.51.100.100".into()],
+        member_address: String::new(),
         crls: Vec::new(),
         shard: None,
         role: Role::Owner.into(),

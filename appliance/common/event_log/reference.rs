@@ -300,9 +300,13 @@ A hook receives the event as one line of JSON on its standard input.
 | `message` | | A description for people to read. |
 | `fields` | | The fields listed below, all as strings. A field is absent where it does not apply. |
 | | `HOLDFAST_SOCKET` | The path of the daemon's control socket. |
+| | `HOLDFAST_ROLE` | `owner` or `standby` for an event that names the member's role, and otherwise empty. |
+| | `HOLDFAST_ADDRESSES` | All floating addresses, including those for NAT, separated by spaces. |
+| | `HOLDFAST_MEMBER_ADDRESS` | This member's `outside.address`, if it has one. |
 
-Hooks also receive the event `state` after the hook runner or the daemon has started, and when a change of role was
-missed. Its fields are `role`, `member`, `owner`, `common_address` and `further_common_addresses`.
+Hooks also receive the event `state` after the hook runner or the daemon has started, when a change of role was
+missed, and when the floating addresses change. Its fields are `role`, `member`, `owner`, `common_address`,
+`further_common_addresses`, `floating_addresses` and `member_address`.
 
 In the tables, `member`, `leader`, `previous`, `from` and `to` are member IDs. `target` and `target_name` are the
 configured name of a target, and `target_id` is a hash of that name. In JSON log lines, read `target_name`, because

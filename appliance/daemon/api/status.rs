@@ -184,6 +184,8 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         users: reply.users as u64,
         common_address: reply.common.to_string(),
         further_common_addresses: reply.further_commons.iter().map(ToString::to_string).collect(),
+        floating_addresses: reply.floating.iter().map(ToString::to_string).collect(),
+        member_address: reply.member_address.map(|it| it.to_string()).unwrap_or_default(),
         inside_address: reply.inside.to_string(),
         role: reply.role.into(),
         lease_left_us: left / 1_000,

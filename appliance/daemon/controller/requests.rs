@@ -39,6 +39,9 @@ impl Controller {
                     self.parts.server.answer(clock::now(), id, ResponseKind::Events(page));
                 }
                 RequestKind::ServiceReport(report) => {
+                    if let Some(hook) = &report.address_hook {
+                        self.handle(super::services::hook_input(hook))?;
+                    }
                     let answer = self.reports.store(clock::now(), report);
                     self.parts.server.answer(clock::now(), id, answer);
                 }

@@ -2,7 +2,11 @@
 //! `holdfast cluster status`.
 
 use crate::daemon::api::refusal;
-use holdfast_api::{Done, FailureKind, Problem, ResponseKind, Service, ServiceReport};
+use holdfast_api::{
+    AddressHookReport, Done, FailureKind, Problem, ResponseKind, Service, ServiceReport,
+};
+use holdfast_cluster::Epoch;
+use holdfast_member::{AddressHook, Input};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
@@ -40,6 +44,16 @@ impl ServiceReports {
     }
 }
 
+/// Returns the member's input for a report on the hooks that move the floating addresses.
+pub(super) fn hook_input(report: &AddressHookReport) -> Input {
+    let addresses = report.addresses.iter().filter_map(|it| it.parse().ok());
+    Input::AddressHook(match report.moved_in_epoch {
+        Some(epoch) => AddressHook::Moved(Epoch(epoch), addresses.collect()),
+        None if report.is_failing => AddressHook::Failing,
+        None => AddressHook::Installed,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -48,11 +62,14 @@ mod tests {
     fn status_report_of_a_helper_service_is_truncated_and_expires() {
         let (mut reports, now) = (ServiceReports::default(), Nanos::from_secs(1));
         let problems = vec![Problem::default(); 100];
-        reports.store(now, ServiceReport { service: Service::Hooks.into(), problems });
+        reports.store(
+            now,
+            ServiceReport { service: Service::Hooks.into(), problems, address_hook: None },
+        );
         assert_eq!(reports.problems(now, Service::Hooks).map(<[_]>::len), Some(PROBLEMS_MAX));
         assert_eq!(reports.problems(now, Service::Guardian), None);
         assert_eq!(reports.problems(now.plus_ms(REPORT_VALID_MS), Service::Hooks), None);
-        let unknown = reports.store(now, ServiceReport { service: 99, problems: Vec::new() });
+        let unknown = reports.store(now, ServiceReport { service: 99, ..ServiceReport::default() });
         assert!(matches!(unknown, ResponseKind::Failure(_)));
     }
 }

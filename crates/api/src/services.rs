@@ -25,4 +25,21 @@ pub struct ServiceReport {
     /// The problems that the reporting auxiliary service has now; empty when the service works.
     #[prost(message, repeated, tag = "2")]
     pub problems: Vec<Problem>,
+    /// The state of the hooks that move the floating addresses, if any are installed.
+    #[prost(message, optional, tag = "3")]
+    pub address_hook: Option<AddressHookReport>,
+}
+
+/// The state of the hooks that move the floating addresses.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct AddressHookReport {
+    /// Whether the last run of one of the hooks failed.
+    #[prost(bool, tag = "1")]
+    pub is_failing: bool,
+    /// The epoch of this member's ownership, once all of the hooks have succeeded for it.
+    #[prost(uint64, optional, tag = "2")]
+    pub moved_in_epoch: Option<u64>,
+    /// The addresses that the hooks were given.
+    #[prost(string, repeated, tag = "3")]
+    pub addresses: Vec<String>,
 }

@@ -111,6 +111,12 @@ pub struct Status {
     /// The additional common addresses (cluster VIPs).
     #[prost(string, repeated, tag = "155")]
     pub further_common_addresses: Vec<String>,
+    /// Every address that has to follow the owner. A machine's own address is not among them.
+    #[prost(string, repeated, tag = "156")]
+    pub floating_addresses: Vec<String>,
+    /// This member's own address on the outside network; empty if it has none.
+    #[prost(string, tag = "157")]
+    pub member_address: String,
     /// The number of configured connections.
     #[prost(uint64, tag = "220")]
     pub connections: u64,

@@ -442,9 +442,10 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
                 horizon_kind,
             })
         }
-        StateChange::RedirectChildSa { inbound_spi, remote, encapsulation } => {
+        StateChange::RedirectChildSa { inbound_spi, local, remote, encapsulation } => {
             wire::Change::RedirectChild(wire::RedirectChildSa {
                 inbound_spi: inbound_spi.get(),
+                local: local.map(host_to_wire),
                 remote: host_to_wire(*remote),
                 udp: encapsulation_to_wire(*encapsulation),
             })
@@ -490,6 +491,7 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
         },
         wire::Change::RedirectChild(redirect) => StateChange::RedirectChildSa {
             inbound_spi: spi_from_wire(redirect.inbound_spi)?,
+            local: redirect.local.as_deref().map(host_from_wire).transpose()?,
             remote: host_from_wire(&redirect.remote)?,
             encapsulation: encapsulation_from_wire(redirect.udp.as_ref())?,
         },

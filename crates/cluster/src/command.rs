@@ -208,6 +208,8 @@ pub enum StateChange {
     RedirectChildSa {
         /// The inbound SPI, which identifies the Child SA.
         inbound_spi: Spi,
+        /// The new local address of the Child SA, if that has changed too.
+        local: Option<IpAddr>,
         /// The peer's new outer address for the Child SA, in the same address family as before.
         remote: IpAddr,
         /// The ESP encapsulation to use for the peer's new address.
@@ -235,6 +237,7 @@ impl StateChange {
                 return level::LARGE_GRANTS;
             }
             Self::ReserveNumbers { .. } => return level::HORIZON_KINDS,
+            Self::RedirectChildSa { local: Some(_), .. } => return level::NAT,
             Self::RedirectChildSa { .. } => return level::REDIRECTION,
             Self::PutIkeSa { login_revision: 1.., .. } => return level::SAFE_OPERATIONS,
             Self::PutIkeSa { .. } | Self::DeleteIkeSa { .. } | Self::DeleteChildSa { .. } => {

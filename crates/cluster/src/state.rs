@@ -316,8 +316,14 @@ impl State {
                     });
                 }
             }
-            StateChange::RedirectChildSa { inbound_spi, remote, encapsulation } => {
-                undo.push(self.redirect_child(owner, *inbound_spi, *remote, *encapsulation)?);
+            StateChange::RedirectChildSa { inbound_spi, local, remote, encapsulation } => {
+                undo.push(self.redirect_child(
+                    owner,
+                    *inbound_spi,
+                    *local,
+                    *remote,
+                    *encapsulation,
+                )?);
                 effects.push(Effect::ChildRedirected(*inbound_spi));
             }
             StateChange::DeleteChildSa { inbound_spi, expected_owner } => {
@@ -401,12 +407,14 @@ impl State {
         &mut self,
         owner: Owner,
         spi: Spi,
+        local: Option<IpAddr>,
         remote: IpAddr,
         encapsulation: Encapsulation,
     ) -> Result<Undo, Refusal> {
         let existing = self.children.get(spi).ok_or(Refusal::UnknownChildSa(spi))?;
         let parameters = (*existing.parameters).clone();
-        let parameters = ChildSaParameters { remote, encapsulation, ..parameters };
+        let local = local.unwrap_or(parameters.local);
+        let parameters = ChildSaParameters { local, remote, encapsulation, ..parameters };
         let record = ChildRecord {
             fixed: fixed_digest(&parameters),
             parameters: Arc::new(parameters),

@@ -90,7 +90,7 @@ fn redirect(inbound: u32, in_udp: bool) -> StateChange {
         Encapsulation::Esp
     };
     let remote = [203, 0, 113, 9].into();
-    StateChange::RedirectChildSa { inbound_spi: spi(inbound), remote, encapsulation }
+    StateChange::RedirectChildSa { inbound_spi: spi(inbound), local: None, remote, encapsulation }
 }
 
 /// A replicated state for tests that numbers the applied commands consecutively, as a log would.

@@ -224,6 +224,8 @@ pub(crate) struct RedirectChildSa {
     pub(crate) remote: Vec<u8>,
     #[prost(message, optional, tag = "3")]
     pub(crate) udp: Option<UdpEncapsulation>,
+    #[prost(bytes = "vec", optional, tag = "230")]
+    pub(crate) local: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

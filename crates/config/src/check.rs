@@ -2,9 +2,10 @@
 
 use super::additional_vips::ADDITIONAL_VIPS_MAX;
 use super::mapped_ports::MAPPED_PORTS_MAX;
+use super::networks::is_router_of;
 use super::read::Problems;
 use super::sections::Offsets;
-use super::{Addresses, Config, Role, SERVICES_MAX, Traffic};
+use super::{Addresses, Config, MovedBy, Role, SERVICES_MAX, Traffic};
 use holdfast_cluster::limits::CONNECTION_NAME_BYTES_MAX;
 use holdfast_ike::{Connection, RemoteAuth, Start};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
@@ -52,6 +53,7 @@ pub(super) fn across_sections(config: &Config, places: &Offsets, problems: &Prob
     super::shards::check(config, places, problems);
     let Some(traffic) = &config.traffic else { return };
     addresses(&traffic.addresses, places, problems);
+    super::networks::check(traffic, places, problems);
     super::ports::check(traffic, places, problems);
     super::ports::check_addresses(traffic, places, problems);
     // The file of a joined member may leave its connections to the cluster. Applied
@@ -122,14 +124,16 @@ fn members(config: &Config, places: &Offsets, problems: &Problems<'_>) {
 
 fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
     let at = places.addresses;
-    if !addresses.outside_prefix.contains(addresses.common) {
+    let (is_on_link, has_inside) =
+        (addresses.moved_by == MovedBy::Arp, !addresses.is_one_network());
+    if is_on_link && !addresses.outside_prefix.contains(addresses.common) {
         let what = format!(
             "the common address {} is not within outside_prefix {}",
             addresses.common, addresses.outside_prefix
         );
         problems.add(at, what, "correct the address or the prefix");
     }
-    if !addresses.inside_prefix.contains(addresses.inside) {
+    if is_on_link && has_inside && !addresses.inside_prefix.contains(addresses.inside) {
         let what = format!(
             "the inside address {} is not within inside_prefix {}",
             addresses.inside, addresses.inside_prefix
@@ -142,13 +146,13 @@ fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
         let what = format!("inside_ipv6 {} is not within inside_prefix_ipv6", own.inside);
         problems.add(at, what, "correct the address or the prefix");
     }
-    if addresses.service.is_empty() && addresses.ipv6.is_none() {
+    if has_inside && addresses.service.is_empty() && addresses.ipv6.is_none() {
         let remedy = "add an address, or remove the option to serve the common address";
         problems.add(at, "addresses.service is an empty list", remedy);
     }
     services(addresses, at, problems);
     super::mapped_ports::check(addresses, at, problems);
-    if let Some(gateway) = addresses.inside_gateway
+    if let Some(gateway) = addresses.inside_gateway.filter(|_| has_inside)
         && (!addresses.inside_prefix.contains(gateway) || gateway == addresses.inside)
     {
         let what = format!(
@@ -159,7 +163,7 @@ fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
         problems.add(places.inside_gateway, what, remedy);
     }
     if let Some(gateway) = addresses.outside_gateway
-        && (!addresses.outside_prefix.contains(gateway) || gateway == addresses.common)
+        && (!is_router_of(addresses.outside_prefix, gateway) || gateway == addresses.common)
     {
         let what = format!(
             "outside_gateway {gateway} must be another address within {}",

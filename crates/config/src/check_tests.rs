@@ -1,6 +1,7 @@
 //! Tests that `config check` finds what keeps a member from starting or a connection from working.
 
 mod access;
+mod networks;
 mod ports;
 mod services;
 

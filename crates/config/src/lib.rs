@@ -36,6 +36,7 @@ mod groups;
 mod health_checks;
 mod lints;
 mod mapped_ports;
+mod networks;
 mod overlaps;
 pub mod packet_memory;
 mod peers;
@@ -66,7 +67,7 @@ pub use agent::{
 pub use aliases::spellings;
 pub use certificates::conversion_remedy;
 pub use findings::Problems;
-pub use holdfast_member::plural;
+pub use holdfast_member::{MovedBy, plural};
 pub use prefix::{Prefix, length_v4};
 pub use problem::{ConfigError, Problem, Warning};
 use sections::Origin;
@@ -316,8 +317,10 @@ impl Default for Takeover {
 pub struct Addresses {
     /// The common address (cluster VIP) on the outside network.
     pub common: Ipv4Addr,
-    /// The cluster's address on the inside network.
+    /// The cluster's address on the inside network. On one network, this is the common address.
     pub inside: Ipv4Addr,
+    /// The means by which the floating addresses move to a new owner.
+    pub moved_by: MovedBy,
     /// Inner IPv4 addresses that the backend servers serve.
     pub service: Vec<Ipv4Addr>,
     /// The IPv6 inside address and the first IPv6 service address, if tunnels carry IPv6.
@@ -353,7 +356,7 @@ pub struct Addresses {
 impl Addresses {
     /// Returns whether changing the `[addresses]` section from `started` to `self` needs a restart.
     /// Only the service addresses and the port mappings can change while a member runs.
-    pub fn need_restart_after(&self, started: &Self) -> bool {
+    fn need_restart_after(&self, started: &Self) -> bool {
         let without_services = |all: &Self| Self {
             service: Vec::new(),
             ipv6: all.ipv6.map(|own| AddressesV6 { service: own.inside, ..own }),

@@ -285,7 +285,8 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
         // A single machine may serve its peers at the kernel's own address.
         let may_serve = |address: &IpAddr| {
             port.shared_interface().is_some()
-                && (*address == shared.inside || shared.common_addresses().any(|it| it == *address))
+                && shared.is_one_network()
+                && *address == shared.common
         };
         for address in own.into_iter().flatten().filter(|it| taken.contains(it) && !may_serve(it)) {
             let what = format!(
@@ -303,7 +304,7 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
                 "set address in the same section: the kernel interface needs an IP address";
             problem(format!("{side}.kernel is set, but {side}.address is not"), remedy);
         }
-        if port.gateway.is_some_and(|gateway| !prefix.contains(gateway)) {
+        if port.gateway.is_some_and(|gateway| !super::networks::is_router_of(prefix, gateway)) {
             let remedy = "use a router in that network";
             problem(format!("{side}.gateway is not within {prefix}"), remedy);
         }

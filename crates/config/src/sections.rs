@@ -234,6 +234,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let shards = file.table("shards").map_or(Some(None), |s| shards::read(s, places).map(Some));
     let addresses = addresses.zip(shards).map(|(it, shards)| Addresses { shards, ..it });
     let [outside, inside] = ports::both(file, places);
+    let addresses = addresses.map(|it| it.for_member(outside.as_ref()));
     let mut failback = Takeover::default();
     if addresses.as_ref().is_some_and(|it| it.shard_count() > 1) {
         // Without failback, the shards would pile up on one machine.
@@ -483,7 +484,9 @@ fn takeover(s: Section<'_, '_>, default: Takeover) -> Takeover {
 fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     places.addresses = s.offset();
     let common = s.required("common", parsed::<Ipv4Addr>(ADDRESS));
-    let inside = s.required("inside", parsed::<Ipv4Addr>(ADDRESS));
+    let inside = s.optional("inside", parsed::<Ipv4Addr>(ADDRESS));
+    let moved_by = s.or("moved_by", super::MovedBy::Arp, word(super::networks::MOVERS)).value;
+    let is_one_network = !s.has("inside");
     let service = s.optional("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
     let inside_ipv6 =
         s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
@@ -494,10 +497,20 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
         .or("further_common", Vec::new(), list(parsed::<AdditionalVip>(ADDITIONAL_VIP_SYNTAX)))
         .value;
     let mapped_ports = s.or("mapped_ports", Vec::new(), list(|it| mapped_port(&text(it)?))).value;
-    let inside_prefix = s.required("inside_prefix", from_str::<Prefix>);
+    let inside_prefix = if is_one_network {
+        for option in ["inside_prefix", "inside_gateway"].into_iter().filter(|it| s.has(it)) {
+            let what = format!("addresses.{option} is set, but addresses.inside is not");
+            let remedy = "set inside, or remove the option to use one network for both sides";
+            s.problems().add(s.offset(), what, remedy);
+        }
+        let _refused = s.optional("inside_prefix", from_str::<Prefix>);
+        outside_prefix.as_ref().map(|at| at.value)
+    } else {
+        s.required("inside_prefix", from_str::<Prefix>).map(|at| at.value)
+    };
     let inside_prefix_v6 = s.optional("inside_prefix_ipv6", super::prefix::network_v6);
     let inside_gateway = s.optional("inside_gateway", parsed::<Ipv4Addr>(ADDRESS));
-    let inside_hosts = s.or("inside_hosts", inside_gateway.is_some(), flag).value;
+    let inside_hosts = s.or("inside_hosts", is_one_network || inside_gateway.is_some(), flag).value;
     let virtual_router = s.optional("virtual_router_id", number(1, u8::MAX.into()));
     let services = service.as_ref().map_or(0, |at| at.value.len());
     check::counts(services, additional_vips.len(), mapped_ports.len(), s.offset(), s.problems());
@@ -507,10 +520,15 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     places.gateway = outside_gateway.as_ref().map_or(places.addresses, |at| at.offset);
     places.inside_gateway = inside_gateway.as_ref().map_or(places.addresses, |at| at.offset);
     let common = common?.value;
+    let router = if is_one_network { &outside_gateway } else { &inside_gateway };
+    let inside_gateway = router.as_ref().map(|at| at.value);
+    let inside = if is_one_network { common } else { inside?.value };
     Some(Addresses {
         common,
-        inside: inside?.value,
-        service: service.unwrap_or_else(|| vec![common]),
+        inside,
+        moved_by,
+        service: service
+            .unwrap_or_else(|| if inside == common { Vec::new() } else { vec![common] }),
         ipv6,
         additional_services_v6: service_ipv6.into_iter().skip(1).collect(),
         outside_prefix: outside_prefix?.value,
@@ -518,9 +536,9 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
         outside_ipv6,
         additional_vips,
         mapped_ports,
-        inside_prefix: inside_prefix?.value,
+        inside_prefix: inside_prefix?,
         inside_prefix_v6: inside_prefix_v6.map(|at| at.value),
-        inside_gateway: inside_gateway.map(|at| at.value),
+        inside_gateway,
         inside_hosts,
         virtual_router: virtual_router.map(|at| at.value),
         shards: None,

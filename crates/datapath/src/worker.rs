@@ -548,8 +548,8 @@ impl<P: Port> Nodes<P> {
                 self.raise_horizon(spi, horizon);
                 None
             }
-            WorkerCommand::Redirect { id, remote, encapsulation } => {
-                self.sad.redirect(id, remote, encapsulation);
+            WorkerCommand::Redirect { id, local, remote, encapsulation } => {
+                self.sad.redirect(id, local, remote, encapsulation);
                 None
             }
             WorkerCommand::Limit { id, limiters } => Some(self.sad.limit(id, limiters)),

@@ -299,8 +299,8 @@ impl Ike {
         // Redirects come first, so that another IKE SA inherits the Child SAs with their new
         // addresses.
         let mut changes = Vec::new();
-        for (inbound_spi, (remote, encapsulation)) in step.redirected {
-            changes.push(Change::RedirectChildSa { inbound_spi, remote, encapsulation });
+        for (inbound_spi, (local, remote, encapsulation)) in step.redirected {
+            changes.push(Change::RedirectChildSa { inbound_spi, local, remote, encapsulation });
         }
         for spi in step.dirty {
             if let Some(sa) = self.sas.by_spi.get(&spi) {
@@ -355,7 +355,7 @@ impl Ike {
 
     /// Takes an IKE SA out of the table of SAs, applies `change`, puts the SA back, and emits the
     /// resulting changes to replicated records and datagrams as one batch.
-    fn update(
+    pub(crate) fn update(
         &mut self,
         now: Nanos,
         spi: IkeSpi,

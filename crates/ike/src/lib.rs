@@ -97,6 +97,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use addressing::local_end::LocalAddresses;
 pub use addressing::pool::AddressPool;
 pub use addressing::rss::{EspKinds, RSS_KEY};
 pub use codec::IkeSpi;

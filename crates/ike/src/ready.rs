@@ -71,6 +71,8 @@ pub enum Change {
     RedirectChildSa {
         /// The inbound SPI of the Child SA whose peer has a new address or port.
         inbound_spi: Spi,
+        /// The new local address of the Child SA, if that has changed too.
+        local: Option<IpAddr>,
         /// The peer's new outer address, to which the Child SA's ESP packets are sent from now on.
         remote: IpAddr,
         /// The ESP encapsulation to use from now on.
@@ -219,7 +221,7 @@ pub(crate) struct Step {
     pub(crate) ended: Vec<(IkeSpi, SessionFact)>,
     pub(crate) installed: Vec<(IkeSpi, ChildSaParameters, Option<Spi>)>,
     /// The Child SAs whose peer has changed its address or port.
-    pub(crate) redirected: BTreeMap<Spi, (IpAddr, Encapsulation)>,
+    pub(crate) redirected: BTreeMap<Spi, (Option<IpAddr>, IpAddr, Encapsulation)>,
     pub(crate) removed: Vec<Spi>,
     /// The old and the new SPI of each rekeyed IKE SA. If a new handshake is under way to replace
     /// the old SA, `Ike::flush` points it at the new SA. The state of our handshakes is outdated

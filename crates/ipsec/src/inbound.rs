@@ -8,7 +8,7 @@
 //!   result     Ambiguous, TooOld  | Replayed, TooOld, OK    | OK       | HorizonExceeded
 //! ```
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 
 use holdfast_crypto::{AeadBurst, AeadKey, Engine};
@@ -70,6 +70,7 @@ pub struct InboundSa {
     /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
     /// other peers.
     networks: Option<Box<Selectors>>,
+    local_v4: Ipv4Addr,
     remote: IpAddr,
     encapsulation: Encapsulation,
     limiter: Option<Box<Limiter>>,
@@ -146,6 +147,7 @@ impl InboundSa {
             key,
             selectors,
             networks,
+            local_v4: Self::v4_of(parameters.local),
             remote: parameters.remote,
             encapsulation: parameters.encapsulation,
         }
@@ -219,9 +221,10 @@ impl InboundSa {
         self.rejections.take(now)
     }
 
-    /// Changes the peer's address and encapsulation, like
+    /// Changes the addresses and the encapsulation, like
     /// [`OutboundSa::redirect`](crate::OutboundSa::redirect).
-    pub const fn redirect(&mut self, remote: IpAddr, encapsulation: Encapsulation) {
+    pub const fn redirect(&mut self, local: IpAddr, remote: IpAddr, encapsulation: Encapsulation) {
+        self.local_v4 = Self::v4_of(local);
         (self.remote, self.encapsulation) = (remote, encapsulation);
     }
 
@@ -453,6 +456,16 @@ impl InboundSa {
     #[must_use]
     pub fn networks(&self) -> Option<&Selectors> {
         self.networks.as_deref()
+    }
+
+    const fn v4_of(address: IpAddr) -> Ipv4Addr {
+        if let IpAddr::V4(address) = address { address } else { Ipv4Addr::UNSPECIFIED }
+    }
+
+    /// Returns the local tunnel endpoint, or 0.0.0.0 for a tunnel over IPv6.
+    #[must_use]
+    pub const fn local_v4(&self) -> Ipv4Addr {
+        self.local_v4
     }
 
     /// Returns the peer's tunnel endpoint.

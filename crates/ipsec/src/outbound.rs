@@ -118,9 +118,10 @@ impl OutboundSa {
         self.limiter.as_deref_mut()
     }
 
-    /// Changes the peer's address and encapsulation after the peer has moved. The sequence numbers
+    /// Changes the addresses and the encapsulation after either end has moved. The sequence numbers
     /// and the key are unaffected.
-    pub const fn redirect(&mut self, remote: IpAddr, encapsulation: Encapsulation) {
+    pub const fn redirect(&mut self, local: IpAddr, remote: IpAddr, encapsulation: Encapsulation) {
+        self.local = local;
         (self.remote, self.encapsulation) = (remote, encapsulation);
     }
 

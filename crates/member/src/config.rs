@@ -78,6 +78,8 @@ pub struct Traffic {
     pub addresses: Addresses,
     /// The MAC addresses of this member's ports.
     pub port_macs: PortMacs,
+    /// Whether one port serves both sides, on the same Ethernet segment.
+    pub is_one_port: bool,
     /// This member's own IP addresses, which it answers for and sends queries from regardless of
     /// which member is the owner (active node).
     pub own: MemberAddresses,
@@ -129,7 +131,8 @@ pub struct SharedConfig {
     /// The named load-balancing services.
     pub services: Vec<ServiceConfig>,
     /// The cluster's addresses in the new configuration, or `None` to keep the current ones. Only
-    /// the service addresses, the port mappings and the other shards take effect without a restart.
+    /// the service addresses, the port mappings, the other shards and, on one network, the common
+    /// address take effect without a restart.
     pub addresses: Option<Addresses>,
     /// The rules for packets that enter or leave tunnels.
     pub tunnel: TunnelRules,
@@ -252,17 +255,24 @@ impl MemberConfig {
     /// is routed, each member has its own outside network, which is left out.
     pub(crate) fn shared_addresses(&self, addresses: &Addresses) -> Addresses {
         let common = addresses.common.into();
+        let further_commons = self.traffic.as_ref().map(Traffic::configured_commons);
+        let mut addresses =
+            Addresses { further_commons: further_commons.unwrap_or_default(), ..addresses.clone() };
         if self.is_on_link(Side::Outside) {
-            return addresses.clone();
+            return addresses;
         }
         let outside_prefix = Prefix { address: common, length: 32 };
+        if addresses.is_one_network() {
+            addresses.inside_hosts = addresses.inside_hosts.and(Some(outside_prefix));
+            addresses.inside_gateway = None;
+        }
         let further = addresses.further_commons.iter().map(|further| FurtherCommon {
             prefix: Prefix { address: further.address, length: 128 },
             gateway: None,
             ..*further
         });
         let further_commons = further.collect();
-        Addresses { outside_prefix, gateway: None, further_commons, ..addresses.clone() }
+        Addresses { outside_prefix, gateway: None, further_commons, ..addresses }
     }
 
     /// Returns whether the cluster's floating (virtual) IP address on the network `side` is in that
@@ -271,7 +281,15 @@ impl MemberConfig {
         let of_shard = self.shards().and_then(Shards::own_v4);
         let is_there =
             |own: &Addresses| own.outside_prefix.contains(of_shard.unwrap_or(own.common).into());
-        side == Side::Inside || self.addresses().is_none_or(is_there)
+        self.addresses().is_none_or(|own| {
+            own.moved_by == MovedBy::Arp
+                && (side == Side::Inside && !own.is_one_network() || is_there(own))
+        })
+    }
+
+    /// Returns whether one port serves both sides.
+    pub(crate) fn is_one_port(&self) -> bool {
+        self.traffic.as_ref().is_some_and(|traffic| traffic.is_one_port)
     }
 
     /// Returns the IKE configuration. A witness gets a placeholder, because it never receives IKE
@@ -337,7 +355,9 @@ pub struct Addresses {
     pub common: Ipv4Addr,
     /// The inside address to which targets send their replies.
     pub inside: Ipv4Addr,
-    /// The primary service address of the targets, often the common address.
+    /// The means by which the floating addresses move to a new owner.
+    pub moved_by: MovedBy,
+    /// The primary service address of the targets, often the common address; 0.0.0.0 for none.
     pub service: Ipv4Addr,
     /// The inside and service addresses for IPv6 in the tunnels, if configured.
     pub v6: Option<AddressesV6>,
@@ -372,7 +392,9 @@ impl Addresses {
 
     /// Returns the common address that is the local end of an IKE datagram.
     pub(crate) fn own_end(&self, datagram: &Datagram) -> Option<IpAddr> {
-        datagram.local.or_else(|| self.common_towards(datagram.remote.ip()))
+        // On one network, an SA may still have the own address of a previous owner.
+        let local = datagram.local.filter(|it| !self.is_one_network() || self.is_additional(*it));
+        local.or_else(|| self.common_towards(datagram.remote.ip()))
     }
 
     /// Returns all common addresses.
@@ -407,8 +429,7 @@ impl Addresses {
         }
     }
 
-    /// Copies the service addresses, the port mappings and the other shards from `new`. They are
-    /// the only address settings that can change without a restart.
+    /// Copies the service addresses, the port mappings and the other shards from `new`.
     pub(crate) fn use_services_of(&mut self, new: Self) {
         self.service = new.service;
         self.more_services = new.more_services;
@@ -441,7 +462,11 @@ impl Addresses {
     /// addresses that no named service matches.
     pub fn services(&self) -> impl Iterator<Item = IpAddr> {
         let first = [Some(IpAddr::from(self.service)), self.v6.map(|own| own.service.into())];
-        first.into_iter().flatten().chain(self.more_services.iter().copied())
+        first
+            .into_iter()
+            .flatten()
+            .filter(|it| !it.is_unspecified())
+            .chain(self.more_services.iter().copied())
     }
 
     /// Returns the addresses on the network `side` that move with the owner (active node).
@@ -484,6 +509,16 @@ impl Addresses {
         let further = self.further_commons.iter().filter_map(|further| further.gateway);
         self.gateway.map(IpAddr::from).into_iter().chain(v6).chain(further)
     }
+}
+
+/// The means by which the floating addresses move to a new owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MovedBy {
+    /// Gratuitous ARP and neighbour advertisements on a segment that the members share.
+    Arp,
+    /// A hook that calls the network's API. The network forwards by IP address, so the members cannot
+    /// send frames to each other.
+    Hook,
 }
 
 /// The configuration of a target (backend).

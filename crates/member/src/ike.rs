@@ -230,6 +230,7 @@ impl Member {
         if self.exchanges.level != self.cx.level() {
             self.exchanges.follow_level(&mut self.cx, &mut self.ike);
             self.ike.set_record_format(record_format(self.exchanges.level));
+            self.give_addresses_to_ike();
             // The rules of a higher level may end SAs, and that must not wait for the next
             // takeover.
             self.settings.begin_sweep();

@@ -141,7 +141,7 @@ mod tests;
 mod workers;
 
 pub use config::{
-    Addresses, Backend, Check, Delivery, MemberConfig, ServiceConfig, SharedConfig,
+    Addresses, Backend, Check, Delivery, MemberConfig, MovedBy, ServiceConfig, SharedConfig,
     SuccessionPolicy, Takeback, TargetConfig, Traffic,
 };
 pub use crls::{CrlJob, CrlJobResult, CrlRequest};
@@ -164,6 +164,7 @@ pub use settings::{ReadingPurpose, SettingsReply};
 pub use shards::Shards;
 pub use succession::config_digests::connection_digests;
 pub use succession::health::Resources;
+pub use succession::health::address_hook::AddressHook;
 pub use succession::health::fault::{Fault, Faults};
 pub use succession::messages::Fitness;
 pub use targets::announcements::{NoticeState, OwnerAnnouncement, TargetEvent, TargetReport};

@@ -90,6 +90,7 @@ impl Member {
         check(&config)?;
         let mut config = config.with_lookups();
         config.traffic.iter_mut().for_each(|traffic| traffic.addresses.add_shard_addresses());
+        config.traffic.iter_mut().for_each(crate::Traffic::add_own_endpoint);
         let members = config.members.clone();
         let mut replica_config = Config::new(config.id, members, config.timing, config.incarnation);
         replica_config.witnesses.clone_from(&config.witnesses);
@@ -130,6 +131,7 @@ impl Member {
             },
         };
         seed.zeroize();
+        member.give_addresses_to_ike();
         // Replay the log first. Records from a snapshot have no log entries, so reload them
         // afterwards.
         member.drain_replica(now);
@@ -204,6 +206,7 @@ impl Member {
             Input::Resources(resources) => {
                 self.succession.on_resources(&mut self.cx, now, resources)
             }
+            Input::AddressHook(report) => self.on_address_hook(now, report),
             Input::Overloaded(side) => self.succession.note_overload(now, side),
             Input::Stopping => self.succession.announce_shutdown(&mut self.cx),
             Input::LinksMoved if self.cx.is_active_owner(now) => {
@@ -368,6 +371,9 @@ impl Member {
         let mut fitness = self.own_fitness();
         // The routing daemon may be started after this member, and wait for it.
         fitness.faults.set(Fault::Bgp, false);
+        // The same goes for the hook runner, and no wait makes a machine's own address float.
+        fitness.faults.set(Fault::NoHook, false);
+        fitness.faults.set(Fault::ForeignAddress, false);
         self.knows_leader() && (self.cx.config.is_witness() || fitness.is_able())
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod access;
 pub(crate) mod announce;
 pub(crate) mod balancing;
 pub(crate) mod conflicts;
+mod floating;
 pub(crate) mod frames;
 mod host_probes;
 mod identities;

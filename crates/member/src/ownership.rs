@@ -159,7 +159,9 @@ impl Member {
                 propose_claim(&mut self.cx, now, owner)
             }
             OwnershipState::Claiming { owner, applied, .. } => {
-                if let (Some(previous), Some(until)) = (applied, lease) {
+                if let (Some(previous), Some(until)) = (applied, lease)
+                    && !self.succession.is_common_foreign(&self.cx)
+                {
                     self.take_ownership(now, owner, previous, until);
                 }
             }

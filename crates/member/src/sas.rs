@@ -349,12 +349,16 @@ impl Sas {
         self.adoption.set_hold(now, RecordName::Child(spi), None);
         let Some(child) = cx.replica.state().child(spi) else { return };
         let (remote, encapsulation) = (child.parameters.remote, child.parameters.encapsulation);
-        if let Some(hop) = cx.config.next_hop(child.parameters.local, remote) {
+        let local = child.parameters.local;
+        if let Some(hop) = cx.config.next_hop(local, remote) {
             networks.want_next_hop(now, hop);
         }
         if ours {
             for worker in spi.workers(cx.config.spi_mask()) {
-                cx.out.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
+                cx.out.command(
+                    worker,
+                    WorkerCommand::Redirect { id: spi, local, remote, encapsulation },
+                );
             }
         } else if !cx.config.is_witness() {
             // The SA was prepared with the old address.

@@ -164,6 +164,7 @@ impl Succession {
     /// Returns whether this member's outside or inside port (`side`) works well enough to judge
     /// whether the hosts on that network answer.
     pub(crate) fn hears_neighbours(&self, side: Side) -> bool {
+        let side = self.health.probed_side(side);
         let deaf = [Fault::Silent(side), Fault::HostsSilent(side)];
         self.health.is_up(side) && !deaf.into_iter().any(|it| self.health.faults().contains(it))
     }
@@ -263,6 +264,11 @@ impl Succession {
     /// Returns the other members' own addresses on the inside network.
     pub(crate) fn other_inside_addresses(&self) -> Vec<std::net::IpAddr> {
         self.others.all_inside_addresses()
+    }
+
+    /// Returns another member's own IPv4 address on the inside network.
+    pub(crate) fn inside_address_of(&self, member: MemberId) -> Option<std::net::Ipv4Addr> {
+        self.others.inside_address(member)
     }
 
     /// Updates this member's link health probes, and its count of how often each member was lost,
@@ -527,7 +533,10 @@ impl Member {
     /// Looks for the owner's worst problem with the traffic. The search visits every target, so it
     /// is repeated with each status message only while there is a problem, whose end is awaited.
     fn review_traffic(&mut self, now: Nanos) {
-        if self.succession.traffic_problem.is_none() && now < self.succession.next_traffic_review {
+        if self.succession.traffic_problem.is_none()
+            && now < self.succession.next_traffic_review
+            && self.succession.unmoved_addresses(&self.cx).is_empty()
+        {
             return;
         }
         let mut worst = None;

@@ -60,7 +60,9 @@ fn config() -> MemberConfig {
         timing: Timing::DEFAULT,
         traffic: Some(Traffic {
             services: Vec::new(),
+            is_one_port: false,
             addresses: Addresses {
+                moved_by: crate::MovedBy::Arp,
                 common: COMMON,
                 inside: Ipv4Addr::new(192, 0, 2, 100),
                 service: COMMON,

@@ -50,6 +50,11 @@ impl Member {
             WorkerEvent::Explained { request_id, explanation } => {
                 self.on_explained(now, worker, request_id, *explanation);
             }
+            WorkerEvent::LocalEndMoved { spi, local } => {
+                if self.may_begin_exchange(now) {
+                    self.ike.update_local_address(now, spi, local.into());
+                }
+            }
             WorkerEvent::NatRebinding { spi, source } => self.on_moved(now, spi, source),
             WorkerEvent::AmbiguousSource { spi, source } => {
                 if self.may_begin_exchange(now) {

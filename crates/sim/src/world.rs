@@ -49,6 +49,7 @@ mod services;
 mod settings;
 mod setup;
 mod shards;
+mod site;
 mod swarm;
 mod trace;
 mod watch;
@@ -76,6 +77,7 @@ pub use services::service_id;
 pub use settings::{setting, settings_of, traffic_of};
 pub use setup::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup};
 pub use shards::{ShardFault, shards_of};
+pub use site::{FLOATING, Site};
 pub use watch::{Cause, Request, ServiceCounts};
 pub(crate) use watch::{FIRST_LIST_MS, GROUP_CONNECTIONS};
 
@@ -277,6 +279,7 @@ impl World {
             world.nodes.insert(id, node);
         }
         world.attach_shards();
+        world.attach_site();
         world.schedule(HOUSEKEEPING_US, Event::Housekeeping);
         Ok(world)
     }
@@ -297,6 +300,7 @@ impl World {
             let file_settings = SettingMap::new();
             return MemberConfig { traffic: None, succession, file_settings, ..own };
         }
+        self.setup.site.iter().for_each(|site| site.configure(&mut own));
         if let Some(edit) = self.edits.get(&id) {
             edit(&mut own);
         }
@@ -645,6 +649,9 @@ impl World {
     }
 
     fn transmit(&mut self, side: Side, from: Attachment, mut bytes: Vec<u8>) {
+        if self.setup.site.is_some() {
+            return self.route_in_site(side, from, &bytes);
+        }
         let (lan, network) = match side {
             Side::Outside => (&mut self.outside, Network::Outside),
             Side::Inside => (&mut self.inside, Network::Inside),

@@ -187,6 +187,11 @@ impl Queue {
         self.pending.as_ref()?.failure.as_deref()
     }
 
+    /// Returns whether the hook script has succeeded for every change of role so far.
+    pub(super) const fn is_settled(&self) -> bool {
+        self.pending.is_none()
+    }
+
     /// Returns the number of events that were dropped from a hook script's full queue since the
     /// last call, and resets that count.
     pub(super) fn take_skipped(&mut self) -> u64 {

@@ -6,7 +6,7 @@ use crate::cli::commands::events::object;
 use crate::common::clock;
 use crate::common::plural::counted;
 use crossbeam::channel::{Receiver, Sender, bounded};
-use holdfast_api::{Event, Problem};
+use holdfast_api::{AddressHookReport, Event, Problem, Service, ServiceReport};
 use holdfast_packet::Nanos;
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
@@ -33,6 +33,9 @@ const GRACE_MS: u64 = 200;
 /// The interval at which the directory of hook scripts is reread and the events that scripts
 /// skipped are logged.
 const REVIEW_MS: u64 = 1_000;
+/// The beginning of the file names of the hooks that move the floating addresses. The failure of any
+/// other hook, such as one that sends mail, must not move the ownership.
+const ADDRESS_HOOK: &str = "move-address";
 
 /// A message to the thread that starts and kills hook scripts.
 #[derive(Debug)]
@@ -123,6 +126,10 @@ pub(super) struct Runner {
     /// The time of the daemon's last answer to the hook runner on the current connection.
     answered: Option<Nanos>,
     next_review: Nanos,
+    /// The latest event that names the member's role.
+    role: Option<Arc<Event>>,
+    /// The latest `state` event, which has the addresses.
+    state: Arc<Event>,
 }
 
 impl Runner {
@@ -135,6 +142,8 @@ impl Runner {
             inbox: bounded(INBOX_LEN),
             answered: None,
             next_review: Nanos::ZERO,
+            role: None,
+            state: Arc::default(),
         }
     }
 
@@ -144,8 +153,8 @@ impl Runner {
 
     /// Follows the daemon's events and runs hook scripts for them until [`Message::Stop`] arrives.
     pub(super) fn run(mut self) -> io::Result<()> {
-        let problems = Arc::new(Mutex::new(Vec::new()));
-        let (socket, inbox, shared) = (self.socket.clone(), self.inbox(), Arc::clone(&problems));
+        let report = Arc::new(Mutex::new(ServiceReport::default()));
+        let (socket, inbox, shared) = (self.socket.clone(), self.inbox(), Arc::clone(&report));
         start("daemon", move || watch::run(&socket, &inbox, &shared))?;
         loop {
             let first = self.inbox.1.recv_timeout(TICK).ok();
@@ -164,7 +173,11 @@ impl Runner {
                 }
             }
             self.advance(clock::now());
-            *problems.lock().unwrap_or_else(PoisonError::into_inner) = self.problems();
+            *report.lock().unwrap_or_else(PoisonError::into_inner) = ServiceReport {
+                service: Service::Hooks.into(),
+                problems: self.problems(),
+                address_hook: self.address_hook(),
+            };
         }
     }
 
@@ -174,6 +187,12 @@ impl Runner {
             self.read_directory();
         }
         for event in events.into_iter().map(Arc::new) {
+            if event.event == "state" {
+                self.state = Arc::clone(&event);
+            }
+            if ownership(&event).is_some() {
+                self.role = Some(Arc::clone(&event));
+            }
             for hook in self.hooks.values_mut().filter(|hook| !hook.is_removed) {
                 hook.queue.push(Arc::clone(&event));
             }
@@ -189,14 +208,19 @@ impl Runner {
             }
         };
         self.hooks.retain(|program, hook| {
-            hook.is_removed = !found.contains(program);
+            hook.is_removed |= !found.contains(program);
             if hook.is_removed {
                 hook.queue.clear();
             }
             !hook.is_removed || !hook.running.is_empty()
         });
         for program in found {
-            self.hooks.entry(program).or_default();
+            let is_new = self.hooks.get(&program).is_none_or(|hook| hook.is_removed);
+            // The addresses must come to an owner whose hook is installed late.
+            let role = self.role.clone().filter(|_| is_new && moves_addresses(&program));
+            let hook = self.hooks.entry(program).or_default();
+            hook.is_removed = false;
+            role.into_iter().for_each(|role| hook.queue.push(role));
         }
     }
 
@@ -236,7 +260,7 @@ impl Runner {
                 }
             }
             while let Some((lane, event)) = hook.queue.next(now, is_confirmed) {
-                match spawn(program, &self.socket, &event, lane, &self.inbox.0) {
+                match spawn(program, &self.socket, &self.state, &event, lane, &self.inbox.0) {
                     Ok(child) => {
                         let deadline = now.plus_secs(limit_s);
                         hook.running.insert(lane, Running { child, event, deadline, killed: None });
@@ -278,6 +302,19 @@ impl Runner {
         self.hooks.iter().filter_map(problem).collect()
     }
 
+    fn address_hook(&self) -> Option<AddressHookReport> {
+        let hooks = self.hooks.iter().filter(|(path, it)| moves_addresses(path) && !it.is_removed);
+        let queues: Vec<_> = hooks.map(|(_, hook)| &hook.queue).collect();
+        let owned = self.role.as_deref().filter(|role| ownership(role) == Some(true));
+        let moved = owned.filter(|_| queues.iter().all(|it| it.is_settled()));
+        let addresses = field(&self.state, "floating_addresses").split_whitespace();
+        (!queues.is_empty()).then(|| AddressHookReport {
+            is_failing: queues.iter().any(|it| it.failure().is_some()),
+            moved_in_epoch: moved.map(|role| role.epoch),
+            addresses: addresses.map(str::to_owned).collect(),
+        })
+    }
+
     fn stop(&mut self) {
         for running in self.hooks.values_mut().flat_map(|hook| hook.running.values_mut()) {
             running.kill();
@@ -285,19 +322,32 @@ impl Runner {
     }
 }
 
+fn moves_addresses(program: &Path) -> bool {
+    program.file_name().is_some_and(|name| name.to_string_lossy().starts_with(ADDRESS_HOOK))
+}
+
+fn field<'a>(event: &'a Event, name: &str) -> &'a str {
+    event.fields.get(name).map_or("", String::as_str)
+}
+
 /// Starts a hook script in a new process group, with a thread that writes its input and reports its
 /// exit.
 fn spawn(
     program: &Path,
     socket: &Path,
+    state: &Event,
     event: &Event,
     lane: Lane,
     inbox: &Sender<Message>,
 ) -> io::Result<Child> {
+    let role = ownership(event).map_or("", |owns| if owns { "owner" } else { "standby" });
     let mut child = Command::new(program)
         .env("HOLDFAST_EVENT", &event.event)
         .env("HOLDFAST_EPOCH", event.epoch.to_string())
         .env("HOLDFAST_SOCKET", socket)
+        .env("HOLDFAST_ROLE", role)
+        .env("HOLDFAST_ADDRESSES", field(state, "floating_addresses"))
+        .env("HOLDFAST_MEMBER_ADDRESS", field(state, "member_address"))
         .stdin(Stdio::piped())
         .process_group(0)
         .spawn()?;

@@ -268,6 +268,38 @@ fn hanging_hook_script_delays_no_other_and_one_for_a_past_role_is_killed_with_it
 }
 
 #[test]
+fn address_hook_that_is_installed_late_gets_the_addresses_and_only_its_own_result_counts() {
+    let rig = Rig::start(&[("mail", "[ \"$HOLDFAST_ROLE\" != owner ]")], 3_600);
+    let mut reports = std::iter::repeat_with(|| rig.reports.recv_timeout(TIMEOUT).unwrap());
+    rig.emit(&["ownership_taken"]);
+    assert_eq!(reports.next().unwrap().address_hook, None);
+    let path = rig.directory.path();
+    let script = format!("cd {}; [ -e works ] && echo $HOLDFAST_ADDRESSES >moved", path.display());
+    program(path, "move-address-test", &script);
+    let mut reports = reports.filter_map(|it| it.address_hook).take(20);
+    assert_eq!(reports.find(|it| it.is_failing).unwrap().moved_in_epoch, None);
+    fs::write(path.join("works"), "").unwrap();
+    let moved = reports.find(|it| it.moved_in_epoch.is_some()).unwrap();
+    assert_eq!(moved.addresses, ["192.0.2.100", "198.51.100.100"]);
+    assert_eq!(fs::read_to_string(path.join("moved")).unwrap(), "192.0.2.100 198.51.100.100\n");
+}
+
+#[test]
+fn hooks_get_the_state_again_when_the_floating_addresses_change() {
+    let state = |all: &str| Event {
+        fields: [("floating_addresses".into(), all.into())].into(),
+        ..event("state")
+    };
+    let mut seen = EventPosition::default();
+    seen.complete(&mut vec![state("")], None);
+    for (addresses, count) in [("", 0), ("10.0.9.1", 1), ("10.0.9.1", 0)] {
+        let mut events = Vec::new();
+        seen.complete(&mut events, Some(state(addresses)));
+        assert_eq!(events.len(), count);
+    }
+}
+
+#[test]
 fn role_change_hook_script_that_times_out_is_reported_until_it_succeeds() {
     let rig = Rig::start(&[("move", "[ -e works ] || sleep 100")], 1);
     let report = rig.reports.recv_timeout(TIMEOUT).unwrap();

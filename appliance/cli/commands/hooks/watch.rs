@@ -9,7 +9,7 @@ use crate::cli::commands::events::Follower;
 use crate::cli::request;
 use crate::common::plural::counted;
 use crossbeam::channel::Sender;
-use holdfast_api::{Event, Named, Problem, RequestKind, Role, Service, ServiceReport};
+use holdfast_api::{Event, Named, RequestKind, Role, ServiceReport};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -27,9 +27,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const BATCH_MAX: usize = 16_384;
 
 /// Polls the daemon's events, across its restarts, until the hook runner has stopped.
-pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<Problem>>) {
+pub(super) fn run(socket: &Path, runner: &Sender<Message>, report: &Mutex<ServiceReport>) {
     let mut logged = String::new();
-    while let Err(fault) = follow(socket, runner, problems, &mut logged) {
+    while let Err(fault) = follow(socket, runner, report, &mut logged) {
         if runner.send(Message::Disconnected).is_err() {
             return;
         }
@@ -47,14 +47,14 @@ pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<
 fn follow(
     socket: &Path,
     runner: &Sender<Message>,
-    problems: &Mutex<Vec<Problem>>,
+    report: &Mutex<ServiceReport>,
     logged: &mut String,
 ) -> Result<(), Fault> {
     let mut follower = Follower::since(socket, crate::common::clock::unix_ms())?;
     let mut events = vec![state(socket)?];
     logged.clear();
     let (mut seen, mut checked, mut reported) =
-        (EventPosition::default(), Instant::now(), Vec::new());
+        (EventPosition::default(), Instant::now(), ServiceReport::default());
     loop {
         let is_check_due = checked.elapsed() >= CHECK_INTERVAL;
         // The role is read before the events, so any ownership event among them is at least as new.
@@ -74,13 +74,11 @@ fn follow(
         if runner.send(Message::Events(std::mem::take(&mut events))).is_err() {
             return Ok(());
         }
-        let current = problems.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if current != reported || is_check_due && !current.is_empty() {
-            let report =
-                ServiceReport { service: Service::Hooks.into(), problems: current.clone() };
+        let current = report.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if current != reported || is_check_due && current != ServiceReport::default() {
             // An older daemon refuses the report, and so does the read-only socket. Hooks run
             // without it.
-            let _refused = request::call(socket, RequestKind::ServiceReport(report));
+            let _refused = request::call(socket, RequestKind::ServiceReport(current.clone()));
             reported = current;
         }
         if is_check_due {
@@ -96,12 +94,13 @@ fn follow(
 pub(super) struct EventPosition {
     number: u64,
     owns: Option<bool>,
+    addresses: Option<String>,
 }
 
 impl EventPosition {
     /// Appends `state`, an event with the node's current role, to the polled `events` if the role
-    /// has changed without an event for it, so that hook scripts learn of the change. Returns the
-    /// number of lost events, judged by gaps in the event numbers.
+    /// or the floating addresses have changed without an event, so that hook scripts learn of it.
+    /// Returns the number of lost events, judged by gaps in the event numbers.
     pub(super) fn complete(&mut self, events: &mut Vec<Event>, state: Option<Event>) -> u64 {
         let mut missed = 0;
         for event in events.iter().filter(|event| event.number > 0) {
@@ -110,12 +109,16 @@ impl EventPosition {
             }
             self.number = event.number;
         }
+        let addresses = |event: &Event| event.fields.get("floating_addresses").cloned();
         if let Some(owns) = events.iter().rev().find_map(ownership) {
             self.owns = Some(owns);
-        } else if let Some(state) = state.filter(|state| ownership(state) != self.owns) {
+        } else if let Some(state) = state
+            .filter(|state| ownership(state) != self.owns || addresses(state) != self.addresses)
+        {
             self.owns = ownership(&state);
             events.push(state);
         }
+        self.addresses = events.iter().rev().find_map(addresses).or(self.addresses.take());
         missed
     }
 }
@@ -134,6 +137,8 @@ fn state(socket: &Path) -> Result<Event, Fault> {
         ("owner", owned_by),
         ("common_address", status.common_address.clone()),
         ("further_common_addresses", status.further_common_addresses.join(" ")),
+        ("floating_addresses", status.floating_addresses.join(" ")),
+        ("member_address", status.member_address.clone()),
     ];
     Ok(Event {
         unix_ms: status.now_unix_ms,

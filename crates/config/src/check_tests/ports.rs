@@ -2,7 +2,7 @@
 
 use super::*;
 
-const SHARED: &str = "device = 'eth0'\naddress = '198.51.100.100'\n";
+const SHARED: &str = "device = 'eth0'\naddress = '198.51.100.7'\n";
 
 fn with_ports(ports: &str) -> Result<Traffic, String> {
     let text = MEMBER.replace("device = \"net_null0\"\n[inside]\ndevice = \"net_null1\"", ports);
@@ -15,7 +15,7 @@ fn outside_port_serves_both_sides_without_an_inside_section() {
     let shared = with_ports(SHARED).unwrap();
     assert!(shared.has_one_port());
     assert_eq!(shared.inside.shared_interface(), Some("eth0"));
-    assert_eq!(shared.check_source(), Some(shared.addresses.common));
+    assert_eq!(shared.check_source(), Some([198, 51, 100, 7].into()));
 
     let nic = "device = '0000:01:00.0'\naddress = '198.51.100.7'\n";
     assert_eq!(with_ports(nic).unwrap().check_source(), None);

@@ -215,6 +215,12 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let Traffic { outside, inside, .. } = traffic;
     let has_agents = traffic.agent_listen_address.is_some() && !places.is_proposed;
     refuse(has_agents, places.agent_listen, "[targets] (holdfast-target agents)");
+    refuse(traffic.addresses.is_one_network(), places.addresses, "one network for both sides");
+    refuse(
+        traffic.addresses.moved_by == crate::MovedBy::Hook,
+        places.addresses,
+        "moved_by = \"hook\"",
+    );
     refuse(traffic.local.is_some(), places.local, "[local]");
     let is_shared = outside.shared_interface().or(inside.shared_interface()).is_some();
     refuse(is_shared, places.inside_device, "an interface that is shared with the kernel");

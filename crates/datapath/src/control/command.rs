@@ -47,6 +47,8 @@ pub enum WorkerCommand {
     Redirect {
         /// The inbound SPI of the SA pair whose peer has moved.
         id: Spi,
+        /// The local outer IP address.
+        local: IpAddr,
         /// The peer's new outer IP address.
         remote: IpAddr,
         /// The ESP encapsulation to use for the new address.
@@ -262,6 +264,14 @@ pub enum WorkerEvent {
         spi: Spi,
         /// The source address and port of the SA's newest authentic ESP packet.
         source: SocketAddr,
+    },
+    /// New packets of a UDP-encapsulated SA arrive at another address than the SA's local address.
+    /// Repeated like [`Self::NatRebinding`].
+    LocalEndMoved {
+        /// The inbound SPI of the SA.
+        spi: Spi,
+        /// The destination of the SA's newest authentic ESP packet.
+        local: std::net::Ipv4Addr,
     },
     /// An authentic packet that may be a replay (see [`Self::Ambiguous`]) came from another address
     /// or port than the SA's peer has. This event is rate-limited for each SA.

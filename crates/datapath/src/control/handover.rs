@@ -491,6 +491,9 @@ fn forward_to_successor(
     frame: &mut [u8],
     to: PortMacs,
 ) -> Result<(), DropReason> {
+    if to == PortMacs::NOWHERE {
+        return Err(DropReason::NotOwner);
+    }
     let source = ethernet::View::parse(frame).map_err(|_| DropReason::Runt)?.source();
     if is_member_mac(context, side, source) {
         return Err(DropReason::ForwardedTwice);

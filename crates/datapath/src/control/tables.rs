@@ -170,6 +170,9 @@ pub struct PortMacs {
 }
 
 impl PortMacs {
+    /// The ports of a member to which no frame can be relayed.
+    pub const NOWHERE: Self = Self { outside: MacAddr::ZERO, inside: MacAddr::ZERO };
+
     /// Returns the MAC address of the port on `side`.
     #[must_use]
     pub const fn on(&self, side: Side) -> MacAddr {
@@ -426,6 +429,16 @@ impl Tables {
     pub fn next_hop(&self, own: IpAddr, peer: IpAddr) -> Option<IpAddr> {
         let v6 = self.outside_v6.as_ref();
         next_hop(own, peer, &self.outside_prefix, self.gateway, v6, &self.further_commons)
+    }
+
+    /// Returns the source address for an SA with the local address `local`. On one network, the SA
+    /// may still have the own address of a previous owner, which no other member may use.
+    pub(crate) fn source_for(&self, local: Ipv4Addr) -> Ipv4Addr {
+        if self.inside == self.common && !self.is_common(local.into()) {
+            self.common
+        } else {
+            local
+        }
     }
 
     /// Returns whether `address` is the outside gateway of any common address.

@@ -106,7 +106,7 @@ impl Versions {
             targets,
             versions,
             generation: _,
-            common: _,
+            common,
             inside: _,
             inside_routes: _,
             nat_traversal_port: _,
@@ -127,6 +127,7 @@ impl Versions {
             == (&new.outside_mac, &new.virtual_router, &new.outside_prefix, &new.gateway)
             && (outside_v6, further_commons, tunnel)
                 == (&new.outside_v6, &new.further_commons, &new.tunnel)
+            && *common == new.common
             && !moved().any(|address| new.is_gateway(address));
         let peers = moved().chain(changed(path_mtus, &new.path_mtus));
         let peers = peers.chain(changed(&new.path_mtus, path_mtus));

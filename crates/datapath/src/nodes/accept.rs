@@ -419,7 +419,7 @@ impl<P: Port> Nodes<P> {
         let finished = finished.inspect_err(|reason| {
             inbound.refused.count(*reason);
             if *reason == DropReason::Ambiguous {
-                let source = source.filter(|_| is_sampled);
+                let source = source.filter(|_| is_sampled).map(|ends| ends.source);
                 inbound.note_ambiguity(sequence, source, &mut self.events, context.counters);
             }
         })?;

@@ -236,7 +236,7 @@ impl Outer {
         };
         let (source, ether_type) = match (sa.local(), sa.remote()) {
             (IpAddr::V4(local), IpAddr::V4(remote)) => {
-                let mut ip = ipv4::Repr::new(local, remote, protocol, 0).bytes();
+                let mut ip = ipv4::Repr::new(tables.source_for(local), remote, protocol, 0).bytes();
                 let [_, _, l0, l1, i0, i1, _, _, _, _, c0, c1, ..] = &mut ip;
                 [*l0, *l1, *c0, *c1] = [0; 4];
                 let [p0, p1, ..] = pattern(id).to_be_bytes();

@@ -4,6 +4,7 @@ use crate::control::aggregation::frame_packets;
 use crate::control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerEvent};
 use crate::control::counters::Counters;
 use crate::control::events::EventSink;
+use crate::nodes::nat_rebinding::UdpEnds;
 use crate::nodes::outer::Outer;
 use crate::state::rate::{RateMeter, RequestBackoff};
 use crate::state::spi_table::{Place, SpiTable};
@@ -111,7 +112,7 @@ impl Inbound {
         &mut self,
         now: Nanos,
         before: u64,
-        source: impl FnOnce(u64) -> Option<SocketAddr>,
+        source: impl FnOnce(u64) -> Option<UdpEnds>,
         events: &mut EventSink,
         counters: &Counters,
     ) {
@@ -127,7 +128,7 @@ impl Inbound {
         &mut self,
         new: usize,
         now: Nanos,
-        source: impl FnOnce(u64) -> Option<SocketAddr>,
+        source: impl FnOnce(u64) -> Option<UdpEnds>,
         events: &mut EventSink,
         counters: &Counters,
     ) {
@@ -147,7 +148,7 @@ impl Inbound {
         &mut self,
         new: usize,
         now: Nanos,
-        source: impl FnOnce(u64) -> Option<SocketAddr>,
+        source: impl FnOnce(u64) -> Option<UdpEnds>,
         events: &mut EventSink,
         counters: &Counters,
     ) {
@@ -172,15 +173,18 @@ impl Inbound {
     fn begin_window(
         &mut self,
         now: Nanos,
-        source: impl FnOnce(u64) -> Option<SocketAddr>,
+        source: impl FnOnce(u64) -> Option<UdpEnds>,
         events: &mut EventSink,
         counters: &Counters,
     ) {
         let is_source_check_due = self.is_source_check_due(now);
         self.rate.begin_window(now);
-        if is_source_check_due
-            && let Some(source) = source(self.sa.right_edge()).filter(|it| self.is_elsewhere(*it))
-        {
+        let ends = is_source_check_due.then(|| source(self.sa.right_edge())).flatten();
+        let Some(UdpEnds { source, local }) = ends else { return };
+        if let Some(local) = local.filter(|it| *it != self.sa.local_v4()) {
+            events.raise(WorkerEvent::LocalEndMoved { spi: self.sa.spi(), local }, counters);
+        }
+        if self.is_elsewhere(source) {
             // If the ring is full, the next check reports the change.
             events.raise(WorkerEvent::NatRebinding { spi: self.sa.spi(), source }, counters);
         }
@@ -510,13 +514,19 @@ impl Sad {
     }
 
     /// Changes the peer address and encapsulation of an SA pair.
-    pub(crate) fn redirect(&mut self, id: Spi, remote: IpAddr, encapsulation: Encapsulation) {
+    pub(crate) fn redirect(
+        &mut self,
+        id: Spi,
+        local: IpAddr,
+        remote: IpAddr,
+        encapsulation: Encapsulation,
+    ) {
         if let Some(inbound) = self.inbound.get_mut(id) {
-            inbound.sa.redirect(remote, encapsulation);
+            inbound.sa.redirect(local, remote, encapsulation);
             inbound.in_udp = encapsulation != Encapsulation::Esp;
         }
         if let Some(outbound) = self.outbound.get_mut(id) {
-            outbound.sa.redirect(remote, encapsulation);
+            outbound.sa.redirect(local, remote, encapsulation);
             outbound.outer = Outer::unknown(id, &outbound.sa);
         }
     }

@@ -75,6 +75,8 @@ impl IkeSa {
             && !self.refuse_move(cx, path.remote)
         {
             self.relocate(cx, path);
+        } else if self.path.remote == path.remote {
+            self.follow_local_end(cx, cx.settings.config.local_end(path).ip());
         }
     }
 
@@ -96,11 +98,14 @@ impl IkeSa {
             // In transport mode, the selectors contain the peer's address, so a new address needs a
             // rekey.
             if settings.record_format >= RecordFormat::Sixth
-                && same_own
-                && (same_host || !parameters.mode.is_transport())
+                && (same_own || settings.redirects_between([parameters.local, own]))
+                && (same_own && same_host || !parameters.mode.is_transport())
             {
                 (parameters.remote, parameters.encapsulation) = (remote, encapsulation);
-                cx.out.step.redirected.insert(*spi, (remote, encapsulation));
+                parameters.local = own;
+                let earlier = cx.out.step.redirected.get(spi).and_then(|(local, ..)| *local);
+                let local = if same_own { earlier } else { Some(own) };
+                cx.out.step.redirected.insert(*spi, (local, remote, encapsulation));
             } else if child.phase == ChildPhase::Installed {
                 self.tasks.insert(Task::RekeyChild(*spi));
             }

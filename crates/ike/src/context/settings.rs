@@ -41,6 +41,8 @@ pub(crate) struct Settings {
     /// Whether a rekeyed Child SA must stay on its worker. See
     /// [`Ike::pin_children`](crate::Ike::pin_children).
     pub(crate) are_children_pinned: bool,
+    /// The local addresses between which SAs can move, if there are such.
+    pub(crate) local_addresses: Option<crate::LocalAddresses>,
 }
 
 impl Settings {
@@ -55,6 +57,7 @@ impl Settings {
             clock: (Nanos::ZERO, 0),
             record_format: RecordFormat::Newest,
             are_children_pinned: false,
+            local_addresses: None,
         }
     }
 

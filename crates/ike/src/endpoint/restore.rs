@@ -67,7 +67,10 @@ impl Ike {
                     }
                     self.responder.half_open.restore(*half_open);
                 }
-                Ok(Record::Sa(sa)) => sa.resume(&mut self.sa_context(now), behind),
+                Ok(Record::Sa(mut sa)) => {
+                    sa.stay_with_children(&self.settings);
+                    sa.resume(&mut self.sa_context(now), behind);
+                }
                 Err(reason) => errors.push(IkeError::Restore(spi, reason)),
             }
         }

@@ -419,6 +419,11 @@ impl IkeSa {
         {
             cx.out.send(self.path, &outstanding.messages);
         }
+        if let Some((path, outstanding)) =
+            self.alternative_path(cx.settings).zip(self.outstanding.as_ref())
+        {
+            cx.out.send(path, &outstanding.messages);
+        }
         Fate::Keep
     }
 

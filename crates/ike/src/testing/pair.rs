@@ -85,8 +85,9 @@ impl Committed {
                     self.replaces.extend(replaces.map(|old| (parameters.inbound_spi, old)));
                     self.children.insert(parameters.inbound_spi, (*ike, (**parameters).clone()));
                 }
-                Change::RedirectChildSa { inbound_spi, remote, encapsulation } => {
+                Change::RedirectChildSa { inbound_spi, local, remote, encapsulation } => {
                     if let Some((_, parameters)) = self.children.get_mut(inbound_spi) {
+                        parameters.local = local.unwrap_or(parameters.local);
                         parameters.remote = *remote;
                         parameters.encapsulation = *encapsulation;
                     }

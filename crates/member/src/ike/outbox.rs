@@ -268,8 +268,8 @@ fn to_record(change: Change) -> StateChange {
             let later = UnknownFields::NONE;
             StateChange::PutChildSa { ike: spi(ike), parameters, replaces, unknown_fields: later }
         }
-        Change::RedirectChildSa { inbound_spi, remote, encapsulation } => {
-            StateChange::RedirectChildSa { inbound_spi, remote, encapsulation }
+        Change::RedirectChildSa { inbound_spi, local, remote, encapsulation } => {
+            StateChange::RedirectChildSa { inbound_spi, local, remote, encapsulation }
         }
         Change::DeleteChildSa { inbound_spi } => {
             StateChange::DeleteChildSa { inbound_spi, expected_owner: None }

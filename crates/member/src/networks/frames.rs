@@ -193,6 +193,7 @@ mod tests {
         let v6 = format!("2001:db8::{last}").parse().unwrap();
         let prefix = Prefix { address: IpAddr::V6(v6), length: 64 };
         let addresses = Addresses {
+            moved_by: crate::MovedBy::Arp,
             common: v4,
             inside: v4,
             service: v4,

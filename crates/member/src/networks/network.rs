@@ -67,12 +67,17 @@ impl Member {
             return;
         }
         let Some(traffic) = &cx.config.traffic else { return };
+        // The neighbours on one port are neighbours of both sides.
+        let is_one_port = traffic.is_one_port;
+        let sides = Side::ALL.into_iter().filter(|it| is_one_port || *it == side);
         match Punted::parse(frame, &traffic.addresses, traffic.ike.nat_traversal_port) {
-            Punted::Arp(packet) => networks.on_arp(cx, tables, succession, now, side, &packet),
-            Punted::ProbeReply(host, number) => succession.on_probe_reply(side, host, number),
-            Punted::Neighbour(message) => {
-                networks.on_neighbour(cx, tables, succession, now, side, &message)
+            Punted::Arp(packet) => {
+                sides.for_each(|side| networks.on_arp(cx, tables, succession, now, side, &packet))
             }
+            Punted::ProbeReply(host, number) => succession.on_probe_reply(side, host, number),
+            Punted::Neighbour(message) => sides.for_each(|side| {
+                networks.on_neighbour(cx, tables, succession, now, side, &message)
+            }),
             Punted::Ike(..) if succession.keep_for_successor(&mut cx.out, side, frame) => {}
             Punted::Ike(datagram, host) if side == Side::Outside => {
                 self.on_ike(now, &datagram, host);
@@ -109,7 +114,7 @@ impl Networks {
             succession.on_host_reply(side, address);
             // The owner learns its neighbours' MAC addresses from its own requests, which come from
             // the cluster's address.
-            let is_only_probe = cx.config.is_on_link(side)
+            let is_only_probe = asks_from_floating(cx, side)
                 && query_rate(cx, succession, now, side) != QueryRate::Rarely;
             if is_only_probe || arp::is_prober_address(packet.target) {
                 return;
@@ -179,7 +184,8 @@ impl Networks {
         address: IpAddr,
         by: MacAddr,
     ) {
-        if !cx.is_active_owner(now) {
+        // A network that forwards by IP address answers ARP for any address itself.
+        if !cx.is_active_owner(now) || cx.is_moved_by_hook() {
             return;
         }
         if !self.defence.may_answer(now) {
@@ -317,7 +323,7 @@ impl Networks {
             for address in ask {
                 let query = match address {
                     // A router accepts ARP requests only from its own subnet.
-                    IpAddr::V4(address) if speaks && cx.config.is_on_link(side) => {
+                    IpAddr::V4(address) if speaks && asks_from_floating(cx, side) => {
                         let [voice, _] = cx.config.floating_macs(side);
                         let source = owner_arp_source(cx, side, address);
                         broadcast_frame(&arp::Repr::request(voice, source, address))
@@ -436,7 +442,15 @@ impl Networks {
 
 /// Returns whether `address` is a floating address on `side`.
 fn is_floating(cx: &Context, side: Side, address: IpAddr) -> bool {
-    cx.config.addresses().is_some_and(|own| own.floating(side).any(|own| own == address))
+    cx.config.traffic.as_ref().is_some_and(|own| own.floating(side).any(|own| own == address))
+}
+
+/// Returns whether the owner's ARP requests on `side` come from a floating address. On one network
+/// they come from the member's own address if it has one, because the network always passes that.
+fn asks_from_floating(cx: &Context, side: Side) -> bool {
+    let traffic = cx.config.traffic.as_ref();
+    cx.config.is_on_link(side)
+        && !traffic.is_some_and(|it| it.addresses.is_one_network() && it.own.v4_on(side).is_some())
 }
 
 /// Returns whether `address` is one of this member's own addresses.
@@ -498,7 +512,7 @@ fn announce_addresses(cx: &mut Context) {
     let Some(traffic) = &cx.config.traffic else { return };
     let frames = Side::ALL.into_iter().flat_map(|side| {
         let [voice, voice_v6] = traffic.floating_macs(side);
-        let frames = traffic.addresses.floating(side).flat_map(move |own| match own {
+        let frames = traffic.floating(side).flat_map(move |own| match own {
             IpAddr::V4(own) => announce::frames(voice, own).to_vec(),
             IpAddr::V6(own) => vec![announce::frame_v6(voice_v6, own, side == Side::Inside)],
         });

@@ -40,6 +40,10 @@ pub struct StatusReply {
     pub further_commons: Vec<IpAddr>,
     /// The cluster's floating address on the inside network, to which targets send replies.
     pub inside: Ipv4Addr,
+    /// Every address that has to follow the owner.
+    pub floating: Vec<IpAddr>,
+    /// This member's own address on the outside network.
+    pub member_address: Option<Ipv4Addr>,
     /// Whether the outside port has a link.
     pub outside_up: bool,
     /// Whether the inside port has a link.
@@ -169,6 +173,8 @@ impl Member {
         let state = self.cx.replica.state();
         let readiness = self.succession.readiness(&self.cx, now).of_sas();
         let addresses = self.cx.config.addresses();
+        let member_address =
+            self.cx.config.traffic.as_ref().and_then(|it| it.own.v4_on(Side::Outside));
         StatusReply {
             member: self.cx.config.id,
             role: role(&self.cx, &self.succession, now),
@@ -177,7 +183,10 @@ impl Member {
             further_commons: addresses
                 .into_iter()
                 .flat_map(|own| own.commons().skip(1).filter(|it| !own.is_of_own_shard(*it)))
+                .filter(|it| Some(*it) != member_address.map(IpAddr::V4))
                 .collect(),
+            floating: self.succession.floating_addresses(&self.cx),
+            member_address,
             inside: self.cx.config.address(Side::Inside),
             outside_up: self.succession.is_port_up(Side::Outside),
             inside_up: self.succession.is_port_up(Side::Inside),
@@ -316,6 +325,7 @@ impl Member {
                 "stop the daemon on this member",
             );
         }
+        self.succession.fixed_address_problem(&self.cx, &mut add);
         self.succession.health_problems(&self.cx, &self.targets, now, self.own_fitness(), &mut add);
         if let Some(problem) = self.succession.readiness(&self.cx, now).problem() {
             add(problem.what, &problem.next_action);
@@ -343,6 +353,7 @@ impl Member {
     /// Reports the reasons, other than the members' health, why the cluster does not serve all that
     /// is configured.
     pub(crate) fn traffic_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+        self.succession.hook_problem(&self.cx, add);
         self.target_problems(now, add);
         self.agent_problems(now, add);
         self.networks.shard_problems(&self.cx, now, add);

@@ -204,8 +204,8 @@ impl Keeper {
 }
 
 impl Member {
-    /// Applies a new configuration revision. IKE's own settings and the addresses other than
-    /// those of services change only at the next start.
+    /// Applies a new configuration revision. IKE's own settings and most addresses change only at
+    /// the next start.
     ///
     /// Everything large was [prepared](super::prepare) on another thread. Afterwards `prepared` has
     /// the previous values, for the caller to discard.
@@ -240,7 +240,7 @@ impl Member {
         swap(&mut traffic.targets, &mut shared.targets);
         swap(&mut traffic.services, &mut shared.services);
         if let Some(addresses) = shared.addresses.take() {
-            traffic.addresses.use_services_of(addresses);
+            self.use_addresses(now, addresses);
         }
         swap(&mut self.cx.config.succession, &mut shared.succession);
         self.cx.replica.set_election_order(crate::shards::election_order(&self.cx));

@@ -303,8 +303,11 @@ impl ConfigDigests {
         let Some(Traffic { addresses, ike, tunnel, .. }) = &config.traffic else {
             return Self { sections, lists: BTreeMap::new() };
         };
-        let target =
-            |it: &crate::TargetConfig| (it.name.clone(), digest(Section::Targets, it, &[]));
+        let target = |it: &crate::TargetConfig| {
+            // Members in different subnets reach a target through different routers.
+            let shared = crate::TargetConfig { behind: None, ..it.clone() };
+            (it.name.clone(), digest(Section::Targets, &shared, &[]))
+        };
         let service = |it: &crate::ServiceConfig| {
             (format!("{SERVICE_KEY}{}", it.name), digest(Section::Targets, it, &[]))
         };

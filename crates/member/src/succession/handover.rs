@@ -44,11 +44,12 @@ use crate::sas::Sas;
 use crate::succession::Succession;
 use crate::succession::final_numbers::FinalNumbers;
 use crate::succession::messages::{Fitness, MemberMessage};
+use crate::succession::other_members::OtherMembers;
 use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
 use holdfast_cluster::{
     Command, MemberId, Mutation, Owner, SettleItem, Settlement, level, mutated,
 };
-use holdfast_datapath::{StoppedSa, WorkerCommand};
+use holdfast_datapath::{PortMacs, StoppedSa, WorkerCommand};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::ProposalId;
 use std::collections::{BTreeSet, VecDeque};
@@ -233,7 +234,7 @@ impl Succession {
     fn suspend(&mut self, cx: &mut Context, now: Nanos) {
         let workers = 0..cx.config.workers();
         let Some(handover) = &mut self.handover else { return };
-        let Some(to) = self.others.port_macs(handover.to) else { return };
+        let Some(to) = relay_destination(cx, &self.others, handover.to) else { return };
         let number = handover.number;
         let numbers = FinalNumbers::with_capacity(cx.replica.state().children().len());
         let phase = Phase::Suspending { missing: workers.collect(), numbers };
@@ -403,7 +404,7 @@ impl Succession {
                 }
                 handover.until = until;
             }
-            Phase::Counting { .. } => self.finish_handover(&mut cx.out),
+            Phase::Counting { .. } => self.finish_handover(cx),
         }
         Ok(())
     }
@@ -466,7 +467,7 @@ impl Succession {
             self.relaying_since = None;
             return;
         }
-        match self.others.port_macs(owner.member) {
+        match relay_destination(cx, &self.others, owner.member) {
             Some(to) => {
                 let until = now.plus_ms(limits::RELAY_MS);
                 cx.out.command_all(|| WorkerCommand::Forward { to, until });
@@ -488,7 +489,8 @@ impl Succession {
         }
     }
 
-    fn finish_handover(&mut self, out: &mut Outputs) {
+    fn finish_handover(&mut self, cx: &mut Context) {
+        let (is_moved_by_hook, out) = (cx.is_moved_by_hook(), &mut cx.out);
         let Some(handover) = self.handover.take() else { return };
         let Phase::Counting { owner, frames, .. } = handover.phase else { return };
         (self.failed_successor, self.failed_handovers) = (None, 0);
@@ -497,14 +499,17 @@ impl Succession {
         let passed_on_us = handover.suspended.map_or(0, |suspended| moved.since(suspended) / 1_000);
         out.event(MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames });
         if let Some(operator) = handover.operator {
+            let traffic = if is_moved_by_hook {
+                "traffic resumes when its hook has moved the addresses".to_owned()
+            } else {
+                let (frames, ms) = (counted(frames, "frame"), passed_on_us.div_ceil(1_000));
+                format!("the previous owner relayed {frames} for {ms} ms")
+            };
             let done = holdfast_api::Done {
                 operation: owner.epoch.0,
                 text: format!(
-                    "the common address is owned by {owner}, {} ms after the request; the previous \
-                     owner relayed {} for {} ms",
+                    "the common address is owned by {owner}, {} ms after the request; {traffic}",
                     took_us.div_ceil(1_000),
-                    counted(frames, "frame"),
-                    passed_on_us.div_ceil(1_000),
                 ),
             };
             out.push(Output::Operator {
@@ -593,7 +598,7 @@ impl Member {
             Some(Phase::Counting { missing, .. })
                 if missing.is_empty() && !self.cx.replica.is_vote_moving() =>
             {
-                self.succession.finish_handover(&mut self.cx.out);
+                self.succession.finish_handover(&mut self.cx);
             }
             _ => {}
         }
@@ -626,6 +631,12 @@ impl Member {
         }
         self.cx.replica.share_vote(now, None);
     }
+}
+
+/// Returns the ports to which frames for the member `to` are relayed. A network that forwards by IP
+/// address would send the frames straight back, so there they are dropped.
+fn relay_destination(cx: &Context, others: &OtherMembers, to: MemberId) -> Option<PortMacs> {
+    others.port_macs(to).map(|macs| if cx.is_moved_by_hook() { PortMacs::NOWHERE } else { macs })
 }
 
 /// Returns twice the Raft election timeout in milliseconds, the longest that a commit and an

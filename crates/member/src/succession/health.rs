@@ -11,6 +11,7 @@
 //! A link that is up proves little: a switch may not forward, a VLAN may be missing, or a disk may
 //! never finish a write. `docs/health.md` lists each resource and what happens when it fails.
 
+pub(crate) mod address_hook;
 pub(crate) mod fault;
 mod lag;
 pub(crate) mod losses;
@@ -85,6 +86,10 @@ pub(crate) struct Health {
     resources: Resources,
     had_bgp: bool,
     reach: [Reach; 2],
+    is_one_port: bool,
+    hook: address_hook::HookWatch,
+    /// The faults that keep the cluster's addresses from coming to this member.
+    address_faults: Faults,
     schedule: Schedule,
     writes: Lag,
     leading: Leading,
@@ -114,6 +119,9 @@ impl Health {
             resources: Resources::default(),
             had_bgp: false,
             reach: Side::ALL.map(Reach::new),
+            is_one_port: config.is_one_port(),
+            hook: address_hook::HookWatch::default(),
+            address_faults: Faults::NONE,
             schedule: Schedule::new(config.timing, seed),
             writes: Lag::default(),
             leading: Leading::default(),
@@ -173,14 +181,19 @@ impl Health {
         self.is_up(side) && self.stalled.is_empty()
     }
 
+    /// Returns the side whose probes test the port of `side`. One port is probed only once.
+    pub(super) const fn probed_side(&self, side: Side) -> Side {
+        if self.is_one_port { Side::Outside } else { side }
+    }
+
     const fn reach(&self, side: Side) -> &Reach {
-        match (side, &self.reach) {
+        match (self.probed_side(side), &self.reach) {
             (Side::Outside, [reach, _]) | (Side::Inside, [_, reach]) => reach,
         }
     }
 
     const fn reach_mut(&mut self, side: Side) -> &mut Reach {
-        match (side, &mut self.reach) {
+        match (self.probed_side(side), &mut self.reach) {
             (Side::Outside, [reach, _]) | (Side::Inside, [_, reach]) => reach,
         }
     }
@@ -359,7 +372,7 @@ impl Health {
     pub(super) fn update_faults(&mut self, out: &mut Outputs, others: &OtherMembers, now: Nanos) {
         let bgp_elsewhere = others.reports(now).any(|(_, it)| it.has_bgp);
         let Resources { queue_stuck: [outside, inside], has_bgp, .. } = self.resources;
-        let mut faults = Faults::NONE;
+        let mut faults = self.address_faults;
         let of_ports = self.reach.iter().flat_map(Reach::faults);
         of_ports
             .chain(self.stepped_down.map(|(fault, _)| fault))
@@ -422,6 +435,7 @@ impl Succession {
         if is_regular {
             self.health.next_review = now.plus_ms(limits::STATUS_MESSAGE_MS);
             self.health.review_replication(cx, now);
+            self.health.address_faults = self.address_faults(cx, now);
             self.health.review_checks(cx, targets, &self.others, now);
             let reports: Vec<_> = self.agent_reports(now).map(|(_, report)| report).collect();
             self.health.lacks_agent = targets.lacks_agent(cx, now, &reports);

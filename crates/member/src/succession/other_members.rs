@@ -249,6 +249,10 @@ impl OtherMembers {
         self.known.values().map(|other_member| other_member.message.port_macs).collect()
     }
 
+    pub(super) fn inside_address(&self, member: MemberId) -> Option<std::net::Ipv4Addr> {
+        self.known.get(&member)?.message.inside.0
+    }
+
     /// Returns the addresses that the other members have reported as their own on the inside
     /// network.
     pub(crate) fn all_inside_addresses(&self) -> Vec<IpAddr> {

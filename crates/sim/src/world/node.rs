@@ -283,8 +283,11 @@ impl Node {
         clock: Clock,
         now: Nanos,
     ) -> Result<Self, MemberError> {
-        let port_macs =
-            PortMacs { outside: member_mac(config.id, 0), inside: member_mac(config.id, 1) };
+        let is_one_port = config.traffic.as_ref().is_some_and(|it| it.is_one_port);
+        let port_macs = PortMacs {
+            outside: member_mac(config.id, 0),
+            inside: member_mac(config.id, u8::from(!is_one_port)),
+        };
         let own_of = |first: Option<Ipv4Addr>| {
             first.map(|first| Ipv4Addr::from_bits(first.to_bits() + config.id.0 as u32))
         };

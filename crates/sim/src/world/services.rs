@@ -75,6 +75,8 @@ pub(super) fn add(
         if let Some(name) = name.strip_prefix("service.") {
             let service = service(name, text, &shared, &started.addresses);
             shared.services.extend(service);
+        } else if let ("addresses.common", Ok(common)) = (name.as_str(), text.parse()) {
+            (addresses.common, addresses.inside) = (common, common);
         } else if name == "addresses.service" {
             addresses.more_services = text.split(' ').filter_map(|it| it.parse().ok()).collect();
         }

@@ -142,6 +142,8 @@ pub struct Setup {
     pub phones: bool,
     /// Whether peers connect to a second common address.
     pub further_common: bool,
+    /// The network of members with one port. It needs `phones`, one peer and one target.
+    pub site: Option<super::Site>,
     /// The cluster's number in a system of three shards, of which the other two are emulated.
     pub shard: Option<u8>,
     /// Whether the members' files become the cluster-wide configuration, as they do in the daemon.
@@ -219,6 +221,7 @@ impl Default for Setup {
             nat: false,
             phones: false,
             further_common: false,
+            site: None,
             shard: None,
             shared_settings: false,
             services: false,
@@ -423,7 +426,9 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         timing: setup.timing,
         traffic: Some(Traffic {
             services: Vec::new(),
+            is_one_port: false,
             addresses: Addresses {
+                moved_by: holdfast_member::MovedBy::Arp,
                 common: COMMON,
                 inside: INSIDE,
                 service: COMMON,

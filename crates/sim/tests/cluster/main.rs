@@ -39,6 +39,7 @@ mod logins;
 mod members;
 mod nat_rebinding;
 mod neighbours;
+mod one_network;
 mod operator;
 mod outside_v6;
 mod path_mtu;

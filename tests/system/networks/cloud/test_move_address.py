@@ -85,7 +85,11 @@ class Answers(http.server.BaseHTTPRequestHandler):
             return self.say(401, "AuthFailure")
         if cloud.refusals:
             return self.say(*cloud.refusals.pop(0))
-        if order["PrivateIpAddress.1"] == ADDRESS:
+        if order["Action"] == "ReplaceRoute":
+            cloud.others[f"{order['RouteTableId']} {order['DestinationCidrBlock']}"] = order["NetworkInterfaceId"]
+        elif order["Action"] == "AssociateAddress":
+            cloud.others[order["AllocationId"]] = order["NetworkInterfaceId"]
+        elif order["PrivateIpAddress.1"] == ADDRESS:
             cloud.holder = order["NetworkInterfaceId"]
         else:
             cloud.others[order["PrivateIpAddress.1"]] = order["NetworkInterfaceId"]
@@ -164,6 +168,18 @@ class Moves(unittest.TestCase):
         for statuses in [(standby,), (OWNER, standby), (OWNER, no_daemon)]:
             cloud = Cloud()
             self.assertEqual((run(cloud, statuses=statuses)[0], cloud.orders), (1, []))
+
+    def test_nat_addresses_move_but_a_machines_own_address_does_not(self) -> None:
+        for own, holder in [("10.0.1.7", OWN), (ADDRESS, OTHER)]:
+            cloud = Cloud()
+            status = {**OWNER, "common_address": ADDRESS, "member_address": own, "floating_addresses": [FURTHER]}
+            self.assertEqual(run(cloud, statuses=(status,), more="address =")[0], 0)
+            self.assertEqual((cloud.holder, cloud.others), (holder, {FURTHER: OWN}))
+
+    def test_routes_and_the_public_address_move_between_zones(self) -> None:
+        cloud = Cloud([(503, "RequestLimitExceeded")])
+        self.assertEqual(run(cloud, more="route_tables = rtb-a rtb-b\nelastic_ip = eipalloc-1")[0], 0)
+        self.assertEqual(cloud.others, dict.fromkeys([f"rtb-a {ADDRESS}/32", f"rtb-b {ADDRESS}/32", "eipalloc-1"], OWN))
 
     def test_the_inside_and_further_addresses_move_too(self) -> None:
         cloud = Cloud([(503, "RequestLimitExceeded")])

@@ -34,12 +34,18 @@ pub enum Fault {
     Descriptors,
     /// A target's agent is connected to other members, but not to this member.
     Agents,
+    /// The common address is the own address of another member's machine.
+    ForeignAddress,
+    /// A hook has to move the floating addresses, and none is installed or the hook runner is down.
+    NoHook,
+    /// The member became the owner, and its hook did not move the floating addresses to it.
+    HookFailed,
 }
 
 impl Fault {
     /// All health faults of a cluster member. A fault's position is its bit in messages between
     /// members, so new ones go at the end.
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 20] = [
         Self::Silent(Side::Outside),
         Self::Silent(Side::Inside),
         Self::HostsSilent(Side::Outside),
@@ -57,6 +63,9 @@ impl Fault {
         Self::Checks,
         Self::Descriptors,
         Self::Agents,
+        Self::ForeignAddress,
+        Self::NoHook,
+        Self::HookFailed,
     ];
 
     fn bit(self) -> u32 {
@@ -97,6 +106,15 @@ impl Fault {
                 "look for event=\"check\" in the member's log, and check its firewall and its routes to the targets (a target behind a router needs one)"
             }
             Self::Descriptors => "raise the member's limit on open files (LimitNOFILE)",
+            Self::ForeignAddress => {
+                "set `common` in [addresses] to an unused address with `holdfast config edit`"
+            }
+            Self::NoHook => {
+                "install /etc/holdfast/hooks.d/move-address on the member, and start holdfast-hooks"
+            }
+            Self::HookFailed => {
+                "see `journalctl -u holdfast-hooks` on the member; after the fix, restart a standby or wait 5 minutes"
+            }
             Self::Agents => "check `listen` in the member's [targets], and its firewall",
         }
     }
@@ -129,6 +147,9 @@ impl fmt::Display for Fault {
                 "it cannot run a target health check, or the checks fail only on this member",
             ),
             Self::Descriptors => f.write_str("it has run out of file descriptors"),
+            Self::ForeignAddress => f.write_str("the common address belongs to another machine"),
+            Self::NoHook => f.write_str("it runs no hook that moves the floating addresses"),
+            Self::HookFailed => f.write_str("its hook did not move the floating addresses"),
             Self::Agents => f.write_str("a target's agent is connected only to other members"),
         }
     }

@@ -69,8 +69,13 @@ impl Health {
         now: Nanos,
         side: Side,
     ) {
+        if self.probed_side(side) != side {
+            return;
+        }
         let is_up = self.can_probe(side);
-        let members = if is_up { others.members_to_probe(cx, now, side) } else { Vec::new() };
+        let reaches_members = is_up && !cx.is_moved_by_hook();
+        let members =
+            if reaches_members { others.members_to_probe(cx, now, side) } else { Vec::new() };
         let hosts = if is_up { networks.hosts_to_probe(cx, side) } else { Vec::new() };
         let paths = members.iter().flat_map(|(id, _)| [Path::Small(*id), Path::Large(*id)]);
         let paths: Vec<_> = paths.chain(hosts.first().map(|_| Path::Hosts)).collect();

@@ -95,6 +95,9 @@ impl Succession {
         side: Side,
         add: &mut impl FnMut(String, &str),
     ) {
+        if self.health.probed_side(side) != side {
+            return;
+        }
         let (reach, name) = (self.health.reach(side), side.name());
         let elsewhere = self.others.answers(now, side);
         let is_silent_for_all = |scope: Scope| {

@@ -1,0 +1,155 @@
+//! Tells the floating addresses from those that belong to one machine, and changes the common
+//! address of a running member.
+//!
+//! On one network, the owner serves IKE and ESP at the common address and at its own address. A
+//! gateway can therefore begin with its machine's address as the common address and get a floating
+//! one later: its tunnels stay at the machine's address until their packets arrive elsewhere.
+
+use crate::config::{Addresses, MovedBy, Traffic};
+use crate::context::Context;
+use crate::event::LossCause;
+use crate::member::Member;
+use crate::succession::Succession;
+use holdfast_cluster::{MemberId, level};
+use holdfast_datapath::FurtherCommon;
+use holdfast_ike::LocalAddresses;
+use holdfast_packet::{Nanos, Side};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+impl Addresses {
+    /// Returns whether one network and one address serve both sides.
+    #[must_use]
+    pub fn is_one_network(&self) -> bool {
+        self.inside == self.common
+    }
+}
+
+impl Traffic {
+    /// Returns the addresses on the network `side` that move with the owner.
+    pub(crate) fn floating(&self, side: Side) -> impl Iterator<Item = IpAddr> {
+        let is_repeated = move |it: &IpAddr| side == Side::Inside && *it == self.addresses.common;
+        self.addresses.floating(side).filter(move |it| !self.own.has(side, *it) && !is_repeated(it))
+    }
+
+    /// Returns this member's own address if peers can connect to it besides the common address.
+    fn own_endpoint(&self) -> Option<Ipv4Addr> {
+        let own = self.own.v4_on(Side::Outside);
+        own.filter(|own| self.addresses.is_one_network() && *own != self.addresses.common)
+    }
+
+    /// Makes [`Self::own_endpoint`] one of the additional common addresses of this member.
+    pub(crate) fn add_own_endpoint(&mut self) {
+        let (prefix, gateway) =
+            (self.addresses.outside_prefix, self.addresses.gateway.map(IpAddr::V4));
+        let own =
+            self.own_endpoint().map(|it| FurtherCommon { address: it.into(), prefix, gateway });
+        self.addresses.further_commons =
+            self.configured_commons().iter().copied().chain(own).collect();
+    }
+
+    /// Returns the additional common addresses that all members have.
+    pub(crate) fn configured_commons(&self) -> Arc<[FurtherCommon]> {
+        let all = self.addresses.further_commons.iter().copied();
+        all.filter(|it| !self.own.has(Side::Outside, it.address)).collect()
+    }
+}
+
+impl Context {
+    /// Returns whether a hook, and not ARP, moves the floating addresses.
+    pub(crate) fn is_moved_by_hook(&self) -> bool {
+        self.config.addresses().is_some_and(|it| it.moved_by == MovedBy::Hook)
+    }
+}
+
+impl Succession {
+    /// Returns the member whose machine has `address` as its own, or `None` if the address can
+    /// float.
+    pub(crate) fn machine_with(&self, cx: &Context, address: Ipv4Addr) -> Option<MemberId> {
+        if cx.config.traffic.as_ref().is_some_and(|it| it.own.v4.contains(&Some(address))) {
+            return Some(cx.config.id);
+        }
+        // The log also knows a member that has not been heard since this process started.
+        let is_recorded = |id| {
+            let record = cx.replica.record_of(id);
+            let socket = record.and_then(|it| it.address.parse::<SocketAddr>().ok());
+            socket.is_some_and(|it| it.ip() == address)
+        };
+        let mut members = cx.replica.configuration().members().into_iter();
+        members.find(|id| self.inside_address_of(*id) == Some(address) || is_recorded(*id))
+    }
+
+    /// Returns the member whose machine has the common address as its own.
+    fn machine_with_common(&self, cx: &Context) -> Option<MemberId> {
+        self.machine_with(cx, cx.config.addresses().filter(|it| it.is_one_network())?.common)
+    }
+
+    /// Returns whether the common address belongs to another member's machine. This member must
+    /// then not become the owner, or it would take that machine's own traffic.
+    pub(crate) fn is_common_foreign(&self, cx: &Context) -> bool {
+        self.machine_with_common(cx).is_some_and(|id| id != cx.config.id)
+    }
+
+    /// Returns every address that has to follow the owner, in ascending order.
+    pub(crate) fn floating_addresses(&self, cx: &Context) -> Vec<IpAddr> {
+        let Some(traffic) = &cx.config.traffic else { return Vec::new() };
+        let mut all: Vec<_> = Side::ALL.into_iter().flat_map(|it| traffic.floating(it)).collect();
+        all.retain(|it| !matches!(it, IpAddr::V4(it) if self.machine_with(cx, *it).is_some()));
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+
+    /// Reports a common address that cannot float, in a cluster of several members.
+    pub(crate) fn fixed_address_problem(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
+        if let Some(id) = self.machine_with_common(cx)
+            && cx.replica.configuration().members().len() > 1
+        {
+            let common = cx.config.address(Side::Outside);
+            add(
+                format!(
+                    "the common address {common} belongs to the machine of member {id}, so it cannot float and no other member can take over"
+                ),
+                crate::Fault::ForeignAddress.next_action(),
+            );
+        }
+    }
+}
+
+impl Member {
+    /// Applies the parts of a new `[addresses]` section that need no restart.
+    pub(crate) fn use_addresses(&mut self, now: Nanos, new: Addresses) {
+        let Some(traffic) = &mut self.cx.config.traffic else { return };
+        let used = &mut traffic.addresses;
+        let (common, moved_by) = (new.common, new.moved_by);
+        let is_renumbered = used.is_one_network()
+            && new.is_one_network()
+            && (used.common, used.moved_by) != (common, moved_by);
+        used.use_services_of(new);
+        if !is_renumbered {
+            return;
+        }
+        (used.common, used.inside, used.moved_by) = (common, common, moved_by);
+        traffic.ike.local = common;
+        traffic.add_own_endpoint();
+        self.give_addresses_to_ike();
+        if self.cx.is_owner() && self.succession.is_common_foreign(&self.cx) {
+            self.relinquish(now, LossCause::Leadership);
+            self.cx.replica.renew_leadership(now);
+        } else if self.cx.is_owner() {
+            self.networks.restart_announcements(now);
+        }
+    }
+
+    /// Gives IKE the addresses between which its SAs can move on one network.
+    pub(crate) fn give_addresses_to_ike(&mut self) {
+        let traffic = self.cx.config.traffic.as_ref();
+        let Some(traffic) = traffic.filter(|it| it.addresses.is_one_network()) else { return };
+        self.ike.set_local_addresses(LocalAddresses {
+            common: traffic.addresses.common,
+            own: traffic.own_endpoint(),
+            separate: traffic.configured_commons().iter().map(|it| it.address).collect(),
+            redirects_children: self.cx.level() >= level::NAT,
+        });
+    }
+}

@@ -1,0 +1,258 @@
+//! Members with one port behind a 1:1 NAT, on a LAN and in a network that behaves like a cloud.
+
+use super::settings::{change, edit};
+use super::*;
+use holdfast_member::{AddressHook, Input, MovedBy};
+use holdfast_sim::world::{FLOATING, Impairment, Network, RunState, Site};
+
+const ALL: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
+const ONE: MemberId = ALL[0];
+const TWO: MemberId = ALL[1];
+const THREE: MemberId = ALL[2];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Hook {
+    Works,
+    Hangs,
+    Fails,
+    Missing,
+}
+use Hook::{Fails, Hangs, Missing, Works};
+
+fn site(world: &mut World) -> &mut Site {
+    world.site().unwrap()
+}
+
+/// Runs the simulation with a hook runner on each member.
+fn run(world: &mut World, hooks: [Hook; 3], ms: u64) {
+    for _ in 0..ms / 100 {
+        for (id, hook) in ALL.into_iter().zip(hooks) {
+            if hook == Missing || world.node(id).unwrap().run_state() != RunState::Running {
+                continue;
+            }
+            let report = match hook {
+                Works if world.owner() == Some(id) => {
+                    let StatusReply { floating, cluster, .. } = status(world, id);
+                    if floating == [FLOATING] {
+                        site(world).holder = Some(id);
+                    }
+                    AddressHook::Moved(cluster.owner.unwrap().epoch, floating)
+                }
+                Fails if world.owner() == Some(id) => AddressHook::Failing,
+                _ => AddressHook::Installed,
+            };
+            world.input(id, Input::AddressHook(report));
+        }
+        world.run_for_ms(100);
+    }
+}
+
+fn hooks_for(moved_by: MovedBy) -> [Hook; 3] {
+    [if moved_by == MovedBy::Hook { Works } else { Missing }; 3]
+}
+
+fn set_traffic(world: &mut World, is_on: bool) {
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, is_on.then_some(10_000));
+}
+
+fn serving(site: Site, hooks: [Hook; 3]) -> World {
+    let setup = Setup { phones: true, targets: 1, shared_settings: true, ..Setup::default() };
+    let mut world = world(Setup { site: Some(site), ..setup });
+    run(&mut world, hooks, 1_500);
+    let mut world = connect(world);
+    assert_eq!(owner(&world), ONE);
+    set_traffic(&mut world, true);
+    world
+}
+
+/// Returns a cluster that began at the address of member 1 and has just got a floating address.
+fn grown(moved_by: MovedBy) -> World {
+    let mut world = serving(Site::new(moved_by).without_floating_address(), hooks_for(moved_by));
+    set_common(&mut world, FLOATING);
+    world
+}
+
+fn set_common(world: &mut World, address: std::net::Ipv4Addr) {
+    let owner = owner(world);
+    change(world, owner, edit("addresses.common", Some(&address.to_string())));
+}
+
+fn switch_over(world: &mut World, to: MemberId) {
+    let from = owner(world);
+    let reply = ask(world, from, OperatorRequest::handover(Some(to)));
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+}
+
+#[track_caller]
+fn assert_problem(world: &mut World, words: &str) {
+    for id in ALL {
+        let found = problems(world, id);
+        assert!(found.iter().any(|(what, _)| what.contains(words)), "member {id}: {found:?}");
+    }
+}
+
+#[track_caller]
+fn assert_ok(world: &mut World) {
+    for id in ALL {
+        assert_eq!(problems(world, id), [], "member {id}");
+    }
+}
+
+#[track_caller]
+fn assert_serves(world: &mut World) {
+    let since = world.now();
+    world.run_for_ms(50);
+    assert!(world.peers()[0].first_answer_since(since).is_some(), "no answer");
+    assert_eq!(site(world).forbidden_frames, 0);
+    assert_eq!(count(world, |it| matches!(it, MemberEvent::AddressClaimed { .. })), 0);
+    assert_invariants(world);
+}
+
+#[test]
+fn switchover_on_one_port_loses_no_packet() {
+    let mut world = serving(Site::new(MovedBy::Arp), [Missing; 3]);
+    assert_ok(&mut world);
+    let since = world.now();
+    world.peers_mut()[0].set_traffic(since, Some(200));
+    switch_over(&mut world, TWO);
+    assert_serves(&mut world);
+    set_traffic(&mut world, false);
+    world.run_for_ms(100);
+    assert_eq!(world.peers()[0].unanswered_since(since), 0);
+}
+
+#[test]
+fn owner_whose_only_port_passes_nothing_gives_way() {
+    for moved_by in [MovedBy::Arp, MovedBy::Hook] {
+        let mut world = serving(Site::new(moved_by), hooks_for(moved_by));
+        world.impair(ONE, Network::Outside, Some(Impairment::DEAD));
+        run(&mut world, hooks_for(moved_by), 2_500);
+        assert_problem(&mut world, "member 1 is unhealthy: nothing answers its probes");
+        assert_eq!(problems(&mut world, TWO).len(), 1, "one port has one fault");
+        assert_serves(&mut world);
+    }
+}
+
+#[test]
+fn no_other_member_uses_a_common_address_that_is_a_machines_own() {
+    let mut world = serving(Site::new(MovedBy::Arp).without_floating_address(), [Missing; 3]);
+    assert_problem(&mut world, "belongs to the machine of member 1, so it cannot float");
+    world.kill(ONE);
+    world.run_for_ms(2_000);
+    assert_eq!(world.owner(), None);
+    world.restart(ONE, false).unwrap();
+    world.run_for_ms(3_000);
+    assert_serves(&mut world);
+}
+
+#[test]
+fn ownership_returns_to_the_machine_whose_address_becomes_the_common_address() {
+    let mut world = grown(MovedBy::Arp);
+    world.run_for_ms(1_000);
+    switch_over(&mut world, TWO);
+    world.run_for_ms(500);
+    let own = site(&mut world).address_of(ONE);
+    set_common(&mut world, own);
+    site(&mut world).holder = None;
+    world.run_for_ms(2_000);
+    assert_serves(&mut world);
+}
+
+#[test]
+fn tunnel_follows_the_public_address_to_the_new_floating_address_and_survives_a_failover() {
+    for moved_by in [MovedBy::Arp, MovedBy::Hook] {
+        let (mut world, hooks) = (grown(moved_by), hooks_for(moved_by));
+        let (since, ike_sa) = (world.now(), world.peers()[0].gateway_spi());
+        run(&mut world, hooks, 500);
+        let now = world.now();
+        world.peers_mut()[0].rekey(now);
+        run(&mut world, hooks, 1_000);
+        assert!(world.peers()[0].longest_silence_ms(since, world.now()) <= 20);
+        assert_ok(&mut world);
+
+        let child_sa = world.peers()[0].sending();
+        site(&mut world).public_to = FLOATING;
+        run(&mut world, hooks, 600);
+        assert_serves(&mut world);
+        assert_eq!(world.peers()[0].sending(), child_sa, "some clients refuse a rekey");
+
+        world.switch_off(ONE);
+        run(&mut world, hooks, 1_000);
+        assert_serves(&mut world);
+        assert_eq!(world.peers()[0].gateway_spi(), ike_sa);
+    }
+}
+
+#[test]
+fn tunnel_survives_if_the_public_address_moves_only_after_the_failover() {
+    for to_floating in [true, false] {
+        let mut world = grown(MovedBy::Hook);
+        run(&mut world, [Works; 3], 1_000);
+        let ike_sa = world.peers()[0].gateway_spi();
+        world.switch_off(ONE);
+        run(&mut world, [Hangs; 3], 2_000);
+        let successor = owner(&world);
+        let own = site(&mut world).address_of(successor);
+        site(&mut world).public_to = if to_floating { FLOATING } else { own };
+        run(&mut world, [Works; 3], 700);
+        assert_serves(&mut world);
+        assert_eq!(world.peers()[0].gateway_spi(), ike_sa);
+    }
+}
+
+#[test]
+fn peer_that_only_receives_is_found_after_a_hook_has_moved_the_public_address() {
+    let mut world = grown(MovedBy::Hook);
+    set_traffic(&mut world, false);
+    run(&mut world, [Hangs; 3], 500);
+    assert_problem(&mut world, "the hook has not yet moved 192.0.2.100");
+    site(&mut world).public_to = FLOATING;
+    run(&mut world, [Works; 3], 700);
+    let client = world.peers()[0].client();
+    world.send_from_target(0, client);
+    world.run_for_ms(10);
+    assert_eq!(world.peers()[0].calls(), 1);
+}
+
+#[test]
+fn slow_hook_is_a_problem_but_keeps_the_ownership() {
+    let mut world = serving(Site::new(MovedBy::Hook), [Works; 3]);
+    assert_ok(&mut world);
+    switch_over(&mut world, TWO);
+    run(&mut world, [Hangs; 3], 7_000);
+    assert_problem(&mut world, "the hook has not yet moved");
+    run(&mut world, [Works; 3], 600);
+    assert_eq!(owner(&world), TWO);
+    assert_ok(&mut world);
+    assert_serves(&mut world);
+}
+
+#[test]
+fn owner_whose_hook_fails_gives_way_until_no_member_is_left() {
+    let mut world = serving(Site::new(MovedBy::Hook), [Works; 3]);
+    switch_over(&mut world, TWO);
+    run(&mut world, [Works, Fails, Works], 6_500);
+    assert_problem(&mut world, "member 2 is unhealthy: its hook did not move");
+    assert_serves(&mut world);
+
+    switch_over(&mut world, THREE);
+    run(&mut world, [Fails; 3], 13_000);
+    assert_eq!(owner(&world), ONE);
+    assert_eq!(count(&world, |it| matches!(it, MemberEvent::HandoverDone { .. })), 4);
+    run(&mut world, [Works; 3], 500);
+    assert!(problems(&mut world, ONE).iter().all(|(what, _)| !what.contains("member 1 is")));
+}
+
+#[test]
+fn member_without_a_hook_is_no_successor_but_keeps_the_addresses_that_it_has() {
+    let mut world = serving(Site::new(MovedBy::Hook), [Works, Missing, Works]);
+    assert_problem(&mut world, "member 2 is unhealthy: it runs no hook");
+    run(&mut world, [Missing, Missing, Works], 13_000);
+    assert_problem(&mut world, "member 1 is unhealthy: it runs no hook");
+    assert_eq!(owner(&world), ONE);
+    world.switch_off(ONE);
+    run(&mut world, [Missing, Missing, Works], 1_000);
+    assert_eq!(owner(&world), THREE);
+    assert_serves(&mut world);
+}
