@@ -415,10 +415,7 @@ fn member_config(
                 v6: [traffic.outside.address_ipv6, traffic.inside.address_ipv6],
                 to_kernel: [&traffic.outside, &traffic.inside].map(|port| port.kernel.is_some()),
             },
-            ike: IkeConfig {
-                hashed_esp: workers.hashed_esp(),
-                ..ike_config(traffic, workers.count())
-            },
+            ike: IkeConfig { steering: workers.steering(), ..ike_config(traffic, workers.count()) },
             targets: traffic.targets.clone(),
             services: traffic.services.clone(),
             workers: workers.count(),

@@ -54,7 +54,7 @@ use holdfast_datapath::{
     WorkerCommand, WorkerEvent,
 };
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
-use holdfast_ike::EspKinds;
+use holdfast_ike::EspSteering;
 use holdfast_member::WorkerWatchdog;
 use holdfast_packet::{BURST, MacAddr, Nanos, Side};
 use holdfast_replica::Timing;
@@ -154,7 +154,7 @@ pub struct WorkerSet {
     macs: [MacAddr; 2],
     /// The index of the inside port among the monitored ports. It is 0 if both sides share a port.
     inside_port: usize,
-    hashed_esp: EspKinds,
+    steering: EspSteering,
     /// The monitor of the ports' link state and statistics, or `None` for a witness (a member
     /// without data ports).
     port_monitor: Option<PortMonitor>,
@@ -188,7 +188,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
     let macs = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
     let inside_port = usize::from(inside.is_some());
-    let hashed_esp =
+    let steering =
         steering::steer_esp(&outside.handle, plan.outside.queues, plan.nat_traversal_port);
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
     // With several workers, packets also arrive from other workers, which no port signals.
@@ -198,7 +198,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     let mut set = WorkerSet {
         macs,
         inside_port,
-        hashed_esp,
+        steering,
         port_monitor: Some(monitor),
         dpdk: Some((eal, pool)),
         ..WorkerSet::default()
@@ -256,10 +256,9 @@ impl WorkerSet {
         u32::try_from(self.workers.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the kinds of ESP packets that the outside NIC distributes to workers by a known RSS
-    /// hash, so that an SA can be placed on the worker that receives its packets.
-    pub const fn hashed_esp(&self) -> EspKinds {
-        self.hashed_esp
+    /// Returns the way in which the outside NIC distributes ESP packets to the workers.
+    pub const fn steering(&self) -> EspSteering {
+        self.steering
     }
 
     /// Returns the MAC addresses of the outside and inside ports.

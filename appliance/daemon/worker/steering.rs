@@ -5,8 +5,8 @@ use crate::common::log;
 use crate::config;
 use holdfast_datapath::VirtualRouter;
 use holdfast_dpdk_wrap::{DpdkError, EspRule, MacFilters, Port, Started, Stopped};
-use holdfast_ike::EspKinds;
-use holdfast_member::steering::{RssLimits, SteeredNic, Steering, steer};
+use holdfast_ike::{EspKinds, EspSteering};
+use holdfast_member::steering::{RssLimits, SteeredNic, steer};
 use holdfast_packet::{MacAddr, Side, ndp};
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -81,10 +81,10 @@ pub(super) fn set_filters(
 }
 
 /// Configures the outside NIC to deliver each ESP packet to the worker that handles its SA, as far
-/// as the driver allows, and logs the outcome. Returns the kinds of ESP packets that the NIC
-/// distributes by RSS hash, whose SAs must be assigned to the worker that the hash selects.
-pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspKinds {
-    let Steering { by_spi, by_hash, refusal } = steer(&mut Nic(port), workers, udp_port);
+/// as the driver allows, and logs and returns the outcome.
+pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspSteering {
+    let (steering @ EspSteering { by_spi, by_hash }, refusal) =
+        steer(&mut Nic(port), workers, udp_port);
     if let Some(refusal) = refusal {
         log::warn!(port = port.name(), %refusal, "the outside NIC refused the RSS key or table, so ESP that no \
             flow rule steers may have to change workers, which reduces throughput");
@@ -107,7 +107,7 @@ pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> Es
             "ESP packets are steered to the workers of their SAs by these methods"
         );
     }
-    by_hash
+    steering
 }
 
 struct Nic<'a>(&'a Port<Started>);

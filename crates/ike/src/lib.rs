@@ -99,7 +99,7 @@ mod tests;
 
 pub use addressing::local_end::LocalAddresses;
 pub use addressing::pool::AddressPool;
-pub use addressing::rss::{EspKinds, RSS_KEY};
+pub use addressing::rss::{EspKinds, EspSteering, RSS_KEY};
 pub use codec::IkeSpi;
 pub use diagnostics::counters::{IkeCounters, Refusal};
 pub use diagnostics::refused::{RefusedPeer, Remark};

@@ -7,7 +7,7 @@
 //! worker. Nothing here is required: the workers hand such packets on.
 
 use holdfast_api::Problem;
-use holdfast_ike::{EspKinds, Ike, RSS_KEY};
+use holdfast_ike::{EspKinds, EspSteering, Ike, RSS_KEY};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -66,29 +66,20 @@ pub trait SteeredNic {
     fn match_spi(&mut self, queues: u16, ipv6: bool, in_udp: bool, udp_port: Option<u16>) -> bool;
 }
 
-/// The kinds of ESP that a NIC delivers to the right worker after [`steer`] has programmed it.
-#[derive(Debug)]
-pub struct Steering<E> {
-    /// The kinds of ESP packets that the NIC's flow rules steer to a receive queue by SPI.
-    pub by_spi: EspKinds,
-    /// The kinds of ESP whose queue IKE can predict from the RSS hash, unless a flow rule steers
-    /// them: the value for [`holdfast_ike::IkeConfig::hashed_esp`].
-    pub by_hash: EspKinds,
-    /// The error with which the NIC driver refused the RSS key or redirection table, if it did.
-    pub refusal: Option<E>,
-}
-
 /// Programs the outside NIC, which has been started with `queues` queues and receives ESP in UDP on
-/// `udp_port`.
-pub fn steer<N: SteeredNic>(nic: &mut N, queues: u16, udp_port: u16) -> Steering<N::Error> {
-    let none = EspKinds::default();
+/// `udp_port`. Also returns the error with which the driver refused the RSS key or table, if it did.
+pub fn steer<N: SteeredNic>(
+    nic: &mut N,
+    queues: u16,
+    udp_port: u16,
+) -> (EspSteering, Option<N::Error>) {
     if queues < 2 || !queues.is_power_of_two() {
-        return Steering { by_spi: none, by_hash: none, refusal: None };
+        return (EspSteering::default(), None);
     }
     // RSS comes first, because mlx5 restarts its traffic for a new table.
     let (by_hash, refusal) = match set_rss(nic, queues) {
         Ok(hashed) => (hashed, None),
-        Err(refusal) => (none, Some(refusal)),
+        Err(refusal) => (EspKinds::default(), Some(refusal)),
     };
     let plain = [false, true].map(|ipv6| nic.match_spi(queues, ipv6, false, None));
     let in_udp = [false, true].map(|ipv6| {
@@ -97,7 +88,7 @@ pub fn steer<N: SteeredNic>(nic: &mut N, queues: u16, udp_port: u16) -> Steering
         nic.match_spi(queues, ipv6, true, Some(udp_port))
             || udp_port == ESP_UDP_PORT && nic.match_spi(queues, ipv6, true, None)
     });
-    Steering { by_spi: EspKinds { plain, in_udp }, by_hash, refusal }
+    (EspSteering { by_spi: EspKinds { plain, in_udp }, by_hash }, refusal)
 }
 
 /// Sets the NIC's RSS key and redirection table. Returns the kinds of ESP that then reach the queue
@@ -126,7 +117,7 @@ pub(crate) struct SteeringCheck {
 impl SteeringCheck {
     /// Handles a worker's report of a packet for another worker's SA.
     pub(crate) fn on_misdirected(&mut self, engine: &Ike, now: Nanos, spi: u32) {
-        let Some(spi) = Spi::new(spi).ok().filter(|spi| engine.is_placed_by_rss(*spi)) else {
+        let Some(spi) = Spi::new(spi).ok().filter(|spi| engine.is_steered(*spi)) else {
             return;
         };
         if self.suspects.len() >= MISDIRECTED_SAS_MAX {

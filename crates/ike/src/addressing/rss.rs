@@ -9,6 +9,7 @@
 //! A wrong prediction costs only that hand-off, because the workers always check the SPI.
 
 use holdfast_ipsec::{Encapsulation, Spi};
+use std::net::IpAddr;
 
 use crate::Ike;
 use crate::addressing::nat::{Nat, address_bytes};
@@ -36,6 +37,24 @@ pub struct EspKinds {
     pub in_udp: [bool; 2],
 }
 
+impl EspKinds {
+    const fn contains(self, remote: IpAddr, encapsulation: Encapsulation) -> bool {
+        let [v4, v6] =
+            if matches!(encapsulation, Encapsulation::Esp) { self.plain } else { self.in_udp };
+        if remote.is_ipv4() { v4 } else { v6 }
+    }
+}
+
+/// The kinds of ESP that the outside NIC's driver has promised to deliver to a predictable worker.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EspSteering {
+    /// The kinds that flow rules steer by their SPI.
+    pub by_spi: EspKinds,
+    /// The kinds that are steered by their RSS hash under [`RSS_KEY`]. Child SAs of these kinds are
+    /// placed on the worker that the hash selects, and all others are spread evenly.
+    pub by_hash: EspKinds,
+}
+
 /// Returns the Toeplitz hash of `input` under [`RSS_KEY`].
 fn toeplitz(input: &[u8]) -> u32 {
     let mut hash = 0;
@@ -53,14 +72,13 @@ impl Settings {
     /// does not choose the receive queue for such packets by that hash, or if the number of workers
     /// is not a power of two.
     pub(crate) fn rss_hash(&self, path: Path, nat: Nat) -> Option<u32> {
-        let (kinds, remote) = (self.config.hashed_esp, path.remote.ip());
-        let ([v4, v6], ports) = match path.encapsulation(nat, self.config.nat_traversal_port) {
-            Encapsulation::Esp => (kinds.plain, None),
-            Encapsulation::Udp { local_port, remote_port } => {
-                (kinds.in_udp, Some([remote_port, local_port]))
-            }
+        let remote = path.remote.ip();
+        let encapsulation = path.encapsulation(nat, self.config.nat_traversal_port);
+        let ports = match encapsulation {
+            Encapsulation::Esp => None,
+            Encapsulation::Udp { local_port, remote_port } => Some([remote_port, local_port]),
         };
-        let is_hashed = if remote.is_ipv4() { v4 } else { v6 };
+        let is_hashed = self.config.steering.by_hash.contains(remote, encapsulation);
         // Unless the worker count is a power of two, the low bits of a hash may not be a valid
         // worker index.
         (is_hashed && self.config.workers.is_power_of_two()).then(|| {
@@ -75,9 +93,14 @@ impl Settings {
 impl Ike {
     /// Returns whether the NIC should deliver the packets of a Child SA to that SA's worker.
     #[must_use]
-    pub fn is_placed_by_rss(&self, spi: Spi) -> bool {
-        let hash = self.sas.of_child(spi).and_then(|sa| self.settings.rss_hash(sa.path, sa.nat));
-        hash.is_some_and(|hash| (hash ^ spi.get()) & self.settings.worker_mask() == 0)
+    pub fn is_steered(&self, spi: Spi) -> bool {
+        let (Some(sa), config) = (self.sas.of_child(spi), &self.settings.config) else {
+            return false;
+        };
+        let encapsulation = sa.path.encapsulation(sa.nat, config.nat_traversal_port);
+        let hash = self.settings.rss_hash(sa.path, sa.nat);
+        config.steering.by_spi.contains(sa.path.remote.ip(), encapsulation)
+            || hash.is_some_and(|hash| (hash ^ spi.get()) & self.settings.worker_mask() == 0)
     }
 }
 

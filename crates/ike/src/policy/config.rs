@@ -224,10 +224,8 @@ pub struct IkeConfig {
     pub workers: u32,
     /// The shard of this endpoint, which is put into the top bits of every SPI that it chooses.
     pub shard: Option<u8>,
-    /// The kinds of ESP for which the outside NIC chooses a worker by its RSS hash under
-    /// [`crate::RSS_KEY`]. Child SAs of these kinds are placed on that worker, and all others are
-    /// spread evenly.
-    pub hashed_esp: crate::EspKinds,
+    /// The way in which the outside NIC chooses a worker for each kind of ESP.
+    pub steering: crate::EspSteering,
     /// The retransmission schedule for unanswered IKE requests.
     pub retransmit: RetransmitSchedule,
 }
@@ -261,7 +259,7 @@ impl IkeConfig {
             fragment_size: 1280,
             workers: 1,
             shard: None,
-            hashed_esp: crate::EspKinds::default(),
+            steering: crate::EspSteering::default(),
             retransmit: RetransmitSchedule::default(),
         }
     }

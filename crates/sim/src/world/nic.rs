@@ -1,7 +1,7 @@
 //! An in-memory NIC that selects receive queues like a real NIC, within the limits of a DPDK
 //! driver.
 
-use holdfast_ike::{EspKinds, RSS_KEY};
+use holdfast_ike::{EspSteering, RSS_KEY};
 use holdfast_member::steering::{RssLimits, SteeredNic, steer};
 use holdfast_packet::{ethernet, ipv4, ipv6};
 
@@ -60,9 +60,9 @@ pub struct Nic {
 }
 
 impl Nic {
-    /// Starts a simulated NIC and programs RSS and flow rules as the daemon does. Also returns the
-    /// kinds of ESP whose SAs must be assigned to workers by their RSS hash.
-    pub fn start(driver: Driver, workers: u32) -> (Self, EspKinds) {
+    /// Starts a simulated NIC and programs RSS and flow rules as the daemon does. Also returns what
+    /// its driver has promised.
+    pub fn start(driver: Driver, workers: u32) -> (Self, EspSteering) {
         let queues = u16::try_from(workers.max(1)).unwrap_or(1);
         // The initial key and table differ from ours, so that a test notices if either is not set.
         let mut key = RSS_KEY.to_vec();
@@ -71,8 +71,8 @@ impl Nic {
         }
         let table = (0..queues).rev().cycle().take(driver.rss.table_entries.into()).collect();
         let mut nic = Self { driver, queues, key, table, rules: Vec::new() };
-        let hashed = steer(&mut nic, queues, ESP_UDP_PORT).by_hash;
-        (nic, hashed)
+        let (steering, _) = steer(&mut nic, queues, ESP_UDP_PORT);
+        (nic, steering)
     }
 
     /// Returns the receive queue in which the simulated NIC puts a frame. Frames that are neither

@@ -404,7 +404,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     }
     ike.local_v6 = setup.outside_v6.then(|| v6_of(COMMON));
     ike.workers = setup.workers;
-    ike.hashed_esp = setup.nic.map(|nic| Nic::start(nic, setup.workers).1).unwrap_or_default();
+    ike.steering = setup.nic.map(|nic| Nic::start(nic, setup.workers).1).unwrap_or_default();
     let config = MemberConfig {
         id: MemberId(1),
         incarnation: Incarnation(0),

@@ -142,7 +142,7 @@ fn esp_reaches_its_worker_directly_if_the_nic_supports_rss_or_spi_flow_rules() {
 
 #[test]
 fn sas_are_assigned_to_workers_by_rss_hash_only_with_a_power_of_two_of_several_workers() {
-    assert_eq!([1, 3, 32].map(|workers| Nic::start(I40E, workers).1), [NONE, NONE, ALL]);
+    assert_eq!([1, 3, 32].map(|workers| Nic::start(I40E, workers).1.by_hash), [NONE, NONE, ALL]);
 }
 
 #[test]
@@ -163,7 +163,10 @@ fn traffic_flows_and_status_has_a_notice_when_a_nic_does_not_steer_as_its_driver
     let ignored = Driver { key_update: KeyUpdate::Ignored, ..I40E };
     let without_rss = driver("af_packet", 0, 0, NONE);
     let broken = Driver { spi_rules: SpiRules::Ineffective, ..ignored };
-    for (nic, is_reported) in [(ignored, true), (broken, true), (without_rss, false)] {
+    let dead_rules = Driver { spi_rules: SpiRules::Ineffective, ..without_rss };
+    for (nic, is_reported) in
+        [(ignored, true), (broken, true), (dead_rules, true), (without_rss, false)]
+    {
         let mut world = connected(setup(nic));
         assert!(esp_handoffs(&mut world) > 0);
         world.run_for_ms(3_000);
