@@ -120,6 +120,12 @@ struct Plan {
     urgent_again: Nanos,
 }
 
+impl Plan {
+    fn is_dropping(&self, all: &BTreeMap<Spi, Child>) -> bool {
+        self.children.iter().any(|spi| all.get(spi).is_some_and(Child::is_dropping))
+    }
+}
+
 /// The schedule for rekeying, synchronizing or re-establishing the SAs that this member took over
 /// in a failover.
 #[derive(Debug, Clone, Default)]
@@ -234,7 +240,12 @@ impl Renewals {
         self.queue.remove(subject);
         if let Some(plan) = self.plans.get_mut(&subject) {
             plan.begun = false;
-            self.queue.plan(subject, now.plus_ms(limits::RENEWAL_POSTPONED_MS));
+            let at = now.plus_ms(limits::RENEWAL_POSTPONED_MS);
+            if plan.is_dropping(&self.children) {
+                self.queue.postpone(subject, at);
+            } else {
+                self.queue.plan(subject, at);
+            }
             self.mark(subject, Continuity::Waiting);
         }
     }
@@ -255,10 +266,7 @@ impl Renewals {
             plan.begun = false;
             plan.urgent_again = now.plus_ms(limits::URGENT_RENEWAL_RETRY_MS << failures.min(8));
             let wait_ms = limits::RENEWAL_RETRY_MS << failures.min(8);
-            let is_dropping = plan
-                .children
-                .iter()
-                .any(|spi| self.children.get(spi).is_some_and(Child::is_dropping));
+            let is_dropping = plan.is_dropping(&self.children);
             let mut at = self.within(now, (wait_ms, wait_ms.saturating_mul(2)), subject);
             if is_dropping {
                 // A worker reports dropped packets only once, and a far horizon is never passed.

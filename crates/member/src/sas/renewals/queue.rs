@@ -48,6 +48,8 @@ pub(super) struct Queue {
     /// The SAs that are queued for an urgent post-failover rekey, synchronization or
     /// re-establishment that has not been cancelled.
     hurried: BTreeSet<Subject>,
+    /// The urgent renewals that could not start in their turn. When due, they come first.
+    postponed: Timetable,
     planned: Timetable,
     /// The post-failover rekeys, synchronizations and re-establishments in progress, with the time
     /// at which each stops counting against the limit on how many may run at once.
@@ -72,9 +74,15 @@ impl Queue {
         }
     }
 
+    /// Puts an urgent renewal back at the front of the queue, from the time `at`.
+    pub(super) fn postpone(&mut self, subject: Subject, at: Nanos) {
+        self.postponed.insert(subject, at);
+    }
+
     /// Cancels a waiting post-failover rekey. A rekey in progress continues.
     pub(super) fn cancel(&mut self, subject: Subject) {
         self.planned.remove(subject);
+        self.postponed.remove(subject);
         // The entry in `urgent` is dropped when it reaches the front.
         self.hurried.remove(&subject);
     }
@@ -93,13 +101,14 @@ impl Queue {
 
     /// Returns when a renewal is due and the limits allow it.
     fn work_due(&self) -> Option<Nanos> {
-        let (wanted, most) = if self.hurried.is_empty() {
-            (self.planned.earliest()?, limits::RENEWALS_PLANNED_MAX)
-        } else {
-            (Nanos::ZERO, limits::RENEWALS_OUTSTANDING_MAX)
+        let allowed = |wanted: Option<Nanos>, most| {
+            let room = self.outstanding.earliest().filter(|_| self.outstanding() >= most);
+            wanted.map(|wanted| room.map_or(wanted, |room| room.max(wanted)))
         };
-        let room = self.outstanding.earliest().filter(|_| self.outstanding() >= most);
-        Some(room.map_or(wanted, |room| room.max(wanted)))
+        let urgent =
+            if self.hurried.is_empty() { self.postponed.earliest() } else { Some(Nanos::ZERO) };
+        let planned = allowed(self.planned.earliest(), limits::RENEWALS_PLANNED_MAX);
+        allowed(urgent, limits::RENEWALS_OUTSTANDING_MAX).into_iter().chain(planned).min()
     }
 
     /// Returns the post-failover SA rekeys to start now, and whether each is urgent.
@@ -111,6 +120,7 @@ impl Queue {
             while begin.len() < limits::RENEWALS_PER_ROUND_MAX
                 && let Some((subject, urgent)) = self.pop(now)
             {
+                self.cancel(subject);
                 self.outstanding.insert(subject, now.plus_ms(limits::RENEWAL_TIMEOUT_MS));
                 begin.push((subject, urgent));
             }
@@ -120,6 +130,9 @@ impl Queue {
 
     fn pop(&mut self, now: Nanos) -> Option<(Subject, bool)> {
         self.work_due().filter(|due| *due <= now)?;
+        if let Some(subject) = self.postponed.pop_due(now) {
+            return Some((subject, true));
+        }
         while let Some(subject) = self.urgent.pop_front() {
             if self.hurried.remove(&subject) {
                 return Some((subject, true));

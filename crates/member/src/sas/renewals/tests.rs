@@ -40,6 +40,22 @@ fn sa_with_possible_replays_after_failover_is_rekeyed_first_and_only_once() {
 }
 
 #[test]
+fn urgent_rekey_that_waits_for_its_ike_sa_stays_ahead_of_later_ones() {
+    let (mut renewals, first) = (takeover(100, TakeoverPolicy::Renew), Subject::Child(spi(50)));
+    renewals.ambiguous(spi(50), 1);
+    assert_eq!(renewals.next(Nanos::ZERO).len(), 1);
+    renewals.postpone(Nanos::ZERO, first);
+    assert_eq!(renewals.next(Nanos::ZERO), []);
+    let due = Nanos::from_ms(limits::RENEWAL_POSTPONED_MS);
+    assert_eq!(renewals.due(), Some(due));
+    (0..50).for_each(|number| renewals.ambiguous(spi(number), 1));
+    assert_eq!(
+        renewals.next(due)[0],
+        Renewal { subject: first, policy: TakeoverPolicy::Renew, urgent: true }
+    );
+}
+
+#[test]
 fn strict_takeover_policy_reports_sas_with_possible_replays_without_rekeying_them() {
     let mut renewals = takeover(3, TakeoverPolicy::Strict);
     renewals.ambiguous(spi(1), 10);
