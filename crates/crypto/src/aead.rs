@@ -156,6 +156,18 @@ impl AeadKey {
         }
     }
 
+    /// Prefetches the part of a ChaCha20 or encrypt-then-MAC key that selects its kernel and the layout
+    /// of its packets.
+    #[inline]
+    pub fn prefetch_description(&self) {
+        match &self.0 {
+            #[cfg(target_arch = "x86_64")]
+            Cipher::Lanes(key) => crate::prefetch(&**key, 2),
+            Cipher::Composed(key) => crate::prefetch(&**key, size_of::<EtmKey>().div_ceil(64) + 1),
+            _ => {}
+        }
+    }
+
     /// Encrypts `data` in place and returns the tag. The nonce must never repeat under this key.
     ///
     /// # Errors

@@ -96,6 +96,13 @@ impl AccessRule {
 pub struct ConnectionId(u64);
 
 impl ConnectionId {
+    /// Returns the ID as a number.
+    #[must_use]
+    #[inline]
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+
     /// Returns the ID of the configured IKE connection with this name, which is a hash of the name.
     #[must_use]
     pub fn of(name: &str) -> Self {

@@ -52,6 +52,14 @@ impl<'a> Cipher<'a> {
         self.key.prefetch();
     }
 
+    /// Prefetches what the layout of a packet depends on; see [`AeadKey::prefetch_description`].
+    #[inline]
+    pub fn prefetch_description(self) {
+        if self.kind != CipherKind::Gcm {
+            self.key.prefetch_description();
+        }
+    }
+
     /// Returns the AEAD job that encrypts the ESP packet `esp`, or `None` if it is too short.
     #[must_use]
     #[inline(always)]

@@ -58,8 +58,13 @@ pub struct InboundSa {
     key: AeadKey,
     /// The fast-path form of the IPv6 selectors, in its own cache line.
     pair_v6: PairOfPrefixes,
-    // Rarely used fields.
+    // These three are read only after the decryption.
     above_horizon: u64,
+    connection: ConnectionId,
+    /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
+    /// other peers.
+    networks: Option<Box<Selectors>>,
+    // Rarely used fields.
     floor: u64,
     /// The number of accepted packets that the peer sent before this SA was installed on this
     /// member, that is, with sequence numbers up to `initial_edge`.
@@ -67,20 +72,17 @@ pub struct InboundSa {
     /// The inbound SA's traffic selectors. Empty for a tunnel to remote networks, whose selectors
     /// are in `networks` instead.
     selectors: Selectors,
-    /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
-    /// other peers.
-    networks: Option<Box<Selectors>>,
     local_v4: Ipv4Addr,
     remote: IpAddr,
     encapsulation: Encapsulation,
     limiter: Option<Box<Limiter>>,
-    connection: ConnectionId,
     rejections: RejectionBudget,
 }
 
 const _: () = assert!(std::mem::offset_of!(InboundSa, width) < 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, packets) == 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, pair_v6) == 128);
+const _: () = assert!(std::mem::offset_of!(InboundSa, above_horizon) == 192);
 
 /// The IP versions for which an SA has its traffic selectors in the compact form that the fast path
 /// matches.
@@ -423,6 +425,7 @@ impl InboundSa {
     #[inline]
     pub fn prefetch(&self) {
         holdfast_crypto::prefetch(self, 2);
+        holdfast_crypto::prefetch(&self.above_horizon, 1);
     }
 
     /// Prefetches the replay window. Call this after [`prefetch`](Self::prefetch) has loaded the SA
@@ -432,6 +435,7 @@ impl InboundSa {
         if self.v6 == PairV6::Alone {
             holdfast_crypto::prefetch(&self.pair_v6, 1);
         }
+        self.cipher().prefetch_description();
         self.window.prefetch();
     }
 

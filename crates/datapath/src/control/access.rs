@@ -28,6 +28,8 @@ use std::sync::Arc;
 /// The number of copy-on-write shards of the table of per-SA overrides (connection and address
 /// translation), so that a change copies only a small part of the table.
 const SHARDS: u8 = 251;
+/// A number that no SA's shard has, so that only changes for all SAs raise its version.
+pub(crate) const NO_SHARD: u8 = SHARDS;
 
 /// The address translation (prefix NAT) of the networks behind one SA's peer. It is published to
 /// the workers together with the SA's outbound policy, so the two always agree.
@@ -57,6 +59,21 @@ pub struct SaException {
     pub connection: ConnectionId,
     /// The address translation (prefix NAT) of the networks behind the SA's peer, if any.
     pub mapping: Option<Mapping>,
+}
+
+/// One shard of the table of per-SA overrides.
+#[derive(Debug, Clone, Default)]
+struct ExceptionShard {
+    by_spi: Arc<BTreeMap<Spi, SaException>>,
+    /// The union of the [bits](Self::bit) of these SAs, which rules out most others without a search.
+    summary: u128,
+}
+
+impl ExceptionShard {
+    #[inline]
+    const fn bit(spi: Spi) -> u128 {
+        1 << (spi.get() / SHARDS as u32 % u128::BITS)
+    }
 }
 
 /// The access rules and address translations that apply to the packets of one inbound SA.
@@ -123,7 +140,7 @@ pub struct AccessTable {
     /// The connections whose access rules may be outdated. Their packets are denied until the next
     /// configuration is loaded.
     suspended: Arc<BTreeSet<ConnectionId>>,
-    exceptions: Arc<Vec<Arc<BTreeMap<Spi, SaException>>>>,
+    exceptions: Arc<Vec<ExceptionShard>>,
     /// The connections of the SAs for outbound packets, because a security policy has only an SPI.
     connections: SpiMap<ConnectionId>,
 }
@@ -251,20 +268,32 @@ impl AccessTable {
     /// translated or it has ever moved to another configured connection.
     #[must_use]
     pub fn exception(&self, spi: Spi) -> Option<&SaException> {
-        self.exceptions.get(usize::from(shard_of(spi)))?.get(&spi)
+        self.exceptions.get(usize::from(shard_of(spi)))?.by_spi.get(&spi)
+    }
+
+    /// Returns whether the rules for an SA's packets are certain to depend only on the connection
+    /// that it was installed with.
+    #[inline]
+    pub(crate) fn shares_verdicts(&self, sa: &InboundSa) -> bool {
+        let shard = self.exceptions.get(usize::from(shard_of(sa.spi())));
+        !self.checks_selectors
+            && !sa.is_transport()
+            && shard.is_none_or(|shard| shard.summary & ExceptionShard::bit(sa.spi()) == 0)
     }
 
     /// Sets or removes an SA's overrides of its connection and address translation.
     pub fn set_exception(&mut self, spi: Spi, exception: Option<SaException>) {
         let shards = Arc::make_mut(&mut self.exceptions);
-        shards.resize_with(SHARDS.into(), Arc::default);
-        let Some(shard) = shards.get_mut(usize::from(shard_of(spi))).map(Arc::make_mut) else {
+        shards.resize_with(SHARDS.into(), ExceptionShard::default);
+        let Some(shard) = shards.get_mut(usize::from(shard_of(spi))) else {
             return;
         };
+        let by_spi = Arc::make_mut(&mut shard.by_spi);
         match exception {
-            Some(exception) => shard.insert(spi, exception),
-            None => shard.remove(&spi),
+            Some(exception) => by_spi.insert(spi, exception),
+            None => by_spi.remove(&spi),
         };
+        shard.summary = by_spi.keys().fold(0, |bits, spi| bits | ExceptionShard::bit(*spi));
     }
 
     /// Returns whether both tables are known to agree, apart from their per-SA overrides.
@@ -276,7 +305,9 @@ impl AccessTable {
 
     /// Returns the [shards](shard_of) in which the per-SA overrides of both tables may differ.
     pub(crate) fn changed_shards(&self, other: &Self) -> impl Iterator<Item = u8> {
-        let shard = |it: &Self, at: u8| it.exceptions.get(usize::from(at)).map(Arc::as_ptr);
+        let shard = |it: &Self, at: u8| {
+            it.exceptions.get(usize::from(at)).map(|it| Arc::as_ptr(&it.by_spi))
+        };
         let count = if Arc::ptr_eq(&self.exceptions, &other.exceptions) { 0 } else { SHARDS };
         (0..count).filter(move |at| shard(self, *at) != shard(other, *at))
     }

@@ -189,6 +189,10 @@ impl<P: Port> Nodes<P> {
         let mut places = Runs::new();
         self.find_outbound(context, named, outgoing, &mut places);
         let extras = self.prefetch_outbound_sas(context, &places, outgoing);
+        if extras.has(Extras::SEPARATE_INTEGRITY) {
+            let sas = places.keys().filter_map(|place| self.sad.outbound(place?));
+            sas.for_each(|outbound| outbound.sa.cipher().prefetch_description());
+        }
         if extras.has(Extras::TRANSPORT) {
             self.screen_for_transport::<K>(context, &places, outgoing);
         }

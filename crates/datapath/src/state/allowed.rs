@@ -1,14 +1,17 @@
 //! A cache of the destinations that each SA's access rules allow, so that the cost of an
 //! established flow does not depend on the number of rules, services and mapped prefixes.
+//!
+//! The SAs of one connection share their entries where they can. With thousands of peers, the entries
+//! then stay in the CPU's cache, and survive rekeys.
 
-use crate::control::access::shard_of;
+use crate::control::access::{NO_SHARD, shard_of};
 use crate::control::tables::Tables;
 use crate::nodes::access::{Passing, passing};
 use crate::state::key::Key;
 use crate::state::shift::Shift;
 use holdfast_ipsec::{InboundSa, Spi};
 
-/// The largest number of entries. They take 1 MiB for IPv4. A cache miss costs one search of the
+/// The largest number of entries. They take 1.25 MiB for IPv4. A cache miss costs one search of the
 /// rules.
 const ENTRIES_MAX: usize = 1 << 15;
 /// The hash multiplier: odd, and without a regular bit pattern. The hash needs no secret, because a
@@ -28,14 +31,16 @@ pub(crate) enum Allowed<A> {
 /// A destination that an SA may reach from every source, or from every source that is mapped alike.
 #[derive(Debug, Clone, Copy)]
 struct Entry<A> {
-    /// The SPI, the protocol and the destination port. No SA has the SPI 0.
-    tag: u64,
+    /// The ID of the connection if `tag` has the group [`NO_SHARD`], and otherwise the SPI.
+    holder: u64,
+    /// The holder's group, the protocol and the destination port.
+    tag: u32,
     version: u32,
     destination: A,
     allowed: Allowed<A>,
 }
 
-const _: () = assert!(size_of::<Entry<u32>>() == 32);
+const _: () = assert!(size_of::<Entry<u32>>() == 40);
 
 /// A direct-mapped cache of the destinations that access rules allow, for one IP version.
 #[derive(Debug)]
@@ -50,7 +55,8 @@ impl<K: Key> AllowedCache<K> {
     /// Creates an empty cache for a worker with room for `flows` flows.
     pub(crate) fn new(flows: usize) -> Self {
         let allowed = Allowed::Unchanged;
-        let empty = Entry { tag: 0, version: 0, destination: K::Bits::default(), allowed };
+        let empty =
+            Entry { holder: 0, tag: 0, version: 0, destination: K::Bits::default(), allowed };
         let entries = vec![empty; flows.next_power_of_two().min(ENTRIES_MAX)].into();
         Self { entries, installed: [0; _] }
     }
@@ -71,15 +77,23 @@ impl<K: Key> AllowedCache<K> {
         flow: &K,
     ) -> Option<Allowed<K::Bits>> {
         let (source, destination) = flow.addresses();
+        let (holder, group) = if tables.access.shares_verdicts(sa) {
+            (sa.connection().get(), NO_SHARD)
+        } else {
+            (sa.spi().get().into(), shard_of(sa.spi()))
+        };
         // No cached answer depends on the source port.
-        let tag = flow.protocol_and_ports() >> 16 | u64::from(sa.spi().get()) << 32;
+        let tag = (flow.protocol_and_ports() >> 16) as u32 | u32::from(group) << 24;
         let folded = (destination.into() >> 64) as u64 ^ destination.into() as u64;
-        let hash = (folded.wrapping_mul(MULTIPLIER) ^ tag).wrapping_mul(MULTIPLIER);
+        let hash = (folded.wrapping_mul(MULTIPLIER) ^ holder.rotate_left(32) ^ u64::from(tag))
+            .wrapping_mul(MULTIPLIER);
         let at = (hash >> (u64::BITS - ENTRIES_MAX.ilog2())) as usize & (self.entries.len() - 1);
-        let (entry, group) = (self.entries.get_mut(at)?, shard_of(sa.spi()));
+        let entry = self.entries.get_mut(at)?;
         let version =
             tables.versions.of_rules(group).wrapping_add(self.installed[usize::from(group)]);
-        if entry.tag == tag && entry.destination == destination && entry.version == version {
+        if (entry.holder, entry.tag, entry.destination, entry.version)
+            == (holder, tag, destination, version)
+        {
             match entry.allowed {
                 Allowed::Mapped(shift) if shift.apply(source).is_none() => {}
                 allowed => return Some(allowed),
@@ -87,7 +101,7 @@ impl<K: Key> AllowedCache<K> {
         }
         let (passing, allowed) = passing(tables, sa, *flow)?;
         if passing == Passing::Destination {
-            *entry = Entry { tag, version, destination, allowed };
+            *entry = Entry { holder, tag, version, destination, allowed };
         }
         Some(allowed)
     }

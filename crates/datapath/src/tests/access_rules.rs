@@ -239,3 +239,19 @@ fn sa_follows_its_connections_access_rules_and_is_blocked_if_the_connection_is_u
     bench.tables.access.suspend([ConnectionId::of("free")].into());
     assert_eq!(reaches(&mut bench), [0, 0]);
 }
+
+#[test]
+fn sa_that_moves_to_another_connection_does_not_use_the_cached_verdicts_of_the_first() {
+    let mut bench = Bench::new();
+    bench.tables.access = AccessTable::new(book(&[
+        ("test", Some(&[udp_port(COMMON, 80)])),
+        ("other", Some(&[udp_port(COMMON, 81)])),
+    ]));
+    let (spi, moved) =
+        (bench.spi(), SaException { connection: ConnectionId::of("other"), mapping: None });
+    for (exception, expected) in [(None, [1, 0]), (Some(moved), [0, 1]), (None, [1, 0])] {
+        bench.tables.access.set_exception(spi, exception);
+        bench.publish();
+        assert_eq!([80, 81].map(|port| forwarded(&mut bench, &[to_port(port)])), expected);
+    }
+}

@@ -12,6 +12,10 @@ use crate::simd::schedule::RoundKeys;
 /// The number of SIMD vectors that AES-CBC encrypts in parallel, enough to keep the CPU's AES units
 /// busy.
 const VECTORS: usize = 8;
+/// The number of vectors for the last packets of a batch, or for the few of a burst with mixed
+/// ciphers. Idle lanes cost as much as busy ones.
+const FEW_VECTORS: usize = 2;
+
 /// The state of the packets being encrypted with AES-CBC in parallel, one per SIMD lane.
 #[repr(C, align(64))]
 pub(super) struct Lanes<'k, const LANES: usize> {
@@ -29,13 +33,13 @@ pub(super) struct Lanes<'k, const LANES: usize> {
 /// An AES-CBC kernel that encrypts `LANES` packets in parallel.
 pub(super) trait Encrypt<const LANES: usize> {
     /// Encrypts `count` blocks of each SIMD lane's packet with AES-CBC. With `SAME`, all lanes use
-    /// the first lane's key.
+    /// the first lane's key. Only the lanes of the first `USED` vectors are encrypted.
     ///
     /// # Safety
     /// The CPU must support the instructions that the kernel uses. Each lane's `next` pointer must
     /// be valid for `count` blocks, and nothing else may access these blocks, except lanes that
     /// duplicate that lane.
-    unsafe fn encrypt<const ROUNDS: usize, const SAME: bool>(
+    unsafe fn encrypt<const ROUNDS: usize, const SAME: bool, const USED: usize>(
         lanes: &mut Lanes<'_, LANES>,
         count: usize,
     );
@@ -58,19 +62,19 @@ macro_rules! encrypt_by {
 
         impl Encrypt<$lanes> for $kernel {
             #[target_feature(enable = $features)]
-            unsafe fn encrypt<const ROUNDS: usize, const SAME: bool>(
+            unsafe fn encrypt<const ROUNDS: usize, const SAME: bool, const USED: usize>(
                 lanes: &mut Lanes<'_, $lanes>,
                 count: usize,
             ) {
                 let Lanes { keys: [first, ..], table, chains, next } = lanes;
                 let (chains, next) = (chains.as_chunks_mut().0, next.as_chunks::<$width>().0);
-                let mut state = [$join([_mm_setzero_si128(); $width]); VECTORS];
-                for at in 0..VECTORS {
+                let mut state = [$join([_mm_setzero_si128(); $width]); USED];
+                for at in 0..USED {
                     state[at] = $join(chains[at]);
                 }
                 for number in 0..count {
                     let same = $join([load(&first[0]); $width]);
-                    for at in 0..VECTORS {
+                    for at in 0..USED {
                         let mut plain = [_mm_setzero_si128(); $width];
                         for (plain, next) in plain.iter_mut().zip(next[at]) {
                             // SAFETY: the caller guarantees that each pointer is valid for `count`
@@ -84,7 +88,7 @@ macro_rules! encrypt_by {
                         if ROUND < ROUNDS {
                             let same = $join([load(&first[ROUND]); $width]);
                             let keys = table[ROUND].as_chunks().0;
-                            for at in 0..VECTORS {
+                            for at in 0..USED {
                                 let keys = if SAME { same } else { $join(keys[at]) };
                                 state[at] = $round(state[at], keys);
                             }
@@ -92,7 +96,7 @@ macro_rules! encrypt_by {
                     });
                     let same = $join([load(&first[ROUNDS]); $width]);
                     let keys = table[ROUNDS].as_chunks().0;
-                    for at in 0..VECTORS {
+                    for at in 0..USED {
                         let keys = if SAME { same } else { $join(keys[at]) };
                         state[at] = $last(state[at], keys);
                         for (sealed, next) in $part(state[at]).into_iter().zip(next[at]) {
@@ -101,7 +105,7 @@ macro_rules! encrypt_by {
                         }
                     }
                 }
-                for at in 0..VECTORS {
+                for at in 0..USED {
                     chains[at] = $part(state[at]);
                 }
             }
@@ -193,16 +197,26 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
                 lanes.next[lane] = lanes.next[busy];
             }
         }
-        if lanes.keys.iter().all(|keys| std::ptr::eq(*keys, lanes.keys[0])) {
-            // SAFETY: the key can only be created on a CPU that supports the instructions, and
-            // `count` blocks were just taken from each packet.
-            unsafe { E::encrypt::<ROUNDS, true>(&mut lanes, count) };
-        } else {
-            lanes.fill_table::<ROUNDS>();
+        let few = LANES / VECTORS * FEW_VECTORS;
+        let has_few = in_flight[few..].iter().all(|packet| packet.bytes.is_empty());
+        let is_same = lanes.keys.iter().all(|keys| std::ptr::eq(*keys, lanes.keys[0]));
+        if !is_same {
+            if has_few {
+                lanes.fill_table::<ROUNDS>(few)
+            } else {
+                lanes.fill_table::<ROUNDS>(LANES)
+            }
             has_table = true;
-            // SAFETY: as above.
-            unsafe { E::encrypt::<ROUNDS, false>(&mut lanes, count) };
         }
+        let kernel = match (is_same, has_few) {
+            (true, true) => E::encrypt::<ROUNDS, true, FEW_VECTORS>,
+            (true, false) => E::encrypt::<ROUNDS, true, VECTORS>,
+            (false, true) => E::encrypt::<ROUNDS, false, FEW_VECTORS>,
+            (false, false) => E::encrypt::<ROUNDS, false, VECTORS>,
+        };
+        // SAFETY: the key can only be created on a CPU that supports the instructions, and `count`
+        // blocks were just taken from each packet.
+        unsafe { kernel(&mut lanes, count) };
     }
     if has_table {
         lanes.table[..=ROUNDS].as_flattened_mut().iter_mut().for_each(Zeroize::zeroize);
@@ -210,10 +224,11 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
 }
 
 impl<const LANES: usize> Lanes<'_, LANES> {
+    #[inline]
     #[target_feature(enable = "avx2,aes")]
-    fn fill_table<const ROUNDS: usize>(&mut self) {
+    fn fill_table<const ROUNDS: usize>(&mut self, lanes: usize) {
         for (round, row) in self.table.iter_mut().enumerate().take(ROUNDS + 1) {
-            for (place, keys) in row.iter_mut().zip(self.keys) {
+            for (place, keys) in row.iter_mut().zip(&self.keys[..lanes]) {
                 *place = load(&keys[round]);
             }
         }
