@@ -4,6 +4,7 @@
 mod abort;
 mod eap;
 mod rekey_refusal;
+mod roaming;
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

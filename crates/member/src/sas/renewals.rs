@@ -190,9 +190,14 @@ impl Renewals {
     /// previous owner may have accepted it. This cannot happen for SAs created after the failover.
     pub(crate) fn ambiguous(&mut self, spi: Spi, sequence: u64) {
         let Some(child) = self.children.get_mut(&spi) else { return };
+        let is_first = child.heard.is_none();
         child.heard = Some(child.heard.unwrap_or(0).max(sequence));
         let subject = child.subject;
-        let Some(plan) = self.plans.get(&subject) else { return };
+        let Some(plan) = self.plans.get_mut(&subject) else { return };
+        if is_first && plan.failures > 1 && subject == Subject::Child(spi) {
+            // Refusals did no harm while the SA was idle, so they must not use up its attempts.
+            (plan.failures, plan.begun, plan.urgent_again) = (1, false, Nanos::ZERO);
+        }
         if plan.policy == TakeoverPolicy::Strict {
             child.continuity = Continuity::Ambiguous;
         } else if !plan.begun {

@@ -110,7 +110,7 @@ impl Sas {
         let predecessor = replaces.or_else(|| locally_rekeyed_child(cx, engine, ike, parameters));
         let policy = cx.config.takeover_policy(&parameters.connection);
         // A client that has accepted a rekey accepts the next one, unless it has since moved behind
-        // a NAT.
+        // a NAT. A horizon cannot be lowered at that move, so it must be exact beforehand.
         let accepts_rekeys = match replaces.and_then(|old| cx.replica.state().child(old)) {
             Some(old) => {
                 old.horizon_kind == HorizonKind::Ordinary
@@ -122,7 +122,9 @@ impl Sas {
             _ if cx.level() < level::HORIZON_KINDS => HorizonKind::Ordinary,
             false if may_lie_far(HorizonKind::Far, policy) => HorizonKind::Far,
             false => HorizonKind::Ordinary,
-            true if accepts_rekeys => HorizonKind::Ordinary,
+            true if accepts_rekeys && !engine.may_move_behind_nat(inbound_spi) => {
+                HorizonKind::Ordinary
+            }
             true => HorizonKind::Exact,
         };
         let rate_pps = predecessor.and_then(|old| self.grants.busy.rate_pps(now, old));

@@ -292,6 +292,22 @@ impl Peer {
         self.port_shift = self.port_shift.saturating_add(1_111);
     }
 
+    /// Makes the peer offer MOBIKE when it connects.
+    pub fn offer_mobike(&mut self) {
+        self.ike().offer_mobike();
+    }
+
+    /// Moves a peer that uses MOBIKE behind a NAT.
+    pub fn move_behind_nat(&mut self, now: Nanos) {
+        self.remap();
+        self.ike().move_behind_nat(now);
+        for child in self.ike.children() {
+            if let Some(pair) = self.pairs.get_mut(&child.inbound_spi) {
+                pair.parameters.encapsulation = child.encapsulation;
+            }
+        }
+    }
+
     /// Initiates the simulated peer's IKE connection to the cluster.
     pub fn connect(&mut self, now: Nanos) {
         self.connecting = Some(self.installed);

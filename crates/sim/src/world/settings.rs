@@ -8,6 +8,7 @@
 //!   renamed.NAME      the new name of a connection
 //!   identity.NAME     the `remote_id` of a connection: an IPv4 address or a name
 //!   key.NAME          the pre-shared key of a connection
+//!   strict.NAME       if present, the connection has the failover policy `strict`
 //!   ca.NAME           the CAs of a connection: "other" for a CA that issued no peer's
 //!                     certificate, or "both"
 //!   requires.NAME     the groups that a connection requires, "admins staff"
@@ -93,6 +94,9 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         }
         if let Some(key) = text("key", &connection.name) {
             connection.psk = key.as_bytes().into();
+        }
+        if text("strict", &connection.name).is_some() {
+            connection.policy = holdfast_ike::TakeoverPolicy::Strict;
         }
         if let Some(cas) = text("ca", &connection.name) {
             let pem = [OTHER_CA, if cas == "both" { CA } else { "" }].concat();

@@ -85,6 +85,67 @@ fn simulator_notices_the_long_outage_of_a_client_without_an_exact_horizon() {
     }
 }
 
+fn kinds(world: &World) -> Vec<HorizonKind> {
+    let state = world.node(owner(world)).unwrap().member().state();
+    state.children().map(|child| child.horizon_kind).collect()
+}
+
+fn rekey_from_gateway(world: &mut World) {
+    let child_spi = world.peers()[0].acknowledged().next().map(|spi| spi.get());
+    let (first, selection) = (owner(world), ChangeSas { child_spi, ..ChangeSas::default() });
+    world.ask(first, OperatorRequest::change_sas(SaChange::Rekey, selection));
+    world.run_for_ms(100);
+}
+
+/// Kills the owner, and asserts that the first peer is answered within `ms`.
+fn assert_resumes_after_crash(world: &mut World, ms: u64) {
+    world.kill(owner(world));
+    let start = world.now();
+    world.run_until(ms, |world| world.peers()[0].was_answered_since(start)).expect("answers");
+}
+
+#[test]
+fn client_that_accepts_a_rekey_and_then_moves_behind_a_nat_resumes_after_a_crash() {
+    let mut world = world(Setup { logins: vec![Login::Password], ..Setup::default() });
+    world.peers_mut()[0].offer_mobike();
+    let mut world = connect(world);
+    rekey_from_gateway(&mut world);
+    assert_eq!(world.peers()[0].rekeys(), 1);
+    let now = world.now();
+    world.peers_mut()[0].move_behind_nat(now);
+    world.peers_mut()[0].refuse_rekeys(RekeyRefusal::Refuses(12_345));
+    send(&mut world, Some(1_000_000), 1_100);
+    assert_resumes_after_crash(&mut world, 3_000);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn rekey_that_a_client_accepts_behind_a_nat_counts_until_its_own_next_rekey() {
+    let mut world = world(Setup { logins: vec![Login::Password], nat: true, ..Setup::default() });
+    world.peers_mut()[0].offer_mobike();
+    let mut world = connect(world);
+    rekey_from_gateway(&mut world);
+    assert_eq!(kinds(&world), [HorizonKind::Ordinary]);
+    rekey_all(&mut world);
+    assert_eq!(kinds(&world), [HorizonKind::Exact]);
+}
+
+#[test]
+fn far_horizon_is_rekeyed_once_after_a_change_to_strict() {
+    let mut world = settings::configured(Setup { members: 5, ..Setup::default() });
+    world.run_until(TIMEOUT_MS, |world| world.revision().is_some()).expect("a stable revision");
+    let first = owner(&world);
+    settings::change(&mut world, first, settings::edit("strict.peers", Some("yes")));
+    world.run_until(TIMEOUT_MS, |world| settings::all_use(world, 2)).expect("the change");
+    assert_eq!(kinds(&world), [HorizonKind::Far]);
+    for _ in 0..2 {
+        assert_resumes_after_crash(&mut world, 300);
+        world.run_for_ms(300);
+        assert_eq!((kinds(&world), world.peers()[0].rekeys()), (vec![HorizonKind::Ordinary], 1));
+    }
+    assert_invariants(&mut world);
+}
+
 fn client() -> World {
     let logins = vec![Login::Password];
     connected(Setup { logins, sync_us: 0, held_packets: 16_384, ..Setup::default() })
@@ -111,17 +172,10 @@ fn client_with_an_exact_horizon_loses_no_packet_at_any_rate_or_in_a_switchover()
 
 #[test]
 fn packets_of_a_client_stop_waiting_once_it_has_accepted_a_rekey() {
-    let kinds = |world: &World| -> Vec<HorizonKind> {
-        let state = world.node(owner(world)).unwrap().member().state();
-        state.children().map(|child| child.horizon_kind).collect()
-    };
     let mut world = client();
     rekey_all(&mut world);
     assert_eq!(kinds(&world), [HorizonKind::Exact]);
-    let child_spi = world.peers()[0].acknowledged().next().map(|spi| spi.get());
-    let (first, selection) = (owner(&world), ChangeSas { child_spi, ..ChangeSas::default() });
-    world.ask(first, OperatorRequest::change_sas(SaChange::Rekey, selection));
-    world.run_for_ms(100);
+    rekey_from_gateway(&mut world);
     let before = held(&world);
     rekey_all(&mut world);
     assert_eq!((kinds(&world), held(&world)), (vec![HorizonKind::Ordinary], before));

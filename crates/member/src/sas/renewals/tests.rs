@@ -118,6 +118,19 @@ fn traffic_from_a_peer_that_refuses_a_rekey_does_not_exhaust_the_rekey_attempts(
 }
 
 #[test]
+fn refusals_while_an_sa_is_idle_do_not_delay_its_rekey_when_its_packets_are_dropped() {
+    let (mut renewals, mut now) = (takeover(1, TakeoverPolicy::Renew), Nanos::ZERO);
+    while let Some(due) = renewals.due() {
+        now = due;
+        renewals.next(now).into_iter().for_each(|renewal| renewals.failed(now, renewal.subject));
+    }
+    renewals.ambiguous(spi(0), 1);
+    assert_eq!(renewals.next(now.plus_ms(limits::RENEWAL_PAUSE_MS_MAX)).len(), 1);
+    renewals.failed(now, Subject::Child(spi(0)));
+    assert!(!renewals.is_stranded(spi(0)));
+}
+
+#[test]
 fn peer_without_replay_counter_sync_is_rekeyed_after_failover() {
     let mut renewals = takeover(2, TakeoverPolicy::Sync);
     renewals.ambiguous(spi(0), 5);
