@@ -31,6 +31,7 @@ mod help;
 pub mod host_setup;
 mod lists;
 mod pages;
+mod password;
 mod render;
 mod request;
 mod settings;

@@ -22,6 +22,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("holdfast-dpdk-types", 1),
     ("holdfast-eap", 1),
     ("holdfast-ipsec", 1),
+    ("holdfast-netdev", 1),
     ("holdfast-pki", 1),
     ("holdfast-cluster", 2),
     ("holdfast-datapath", 2),

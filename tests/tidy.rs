@@ -224,6 +224,7 @@ const COMPONENTS: &[(&str, &str, &str)] = &[
     ("settings", "Keeper", "settings"),
     ("crls", "CrlKeeper", "crls"),
     ("disconnects", "Disconnects", "disconnects"),
+    ("nat", "Nat", "nat"),
     ("steering", "SteeringCheck", "steering"),
 ];
 
@@ -287,6 +288,7 @@ const UNSAFE_PLACES: &[&str] = &[
     "dpdk-wrap",
     "crates/dpdk-sys",
     "crates/crypto/src/simd",
+    "crates/netdev/src/sys",
     "appliance/common/os.rs",
     "appliance/common/life_locks.rs",
 ];

@@ -5,27 +5,8 @@
 //! and authenticating a GUE packet. A joined packet takes that path once. Its virtio header gives
 //! the size of the segments, so a host that forwards the packet splits it again.
 
-use holdfast_packet::checksum::{Sum, checksum};
-use holdfast_packet::ipv4::{self, PROTOCOL_TCP};
-use holdfast_packet::ipv6;
+use holdfast_packet::virtio::{HEADER_LEN as VIRTIO_HEADER_LEN, Run, Segment, addresses};
 use std::io::{IoSlice, Write};
-
-/// The length of the `virtio_net_hdr` that precedes each packet on the TUN device.
-const VIRTIO_HEADER_LEN: usize = 10;
-/// The virtio flag with which the kernel trusts the payload, and computes the TCP checksum only if
-/// the packet leaves the host.
-const NEEDS_CHECKSUM: u8 = 1;
-const GSO_TCP_V4: u8 = 1;
-const GSO_TCP_V6: u8 = 4;
-
-const TCP_HEADER_LEN: usize = 20;
-const TCP_FLAGS_AT: usize = 13;
-const TCP_CHECKSUM_AT: usize = 16;
-const ACK: u8 = 0x10;
-const PSH: u8 = 0x08;
-
-/// The maximum length of a joined packet, which must fit into the length field of its IP header.
-const JOINED_BYTES_MAX: usize = u16::MAX as usize;
 
 /// The writes for one batch of IP packets. The packets of each flow keep their order.
 #[derive(Debug)]
@@ -40,7 +21,7 @@ impl<'a> Writes<'a> {
     /// Adds an IP packet whose length field has been checked.
     pub(super) fn push(&mut self, packet: &'a [u8]) {
         let segment = Segment::parse(packet);
-        let ports = segment.map(|it| it.word(0));
+        let ports = segment.map(|it| it.ports());
         if let Some(next) = segment.filter(|it| !it.payload.is_empty()) {
             // The ports of a fragment or of a packet with options are unknown, so no segment with
             // the same addresses may overtake it.
@@ -52,13 +33,7 @@ impl<'a> Writes<'a> {
                 return;
             }
         }
-        self.0.push(Joined {
-            packet,
-            ports,
-            first: segment,
-            others: Vec::new(),
-            len: packet.len(),
-        });
+        self.0.push(Joined { packet, ports, run: segment.map(Run::new), others: Vec::new() });
     }
 
     /// Writes the packets to a TUN device that expects virtio headers. Returns the numbers of
@@ -88,148 +63,44 @@ struct Joined<'a> {
     packet: &'a [u8],
     /// Both ports of `packet`, if it is a TCP segment.
     ports: Option<u32>,
-    /// The parts of `packet`, if it is a TCP segment.
-    first: Option<Segment<'a>>,
+    /// `packet` and `others`, if `packet` is a TCP segment.
+    run: Option<Run<'a>>,
     others: Vec<Segment<'a>>,
-    /// The length of `packet` and of the payloads of `others`.
-    len: usize,
 }
 
 impl<'a> Joined<'a> {
-    /// Appends a segment of the same flow, if splitting the result would give the same segments.
     fn append(&mut self, next: Segment<'a>) -> bool {
-        let Some(first) = self.first else { return false };
-        let last = self.others.last().unwrap_or(&first);
-        let continues = last.flags() == ACK
-            && next.flags() & !PSH == ACK
-            && last.sequence().wrapping_add(last.payload.len() as u32) == next.sequence()
-            && last.payload.len() == first.payload.len()
-            && next.payload.len() <= first.payload.len()
-            && self.len + next.payload.len() <= JOINED_BYTES_MAX
-            && first.has_headers_of(&next)
-            // The kernel does not check a joined packet, so a damaged segment must go alone.
-            && (!self.others.is_empty() || first.is_intact())
-            && next.is_intact();
-        if continues {
-            self.len += next.payload.len();
-            self.others.push(next);
-        }
+        let continues = self.run.as_mut().is_some_and(|run| run.append(next));
+        self.others.extend(continues.then_some(next));
         continues
     }
 
     /// Writes several segments as one packet. Returns `false` if there is only one, or if the device
     /// refuses.
     fn write_joined(&self, tun: &mut impl Write) -> bool {
-        let Some((first, last)) = self.first.zip(self.others.last()) else { return false };
-        let headers = first.joined_headers(self.len, last.flags());
-        let mut parts = vec![IoSlice::new(&headers), IoSlice::new(first.payload)];
+        let Some(run) = self.run.filter(|_| !self.others.is_empty()) else { return false };
+        let headers = run.headers(&[]);
+        let mut parts =
+            vec![IoSlice::new(&headers), IoSlice::new(&self.packet[run.headers_len()..])];
         parts.extend(self.others.iter().map(|it| IoSlice::new(it.payload)));
         tun.write_vectored(&parts).is_ok()
     }
 }
 
-/// A TCP segment directly behind an IPv6 header, or behind an IPv4 header that has no options and
-/// forbids fragmentation, so that its identification has no meaning (RFC 6864).
-#[derive(Debug, Clone, Copy)]
-struct Segment<'a> {
-    ip: &'a [u8],
-    tcp: &'a [u8],
-    payload: &'a [u8],
-}
-
-impl<'a> Segment<'a> {
-    fn parse(packet: &'a [u8]) -> Option<Self> {
-        let (ip, rest) = match packet {
-            [0x45, _, _, _, _, _, 0x40, 0, _, PROTOCOL_TCP, ..] => {
-                packet.split_at_checked(ipv4::HEADER_LEN)?
-            }
-            [0x60..=0x6f, _, _, _, _, _, PROTOCOL_TCP, ..] => {
-                packet.split_at_checked(ipv6::HEADER_LEN)?
-            }
-            _ => return None,
-        };
-        let (tcp, payload) = rest.split_at_checked(usize::from(rest.get(12)? >> 4) * 4)?;
-        (tcp.len() >= TCP_HEADER_LEN).then_some(Self { ip, tcp, payload })
-    }
-
-    const fn is_v4(&self) -> bool {
-        self.ip.len() == ipv4::HEADER_LEN
-    }
-
-    /// Returns the 32 bits at an offset in the TCP header. The first are the two ports.
-    fn word(&self, at: usize) -> u32 {
-        u32::from_be_bytes([self.tcp[at], self.tcp[at + 1], self.tcp[at + 2], self.tcp[at + 3]])
-    }
-
-    fn sequence(&self) -> u32 {
-        self.word(4)
-    }
-
-    fn flags(&self) -> u8 {
-        self.tcp[TCP_FLAGS_AT]
-    }
-
-    /// Returns whether a segment of the same flow has the same traffic class with its ECN mark,
-    /// flow label, hop limit, acknowledgement, window and options.
-    fn has_headers_of(&self, other: &Self) -> bool {
-        let (class_len, hops_at) = if self.is_v4() { (2, 8) } else { (4, 7) };
-        let fixed = [8..TCP_FLAGS_AT, TCP_FLAGS_AT + 1..TCP_CHECKSUM_AT];
-        self.ip[..class_len] == other.ip[..class_len]
-            && self.ip[hops_at] == other.ip[hops_at]
-            && fixed.into_iter().all(|range| self.tcp[range.clone()] == other.tcp[range])
-            && self.tcp[TCP_CHECKSUM_AT + 2..] == other.tcp[TCP_CHECKSUM_AT + 2..]
-    }
-
-    /// Returns the sum of the pseudo-header for `len` bytes of TCP header and payload.
-    fn pseudo_header(&self, len: usize) -> Sum {
-        Sum::new().with(addresses(self.ip)).with_word(PROTOCOL_TCP.into()).with_word(len as u16)
-    }
-
-    fn is_intact(&self) -> bool {
-        let sum = self.pseudo_header(self.tcp.len() + self.payload.len());
-        (!self.is_v4() || Sum::new().with(self.ip).is_valid())
-            && sum.with(self.tcp).with(self.payload).is_valid()
-    }
-
-    /// Returns the virtio, IP and TCP headers of a joined packet of `len` bytes that begins with
-    /// this segment.
-    fn joined_headers(&self, len: usize, flags: u8) -> Vec<u8> {
-        let ip_len = self.ip.len();
-        let mut headers = Vec::with_capacity(VIRTIO_HEADER_LEN + ip_len + self.tcp.len());
-        headers.extend([NEEDS_CHECKSUM, if self.is_v4() { GSO_TCP_V4 } else { GSO_TCP_V6 }]);
-        for field in [ip_len + self.tcp.len(), self.payload.len(), ip_len, TCP_CHECKSUM_AT] {
-            headers.extend_from_slice(&(field as u16).to_ne_bytes());
-        }
-        headers.extend_from_slice(self.ip);
-        headers.extend_from_slice(self.tcp);
-        let (ip, tcp) = headers[VIRTIO_HEADER_LEN..].split_at_mut(ip_len);
-        if self.is_v4() {
-            put(ip, 2, len as u16);
-            put(ip, 10, 0);
-            put(ip, 10, checksum(ip));
-        } else {
-            put(ip, 4, (len - ip_len) as u16);
-        }
-        tcp[TCP_FLAGS_AT] = flags;
-        put(tcp, TCP_CHECKSUM_AT, !self.pseudo_header(len - ip_len).finish());
-        headers
-    }
-}
-
-/// Returns the source and destination addresses of an IP packet.
-fn addresses(packet: &[u8]) -> &[u8] {
-    let is_v6 = packet.first().is_some_and(|first| first >> 4 == 6);
-    packet.get(if is_v6 { 8..ipv6::HEADER_LEN } else { 12..ipv4::HEADER_LEN }).unwrap_or_default()
-}
-
-fn put(header: &mut [u8], at: usize, value: u16) {
-    header[at..at + 2].copy_from_slice(&value.to_be_bytes());
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_packet::checksum::{Sum, checksum};
+    use holdfast_packet::virtio::{GSO_TCP_V4, GSO_TCP_V6, NEEDS_CHECKSUM};
     use std::io;
+
+    const TCP_CHECKSUM_AT: usize = 16;
+    const ACK: u8 = 0x10;
+    const PSH: u8 = 0x08;
+
+    fn put(header: &mut [u8], at: usize, value: u16) {
+        header[at..at + 2].copy_from_slice(&value.to_be_bytes());
+    }
 
     /// A TUN device that keeps each write, and refuses joined packets if its flag is set.
     #[derive(Default)]

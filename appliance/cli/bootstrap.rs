@@ -19,19 +19,26 @@
 
 mod member;
 mod peer;
+mod remote_access;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unit;
 
+pub(super) use member::configuration;
+pub(super) use remote_access::CERTIFICATE_FILE;
+pub use remote_access::RemoteAccess;
+
 use crate::common::pki::{self, PkiError, write_private};
 use crate::config::{Config, ConfigError, Prefix, Problem};
 use holdfast_cluster::SettingMap;
+use holdfast_dpdk_types::Device;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use zeroize::Zeroizing;
 
 /// The names of the other files and directories that `holdfast cluster new` creates beside the
@@ -68,6 +75,8 @@ pub enum Shared {
     /// The exported settings of a lost cluster that is being rebuilt, whose IPsec peers and backend
     /// servers are already configured.
     Restored(SettingMap),
+    /// The remote access gateway that `holdfast init` sets up.
+    RemoteAccess(Rc<RemoteAccess>),
 }
 
 /// The IP addresses, backend servers and IKE connections of a cluster that is installed for the
@@ -79,7 +88,7 @@ pub struct Service {
     /// The next hop to peers outside the common address's subnet.
     pub gateway: Option<Ipv4Addr>,
     /// The cluster's IP address on the inside network, which is the backend servers' next hop to
-    /// the peers' inner addresses.
+    /// the peers' inner addresses. It equals `common` if one network serves both sides.
     pub inside: InterfaceAddress,
     /// The targets (backend servers) to configure in the new cluster.
     pub targets: Vec<Target>,
@@ -88,6 +97,12 @@ pub struct Service {
 }
 
 impl Service {
+    /// Returns whether one network serves both sides. Peers are then translated to the common address.
+    #[must_use]
+    pub fn is_one_network(&self) -> bool {
+        self.inside.address == self.common.address
+    }
+
     /// Returns the outside and the inside addresses of `count` shards. They follow the common
     /// address, and start at the inside address.
     #[must_use]
@@ -111,10 +126,27 @@ pub struct Member {
     pub second_address: Option<SocketAddr>,
     /// The member's own address on the inside network, which health checks need.
     pub inside_address: Option<Ipv4Addr>,
-    /// The devices of the outside and inside ports, or `None` for a witness.
-    pub ports: Option<[String; 2]>,
+    /// The devices of the outside and inside ports, one device for both, or `None` for a witness.
+    pub ports: Option<Vec<String>>,
     /// The devices of the outside and inside ports of each shard after shard 0.
     pub shard_ports: Vec<[String; 2]>,
+}
+
+impl Member {
+    /// Returns a member with one cluster link and no further shards.
+    #[must_use]
+    pub fn new(id: u64, name: &str, address: SocketAddr, ports: Option<Vec<String>>) -> Self {
+        let (name, shard_ports) = (name.to_owned(), Vec::new());
+        Self { id, name, address, second_address: None, inside_address: None, ports, shard_ports }
+    }
+}
+
+/// Returns whether `device` names a kernel interface, and not a DPDK device.
+pub(super) fn is_interface_name(device: &str) -> bool {
+    let is_part = |it: char| it.is_ascii_alphanumeric() || matches!(it, '.' | '_' | '-');
+    (1..libc::IFNAMSIZ).contains(&device.len())
+        && device.chars().all(is_part)
+        && device.parse::<Device>().is_err()
 }
 
 /// The start of the name that a further member on a machine has for its directories and its unit.
@@ -219,6 +251,9 @@ fn write_peer_and_target_files(
         let text = peer::swanctl(cluster, service, connection);
         write_private(&peer.join("swanctl.conf"), text.as_bytes())?;
     }
+    if service.targets.is_empty() {
+        return Ok(());
+    }
     let targets = peer::targets(cluster, service);
     Ok(write_private(&draft.join("targets.sh"), targets.as_bytes())?)
 }
@@ -240,12 +275,17 @@ fn write_member_files(
     }
     let key = directory.join(format!("{own}.key"));
     fs::rename(ca.join(format!("{own}.key")), &key).map_err(file(&key))?;
-    let text = member::configuration(plan, member);
+    let text = configuration(plan, member);
     write_private(&directory.join("holdfast.toml"), text.as_bytes())?;
     if let Some(instance) = plan.instance_of(member) {
         for shard in 0..plan.shards.unwrap_or(1) {
             let file = directory.join(format!("{}.service", unit::name(&instance, shard)));
             write_private(&file, unit::text(&instance, shard).as_bytes())?;
+        }
+    }
+    if let Shared::RemoteAccess(gateway) = &plan.shared {
+        for (name, content) in gateway.files() {
+            write_private(&directory.join(name), content.as_bytes())?;
         }
     }
     let Shared::First(service) = &plan.shared else { return Ok(()) };

@@ -14,8 +14,9 @@ mod doctor;
 mod events;
 mod explain;
 mod flow;
-mod hooks;
+pub(super) mod hooks;
 mod host;
+mod init;
 mod lease;
 mod manual;
 mod refusals;
@@ -71,7 +72,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Configuration", &["config", "connection", "service", "target", "user", "client"]),
     ("Certificates", &["credential", "crl"]),
-    ("Cluster", &["cluster", "join", "switchover"]),
+    ("Cluster", &["init", "cluster", "join", "switchover"]),
     ("Host and appliance", &["host", "system", "console"]),
     ("Background processes", &["exporter", "guardian", "hooks"]),
 ];
@@ -142,7 +143,7 @@ enum Command {
     /// Manage the users who log in with a name and password (EAP).
     #[command(subcommand)]
     User(user::UserCommand),
-    /// Replace the gateway's certificate on all members.
+    /// Renew or replace the gateway's certificate on all members.
     #[command(subcommand)]
     Credential(credential::CredentialCommand),
     /// List or refresh the downloaded certificate revocation lists (CRLs).
@@ -160,6 +161,18 @@ enum Command {
     /// Create or upgrade a cluster, and manage members and certificates.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Set up this machine as a remote access VPN gateway, and start it.
+    ///
+    /// The command finds the interface, address, router and DNS servers, chooses an address pool and
+    /// the timing, creates the certificates, and writes /etc/holdfast. The interface stays in use for
+    /// everything else, such as SSH. The command overwrites no existing setup, and contacts no other
+    /// host.
+    #[command(after_help = examples![
+        "holdfast init --public vpn.example.org",
+        "holdfast init --public vpn.example.org --floating 10.0.1.100 --dry-run",
+        "holdfast init --public vpn.example.org --certificate-file fullchain.pem --key-file privkey.pem",
+    ])]
+    Init(init::InitArguments),
     /// Add this machine to a cluster, with a token from `holdfast cluster invite`.
     ///
     /// The command checks this machine, creates a private key, gets its certificate from the
@@ -336,6 +349,7 @@ impl Arguments {
             Command::Service(command) => service::run(shards, command, screen),
             Command::Target(command) => target::run(shards, command, screen),
             Command::Cluster(command) => cluster::run(shards, selected, command, screen),
+            Command::Init(arguments) => init::run(&arguments),
             Command::Join(arguments) => cluster::join::run(socket, &arguments, screen),
             Command::Handover(arguments) => switchover::run(socket, arguments),
             Command::Capture(arguments) => capture::run(socket, &arguments, screen),

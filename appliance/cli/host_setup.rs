@@ -9,8 +9,11 @@
 //! will use once its network is up, is never rebound.
 
 mod doctor;
+mod firewall;
 mod in_use;
+pub(super) mod network;
 mod nics;
+pub(super) mod sharing;
 mod tuning;
 
 pub use doctor::{Finding, Verdict, examine};
@@ -217,8 +220,13 @@ fn nics_of(traffic: &Traffic) -> impl Iterator<Item = String> {
 /// the node is `None`.
 fn reservations(shards: &[Config], root: &Path) -> Vec<(Option<u16>, u32)> {
     let mut sums: Vec<(Option<u16>, u32)> = Vec::new();
-    for (node, mb) in traffic_of(shards).filter_map(Demand::of).flat_map(|it| it.reservations(root))
-    {
+    // A machine that shares its interfaces keeps its memory for its other work.
+    let is_dedicated = |it: &&Traffic| {
+        [&it.outside, &it.inside].iter().any(|port| port.shared_interface().is_none())
+            || it.dpdk.peak_pps_per_worker.is_some()
+    };
+    let demands = traffic_of(shards).filter(is_dedicated).filter_map(Demand::of);
+    for (node, mb) in demands.flat_map(|it| it.reservations(root)) {
         match sums.iter_mut().find(|(known, _)| *known == node) {
             // Two daemons cannot share a page.
             Some((_, sum)) => *sum = sum.next_multiple_of(PAGE_MB).saturating_add(mb),

@@ -18,6 +18,7 @@ use serde_json::json;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
@@ -189,18 +190,31 @@ pub(super) fn reading_inputs_once(commands: impl FnOnce() -> Outcome) -> Outcome
     outcome
 }
 
-pub(super) fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, Fault> {
-    let read = || {
-        let read = if file == Path::new("-") {
-            files::read_stream(std::io::stdin(), max_bytes)
-        } else {
-            files::read(file, max_bytes)
-        };
-        read.map_err(|error| error.to_string())
-    };
-    let read = INPUTS.with_borrow_mut(|inputs| match inputs {
+/// Calls `read`, unless [`reading_inputs_once`] already has the content of `file`.
+fn read_once(
+    file: &Path,
+    read: impl FnOnce() -> io::Result<Zeroizing<Vec<u8>>>,
+) -> Result<Zeroizing<Vec<u8>>, String> {
+    let read = || read().map_err(|error| error.to_string());
+    INPUTS.with_borrow_mut(|inputs| match inputs {
         Some(inputs) => inputs.entry(file.to_owned()).or_insert_with(read).clone(),
         None => read(),
+    })
+}
+
+/// Reads a new password like [`read_secret`], but asks for it if standard input is a terminal.
+pub(super) fn read_password(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
+    if file != Path::new("-") || !io::stdin().is_terminal() {
+        return read_secret(file);
+    }
+    read_once(file, super::password::prompt)
+        .map_err(|what| Fault::failure(what, "run the command again; nothing was changed"))
+}
+
+pub(super) fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, Fault> {
+    let read = read_once(file, || match file == Path::new("-") {
+        true => files::read_stream(io::stdin(), max_bytes),
+        false => files::read(file, max_bytes),
     });
     read.map_err(|error| {
         Fault::failure(

@@ -486,6 +486,8 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
             "inside_up",
             "lease_left_us",
             "member_address",
+            "nat_ports",
+            "nat_ports_free",
             "notices",
             "now_unix_ms",
             "outside_up",

@@ -67,6 +67,8 @@ pub(crate) enum Request {
     Claim(Secret),
     /// Asks to add the member whose daemon now listens on this address.
     Admit(Secret, SocketAddr),
+    /// Asks to add the member as a witness, even if the token is for a full member.
+    AdmitWitness(Secret, SocketAddr),
 }
 
 /// The request to record an invitation.
@@ -112,6 +114,9 @@ pub(crate) enum Response {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct MemberOffer {
     pub(crate) witness: bool,
+    /// Whether the cluster understands [`Request::AdmitWitness`], and can do without the full member.
+    #[serde(default)]
+    pub(crate) may_be_witness: bool,
     /// The members that stay in the cluster, or the only member if it is replaced.
     pub(crate) members: Vec<OfferedMember>,
     /// The local sections of the owner's file, as TOML.
@@ -151,11 +156,22 @@ pub(crate) struct Grant {
     pub(crate) ca: String,
     /// The CA's key, for a full member of a cluster that keeps the key on its members.
     pub(crate) ca_key: Option<String>,
+    /// The key that renews the gateway's certificate. It accompanies `ca_key`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gateway_ca_key: Option<String>,
+}
+
+impl Grant {
+    /// Erases the keys of both CAs.
+    pub(crate) fn erase_keys(&mut self) {
+        zeroize::Zeroize::zeroize(&mut self.ca_key);
+        zeroize::Zeroize::zeroize(&mut self.gateway_ca_key);
+    }
 }
 
 impl Drop for Grant {
     fn drop(&mut self) {
-        zeroize::Zeroize::zeroize(&mut self.ca_key);
+        self.erase_keys();
     }
 }
 

@@ -18,6 +18,7 @@
 mod ca_key;
 mod credentials;
 pub(crate) mod files;
+pub(crate) mod gateway_ca;
 pub(crate) mod pinned;
 mod rotation;
 

@@ -28,7 +28,7 @@ pub(crate) struct SessionRecord {
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(crate) enum SessionEvent {
     Start(SessionFields),
-    /// The peer of a VPN session has other addresses or another connection.
+    /// The peer of a VPN session has other addresses, other NAT ports or another connection.
     Update(SessionFields),
     End(SessionFields),
     /// The VPN session is still open. This record outlives the start record in a rotated journal.
@@ -50,6 +50,9 @@ pub(crate) struct SessionFields {
     pub(crate) connection: String,
     pub(crate) outer: String,
     pub(crate) inner: Vec<String>,
+    /// The peer's NAT ports, each as `ADDRESS:FIRST-LAST`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) nat: Vec<String>,
     pub(crate) start: Timestamp,
     pub(crate) updated: Timestamp,
     pub(crate) end: Option<Timestamp>,
@@ -87,6 +90,7 @@ impl SessionFields {
             connection: peer.connection.clone(),
             outer: peer.outer.clone(),
             inner: peer.inner.clone(),
+            nat: usage.nat.iter().map(ToString::to_string).collect(),
             start: Timestamp(usage.start_s),
             updated: Timestamp(usage.updated_s),
             end: None,

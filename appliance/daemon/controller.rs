@@ -81,6 +81,7 @@ use reload::FileEdits;
 use resources::ResourceWatch;
 use services::ServiceReports;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use stopwatch::Stopwatch;
 use timer::Timer;
@@ -756,8 +757,12 @@ impl Controller {
                     match &event {
                         MemberEvent::OwnershipTaken { owner, .. } => {
                             self.parts.kernel_ports.announce(Some(owner.epoch));
+                            self.parts.workers.set_owner(true);
                         }
-                        MemberEvent::OwnershipLost { .. } => self.parts.kernel_ports.announce(None),
+                        MemberEvent::OwnershipLost { .. } => {
+                            self.parts.kernel_ports.announce(None);
+                            self.parts.workers.set_owner(false);
+                        }
                         _ => {}
                     }
                     self.events.targets.follow(self.parts.member.state().settings());
@@ -793,12 +798,14 @@ impl Controller {
     fn flush_backlog(&mut self) -> Result<(), ControllerError> {
         let (parts, rollback) = (&mut self.parts, &self.rollback);
         parts.tables.catch_up();
+        let mut published = None;
         let give = |pending| match pending {
             PendingCommand::Command(worker, command) => parts
                 .workers
                 .send(worker, command)
                 .map_err(|command| PendingCommand::Command(worker, command)),
             PendingCommand::Tables(tables) => {
+                published = Some(Arc::clone(&tables));
                 parts.tables.publish(tables);
                 Ok(())
             }
@@ -811,6 +818,9 @@ impl Controller {
             }
         };
         self.backlog.flush(|worker| parts.workers.queued_commands(worker), give);
+        if let Some(tables) = published {
+            parts.workers.follow(&tables);
+        }
         parts.workers.unsent_frames = self.backlog.dropped_frames;
         if self.backlog.has_overflowed() { Err(ControllerError::Backlog) } else { Ok(()) }
     }

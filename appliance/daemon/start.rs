@@ -414,6 +414,8 @@ fn member_config(
                 v4: [traffic.outside.address, traffic.inside.address],
                 v6: [traffic.outside.address_ipv6, traffic.inside.address_ipv6],
                 to_kernel: [&traffic.outside, &traffic.inside].map(|port| port.kernel.is_some()),
+                is_shared: [&traffic.outside, &traffic.inside]
+                    .map(|port| port.shared_interface().is_some()),
             },
             ike: IkeConfig { steering: workers.steering(), ..ike_config(traffic, workers.count()) },
             targets: traffic.targets.clone(),
@@ -505,6 +507,7 @@ fn addresses_of(traffic: &config::Traffic, shard: u8) -> Addresses {
         outside_v6: addresses.outside_ipv6,
         further_commons: additional.collect(),
         mapped_ports: addresses.mapped_ports.clone().into(),
+        nat: addresses.nat.clone(),
         shards: addresses.shards.clone().map(|all| Shards {
             own: shard,
             outside: all.outside,

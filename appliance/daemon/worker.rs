@@ -1,4 +1,4 @@
-//! Runs [`holdfast_datapath::Worker`]s on DPDK ports.
+//! Runs [`holdfast_datapath::Worker`]s on DPDK ports and shared kernel interfaces.
 //!
 //! This module starts DPDK, opens the two ports, gives each worker one queue of each port, runs the
 //! workers in their own threads, and passes commands and events. It never inspects packets.
@@ -35,6 +35,7 @@ mod pools;
 mod port_monitor;
 mod ports;
 mod queues;
+mod shared;
 mod sleep;
 mod steering;
 mod thread;
@@ -48,9 +49,9 @@ pub use steering::MovingAddresses;
 
 use crate::common::life_locks::LifeLocks;
 use crate::config;
-use builder::{ControllerRings, WorkerBuilder};
+use builder::{ControllerRings, InsideQueue, WorkerBuilder};
 use holdfast_datapath::{
-    Counters, DropReason, Handoff, LeaseCell, Metric, PortMacs, PuntClass, TablesPublisher,
+    Counters, DropReason, Handoff, LeaseCell, Metric, PortMacs, PuntClass, Tables, TablesPublisher,
     WorkerCommand, WorkerEvent,
 };
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
@@ -61,6 +62,7 @@ use holdfast_replica::Timing;
 use port_monitor::PortMonitor;
 use ports::Ports;
 use queues::{QueueCounts, QueueWatch, Sample};
+use shared::{AnyQueue, ClaimsThread};
 use std::sync::Arc;
 use std::{fmt, io};
 use thread::{ThreadOptions, WakeSignals, WorkerThread};
@@ -120,6 +122,14 @@ pub enum WorkerError {
         /// The I/O error from reading a kernel interface's MAC address.
         source: io::Error,
     },
+    /// A kernel interface cannot be shared.
+    #[error("cannot share the interface {interface} with the kernel: {source}")]
+    Shared {
+        /// The name of the interface.
+        interface: String,
+        /// The step that failed, with the system's error.
+        source: io::Error,
+    },
     /// The packet pool does not fit into the configured memory.
     #[error(transparent)]
     TooLittleMemory(#[from] TooLittleMemory),
@@ -150,6 +160,7 @@ pub struct WorkerSet {
     /// the threads end before their ports stop.
     threads: Vec<WorkerThread>,
     workers: Vec<Controls>,
+    claims: Vec<ClaimsThread>,
     /// The MAC addresses of the outside and inside ports.
     macs: [MacAddr; 2],
     /// The index of the inside port among the monitored ports. It is 0 if both sides share a port.
@@ -181,24 +192,27 @@ struct Controls {
 /// # Errors
 /// See [`WorkerError`]. DPDK cannot be started a second time in the same process.
 pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<WorkerSet, WorkerError> {
-    let Ports { eal, pool, held, handoff, outside, inside, local, local_queues, queues } =
+    let Ports { eal, pool, held, handoff, outside, inside, local, local_queues, queues, claims } =
         ports::open(plan)?;
     let mac = local.as_ref().map(|(_, mac)| *mac);
     let mut local_queues = local_queues.into_iter();
     let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
     let macs = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
     let inside_port = usize::from(inside.is_some());
-    let steering =
-        steering::steer_esp(&outside.handle, plan.outside.queues, plan.nat_traversal_port);
+    let steering = outside
+        .dpdk()
+        .map(|port| steering::steer_esp(port, plan.outside.queues, plan.nat_traversal_port));
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
     // With several workers, packets also arrive from other workers, which no port signals.
-    let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
+    let mut sockets =
+        if let [only] = &queues[..] { ports::sockets(&ports, only) } else { Vec::new() };
     let monitor = PortMonitor::start(ports, plan.lease.clone(), Arc::clone(&plan.wake))
         .map_err(WorkerError::Thread)?;
     let mut set = WorkerSet {
         macs,
         inside_port,
-        steering,
+        steering: steering.unwrap_or_default(),
+        claims,
         port_monitor: Some(monitor),
         dpdk: Some((eal, pool)),
         ..WorkerSet::default()
@@ -228,11 +242,16 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
             ports: std::mem::take(&mut sockets),
         };
         let (thread, rings) = match queues {
-            (outside, Some(inside)) if is_plain => {
+            (AnyQueue::Dpdk(outside), Some(AnyQueue::Dpdk(inside))) if is_plain => {
                 let build = move || builder.on_ports(outside, inside);
                 WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)
             }
             (outside, inside) => {
+                let inside = match inside {
+                    Some(queue) => InsideQueue::Own(queue),
+                    None if vlans[0] == vlans[1] => InsideQueue::SameNetwork(tables.reader()),
+                    None => InsideQueue::OtherVlan,
+                };
                 let build = move || builder.on_trunks(outside, inside, vlans);
                 WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)
             }
@@ -264,6 +283,16 @@ impl WorkerSet {
     /// Returns the MAC addresses of the outside and inside ports.
     pub const fn macs(&self) -> PortMacs {
         PortMacs { outside: self.macs[0], inside: self.macs[1] }
+    }
+
+    /// Makes the filters of the shared interfaces follow newly published tables.
+    pub fn follow(&mut self, tables: &Tables) {
+        self.claims.iter_mut().for_each(|claims| claims.follow(tables));
+    }
+
+    /// Adds or removes the routes from this machine to the peers, if an interface is shared.
+    pub fn set_owner(&mut self, is_owner: bool) {
+        self.claims.iter_mut().for_each(|claims| claims.set_owner(is_owner));
     }
 
     /// Wakes all worker threads, so that they notice a new ownership lease immediately.

@@ -1,6 +1,7 @@
 //! The cluster benchmark: the zero-loss rate of three real members against a bare worker's, and the
 //! packets lost at a start from idle, a rekey, a switchover and a kill. `perf/README.md` describes
-//! the method. With `--mixed`, the same rig runs the benchmark in [`mixed`].
+//! the method. With `--mixed`, the same rig runs the benchmark in [`mixed`], and with
+//! `--nat-flows` the benchmark in [`nat`].
 //!
 //! ```text
 //!   swarm ==IKE over the testbed's network==> holdfastd x 3 <==Raft==>     bare worker
@@ -19,6 +20,7 @@ mod esp;
 mod measure;
 mod mix;
 mod mixed;
+mod nat;
 #[path = "../support/report.rs"]
 #[allow(
     dead_code,
@@ -84,6 +86,10 @@ struct Arguments {
     /// Measure the cycles per packet with mixed traffic instead, as ./perf/run mixed does.
     #[arg(long, conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "mpps", "memory_mb"])]
     mixed: bool,
+    /// Measure commit times and the lease while peers open 100000 NAT flows a second instead,
+    /// or as many as --mpps says.
+    #[arg(long, conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "memory_mb", "mixed", "json", "results"])]
+    nat_flows: bool,
     /// With --mixed, connect this many peers.
     #[arg(long, requires = "mixed", default_value_t = mixed::TUNNELS, value_parser = clap::value_parser!(u32).range(1_000..=100_000))]
     tunnels: u32,
@@ -138,6 +144,9 @@ fn perform(arguments: &Arguments) -> Result {
     catch_signals()?;
     clean_up_on_panic();
     clean_up_orphans()?;
+    if arguments.nat_flows {
+        return nat::run(arguments);
+    }
     if arguments.mixed {
         return mixed::run(arguments);
     }

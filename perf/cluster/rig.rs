@@ -61,6 +61,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) vlan: Option<u16>,
     /// The function that returns the connections and services, given the targets' names.
     pub(crate) settings: &'a dyn Fn(&[String]) -> String,
+    /// Further options of every target, one per line.
+    pub(crate) target_options: &'a str,
     pub(crate) population: Population,
 }
 
@@ -103,7 +105,8 @@ impl<S: Source> Rig<S> {
         if cpus < 2 {
             return Err("the benchmark needs at least two CPUs".into());
         }
-        let Plan { programs, size, profile, memory_mb, vlan, settings, population } = plan;
+        let Plan { programs, size, profile, memory_mb, vlan, settings, target_options, population } =
+            plan;
         let free_mb =
             2 * fs::read_to_string("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages")?
                 .trim()
@@ -135,6 +138,7 @@ impl<S: Source> Rig<S> {
         cluster.change_settings(|text| {
             text.replace("memory_mb = 64\nidle = \"adaptive\"", &dpdk)
                 .replace("[outside]", &outside)
+                .replace("[[target]]\n", &format!("[[target]]\n{target_options}"))
         })?;
         let traffic = Arc::new(Mutex::new(source(&switch)));
         let of_swarm = Arc::clone(&traffic);
@@ -255,6 +259,7 @@ impl Rig {
             settings: &|_| {
                 connection_table() + "esp_proposals = [\"aes128gcm16\"]\nesn = \"require\"\n"
             },
+            target_options: "",
             population: Population::default(),
         };
         Self::start(arguments, plan, |switch| Traffic::new(Arc::clone(switch)))

@@ -461,7 +461,14 @@ static void time_tape(bool has_ended)
 static uint16_t play(unsigned port, struct rte_mbuf **packets, uint16_t room)
 {
         uint16_t count = RTE_MIN(shared->tape_frames - worker.tape.played[port], (uint64_t)room);
-        time_tape(count == 0);
+        /* With a rate, only one port's tape is played. Late frames wait, and are not lost. */
+        if (shared->pps) {
+                advance_clock();
+                uint64_t due = port == shared->ingress ? (worker.now_ns - shared->start_ns) * 1e-9 * shared->pps : 0;
+                count = RTE_MIN((uint64_t)count, due - RTE_MIN(due, worker.tape.played[port]));
+        } else {
+                time_tape(count == 0);
+        }
         if (!count || rte_pktmbuf_alloc_bulk(pool, packets, count))
                 return 0;
         uint64_t start = fenced_tsc();

@@ -198,7 +198,7 @@ impl Source for Tape {
 }
 
 /// Wraps a peer's ESP packet in UDP and IP. Only IPv6 has a UDP checksum (RFC 3948, 2.1).
-fn outer_packet(sa: &OutboundSa, ecn: u8, esp: &[u8]) -> Result<Vec<u8>> {
+pub(crate) fn outer_packet(sa: &OutboundSa, ecn: u8, esp: &[u8]) -> Result<Vec<u8>> {
     let port = udp::PORT_NAT_TRAVERSAL;
     let ports = udp::Repr { source_port: port, destination_port: port };
     let mut datagram = [&ports.bytes_without_checksum(esp.len())[..], esp].concat();

@@ -43,6 +43,7 @@ pub(crate) fn config() -> MemberConfig {
                 further_commons: std::sync::Arc::default(),
                 shards: None,
                 mapped_ports: std::sync::Arc::default(),
+                nat: holdfast_member::NatConfig::default(),
             },
             port_macs: PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, 1]),

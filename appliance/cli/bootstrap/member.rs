@@ -1,18 +1,18 @@
 //! Generates a cluster member's `holdfast.toml`, in the order and wording of the complete example
 //! configuration.
 
-use super::{Member, Plan, Service, Shared, peer};
+use super::{Member, Plan, Service, Shared, is_interface_name, peer};
 use crate::config::shared;
 use holdfast_cluster::SettingMap;
 use holdfast_dpdk_types::Device;
 use std::fmt::Write;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use toml::Table;
 use zeroize::Zeroizing;
 
 /// Returns the configuration file of `member`. Paths are relative, so that the cluster member's
 /// directory can be copied anywhere.
-pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
+pub(in crate::cli) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
     let Member { id, name, ports, .. } = member;
     let instance = plan.instance_of(member);
     let directory = instance.as_deref().unwrap_or("holdfast");
@@ -37,13 +37,18 @@ pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
     text += "\n[cluster]\n";
     explained(&mut text, "ca = \"ca.pem\"", "Paths are relative to this file.");
     let _ = write!(text, "certificate = \"member-{id}.pem\"\nkey = \"member-{id}.key\"\n");
+    if let Shared::RemoteAccess(gateway) = &plan.shared {
+        let timing = format!("timing = \"{}\"", gateway.timing);
+        explained(&mut text, &timing, "Sets how quickly a failed owner is detected.");
+    }
     text += &members(plan);
     text += &shards(plan, member);
     let Some(ports) = ports else { return Zeroizing::new(text) };
     match &plan.shared {
+        Shared::RemoteAccess(gateway) => Zeroizing::new(text + &gateway.sections()),
         Shared::First(service) => {
             text += &addresses(service);
-            text += &devices(ports, member.inside_address);
+            text += &devices(ports, member);
             text += "\n[tunnel]\n";
             let fail_open = "If all targets fail their health checks, use them anyway.";
             explained(&mut text, "fail_open = true", fail_open);
@@ -52,7 +57,7 @@ pub(super) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<String> {
             Zeroizing::new(text)
         }
         Shared::Restored(settings) => {
-            text += &devices(ports, member.inside_address);
+            text += &devices(ports, member);
             text += &notices(member.address, settings);
             text +=
                 "\n# The cluster-wide configuration of the previous cluster, including its keys.\n";
@@ -84,7 +89,7 @@ fn notices(own: SocketAddr, settings: &SettingMap) -> String {
 
 /// Appends an option and its comment to a generated configuration file, aligned as in the example
 /// configuration.
-fn explained(text: &mut String, setting: &str, comment: &str) {
+pub(super) fn explained(text: &mut String, setting: &str, comment: &str) {
     let _ = writeln!(text, "{setting:<42} # {comment}");
 }
 
@@ -131,30 +136,52 @@ fn addresses(service: &Service) -> String {
         "The common address (cluster VIP) that peers connect to.",
     );
     let way_back = "The targets' next hop for replies to peers.";
-    explained(&mut text, &format!("inside = \"{}\"", inside.address), way_back);
+    if !service.is_one_network() {
+        explained(&mut text, &format!("inside = \"{}\"", inside.address), way_back);
+    }
     let _ = writeln!(text, "outside_prefix = \"{}\"", common.network);
     let gateway = match service.gateway {
         Some(gateway) => format!("outside_gateway = \"{gateway}\""),
         None => "# outside_gateway = \"...\"".to_owned(),
     };
     explained(&mut text, &gateway, "The router for peers that are not on that network.");
-    let _ = writeln!(text, "inside_prefix = \"{}\"", inside.network);
+    if !service.is_one_network() {
+        let _ = writeln!(text, "inside_prefix = \"{}\"", inside.network);
+    }
+    if service.targets.is_empty() {
+        explained(&mut text, "inside_hosts = true", "Peers reach the hosts of the inside network.");
+    }
     text
 }
 
-fn devices([outside, inside]: &[String; 2], inside_address: Option<Ipv4Addr>) -> String {
-    let quoted = |device: &str| toml::Value::from(device).to_string();
-    let mut text = format!(
-        "\n[outside]\ndevice = {}\n\n[inside]\ndevice = {}\n",
-        quoted(outside),
-        quoted(inside)
-    );
-    if let Some(address) = inside_address {
+/// Returns the section of the only port, on an interface where the kernel has `address`.
+pub(super) fn shared_interface(name: &str, address: IpAddr) -> String {
+    let mut text = "\n[outside]\n".to_owned();
+    let device = format!("device = {}", toml::Value::from(name));
+    explained(&mut text, &device, "Serves both sides, and is shared with the kernel.");
+    explained(&mut text, &format!("address = \"{address}\""), "This machine's own address.");
+    text
+}
+
+fn devices(ports: &[String], member: &Member) -> String {
+    if let [only] = ports
+        && is_interface_name(only)
+    {
+        return shared_interface(
+            only,
+            member.inside_address.map_or(member.address.ip(), Into::into),
+        );
+    }
+    let mut text = String::new();
+    for (side, device) in ["outside", "inside"].iter().zip(ports) {
+        let _ = writeln!(text, "\n[{side}]\ndevice = {}", toml::Value::from(device.as_str()));
+    }
+    if let Some(address) = member.inside_address {
         explained(&mut text, &format!("address = \"{address}\""), "The source of health checks.");
         text += "kernel = \"hfinside\"\n";
     }
     // CPU pinning matters only for physical NICs.
-    if outside.parse::<Device>().is_ok_and(|device| !device.is_virtual()) {
+    if ports.first().is_some_and(|it| it.parse::<Device>().is_ok_and(|it| !it.is_virtual())) {
         text += "\n[dpdk]\n";
         explained(
             &mut text,
@@ -180,6 +207,13 @@ fn connections(cluster: &str, service: &Service) -> String {
         );
         let inner = format!("remote_ts = [{}]", inner.join(", "));
         explained(&mut text, &inner, "The peer's networks inside the tunnel.");
+        if service.targets.is_empty() {
+            let local = format!("local_ts = [\"{}\"]", service.inside.network);
+            explained(&mut text, &local, "The networks that the peer reaches.");
+        }
+        if service.is_one_network() {
+            explained(&mut text, "source_nat = true", "Other hosts see the common address.");
+        }
     }
     text
 }

@@ -22,9 +22,13 @@ pub(super) fn swanctl(
     let name = swanctl::section(cluster);
     let inner: Vec<_> = connection.inner.iter().map(ToString::to_string).collect();
     let key = swanctl::quoted(&connection.key);
+    let (behind, selector) = match service.targets.is_empty() {
+        true => (service.inside.network.to_string(), service.inside.network.to_string()),
+        false => (common.to_string(), format!("{common}/32")),
+    };
     let about = format!(
         "strongSwan configuration for the peer {} of the cluster {cluster}. Install it as /etc/swanctl/conf.d/{name}.conf.
-After `swanctl --load-all`, the first packet to {common} brings up the tunnel.",
+After `swanctl --load-all`, the first packet to {behind} brings up the tunnel.",
         connection.name
     );
     let common = common.to_string();
@@ -37,7 +41,7 @@ After `swanctl --load-all`, the first packet to {common} brings up the tunnel.",
         child: &[
             swanctl::OWN_ADDRESS,
             ("local_ts", &inner.join(",")),
-            ("remote_ts", &format!("{common}/32")),
+            ("remote_ts", &selector),
             ("start_action", "trap"),
         ],
         secret: &[("id-local", &identity), ("id-remote", &common), ("secret", &key)],

@@ -140,6 +140,25 @@ fn cluster_new_writes_a_peer_config_that_matches_the_members_config() {
 }
 
 #[test]
+fn cluster_new_takes_interface_names_and_needs_no_targets() {
+    let words = "--member m1=10.0.1.10 --common 10.0.1.100/24 --gateway 10.0.1.1 --connection a=10.77.0.0/16";
+    for (more, inside_device, reached) in [
+        ("--ports eth0", "eth0", "10.0.1.0/24"),
+        ("--ports 0000:41:00.0", "0000:41:00.0", "10.0.1.0/24"),
+        ("--ports eth1,eth2 --inside 192.0.2.100/24", "net_af_packet1,iface=eth2", "192.0.2.0/24"),
+    ] {
+        let (_home, lab, ran) = lab(&format!("{words} {more}"));
+        let config = load(&lab.join("m1"));
+        let traffic = config.expect_traffic();
+        assert_eq!(traffic.inside.device, inside_device);
+        assert_eq!(traffic.connections[0].source_nat.is_on(), traffic.has_one_port());
+        let peer = fs::read_to_string(lab.join("peers/a/swanctl.conf")).unwrap();
+        assert!(peer.contains(&format!("remote_ts = {reached}")), "{peer}");
+        assert!(!ran.out.contains("targets.sh") && !lab.join("targets.sh").exists());
+    }
+}
+
+#[test]
 fn cluster_new_supports_witnesses_and_per_member_ports() {
     let words =
         format!("{WORDS} --witness m2 --name home --ports m3=net_tap0,iface=a,net_tap1,iface=b");
@@ -164,7 +183,7 @@ fn cluster_new_reports_all_argument_errors_at_once_and_writes_nothing() {
     let home = tempfile::tempdir().unwrap();
     let words = "--member m1=10.99.0 --member m2=10.99.0.2 --member m2=10.99.0.2 --member peers=10.99.0.4 \
         --witness m9 --common 198.51.100.0/24 --gateway 192.0.2.1 --inside 192.0.2.100/24 \
-        --ports m1=0000:41:00.0 --target web1=192.0.3.1 --target web2=192.0.2.100 \
+        --ports m1=a,b,c --target web1=192.0.3.1 --target web2=192.0.2.100 \
         --connection road=10.77.0.1/16 --connection six=fd77::/64 --psk-file other=key";
     let ran = new_cluster(&home.path().join("a lab"), words);
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
@@ -176,7 +195,7 @@ fn cluster_new_reports_all_argument_errors_at_once_and_writes_nothing() {
         "--member peers: this name is reserved; ",
         "--witness m9: no such member; ",
         "--common 198.51.100.0/24: expected an IPv4 host address with a prefix length; ",
-        "--ports m1=0000:41:00.0: expected 2 devices, found 1; ",
+        "--ports m1=a,b,c: expected 1 or 2 devices, found 3; ",
         "m2 has no ports; write --ports OUTSIDE,INSIDE for all members, or --ports m2=OUTSIDE,INSIDE",
         "--target web1: 192.0.3.1 is not within 192.0.2.0/24; ",
         "--target web2: 192.0.2.100 is already in use; ",
@@ -188,7 +207,7 @@ fn cluster_new_reports_all_argument_errors_at_once_and_writes_nothing() {
         assert!(ran.stderr.contains(part), "{part}\n{}", ran.stderr);
     }
     let empty = new_cluster(&home.path().join("lab"), "");
-    for option in ["--member", "--common", "--inside", "--target", "--connection"] {
+    for option in ["--member", "--common", "--inside", "--connection"] {
         assert!(
             empty.stderr.contains(&format!("{option} is required; write ")),
             "{}",

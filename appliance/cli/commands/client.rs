@@ -86,9 +86,7 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
         Some(file) => of_file(file)?,
         None => as_map(&fetch(socket, with_key)?),
     };
-    let access = ClientSettings::new(&settings, &name, &options);
-    let mut written = access.and_then(|access| profile(client, &access)).map_err(refused)?;
-    written.remarks.extend(faults_of(&settings, &name));
+    let written = generate(&settings, &name, client, &options)?;
     let kind = client.to_possible_value();
     let mut value = json!({
         "client": kind.as_ref().map(|kind| kind.get_name()),
@@ -121,6 +119,19 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
     Ok(answer)
 }
 
+/// Returns the profile for the connection `name`, with the connection's faults among its remarks.
+pub(super) fn generate(
+    settings: &SettingMap,
+    name: &str,
+    client: Client,
+    options: &ProfileOptions,
+) -> Result<Profile, Fault> {
+    let access = ClientSettings::new(settings, name, options);
+    let mut written = access.and_then(|access| profile(client, &access)).map_err(refused)?;
+    written.remarks.extend(faults_of(settings, name));
+    Ok(written)
+}
+
 /// Returns the faults that `config check` finds in a connection, for example that no peer can match
 /// it.
 fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
@@ -145,7 +156,11 @@ fn refused(unusable: Unusable) -> Fault {
 
 /// Writes a VPN client's configuration profile and, if needed, the CA certificates next to it. On
 /// failure, neither file is kept.
-fn write(output: &Path, profile: &Profile, is_secret: bool) -> Result<Vec<PathBuf>, Fault> {
+pub(super) fn write(
+    output: &Path,
+    profile: &Profile,
+    is_secret: bool,
+) -> Result<Vec<PathBuf>, Fault> {
     let fault = |error| {
         Fault::failure(error, "choose another --output; existing files are never overwritten")
     };

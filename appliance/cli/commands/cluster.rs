@@ -1,6 +1,7 @@
 //! `holdfast cluster`: creates and upgrades a cluster, and manages its members and certificates.
 
 mod certificates;
+pub(super) mod floating;
 mod invite;
 pub(super) mod join;
 mod membership;
@@ -8,6 +9,8 @@ mod new;
 mod recovery;
 mod status;
 mod upgrade;
+
+pub(super) use new::PORT_DEFAULT;
 
 use crate::cli::answer::{Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
@@ -66,12 +69,16 @@ pub(super) enum ClusterCommand {
     ///
     /// Run the printed command on the new machine. The token works once, and expires.
     ///
+    /// A gateway that still uses its machine's own address needs a floating address before a second
+    /// full member can join. The command asks for one, unless you give --floating.
+    ///
     /// Inviting needs the key of the cluster's CA. If ca.key is beside this member's ca.pem, the
     /// command returns at once, and a full member that joins gets the key too. If you keep the key
     /// off the members, run the command with --dir where the key is, and leave it running until it
     /// has signed the new certificate.
     #[command(after_help = examples![
         "holdfast cluster invite",
+        "holdfast cluster invite --floating 10.0.1.100",
         "holdfast cluster invite --replace 2",
         "holdfast cluster invite --target web1 --expires 10m",
         "# On the machine that has the CA, which need not be a member",

@@ -1,20 +1,40 @@
-//! `holdfast credential`: replaces the gateway's certificate on all members.
+//! `holdfast credential`: renews or replaces the gateway's certificate on all members.
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::bootstrap::CERTIFICATE_FILE;
+use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::render::escape;
-use crate::cli::settings::{ChangeOptions, change, entry_of, fetch, single_setting, to_toml};
+use crate::cli::settings::{ChangeOptions, entry_of, fetch, fetch_entry, put, to_toml};
+use crate::common::durable;
+use crate::common::pki::gateway_ca;
 use crate::common::programs::examples;
+use crate::config::files::{CERTIFICATE_BYTES_MAX, read_text};
 use crate::config::shared::{Document, text_of};
 use clap::{Args, Subcommand};
 use holdfast_pki::CertificateInfo;
 use serde_json::json;
 use std::path::{Path, PathBuf};
+use time::OffsetDateTime;
 use toml::{Table, Value};
 
 const LIST: &str = "credential";
+const USE_A_NAME: &str = "use the name of a [[credential]] in `holdfast config show`";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CredentialCommand {
+    /// Renew the certificate that `holdfast init` created, on all members.
+    ///
+    /// Run this command as root on any full member. The name, the key and the CA stay the same, so
+    /// tunnels stay up and client profiles remain valid.
+    #[command(after_help = examples!["holdfast credential renew"])]
+    Renew {
+        /// The name of the credential.
+        #[arg(default_value = "gateway")]
+        name: String,
+        /// This member's configuration file. The CA's key, gateway-ca.key, is beside it.
+        #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
+        config: PathBuf,
+    },
     /// Replace the certificate and private key of a credential on all members.
     ///
     /// Run this command on any member. Tunnels stay up, and new logins get the new certificate.
@@ -48,7 +68,13 @@ pub(super) struct ReplaceArguments {
 
 /// Runs a `holdfast credential` subcommand.
 pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
-    let CredentialCommand::Replace(arguments) = command;
+    match command {
+        CredentialCommand::Renew { name, config } => renew(socket, name, config),
+        CredentialCommand::Replace(arguments) => replace(socket, arguments),
+    }
+}
+
+fn replace(socket: &Path, arguments: &ReplaceArguments) -> Outcome {
     let ReplaceArguments { name, unattended, trial, .. } = arguments;
     let settings = fetch(socket, false)?;
     let old = match entry_of(&settings, LIST, name) {
@@ -57,10 +83,7 @@ pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
             let text = format!("There is no credential \"{}\"; nothing was changed.", escape(name));
             return Answer::new(text, &json!({ "changed": false }));
         }
-        Err(fault) => {
-            let next_action = "use the name of a [[credential]] in `holdfast config show`";
-            return Err(Fault::usage(fault.message, next_action));
-        }
+        Err(fault) => return Err(Fault::usage(fault.message, USE_A_NAME)),
     };
     if *unattended && settings.revisions.iter().any(|it| it.confirm_within_s > 0) {
         let fault = Fault::failure(
@@ -69,16 +92,11 @@ pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
         );
         return Err(Fault { exit: Exit::Degraded, ..fault });
     }
-    // The entry is built as from a member's file, so that a file which names the same certificate
-    // and key counts as unchanged.
-    let document = Document::parse(&as_file(arguments), Path::new(".")).map_err(|problem| {
-        Fault::failure(problem.what, "check the paths and permissions; nothing was changed")
-    })?;
-    let setting = format!("{LIST}.{name}");
-    let text = document.settings().get(&setting).map(text_of).unwrap_or_default();
-    let request = single_setting(setting.clone(), Some(text.to_owned()));
-    let mut answer = change(socket, request, trial, &setting)?;
-    if key_type(&old) != key_type(&toml::from_str(text).unwrap_or_default()) {
+    let passphrase_file = arguments.passphrase_file.as_deref();
+    let new = entry(name, &arguments.certificate_file, &arguments.key_file, passphrase_file)?;
+    let is_other_type = key_type(&old) != key_type(&new);
+    let mut answer = put(socket, LIST, name, new, trial)?;
+    if is_other_type {
         answer.notes.push(
             "warning: the new certificate has another type of key; generate and install Apple profiles again, because they name the type"
                 .to_owned(),
@@ -87,18 +105,61 @@ pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
     Ok(answer)
 }
 
-/// Returns the TOML text of one `[[credential]]` section that names the gateway's new certificate
-/// and key files, as given on the command line.
-fn as_file(arguments: &ReplaceArguments) -> String {
-    let mut entry = Table::from_iter([("name".to_owned(), Value::from(arguments.name.as_str()))]);
+/// Returns a `[[credential]]` with the content of these files. It is built as from a member's file,
+/// so that a file which names the same certificate and key counts as unchanged.
+pub(super) fn entry(
+    name: &str,
+    certificate: &Path,
+    key: &Path,
+    passphrase: Option<&Path>,
+) -> Result<Table, Fault> {
+    let mut entry = Table::from_iter([("name".to_owned(), Value::from(name))]);
     for (option, path) in [
-        ("certificate_file", Some(&arguments.certificate_file)),
-        ("key_file", Some(&arguments.key_file)),
-        ("passphrase_file", arguments.passphrase_file.as_ref()),
+        ("certificate_file", Some(certificate)),
+        ("key_file", Some(key)),
+        ("passphrase_file", passphrase),
     ] {
         entry.extend(path.map(|it| (option.to_owned(), Value::from(&*it.to_string_lossy()))));
     }
-    format!("[[{LIST}]]\n{}", to_toml(&entry))
+    let text = format!("[[{LIST}]]\n{}", to_toml(&entry));
+    let document = Document::parse(&text, Path::new(".")).map_err(|problem| {
+        Fault::failure(problem.what, "check the paths and permissions; nothing was changed")
+    })?;
+    let text = document.settings().get(&format!("{LIST}.{name}")).map(text_of).unwrap_or_default();
+    Ok(toml::from_str(text).unwrap_or_default())
+}
+
+fn renew(socket: &Path, name: &str, config: &Path) -> Outcome {
+    let mut entry = entry_of(&fetch_entry(socket, LIST, name)?, LIST, name)
+        .map_err(|fault| Fault::usage(fault.message, USE_A_NAME))?;
+    let old = entry.get("certificate").and_then(Value::as_str).unwrap_or_default();
+    let key_file = config.with_file_name(gateway_ca::KEY_FILE);
+    let chain = gateway_ca::renew(old, &key_file, OffsetDateTime::now_utc()).map_err(|error| {
+        Fault::failure(
+            escape(&format!("cannot renew the certificate: {error}")),
+            "run this command as root on a member that has gateway-ca.key, or restore that file from a backup; \
+             install a certificate from another CA with `holdfast credential replace`",
+        )
+    })?;
+    // The first member's configuration names this file, so `config apply` would bring its
+    // certificate back. It is written first, so that the daemon sees it agree with the change.
+    let file = config.with_file_name(CERTIFICATE_FILE);
+    if read_text(&file, CERTIFICATE_BYTES_MAX).is_ok_and(|it| gateway_ca::have_same_key(&it, old)) {
+        durable::replace(&file, &file.with_extension("new"), chain.as_bytes(), 0o600).map_err(
+            |error| {
+                Fault::failure(
+                    format_args!("cannot write {}: {error}", file.display()),
+                    "run this command as root",
+                )
+            },
+        )?;
+    }
+    entry.insert("certificate".to_owned(), chain.into());
+    let mut answer = put(socket, LIST, name, entry, &ChangeOptions::default())?;
+    let days = gateway_ca::CERTIFICATE_DAYS;
+    answer.text +=
+        &format!("\nThe new certificate is valid for {days} days. Clients need no change.");
+    Ok(answer)
 }
 
 /// Returns whether the gateway certificate in a `[[credential]]` section has an RSA key and, if it

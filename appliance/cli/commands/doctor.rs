@@ -1,14 +1,17 @@
 //! `holdfast doctor`: checks the local machine and its daemon for problems.
 
 use crate::cli::answer::{Answer, Outcome};
-use crate::cli::host_setup::{self, Finding, Verdict, finding, passed};
+use crate::cli::host_setup::network::HostNetwork;
+use crate::cli::host_setup::{self, Finding, Verdict, finding, passed, sharing};
 use crate::cli::render::escape_lines;
 use crate::cli::request::{self, call};
+use crate::cli::settings::{as_map, fetch};
 use crate::cli::shards::configuration::differences;
 use crate::cli::shards::{Shards, configs, daemon_unit, grouped};
 use crate::common::clock;
 use crate::config::Config;
 use crate::config::shards::socket_of;
+use crate::config::shared::config_of;
 use holdfast_api::{Problem, ResponseKind};
 use serde_json::json;
 use std::path::Path;
@@ -41,6 +44,9 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
     } else {
         findings.extend(of_shards.map(|(_, finding)| finding));
     }
+    if let Some(config) = configs.first().filter(|it| sharing::applies_to(it)) {
+        findings.extend(of_shared_interface(base, file, config));
+    }
     if shards.numbers.len() > configs.len() {
         let what = format!(
             "the cluster has {} shards, but this file describes fewer",
@@ -67,6 +73,22 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
     let answer = Answer::new(escape_lines(&text), &value)?;
     let is_well = findings.iter().all(|it| it.verdict != Verdict::Fault);
     Ok(answer.degraded_unless(is_well))
+}
+
+/// Checks for conflicts with the kernel. The file of a joined member lacks the connections and
+/// pools, so the configuration in force is preferred.
+fn of_shared_interface(socket: &Path, file: &Path, config: &Config) -> Vec<Finding> {
+    let running = || {
+        let traffic = config_of(&as_map(&fetch(socket, false).ok()?)).ok()?.traffic?;
+        Some(sharing::Running {
+            traffic,
+            members: request::cluster_status(socket).ok()?.members.len(),
+        })
+    };
+    match HostNetwork::read() {
+        Ok(host) => sharing::examine(file, config, running().as_ref(), &host),
+        Err(it) => vec![finding("interface", Verdict::Advice, it.message, it.next_action)],
+    }
 }
 
 /// Returns the label of a `holdfast doctor` check in text output. The JSON keeps its original names

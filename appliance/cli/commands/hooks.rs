@@ -92,6 +92,14 @@ fn programs(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(entries.map(|entry| entry.path()).filter(is_program).collect())
 }
 
+/// Returns whether `directory` has a hook that moves the floating addresses.
+pub(in crate::cli) fn has_address_hook(directory: &Path) -> bool {
+    let all = programs(directory).unwrap_or_default();
+    all.iter()
+        .filter_map(|it| it.file_name()?.to_str())
+        .any(|it| it.starts_with(runner::ADDRESS_HOOK))
+}
+
 fn is_leftover(name: &str) -> bool {
     name.starts_with(['.', '#'])
         || name.contains(".dpkg-")

@@ -62,6 +62,7 @@ impl Command {
             | Self::Target(Target::Certificate(_))
             | Self::Store(Store::Check { .. })
             | Self::Sessions(_)
+            | Self::Init(_)
             | Self::Join(_)
             | Self::Host(_)
             | Self::Manual { .. }

@@ -30,12 +30,16 @@ use std::process::{Command, Stdio};
 #[derive(Debug, Args)]
 #[command(after_help = examples![
     "holdfast sessions --address 10.77.0.9 --at 2026-03-17T14:30:00Z",
+    "holdfast sessions --address 10.0.1.10 --port 61234 --at 2h",
     "holdfast sessions --since yesterday --where identity=alice",
 ])]
 pub(super) struct SessionsArguments {
-    /// Show only the sessions whose peer had this inner or outer address.
+    /// Show only the sessions whose peer had this inner, outer or NAT address.
     #[arg(long, value_name = "ADDRESS")]
     address: Option<IpAddr>,
+    /// Show only the sessions whose peer had this NAT port or ICMP ID.
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
     /// Show only the sessions that were open at this time. A date alone means its midnight.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["since", "until"])]
     at: Option<Timestamp>,
@@ -80,9 +84,10 @@ pub(super) fn run(
     arguments: &SessionsArguments,
     screen: &mut Screen<'_>,
 ) -> Outcome {
-    let SessionsArguments { address, at, since, until, journal, view } = arguments;
+    let SessionsArguments { address, port, at, since, until, journal, view } = arguments;
     let filter = Filter {
         address: address.map(|address| address.to_canonical()),
+        port: *port,
         since: at.or(*since).unwrap_or(Timestamp(0)),
         until: at.or(*until).unwrap_or(Timestamp(u64::MAX)),
     };

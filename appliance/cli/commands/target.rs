@@ -54,7 +54,7 @@ pub(super) enum TargetCommand {
     /// Add or update a target on all members. Omitted options keep their values.
     #[command(after_help = examples![
         "holdfast target add web3 192.0.2.13",
-        "holdfast target add web3 192.0.2.13 --weight 2 --set delivery=gue",
+        "holdfast target add web3 192.0.2.13 --weight 2 --delivery nat",
     ])]
     Add(NewTarget),
     /// Remove a target from all members. Its flows move to other targets.
@@ -114,7 +114,11 @@ pub(super) struct NewTarget {
     /// service lists it.
     #[arg(long, value_name = "BOOL")]
     default_service: Option<bool>,
-    /// Set any other `[[target]]` option, such as `delivery=gue`. May be repeated.
+    /// The method of delivering packets. With `nat`, the target needs no preparation. A new target
+    /// has `clear` by default.
+    #[arg(long, value_name = "METHOD", value_parser = ["clear", "gue", "nat"])]
+    delivery: Option<String>,
+    /// Set any other `[[target]]` option, such as `check=tcp:80`. May be repeated.
     #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
 }
@@ -171,7 +175,9 @@ fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
     if let Some(is_member) = target.default_service {
         entry.insert("default_service".to_owned(), is_member.into());
     }
-    set_others("target", &mut entry, &target.others)?;
+    let delivery = target.delivery.iter().map(|method| format!("delivery={method}"));
+    let others: Vec<String> = delivery.chain(target.others.iter().cloned()).collect();
+    set_others("target", &mut entry, &others)?;
     put(socket, "target", &target.name, entry, &ChangeOptions::default())
 }
 

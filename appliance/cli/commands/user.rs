@@ -1,13 +1,15 @@
 //! `holdfast user`: manages the users who log in with a name and password.
 //!
-//! Passwords are read from a file or standard input, because other users of the machine can see the
-//! command line.
+//! Passwords are read from the terminal, a file or standard input, because other users of the
+//! machine can see the command line.
+
+mod profile;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
-    ChangeOptions, change, entry_of, fetch, fetch_entry, find, is_applied, put, read_secret,
+    ChangeOptions, change, entry_of, fetch, fetch_entry, find, is_applied, put, read_password,
     single_setting, text_of, to_toml,
 };
 use crate::common::plural::counted;
@@ -29,13 +31,15 @@ pub(super) enum UserCommand {
     #[command(after_help = examples!["holdfast user list"])]
     List(ListOptions),
     /// Add a user who can log in to connections with `auth = "eap"`.
-    #[command(after_help = examples!["holdfast user add alice --password-file alice.txt --group staff"])]
+    #[command(after_help = examples!["holdfast user add alice --profile apple", "holdfast user add alice --password-file alice.txt --group staff"])]
     Add {
         #[command(flatten)]
         user: UserArguments,
         /// Put the user into this group. Repeat the option for several groups.
         #[arg(long = "group", value_name = "NAME")]
         groups: Vec<String>,
+        #[command(flatten)]
+        profile: profile::UserProfile,
     },
     /// Replace a user's groups. Connected devices move to another connection or are disconnected if
     /// the new groups require it.
@@ -103,7 +107,8 @@ impl Devices {
 pub(super) struct UserArguments {
     /// The user's name, without a domain.
     name: String,
-    /// The file that contains the password on one line. Use `-` for standard input.
+    /// The file that contains the password on one line. With `-`, the command asks for the password on
+    /// a terminal, and otherwise reads standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     password_file: PathBuf,
     #[command(flatten)]
@@ -134,15 +139,25 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             let entry = with_groups(entry_of(&settings, LIST, &name)?, groups);
             put(socket, LIST, &name, entry, &trial)
         }
-        UserCommand::Add { user: UserArguments { name, password_file, trial }, groups } => {
+        UserCommand::Add {
+            user: UserArguments { name, password_file, trial },
+            groups,
+            profile,
+        } => {
             if let Some(name) = spelling(names(&find(socket, &[format!("{LIST}.{name}")])?), &name)
             {
                 return Err(Fault::usage(
                     format!("user {name:?} already exists"),
-                    "use `holdfast user passwd` to change the password",
+                    "use `holdfast user passwd` to change the password, or `holdfast client profile` for another profile",
                 ));
             }
-            put(socket, LIST, &name, new_entry(&name, groups, &password_file)?, &trial)
+            let profile = profile.prepare(socket, &name)?;
+            let entry = new_entry(&name, groups, &password_file)?;
+            let add = || put(socket, LIST, &name, entry, &trial);
+            match profile {
+                Some(profile) => profile.write_and(add),
+                None => add(),
+            }
         }
         UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
             let settings = fetch_entry(socket, LIST, &name)?;
@@ -157,7 +172,7 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
 impl UserCommand {
     /// Returns whether the user that this command adds exists with the same password and groups.
     pub(super) fn is_added(&self, socket: &Path) -> Result<bool, Fault> {
-        let Self::Add { user, groups } = self else { return Ok(false) };
+        let Self::Add { user, groups, .. } = self else { return Ok(false) };
         let entry = new_entry(&user.name, groups.clone(), &user.password_file)?;
         is_applied(socket, LIST, &user.name, &entry)
     }
@@ -195,7 +210,7 @@ fn groups_in(text: &str) -> Vec<String> {
 }
 
 fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
-    let bytes: Zeroizing<Vec<u8>> = read_secret(file)?;
+    let bytes: Zeroizing<Vec<u8>> = read_password(file)?;
     let password = only_line(&bytes).map_err(|what| {
         Fault::failure(
             format_args!("{}: {what}", file.display()),

@@ -145,6 +145,9 @@ fn modules(root: &Path) -> Option<Finding> {
 fn nics_of(traffic: &Traffic, root: &Path, shard: u8, prepare: &str) -> Vec<Finding> {
     const CHECK: &str = "cards";
     let addresses: Vec<String> = super::nics_of(traffic).collect();
+    if addresses.is_empty() && traffic.outside.shared_interface().is_some() {
+        return Vec::new();
+    }
     if addresses.is_empty() {
         return vec![passed(
             CHECK,

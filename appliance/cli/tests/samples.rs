@@ -302,6 +302,8 @@ pub(in crate::cli) fn status() -> Status {
         disconnects_dropped: 1,
         connections: 1,
         connections_unresolved: 0,
+        nat_ports: 0,
+        nat_ports_free: 0,
         notices: Vec::new(),
         users: 0,
         aead: "vaes512".into(),

@@ -179,6 +179,10 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ),
             ("fail_open_ended", "New flows no longer go to unhealthy targets."),
             (
+                "nat_ports_exhausted",
+                "A peer's new flows are dropped, because its NAT address is full or its user has its [share of the ports](limits.md#nat-ports). Each cause is reported at most once a minute.",
+            ),
+            (
                 "flow_table_full",
                 "The flow table of a worker is full and has evicted an established TCP flow. Increase `dpdk.flows`. The event is reported at most once a minute.",
             ),

@@ -4,8 +4,7 @@
 use super::client::{Client, unexpected};
 use super::token::{Token, digest_of, name_of};
 use super::{Grant, JoinError, Request, Response};
-use crate::common::systemctl::systemctl;
-use crate::common::{durable, pki};
+use crate::common::{durable, pki, systemctl};
 use crate::config::Problem;
 use clap::Args;
 use holdfast_pki::ItemKind;
@@ -36,7 +35,7 @@ pub struct JoinOptions {
     /// Do not run systemctl. Print the command that starts the program, and wait until you have
     /// run it.
     #[arg(long)]
-    no_start: bool,
+    pub(crate) no_start: bool,
 }
 
 fn parse_option(text: &str) -> Result<(String, String, Value), String> {
@@ -119,9 +118,7 @@ impl<'a> Joiner<'a> {
             KeyPair::generate()
         };
         let key = key.map_err(|error| JoinError::new(error, super::INVITE_AGAIN))?;
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let has_systemctl = std::env::split_paths(&path).any(|it| it.join("systemctl").exists());
-        if !options.no_start && !has_systemctl {
+        if !options.no_start && !systemctl::is_installed() {
             return Err(JoinError::new(
                 "this machine has no systemctl",
                 "add --no-start, and start the program yourself when the command asks for it",
@@ -166,6 +163,9 @@ impl<'a> Joiner<'a> {
         if let Some(ca_key) = &grant.ca_key {
             write(&beside("ca.key"), ca_key)?;
         }
+        if let Some(key) = &grant.gateway_ca_key {
+            write(&beside(pki::gateway_ca::KEY_FILE), key)?;
+        }
         write(self.config, text)
     }
 
@@ -175,16 +175,15 @@ impl<'a> Joiner<'a> {
         if self.options.no_start {
             return Ok(format!("waiting until you start {by_hand}"));
         }
-        if systemctl(&["enable", "--now", "--no-block", program]).is_ok() {
-            Ok(format!("started {program}"))
-        // The appliance has a read-only /etc, in which the unit is already enabled.
-        } else if systemctl(&["start", "--no-block", program]).is_ok() {
-            Ok(format!("started {program}, but could not enable it; check that it starts at boot"))
-        } else {
-            Err(JoinError::new(
+        match systemctl::enable_and_start(program) {
+            Ok(true) => Ok(format!("started {program}")),
+            Ok(false) => Ok(format!(
+                "started {program}, but could not enable it; check that it starts at boot"
+            )),
+            Err(_) => Err(JoinError::new(
                 format_args!("systemctl cannot start {program}"),
                 format!("start {by_hand} yourself, and run this command again with --no-start"),
-            ))
+            )),
         }
     }
 
@@ -208,15 +207,24 @@ pub(crate) fn names_beside(file: &Path) -> impl Iterator<Item = String> + use<> 
     entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
-fn refuse_existing_setup(config: &Path) -> Result<(), JoinError> {
+/// Returns the configuration file `config` if it exists, and the cluster's credentials beside it.
+pub(crate) fn setup_files(config: &Path) -> impl Iterator<Item = PathBuf> {
     let is_credential = |name: &String| {
-        ["ca.", "member-", "target-"].iter().any(|it| name.starts_with(it))
+        ["ca.", "gateway-ca.key", "member-", "target-"].iter().any(|it| name.starts_with(it))
             && [".pem", ".key"].iter().any(|it| name.ends_with(it))
     };
-    let credential = names_beside(config).find(is_credential).map(|it| config.with_file_name(it));
-    let Some(found) = config.exists().then(|| config.to_owned()).or(credential) else {
-        return Ok(());
-    };
+    let credentials =
+        names_beside(config).filter(is_credential).map(|it| config.with_file_name(it));
+    config.exists().then(|| config.to_owned()).into_iter().chain(credentials)
+}
+
+/// Returns whether a member's data directory has any content.
+pub(crate) fn has_data(data_dir: &Path) -> bool {
+    fs::read_dir(data_dir).into_iter().flatten().flatten().any(|it| it.file_name() != "lost+found")
+}
+
+fn refuse_existing_setup(config: &Path) -> Result<(), JoinError> {
+    let Some(found) = setup_files(config).next() else { return Ok(()) };
     Err(JoinError::new(
         format_args!("this machine is already set up: {} exists", found.display()),
         "to join again, stop the service, and move the configuration, the certificates and a member's data directory away",

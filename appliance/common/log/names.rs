@@ -49,6 +49,8 @@ const NAMES: &[(&str, &str)] = &[
     ("daemon::worker::affinity", "holdfast::worker::ports"),
     ("daemon::worker::pools", "holdfast::worker::ports"),
     ("daemon::worker::ports", "holdfast::worker::ports"),
+    ("daemon::worker::shared", "holdfast::worker::ports"),
+    ("daemon::worker::shared::claims", "holdfast::worker::ports"),
     ("daemon::worker::steering", "holdfast::worker::ports"),
     ("daemon::worker::thread", "holdfast::worker::thread"),
     ("services::guardian", "holdfast::guardian"),

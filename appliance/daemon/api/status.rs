@@ -181,6 +181,8 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         shard: reply.shard,
         connections: reply.connections as u64,
         connections_unresolved: reply.connections_unresolved as u64,
+        nat_ports: reply.nat_ports,
+        nat_ports_free: reply.nat_ports_free,
         users: reply.users as u64,
         common_address: reply.common.to_string(),
         further_common_addresses: reply.further_commons.iter().map(ToString::to_string).collect(),
@@ -467,6 +469,7 @@ fn target(reply: TargetReply) -> api::Target {
         delivery: match reply.delivery {
             Delivery::Clear => "clear".to_owned(),
             Delivery::Marked => "marked".to_owned(),
+            Delivery::Nat => "nat".to_owned(),
         },
         notice: notice.to_owned(),
         epoch,

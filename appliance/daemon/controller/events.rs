@@ -186,6 +186,9 @@ fn log(event: &MemberEvent) {
         }
         MemberEvent::FailOpen { active: true, .. } => log::warn!(event = "fail_open", "{event}"),
         MemberEvent::FailOpen { .. } => log::info!(event = "fail_open_ended", "{event}"),
+        MemberEvent::NatPortsExhausted { address, identity, ports, .. } => {
+            log::warn!(event = "nat_ports_exhausted", %address, %identity, ports, "{event}");
+        }
         MemberEvent::FlowTableFull { worker } => {
             log::warn!(event = "flow_table_full", worker, "{event}");
         }

@@ -61,9 +61,10 @@ impl Session<'_> {
             Request::Invite(Invite { digest, .. })
             | Request::Poll(digest)
             | Request::Deliver(digest, _) => (true, *digest),
-            Request::Describe(secret) | Request::Claim(secret) | Request::Admit(secret, _) => {
-                (false, digest_of(secret))
-            }
+            Request::Describe(secret)
+            | Request::Claim(secret)
+            | Request::Admit(secret, _)
+            | Request::AdmitWitness(secret, _) => (false, digest_of(secret)),
         };
         let invitations = self.view.membership.invitations();
         let is_known = self.is_ca() || invitations.get(&digest).is_some();
@@ -80,7 +81,8 @@ impl Session<'_> {
                 self.commit(&digest, InvitationStep::Certify(certificate)).map(|()| Response::Done)
             }
             Request::Describe(_) => self.describe(&digest),
-            Request::Admit(_, address) => self.admit(&digest, address),
+            Request::Admit(_, address) => self.admit(&digest, address, false),
+            Request::AdmitWitness(_, address) => self.admit(&digest, address, true),
         };
         let members = if is_known { self.members() } else { Vec::new() };
         match outcome {
@@ -269,6 +271,7 @@ impl Session<'_> {
     /// Returns the credentials for a committed claim.
     fn grant(&self, invitation: &Invitation, claim: &Claim) -> Result<Grant, JoinError> {
         let ca = &self.shared.cluster.ca;
+        let gateway_ca = self.shared.path.with_file_name(pki::gateway_ca::KEY_FILE);
         let failed = |error: pki::PkiError| {
             JoinError::new(
                 format_args!("no member can sign the certificate: {error}"),
@@ -299,17 +302,32 @@ impl Session<'_> {
             })?;
             (certificate, None)
         };
-        Ok(Grant { member, certificate, ca: read(ca, ItemKind::Certificates)?, ca_key })
+        let gateway_ca_key = (ca_key.is_some() && gateway_ca.exists())
+            .then(|| read(&gateway_ca, ItemKind::Keys))
+            .transpose()?;
+        Ok(Grant {
+            member,
+            certificate,
+            ca: read(ca, ItemKind::Certificates)?,
+            ca_key,
+            gateway_ca_key,
+        })
     }
 
-    fn admit(&mut self, digest: &SecretDigest, address: SocketAddr) -> Result<Response, Stop> {
+    fn admit(
+        &mut self,
+        digest: &SecretDigest,
+        address: SocketAddr,
+        as_witness: bool,
+    ) -> Result<Response, Stop> {
         let invitation = self.usable(digest)?;
         let Some(id) = invitation.claim.as_ref().and_then(|claim| claim.member) else {
             return refuse("the token has not given this machine a member ID", INVITE_AGAIN);
         };
         if self.view.membership.record(id).is_none() {
             self.check_change(&invitation)?;
-            let witness = invitation.role == InvitedRole::Witness;
+            let witness = invitation.role == InvitedRole::Witness
+                || as_witness && invitation.replaces.is_none();
             let add = Some(NewMember { member: id.0, address: address.to_string(), witness });
             let remove = invitation.replaces.map(|old| old.0);
             let change = RequestKind::ChangeMembers(ChangeMembers { add, remove, force: false });

@@ -28,11 +28,11 @@
 
 use crate::common::log;
 use holdfast_cluster::Epoch;
+use holdfast_netdev::netlink::{CREATE_IF_MISSING, CREATE_OR_REPLACE, exchange, message};
+use rustix::net::AddressFamily;
 use rustix::net::netdevice::name_to_index;
-use rustix::net::netlink::SocketAddrNetlink;
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, recv, sendto, socket};
 use std::net::Ipv4Addr;
-use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -51,14 +51,10 @@ const REPEATS_MS: [u64; 8] = [500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 6
 /// The longest time between two checks that the kernel's TAP interface still has its IP address.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Message types and constants of `linux/netlink.h`, `linux/rtnetlink.h` and `linux/if_addr.h`.
+/// Message types and constants of `linux/rtnetlink.h` and `linux/if_addr.h`.
 const NEW_ADDRESS: u16 = 20;
 const NEW_ROUTE: u16 = 24;
 const DELETE_ROUTE: u16 = 25;
-const REQUEST_ACK: u16 = 0x1 | 0x4;
-const CREATE_OR_REPLACE: u16 = 0x100 | 0x400;
-const CREATE_IF_MISSING: u16 = 0x200 | 0x400;
-const HEADER_LEN: usize = 16;
 const MAIN_TABLE: u8 = 254;
 const RTPROT_BOOT: u8 = 3;
 const SCOPE_LINK: u8 = 253;
@@ -216,23 +212,8 @@ fn metric(epoch: Epoch) -> u32 {
 
 /// Sends the kernel the rtnetlink message that `request` builds from the interface's index.
 fn change(interface: &str, request: impl FnOnce(u32) -> Vec<u8>) -> io::Result<()> {
-    // The default netlink protocol is `NETLINK_ROUTE`.
-    let kernel = socket(AddressFamily::NETLINK, SocketType::RAW, None)?;
-    let index = name_to_index(&kernel, interface)?;
-    sendto(&kernel, &request(index), SendFlags::empty(), &SocketAddrNetlink::new(0, 0))?;
-    read_ack(&kernel)
-}
-
-/// Reads the kernel's netlink acknowledgement, which contains an errno or 0 for success.
-fn read_ack(kernel: &OwnedFd) -> io::Result<()> {
-    let mut answer = [0; 4_096];
-    let (len, _) = recv(kernel, &mut answer[..], RecvFlags::empty())?;
-    let code = answer.get(HEADER_LEN..len).and_then(|rest| rest.first_chunk().copied());
-    match code.map(i32::from_ne_bytes) {
-        Some(0) => Ok(()),
-        Some(code) => Err(io::Error::from_raw_os_error(code.saturating_neg())),
-        None => Err(io::ErrorKind::UnexpectedEof.into()),
-    }
+    let index = name_to_index(UnixDatagram::unbound()?, interface)?;
+    exchange(&request(index)).map(drop)
 }
 
 /// Builds an rtnetlink message that adds or deletes a host route.
@@ -240,41 +221,19 @@ fn request(message_type: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> 
     let family = AddressFamily::INET.as_raw() as u8;
     let route = [family, 32, 0, 0, MAIN_TABLE, RTPROT_BOOT, SCOPE_LINK, UNICAST, 0, 0, 0, 0];
     let attributes = [
-        (RTA_DST, to.octets()),
-        (RTA_OIF, index.to_ne_bytes()),
-        (RTA_PRIORITY, metric.to_ne_bytes()),
+        (RTA_DST, &to.octets()[..]),
+        (RTA_OIF, &index.to_ne_bytes()),
+        (RTA_PRIORITY, &metric.to_ne_bytes()),
     ];
     let flags = if message_type == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
-    message(message_type, flags, route.to_vec(), &attributes)
+    message(message_type, flags, &route, &attributes)
 }
 
 /// Builds an rtnetlink message that adds an IP address to an interface. If it replaces the address
 /// by itself, the kernel only notifies its listeners.
 fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32, flags: u16) -> Vec<u8> {
     let head = [[AddressFamily::INET.as_raw() as u8, prefix_length, 0, 0], index.to_ne_bytes()];
-    message(NEW_ADDRESS, flags, head.concat(), &[(LOCAL_ADDRESS, address.octets())])
-}
-
-/// Builds a netlink message from a header, `body` and the attributes.
-fn message(
-    message_type: u16,
-    flags: u16,
-    mut body: Vec<u8>,
-    attributes: &[(u16, [u8; 4])],
-) -> Vec<u8> {
-    let flags = REQUEST_ACK | flags;
-    for (kind, value) in attributes {
-        body.extend(8_u16.to_ne_bytes());
-        body.extend(kind.to_ne_bytes());
-        body.extend(value);
-    }
-    let len = u32::try_from(HEADER_LEN + body.len()).unwrap_or(u32::MAX);
-    let mut message = len.to_ne_bytes().to_vec();
-    message.extend(message_type.to_ne_bytes());
-    message.extend(flags.to_ne_bytes());
-    message.extend([0; 8]);
-    message.extend(body);
-    message
+    message(NEW_ADDRESS, flags, head.as_flattened(), &[(LOCAL_ADDRESS, &address.octets())])
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Builds a worker in its own thread, because memory is placed on the NUMA node of the CPU that
 //! first writes to it.
 
+use super::shared::AnyQueue;
 use super::thread::Polled;
 use holdfast_crypto::Engine;
 use holdfast_datapath::{
@@ -37,6 +38,15 @@ pub(super) struct WorkerBuilder {
     pub(super) held: usize,
 }
 
+/// The source of a worker's inside frames.
+pub(super) enum InsideQueue {
+    Own(AnyQueue),
+    /// The outside port, on another VLAN.
+    OtherVlan,
+    /// The outside port's own network, whose frames are sorted with these tables.
+    SameNetwork(TablesReader),
+}
+
 impl<P: Port> Polled for Worker<P> {
     #[inline]
     fn poll(&mut self, now: Nanos) -> PollResult {
@@ -65,24 +75,27 @@ impl WorkerBuilder {
         self.assemble(outside, inside, local, Arc::new(Counters::new()))
     }
 
-    /// Builds a packet-processing worker for outside and inside networks that may have VLAN tags.
-    /// If `inside` is `None`, both networks use the outside port.
+    /// Builds a packet-processing worker for any arrangement of ports.
     pub(super) fn on_trunks(
         mut self,
-        outside: QueuePair,
-        inside: Option<QueuePair>,
+        outside: AnyQueue,
+        inside: InsideQueue,
         vlans: [Option<VlanId>; 2],
-    ) -> (Worker<TrunkPort<QueuePair>>, ControllerRings) {
+    ) -> (Worker<TrunkPort<AnyQueue>>, ControllerRings) {
         let counters = Arc::new(Counters::new());
         let local = self.local.take();
-        let local = local.map(|(queue, host)| (TrunkPort::alone(queue, None, &counters), host));
+        let local = local
+            .map(|(queue, host)| (TrunkPort::alone(AnyQueue::Dpdk(queue), None, &counters), host));
         let (outside, inside) = match inside {
-            Some(inside) => {
+            InsideQueue::Own(inside) => {
                 let [of_outside, of_inside] = vlans;
                 let outside = TrunkPort::alone(outside, of_outside, &counters);
                 (outside, TrunkPort::alone(inside, of_inside, &counters))
             }
-            None => TrunkPort::both(outside, vlans, &counters),
+            InsideQueue::OtherVlan => TrunkPort::both(outside, vlans, &counters),
+            InsideQueue::SameNetwork(tables) => {
+                TrunkPort::sides(outside, vlans[0], tables, &counters)
+            }
         };
         self.assemble(outside, inside, local, counters)
     }

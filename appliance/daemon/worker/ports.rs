@@ -2,15 +2,18 @@
 
 use super::pools::Pools;
 use super::port_monitor::PortQueries;
+use super::shared::{self, AnyQueue, ClaimsThread};
 use super::{WorkerError, WorkerOptions};
 use crate::common::log;
 use crate::common::os::interface_mtu;
+use crate::config;
 use crate::config::packet_memory::{Demand, MTU_STANDARD};
 use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, Mempool, Port, PortOptions, PortStatistics, QueuePair, SocketDrops,
     Started, Stopped, packet_sockets,
 };
-use holdfast_packet::{MacAddr, Port as _};
+use holdfast_netdev::Interface;
+use holdfast_packet::{MacAddr, Port as _, Side};
 use rustix::net::netdevice::name_to_index;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
@@ -37,21 +40,46 @@ pub(super) struct Ports {
     pub(super) local_queues: Vec<QueuePair>,
     /// Each worker's outside and inside queues. The inside queues are `None` if both sides share a
     /// port.
-    pub(super) queues: Vec<(QueuePair, Option<QueuePair>)>,
+    pub(super) queues: Vec<(AnyQueue, Option<AnyQueue>)>,
+    /// The threads that maintain the filters of the shared interfaces.
+    pub(super) claims: Vec<ClaimsThread>,
 }
 
-/// A started DPDK port. Any query to its driver may block for a long time.
+/// A started port. Any query to its driver may block for a long time.
 #[derive(Debug)]
 pub(super) struct OpenPort {
-    pub(super) handle: Port<Started>,
+    handle: Handle,
     pub(super) mac: MacAddr,
     /// The name of the kernel interface that underlies a DPDK port, if there is one.
     interface: Option<String>,
     /// The index of the underlying kernel interface when the port was started.
     identity: Option<InterfaceIdentity>,
-    /// The member ports, if this port is a bond.
-    links: Vec<String>,
-    socket_drops: SocketDrops,
+}
+
+#[derive(Debug)]
+enum Handle {
+    Dpdk {
+        port: Port<Started>,
+        /// The member ports, if this port is a bond.
+        links: Vec<String>,
+        socket_drops: SocketDrops,
+    },
+    Shared(Interface),
+}
+
+impl OpenPort {
+    fn new(mac: MacAddr, handle: Handle, interface: Option<&str>) -> Self {
+        let identity = interface.and_then(InterfaceIdentity::of);
+        Self { handle, mac, interface: interface.map(str::to_owned), identity }
+    }
+
+    /// Returns the DPDK port, unless the interface is shared with the kernel.
+    pub(super) const fn dpdk(&self) -> Option<&Port<Started>> {
+        match &self.handle {
+            Handle::Dpdk { port, .. } => Some(port),
+            Handle::Shared(_) => None,
+        }
+    }
 }
 
 /// The index of a kernel interface. A driver stays bound to it, so it cannot use a new interface of
@@ -81,33 +109,46 @@ impl InterfaceIdentity {
 
 impl PortQueries for OpenPort {
     fn is_lost(&self) -> bool {
-        self.handle.is_lost() || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
+        self.dpdk().is_some_and(Port::is_lost)
+            || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
     }
 
     /// Returns whether the link is up according to both the driver and the kernel, because drivers
     /// on top of a kernel interface report a lost link late or never.
     fn link_up(&self) -> bool {
-        let driver_says = self.handle.link().is_ok_and(|link| link.up);
+        let driver_says = self.dpdk().is_none_or(|port| port.link().is_ok_and(|link| link.up));
         driver_says && self.interface.as_deref().is_none_or(kernel_link_up)
     }
 
     fn bond_links_up(&self) -> u32 {
-        let up = self.links.iter().map(|link| u32::from(self.handle.member_link_is_up(link)));
+        let Handle::Dpdk { port, links, .. } = &self.handle else { return 0 };
+        let up = links.iter().map(|link| u32::from(port.member_link_is_up(link)));
         up.fold(0, |seen, up| seen << 1 | up)
     }
 
     fn statistics(&self) -> PortStatistics {
-        let mut statistics = self.handle.statistics().unwrap_or_default();
-        self.socket_drops.add_to(&mut statistics);
-        statistics
+        match &self.handle {
+            Handle::Dpdk { port, socket_drops, .. } => {
+                let mut statistics = port.statistics().unwrap_or_default();
+                socket_drops.add_to(&mut statistics);
+                statistics
+            }
+            Handle::Shared(interface) => shared::statistics(interface),
+        }
     }
 
     fn set_owner(&self, is_owner: bool, is_retry: bool) -> bool {
-        let result = self.handle.set_unicast_filters(is_owner);
+        let result = match &self.handle {
+            Handle::Dpdk { port, .. } => {
+                port.set_unicast_filters(is_owner).map_err(io::Error::other)
+            }
+            Handle::Shared(interface) => interface.receive_virtual_macs(is_owner),
+        };
         if let Err(refusal) = &result
             && !is_retry
         {
-            log::warn!(port = self.handle.name(), %refusal, "the NIC refused a change of the filter for the \
+            let port = self.dpdk().map(Port::name).or(self.interface.as_deref());
+            log::warn!(port, %refusal, "the NIC refused a change of the filter for the \
                 virtual MAC address; if it is a virtual function, set `trust on` and `spoofchk off` for it");
         }
         result.is_ok()
@@ -116,9 +157,17 @@ impl PortQueries for OpenPort {
 
 /// Returns a file descriptor for each of these single-queue ports that is readable while a received
 /// frame waits. Returns none unless every port has one.
-pub(super) fn sockets(ports: &[Option<OpenPort>]) -> Vec<OwnedFd> {
-    let handles: Vec<_> = ports.iter().flatten().map(|port| &port.handle).collect();
-    packet_sockets(&handles).unwrap_or_default()
+pub(super) fn sockets(
+    ports: &[Option<OpenPort>],
+    (outside, inside): &(AnyQueue, Option<AnyQueue>),
+) -> Vec<OwnedFd> {
+    let handles: Vec<_> = ports.iter().flatten().filter_map(OpenPort::dpdk).collect();
+    let readiness = |queue: &AnyQueue| match queue {
+        AnyQueue::Shared { queue, .. } => queue.readiness().ok(),
+        AnyQueue::Dpdk(_) => None,
+    };
+    let shared = || iter::once(outside).chain(inside).map(readiness).collect();
+    if handles.is_empty() { shared() } else { packet_sockets(&handles) }.unwrap_or_default()
 }
 
 /// Returns an interface's carrier state from sysfs, which changes immediately, whereas the
@@ -141,18 +190,19 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
     if workers == 0 || plan.inside.queues != workers {
         return Err(WorkerError::QueuesDiffer { outside: workers, inside: plan.inside.queues });
     }
-    let outside = device(&plan.outside.device)?;
-    let is_shared = plan.outside.shares_device_with(&plan.inside);
-    let inside = (!is_shared).then(|| device(&plan.inside.device)).transpose()?;
+    let second = (!plan.outside.shares_device_with(&plan.inside)).then_some(&plan.inside);
     let local = plan.local.as_ref().map(|local| device(&local.device)).transpose()?;
-    let devices = [Some(&outside), inside.as_ref(), local.as_ref()];
     let demand = Demand::new([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk)
         .map_err(DpdkError::from)?;
     demand.check()?;
     // The devices that other devices are built from must come first.
     let below = plan.dpdk.devices.iter().map(|text| text.parse());
     let mut all: Vec<Device> = below.collect::<Result<_, _>>().map_err(DpdkError::from)?;
-    all.extend(devices.into_iter().flatten().cloned());
+    for port in iter::once(&plan.outside).chain(second).filter(|it| it.shared_interface().is_none())
+    {
+        all.push(device(&port.device)?);
+    }
+    all.extend(local.clone());
     let pools = Pools::start(&demand, &plan.dpdk, all)?;
     let Pools { eal, packets: pool, long, layout, .. } = pools;
     let options_of = |mtu: Option<u16>, device: &Device| {
@@ -163,16 +213,28 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
         let shared = PortOptions { queues: workers, fast_free: true, ..PortOptions::default() };
         PortOptions { rx_descriptors, tx_descriptors, mtu, ..shared }
     };
-    let mut outside_port = open_port(eal, &outside)?;
-    let mut inside_port = inside.as_ref().map(|device| open_port(eal, device)).transpose()?;
-    super::steering::set_filters(plan, &mut outside_port, inside_port.as_mut())?;
-    let outside_options = options_of(plan.outside.mtu, &outside);
-    let (outside, outside_queues) = start(outside_port, &outside, &outside_options, pool)?;
-    let (mut inside_open, mut inside_queues) = (None, Vec::new());
-    if let (Some(device), Some(port)) = (&inside, inside_port) {
-        let (port, queues) = start(port, device, &options_of(plan.inside.mtu, device), pool)?;
-        (inside_open, inside_queues) = (Some(port), queues);
-    }
+    let mut claims = Vec::new();
+    let mut open_for = |config: &config::Port, sides| -> Result<(_, Vec<_>), WorkerError> {
+        if let Some(name) = config.shared_interface() {
+            let (interface, queues, thread) = shared::open(plan, config, sides)?;
+            claims.push(thread);
+            let any = |queue| AnyQueue::Shared { queue: Box::new(queue), packets: pool, long };
+            let port = OpenPort::new(interface.mac(), Handle::Shared(interface), Some(name));
+            return Ok((port, queues.into_iter().map(any).collect()));
+        }
+        let device = device(&config.device)?;
+        let mut port = open_port(eal, &device)?;
+        port.set_filters(super::steering::filters_for(plan, sides, port.mac()?));
+        let (port, queues) = start(port, &device, &options_of(config.mtu, &device), pool)?;
+        Ok((
+            port,
+            queues.into_iter().map(|it| AnyQueue::Dpdk(it.with_long_buffers(long))).collect(),
+        ))
+    };
+    let sides: &[Side] = if second.is_some() { &[Side::Outside] } else { &Side::ALL };
+    let (outside, outside_queues) = open_for(&plan.outside, sides)?;
+    let (inside_open, inside_queues) =
+        second.map(|port| open_for(port, &[Side::Inside])).transpose()?.unzip();
     let (mut local_open, mut local_queues) = (None, Vec::new());
     if let (Some(device), Some(config)) = (&local, &plan.local) {
         let mac = interface_mac(&config.interface)?;
@@ -181,10 +243,9 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
         (local_open, local_queues) = (Some((port, mac)), queues);
     }
     let held = pools.holding_buffers(&demand, plan.dpdk.commit_time_ms);
-    // Fragments are reassembled in buffers of the outside port.
-    let outside_queues = outside_queues.into_iter().map(|queue| queue.with_long_buffers(long));
-    let inside_queues = inside_queues.into_iter().map(Some).chain(iter::repeat_with(|| None));
-    let queues = outside_queues.zip(inside_queues).collect();
+    let inside_queues =
+        inside_queues.into_iter().flatten().map(Some).chain(iter::repeat_with(|| None));
+    let queues = outside_queues.into_iter().zip(inside_queues).collect();
     Ok(Ports {
         eal,
         pool,
@@ -195,6 +256,7 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
         local: local_open,
         local_queues,
         queues,
+        claims,
     })
 }
 
@@ -236,14 +298,13 @@ fn start(
         log::warn!(port = handle.name(), "{warning}");
     }
     let mac = queues.first().map_or(MacAddr::ZERO, |queue| queue.mac());
-    let interface = device.interface().map(str::to_owned);
-    let identity = device.interface().and_then(InterfaceIdentity::of);
     let links: Vec<String> = device.bond_members().collect();
     if !links.is_empty() {
         queues = queues.into_iter().map(QueuePair::for_bond).collect();
     }
     let socket_drops = SocketDrops::of(&handle, &links);
-    Ok((OpenPort { handle, mac, interface, identity, links, socket_drops }, queues))
+    let handle = Handle::Dpdk { port: handle, links, socket_drops };
+    Ok((OpenPort::new(mac, handle, device.interface()), queues))
 }
 
 /// Returns a warning if the interface of an AF_XDP port has more receive queues than the port

@@ -4,7 +4,7 @@ use super::WorkerOptions;
 use crate::common::log;
 use crate::config;
 use holdfast_datapath::VirtualRouter;
-use holdfast_dpdk_wrap::{DpdkError, EspRule, MacFilters, Port, Started, Stopped};
+use holdfast_dpdk_wrap::{DpdkError, EspRule, MacFilters, Port, Started};
 use holdfast_ike::{EspKinds, EspSteering};
 use holdfast_member::steering::{RssLimits, SteeredNic, steer};
 use holdfast_packet::{MacAddr, Side, ndp};
@@ -58,26 +58,14 @@ impl MovingAddresses {
     }
 }
 
-/// Makes the ports receive the virtual MAC addresses and the solicited-node groups, even if they
-/// may not be promiscuous. Without an `inside` port, `outside` serves both sides.
-pub(super) fn set_filters(
-    plan: &WorkerOptions,
-    outside: &mut Port<Stopped>,
-    inside: Option<&mut Port<Stopped>>,
-) -> Result<(), DpdkError> {
-    let set = |port: &mut Port<Stopped>, sides: &[Side]| {
-        let own = sides.iter().filter_map(|side| match side {
-            Side::Outside => plan.outside.address_ipv6,
-            Side::Inside => plan.inside.address_ipv6,
-        });
-        let filters = plan.moving.filters(sides, &own.collect::<Vec<_>>(), port.mac()?);
-        port.set_filters(filters);
-        Ok(())
-    };
-    match inside {
-        Some(inside) => set(outside, &[Side::Outside]).and_then(|()| set(inside, &[Side::Inside])),
-        None => set(outside, &Side::ALL),
-    }
+/// Returns the filters with which the port for `sides` receives the virtual MAC addresses and the
+/// solicited-node groups, even if it may not be promiscuous.
+pub(super) fn filters_for(plan: &WorkerOptions, sides: &[Side], mac: MacAddr) -> MacFilters {
+    let own = sides.iter().filter_map(|side| match side {
+        Side::Outside => plan.outside.address_ipv6,
+        Side::Inside => plan.inside.address_ipv6,
+    });
+    plan.moving.filters(sides, &own.collect::<Vec<_>>(), mac)
 }
 
 /// Configures the outside NIC to deliver each ESP packet to the worker that handles its SA, as far

@@ -123,6 +123,12 @@ pub struct Status {
     /// The number of connections whose peer's DNS name did not resolve; 0 except on the owner.
     #[prost(uint64, tag = "221")]
     pub connections_unresolved: u64,
+    /// The number of ports of all NAT addresses; 0 if NAT is not in use.
+    #[prost(uint64, tag = "237")]
+    pub nat_ports: u64,
+    /// The number of NAT ports that no peer has.
+    #[prost(uint64, tag = "238")]
+    pub nat_ports_free: u64,
     /// The number of configured local users.
     #[prost(uint64, tag = "222")]
     pub users: u64,

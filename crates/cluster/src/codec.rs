@@ -122,6 +122,7 @@ impl State {
         state.settings = Arc::new(Settings::from_wire(message.settings.take())?);
         state.crls = Crls::from_wire(std::mem::take(&mut message.crls))?;
         state.sessions = Sessions::from_wire(std::mem::take(&mut message.sessions))?;
+        state.nat = crate::NatPorts::from_wire(&message.nat)?;
         state.settlement = settlement_from_wire(message.settlement)?;
         for ike in std::mem::take(&mut message.ike_sas) {
             let (spi, record) = ike_from_wire(ike, default_owner)?;
@@ -153,6 +154,7 @@ impl State {
         let (ike_sas, children) = (self.ike_sas.digest(), self.children.digest());
         let rest = self.freeze_without_records().encode();
         let settings = self.settings.digest() ^ self.crls.digest() ^ self.sessions.log().digest();
+        let settings = settings ^ self.nat.holdings.digest();
         let parts: [&[u8]; 4] =
             [&rest, &ike_sas.to_le_bytes(), &children.to_le_bytes(), &settings.to_le_bytes()];
         // Leave out an empty configuration, so that older releases compute the same hash.
@@ -184,6 +186,7 @@ impl Frozen {
             settings: self.settings.to_wire(),
             crls: self.crls.to_wire(),
             sessions: self.sessions.to_wire(),
+            nat: self.nat.iter().map(|(_, holding)| (**holding).clone()).collect(),
         };
         Zeroizing::new(message.encode_to_vec())
     }
@@ -219,6 +222,13 @@ fn body_to_wire(command: &Command) -> wire::Body {
             owner: Some(owner_to_wire(*owner)),
             step: Some(command.to_wire()),
         }),
+        Command::SetNatPorts { owner, unix_s, holdings } => {
+            wire::Body::SetNatPorts(wire::SetNatPorts {
+                owner: Some(owner_to_wire(*owner)),
+                unix_s: *unix_s,
+                holdings: holdings.clone(),
+            })
+        }
         Command::CountSessions { owner, unix_s, traffic } => {
             wire::Body::CountSessions(wire::CountSessions {
                 owner: Some(owner_to_wire(*owner)),
@@ -294,6 +304,9 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
         },
         wire::Body::CountSessions(wire::CountSessions { owner, unix_s, traffic }) => {
             Command::CountSessions { owner: required_owner(owner)?, unix_s, traffic }
+        }
+        wire::Body::SetNatPorts(wire::SetNatPorts { owner, unix_s, holdings }) => {
+            Command::SetNatPorts { owner: required_owner(owner)?, unix_s, holdings }
         }
         wire::Body::TakeOwnership(owner) => {
             Command::TakeOwnership { owner: owner_from_wire(&owner) }

@@ -135,6 +135,16 @@ pub enum Command {
         /// The change to make to the replicated certificate revocation lists (CRLs).
         command: crate::CrlCommand,
     },
+    /// Grants, retires and frees the NAT ports of peers.
+    SetNatPorts {
+        /// The active node that chose the ports.
+        owner: Owner,
+        /// The time of the change, in Unix seconds.
+        unix_s: u64,
+        /// All ports that each of these peers has from now on. Each item succeeds or fails
+        /// independently.
+        holdings: Vec<crate::NatHolding>,
+    },
     /// Adds to the byte counts of VPN sessions, and produces the end records of ended sessions.
     CountSessions {
         /// The active node that counted the traffic.
@@ -309,6 +319,7 @@ impl Command {
             Self::TakeOwnershipAndRetireKeys { .. } | Self::Members(MemberCommand::Started(_)) => {
                 level::CONTINUITY
             }
+            Self::SetNatPorts { .. } => level::NAT,
             Self::CountSessions { .. } => level::SESSION_LOG,
             Self::Settings { command: SettingsCommand::Propose { metadata, .. }, .. }
                 if !metadata.author.is_empty() =>
@@ -345,6 +356,7 @@ impl Command {
             | Self::SetMarkSecret { owner, .. }
             | Self::Settings { owner, .. }
             | Self::Crl { owner, .. }
+            | Self::SetNatPorts { owner, .. }
             | Self::CountSessions { owner, .. }
             | Self::Settle { owner, .. } => Some(*owner),
             Self::Noop

@@ -72,6 +72,11 @@ pub enum Effect {
         /// Whether the backend server is now draining.
         draining: bool,
     },
+    /// A peer's NAT ports changed. Read them from [`crate::State::nat`].
+    NatPortsChanged {
+        /// The peer that has or had the ports.
+        holder: u64,
+    },
     /// The secret for GUE delivery was set. Read it from [`crate::State::mark_secret`].
     MarkSecretSet,
     /// The owner (the active node) has stopped for a switchover. The value says whether the next
@@ -225,6 +230,9 @@ pub enum Refusal {
     /// being replicated, or has the wrong size.
     #[error("a part of a downloaded CRL does not continue the parts before it")]
     CrlPartUnexpected,
+    /// NAT ports were not granted, because they are taken or do not exist.
+    #[error("the NAT ports {0} are not available")]
+    NatPortsUnavailable(crate::PortRange),
     /// An invitation cannot be created or used.
     #[error(transparent)]
     Invitation(#[from] crate::InvitationError),

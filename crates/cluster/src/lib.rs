@@ -67,6 +67,7 @@ pub mod level;
 pub mod limits;
 mod membership;
 mod mutation;
+mod nat;
 pub mod numbers;
 mod record_map;
 mod records;
@@ -92,6 +93,7 @@ pub use membership::{MemberChange, MemberCommand, MemberRecord, Membership, Proc
 #[cfg(any(test, feature = "testing"))]
 pub use mutation::set_mutation;
 pub use mutation::{Mutation, mutated, small};
+pub use nat::{BlockSet, NatHolding, NatPorts, PortRange};
 pub use numbers::HorizonKind;
 pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership};
 pub use sessions::{

@@ -207,3 +207,16 @@ pub const SHORT_SESSION_NETWORKS: usize = 2;
 /// The maximum bytes of the VPN session log in a snapshot. A shortened session has at most 640.
 pub const SESSIONS_BYTES_MAX: usize =
     SESSION_RECORDS_BYTES_MAX + OPEN_SESSIONS_BYTES + 640 * IKE_SAS_MAX;
+
+/// The number of ports in a block, which is the unit in which peers get the ports of a NAT address.
+pub const NAT_BLOCK_PORTS: u16 = 64;
+
+/// The maximum number of committed NAT port blocks, which is all ports of 64 addresses.
+pub const NAT_BLOCKS_MAX: u32 = 65_536;
+
+/// The maximum number of separate NAT port ranges of one peer. Its session records list them all.
+pub const NAT_RANGES_MAX: usize = 128;
+
+/// The maximum number of VPN sessions that share their NAT ports. A peer has several during a
+/// reauthentication and with backup tunnels, and each gets a record when the ports change.
+pub const SESSIONS_PER_HOLDER_MAX: usize = 4;

@@ -153,13 +153,18 @@ pub enum Mutation {
     MachinesUncounted,
     /// A bug injected in simulations: the status assumes that standbys reach each other.
     PathsAssumed,
+    /// A bug injected in simulations: after a takeover, the NAT ports of existing peers count as
+    /// free.
+    NatPortsForgotten,
+    /// A bug injected in simulations: the owner does not send new NAT mappings to the standbys.
+    NatChangesUnsent,
 }
 
 impl Mutation {
     /// The deliberate bugs that the simulator's seeds detect. The reference model of access detects
     /// the others.
     #[cfg(any(test, feature = "testing"))]
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 50] = [
         Self::LeaseIgnored,
         Self::PromiseIgnored,
         Self::QuarantineSkipped,
@@ -208,6 +213,8 @@ impl Mutation {
         Self::PlacementsUnlisted,
         Self::MachinesUncounted,
         Self::PathsAssumed,
+        Self::NatPortsForgotten,
+        Self::NatChangesUnsent,
     ];
 }
 

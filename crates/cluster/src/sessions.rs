@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   first Child SA --> start record --> open --> IKE SA is closed --> ended --> end record
-//!                                        | new address or connection       | final byte counts
+//!                                        | new address, ports, connection  | final byte counts
 //!                                        v
 //!                                   update record
 //! ```
@@ -11,9 +11,9 @@
 //! repeat a record. Every member copies the records to its journal. They are part of the state, so
 //! that a member that catches up from a snapshot also gets those that it has missed.
 
-use crate::digest::{Digest, Mixer};
+use crate::digest::{Digest, Mixer, sha256_words};
 use crate::record_map::RecordMap;
-use crate::{CodecError, IkeSpi, limits, wire};
+use crate::{CodecError, IkeSpi, NatHolding, NatPorts, PortRange, limits, wire};
 use prost::{Message, Oneof};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -131,6 +131,22 @@ pub struct SessionUsage {
     /// than the session log. Only that node's byte counts are complete.
     #[prost(uint64, tag = "9")]
     pub epoch: u64,
+    /// A digest of the identity and the inner addresses with which the VPN session started, or 0 if
+    /// the session shares its NAT ports with no other.
+    #[prost(fixed64, tag = "10")]
+    pub peer_digest: u64,
+    /// The NAT ports that the peer has had since `updated_s`.
+    #[prost(message, repeated, tag = "11")]
+    pub nat: Vec<PortRange>,
+}
+
+impl SessionUsage {
+    /// Returns the ID under which the peer holds NAT ports. A peer that logs in again with the same
+    /// identity and inner addresses has the same ID, so its flows survive a reauthentication.
+    #[must_use]
+    pub const fn holder(&self) -> u64 {
+        if self.peer_digest == 0 { self.id } else { self.peer_digest }
+    }
 }
 
 /// The state of one VPN session at some moment.
@@ -145,8 +161,17 @@ pub struct Session {
 }
 
 impl Session {
+    /// Returns the ID of the user against whose share the session's NAT ports count. Anybody can
+    /// claim an unproven name, so such a session counts as a user of its own.
+    #[must_use]
+    pub fn user(&self) -> u64 {
+        let name = self.peer.identity.to_lowercase();
+        if self.peer.is_unproven { self.usage.id } else { sha256_words(&[name.as_bytes()]) }
+    }
+
     fn bytes(&self) -> usize {
-        self.peer.encoded_len().saturating_add(limits::SESSION_FRAME_BYTES)
+        let frame = limits::SESSION_FRAME_BYTES.saturating_add(size_of_val(&*self.usage.nat));
+        self.peer.encoded_len().saturating_add(frame)
     }
 }
 
@@ -155,6 +180,10 @@ impl<K> Digest<K> for Session {
         let Self { peer, usage, .. } = self;
         let numbers = [usage.ike, usage.updated_s, usage.end_s, usage.bytes_in, usage.bytes_out];
         let mixer = numbers.into_iter().fold(Mixer::new(usage.id), Mixer::word);
+        // Without these fields, releases below level `NAT` compute the same digest.
+        let mixer = if usage.peer_digest == 0 { mixer } else { mixer.word(usage.peer_digest) };
+        let ports = usage.nat.iter().flat_map(|it| [it.address, it.first_block, it.blocks]);
+        let mixer = ports.map(u64::from).fold(mixer, Mixer::word);
         let texts = [&peer.identity, &peer.connection, &peer.outer].into_iter();
         let texts = texts.chain(&peer.inner).chain(&usage.reason);
         texts.fold(mixer, |mixer, text| mixer.bytes(text.as_bytes())).end()
@@ -225,6 +254,8 @@ pub struct Sessions {
     log: SessionLog,
     /// The ID of each open VPN session by the local SPI of its IKE SA.
     by_ike: BTreeMap<u64, u64>,
+    /// The holder of NAT ports and the ID of each open VPN session.
+    by_holder: BTreeSet<(u64, u64)>,
     /// The IDs of the ended VPN sessions that wait for their final byte counts.
     ended: BTreeSet<u64>,
     open_bytes: usize,
@@ -250,6 +281,42 @@ impl Sessions {
         Some(&self.log.open.get(self.id_of(ike)?)?.peer)
     }
 
+    /// Returns the ID under which the peer of an IKE SA holds NAT ports.
+    #[must_use]
+    pub fn holder_of(&self, ike: IkeSpi) -> Option<u64> {
+        Some(self.log.open.get(self.id_of(ike)?)?.usage.holder())
+    }
+
+    /// Returns the open VPN sessions of a holder of NAT ports.
+    pub fn of_holder(&self, holder: u64) -> impl Iterator<Item = &Session> {
+        let ids = self.by_holder.range((holder, 0)..=(holder, u64::MAX));
+        ids.filter_map(|(_, id)| self.log.open.get(*id))
+    }
+
+    /// Appends an update record for each open VPN session whose NAT ports have changed.
+    pub(crate) fn set_nat_ports(&mut self, epoch: u64, unix_s: u64, holding: &NatHolding) {
+        let ports: Vec<_> = holding.in_use().collect();
+        let changed = self.of_holder(holding.holder).filter(|it| it.usage.nat != ports);
+        for mut session in changed.cloned().collect::<Vec<_>>() {
+            session.usage.nat.clone_from(&ports);
+            session.usage.updated_s = session.usage.updated_s.max(unix_s);
+            session.is_updated = true;
+            self.append(epoch, session.clone());
+            self.insert_open(session);
+        }
+    }
+
+    /// Gives a new VPN session the NAT ports of the same peer's other or recent sessions.
+    fn inherit_ports(&self, usage: &mut SessionUsage, peer: &SessionPeer, nat: &NatPorts) {
+        let digest =
+            sha256_words(&[peer.inner.join(",").as_bytes(), b" ", peer.identity.as_bytes()]);
+        let has_room = self.of_holder(digest).count() < limits::SESSIONS_PER_HOLDER_MAX;
+        if has_room && !peer.is_unproven && !peer.is_truncated {
+            usage.peer_digest = digest;
+            usage.nat = nat.of(digest).into_iter().flat_map(NatHolding::in_use).collect();
+        }
+    }
+
     /// Returns the IDs of the ended VPN sessions that wait for their final byte counts.
     #[must_use]
     pub const fn ended(&self) -> &BTreeSet<u64> {
@@ -257,11 +324,18 @@ impl Sessions {
     }
 
     /// Applies a change to a VPN session under the active node of Raft term `epoch`. `is_new` is
-    /// false if the IKE SA had Child SAs before this Raft log entry.
-    pub(crate) fn apply(&mut self, epoch: u64, change: &SessionChange, is_new: bool) {
+    /// false if the IKE SA had Child SAs before this Raft log entry. `nat` is `None` below the
+    /// feature level that has NAT.
+    pub(crate) fn apply(
+        &mut self,
+        epoch: u64,
+        change: &SessionChange,
+        is_new: bool,
+        nat: Option<&NatPorts>,
+    ) {
         let SessionChange { ike, unix_s, .. } = *change;
         match &change.step {
-            Some(SessionStep::Peer(peer)) => self.set_peer(epoch, change, peer, is_new),
+            Some(SessionStep::Peer(peer)) => self.set_peer(epoch, change, peer, is_new, nat),
             Some(SessionStep::Rekeyed(new)) if !self.by_ike.contains_key(new) => {
                 let Some(id) = self.by_ike.remove(&ike) else { return };
                 self.by_ike.insert(*new, id);
@@ -272,7 +346,14 @@ impl Sessions {
         }
     }
 
-    fn set_peer(&mut self, epoch: u64, change: &SessionChange, peer: &SessionPeer, is_new: bool) {
+    fn set_peer(
+        &mut self,
+        epoch: u64,
+        change: &SessionChange,
+        peer: &SessionPeer,
+        is_new: bool,
+        nat: Option<&NatPorts>,
+    ) {
         let SessionChange { ike, unix_s, .. } = *change;
         let id = self.by_ike.get(&ike).copied().unwrap_or(ike);
         let known = self.log.open.get(id);
@@ -294,6 +375,9 @@ impl Sessions {
             epoch: if is_new { epoch } else { 0 },
             ..SessionUsage::default()
         });
+        if let Some(nat) = nat.filter(|_| known.is_none()) {
+            self.inherit_ports(&mut usage, &peer, nat);
+        }
         // The clocks of two active nodes may differ.
         usage.updated_s = usage.updated_s.max(unix_s);
         let session = Session { peer: Arc::new(peer), usage, is_updated: known.is_some() };
@@ -310,6 +394,7 @@ impl Sessions {
         let Some(id) = self.by_ike.remove(&ike) else { return };
         self.ended.insert(id);
         self.log.open.update(id, |Session { usage, .. }| {
+            self.by_holder.remove(&(usage.holder(), id));
             (usage.reason, usage.end_s) = (Some(reason.to_owned()), unix_s);
         });
     }
@@ -337,6 +422,7 @@ impl Sessions {
             self.ended.insert(id);
         } else {
             self.by_ike.insert(ike, id);
+            self.by_holder.insert((session.usage.holder(), id));
         }
         let bytes = self.open_bytes.saturating_add(session.bytes());
         let replaced = self.log.open.insert(id, session);

@@ -3,6 +3,7 @@
 use crate::command::{Command, GrantItem, StateChange};
 use crate::crls::Crls;
 use crate::effect::{Effect, Refusal};
+use crate::nat::{NatHolding, NatPorts};
 use crate::record_map::RecordMap;
 use crate::records::{
     ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership, fixed_digest,
@@ -46,6 +47,7 @@ pub struct State {
     pub(crate) settings: Arc<Settings>,
     pub(crate) crls: Crls,
     pub(crate) sessions: Sessions,
+    pub(crate) nat: NatPorts,
     /// The number of SA records that belong to the currently active node. All other records are
     /// inherited.
     owned_records: usize,
@@ -75,6 +77,7 @@ pub struct Frozen {
     pub(crate) settings: Arc<Settings>,
     pub(crate) crls: Crls,
     pub(crate) sessions: SessionLog,
+    pub(crate) nat: RecordMap<u64, Arc<NatHolding>>,
 }
 
 /// The information needed to roll back one change to an SA record if a later change in the same log
@@ -99,7 +102,8 @@ impl State {
         let (ike_sas, children) = (self.ike_sas.clone(), self.children.clone());
         let settings = Arc::clone(&self.settings);
         let (crls, sessions) = (self.crls.clone(), self.sessions.log().clone());
-        Frozen { ike_sas, children, settings, crls, sessions, ..self.freeze_without_records() }
+        let nat = self.nat.holdings.clone();
+        Frozen { ike_sas, children, settings, crls, sessions, nat, ..self.freeze_without_records() }
     }
 
     pub(crate) fn freeze_without_records(&self) -> Frozen {
@@ -116,6 +120,7 @@ impl State {
             settings: Arc::default(),
             crls: Crls::default(),
             sessions: SessionLog::default(),
+            nat: RecordMap::default(),
         }
     }
 
@@ -161,6 +166,9 @@ impl State {
             Command::CountSessions { owner, unix_s, traffic } => self.owned_by(*owner).map(|()| {
                 traffic.iter().for_each(|it| self.sessions.count(owner.epoch.0, *unix_s, it));
                 Vec::new()
+            }),
+            Command::SetNatPorts { owner, unix_s, holdings } => self.owned_by(*owner).map(|()| {
+                holdings.iter().map(|it| self.set_nat_ports(owner.epoch.0, *unix_s, it)).collect()
             }),
             Command::SetMarkSecret { owner, secret } => {
                 self.owned_by(*owner).and_then(|()| self.init_mark_secret(secret))
@@ -219,6 +227,7 @@ impl State {
         // The records keep their old owner, and count as inherited until the new owner adopts them.
         self.owned_records = 0;
         self.crls.abandon_incoming();
+        self.nat.take_over();
         let same = previous.is_some_and(|previous| previous.member == claimed.member);
         if retire_keys {
             self.children.update_all(ChildRecord::retire_keys);
@@ -261,7 +270,8 @@ impl State {
                     .children_of(IkeSpi(change.ike))
                     .filter_map(|spi| self.child(spi))
                     .all(|child| child.order >> ORDER_BITS_IN_ENTRY == self.applied);
-                self.sessions.apply(owner.epoch.0, change, is_new);
+                let nat = (self.membership.level() >= crate::level::NAT).then_some(&self.nat);
+                self.sessions.apply(owner.epoch.0, change, is_new, nat);
             }
             StateChange::DeleteIkeSa { spi, .. } => self.sessions.abandon(*spi),
             _ => {}

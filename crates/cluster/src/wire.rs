@@ -6,6 +6,7 @@
 //! fields of newer releases. [`PutChildSa`] and [`ChildSa`] use the same number for the same field,
 //! so that an unknown field from a command is also valid in a snapshot.
 
+use crate::nat::NatHolding;
 use crate::sessions::{SessionChange, SessionPeer, SessionTraffic, SessionUsage};
 use crate::unknown_fields::WithUnknownFields;
 use prost::{Message, Oneof};
@@ -41,7 +42,7 @@ pub(crate) struct Command {
     pub(crate) version_major: u32,
     #[prost(
         oneof = "Body",
-        tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213"
+        tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213, 230"
     )]
     pub(crate) body: Option<Body>,
 }
@@ -86,6 +87,18 @@ pub(crate) enum Body {
     Crl(ChangeCrl),
     #[prost(message, tag = "180")]
     CountSessions(CountSessions),
+    #[prost(message, tag = "230")]
+    SetNatPorts(SetNatPorts),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct SetNatPorts {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) owner: Option<Owner>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) unix_s: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) holdings: Vec<NatHolding>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -473,6 +486,8 @@ pub(crate) struct Snapshot {
     pub(crate) crls: Vec<Crl>,
     #[prost(message, repeated, tag = "180")]
     pub(crate) sessions: Vec<Session>,
+    #[prost(message, repeated, tag = "230")]
+    pub(crate) nat: Vec<NatHolding>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

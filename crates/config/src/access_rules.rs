@@ -170,7 +170,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             );
             continue;
         }
-        let local = Index::new(connection.local_ts.iter().map(|it| (it.addresses, 0)).collect());
+        let local = Index::new(connection.inside_ts().iter().map(|it| (it.addresses, 0)).collect());
         let is_reachable = |range: AddressRange| local.shared((range, 1)).is_some();
         let is_host_reachable = |host: &IpAddr| is_reachable(AddressRange::only(*host));
         let unreachable = rules.iter().filter(|rule| !rule.denies()).find(|rule| {

@@ -65,6 +65,7 @@ pub(super) fn across_sections(config: &Config, places: &Offsets, problems: &Prob
     super::certificates::acceptance::check(traffic, places, problems);
     super::collisions::check(config, traffic, places, problems);
     targets(traffic, places, problems);
+    super::nat::check(traffic, places, problems);
     super::services::check(traffic, places, problems);
     check_targets_listen(config, traffic, places, problems);
     member_targets(config, traffic, places, problems);
@@ -233,6 +234,7 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     for (connection, offset) in config.connections.iter().zip(at) {
         check_initiator_options(config, connection, *offset, problems);
         check_usable(connection, *offset, problems);
+        super::local_maps::check(connection, *offset, problems);
     }
     metrics(config, places, problems);
     algorithms(config, places, problems);
@@ -459,7 +461,7 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                     "target {:?} is behind the router {router}, which cannot forward unencapsulated packets to it",
                     target.name
                 );
-                let remedy = "set delivery = \"gue\" and run holdfast-target on the target";
+                let remedy = "set delivery = \"gue\" and run holdfast-target on the target, or set delivery = \"nat\"";
                 problems.add(*offset, what, remedy);
             }
         } else if !config.addresses.is_inside(target.address) {

@@ -1,6 +1,7 @@
 //! Tests that `config check` finds what keeps a member from starting or a connection from working.
 
 mod access;
+mod nat;
 mod networks;
 mod ports;
 mod services;
@@ -86,7 +87,7 @@ fn config_check_reports_address_pools_that_overlap_cluster_hosts_or_each_other()
         (pool("p", "10.98.0.0/24", ""), "fault", "which is a RADIUS server"),
         (pool("p", "10.9.0.0/24", &fixed("10.8.0.1")), "fault", "which is a service address"),
         (pool("p", "10.9.0.0/24", "dns = [\"10.9.0.1\"]"), "fault", "its own DNS server"),
-        (pool("p", "192.0.2.128/26", ""), "warning", "of the inside network 192.0.2.0/24"),
+        (pool("p", "198.51.100.128/26", ""), "warning", "of the outside network 198.51.100.0/24"),
         (pool("p", "198.51.100.128/26", ""), "warning", "of the outside network"),
         (first.clone() + &pool("q", "10.9.0.0/24", ""), "warning", "\"q\" overlaps pool \"p\""),
         (

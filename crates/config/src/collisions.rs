@@ -97,6 +97,7 @@ impl LocalAddresses {
         }
         add(traffic.agent_listen_address.map(|it| it.ip()), "the address in targets.listen");
         traffic.radius.iter().for_each(|it| add(Some(it.access.ip()), RADIUS_SERVER));
+        addresses.nat.addresses.iter().for_each(|it| add(Some((*it).into()), "a NAT address"));
         // These come last, so that an address that is also another host's keeps that description.
         let named = traffic.services.iter().flat_map(|it| &it.addresses);
         named.for_each(|it| add(Some(*it), SERVICE_ADDRESS));
@@ -173,10 +174,11 @@ impl LocalAddresses {
         } else if let Some(dns) = dns.filter(|dns| pool.fixed.iter().all(|(_, it)| it != *dns)) {
             let what = format!("pool {name:?} contains {dns}, which is its own DNS server");
             problems.fault(offset, what, remedy);
-        } else if let Some((side, network)) =
-            addresses_of(pool).find_map(|range| self.overlapping_network(&range))
+        } else if let Some((side, network)) = addresses_of(pool)
+            .filter_map(|range| self.overlapping_network(&range))
+            .find(|(side, _)| *side == "outside" || pool.on_link.is_empty())
         {
-            // This is a usual design, but members do not answer ARP for the addresses of peers.
+            // Members answer ARP for peers only on the inside network, and only without shards.
             let what = format!("pool {name:?} has addresses of the {side} network {network}");
             let remedy = "this works only if no host on that network uses these addresses, and a route or a proxy ARP router sends their traffic to the inside address";
             problems.warn(offset, what, remedy);
@@ -319,7 +321,7 @@ fn check_local_ts(
         let remedy = "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides";
         to.fault(offset, what, remedy);
     } else if addresses.inside_gateway.is_none()
-        && !local_ts.iter().any(|selector| is_delivered(selector.addresses))
+        && !connection.inside_ts().iter().any(|selector| is_delivered(selector.addresses))
     {
         let what = format!(
             "connection {name:?}: local_ts contains no address to which packets are delivered, so peers can reach \
@@ -330,7 +332,7 @@ fn check_local_ts(
     }
 }
 
-fn addresses_of(pool: &AddressPool) -> impl Iterator<Item = AddressRange> {
+pub(super) fn addresses_of(pool: &AddressPool) -> impl Iterator<Item = AddressRange> {
     let fixed = pool.fixed.iter().map(|(_, address)| AddressRange::only(*address));
     pool.ranges.iter().copied().chain(fixed)
 }
@@ -339,11 +341,11 @@ pub(super) fn is_catch_all(range: &AddressRange) -> bool {
     range.prefix_length().is_some_and(|length| length <= CATCH_ALL_LENGTH_MAX)
 }
 
-fn range_of(prefix: Prefix) -> AddressRange {
+pub(super) fn range_of(prefix: Prefix) -> AddressRange {
     AddressRange::V4(prefix.address(), prefix.last())
 }
 
-fn range_of_network(network: holdfast_datapath::Prefix) -> AddressRange {
+pub(super) fn range_of_network(network: holdfast_datapath::Prefix) -> AddressRange {
     match network.address {
         IpAddr::V4(address) => {
             holdfast_ipsec::TrafficSelector::prefix(address, network.length).addresses

@@ -79,8 +79,9 @@ fn check_restrictions(connections: &[Connection], places: &[usize], problems: &P
             (false, Some(_)) => "outside its allowed_sources or at another common address",
         };
         let other = &next.name;
+        let reached = own.inside_ts();
         let reaches_more =
-            next.local_ts.iter().any(|more| !own.local_ts.iter().any(|it| it.covers(more)));
+            next.inside_ts().iter().any(|more| !reached.iter().any(|it| it.covers(more)));
         let allows_more = reaches_more || own.allow.is_some() && next.allow != own.allow;
         let (what, remedy) = match kind {
             OverlapKind::MoreGeneral => (

@@ -35,7 +35,9 @@ mod findings;
 mod groups;
 mod health_checks;
 mod lints;
+mod local_maps;
 mod mapped_ports;
+mod nat;
 mod networks;
 mod overlaps;
 pub mod packet_memory;
@@ -337,6 +339,8 @@ pub struct Addresses {
     pub additional_vips: Vec<AdditionalVip>,
     /// The service ports that are translated to other ports on the backend servers.
     pub mapped_ports: Vec<MappedPort>,
+    /// The `[nat]` section: the addresses and ports of source NAT.
+    pub nat: holdfast_member::NatConfig,
     /// The directly connected inside network.
     pub inside_prefix: Prefix,
     /// The directly connected IPv6 inside network. With `None`, every IPv6 address counts as
@@ -362,6 +366,7 @@ impl Addresses {
             ipv6: all.ipv6.map(|own| AddressesV6 { service: own.inside, ..own }),
             additional_services_v6: Vec::new(),
             mapped_ports: Vec::new(),
+            nat: holdfast_member::NatConfig::default(),
             shards: None,
             ..all.clone()
         };

@@ -1,6 +1,8 @@
 //! Parses `[[pool]]`: the inner addresses that are leased to peers, and the DNS settings that are
 //! sent with them.
 
+use super::Addresses;
+use super::collisions::{addresses_of, is_catch_all, range_of, range_of_network};
 use super::prefix::addresses;
 use super::read::{Section, list, number, parsed, text};
 use super::shards::{WholePool, per_shard};
@@ -34,7 +36,8 @@ const SHARD_RANGES_MAX: usize = 16;
 const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
 
 /// Parses one `[[pool]]` entry, which defines the virtual IP addresses that are leased to peers.
-pub(super) fn pool(s: Section<'_, '_>) -> Option<WholePool> {
+/// `proxied` are the [networks](proxied_networks) in which the owner answers for peers.
+pub(super) fn pool(s: Section<'_, '_>, proxied: &[AddressRange]) -> Option<WholePool> {
     let name = s.required("name", text);
     let ranges = s.required("addresses", |value| {
         match bounded_list(RANGES_MAX, |it| Ok((leased(it)?, range(it)?.span())))(value)? {
@@ -65,18 +68,30 @@ pub(super) fn pool(s: Section<'_, '_>) -> Option<WholePool> {
     let widths = Arc::new(RangeWidths::new(ranges.iter().copied()));
     let ranges = ranges.into_iter().map(|(range, _)| range).collect();
     let other_shards = Vec::new();
-    let pool = AddressPool {
+    let mut pool = AddressPool {
         name,
         ranges,
         widths,
         other_shards,
+        on_link: Vec::new(),
         reserved,
         fixed,
         devices_per_user,
         dns,
         domains,
     };
+    let parts = |network| addresses_of(&pool).filter_map(move |it| it.intersect(network));
+    pool.on_link = proxied.iter().flat_map(parts).collect();
     Some(WholePool { selectors: pool.selectors(), pool: Arc::new(pool), shard_addresses })
+}
+
+/// Returns the inside networks, in which the owner answers ARP and ND for leased addresses. Shards
+/// do not answer.
+pub(super) fn proxied_networks(own: &Addresses) -> Vec<AddressRange> {
+    let usual_v6 = own.ipv6.map(|it| AddressRange::prefix_v6(it.inside, 64));
+    let v6 = own.inside_prefix_v6.map(range_of_network).or(usual_v6);
+    let all = [range_of(own.inside_prefix)].into_iter().chain(v6);
+    all.filter(|it| own.shard_count() == 1 && !is_catch_all(it)).collect()
 }
 
 /// Reads an IP address range from the configuration, or all addresses of a prefix.
@@ -116,7 +131,7 @@ fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
     })
 }
 
-fn bounded_list<'i, T>(
+pub(super) fn bounded_list<'i, T>(
     most: usize,
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {

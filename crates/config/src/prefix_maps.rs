@@ -8,9 +8,9 @@ use holdfast_ike::Connection;
 use holdfast_ipsec::{AddressRange, PrefixMap};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of one-to-one NAT prefix mappings (`map_remote`) of one connection. They are
+/// The maximum number of entries in `map_remote` or `map_local` of one connection. They are
 /// searched for each packet.
-const MAPS_MAX: usize = 64;
+pub(super) const MAPS_MAX: usize = 64;
 
 /// Parses a connection's one-to-one NAT prefix mappings (`map_remote`). The result is sorted, so
 /// that the order in the file has no meaning.
@@ -27,30 +27,39 @@ pub(super) fn read(s: &Section<'_, '_>) -> Vec<PrefixMap> {
 }
 
 fn prefix_map(text: &str) -> Result<PrefixMap, String> {
-    let (peer, mapped) = text.split_once("->").ok_or_else(|| {
-        format!("{text:?} is not a mapping such as \"192.168.1.0/24 -> 10.201.1.0/24\"")
-    })?;
-    let (peer, mapped) = (addresses(peer.trim())?, addresses(mapped.trim())?);
-    if peer.first().is_ipv6() != mapped.first().is_ipv6() {
-        return Err(format!("{text:?} mixes IPv4 and IPv6; use one IP version on both sides"));
-    }
+    let (peer, mapped) = sides(text)?;
     if peer.span() != mapped.span() {
         return Err(format!("{text:?} has two prefix lengths; use the same length on both sides"));
     }
-    let is_unicast = match mapped {
+    Ok(PrefixMap { peer, mapped })
+}
+
+/// Parses the prefixes on the left and on the right of `->`.
+pub(super) fn sides(text: &str) -> Result<(AddressRange, AddressRange), String> {
+    let (from, to) = text.split_once("->").ok_or_else(|| {
+        format!("{text:?} is not a mapping such as \"192.168.1.0/24 -> 10.201.1.0/24\"")
+    })?;
+    let (from, to) = (addresses(from.trim())?, addresses(to.trim())?);
+    if from.first().is_ipv6() != to.first().is_ipv6() {
+        return Err(format!("{text:?} mixes IPv4 and IPv6; use one IP version on both sides"));
+    }
+    if !is_unicast(to) {
+        return Err(format!(
+            "{text:?} maps to addresses that hosts cannot have; use a private prefix"
+        ));
+    }
+    Ok((from, to))
+}
+
+pub(super) fn is_unicast(range: AddressRange) -> bool {
+    match range {
         AddressRange::V4(first, last) => {
             !first.is_unspecified() && !first.is_loopback() && last.octets()[0] < 224
         }
         AddressRange::V6(first, last) => {
             first.to_bits() > 1 && !first.is_unicast_link_local() && !last.is_multicast()
         }
-    };
-    if !is_unicast {
-        return Err(format!(
-            "{text:?} maps to addresses that hosts cannot have; use a private prefix"
-        ));
     }
-    Ok(PrefixMap { peer, mapped })
 }
 
 /// Checks that each address produced by one-to-one NAT (`map_remote`) stands for exactly one

@@ -87,9 +87,9 @@ fn equal_networks(
         }
         let rivals = earlier.entry((*ranked, own.metric)).or_default();
         let shares_local = |other: &&&Connection| {
-            let local = own.local_ts.iter().filter(|it| it.is_v6() == network.first().is_ipv6());
-            let mut local =
-                local.flat_map(|a| other.local_ts.iter().filter_map(|b| a.intersect(b)));
+            let (ours, theirs) = (own.inside_ts(), other.inside_ts());
+            let local = ours.iter().filter(|it| it.is_v6() == network.first().is_ipv6());
+            let mut local = local.flat_map(|a| theirs.iter().filter_map(|b| a.intersect(b)));
             other.name != own.name && local.next().is_some()
         };
         if !reported.contains(index)

@@ -3,7 +3,7 @@
 use super::additional_vips::{ADDITIONAL_VIP_SYNTAX, AdditionalVip};
 use super::certificates::Certificates;
 use super::mapped_ports::mapped_port;
-use super::pool::{POOLS_MAX, pool};
+use super::pool::{POOLS_MAX, pool, proxied_networks};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
 use super::psk_formats::Interpretations;
 use super::read::{At, Problems, Section, flag, list, number, parsed, text, word};
@@ -13,16 +13,16 @@ use super::{
     MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check, lints, psk,
     target_id, users,
 };
-use super::{access_rules, prefix_maps, services};
+use super::{access_rules, local_maps, nat, prefix_maps, services};
 use holdfast_cluster::{MemberId, TargetId};
 use holdfast_crypto::Group;
 use holdfast_datapath::{AddressesV6, Affinity, DontFragment, FlowLabel, OutsideV6, TunnelRules};
 use holdfast_ike::{
     AddressPool, Connection, EsnPolicy, EspProposal, Identity, IkeProposal, LocalAuth, RemoteAuth,
-    Start, TakeoverPolicy, Unique,
+    SourceNat, Start, TakeoverPolicy, Unique,
 };
 use holdfast_ipsec::{
-    Limits, NARROWED_MAX, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
+    Limits, LocalMaps, NARROWED_MAX, TrafficSelector, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,
 };
 use holdfast_member::limits::TARGETS_MAX;
 use holdfast_member::{Delivery, Takeback, TargetConfig};
@@ -101,6 +101,7 @@ pub(super) struct Offsets {
     pub(super) agent_listen: usize,
     pub(super) local: usize,
     pub(super) shards: usize,
+    pub(super) nat: usize,
     pub(super) local_shards: Vec<usize>,
 }
 
@@ -232,7 +233,9 @@ fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Opt
 fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Traffic> {
     let addresses = file.required_table("addresses").and_then(|s| addresses(s, places));
     let shards = file.table("shards").map_or(Some(None), |s| shards::read(s, places).map(Some));
-    let addresses = addresses.zip(shards).map(|(it, shards)| Addresses { shards, ..it });
+    let nat = file.table("nat").map(|s| nat::read(s, places)).unwrap_or_default();
+    let addresses = addresses.zip(shards).map(|(it, shards)| Addresses { nat, shards, ..it });
+    let proxied = addresses.as_ref().map(proxied_networks).unwrap_or_default();
     let [outside, inside] = ports::both(file, places);
     let addresses = addresses.map(|it| it.for_member(outside.as_ref()));
     let mut failback = Takeover::default();
@@ -276,7 +279,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     };
     let pools = file.tables("pool", POOLS_MAX).into_iter().map(|section| {
         let offset = section.offset();
-        let whole = pool(section)?;
+        let whole = pool(section, &proxied)?;
         places.pools.entry(whole.pool.name.clone()).or_insert(offset);
         Some(whole)
     });
@@ -366,6 +369,7 @@ const TRAFFIC: &[&str] = &[
     "dpdk",
     "ike",
     "tunnel",
+    "nat",
     "pool",
     "credential",
     "ca",
@@ -537,6 +541,7 @@ fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
         additional_vips,
         mapped_ports,
         inside_prefix: inside_prefix?,
+        nat: holdfast_member::NatConfig::default(),
         inside_prefix_v6: inside_prefix_v6.map(|at| at.value),
         inside_gateway,
         inside_hosts,
@@ -726,6 +731,8 @@ fn connection(
         .or_else(|| s.required("remote_ts", list(traffic_selector)).map(|at| at.value));
     let allow = access_rules::read(&s, service.names.as_ref());
     let prefix_maps = prefix_maps::read(&s);
+    let local_maps = s.or("map_local", LocalMaps::default(), local_maps::read).value;
+    let source_nat = s.or("source_nat", SourceNat::Off, nat::source_nat).value;
     let transport = s.or("mode", false, word(MODES)).value;
     let per_worker = s.or("per_worker", false, flag).value;
     let ike_proposals = s.or("ike_proposals", IkeProposal::defaults(), list(from_str)).value;
@@ -747,7 +754,7 @@ fn connection(
     let per_subnet_pair = s.or("per_subnet_pair", false, flag).value;
     let shard = s.optional("shard", number(0, u64::from(SHARDS_MAX - 1))).map(|at| at.value);
     let limits = limits(&s);
-    if !s.has("local_ts") && service.selectors.len() > NARROWED_MAX {
+    if !s.has("local_ts") && !s.has("map_local") && service.selectors.len() > NARROWED_MAX {
         let what = format!(
             "this connection has no local_ts, and its default, the service addresses, needs {} \
              prefixes, but a Child SA can have at most {NARROWED_MAX}",
@@ -760,7 +767,9 @@ fn connection(
         );
     }
     s.finish();
-    let local_ts = local_ts.map_or_else(|| service.selectors.clone(), |at| at.value);
+    let local_ts =
+        local_ts.map(|at| at.value).or_else(|| local_maps::default_selectors(&local_maps));
+    let local_ts = local_ts.unwrap_or_else(|| service.selectors.clone());
     let Interpretations { psk, others: other_keys, .. } = keys?;
     let (local_auth, remote_auth) = auth?;
     Some(Connection {
@@ -794,6 +803,8 @@ fn connection(
         remote_addresses: remote_addresses.value,
         allow,
         prefix_maps,
+        local_maps,
+        source_nat,
         start,
         metric,
         per_subnet_pair,
@@ -845,7 +856,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let name = s.required("name", text);
     let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
     const DELIVERIES: &[(&str, Delivery)] =
-        &[("clear", Delivery::Clear), ("gue", Delivery::Marked)];
+        &[("clear", Delivery::Clear), ("gue", Delivery::Marked), ("nat", Delivery::Nat)];
     let weight = s.or("weight", 1, number(1, 100)).value;
     let delivery = s.or("delivery", Delivery::Clear, word(DELIVERIES)).value;
     let follows_load = s.or("weight_by_load", false, flag).value;

@@ -40,7 +40,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 /// The configuration sections in which each option is replicated as a separate setting, in the
 /// order in which they are rendered.
-const SECTIONS: [&str; 5] = ["takeover", "addresses", "shards", "ike", "tunnel"];
+const SECTIONS: [&str; 6] = ["takeover", "addresses", "shards", "ike", "tunnel", "nat"];
 /// The configuration lists in which each entry is replicated as a separate setting, identified by
 /// the entry's name.
 const LISTS: [&str; 9] = [

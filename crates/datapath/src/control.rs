@@ -3,6 +3,7 @@
 //! counters and events.
 
 pub(crate) mod access;
+pub(crate) mod address_set;
 pub(crate) mod affinity;
 pub(crate) mod aggregation;
 pub(crate) mod command;
@@ -11,6 +12,7 @@ pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod handoff;
 pub(crate) mod handover;
+pub(crate) mod host;
 pub(crate) mod ike_spis;
 pub(crate) mod lease;
 pub(crate) mod mapped_ports;

@@ -92,6 +92,7 @@ pub use capture::{
     Captured, Tap, tap,
 };
 pub use control::access::{AccessTable, Mapping, SaException};
+pub use control::address_set::AddressSet;
 pub use control::affinity::{Affinity, PeerIdentity};
 #[cfg(any(test, feature = "testing"))]
 pub use control::aggregation::set_frame_packets;
@@ -100,6 +101,7 @@ pub use control::counters::{COUNTERS_LEN, Counters, CountersView, Metric};
 pub use control::events::{EventReceiver, EventSender, event_rings};
 pub use control::explain::Explanation;
 pub use control::handoff::{HANDOFF_RING, Handoff, WORKERS_MAX, handoff_budget};
+pub use control::host::{ConnectionNetworks, HostTable};
 pub use control::ike_spis::IkeSpis;
 pub use control::lease::{LeaseCell, LeaseState};
 pub use control::mapped_ports::MappedPort;

@@ -23,12 +23,14 @@ mod address;
 mod block;
 mod from_inside;
 mod from_peer;
+mod many_to_one;
 mod mapping;
 mod ports;
 mod replication;
 mod table;
 
 pub use block::{NAT_BLOCK_PORTS, NatBlock};
+pub(crate) use many_to_one::SharedFragment;
 pub(crate) use ports::{PortQueue, Waiter};
 pub use replication::{NatCursor, NatRecord};
 pub use table::{NatPeer, NatTable, NatUsage};

@@ -8,6 +8,8 @@
 //!   NIC <--tx-- add tag <-- from
 //! ```
 //!
+//! If one network serves both sides, its frames are divided by their content instead ([`sides`]).
+//!
 //! Bonded ports also go through this module, with or without tags, because the bonding driver must
 //! be called even when there is nothing to send.
 //!
@@ -15,12 +17,15 @@
 //! than a plain transmit call to insert a tag. A worker without tags uses another port type and has
 //! no overhead.
 
+pub(crate) mod sides;
+
 use crate::control::counters::Counters;
+use crate::control::tables::TablesReader;
 use arrayvec::ArrayVec;
 use crossbeam::atomic::AtomicCell;
 use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::DropReason;
-use holdfast_packet::{BURST, MacAddr, PacketBuf, Port, VlanId, vlan};
+use holdfast_packet::{BURST, MacAddr, PacketBuf, Port, Side, VlanId, vlan};
 use std::fmt;
 use std::sync::Arc;
 
@@ -44,6 +49,8 @@ struct Nic<P: Port> {
     port: P,
     networks: ArrayVec<Network<P::Buf>, NETWORKS_MAX>,
     counters: Arc<Counters>,
+    /// The tables that assign frames to a side, if both sides are on one network.
+    tables: Option<TablesReader>,
 }
 
 struct Network<B> {
@@ -58,7 +65,7 @@ impl<P: Port> TrunkPort<P> {
     pub fn alone(port: P, vlan: Option<VlanId>, counters: &Arc<Counters>) -> Self {
         let (mac, mtu) = (port.mac(), port.mtu());
         let networks = ArrayVec::from_iter([Network::new(vlan)]);
-        let nic = Nic { port, networks, counters: Arc::clone(counters) };
+        let nic = Nic { port, networks, counters: Arc::clone(counters), tables: None };
         Self { nic: Arc::new(AtomicCell::new(Some(Box::new(nic)))), network: 0, mac, mtu }
     }
 
@@ -69,6 +76,22 @@ impl<P: Port> TrunkPort<P> {
         first.with(|nic| nic.networks.push(Network::new(vlans[1])));
         let second = Self { nic: Arc::clone(&first.nic), network: 1, ..first };
         (first, second)
+    }
+
+    /// Creates the outside and the inside port for one network that serves both sides.
+    pub fn sides(
+        port: P,
+        vlan: Option<VlanId>,
+        tables: TablesReader,
+        counters: &Arc<Counters>,
+    ) -> (Self, Self) {
+        let outside = Self::alone(port, vlan, counters);
+        outside.with(|nic| {
+            nic.networks.push(Network::new(vlan));
+            nic.tables = Some(tables);
+        });
+        let inside = Self { nic: Arc::clone(&outside.nic), network: 1, ..outside };
+        (outside, inside)
     }
 
     /// Runs the closure `act` on the NIC that the VLAN ports share. Returns `None` only if an
@@ -93,16 +116,33 @@ impl<P: Port> Nic<P> {
     /// queued, so there is always room for a whole burst.
     fn receive(&mut self, own: usize, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let before = into.len();
-        if before == 0 && self.networks.iter().all(|network| network.aside.is_empty()) {
+        // A worker polls the outside first, so it finds one network's frames within the same poll.
+        let may_poll = own == 0 || self.tables.is_none();
+        if before == 0 && may_poll && self.networks.iter().all(|network| network.aside.is_empty()) {
             self.port.send_control_frames();
             if self.port.rx(into) > 0 {
                 self.sort(own, into);
             }
+            self.set_inside_aside(into);
         } else if let Some(network) = self.networks.get_mut(own) {
             let taken = network.aside.len().min(into.remaining_capacity());
             into.extend(network.aside.drain(..taken));
         }
         into.len() - before
+    }
+
+    /// Takes the inside's frames out of a burst, if both sides are on one network.
+    fn set_inside_aside(&mut self, burst: &mut ArrayVec<P::Buf, BURST>) {
+        let (Some(tables), [_, inside]) = (&mut self.tables, &mut self.networks[..]) else {
+            return;
+        };
+        tables.refresh();
+        for frame in burst.take() {
+            match sides::side_of(frame.bytes(), tables.current()) {
+                Side::Outside => burst.push(frame),
+                Side::Inside => inside.aside.push(frame),
+            }
+        }
     }
 
     /// Removes the tags from a received burst, and takes the frames of other VLANs than the one with
@@ -255,6 +295,29 @@ mod tests {
         };
         assert_eq!((to_outside, to_inside), (expected(true), expected(false)));
         assert_eq!(counters.dropped(DropReason::OtherVlan), 0);
+    }
+
+    #[test]
+    fn one_network_is_divided_between_the_sides_by_the_current_tables() {
+        use holdfast_packet::frame::{ethernet_frame, udp_packet};
+        let ((nic, counters), mut publisher) = (nic(), crate::TablesPublisher::new());
+        let (mut outside, mut inside) = TrunkPort::sides(nic, None, publisher.reader(), &counters);
+        let [first, second] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(std::net::Ipv4Addr::from);
+        for (common, other) in [(first, second), (second, first)] {
+            publisher.publish(Arc::new(crate::Tables {
+                common,
+                inside: common,
+                ..crate::Tables::empty()
+            }));
+            let frames = [(common, 500), (common, 4_500), (common, 61_000), (other, 4_500)].map(
+                |(to, port)| ethernet_frame(MAC, MAC, &udp_packet(other, 9, to, port, b"data")),
+            );
+            deliver(&outside, frames.clone());
+            assert_eq!(
+                [received(&mut outside), received(&mut inside)],
+                [&frames[..2], &frames[2..]]
+            );
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::nat::PortQueue;
 use crate::nodes::backlog::Backlog;
 use crate::nodes::flow_review::FlowReview;
 use crate::nodes::fragmentation::SetAside;
+use crate::nodes::fragments::FragmentTable;
 use crate::nodes::horizon_queue::HorizonQueue;
 use crate::nodes::icmp_errors::ReportsLeft;
 use crate::nodes::inner::Connections;
@@ -193,6 +194,8 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
     pub(crate) flow_review: FlowReview,
+    /// The fragments from partners to the addresses of many-to-one `map_local`.
+    pub(crate) shared_fragments: FragmentTable<P::Buf, PackedFlow>,
     pub(crate) port_queue: PortQueue<P::Buf>,
     /// Whether any packet may be waiting for its first fragment or for a NAT port.
     pub(crate) has_waiting: bool,
@@ -240,6 +243,7 @@ impl<P: Port> Worker<P> {
                 v4: Connections::new(parts.limits.flows),
                 v6: Connections::new(parts.limits.flows / FLOWS_PER_FLOW_V6),
                 flow_review: FlowReview::default(),
+                shared_fragments: FragmentTable::new(),
                 port_queue: PortQueue::new(),
                 has_waiting: false,
                 reassembly: Reassembly::new(),
@@ -446,7 +450,9 @@ impl<P: Port> Nodes<P> {
     #[cold]
     fn attend_to_waiting(&mut self, context: &Context<'_>) {
         self.retry_waiting(context);
-        let has_fragments = self.v4.fragments.expire(context) | self.v6.fragments.expire(context);
+        let has_fragments = self.v4.fragments.expire(context)
+            | self.v6.fragments.expire(context)
+            | self.shared_fragments.expire(context);
         self.has_waiting = has_fragments || !self.port_queue.is_empty();
     }
 

@@ -11,7 +11,8 @@ use crossbeam::queue::ArrayQueue;
 use holdfast_crypto::{AeadAlgorithm, Engine};
 use holdfast_datapath::{
     AccessTable, AddressesV6, CaptureFilter, CipherGroup, Controls, Handoff, Mapping, Metric,
-    SaException, SaInfo, Tables, Worker, WorkerCommand, WorkerLimits, WorkerParts, tap,
+    NatBlock, NatPeer, SaException, SaInfo, Tables, TargetDelivery, Worker, WorkerCommand,
+    WorkerLimits, WorkerParts, tap,
 };
 use holdfast_ipsec::{
     AccessRule, AddressRange, ChildSaParameters, ConnectionId, DropReason, Encapsulation,
@@ -176,7 +177,11 @@ fn access_rules_and_mapped_prefixes_allocate_and_free_nothing() {
         let mut access =
             AccessTable::new(Arc::new(RuleBook::new([("test", Some(&rule[..]), &maps[..])])));
         let selectors = Arc::new(parameters.selectors.clone());
-        let mapping = (!maps.is_empty()).then(|| Mapping { maps: maps.into(), selectors });
+        let mapping = (!maps.is_empty()).then(|| Mapping {
+            maps: maps.into(),
+            local: Default::default(),
+            selectors,
+        });
         let connection = ConnectionId::of("test");
         access.set_exception(spi(SPI), Some(SaException { connection, mapping }));
         let tables = Tables { generation: n + 1, access, ..tables(&parameters) };
@@ -194,6 +199,38 @@ fn access_rules_and_mapped_prefixes_allocate_and_free_nothing() {
     assert_eq!(counters.metric(Metric::Opened), RARE_PATH_POLLS);
     assert_eq!(counters.dropped(DropReason::AccessDenied), RARE_PATH_POLLS);
     assert_eq!(counters.metric(Metric::Sealed), RARE_PATH_POLLS, "the ICMP errors");
+}
+
+#[test]
+fn nat_mappings_and_waiting_for_ports_allocate_and_free_nothing() {
+    let mut bench = Bench::new(Handoff::mesh(1).remove(0));
+    bench.install();
+    let (mut tables, mut memory) = (tables(&parameters(SPI)), Memory::default());
+    let (address, target) = (tables.inside, Ipv4Addr::new(192, 0, 2, 11));
+    for entry in tables.targets.by_id.values_mut() {
+        entry.delivery = TargetDelivery::Nat { next_hop: target };
+    }
+    let peer = NatPeer { holder: 1, address: Some(address), previous: None, source_nat: false };
+    tables.nat.set_peer(spi(SPI), Some(peer));
+    for n in 0..RARE_PATH_POLLS as u16 {
+        // Each block arrives three packets late.
+        if n % 64 == 3 {
+            tables.nat.add_block(NatBlock { address, first_port: 1_024 + n - 3 }, 1);
+        }
+        tables.generation += 1;
+        bench.controls.publisher.publish(Arc::new(tables.clone()));
+        let arriving = bench.seal(&frame::udp_packet(CLIENT, n, COMMON, 80, b"hello"));
+        bench.worker.port_mut(Side::Outside).deliver(&arriving);
+        let reply = frame::udp_packet(target, 80, address, 1_024 + n - 64, b"hello");
+        let reply = frame::ethernet_frame(INSIDE_MAC, OTHER_MAC, &reply);
+        bench.worker.port_mut(Side::Inside).deliver(&reply);
+        memory.watch(|| bench.poll(n.into()));
+        bench.listen();
+    }
+    assert_eq!(memory, Memory::default(), "in {RARE_PATH_POLLS} polls");
+    let counters = bench.worker.counters();
+    assert_eq!(counters.metric(Metric::Opened), RARE_PATH_POLLS);
+    assert_eq!(counters.metric(Metric::Sealed), RARE_PATH_POLLS - 64);
 }
 
 /// The number of heap allocations and deallocations.

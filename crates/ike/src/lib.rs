@@ -119,7 +119,9 @@ pub use policy::access::{
 };
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
 pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};
-pub use policy::config::{Connection, Identity, IkeConfig, OtherKey, TakeoverPolicy, Unique};
+pub use policy::config::{
+    Connection, Identity, IkeConfig, OtherKey, SourceNat, TakeoverPolicy, Unique,
+};
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
 pub use policy::peer_address::{ParsePeerAddressError, PeerAddress};

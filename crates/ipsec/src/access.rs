@@ -7,7 +7,7 @@ use std::sync::Arc;
 use holdfast_packet::{Flow, Nanos, siphash_2_4};
 
 use crate::ownership::{ConfiguredSelectors, RangeWidths, RankedRange, Side};
-use crate::{AddressRange, PrefixMap, TrafficSelector};
+use crate::{AddressRange, LocalMaps, PrefixMap, TrafficSelector};
 
 /// The ID of a load-balanced service. It is derived from the service's name, so it is the same on
 /// every member.
@@ -239,6 +239,8 @@ pub struct ConnectionRules {
     pub allow: Option<Arc<AllowList>>,
     /// The NAT prefix mappings that translate the networks of the connection's peers.
     pub maps: Box<[PrefixMap]>,
+    /// The translations of inside addresses for the connection's peers.
+    pub local: LocalMaps,
     /// The connection's traffic selectors; see [`RuleBook::with_selectors`].
     pub selectors: ConfiguredSelectors,
 }
@@ -266,13 +268,38 @@ impl RuleBook {
         };
         let connections = connections.into_iter().map(|(name, allow, maps)| {
             let (allow, selectors) = (allow.map(&mut compile), ConfiguredSelectors::default());
-            let rules = ConnectionRules { allow, maps: maps.into(), selectors };
+            let rules = ConnectionRules {
+                allow,
+                maps: maps.into(),
+                local: LocalMaps::default(),
+                selectors,
+            };
             (ConnectionId::of(name), rules)
         });
         let mut connections: Vec<_> = connections.collect();
         connections.sort_unstable_by_key(|(id, _)| *id);
         let has_rules = connections.iter().any(|(_, it)| it.allow.is_some() || !it.maps.is_empty());
         Self { connections, has_rules, narrowest: RangeWidths::default() }
+    }
+
+    /// Adds the translations of inside addresses, each with the name of its connection. Call this
+    /// before [`with_selectors`](Self::with_selectors).
+    #[must_use]
+    pub fn with_local_maps<'a>(
+        mut self,
+        all: impl IntoIterator<Item = (&'a str, &'a LocalMaps)>,
+    ) -> Self {
+        for (name, local) in all.into_iter().filter(|(_, local)| !local.is_empty()) {
+            let Some(rules) = self.named_mut(name) else { continue };
+            rules.local = local.clone();
+            self.has_rules = true;
+        }
+        self
+    }
+
+    fn named_mut(&mut self, name: &str) -> Option<&mut ConnectionRules> {
+        let at = self.connections.binary_search_by_key(&ConnectionId::of(name), |(id, _)| *id);
+        self.connections.get_mut(at.ok()?).map(|(_, rules)| rules)
     }
 
     /// Adds the traffic selectors of the connections, each given as its name, its `local_ts`, its
@@ -285,12 +312,10 @@ impl RuleBook {
     ) -> Self {
         let (mut locals, mut remotes) = (BTreeMap::new(), BTreeMap::new());
         for (name, [local, remote], written) in all {
-            let at = self.connections.binary_search_by_key(&ConnectionId::of(name), |(id, _)| *id);
-            let Some((_, rules)) = at.ok().and_then(|at| self.connections.get_mut(at)) else {
-                continue;
-            };
-            let local =
-                locals.entry(local).or_insert_with(|| Arc::new(Side::new(&[], local, None)));
+            let Some(rules) = self.named_mut(name) else { continue };
+            let local = locals
+                .entry(rules.local.inside_selectors(local))
+                .or_insert_with_key(|local| Arc::new(Side::new(&[], local, None)));
             let remote = remotes
                 .entry((remote, rules.maps.clone(), written.map(std::ptr::from_ref)))
                 .or_insert_with(|| Arc::new(Side::new(&rules.maps, remote, written)));

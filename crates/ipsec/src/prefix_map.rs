@@ -1,6 +1,7 @@
 //! One-to-one translation of a peer's network, so that peers with overlapping networks can connect
 //! at the same time.
 
+use crate::local_maps::with_ends;
 use crate::{AddressRange, TrafficSelector};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -55,11 +56,7 @@ pub fn mapped_selectors(maps: &[PrefixMap], selectors: &[TrafficSelector]) -> Ve
     let mut result = Vec::with_capacity(selectors.len());
     for selector in selectors {
         let mut push = |first: u128, last: u128| {
-            let addresses = if selector.is_v6() {
-                AddressRange::V6(first.into(), last.into())
-            } else {
-                AddressRange::V4((first as u32).into(), (last as u32).into())
-            };
+            let addresses = with_ends(selector.addresses, first, last);
             result.push(TrafficSelector { addresses, ..*selector });
         };
         let (first, last) = selector.addresses.ends();

@@ -174,6 +174,9 @@ impl Member {
                 let name = cx.config.target_name(target);
                 cx.out.event(MemberEvent::TargetDraining { target, name, draining });
             }
+            Effect::NatPortsChanged { holder } => {
+                tables.nat.on_ports_changed(holder, cx.replica.state())
+            }
             Effect::MarkSecretSet => self.targets.on_mark_secret(cx, tables, now),
             Effect::SettingsProposed
             | Effect::SettingsWithdrawn
@@ -194,6 +197,7 @@ impl Member {
     /// SA records, in batches.
     pub(crate) fn reload_records(&mut self, now: Nanos) {
         self.tables.reload(self.cx.replica.state());
+        self.nat.on_state_replaced();
         self.targets.on_drains_replaced(&self.cx, now);
         if !self.cx.config.is_witness() {
             self.sas.begin_warming(self.cx.replica.state());
@@ -225,6 +229,7 @@ fn refusal_name(refusal: &Refusal) -> &'static str {
         Refusal::TooManyIkeSas => "too_many_ike_sas",
         Refusal::TooManyChildSas => "too_many_child_sas",
         Refusal::TooManyTargets => "too_many_targets",
+        Refusal::NatPortsUnavailable(_) => "nat_ports_unavailable",
         Refusal::Invitation(_) => "invitation",
         Refusal::CrlPartUnexpected => "crl_part_unexpected",
         Refusal::TooLarge(_) => "too_large",

@@ -1,7 +1,9 @@
 //! The configuration that a member is started with.
 
+mod nat;
 mod service;
 
+pub use nat::NatConfig;
 pub use service::{Backend, ServiceConfig};
 
 use crate::sas::volume::VolumeLifetime;
@@ -365,6 +367,8 @@ pub struct Addresses {
     pub more_services: Arc<[IpAddr]>,
     /// Service ports that are mapped to different ports on the targets.
     pub mapped_ports: Arc<[MappedPort]>,
+    /// The addresses and ports of source NAT.
+    pub nat: NatConfig,
     /// The inside network, if peers may also reach hosts in it that are not targets.
     pub inside_hosts: Option<Prefix>,
     /// The inside router for traffic from peers to all other destinations.
@@ -434,6 +438,7 @@ impl Addresses {
         self.service = new.service;
         self.more_services = new.more_services;
         self.mapped_ports = new.mapped_ports;
+        self.nat = new.nat;
         if let Some((shards, new)) = self.shards.as_mut().zip(new.shards)
             && shards.own_addresses().eq(new.own_addresses())
         {
@@ -452,6 +457,7 @@ impl Addresses {
             v6: self.v6.map(|own| AddressesV6 { service: own.inside, ..own }),
             more_services: Arc::default(),
             mapped_ports: Arc::default(),
+            nat: NatConfig::default(),
             // This shard's own addresses remain in `further_commons`.
             shards: None,
             ..self
@@ -472,8 +478,10 @@ impl Addresses {
     /// Returns the addresses on the network `side` that move with the owner (active node).
     pub(crate) fn floating(&self, side: Side) -> impl Iterator<Item = IpAddr> {
         let inside = [Some(self.inside.into()), self.v6.map(|own| own.inside.into())];
+        let nat =
+            self.nat.addresses.iter().filter(|it| **it != self.inside).map(|it| IpAddr::V4(*it));
         let is_on = |wanted| move |_: &IpAddr| side == wanted;
-        let inside = inside.into_iter().flatten().filter(is_on(Side::Inside));
+        let inside = inside.into_iter().flatten().chain(nat).filter(is_on(Side::Inside));
         // Shards would compete for the addresses that they share, so only shard 0 claims them.
         let claims_all = self.shards.as_ref().is_none_or(|shards| shards.own == 0);
         let outside = self.commons().filter(move |own| claims_all || self.is_of_own_shard(*own));
@@ -532,7 +540,7 @@ pub struct TargetConfig {
     /// on the inside network.
     pub address: IpAddr,
     /// The router to the target, if the target is in another network. Such a target receives marked
-    /// packets.
+    /// or translated packets.
     pub behind: Option<Ipv4Addr>,
     /// The target's relative share of new flows; 0 for none.
     pub weight: u32,
@@ -598,6 +606,12 @@ pub enum Check {
 }
 
 impl TargetConfig {
+    /// Returns whether the target is up only while its agent shows signs of life. ARP does not reach
+    /// a target behind a router, but one with NAT delivery has no agent and relies on its check.
+    pub(crate) fn needs_agent(&self) -> bool {
+        self.behind.is_some() && self.delivery != Delivery::Nat
+    }
+
     /// Returns the next hop to the target on the inside network.
     #[must_use]
     pub fn hop(&self) -> IpAddr {
@@ -614,6 +628,9 @@ pub enum Delivery {
     /// Packets are GUE-encapsulated and authenticated with the key of the current epoch. The target
     /// accepts no other packets.
     Marked,
+    /// Packets are translated, so that they come from a NAT address and go to the target's own
+    /// address.
+    Nat,
 }
 
 /// The policy for choosing the owner among healthy members. It is the same on all members.

@@ -237,6 +237,17 @@ pub enum MemberEvent {
         /// `None` for the default service.
         service: Option<String>,
     },
+    /// A peer has no free NAT port, and gets no more. Reported once a minute for each cause at most.
+    NatPortsExhausted {
+        /// The address that the peer's flows are translated to.
+        address: Ipv4Addr,
+        /// The peer's identity.
+        identity: String,
+        /// The number of ports that the peer has on the address.
+        ports: u32,
+        /// Whether the address lacks ports. Otherwise the peer's user has its share.
+        is_address_full: bool,
+    },
     /// A worker's flow table lost an established TCP connection. Reported once a minute at most.
     FlowTableFull {
         /// The index of the worker thread whose flow table is full.
@@ -700,6 +711,14 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             Self::FailOpen { service: Some(service), .. } => write!(f, "new flows of service {service} no longer go to unhealthy targets (fail_open has ended)"),
             Self::FailOpen { active: true, .. } => f.write_str(FAILING_OPEN),
             Self::FailOpen { .. } => f.write_str("new flows no longer go to unhealthy targets (fail_open has ended)"),
+            Self::NatPortsExhausted { address, identity, ports, is_address_full: true } => write!(
+                f,
+                "{address} is out of NAT ports: new flows of {identity:?}, which has {ports} ports, are dropped"
+            ),
+            Self::NatPortsExhausted { address, identity, ports, .. } => write!(
+                f,
+                "{identity:?} has used up its share of the NAT ports of {address}: new flows beyond its {ports} ports are dropped"
+            ),
             Self::FlowTableFull { worker } => write!(
                 f,
                 "the flow table of worker {worker} is full and loses established TCP flows: raise `flows` in [dpdk]"

@@ -301,7 +301,7 @@ impl Initiator {
             side.iter().any(|one| one.addresses.covers(&AddressRange::only(address)))
         };
         for connection in cx.config.lookups().into_iter().flat_map(|it| it.on_demand()) {
-            let takes = names(&connection.local_ts, source)
+            let takes = names(&connection.inside_ts(), source)
                 && cx
                     .config
                     .lookups()

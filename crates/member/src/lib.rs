@@ -124,6 +124,7 @@ mod initiating;
 mod io;
 pub mod limits;
 mod member;
+mod nat;
 mod networks;
 mod operator;
 mod ownership;
@@ -141,8 +142,8 @@ mod tests;
 mod workers;
 
 pub use config::{
-    Addresses, Backend, Check, Delivery, MemberConfig, MovedBy, ServiceConfig, SharedConfig,
-    SuccessionPolicy, Takeback, TargetConfig, Traffic,
+    Addresses, Backend, Check, Delivery, MemberConfig, MovedBy, NatConfig, ServiceConfig,
+    SharedConfig, SuccessionPolicy, Takeback, TargetConfig, Traffic,
 };
 pub use crls::{CrlJob, CrlJobResult, CrlRequest};
 pub use error::MemberError;

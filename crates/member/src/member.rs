@@ -10,6 +10,7 @@ use crate::ike::Exchanges;
 use crate::initiating::Initiator;
 use crate::io::{Input, Output};
 use crate::limits;
+use crate::nat::Nat;
 use crate::networks::Networks;
 use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
@@ -51,6 +52,7 @@ pub struct Member {
     pub(crate) disconnects: Disconnects,
     pub(crate) succession: Succession,
     pub(crate) networks: Networks,
+    pub(crate) nat: Nat,
     pub(crate) steering: SteeringCheck,
     pub(crate) targets: Targets,
     pub(crate) operations: Operations,
@@ -114,6 +116,7 @@ impl Member {
             sas: Sas::default(),
             old_sas: OldSaRekeying::default(),
             networks: Networks::new(now, &config),
+            nat: Nat::default(),
             steering: SteeringCheck::default(),
             tables: TablesKeeper::new(&config),
             targets: Targets::new(&config, &seed),
@@ -248,6 +251,7 @@ impl Member {
                 self.ike.handle_timeout(now);
             }
             self.networks.announce_when_due(&mut self.cx, now);
+            self.tables.announce_proxied(&mut self.cx, &self.networks, now);
             self.networks.review_shards(&mut self.cx, &mut self.tables, now);
             if self.old_sas.due(&self.cx).is_some_and(|due| due <= now) {
                 let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
@@ -288,6 +292,8 @@ impl Member {
             self.succession.due(&self.cx),
             self.sas.warming_due(),
             self.tables.reload_due(),
+            self.tables.nat.review_due(),
+            self.nat.due(&self.cx),
         ];
         let leading = self.leader_deadline();
         always.into_iter().flatten().chain(leading).min()
@@ -414,6 +420,7 @@ impl Member {
             self.exchanges.log_peer_reports(&mut self.ike, &mut self.cx.out, now);
             self.conclude_renewals(now);
             self.propose_waiting(now);
+            self.advance_nat(now);
             self.release_datagrams(now);
         }
         self.end_without_storage(now);
@@ -496,6 +503,7 @@ impl Member {
             self.initiator.due(),
             Some(self.targets.scan_due()),
             self.networks.announcement_due(),
+            self.tables.proxied_due(&self.networks),
             self.networks.shards_due(&self.cx),
             self.old_sas.due(&self.cx),
         ]

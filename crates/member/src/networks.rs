@@ -13,6 +13,7 @@ pub(crate) mod neighbours;
 pub(crate) mod network;
 mod outdated;
 pub(crate) mod paths;
+mod proxy;
 pub(crate) mod shards;
 pub(crate) mod tables;
 
@@ -120,7 +121,7 @@ impl Networks {
         let (hosts, gateway) = (addresses.inside_hosts, addresses.inside_gateway);
         let is_open = hosts.is_some() || gateway.is_some();
         let neighbours = if is_open { self.inside.known() } else { BTreeMap::new() };
-        InsideRoutes { hosts, gateway, neighbours, members }
+        InsideRoutes { hosts, gateway, neighbours, members, ..InsideRoutes::default() }
     }
 
     /// Schedules an immediate update of which next hops are resolved, after all replicated SA

@@ -199,6 +199,7 @@ impl Member {
             weights,
             inherited,
         );
+        self.nat.begin_ownership(&mut self.cx, &mut self.tables.nat, now);
         self.publish(now, true);
         self.cx.ownership.publish_lease(&mut self.cx.out, until);
         // This must follow the lease, because workers without a lease would drop the frames they
@@ -231,6 +232,7 @@ impl Member {
         self.disconnects.end_ownership();
         self.sas.end_ownership(&mut self.cx, &mut self.ike);
         self.networks.stop_announcing();
+        self.nat.end_ownership(&self.cx, &mut self.tables.nat);
         self.targets.end_ownership();
         self.cx.out.event(MemberEvent::OwnershipLost { owner, cause });
     }

@@ -468,6 +468,7 @@ impl Member {
                 && !self.succession.awaits_checks
                 && self.sas.are_warm()
                 && self.tables.is_complete()
+                && self.nat.is_warm(&self.tables.nat)
                 && self.settings.is_usable()
                 && !health.is_being_verified(),
             addresses_differ: self.succession.differs_from_owner(&self.cx),
@@ -604,6 +605,8 @@ impl Member {
                 self.settings.record_verdict(now, from, extension.verdict.clone());
                 self.succession.others.note_extension(now, from, extension);
             }
+            Some(MemberMessage::NatMappings(batch)) => self.nat.on_batch(&self.cx, from, batch),
+            Some(MemberMessage::NatAck(ack)) => self.nat.on_ack(&self.cx, from, ack),
             Some(MemberMessage::AskPlacements(request)) => {
                 self.targets.on_ask_placements(&mut self.cx, now, from, &request)
             }

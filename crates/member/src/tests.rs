@@ -74,6 +74,7 @@ fn config() -> MemberConfig {
                 further_commons: std::sync::Arc::default(),
                 shards: None,
                 mapped_ports: std::sync::Arc::default(),
+                nat: crate::NatConfig::default(),
                 outside_prefix: Prefix { address: COMMON.into(), length: 24 },
                 gateway: Some(Ipv4Addr::new(198, 51, 100, 1)),
             },

@@ -64,7 +64,7 @@ impl Member {
             WorkerEvent::Acquire { source, destination } => {
                 self.initiator.on_trigger_traffic(cx, now, source, destination)
             }
-            WorkerEvent::NatPortsLow { .. } => {}
+            WorkerEvent::NatPortsLow { holder, address } => self.nat.on_ports_low(holder, address),
             WorkerEvent::FlowTableFull => targets.on_flow_table_full(cx, now, worker),
             WorkerEvent::UnknownSpi { spi, source } => {
                 if self.may_begin_exchange(now) && self.ike_is_complete() {
@@ -90,6 +90,9 @@ impl Member {
                 operations.on_counted(cx, worker, request_id, &counts)
             }
             WorkerEvent::Stopped { number, sas: stopped, last } => {
+                if last {
+                    self.nat.flush(cx, &tables.nat, now);
+                }
                 succession.on_stopped(cx, now, worker, number, stopped, last)
             }
             WorkerEvent::Confirmed(number) => succession.on_holding(&mut cx.out, worker, number),

@@ -80,6 +80,7 @@ pub mod testing;
 mod time;
 mod translation;
 pub mod udp;
+pub mod virtio;
 pub mod vlan;
 
 pub use arrayvec::ArrayVec;

@@ -124,6 +124,7 @@ mod draw;
 mod drill;
 mod lifecycle;
 pub mod line_rate;
+mod nat;
 mod outage;
 mod plan;
 pub mod refusers;

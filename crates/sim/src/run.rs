@@ -119,6 +119,13 @@ fn run_all(plan: &Plan, tell: bool) -> Outcome {
         outcome.log.extend(life.log);
         (outcome.failures, outcome.losses_survived) = (life.failures, life.losses_survived);
     }
+    if crate::nat::is_drawn(plan) && outcome.failures.is_empty() {
+        let nat = crate::nat::run(plan, tell);
+        outcome.steps += nat.steps;
+        outcome.trace_hash ^= nat.trace_hash;
+        outcome.log.extend(nat.log);
+        outcome.failures = nat.failures;
+    }
     if outcome.failures.is_empty() && plan.setup.mutation.is_none() {
         outcome.failures.extend(Refuser::run_for(plan).err());
     }
@@ -165,6 +172,12 @@ impl<'a> Run<'a> {
     }
 
     fn all(mut self, tell: bool) -> Outcome {
+        self.play();
+        self.finish(tell)
+    }
+
+    /// Connects the peers, injects and heals the faults, and checks that the cluster recovers.
+    pub(crate) fn play(&mut self) {
         self.world.record_outside();
         if self.connect() {
             self.schedule_faults(self.plan.faults.clone());
@@ -172,7 +185,6 @@ impl<'a> Run<'a> {
             self.heal();
             self.liveness();
         }
-        self.finish(tell)
     }
 
     pub(crate) fn connect(&mut self) -> bool {

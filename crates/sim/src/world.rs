@@ -39,6 +39,7 @@ mod lan;
 mod livelock;
 mod login;
 mod machines;
+mod nat;
 mod netem;
 mod nic;
 mod node;
@@ -66,6 +67,7 @@ pub use host::Target;
 pub use impairment::{Damage, Directions, Impairment};
 pub use lan::{Attachment, Lan};
 pub use login::Login;
+pub use nat::NAT_ADDRESSES;
 pub use netem::{Network, Weather};
 pub use nic::{Driver, KeyUpdate, Nic, SpiRules, toeplitz};
 pub use node::{Node, RunState};
@@ -190,6 +192,9 @@ pub struct World {
     /// The IP packets that members sent on the inside network, for a test with a [`Shell`].
     inside_packets: Vec<Vec<u8>>,
     checks: Checks,
+    nat: BTreeMap<std::net::SocketAddrV4, nat::Sighting>,
+    /// With source NAT, the member that last claimed each inside address by ARP.
+    claims: BTreeMap<std::net::Ipv4Addr, MemberId>,
     /// The checker of load balancing and access rules, if the simulation has load-balancing
     /// services.
     watch: Option<Watch>,
@@ -243,7 +248,9 @@ impl World {
             recording: false,
             recorded: Vec::new(),
             inside_packets: Vec::new(),
-            checks: Checks::new([COMMON, INSIDE]),
+            checks: Checks::new([COMMON, INSIDE].into_iter().chain(NAT_ADDRESSES)),
+            nat: BTreeMap::new(),
+            claims: BTreeMap::new(),
             watch: None,
             steps: 0,
             livelock: LivelockDetector::default(),
@@ -259,6 +266,9 @@ impl World {
             setup,
         };
         world.watch = world.setup.services.then(|| Watch::new(&world.peers));
+        if world.setup.source_nat {
+            world.checks.expect_source_nat();
+        }
         if world.setup.helpers.count > 0 {
             world.checks.expect_esp_in_order();
         }
@@ -520,6 +530,10 @@ impl World {
             (Side::Outside, Attachment::Host(number)) => {
                 if let Some(peer) = self.peers.get_mut(number) {
                     peer.receive(self.now, bytes);
+                    if let Some(meant_for) = peer.take_foreign_reply() {
+                        let (at, client) = (self.now, peer.client());
+                        self.checks.report(Violation::ReplyToWrongPeer { at, client, meant_for });
+                    }
                 }
                 self.run_peer(number);
             }
@@ -580,6 +594,9 @@ impl World {
                 continue;
             };
             self.checks.sent(self.now, id, side, has_lease, &frame);
+            if self.setup.source_nat && side == Side::Inside {
+                self.check_nat(id, &frame);
+            }
             self.capture(side, &frame);
             self.forward(side, Attachment::Member(id), frame);
         }

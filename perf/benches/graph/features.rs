@@ -162,7 +162,8 @@ fn map_prefixes(tables: &mut Tables, load: &Load) {
         let remote = mapped_selectors(&[map(sa)], &selectors.remote);
         let selectors = Arc::new(Selectors { remote, ..selectors });
         tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi });
-        let mapping = Some(Mapping { maps: [map(sa)].into(), selectors });
+        let mapping =
+            Some(Mapping { maps: [map(sa)].into(), local: Default::default(), selectors });
         let exception = SaException { connection: ConnectionId::of(&name), mapping };
         tables.access.set_exception(spi, Some(exception));
     }

@@ -6,6 +6,7 @@
 mod common;
 
 mod clients;
+mod nat;
 mod servers;
 
 use clients::{Client, Login, ask, own_address};

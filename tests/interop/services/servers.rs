@@ -71,7 +71,11 @@ fn start_server(
 }
 
 /// Starts a web server that serves the testbed's large file and reports each client's address.
-fn start_nginx(testbed: &Testbed, host: &Namespace, number: u8) -> Result<Process, TestbedError> {
+pub(crate) fn start_nginx(
+    testbed: &Testbed,
+    host: &Namespace,
+    number: u8,
+) -> Result<Process, TestbedError> {
     let (dir, files) = (testbed.dir(&format!("nginx{number}")), testbed.memory_path("files"));
     let (prefix, root) = (dir.display().to_string(), files.display());
     let text = format!(

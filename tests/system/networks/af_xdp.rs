@@ -13,7 +13,7 @@ use std::time::Duration;
 const LOAD: (usize, Duration) = (40, Duration::from_millis(2));
 
 /// Waits for the echo of a datagram that fills a frame, and of one that travels in fragments.
-fn expect_large_packets(setup: &TestSetup) {
+pub(crate) fn expect_large_packets(setup: &TestSetup) {
     for len in [1_350, 2_000] {
         let echo = move || -> io::Result<bool> {
             let socket = UdpSocket::bind((CLIENT_INNER, 0))?;

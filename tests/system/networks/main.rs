@@ -13,6 +13,7 @@ mod common;
 mod frr;
 mod links;
 mod routed;
+mod shared;
 
 use common::{TIMEOUT, TestPlan, TestSetup, assert_wire_invariants};
 use frr::Frr;

@@ -7,12 +7,8 @@ from harness.site import Site
 
 PAGE = "lan.md"
 FIRST, FLOATING = "10.0.1.10", "10.0.1.100"
-# Without bpf(), as in many containers, the daemon must fall back to af_packet.
-FORBID_BPF = """
-mkdir /etc/systemd/system/holdfastd.service.d
-printf '[Service]\\nSystemCallFilter=~bpf\\n' >/etc/systemd/system/holdfastd.service.d/no-bpf.conf
-systemctl daemon-reload
-"""
+# A veth interface refuses XDP if its peer has this MTU, so the daemon must fall back to af_packet.
+JUMBO_MTU = 9000
 
 
 def forward_ports(lab: Gateway, address: str) -> None:
@@ -33,8 +29,8 @@ def build(site: Site, manual: Manual) -> Gateway:
     lab = Gateway(site, manual, [FIRST, "10.0.1.11", "10.0.1.12"], web="10.0.1.20")
     forward_ports(lab, FIRST)
     vm1 = lab.machines[0]
+    vm1.switch_mtu = JUMBO_MTU
     lab.install(vm1)
-    vm1.run(FORBID_BPF)
     manual.follow(START, "Create the gateway").run(vm1, "holdfast init")
     lab.connect()
     lab.expect_service(FIRST)

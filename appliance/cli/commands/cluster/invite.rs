@@ -1,5 +1,6 @@
 //! `holdfast cluster invite`: records an invitation, and prints its token.
 
+use super::floating::{self, FloatingOptions};
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::lists::Screen;
@@ -28,6 +29,8 @@ pub(crate) struct InviteArguments {
     /// Remove this member when the new member joins.
     #[arg(long, value_name = "ID")]
     replace: Option<u64>,
+    #[command(flatten)]
+    floating: FloatingOptions,
     /// The time for which the token is valid, up to 24h.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = seconds)]
     expires: u32,
@@ -50,7 +53,7 @@ fn member_address(text: &str) -> Result<SocketAddr, &'static str> {
 
 /// Records an invitation. With `--dir`, waits until it is used and signs the certificate.
 pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outcome {
-    let (ca, members) = locate(arguments)?;
+    let (ca, members, config) = locate(arguments)?;
     let keys = CaKey::load_all(&ca).map_err(|error| {
         Fault::failure(
             format_args!("an invitation needs the key of the cluster's CA: {error}"),
@@ -58,6 +61,15 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
              beside this member's ca.pem, and run the command as root",
         )
     })?;
+    if let Some(config) = &config {
+        let is_needed = !arguments.witness && arguments.target.is_none();
+        for note in floating::ensure(&arguments.floating, is_needed, &arguments.config, config)? {
+            let _closed = writeln!(screen.stderr, "holdfast: {note}");
+        }
+    } else if arguments.floating.is_given() {
+        let message = "--floating and --moved-by work only on a member";
+        return Err(Fault::usage(message, "run the command on the first member, without --at"));
+    }
     let mut secret = Secret::default();
     getrandom::fill(&mut secret).map_err(|error| Fault::failure(error, "try again"))?;
     let digest = digest_of(&secret);
@@ -129,11 +141,14 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
     Ok(Answer { text: String::new(), json: String::new(), notes, ..answer })
 }
 
-/// Returns the path of the CA's certificate, and the addresses of the members to ask.
-fn locate(arguments: &InviteArguments) -> Result<(PathBuf, Vec<SocketAddr>), Fault> {
+/// Returns the path of the CA's certificate, the addresses of the members to ask, and the
+/// configuration if this machine is a member.
+fn locate(
+    arguments: &InviteArguments,
+) -> Result<(PathBuf, Vec<SocketAddr>, Option<Config>), Fault> {
     let given = arguments.dir.as_ref().map(|dir| dir.join("ca.pem"));
     if let Some(ca) = given.clone().filter(|_| !arguments.at.is_empty()) {
-        return Ok((ca, arguments.at.clone()));
+        return Ok((ca, arguments.at.clone(), None));
     }
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(
@@ -144,7 +159,7 @@ fn locate(arguments: &InviteArguments) -> Result<(PathBuf, Vec<SocketAddr>), Fau
     let own = config.own_address();
     let others = config.cluster.members.iter().map(|it| it.address).filter(|it| Some(*it) != own);
     let members = arguments.at.iter().copied().chain(own).chain(others).collect();
-    Ok((given.unwrap_or(config.cluster.ca), members))
+    Ok((given.unwrap_or_else(|| config.cluster.ca.clone()), members, Some(config)))
 }
 
 /// Returns the highest member ID that has a certificate beside the CA's certificate.

@@ -5,13 +5,14 @@ mod ports;
 
 use crate::cli::answer::{Answer, Fault, Outcome, config_error};
 use crate::cli::commands::CONFIG_DEFAULT;
+use crate::cli::host_setup::sharing;
 use crate::cli::lists::Screen;
 use crate::cli::render::escape;
 use crate::cli::request::cluster_status;
 use crate::common::joining::client::{Client, RETRY_PAUSE, unexpected};
 use crate::common::joining::machine::{JoinOptions, Joiner};
 use crate::common::joining::{JoinError, Request, Response};
-use crate::config::Config;
+use crate::config::{Config, MovedBy};
 use clap::Args;
 use file::MemberFile;
 use holdfast_cluster::level;
@@ -22,6 +23,10 @@ use std::time::{Duration, Instant};
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArguments {
+    /// Join as a witness, which votes but never carries traffic, although the token is for a full
+    /// member.
+    #[arg(long, conflicts_with_all = ["ports", "outside_address", "inside_address"])]
+    witness: bool,
     /// This member's address for cluster traffic. The default is the address from which this
     /// machine reaches the owner, with the owner's port.
     #[arg(long, value_name = "ADDRESS[:PORT]")]
@@ -32,7 +37,8 @@ pub(crate) struct JoinArguments {
     second_address: Option<String>,
     /// The outside and inside NICs, as interface names, PCI addresses or DPDK virtual devices. The
     /// default is the interfaces in the cluster's networks, or else the same NICs as on the owner.
-    #[arg(long, value_name = "OUTSIDE,INSIDE")]
+    /// A single NIC, such as eth0, serves both sides.
+    #[arg(long, value_name = "OUTSIDE[,INSIDE]")]
     ports: Option<String>,
     /// This member's own address on the outside network, if the owner has one. Repeat for IPv6.
     #[arg(long, value_name = "ADDRESS")]
@@ -80,6 +86,12 @@ pub(in crate::cli) fn run(
     let (id, socket) = (config.member.id, &config.member.socket);
     let address = config.own_address().ok_or_else(unexpected)?;
     report(&joiner.start("holdfastd")?);
+    let moved_by = config.traffic.as_ref().map(|it| it.addresses.moved_by);
+    if !arguments.options.no_start
+        && (moved_by == Some(MovedBy::Hook) || sharing::applies_to(&config))
+    {
+        super::floating::start_hooks(&arguments.config).unwrap_or_else(|what| report(&what));
+    }
     let timeout = Duration::from_secs(arguments.timeout.into());
     // The change begins only once the daemon runs, so that a failed start blocks no other change.
     let has_started = || cluster_status(socket).is_ok_and(|it| it.member == id);
@@ -89,7 +101,12 @@ pub(in crate::cli) fn run(
             "check `journalctl -u holdfastd` and `holdfast doctor`, then run the same command again",
         )
     })?;
-    client.ask(&Request::Admit(joiner.token.secret, address))?;
+    // An earlier run with --witness may have written the file. Earlier releases know only `Admit`.
+    let secret = joiner.token.secret;
+    let is_demoted = config.is_witness()
+        && matches!(client.ask(&Request::Describe(secret))?.response, Response::MemberOffer(it) if !it.witness);
+    let admit = if is_demoted { Request::AdmitWitness } else { Request::Admit };
+    client.ask(&admit(secret, address))?;
     wait(timeout, &mut report, || step(socket, id)).map_err(|step| {
         Fault::failure(
             format_args!("member {id} is not ready in time: {}", escape(&step)),
@@ -113,7 +130,7 @@ fn install(
     report: &mut impl FnMut(&str),
 ) -> Result<(), JoinError> {
     let exchange = client.ask(&Request::Describe(joiner.token.secret))?;
-    let offer = match exchange.response {
+    let mut offer = match exchange.response {
         Response::MemberOffer(offer) => offer,
         Response::TargetOffer(_) => {
             let message = "the token is for the agent of a target";
@@ -121,11 +138,22 @@ fn install(
         }
         _ => return Err(unexpected()),
     };
+    if arguments.witness && !offer.witness && !offer.may_be_witness {
+        let message = "the token is only for a full member";
+        return Err(JoinError::new(
+            message,
+            "get a token with `holdfast cluster invite --witness`",
+        ));
+    }
+    offer.witness |= arguments.witness;
     let routed = SocketAddr::new(exchange.local, exchange.member.port());
-    let file = MemberFile::new(joiner, arguments, socket, offer, routed)?;
+    let mut file = MemberFile::new(joiner, arguments, socket, offer, routed)?;
     file.check(&arguments.config)?;
     file.choices.iter().for_each(|line| report(line));
-    let grant = joiner.claim(client)?;
+    let mut grant = joiner.claim(client)?;
+    if arguments.witness {
+        grant.erase_keys();
+    }
     let id = grant.member.ok_or_else(unexpected)?;
     joiner.install(&grant, &format!("member-{id}"), &file.text(id))?;
     report(&format!("wrote {} and the certificate of member {id}", arguments.config.display()));
@@ -145,7 +173,7 @@ fn step(socket: &Path, id: u64) -> Option<String> {
 }
 
 /// Reports each new `step` until there is none. Returns the last step if the time is up.
-fn wait(
+pub(in crate::cli) fn wait(
     timeout: Duration,
     report: &mut impl FnMut(&str),
     step: impl Fn() -> Option<String>,

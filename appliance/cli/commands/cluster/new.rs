@@ -11,7 +11,7 @@ mod availability;
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::bootstrap::{
     self, BootstrapError, Connection, InterfaceAddress, Member, Plan, RESERVED, Service, Shared,
-    Target, generate_psk, unit,
+    Target, generate_psk, is_interface_name, unit,
 };
 use crate::cli::render;
 use crate::cli::shards::daemon_unit;
@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 /// The default TCP port for the connections between cluster members.
-pub(super) const PORT_DEFAULT: u16 = 7000;
+pub(in crate::cli) const PORT_DEFAULT: u16 = 7000;
 /// The maximum length of a name given to `holdfast cluster new`. It fits a DNS label and, with an
 /// extension, a file name on most file systems.
 const NAME_BYTES_MAX: usize = 63;
@@ -47,6 +47,9 @@ const HELP: &str = examples![
     "  --second-address m1=10.98.0.1 --second-address m2=10.98.0.2 --second-address m3=10.98.0.3 \\",
     "  --common 198.51.100.100/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 \\",
     "  --ports 0000:41:00.0,0000:41:00.1 --target web1=192.0.2.11 --connection road=10.77.0.0/16",
+    "# One NIC and no targets",
+    "holdfast cluster new hub --member m1=10.0.1.10 --common 10.0.1.100/24 --gateway 10.0.1.1 \\",
+    "  --ports eth0 --connection branch=10.77.0.0/16",
     "# Rebuild a lost cluster from a backup",
     "holdfast cluster new lab2 --from export.toml --ports 0000:41:00.0,0000:41:00.1 \\",
     "  --member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3",
@@ -83,16 +86,17 @@ pub(crate) struct NewArguments {
     #[arg(long, value_name = "ADDRESS")]
     gateway: Option<String>,
     /// The cluster's address on the inside network, with its prefix length. Targets route their
-    /// replies through it.
+    /// replies through it. It may be omitted with a single NIC and no targets.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     inside: Option<String>,
     /// A member's own IPv4 address on the inside network, from which it sends health checks. Repeat
     /// for each member that is not a witness.
     #[arg(long = "inside-address", value_name = "MEMBER=ADDRESS")]
     inside_addresses: Vec<String>,
-    /// The outside and inside NICs, as PCI addresses or DPDK virtual devices, for all members or
-    /// for one member.
-    #[arg(long, value_name = "[MEMBER=]OUTSIDE,INSIDE")]
+    /// The outside and inside NICs, as interface names, PCI addresses or DPDK virtual devices, for
+    /// all members or for one member. A single NIC serves both sides. A single interface, such as
+    /// eth0, is shared with the kernel, and has the address from --inside-address or else --member.
+    #[arg(long, value_name = "[MEMBER=]OUTSIDE[,INSIDE]")]
     ports: Vec<String>,
     /// Divide the cluster into this many shards, so that several machines carry traffic. The shards
     /// use the COUNT addresses after --common, and COUNT addresses from --inside on.
@@ -104,6 +108,7 @@ pub(crate) struct NewArguments {
     #[arg(long, value_name = "[MEMBER=]OUTSIDE,INSIDE", requires = "shards")]
     shard_ports: Vec<String>,
     /// A target (backend server) and its address on the inside network. Repeat for each target.
+    /// Without targets, peers reach the hosts of the inside network.
     #[arg(long = "target", value_name = "NAME=ADDRESS")]
     targets: Vec<String>,
     /// A connection and the peer's networks inside the tunnel. Repeat for each connection.
@@ -200,11 +205,23 @@ fn next_steps(plan: &Plan, directory: &Path) -> String {
                 [one] => format!("{lab}/peers/{}", one.name),
                 _ => format!("each directory in {lab}/peers"),
             };
+            let replies = if !service.targets.is_empty() {
+                format!("Copy {lab}/targets.sh to each target and run it there")
+            } else if service.is_one_network() {
+                "Other hosts need no change, because peers are translated to the common address"
+                    .to_owned()
+            } else {
+                format!(
+                    "On the inside network, route the peers' networks to {}",
+                    service.inside.address
+                )
+            };
             format!(
-                "2. Copy {lab}/targets.sh to each target and run it there.\n\
+                "2. {replies}.\n\
                  3. Give {peers} to the peer's administrator. It contains the pre-shared key.\n"
             )
         }
+        Shared::RemoteAccess(_) => String::new(),
         Shared::Restored(_) => format!(
             "2. Peers reconnect when they detect that their tunnels are down.\n\
              3. Targets need no change, but each holdfast-target agent needs a certificate from the new CA:\n     \
@@ -246,8 +263,11 @@ fn summary(plan: &Plan, directory: &Path) -> serde_json::Value {
         json!({ "connection": name, "folder": directory.join("peers").join(name) })
     };
     let (peers, targets) = match &plan.shared {
-        Shared::First(service) => (&service.connections[..], Some(directory.join("targets.sh"))),
-        Shared::Restored(_) => (&[][..], None),
+        Shared::First(service) => (
+            &service.connections[..],
+            (!service.targets.is_empty()).then(|| directory.join("targets.sh")),
+        ),
+        Shared::Restored(_) | Shared::RemoteAccess(_) => (&[][..], None),
     };
     json!({
         "cluster": plan.name,
@@ -281,7 +301,7 @@ impl<'a> Validator<'a> {
         let members = self.members();
         let shared = match &self.arguments.from {
             Some(file) => self.load_export(file).map(Shared::Restored),
-            None => self.service().map(Shared::First),
+            None => self.service(&members).map(Shared::First),
         };
         let NewArguments { shards, ca_on_members, .. } = *self.arguments;
         Some(Plan { name: name?, members, shared: shared?, shards, ca_on_members })
@@ -319,11 +339,15 @@ impl<'a> Validator<'a> {
 
     /// Parses the command-line arguments for the IP addresses, backend servers and IKE connections
     /// of a new cluster that is not restored from an export.
-    fn service(&mut self) -> Option<Service> {
+    fn service(&mut self, members: &[Member]) -> Option<Service> {
         let common =
             self.interface_address("--common", &self.arguments.common, "198.51.100.100/24");
         let gateway = self.gateway(common);
-        let inside = self.interface_address("--inside", &self.arguments.inside, "192.0.2.100/24");
+        let ports = members.iter().filter_map(|it| it.ports.as_ref()).map(Vec::len).max();
+        let inside = match &self.arguments.inside {
+            None if ports == Some(1) && self.arguments.targets.is_empty() => common,
+            word => self.interface_address("--inside", word, "192.0.2.100/24"),
+        };
         let targets = self.targets(inside);
         let connections = self.connections();
         let (common, inside) = (common?, inside?);
@@ -452,17 +476,7 @@ impl<'a> Validator<'a> {
             let ports = self.ports_of(name, &ports);
             let shard_ports =
                 if ports.is_some() { self.shard_ports_of(name, &further) } else { Vec::new() };
-            let name = name.to_owned();
-            let (second_address, inside_address) = (None, None);
-            members.push(Member {
-                id,
-                name,
-                address,
-                second_address,
-                inside_address,
-                ports,
-                shard_ports,
-            });
+            members.push(Member { shard_ports, ..Member::new(id, name, address, ports) });
         }
         self.add_second_addresses(&mut members);
         self.add_inside_addresses(&mut members);
@@ -525,7 +539,7 @@ impl<'a> Validator<'a> {
 
     /// Parses the `--ports` arguments. Each pair of devices is for one cluster member, or for all
     /// members (`None`).
-    fn ports(&mut self, members: &[&str]) -> Vec<(Option<&'a str>, [String; 2])> {
+    fn ports(&mut self, members: &[&str]) -> Vec<(Option<&'a str>, Vec<String>)> {
         for witness in &self.arguments.witnesses {
             if !members.contains(&witness.as_str()) {
                 self.problem(
@@ -549,11 +563,10 @@ impl<'a> Validator<'a> {
                     "remove the duplicate --ports",
                 );
             }
-            match two_devices(devices) {
+            match parse_devices(devices) {
                 Ok(devices) => all.push((member, devices)),
                 Err(what) => {
-                    let remedy =
-                        "write --ports 0000:41:00.0,0000:41:00.1, with the outside NIC first";
+                    let remedy = "write --ports eth0, or --ports 0000:41:00.0,0000:41:00.1 with the outside NIC first";
                     self.problem(format_args!("--ports {word}: {what}"), remedy);
                     all.push((member, Default::default()));
                 }
@@ -567,8 +580,8 @@ impl<'a> Validator<'a> {
     fn ports_of(
         &mut self,
         member: &str,
-        ports: &[(Option<&str>, [String; 2])],
-    ) -> Option<[String; 2]> {
+        ports: &[(Option<&str>, Vec<String>)],
+    ) -> Option<Vec<String>> {
         let own = ports.iter().find(|(owner, _)| *owner == Some(member));
         if self.arguments.witnesses.iter().any(|witness| witness == member) {
             if own.is_some() {
@@ -630,6 +643,9 @@ impl<'a> Validator<'a> {
     }
 
     fn targets(&mut self, inside: Option<InterfaceAddress>) -> Vec<Target> {
+        if self.arguments.targets.is_empty() {
+            return Vec::new();
+        }
         let mut addresses: BTreeSet<_> = inside.iter().map(|inside| inside.address).collect();
         let mut targets = Vec::new();
         for (name, value) in self.named("--target", &self.arguments.targets, "web1=192.0.2.11") {
@@ -744,9 +760,10 @@ fn member_and_devices(word: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Parses the two comma-separated DPDK devices of a node's outside and inside ports. A virtual
-/// device may have its own comma-separated `key=value` arguments.
-pub(super) fn two_devices(word: &str) -> Result<[String; 2], String> {
+/// Parses the comma-separated devices of a node's one or two ports. A virtual device may have its own
+/// comma-separated `key=value` arguments. A single kernel interface is shared with the kernel, and
+/// each of two is dedicated to its port.
+pub(super) fn parse_devices(word: &str) -> Result<Vec<String>, String> {
     let mut devices: Vec<String> = Vec::new();
     for piece in word.split(',') {
         match devices.last_mut().filter(|_| piece.contains('=')) {
@@ -754,16 +771,25 @@ pub(super) fn two_devices(word: &str) -> Result<[String; 2], String> {
             None => devices.push(piece.to_owned()),
         }
     }
-    for device in &devices {
+    for device in devices.iter().filter(|it| !is_interface_name(it)) {
         device.parse::<Device>().map_err(|error| error.to_string())?;
     }
-    match <[String; 2]>::try_from(devices) {
-        Ok([outside, inside]) if outside == inside => {
+    let dedicated = |(number, device): (usize, &String)| match is_interface_name(device) {
+        true => format!("net_af_packet{number},iface={device}"),
+        false => device.clone(),
+    };
+    match &devices[..] {
+        [_] => Ok(devices),
+        [outside, inside] if outside == inside => {
             Err("the outside and inside devices are the same".to_owned())
         }
-        Ok(devices) => Ok(devices),
-        Err(devices) => Err(format!("expected 2 devices, found {}", devices.len())),
+        [_, _] => Ok(devices.iter().enumerate().map(dedicated).collect()),
+        _ => Err(format!("expected 1 or 2 devices, found {}", devices.len())),
     }
+}
+
+fn two_devices(word: &str) -> Result<[String; 2], String> {
+    parse_devices(word)?.try_into().map_err(|_| "expected 2 devices, found 1".to_owned())
 }
 
 /// Reads a pre-shared key that is one line of printable ASCII, which Holdfast, strongSwan and a

@@ -16,6 +16,13 @@ pub(super) struct AccessArguments {
     /// repeated. The given mappings replace the present ones.
     #[arg(long, value_name = "MAPPING")]
     map_remote: Vec<String>,
+    /// Show inside hosts to the peer under other addresses, as in `10.0.1.0/24 -> 172.30.5.0/24`
+    /// or `10.0.2.0/24 -> 172.30.6.1`. May be repeated. The given mappings replace the present ones.
+    #[arg(long, value_name = "MAPPING")]
+    map_local: Vec<String>,
+    /// Whether to translate the peers to a NAT address, so that inside hosts need no route to them.
+    #[arg(long, value_name = "BOOL")]
+    source_nat: Option<bool>,
     /// Accept only peers in this group. May be repeated. The given groups replace the present ones.
     #[arg(long, value_name = "GROUP")]
     group: Vec<String>,
@@ -32,6 +39,7 @@ pub(super) struct AccessArguments {
 enum List {
     Allow,
     MapRemote,
+    MapLocal,
     #[value(alias = "groups")]
     Group,
     #[value(alias = "allowed-sources")]
@@ -42,9 +50,13 @@ impl AccessArguments {
     /// Writes the access rules, address mappings, user groups and allowed source addresses from the
     /// command line into a VPN connection's configuration, and removes those named by `--clear`.
     pub(super) fn apply(&self, entry: &mut Table) {
+        if let Some(is_on) = self.source_nat {
+            entry.insert("source_nat".to_owned(), is_on.into());
+        }
         for (list, option, values) in [
             (List::Allow, "allow", &self.allow),
             (List::MapRemote, "map_remote", &self.map_remote),
+            (List::MapLocal, "map_local", &self.map_local),
             (List::Group, "groups", &self.group),
             (List::AllowedSource, "allowed_sources", &self.allowed_source),
         ] {
@@ -66,6 +78,9 @@ pub(in crate::cli) struct Access {
     /// reach everything within their traffic selectors.
     allow: Option<Vec<String>>,
     map_remote: Vec<String>,
+    map_local: Vec<String>,
+    /// A boolean, or a list of NAT addresses.
+    source_nat: Option<toml::Value>,
     groups: Vec<String>,
     allowed_sources: Vec<String>,
 }
@@ -82,13 +97,21 @@ type Cell = fn(&Access) -> String;
 
 /// The optional columns of `holdfast connection list`, such as user groups and access rules. Each
 /// is shown only if some connection sets the matching option.
-pub(super) const COLUMNS: [(Column, Cell); 4] = [
+pub(super) const COLUMNS: [(Column, Cell); 6] = [
     (Column::Text("GROUPS"), |it| it.groups.join(", ")),
     (Column::Text("ALLOW"), |it| match it.allow.as_deref() {
         Some([]) => "(nothing)".to_owned(),
         rules => rules.unwrap_or_default().join(", "),
     }),
     (Column::WideText("MAP REMOTE"), |it| it.map_remote.join(", ")),
+    (Column::WideText("MAP LOCAL"), |it| it.map_local.join(", ")),
+    (Column::WideText("SOURCE NAT"), |it| match &it.source_nat {
+        Some(toml::Value::Boolean(true)) => "yes".to_owned(),
+        Some(toml::Value::Array(all)) => {
+            all.iter().filter_map(toml::Value::as_str).collect::<Vec<_>>().join(", ")
+        }
+        _ => String::new(),
+    }),
     (Column::WideText("ALLOWED SOURCES"), |it| it.allowed_sources.join(", ")),
 ];
 
@@ -114,6 +137,15 @@ mod tests {
         Flags::parse_from(words).access.apply(&mut entry);
         let expected = "allow = ['web', '10.0.0.0/8 tcp:22,80']\nallowed_sources = ['203.0.113.9']";
         assert_eq!(entry, toml::from_str::<Table>(expected).unwrap());
+    }
+
+    #[test]
+    fn nat_flags_are_stored_and_listed() {
+        let (mut entry, map) = (Table::new(), "10.0.0.1 -> 10.1.0.1");
+        let words = ["add", "--source-nat", "true", "--map-local", map];
+        Flags::parse_from(words).access.apply(&mut entry);
+        let access = Access::of(&entry.to_string());
+        assert_eq!(COLUMNS.map(|(_, cell)| cell(&access)), ["", "", "", map, "yes", ""]);
     }
 
     #[test]

@@ -35,7 +35,7 @@ const GRACE_MS: u64 = 200;
 const REVIEW_MS: u64 = 1_000;
 /// The beginning of the file names of the hooks that move the floating addresses. The failure of any
 /// other hook, such as one that sends mail, must not move the ownership.
-const ADDRESS_HOOK: &str = "move-address";
+pub(super) const ADDRESS_HOOK: &str = "move-address";
 
 /// A message to the thread that starts and kills hook scripts.
 #[derive(Debug)]

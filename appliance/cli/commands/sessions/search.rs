@@ -16,6 +16,8 @@ const SESSIONS_MAX: usize = 500_000;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Filter {
     pub(super) address: Option<IpAddr>,
+    /// A NAT port. With a port, `address` only matches NAT addresses.
+    pub(super) port: Option<u16>,
     pub(super) since: Timestamp,
     pub(super) until: Timestamp,
 }
@@ -29,7 +31,16 @@ impl Filter {
         };
         fields.updated <= self.until
             && end.is_none_or(|end| end >= self.since)
-            && self.address.is_none_or(has)
+            && (self.port.is_none() && self.address.is_none_or(has)
+                || fields.nat.iter().any(|ports| self.matches_nat(ports) == Some(true)))
+    }
+
+    /// Returns whether the NAT ports `ADDRESS:FIRST-LAST` have the wanted address and port.
+    fn matches_nat(&self, ports: &str) -> Option<bool> {
+        let (first, last) = ports.split_once('-')?;
+        let (first, last): (SocketAddr, u16) = (first.parse().ok()?, last.parse().ok()?);
+        let has_port = self.port.is_none_or(|port| (first.port()..=last).contains(&port));
+        Some(has_port && self.address.is_none_or(|address| address == first.ip()))
     }
 }
 
@@ -182,8 +193,8 @@ impl Search {
             if self.filter.matches(&latest, latest.end) {
                 return Some(latest);
             }
-            let SessionFields { connection, outer, inner, updated, .. } = *matched?;
-            Some(SessionFields { connection, outer, inner, updated, ..latest })
+            let SessionFields { connection, outer, inner, nat, updated, .. } = *matched?;
+            Some(SessionFields { connection, outer, inner, nat, updated, ..latest })
         });
         let rows = rows.collect();
         if self.lines == 0 {
@@ -251,8 +262,10 @@ mod tests {
 
     /// Returns each session that had `address` at the time `at` with its end, and the warnings.
     fn who(journal: &[Value], address: &str, at: u64) -> (String, Vec<String>) {
-        let (address, at) = (address.parse().ok(), Timestamp(at));
-        let mut search = Search::new(Filter { address, since: at, until: at });
+        let socket = address.parse::<SocketAddr>().ok();
+        let address = socket.map(|it| it.ip()).or(address.parse().ok());
+        let (port, at) = (socket.map(|it| it.port()), Timestamp(at));
+        let mut search = Search::new(Filter { address, port, since: at, until: at });
         journal
             .iter()
             .for_each(|line| search.add(serde_json::from_value(line.clone()).ok()).unwrap());
@@ -265,7 +278,8 @@ mod tests {
 
     #[test]
     fn checkpoint_and_record_numbers_of_one_shard_do_not_affect_another_shard() {
-        let filter = Filter { address: None, since: Timestamp(0), until: Timestamp(900) };
+        let filter =
+            Filter { address: None, port: None, since: Timestamp(0), until: Timestamp(900) };
         let mut searches = Searches::new(filter, None);
         for line in [
             record(1, "start", "alice", "10.77.0.9", 100, None),
@@ -303,6 +317,34 @@ mod tests {
             ] {
                 assert_eq!(who(&journal, address, at), (expected.to_owned(), vec![]), "{at}");
             }
+        }
+    }
+
+    #[test]
+    fn session_search_finds_who_had_a_nat_port_at_a_time() {
+        let (low, high) = ("10.0.1.10:1024-1087", "10.0.1.10:65472-65535");
+        let journal = [
+            (record(1, "start", "alice", "10.77.0.9", 100, None), vec![low]),
+            (record(2, "update", "alice", "10.77.0.9", 200, None), vec![low, high]),
+            (record(3, "update", "alice", "10.77.0.9", 400, None), vec![low]),
+            (record(4, "start", "bob", "10.77.0.8", 600, None), vec![high]),
+        ]
+        .map(|(mut record, ports)| {
+            record["nat"] = json!(ports);
+            record
+        });
+        let (alice, bob) = ("alice 10.77.0.9 None;", "bob 10.77.0.8 None;");
+        for (address, at, expected) in [
+            ("10.0.1.10:65535", 199, ""),
+            ("10.0.1.10:65535", 200, alice),
+            ("10.0.1.10:65535", 500, ""),
+            ("10.0.1.10:65472", 600, bob),
+            ("10.0.1.10:1087", 600, alice),
+            ("10.0.1.10:1088", 600, ""),
+            ("10.77.0.9:1024", 600, ""),
+            ("10.0.1.10", 500, alice),
+        ] {
+            assert_eq!(who(&journal, address, at).0, expected, "{address} at {at}");
         }
     }
 

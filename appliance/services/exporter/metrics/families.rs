@@ -140,6 +140,14 @@ pub(super) const FAMILIES: &[Family] = &[
          that did not resolve. It is 0 except on the owner.",
         |it| single(it.status.connections_unresolved as f64),
     ),
+    gauge(
+        "nat_ports",
+        "Number of ports of all NAT addresses. It is 0 if NAT is not in use.",
+        |it| single(it.status.nat_ports as f64),
+    ),
+    gauge("nat_ports_free", "Number of NAT ports that no peer has.", |it| {
+        single(it.status.nat_ports_free as f64)
+    }),
     gauge("ike_sas", "Number of IKE SAs.", |it| single(f64::from(it.status.ike_sas))),
     gauge(
         "child_sas",

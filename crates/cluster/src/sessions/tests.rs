@@ -7,7 +7,7 @@ fn peer(outer: &str) -> SessionPeer {
 }
 
 fn apply(sessions: &mut Sessions, ike: u64, unix_s: u64, step: SessionStep) {
-    sessions.apply(1, &SessionChange { ike, unix_s, step: Some(step) }, true);
+    sessions.apply(1, &SessionChange { ike, unix_s, step: Some(step) }, true, None);
     assert_eq!(Sessions::from_wire(sessions.log.to_wire()).as_ref(), Ok(&*sessions));
 }
 
@@ -57,11 +57,29 @@ fn vpn_session_log_drops_its_oldest_records_and_shortens_identities_at_its_size_
     let count = (limits::OPEN_SESSIONS_BYTES / long.identity.len() + 1) as u64;
     for ike in (1..=count).chain([count]) {
         let step = Some(SessionStep::Peer(long.clone()));
-        sessions.apply(1, &SessionChange { ike, unix_s: 1, step }, true);
+        sessions.apply(1, &SessionChange { ike, unix_s: 1, step }, true, None);
     }
     let records = records(&sessions);
     assert_eq!(records.len(), limits::SESSION_RECORDS_BYTES_MAX / long.identity.len());
     assert_eq!((sessions.log.last.number, sessions.log.open().len() as u64), (count, count));
     let newest = &records[records.len() - 1].peer;
     assert_eq!((newest.is_truncated, newest.identity.len()), (true, limits::SHORT_IDENTITY_BYTES));
+}
+
+#[test]
+fn vpn_sessions_share_nat_ports_only_with_the_same_proven_identity_and_inner_addresses() {
+    let mut sessions = Sessions::default();
+    let mut holder = |ike, peer| {
+        let change = SessionChange { ike, unix_s: 1, step: Some(SessionStep::Peer(peer)) };
+        sessions.apply(1, &change, true, Some(&NatPorts::default()));
+        sessions.holder_of(IkeSpi(ike)).unwrap()
+    };
+    let alice = holder(1, peer("home"));
+    assert_eq!(holder(2, peer("train")), alice);
+    assert_ne!(holder(3, SessionPeer { identity: "bob".to_owned(), ..peer("home") }), alice);
+    assert_ne!(
+        holder(4, SessionPeer { inner: vec!["10.0.0.1".to_owned()], ..peer("home") }),
+        alice
+    );
+    assert_ne!(holder(5, SessionPeer { is_unproven: true, ..peer("home") }), alice);
 }

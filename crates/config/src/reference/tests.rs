@@ -24,6 +24,7 @@ local = { device = "net_null2", interface = "local0" }
 dpdk = {}
 ike = {}
 tunnel = {}
+nat = {}
 pool = [{ name = "a", addresses = ["10.9.0.0/24"] }]
 connection = [{ name = "a", psk = "hush", remote_ts = ["10.77.0.0/16"] }]
 user = [{ name = "a", password = "hush" }]
@@ -184,7 +185,7 @@ fn types_and_keywords_in_the_option_reference_match_the_config_parser() {
                     format!("must be {}", row.values)
                 );
             }
-            "boolean" => "must be true or false",
+            "boolean" | "boolean or list of strings" => "must be true or false",
             "integer" | "integer or string" => "must be an integer",
             "string" | "path" | "PEM text" | "string or list of strings" => "must be a string",
             "list" | "list of strings" | "list of integers" => "must be a list",

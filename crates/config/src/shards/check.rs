@@ -229,12 +229,22 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     refuse(outside.network.is_some(), places.shards, "outside.network");
     refuse(inside.kernel.is_some(), places.inside_device, "inside.kernel");
     refuse(!traffic.addresses.additional_vips.is_empty(), places.addresses, "further_common");
+    refuse(traffic.addresses.nat != holdfast_member::NatConfig::default(), places.nat, "[nat]");
+    for (connection, offset) in traffic.connections.iter().zip(&places.connections) {
+        refuse(connection.source_nat.is_on(), *offset, "source_nat");
+        refuse(!connection.local_maps.is_empty(), *offset, "map_local");
+    }
     for (target, offset) in traffic.targets.iter().zip(&places.targets) {
         let name = &target.name;
         refuse(
             target.delivery == Delivery::Marked,
             *offset,
             &format!("target {name:?}: GUE delivery"),
+        );
+        refuse(
+            target.delivery == Delivery::Nat,
+            *offset,
+            &format!("target {name:?}: NAT delivery"),
         );
         refuse(target.follows_load, *offset, &format!("target {name:?}: weight_by_load"));
         refuse(target.check.is_some(), *offset, &format!("target {name:?}: a health check"));

@@ -341,6 +341,10 @@ fn server(
         });
     let borne = || own.iter().copied().filter(is_borne);
     let identity = requested_identity.as_ref().filter(is_borne).or_else(|| borne().find(is_name));
+    // A DNS name that spells an IP address is meant for Windows. Other clients expect the address.
+    let is_spelled =
+        |it: &&Identity| of_certificates.as_ref().map(plain_name) == Some(plain_name(it));
+    let identity = identity.or_else(|| borne().find(is_spelled));
     let identity = identity.or(of_certificates.as_ref()).or_else(|| borne().next());
     let identity = identity.cloned().ok_or_else(|| {
         Unusable::new(

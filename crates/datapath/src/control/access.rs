@@ -17,8 +17,8 @@ use crate::control::mutation::{Mutation, mutated};
 use crate::control::spi_map::SpiMap;
 use crate::control::tables::SaRef;
 use holdfast_ipsec::{
-    AllowList, ConfiguredSelectors, ConnectionId, ConnectionRules, InboundSa, PrefixMap, RuleBook,
-    Selectors, Spd, Spi,
+    AllowList, ConfiguredSelectors, ConnectionId, ConnectionRules, InboundSa, LocalMaps, PrefixMap,
+    RuleBook, Selectors, Spd, Spi,
 };
 use holdfast_packet::Flow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,15 +31,16 @@ const SHARDS: u8 = 251;
 /// A number that no SA's shard has, so that only changes for all SAs raise its version.
 pub(crate) const NO_SHARD: u8 = SHARDS;
 
-/// The address translation (prefix NAT) of the networks behind one SA's peer. It is published to
+/// The address translation (prefix NAT) of the networks at both ends of one SA. It is published to
 /// the workers together with the SA's outbound policy, so the two always agree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mapping {
     /// The mappings from the peer's own prefixes to the prefixes that represent them on the inside
     /// network.
     pub maps: Arc<[PrefixMap]>,
-    /// The SA's traffic selectors, with the peer's addresses translated to those used on the inside
-    /// network.
+    /// The translations of inside addresses to those that the peer sees.
+    pub local: LocalMaps,
+    /// The SA's traffic selectors, with the addresses that are used on the inside network.
     pub selectors: Arc<Selectors>,
 }
 
@@ -81,6 +82,7 @@ impl ExceptionShard {
 pub(crate) struct SaRules<'a> {
     pub(crate) allow: Option<&'a AllowList>,
     pub(crate) maps: &'a [PrefixMap],
+    pub(crate) local: &'a LocalMaps,
     /// The SA's traffic selectors with the peer's addresses translated to those used on the inside
     /// network. `None` if the SA has no translation, or until its outbound policy is published to
     /// the workers.
@@ -120,6 +122,11 @@ impl Scope<'_> {
 }
 
 impl SaRules<'_> {
+    /// Returns whether the SA's connection translates addresses at either end.
+    pub(crate) const fn is_mapped(&self) -> bool {
+        !self.maps.is_empty() || !self.local.is_empty()
+    }
+
     /// Returns the address that represents an address of the SA's peer on the inside network, if
     /// prefix NAT translates it.
     pub(crate) fn mapped_address(&self, address: IpAddr) -> Option<IpAddr> {
@@ -331,9 +338,10 @@ impl AccessTable {
             None if sa.is_transport() => &[],
             None => &rules.maps,
         };
+        let local = mapping.map_or(&rules.local, |it| &it.local);
         let mapped_selectors = mapping.map(|it| &*it.selectors);
         let scope = self.checks_selectors.then_some(Scope { selectors: &rules.selectors, book });
-        Some(SaRules { allow: rules.allow.as_deref(), maps, mapped_selectors, scope })
+        Some(SaRules { allow: rules.allow.as_deref(), maps, local, mapped_selectors, scope })
     }
 }
 

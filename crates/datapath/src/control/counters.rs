@@ -57,8 +57,8 @@ holdfast_packet::counter_enum! {
         Ahead, "ahead", "Authentic ESP packets queued until the cluster had replicated a higher sequence number limit (horizon) for their SA.";
         Polls, "polls", "Polls.";
         BusyPolls, "busy_polls", "Iterations of a worker thread's polling loop that processed at least one packet.";
-        MappedIn, "mapped_in", "Packets from peers whose connection has map_remote, which were checked for a prefix to translate.";
-        MappedOut, "mapped_out", "Packets to peers whose connection has map_remote, which were checked for a prefix to translate.";
+        MappedIn, "mapped_in", "Packets from peers whose connection has map_remote or map_local, which were checked for a prefix to translate.";
+        MappedOut, "mapped_out", "Packets to peers whose connection has map_remote or map_local, which were checked for a prefix to translate.";
         Helped, "helped", "Packets that a worker thread encrypted or decrypted for another worker thread that was falling behind.";
         ShardForwarded, "shard_forwarded", "ESP and IKE packets that were forwarded to the shard that they belong to.";
         NatMappings, "nat_mappings", "Mappings created for source NAT, NAT delivery and many-to-one map_local.";

@@ -110,7 +110,11 @@ impl<P: Port> Nodes<P> {
             row: (tables.targets.table.slot(hash), tables.targets.table.size()),
             service: target.map(|backend| backend.service).or_else(|| tables.service_of(flow)),
             target: target.map(|backend| backend.id),
-            via: if is_served { None } else { tables.inside_hop(destination).ok() },
+            via: if is_served {
+                None
+            } else {
+                tables.route_of(flow, destination).ok().map(|(hop, _)| hop)
+            },
             to_target: self.mtu_to_target(context, flow, sa, target.map(|backend| backend.target)),
             to_peer: self.mtu_to_peer(context, flow, reply_sa),
         }
@@ -140,8 +144,7 @@ impl<P: Port> Nodes<P> {
         self.explain_rules(context.tables, sa.spi(), flow).1?;
         let (_, destination) = flow.addresses();
         if !context.tables.serves(destination) {
-            let hop = context.tables.inside_hop(destination)?.into();
-            let mac_address = context.tables.inside_routes.neighbours.get(&hop);
+            let (_, mac_address) = context.tables.route_of(flow, destination)?;
             mac_address.ok_or(DropReason::NeighbourUnresolved)?;
             return Ok(self.io.mtu(Side::Inside));
         }

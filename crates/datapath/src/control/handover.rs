@@ -224,9 +224,11 @@ impl<B> Handover<B> {
 
 impl<P: Port> Nodes<P> {
     /// Returns how many of the buffers reserved for holding packets are free, that is, neither
-    /// queued for a change of owner nor waiting for a higher sequence number limit.
+    /// queued for a change of owner nor waiting for a higher sequence number limit or a NAT port.
     pub(crate) fn free_holding_buffers(&self) -> usize {
-        self.holding_budget.saturating_sub(self.handover.held.len() + self.above_horizon.len())
+        self.holding_budget.saturating_sub(
+            self.handover.held.len() + self.above_horizon.len() + self.port_queue.len(),
+        )
     }
 
     /// Advances a switchover at the start of a worker's poll: forwards, processes or expires the

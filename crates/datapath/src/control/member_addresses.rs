@@ -15,9 +15,19 @@ pub struct MemberAddresses {
     /// For the outside and the inside port: whether packets for the member's IPv4 address go to the
     /// kernel, which then answers everything except ARP.
     pub to_kernel: [bool; 2],
+    /// For the outside and the inside port: whether the interface is shared with the kernel, to which
+    /// the member's addresses then belong.
+    pub is_shared: [bool; 2],
 }
 
 impl MemberAddresses {
+    /// Returns the address at which peers reach this machine, if the inside interface is shared.
+    #[must_use]
+    pub fn host_address(&self) -> Option<Ipv4Addr> {
+        let ([_, address], [_, is_shared]) = (self.v4, self.is_shared);
+        address.filter(|_| is_shared)
+    }
+
     /// Returns the member's IPv4 address on `side`.
     #[must_use]
     pub fn v4_on(&self, side: Side) -> Option<Ipv4Addr> {

@@ -1,9 +1,10 @@
 //! Routing of decrypted packets that are not for a service address: to inside hosts or to the
 //! inside gateway.
 
+use crate::control::address_set::AddressSet;
 use crate::control::tables::{Prefix, Tables};
 use holdfast_ipsec::DropReason;
-use holdfast_packet::{MacAddr, Side};
+use holdfast_packet::{Flow, MacAddr, Side};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -16,6 +17,9 @@ pub struct InsideRoutes {
     /// The inside router for all destinations beyond the inside network, including all IPv6
     /// destinations.
     pub gateway: Option<Ipv4Addr>,
+    /// The pool addresses within the inside network that peers have now, and the floating NAT
+    /// addresses. The owner answers ARP and neighbour solicitations for them.
+    pub leased: AddressSet,
     /// The known MAC addresses on the inside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
     /// The other members' own addresses on the inside network, which peers may not reach.
@@ -87,6 +91,23 @@ impl Tables {
         self.inside_routes.next_hop(destination)
     }
 
+    /// Returns the next hop for a peer's flow that is not for a service address, and the hop's MAC
+    /// address if it is known. A shared port passes frames for its own MAC address to the kernel.
+    pub(crate) fn route_of(
+        &self,
+        flow: &Flow,
+        destination: IpAddr,
+    ) -> Result<(Ipv4Addr, Option<MacAddr>), DropReason> {
+        if self.is_closed(flow) {
+            return Err(DropReason::NotForUs);
+        }
+        if let Some(host) = self.member.host_address().filter(|host| *host == destination) {
+            return Ok((host, Some(self.port_mac(Side::Inside))));
+        }
+        let hop = self.inside_hop(destination)?;
+        Ok((hop, self.inside_routes.neighbours.get(&hop.into()).copied()))
+    }
+
     /// Returns whether `address` is the cluster's inside address, a common address (cluster VIP) or
     /// a member's own inside address.
     fn is_own(&self, address: IpAddr) -> bool {
@@ -97,7 +118,8 @@ impl Tables {
         is_inside
             || self.is_common(address)
             || self.member.has(Side::Inside, address)
-            || self.inside_routes.members.contains(&address)
+            // On shared interfaces the other members are ordinary hosts, apart from the cluster's ports.
+|| self.inside_routes.members.contains(&address) && self.member.host_address().is_none()
     }
 }
 

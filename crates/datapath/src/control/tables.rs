@@ -3,6 +3,7 @@
 
 use crate::control::access::AccessTable;
 use crate::control::affinity::{Affinity, PeerIdentity};
+use crate::control::host::HostTable;
 use crate::control::ike_spis::IkeSpis;
 use crate::control::mapped_ports::MappedPort;
 use crate::control::member_addresses::MemberAddresses;
@@ -372,6 +373,8 @@ pub struct Tables {
     pub members: Vec<PortMacs>,
     /// This member's own IP addresses, as opposed to the cluster's addresses.
     pub member: MemberAddresses,
+    /// The table for an interface that is shared with the kernel, if there is one.
+    pub host: Option<Box<HostTable>>,
     /// The SPIs of the established IKE SAs, whose messages have a rate limit of their own.
     pub ike_spis: IkeSpis,
     /// The table for forwarding to other shards, or `None` if there is no other shard.
@@ -419,6 +422,7 @@ impl Tables {
             tunnel: TunnelRules::default(),
             members: Vec::new(),
             member: MemberAddresses::default(),
+            host: None,
             ike_spis: IkeSpis::default(),
             shards: None,
         }

@@ -118,6 +118,7 @@ impl Versions {
             flow_seed: _,
             members: _,
             member: _,
+            host: _,
             ike_spis: _,
             shards: _,
         } = old;

@@ -79,7 +79,10 @@ impl Tables {
 
     /// Returns the Ethernet header for packets that are routed to `destination`.
     #[inline(always)]
-    fn link_to(&self, destination: Ipv4Addr) -> Option<[u8; HEADER_LEN]> {
+    fn link_to(&self, destination: Ipv4Addr, connection: PackedFlow) -> Option<[u8; HEADER_LEN]> {
+        if self.is_closed(&Flow::V4(connection.key())) {
+            return None;
+        }
         let hop = self.inside_hop(destination.into()).ok()?;
         Some(link(self, *self.inside_routes.neighbours.get(&hop.into())?, TYPE_IPV4))
     }
@@ -117,7 +120,7 @@ impl<P: Port> Nodes<P> {
             if let Plan::Translate(key, mapped) = plan
                 && mapped.has_key(key)
                 && !tables.nat.has_address(key.remote.address())
-                && let Some(link) = tables.link_to(key.remote.address())
+                && let Some(link) = tables.link_to(key.remote.address(), connection)
             {
                 count += self.route_mapped(context, connection, (key, *mapped), &link, packets);
                 continue;
@@ -198,7 +201,7 @@ impl<P: Port> Nodes<P> {
             Some(link(tables, tables.inside_mac, TYPE_IPV4))
         } else {
             let fits = passed.buf.bytes().len() <= self.io.mtu(Side::Inside);
-            tables.link_to(flow.key().dst).filter(|_| fits)
+            tables.link_to(flow.key().dst, connection).filter(|_| fits)
         };
         let (Some(peer), Some(link)) = (peer, link) else {
             // A packet that is too long comes back here as fragments.

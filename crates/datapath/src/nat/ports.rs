@@ -50,6 +50,10 @@ impl<B> PortQueue<B> {
         Self { waiting, retrying: None, retries, generation: 0, asked: (0, 0) }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

@@ -11,6 +11,7 @@
 
 use crate::control::counters::Metric;
 use crate::control::events::EventSink;
+use crate::nat::SharedFragment;
 use crate::nodes::access::map_source;
 use crate::nodes::classify::checked_packet;
 use crate::nodes::distribute::{DecryptedBurst, DecryptedPackets, Passed};
@@ -189,8 +190,8 @@ impl<B: PacketBuf> Run<'_, B> {
                             {
                                 None
                             }
-                            Some(Allowed::Mapped(shift)) => {
-                                match own_mapped_flow(tables, sa, &flow, shift) {
+                            Some(Allowed::Mapped { shift, maps_destination }) => {
+                                match own_mapped_flow(tables, sa, &flow, shift, maps_destination) {
                                     None => break,
                                     mapped => mapped,
                                 }
@@ -203,7 +204,7 @@ impl<B: PacketBuf> Run<'_, B> {
                     }
                     wrapping.unwrap(batch.sa(), buf, len.into(), changes);
                     if RULES && let Some(mapped) = mapped {
-                        set_source(context, buf.bytes_mut(), mapped);
+                        set_addresses(context, buf.bytes_mut(), mapped);
                     }
                     let Some(buf) = packet.buf.take() else { break };
                     if is_same_flow {
@@ -235,14 +236,23 @@ impl<B: PacketBuf> Run<'_, B> {
     }
 }
 
-/// Gives a plain packet the source address of the flow `mapped`.
+/// Gives a plain packet the addresses of the flow `mapped`.
 #[inline(never)]
-fn set_source<K: Inner>(context: &Context<'_>, packet: &mut [u8], mapped: K) {
-    let address = K::address(mapped.addresses().0);
-    if set_address::<K::Unpacked>(packet, End::Source, address).is_none() {
-        change_address(packet, End::Source, |_| Some(address.into()));
+fn set_addresses<K: Inner>(context: &Context<'_>, packet: &mut [u8], mapped: K) {
+    let (source, destination) = mapped.addresses();
+    if K::destination_of(packet) != destination {
+        set_end::<K>(packet, End::Destination, destination);
     }
+    set_end::<K>(packet, End::Source, source);
     context.counters.add(Metric::MappedIn, 1);
+}
+
+#[inline(always)]
+fn set_end<K: Inner>(packet: &mut [u8], end: End, address: K::Bits) {
+    let address = K::address(address);
+    if set_address::<K::Unpacked>(packet, end, address).is_none() {
+        change_address(packet, end, |_| Some(address.into()));
+    }
 }
 
 impl<P: Port> Nodes<P> {
@@ -403,10 +413,13 @@ impl<P: Port> Nodes<P> {
             }
             None => sa.finish(opening, authentic, buf.bytes_mut()).map(Finished::V4),
         };
-        let mut allow = None;
+        let (mut allow, mut shared) = (None, None);
         let finished = finished.and_then(|mut finished| {
             if context.tables.access.is_enforced() {
-                allow = map_source(context, &inbound.sa, &mut finished, buf.bytes_mut())?;
+                shared = SharedFragment::of(context.tables, &inbound.sa, &finished, buf.bytes());
+                if !matches!(shared, Some(SharedFragment::Later(_))) {
+                    allow = map_source(context, &inbound.sa, &mut finished, buf.bytes_mut())?;
+                }
             } else if let Some(networks) = inbound.sa.networks() {
                 check_sources(context.tables, spi, networks, finished.flows(buf.bytes())?)?;
             }
@@ -429,7 +442,7 @@ impl<P: Port> Nodes<P> {
         let seed = context.tables.flow_seed;
         match finished {
             Finished::V4(opened) => {
-                if let Some(passed) = self.arrive(context, spi, buf, &opened, packet.ecn)? {
+                if let Some(passed) = self.arrive(context, spi, buf, &opened, packet.ecn, shared)? {
                     onward.v4.add(passed, &self.v4.flows, seed);
                 }
             }
@@ -453,10 +466,21 @@ impl<P: Port> Nodes<P> {
         mut buf: P::Buf,
         opened: &Opened,
         outer_ecn: u8,
+        shared: Option<SharedFragment>,
     ) -> Result<Option<Passed<P::Buf>>, DropReason> {
         match decapsulate(&mut buf, opened, outer_ecn) {
             Ok(Extent::Whole) => Ok(Some(Passed::whole(buf, opened.flow))),
-            Ok(Extent::Fragment) => self.follow(context, spi, buf, opened.flow.packed()),
+            Ok(Extent::Fragment) => match shared {
+                None => self.follow(context, spi, buf, opened.flow.packed()),
+                Some(SharedFragment::First(datagram)) => {
+                    let first = self.follow(context, spi, buf, opened.flow.packed())?;
+                    self.begin_shared_datagram(context, spi, datagram, opened.flow.packed());
+                    Ok(first)
+                }
+                Some(SharedFragment::Later(datagram)) => {
+                    self.follow_shared(context, spi, datagram, buf)
+                }
+            },
             Err(reason) => {
                 if reason == DropReason::TtlExpired {
                     self.report_to_peer(context, buf.bytes(), IcmpErrorKind::Expired);

@@ -1,8 +1,8 @@
 //! Nodes: mapped prefixes and access rules.
 //!
 //! ```text
-//!   decrypt -> selectors -> map the source -> source check -> access rules -> distribute
-//!   policy -> check TTL and MTU -> unmap the destination -> encrypt
+//!   decrypt -> selectors -> map the addresses -> source check -> access rules -> distribute
+//!   policy -> check TTL and MTU -> unmap the addresses -> encrypt
 //! ```
 //!
 //! Only the SA's selectors see the addresses that a peer uses. Every other table has mapped
@@ -25,7 +25,9 @@ use crate::state::sad::Outbound;
 use crate::state::shift::Shift;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
-use holdfast_ipsec::{AccessRule, AddressRange, AllowList, DropReason, InboundSa, Opened, Spi};
+use holdfast_ipsec::{
+    AccessRule, AddressRange, AllowList, DropReason, InboundSa, LocalMaps, Opened, Spi,
+};
 use holdfast_packet::address_translation::{End, change_address};
 use holdfast_packet::rewrite::set_address;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, IpFlow, PacketBuf, Port, ethernet, ipv4, ipv6};
@@ -35,7 +37,7 @@ use std::net::IpAddr;
 /// The length of an IPv6 header and a Fragment header, in bytes.
 const FRAGMENT_HEADERS_LEN_V6: usize = ipv6::HEADER_LEN + 8;
 /// The offset of the only later fragment that can overlap the TCP flags, in bytes (RFC 1858, 3.2).
-const OFFSET_OVER_TCP_FLAGS: usize = 8;
+pub(crate) const OFFSET_OVER_TCP_FLAGS: usize = 8;
 
 /// Returns the rule in `allow` that decides about a packet of a flow from a peer.
 fn rule_for(
@@ -82,11 +84,18 @@ pub(crate) fn passing<K: Key>(
     flow: K,
 ) -> Option<(Passing, Allowed<K::Bits>)> {
     let (rules, unmapped) = (tables.access.rules_of(sa)?, flow.into_flow());
-    let (flow, allowed) = if rules.maps.is_empty() {
+    let (flow, allowed) = if !rules.is_mapped() {
         (unmapped, Allowed::Unchanged)
     } else {
-        let shift = shift_of::<K>(&rules, unmapped.addresses().0)?;
-        (flow.with_source(shift.apply(flow.addresses().0)?).into_flow(), Allowed::Mapped(shift))
+        let (source, destination) = unmapped.addresses();
+        if rules.local.hides(destination) || rules.local.is_shared(destination) {
+            return None;
+        }
+        let shift = shift_of::<K>(&rules, source)?;
+        let flow = flow.with_source(shift.apply(flow.addresses().0)?);
+        let inside = with_inside_destination(rules.local, flow);
+        let maps_destination = inside.is_some();
+        (inside.unwrap_or(flow).into_flow(), Allowed::Mapped { shift, maps_destination })
     };
     let at_most = match rules.scope {
         Some(scope) if scope.width(&flow).is_none() => return None,
@@ -100,6 +109,13 @@ pub(crate) fn passing<K: Key>(
     }
     let is_allowed = allows(tables, allow, &flow, false) && allows(tables, allow, &flow, true);
     is_allowed.then_some((Passing::Flow, allowed))
+}
+
+/// Returns a flow from a peer with its inside destination, if that is mapped one-to-one.
+#[inline(never)]
+pub(crate) fn with_inside_destination<K: Key>(local: &LocalMaps, flow: K) -> Option<K> {
+    let inside = local.to_inside(flow.into_flow().addresses().1)?;
+    Some(flow.with_destination(K::bits(AddressRange::only(inside).ends().0)))
 }
 
 /// Returns the translation of the remote range that holds `source`, for an SA with mapped prefixes.
@@ -120,8 +136,8 @@ fn shift_of<K: Key>(rules: &SaRules<'_>, source: IpAddr) -> Option<Shift<K::Bits
         .then(|| Shift::new(range, number(source) ^ number(mapped), K::bits).reversed())
 }
 
-/// Applies prefix NAT to the source address of the packet that `sa` has decrypted in `esp`, and
-/// checks that the resulting address does not belong to another peer. Returns the access rules that
+/// Applies prefix NAT to the addresses of the packet that `sa` has decrypted in `esp`, and
+/// checks that the resulting source does not belong to another peer. Returns the access rules that
 /// the packet still has to pass, if any.
 #[inline(never)]
 pub(crate) fn map_source<'a>(
@@ -132,15 +148,32 @@ pub(crate) fn map_source<'a>(
 ) -> Result<Option<&'a AllowList>, DropReason> {
     // An SA without known rules is about to move or end, so its peer gets no ICMP error.
     let rules = tables.access.rules_of(sa).ok_or(DropReason::AccessDenied)?;
-    if !rules.maps.is_empty() {
+    if !rules.local.is_empty() {
+        let (own, quoted) = finished.flows(esp)?;
+        if quoted.into_iter().chain([own]).any(|flow| rules.local.hides(flow.addresses().1)) {
+            return Err(DropReason::SelectorMismatch);
+        }
+    }
+    if rules.is_mapped() {
+        let is_shared =
+            matches!(finished, Finished::V4(it) if rules.local.is_shared(it.flow.dst.into()));
+        let mut has_destination = true;
         let translate = |packet: &mut [u8]| {
             change_address(packet, End::Source, |address| rules.mapped_address(address));
+            if is_shared {
+                has_destination = tables.restore_inside_host(sa.spi(), packet).is_some();
+            } else if !rules.local.is_empty() {
+                change_address(packet, End::Destination, |address| rules.local.to_inside(address));
+            }
         };
         let translated = match finished {
             Finished::V4(opened) => rewrite(opened, esp, translate),
             Finished::V6(opened) => rewrite(opened, esp, translate),
         };
         translated.ok_or(DropReason::InnerMalformed)?;
+        if !has_destination {
+            return Err(DropReason::NatNoMapping);
+        }
         counters.add(Metric::MappedIn, 1);
     }
     if rules.scope.is_none() && sa.networks().is_none() {
@@ -225,7 +258,7 @@ impl Shape {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Translates the destinations of the packets of SAs with mapped prefixes to the addresses that
+    /// Translates the addresses of the packets of SAs with mapped prefixes to those that
     /// the peers use. This comes last before encryption, so that errors to the sender, fragments and
     /// held packets keep the mapped address by which their policy is found.
     #[inline(never)]
@@ -240,6 +273,11 @@ impl<P: Port> Nodes<P> {
             let outbound = place.and_then(|place| self.sad.outbound_mut(place));
             let outbound = outbound.filter(|it| it.outer.extras().has(Extras::MAPPED));
             let Some(Outbound { outer, .. }) = outbound else { continue };
+            if outer.extras().has(Extras::MAPPED_LOCAL) {
+                let spi = outer.id();
+                count += self.unmap_both(context, spi, packets);
+                continue;
+            }
             for buf in packets.iter_mut().filter_map(|packet| packet.buf.as_mut()) {
                 count += 1;
                 let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
@@ -258,6 +296,29 @@ impl<P: Port> Nodes<P> {
             }
         }
         context.counters.add(Metric::MappedOut, count);
+    }
+
+    /// Translates both addresses of the outbound packets of an SA with `map_local`, and returns the
+    /// number of packets.
+    #[inline(never)]
+    fn unmap_both(
+        &mut self,
+        context: &Context<'_>,
+        spi: Spi,
+        packets: &mut [OutboundPacket<P::Buf>],
+    ) -> u64 {
+        let Some(mapping) = context.tables.access.mapping(spi) else { return 0 };
+        let mut count = 0;
+        for OutboundPacket { buf, .. } in packets {
+            *buf =
+                buf.take().and_then(|it| self.map_local_source(context, spi, &mapping.local, it));
+            count += u64::from(buf.is_some());
+            if let Some(buf) = buf.as_mut().filter(|_| !mapping.maps.is_empty()) {
+                let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
+                change_address(packet, End::Destination, |address| mapping.peer_address(address));
+            }
+        }
+        count
     }
 
     /// Checks the packet that the SA at `place` has decrypted in `esp` against its access rules. A

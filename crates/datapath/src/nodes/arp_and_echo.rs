@@ -10,8 +10,10 @@ use holdfast_packet::{MacAddr, PacketBuf, Port, Side, arp, ethernet, icmp, ipv4}
 use std::net::Ipv4Addr;
 
 impl<P: Port> Nodes<P> {
-    /// Handles an ARP packet. Requests for a cluster address are answered only while the lease is
-    /// valid. Packets that reveal a neighbour's MAC address always go to the controller, because a
+    /// Handles an ARP packet. Requests for a cluster address or a peer's on-link pool address are
+    /// answered only while the lease is valid.
+    ///
+    /// Packets that reveal a neighbour's MAC address always go to the controller, because a
     /// standby must know its neighbours too.
     pub(crate) fn arp(&mut self, context: &Context<'_>, side: Side, buf: P::Buf) {
         let (address, mac) = own(context, side);
@@ -26,6 +28,9 @@ impl<P: Port> Nodes<P> {
             Side::Outside => context.tables.answers_for(packet.target.into()),
             Side::Inside => packet.target == address,
         };
+        let faces_inside = side == Side::Inside || context.tables.inside == context.tables.common;
+        let is_ours = is_ours
+            || faces_inside && context.tables.inside_routes.leased.contains(packet.target.into());
         let is_question = packet.operation == arp::Operation::Request && (is_ours || is_member_mac);
         let reveals_mac = packet.operation == arp::Operation::Reply
             || packet.is_announcement()
@@ -36,7 +41,11 @@ impl<P: Port> Nodes<P> {
         } else if !is_question {
             context.drop_packet(DropReason::ArpIgnored);
         }
-        let may_answer = is_member_mac || context.announce_lease == LeaseState::Valid;
+        let may_answer = match is_member_mac {
+            // The kernel answers for its own address.
+            true => context.tables.member.is_shared.get(side.index()) == Some(&false),
+            false => context.announce_lease == LeaseState::Valid,
+        };
         if is_question && !packet.is_announcement() && may_answer {
             let mac = if is_member_mac { context.tables.port_mac(side) } else { mac };
             self.answer_arp(context, side, buf, packet.reply(mac));

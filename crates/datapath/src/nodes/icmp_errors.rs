@@ -233,6 +233,9 @@ impl<P: Port> Nodes<P> {
                 let (first, asked) = (context.tables.service, packet.destination());
                 if uses_destination_as_source(context.tables, asked.into(), error_kind)? {
                     asked
+                } else if first.is_unspecified() {
+                    // The gateway has no service address.
+                    context.tables.inside
                 } else {
                     first
                 }

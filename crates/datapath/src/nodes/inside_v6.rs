@@ -112,7 +112,9 @@ impl<P: Port> Nodes<P> {
         let is_from_member = handover::is_member_mac(context, Side::Inside, sender);
         let is_answer = is_advertisement
             && (is_from_member || context.tables.targets.has_address(target.into()));
-        if target == own.inside {
+        let is_leased =
+            !is_advertisement && context.tables.inside_routes.leased.contains(target.into());
+        if target == own.inside || is_leased {
             context.announce_lease.refusal().map_or(Ok(()), Err)?;
         } else if !is_member_mac && !is_answer {
             return Err(DropReason::NdpIgnored);
@@ -125,7 +127,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Answers a neighbour solicitation with our MAC address. The router flag is set only on the
-    /// inside.
+    /// inside, and not for a peer's address.
     pub(crate) fn answer_solicitation(
         &mut self,
         context: &Context<'_>,
@@ -134,7 +136,8 @@ impl<P: Port> Nodes<P> {
         question: &ndp::Solicitation,
     ) -> Result<(), DropReason> {
         let mac = mac_of(context, side, question.target);
-        let router = side == Side::Inside;
+        let is_leased = context.tables.inside_routes.leased.contains(question.target.into());
+        let router = side == Side::Inside && !is_leased;
         let answer = ndp::Advertisement { router, ..question.answer(mac) };
         let reply_mac = ethernet::View::parse(buf.bytes()).map_err(|_| DropReason::Runt)?.source();
         let to = answer.solicited.then(|| question.source_mac.unwrap_or(reply_mac));

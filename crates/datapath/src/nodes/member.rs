@@ -1,6 +1,7 @@
 //! Node: packets for this member's own addresses, which are handled with or without a lease.
 
 use crate::nodes::classify::{checked_packet, echo};
+use crate::trunk::sides::may_be_ipsec;
 use crate::worker::{Context, Nodes};
 use holdfast_packet::ethernet::{self, TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::{PacketBuf, Port, Side, ipv4, ipv6, ndp};
@@ -44,10 +45,22 @@ fn is_for_member(context: &Context<'_>, side: Side, frame: &[u8]) -> bool {
     if !context.tables.receives(side, frame.destination()) {
         return false;
     }
+    // Peers may connect to the member's own address too.
+    let is_common = |address| side == Side::Outside && context.tables.is_common(address);
     let destination = match frame.ether_type() {
-        TYPE_IPV4 => ipv4::View::parse(frame.payload()).map(|packet| packet.destination().into()),
+        TYPE_IPV4 => match ipv4::View::parse(frame.payload()) {
+            Ok(packet)
+                if is_common(packet.destination().into())
+                    && may_be_ipsec(&packet, context.tables) =>
+            {
+                return false;
+            }
+            packet => packet.map(|packet| packet.destination().into()),
+        },
         TYPE_IPV6 => match ipv6::View::parse(frame.payload()) {
-            Ok(packet) if !ndp::is_message(&packet) => Ok(packet.destination().into()),
+            Ok(packet) if !ndp::is_message(&packet) && !is_common(packet.destination().into()) => {
+                Ok(packet.destination().into())
+            }
             _ => return false,
         },
         _ => return false,

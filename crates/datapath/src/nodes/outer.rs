@@ -144,6 +144,8 @@ impl Extras {
     pub(crate) const LIMITED: Self = Self(4);
     pub(crate) const MAPPED: Self = Self(8);
     pub(crate) const NAT: Self = Self(64);
+    /// The SA has `map_local`, which implies [`Self::MAPPED`].
+    pub(crate) const MAPPED_LOCAL: Self = Self(128);
     /// The flags that say for which IP version [`Outer::shift`] is valid.
     const SHIFTS: [Self; 2] = [Self(16), Self(32)];
 
@@ -221,12 +223,14 @@ impl Outer {
         // The casts are safe: a port's MTU has 16 bits.
         outer.largest = Tunnel::of_outbound(sa).longest_over(path_mtu) as u16;
         outer.path_mtu = path_mtu as u16;
+        let mapping = tables.access.mapping(id);
         outer.extras = Extras::SEPARATE_INTEGRITY
             .only_if(sa.has_separate_integrity())
             .and(Extras::TRANSPORT.only_if(sa.is_transport()))
             .and(Extras::LIMITED.only_if(sa.limiter().is_some()))
             .and(Extras::NAT.only_if(tables.nat.is_on()))
-            .and(Extras::MAPPED.only_if(tables.access.mapping(id).is_some()));
+            .and(Extras::MAPPED.only_if(mapping.is_some()))
+            .and(Extras::MAPPED_LOCAL.only_if(mapping.is_some_and(|it| !it.local.is_empty())));
         let (protocol, mut udp) = match sa.encapsulation() {
             Encapsulation::Esp => (ipv4::PROTOCOL_ESP, [0; udp::HEADER_LEN]),
             Encapsulation::Udp { local_port, remote_port } => {

@@ -17,7 +17,7 @@ use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::Inner;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
-use holdfast_packet::{MacAddr, Nanos, PacketBuf, Port, Side, ipv4};
+use holdfast_packet::{Flow, MacAddr, Nanos, PacketBuf, Port, Side, ipv4};
 use std::net::IpAddr;
 
 /// The limit on ICMP unreachable errors, 2000 per second. Full-tunnel peers keep sending despite
@@ -55,7 +55,7 @@ impl<P: Port> Nodes<P> {
         packets: impl Iterator<Item = P::Buf>,
     ) -> u64 {
         let (_, destination) = flow.into_flow().addresses();
-        let mac_address = self.inside_next_hop_mac(context, destination);
+        let mac_address = self.inside_next_hop_mac(context, &connection.into_flow(), destination);
         let mut count = 0;
         for buf in packets {
             let went = match mac_address {
@@ -76,12 +76,12 @@ impl<P: Port> Nodes<P> {
     fn inside_next_hop_mac(
         &mut self,
         context: &Context<'_>,
+        connection: &Flow,
         destination: IpAddr,
     ) -> Result<MacAddr, DropReason> {
-        let hop = context.tables.inside_hop(destination)?.into();
-        let mac_address = context.tables.inside_routes.neighbours.get(&hop).copied();
+        let (hop, mac_address) = context.tables.route_of(connection, destination)?;
         if mac_address.is_none() {
-            self.events.resolve(Side::Inside, hop, context.now, context.counters);
+            self.events.resolve(Side::Inside, hop.into(), context.now, context.counters);
         }
         mac_address.ok_or(DropReason::NeighbourUnresolved)
     }

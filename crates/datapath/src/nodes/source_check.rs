@@ -3,6 +3,7 @@
 
 use crate::control::access::Scope;
 use crate::control::tables::{SaRef, Tables};
+use crate::nodes::access::with_inside_destination;
 use crate::nodes::inner::Inner;
 use crate::state::shift::Shift;
 use holdfast_ipsec::{AddressRange, DropReason, InboundSa, Selectors, Spi};
@@ -45,15 +46,19 @@ pub(crate) fn is_own_flow<K: Inner>(tables: &Tables, sa: &InboundSa, flow: &K) -
 }
 
 /// Makes the checks of [`is_own_flow`] for an SA with mapped prefixes, and returns the flow with its
-/// source translated by `shift`.
+/// source translated by `shift`, and its destination by `map_local` if `maps_destination` is set.
 #[inline(never)]
 pub(crate) fn own_mapped_flow<K: Inner>(
     tables: &Tables,
     sa: &InboundSa,
     flow: &K,
     shift: Shift<K::Bits>,
+    maps_destination: bool,
 ) -> Option<K> {
-    let mapped = flow.with_source(shift.apply(flow.addresses().0)?);
+    let mut mapped = flow.with_source(shift.apply(flow.addresses().0)?);
+    if maps_destination {
+        mapped = with_inside_destination(&tables.access.mapping(sa.spi())?.local, mapped)?;
+    }
     let around = K::range(shift.reversed().ends());
     let is_own = sa.selects(&K::Unpacked::of_packed(flow))
         && (sa.networks().is_none() || !belongs_to_other_peer(tables, sa.spi(), &mapped, &around));

@@ -23,9 +23,14 @@ const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Allowed<A> {
     Unchanged,
-    /// The SA has mapped prefixes. The translation covers exactly the SA's remote range that holds
-    /// the flow's source.
-    Mapped(Shift<A>),
+    /// The SA has mapped prefixes.
+    Mapped {
+        /// The translation of exactly the SA's remote range that holds the flow's source.
+        shift: Shift<A>,
+        /// Whether `map_local` translates the destination too. A cache entry has no room for the
+        /// result.
+        maps_destination: bool,
+    },
 }
 
 /// A destination that an SA may reach from every source, or from every source that is mapped alike.
@@ -95,7 +100,7 @@ impl<K: Key> AllowedCache<K> {
             == (holder, tag, destination, version)
         {
             match entry.allowed {
-                Allowed::Mapped(shift) if shift.apply(source).is_none() => {}
+                Allowed::Mapped { shift, .. } if shift.apply(source).is_none() => {}
                 allowed => return Some(allowed),
             }
         }

@@ -22,6 +22,8 @@ pub(crate) trait Key: Copy + Eq + Debug {
     #[must_use]
     fn with_source(&self, source: Self::Bits) -> Self;
     #[must_use]
+    fn with_destination(&self, destination: Self::Bits) -> Self;
+    #[must_use]
     fn with_source_port(&self, port: u16) -> Self;
 
     /// Returns the protocol and the ports. The lowest 16 bits are the source port as in the packet.
@@ -59,6 +61,11 @@ impl Key for PackedFlow {
     #[inline(always)]
     fn addresses(&self) -> (u32, u32) {
         (self.key().src.to_bits(), self.key().dst.to_bits())
+    }
+
+    fn with_destination(&self, destination: u32) -> Self {
+        let [addresses, rest] = self.words();
+        Self::from_words([u64::from(destination.swap_bytes()) << 32 | addresses << 32 >> 32, rest])
     }
 
     #[inline(always)]
@@ -110,6 +117,10 @@ impl Key for PackedFlowV6 {
     #[inline(always)]
     fn addresses(&self) -> (u128, u128) {
         (self.key().src.to_bits(), self.dst().to_bits())
+    }
+
+    fn with_destination(&self, destination: u128) -> Self {
+        FlowKeyV6 { dst: destination.into(), ..self.key() }.packed()
     }
 
     #[inline(always)]

@@ -166,6 +166,7 @@ fn packet_for_the_node_itself_does_not_wait_behind_frames_buffered_during_switch
     bench.tables.member = MemberAddresses {
         v4: [None, Some(own)],
         to_kernel: [true; 2],
+        is_shared: [false; 2],
         ..MemberAddresses::default()
     };
     bench.publish();

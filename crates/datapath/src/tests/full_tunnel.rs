@@ -199,3 +199,33 @@ fn icmp_unreachable_is_rate_limited() {
     arrive(&mut bench, &[datagram(1, BEYOND)]);
     assert_eq!(icmp_errors(&mut bench).len(), 1, "ICMP errors resume soon");
 }
+
+#[test]
+fn peers_reach_the_members_machines_on_a_shared_interface_but_not_the_cluster_ports() {
+    let own = Ipv4Addr::new(192, 0, 2, 7);
+    let mut bench = Bench::with_sas(&full_tunnel_client());
+    (bench.tables.member.v4, bench.tables.member.is_shared) = ([Some(own); 2], [true; 2]);
+    bench.tables.inside_routes.members = vec![HOST.into()];
+    let (machines, cluster_ports) = (vec![own.into(), HOST.into()], vec![7_000]);
+    bench.tables.host =
+        Some(Box::new(crate::HostTable { machines, cluster_ports, ..Default::default() }));
+    open(&mut bench, true, true);
+    for (to, port, hop) in [
+        (own, 22, Some(bench.tables.inside_mac)),
+        (own, 7_000, None),
+        (HOST, 22, Some(HOST_MAC)),
+        (HOST, 7_000, None),
+        (BEYOND, 7_000, Some(GATEWAY_MAC)),
+        (Ipv4Addr::new(169, 254, 0, 7), 80, None),
+    ] {
+        let whole = frame::udp_packet(CLIENT, 1, to, port, &[0; 16]);
+        let mut first_fragment = whole.clone();
+        (first_fragment[6], first_fragment[10], first_fragment[11]) = (0x20, 0, 0);
+        let sum = holdfast_packet::checksum::checksum(&first_fragment[..20]);
+        first_fragment[10..12].copy_from_slice(&sum.to_be_bytes());
+        for packet in [whole, first_fragment] {
+            let sent = arrive(&mut bench, &[packet]);
+            assert_eq!(sent.first().map(|frame| destination(frame)), hop, "{to}:{port}");
+        }
+    }
+}

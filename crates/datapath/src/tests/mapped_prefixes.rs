@@ -50,7 +50,7 @@ fn publish(
         let remote = mapped_selectors(&[*map], &sa.selectors.remote);
         let selectors = Arc::new(Selectors { local: sa.selectors.local.clone(), remote });
         bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi: sa.inbound_spi });
-        let mapping = Some(Mapping { maps: [*map].into(), selectors });
+        let mapping = Some(Mapping { maps: [*map].into(), local: Default::default(), selectors });
         let connection = ConnectionId::of(&sa.connection);
         bench
             .tables

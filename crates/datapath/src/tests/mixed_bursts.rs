@@ -64,7 +64,7 @@ fn every_kind() -> (Bench, Vec<Tunnel>) {
             let remote = mapped_selectors(&maps, &sa.selectors.remote);
             let selectors = Arc::new(Selectors { remote, ..sa.selectors.clone() });
             bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi: id });
-            let mapping = Some(Mapping { maps: maps.into(), selectors });
+            let mapping = Some(Mapping { maps: maps.into(), local: Default::default(), selectors });
             let exception = SaException { connection: ConnectionId::of("mapped"), mapping };
             bench.tables.access.set_exception(id, Some(exception));
             bench.publish();

@@ -3,7 +3,9 @@
 use super::access_rules::{allow, answers, udp_port};
 use super::bench::*;
 use super::workers::two_workers;
-use crate::{DropReason, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, WorkerEvent};
+use crate::{
+    DropReason, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, WorkerCommand, WorkerEvent,
+};
 use holdfast_ipsec::{
     AccessRule, ChildSaParameters, ConnectionId, Encapsulation, Spi, TrafficSelector,
 };
@@ -265,8 +267,11 @@ fn too_big_errors_quote_the_packet_as_its_sender_sent_it_despite_source_nat() {
     assert!(bench.download(&reply).is_empty());
     assert_eq!(packet_of(&bench.sent(Side::Inside)[0])[28..56], reply[0][..28]);
     let request = [unfragmentable(&long_udp(ALICE, SERVER, 1_600))];
+    bench.tables.service = Ipv4Addr::UNSPECIFIED;
+    bench.publish();
     assert!(bench.upload(&request).is_empty());
-    assert_eq!(answers(&mut bench)[0][40..56], request[0][12..28]);
+    let error = answers(&mut bench).remove(0);
+    assert_eq!((source(&error).0, &error[40..56]), (INSIDE, &request[0][12..28]));
 }
 
 #[test]
@@ -464,4 +469,27 @@ fn nat_replies_and_their_fragments_may_arrive_at_any_worker() {
         second.outbound(&pieces[..1]);
         assert_eq!(first.download(&[]), only(&long_udp(SERVER, ALICE, 1_000)));
     }
+}
+
+#[test]
+fn nat_reply_that_is_held_during_a_switchover_is_translated_afterwards() {
+    let (mut owner, mut next) = (Bench::with_source_nat(), Bench::with_source_nat());
+    let seen = owner.map(udp(ALICE, SERVER));
+    next.command(WorkerCommand::Hold { until: next.now.plus_secs(1) });
+    assert!(next.download(&[udp(SERVER, seen)]).is_empty());
+    replicate(&owner.tables.nat, &next.tables.nat);
+    next.command(WorkerCommand::Serve);
+    assert_eq!(next.download(&[]), only(&udp(SERVER, ALICE)));
+}
+
+#[test]
+fn fragmented_nat_reply_to_the_common_address_may_arrive_on_the_outside() {
+    let mut bench = Bench::with_source_nat();
+    (bench.tables.inside, bench.tables.inside_mac) = (COMMON, OUTSIDE_MAC);
+    bench.tables.nat.set_peer(bench.spi(), Some(NatPeer { address: Some(COMMON), ..peer(0) }));
+    bench.grant(NatBlock { address: COMMON, ..block(0) }, 0);
+    let seen = bench.map(udp(ALICE, SERVER));
+    let pieces = cut(&long_udp(SERVER, seen, 1_000), 600);
+    bench.inbound(&[from_peer(&pieces[1]), from_peer(&pieces[0])]);
+    assert_eq!(answers(&mut bench), only(&long_udp(SERVER, ALICE, 1_000)));
 }

@@ -90,6 +90,8 @@ impl Connection {
             remote_addresses: self.remote_addresses.clone(),
             allow: self.allow.clone(),
             prefix_maps: self.prefix_maps.clone(),
+            local_maps: self.local_maps.clone(),
+            source_nat: self.source_nat.clone(),
             ..*self
         }
     }

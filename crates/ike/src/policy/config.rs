@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_crypto::{AeadAlgorithm, Group, SecretBytes};
 use holdfast_eap::PasswordHash;
-use holdfast_ipsec::{AccessRule, Limits, PrefixMap, Spi, TrafficSelector};
+use holdfast_ipsec::{AccessRule, Limits, LocalMaps, PrefixMap, Spi, TrafficSelector};
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
 use holdfast_pki::Credential;
 
@@ -113,11 +113,45 @@ pub struct Connection {
     pub allow: Option<Arc<[AccessRule]>>,
     /// The translations of the peer's networks, which the datapath applies.
     pub prefix_maps: Vec<PrefixMap>,
+    /// The translations of inside addresses. `local_ts` has the addresses that the peer sees.
+    pub local_maps: LocalMaps,
+    /// The addresses to which the peers' IPv4 packets to inside hosts are translated.
+    pub source_nat: SourceNat,
     /// The only shard that serves the connection, or `None` if every shard does.
     pub shard: Option<u8>,
     /// The Windows domain, in lower case, of RADIUS users and of names in the configuration that
     /// have none.
     pub default_domain: Option<String>,
+}
+
+/// The choice of NAT addresses for a connection's peers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SourceNat {
+    /// Inside hosts see the peers' inner addresses.
+    #[default]
+    Off,
+    /// A peer may get any of the cluster's NAT addresses.
+    Any,
+    /// A peer gets one of these NAT addresses.
+    Only(Vec<Ipv4Addr>),
+}
+
+impl SourceNat {
+    /// Returns whether the peers are translated.
+    #[must_use]
+    pub const fn is_on(&self) -> bool {
+        !matches!(self, Self::Off)
+    }
+
+    /// Returns whether a peer may be translated to the cluster's NAT address `address`.
+    #[must_use]
+    pub fn allows(&self, address: Ipv4Addr) -> bool {
+        match self {
+            Self::Off => false,
+            Self::Any => true,
+            Self::Only(addresses) => addresses.contains(&address),
+        }
+    }
 }
 
 /// The handling of an identity's other IKE SAs when a peer sends INITIAL_CONTACT (RFC 7296 section
@@ -417,6 +451,8 @@ impl Connection {
             limits: Limits::default(),
             allow: None,
             prefix_maps: Vec::new(),
+            local_maps: LocalMaps::default(),
+            source_nat: SourceNat::Off,
             shard: None,
             per_subnet_pair: false,
         }

@@ -36,7 +36,9 @@ fn needed_level(connection: &Connection) -> u32 {
     let has_conditions = connection.admission != Admission::default();
     let is_ordered =
         |rule: &AccessRule| matches!(rule, AccessRule::DenyService(_) | AccessRule::Filter(_));
-    if connection.allow.as_deref().is_some_and(|rules| rules.iter().any(is_ordered)) {
+    if connection.source_nat.is_on() || !connection.local_maps.is_empty() {
+        level::NAT
+    } else if connection.allow.as_deref().is_some_and(|rules| rules.iter().any(is_ordered)) {
         level::STRICT_ACCESS
     } else if has_conditions || connection.allow.is_some() || !connection.prefix_maps.is_empty() {
         level::SERVICES
@@ -171,6 +173,7 @@ mod tests {
         for (connection, needed) in [
             (Connection { pool: Some(Default::default()), ..plain.clone() }, level::ADDRESS_POOLS),
             (grouped, level::SERVICES),
+            (Connection { source_nat: holdfast_ike::SourceNat::Any, ..plain.clone() }, level::NAT),
             (allowing(AccessRule::Service(ServiceId::DEFAULT)), level::SERVICES),
             (allowing(AccessRule::DenyService(ServiceId::DEFAULT)), level::STRICT_ACCESS),
         ] {

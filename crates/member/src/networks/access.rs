@@ -32,7 +32,8 @@ pub(crate) fn rule_book(connections: &[Connection]) -> Arc<RuleBook> {
     // inner one with other connections, which the workers see only while they check selectors.
     let several = connections.iter().filter(|it| it.pool.is_none() && it.remote_ts.len() > 1);
     let further = elsewhere.chain(several.flat_map(Connection::remote_ranges));
-    Arc::new(RuleBook::new(rules).with_selectors(selectors, further))
+    let local = connections.iter().map(|it| (it.name.as_str(), &it.local_maps));
+    Arc::new(RuleBook::new(rules).with_local_maps(local).with_selectors(selectors, further))
 }
 
 /// Returns the name of the connection that a Child SA belongs to now.
@@ -118,7 +119,7 @@ impl Access {
         self.table.mapping(spi).is_some()
     }
 
-    /// Returns a Child SA's traffic selectors, with the remote addresses translated by its NAT
+    /// Returns a Child SA's traffic selectors, with the addresses translated by its NAT
     /// prefix mappings.
     pub(super) fn selectors<'a>(&'a self, child: &'a ChildRecord) -> &'a Selectors {
         let mapping = self.table.mapping(child.parameters.inbound_spi);
@@ -181,12 +182,18 @@ impl Access {
         let mapping = match self.table.current(connection) {
             None => mapped_before.cloned(),
             // In transport mode, the peer's address is that of the tunnel itself.
-            Some(rules) if rules.maps.is_empty() || child.parameters.mode.is_transport() => None,
+            Some(_) if child.parameters.mode.is_transport() => None,
+            Some(rules) if rules.maps.is_empty() && rules.local.is_empty() => None,
             Some(rules) => {
                 let Selectors { local, remote } = &child.parameters.selectors;
-                let (local, remote) = (local.clone(), mapped_selectors(&rules.maps, remote));
+                let (local, remote) =
+                    (rules.local.inside_selectors(local), mapped_selectors(&rules.maps, remote));
                 let selectors = Arc::new(Selectors { local, remote });
-                Some(Mapping { maps: Arc::from(&*rules.maps), selectors })
+                Some(Mapping {
+                    maps: Arc::from(&*rules.maps),
+                    local: rules.local.clone(),
+                    selectors,
+                })
             }
         };
         let change = if mapping.as_ref() != mapped_before {

@@ -29,7 +29,7 @@ const REFRESH_MS: u64 = 30_000;
 /// The schedule of gratuitous ARP and neighbour advertisements for the floating addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Announcer {
-    since: Nanos,
+    pub(super) since: Nanos,
     done: usize,
     last: Nanos,
 }

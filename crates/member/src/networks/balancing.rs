@@ -19,6 +19,7 @@ use holdfast_maglev::Table;
 use holdfast_packet::Nanos;
 use services::NamedServices;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The state of one target in one service, as this member sees it.
@@ -270,7 +271,7 @@ impl Balancer {
     }
 
     /// Returns how packets are delivered to a target: locally if it runs on this member's host,
-    /// otherwise unencapsulated or in GUE authenticated with the current epoch's key, as
+    /// otherwise as they are, translated, or in GUE authenticated with the current epoch's key, as
     /// configured.
     fn delivery_method(
         &mut self,
@@ -282,8 +283,11 @@ impl Balancer {
         if target.member == Some(config.id) {
             return TargetDelivery::Local;
         }
-        if target.delivery == Delivery::Clear {
-            return TargetDelivery::Clear;
+        match (target.delivery, target.hop()) {
+            (Delivery::Nat, IpAddr::V4(next_hop)) => return TargetDelivery::Nat { next_hop },
+            // The configuration allows NAT delivery only to IPv4 targets.
+            (Delivery::Clear | Delivery::Nat, _) => return TargetDelivery::Clear,
+            (Delivery::Marked, _) => {}
         }
         let (Some(owner), Some(secret)) = (owner, state.mark_secret()) else {
             return TargetDelivery::KeyMissing;
@@ -322,7 +326,7 @@ impl Balancer {
             slow_start_ms: target.slow_start_ms,
             // A router's answer says nothing about the target behind it.
             is_up: inside.is_up(target.hop())
-                && (target.behind.is_none() || targets.shows_life(target.id)),
+                && (!target.needs_agent() || targets.shows_life(target.id)),
             eligibility: targets.eligibility(target.id),
             draining: state.is_draining(target.id),
             deadline_in_s: state.drain_deadline(target.id).map(|at| at.saturating_sub(unix_s)),

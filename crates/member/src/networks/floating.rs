@@ -8,8 +8,10 @@
 use crate::config::{Addresses, MovedBy, Traffic};
 use crate::context::Context;
 use crate::event::LossCause;
+use crate::limits;
 use crate::member::Member;
 use crate::succession::Succession;
+use holdfast_api::Problem;
 use holdfast_cluster::{MemberId, level};
 use holdfast_datapath::FurtherCommon;
 use holdfast_ike::LocalAddresses;
@@ -56,6 +58,22 @@ impl Traffic {
 }
 
 impl Context {
+    /// Returns the notice that peers still reach the owner at its own address, which a failover does
+    /// not move. Only the Child SAs that a status lists are examined.
+    pub(crate) fn own_endpoint_notice(&self) -> Option<Problem> {
+        let own = self.config.traffic.as_ref()?.own_endpoint().filter(|_| self.is_owner())?;
+        let mut children = self.replica.state().children().take(limits::STATUS_CHILDREN_MAX);
+        let common = self.config.address(Side::Outside);
+        children.any(|it| it.parameters.local == own).then(|| Problem {
+            what: format!(
+                "peers connect to this machine's own address {own}, which does not float"
+            ),
+            next_action: format!(
+                "point the public address at {common}, unless a hook moves it in a failover"
+            ),
+        })
+    }
+
     /// Returns whether a hook, and not ARP, moves the floating addresses.
     pub(crate) fn is_moved_by_hook(&self) -> bool {
         self.config.addresses().is_some_and(|it| it.moved_by == MovedBy::Hook)
@@ -84,10 +102,24 @@ impl Succession {
         self.machine_with(cx, cx.config.addresses().filter(|it| it.is_one_network())?.common)
     }
 
-    /// Returns whether the common address belongs to another member's machine. This member must
-    /// then not become the owner, or it would take that machine's own traffic.
+    /// Returns the first full member whose own inside address is in `nat.addresses`.
+    fn machine_with_nat_address(&self, cx: &Context) -> Option<MemberId> {
+        let traffic =
+            cx.config.traffic.as_ref().filter(|it| !it.addresses.nat.addresses.is_empty())?;
+        cx.replica.configuration().members().into_iter().find(|id| {
+            let is_this = *id == cx.config.id;
+            let own =
+                if is_this { traffic.own.v4_on(Side::Inside) } else { self.inside_address_of(*id) };
+            own.is_some_and(|own| traffic.addresses.nat.addresses.contains(&own))
+        })
+    }
+
+    /// Returns whether the common address or a NAT address belongs to another member's machine. This
+    /// member must then not become the owner, or it would take that machine's own traffic.
     pub(crate) fn is_common_foreign(&self, cx: &Context) -> bool {
-        self.machine_with_common(cx).is_some_and(|id| id != cx.config.id)
+        self.machine_with_common(cx)
+            .or_else(|| self.machine_with_nat_address(cx))
+            .is_some_and(|id| id != cx.config.id)
     }
 
     /// Returns every address that has to follow the owner, in ascending order.
@@ -125,14 +157,16 @@ impl Member {
         let is_renumbered = used.is_one_network()
             && new.is_one_network()
             && (used.common, used.moved_by) != (common, moved_by);
+        let has_new_nat = used.nat.addresses != new.nat.addresses;
         used.use_services_of(new);
-        if !is_renumbered {
+        if is_renumbered {
+            (used.common, used.inside, used.moved_by) = (common, common, moved_by);
+            traffic.ike.local = common;
+            traffic.add_own_endpoint();
+            self.give_addresses_to_ike();
+        } else if !has_new_nat {
             return;
         }
-        (used.common, used.inside, used.moved_by) = (common, common, moved_by);
-        traffic.ike.local = common;
-        traffic.add_own_endpoint();
-        self.give_addresses_to_ike();
         if self.cx.is_owner() && self.succession.is_common_foreign(&self.cx) {
             self.relinquish(now, LossCause::Leadership);
             self.cx.replica.renew_leadership(now);

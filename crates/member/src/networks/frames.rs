@@ -207,6 +207,7 @@ mod tests {
             further_commons: Arc::default(),
             shards: None,
             mapped_ports: Arc::default(),
+            nat: crate::NatConfig::default(),
         };
         (v4.into(), v6.into(), addresses)
     }

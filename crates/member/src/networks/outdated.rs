@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The options with which any edit of a connection may restrict its peers.
-const RULES: &[&str] = &["allow =", "map_remote ="];
-/// The options that make up a connection's traffic selectors.
-const SELECTORS: &[&str] = &["local_ts =", "remote_ts =", "pool ="];
+const RULES: &[&str] = &["allow =", "map_remote =", "map_local ="];
+/// The options that decide which addresses a connection's traffic has on the inside.
+const SELECTORS: &[&str] = &["local_ts =", "remote_ts =", "pool =", "map_local =", "source_nat ="];
 /// The options of connections and pools that list the addresses of peers.
 const RANGES: &[&str] = &["remote_ts =", "map_remote =", "addresses =", "fixed ="];
 

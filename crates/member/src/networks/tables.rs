@@ -2,6 +2,8 @@
 
 mod access_review;
 mod connections;
+mod host;
+mod on_link;
 
 pub(crate) use connections::ConnectionTables;
 
@@ -9,16 +11,18 @@ use crate::config::{MemberConfig, Traffic};
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
+use crate::nat::table::NatKeeper;
 use crate::networks::Networks;
 use crate::networks::access::{Access, connection_of};
 use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
+use crate::networks::proxy::Proxied;
 use crate::succession::Succession;
 use crate::targets::Targets;
 use crate::targets::retention::Retention;
 use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
 use holdfast_datapath::{
-    IkeSpis, Placement, SaRef, Siblings, SpiMap, Tables, Versions, VirtualRouter,
+    IkeSpis, InsideRoutes, Placement, SaRef, Siblings, SpiMap, Tables, Versions, VirtualRouter,
 };
 use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
 use holdfast_maglev::rendezvous;
@@ -64,6 +68,7 @@ pub(crate) struct TablesKeeper {
     selectors: BTreeMap<Spi, Arc<Selectors>>,
     peers: SpiMap<u64>,
     ike_spis: IkeSpis,
+    proxied: Proxied,
     identities: Identities,
     access: Access,
     /// The configured connections' options that affect the workers' forwarding tables.
@@ -81,6 +86,7 @@ pub(crate) struct TablesKeeper {
     /// The load-balancing state from which the targets and services in the workers' tables are
     /// built.
     pub(crate) balancer: Balancer,
+    pub(crate) nat: NatKeeper,
     generation: u64,
     dirty: bool,
     /// Whether a Child SA has come into use since the forwarding tables were last published to the
@@ -140,6 +146,7 @@ impl TablesKeeper {
             peers: SpiMap::default(),
             wide: BTreeSet::new(),
             ike_spis: IkeSpis::default(),
+            proxied: Proxied::default(),
             identities: Identities::new(config.flow_seed),
             access: Access::new(Arc::clone(&configured.rules)),
             configured,
@@ -147,6 +154,7 @@ impl TablesKeeper {
             reordering: None,
             review_due: Nanos::ZERO,
             balancer: Balancer::new(config),
+            nat: NatKeeper::new(config),
             generation: 0,
             dirty: true,
             has_unpublished_sas: false,
@@ -161,6 +169,7 @@ impl TablesKeeper {
             self.begin_reordering(state);
         }
         self.follow_rules(state);
+        self.nat.follow(config, state);
         self.balancer.follow(config);
         self.dirty = true;
     }
@@ -306,6 +315,8 @@ impl TablesKeeper {
         let spi = child.parameters.inbound_spi;
         let sa = SaRef { worker: spi.outbound_worker(mask), spi };
         self.access.update(child, state);
+        self.review_proxied(child, state);
+        self.nat.update(child, state);
         let selectors = self.access.shared_selectors(child);
         // The peer's first packets on a mapped SA need its mapped selectors.
         self.has_unpublished_sas |= self.access.is_mapped(spi);
@@ -393,9 +404,11 @@ impl TablesKeeper {
         for spi in gone {
             self.spread.remove(spi);
             self.wide.remove(spi);
+            self.proxied.set(*spi, Vec::new());
             self.peers.set(*spi, None);
             self.identities.remove(*spi);
             self.access.remove(*spi);
+            self.nat.remove(*spi);
         }
         self.dirty = true;
     }
@@ -428,7 +441,8 @@ impl TablesKeeper {
     /// Schedules the security policies of all old and new SAs to be rebuilt after the replicated
     /// state was replaced.
     pub(crate) fn reload(&mut self, state: &State) {
-        self.held_back.clear();
+        self.held_back.drain(..).for_each(|held| self.nat.remove(held.sa.spi));
+        self.nat.reload(state);
         self.balancer.reload();
         self.ike_spis = state.ike_sas().map(|(spi, _)| spi.0).collect();
         let present = state.children().map(|child| child.parameters.inbound_spi);
@@ -489,9 +503,11 @@ impl TablesKeeper {
                 Some(child) => self.add(child, state, mask),
                 None => {
                     self.wide.remove(&spi);
+                    self.proxied.set(spi, Vec::new());
                     self.peers.set(spi, None);
                     self.identities.remove(spi);
                     self.access.remove(spi);
+                    self.nat.remove(spi);
                 }
             }
         }
@@ -516,7 +532,8 @@ impl TablesKeeper {
         let times = if self.access.has_unpublished_rules() { 0 } else { times };
         let pause_ms = limits::PUBLISH_PAUSE_MS.saturating_mul(times);
         let pause = |published: Nanos| published.plus_ms(pause_ms);
-        let changed = self.dirty.then(|| self.published.map_or(Nanos::ZERO, pause));
+        let changed = (self.dirty || self.nat.is_changed())
+            .then(|| self.published.map_or(Nanos::ZERO, pause));
         let ends = self.balancer.timers();
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }
@@ -543,6 +560,9 @@ impl TablesKeeper {
         self.published = Some(now);
         self.generation = self.generation.saturating_add(1);
         let Traffic { addresses, port_macs: stations, own, ike, tunnel, .. } = traffic;
+        let mut leased = self.proxied.addresses();
+        let nat = addresses.nat.addresses.iter().map(|it| (*it).into());
+        nat.filter(|it| !own.has(Side::Inside, *it)).for_each(|it| leased.set(it, true));
         Some(Arc::new(Tables {
             generation: self.generation,
             common: addresses.common,
@@ -551,7 +571,10 @@ impl TablesKeeper {
             v6: addresses.v6,
             more_services: Arc::clone(&addresses.more_services),
             mapped_ports: Arc::clone(&addresses.mapped_ports),
-            inside_routes: networks.inside_routes(addresses, succession.other_inside_addresses()),
+            inside_routes: InsideRoutes {
+                leased,
+                ..networks.inside_routes(addresses, succession.other_inside_addresses())
+            },
             outside_mac: traffic.floating_macs(Side::Outside)[0],
             inside_mac: traffic.floating_macs(Side::Inside)[0],
             virtual_router: traffic.virtual_router.map(|id| {
@@ -578,8 +601,9 @@ impl TablesKeeper {
             tunnel: *tunnel,
             members: succession.other_port_macs(),
             member: *own,
+            host: host::table(cx, &self.configured, succession),
             ike_spis: self.ike_spis.clone(),
-            nat: holdfast_datapath::NatTable::default(),
+            nat: self.nat.publish(),
             shards: networks.shards.table(config),
         }))
     }

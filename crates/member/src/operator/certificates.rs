@@ -28,7 +28,7 @@ pub(super) fn certificate_problems(
             let name = name.map_or_else(String::new, |name| format!(" for {name}"));
             add(
                 format!("the gateway's certificate{name} {left}"),
-                "put a renewed certificate into its [[credential]] section and run `holdfast config apply FILE`",
+                "run `holdfast credential renew` or, for your own certificate, `holdfast credential replace`",
             );
         }
     }

@@ -1,12 +1,14 @@
 //! Implements `holdfast explain`: asks a worker how it handles a flow, and adds names and context.
 
 mod journey;
+mod nat;
 mod peer;
 
 use crate::config::ServiceConfig;
 use crate::context::{Context, Outputs};
 use crate::limits;
 use crate::member::Member;
+use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
 use crate::operator::sa_list::child_sa;
@@ -16,6 +18,7 @@ use holdfast_cluster::TargetId;
 use holdfast_datapath::{Explanation, WorkerCommand};
 use holdfast_ike::IkeSpi;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Nanos, ipv4, ipv6};
+use nat::Translation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -104,6 +107,8 @@ struct Findings {
     child: Option<ChildSa>,
     /// The lines of the `holdfast explain` output that describe the peer of the flow's SA.
     peer: Vec<Step>,
+    map_local: Translation,
+    source_nat: Translation,
     /// The name of the flow's service.
     service: Option<String>,
     /// The flow's service, unless that is the default service.
@@ -257,7 +262,17 @@ impl Member {
         let has_target = ports_known && explanation.via.is_none();
         let passed_over = if has_target { had.or_else(all_serving) } else { None };
         let target = explanation.target.filter(|_| ports_known).and_then(find);
+        let connection =
+            record.and_then(|it| config.connection(connection_of(it, self.cx.replica.state())));
+        let (source, destination) = flow.addresses();
+        let source_nat = connection
+            .filter(|_| explanation.via.is_some())
+            .and_then(|it| Translation::of_source(it, source, config.addresses()?.nat_addresses()));
         let findings = Findings {
+            map_local: connection
+                .and_then(|it| Translation::of_local(it, destination))
+                .unwrap_or_default(),
+            source_nat: source_nat.unwrap_or_default(),
             flow,
             ports_known,
             length,

@@ -61,6 +61,10 @@ pub struct StatusReply {
     pub connections: usize,
     /// The number of connections whose peer's DNS name did not resolve; 0 except on the owner.
     pub connections_unresolved: usize,
+    /// The number of ports of all NAT addresses; 0 if NAT is not in use.
+    pub nat_ports: u64,
+    /// The number of NAT ports that no peer has.
+    pub nat_ports_free: u64,
     /// The number of configured local users.
     pub users: usize,
     /// The shard that this member belongs to; `None` without shards, and on a witness.
@@ -175,6 +179,7 @@ impl Member {
         let addresses = self.cx.config.addresses();
         let member_address =
             self.cx.config.traffic.as_ref().and_then(|it| it.own.v4_on(Side::Outside));
+        let (nat_ports, nat_ports_free) = self.tables.nat.port_counts(state);
         StatusReply {
             member: self.cx.config.id,
             role: role(&self.cx, &self.succession, now),
@@ -196,6 +201,8 @@ impl Member {
             crls: self.crls.replies(&self.cx, now, self.ike.unix_s(now)),
             connections: self.cx.config.connections().len(),
             connections_unresolved: self.initiator.unresolved_count(&self.cx),
+            nat_ports,
+            nat_ports_free,
             users: self.cx.config.traffic.as_ref().map_or(0, |traffic| traffic.ike.users.len()),
             shard: crate::shards::status(&self.cx),
             ike_sas: state.ike_sas().len(),
@@ -288,7 +295,9 @@ impl Member {
             .chain(self.crls.notices())
             .chain(self.initiator.notices(&self.cx))
             .chain(renewal_notices(&self.sas))
+            .chain(self.nat.notice(now))
             .chain(self.steering.notice(now))
+            .chain(self.cx.own_endpoint_notice())
             .chain(self.succession.readiness(&self.cx, now).notice())
             .collect()
     }
@@ -356,6 +365,7 @@ impl Member {
         self.succession.hook_problem(&self.cx, add);
         self.target_problems(now, add);
         self.agent_problems(now, add);
+        self.nat.problems(now, add);
         self.networks.shard_problems(&self.cx, now, add);
         if !self.sas.are_loaded() {
             let left = counted(self.sas.left_to_load(), "SA");
@@ -384,7 +394,7 @@ impl Member {
         self.targets.flow_table_problems(now, add);
         let configured = self.cx.config.targets().iter();
         for (target, config) in targets.iter().zip(configured).filter(|(target, _)| !target.up) {
-            if config.behind.is_some() && !self.targets.shows_life(target.id) {
+            if config.needs_agent() && !self.targets.shows_life(target.id) {
                 add(
                     format!(
                         "target {} ({}) is behind a router, and is down because its agent is not connected",

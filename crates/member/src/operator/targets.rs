@@ -82,7 +82,7 @@ impl Member {
                 drain_deadline_s: deadline.map(|at| at.saturating_sub(self.ike.unix_s(now))),
                 mac: self.networks.target(target.hop()),
                 up: self.networks.is_target_up(target.hop())
-                    && (target.behind.is_none() || self.targets.shows_life(target.id)),
+                    && (!target.needs_agent() || self.targets.shows_life(target.id)),
                 delivery: target.delivery,
                 member: target.member,
                 notice: news.map_or(NoticeState::Absent, |news| news.state),

@@ -101,6 +101,19 @@ impl Edited {
         if let Some(excess) = excess(level::LEVEL) {
             return Err(too_large(&excess));
         }
+        let removes_target =
+            self.edits.iter().any(|it| it.to.is_none() && it.name.starts_with("target."));
+        if level < level::NAT
+            && removes_target
+            && self.result.with_prefix("target.").next().is_none()
+        {
+            let message = format!(
+                "nothing has changed: a configuration without targets needs feature level {}",
+                level::NAT
+            );
+            let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or keep one target";
+            return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+        }
         let Some(excess) = excess(level) else { return Ok(()) };
         let message = format!(
             "nothing has changed: {excess} at feature level {level}; larger configurations need feature level {}",
@@ -178,6 +191,15 @@ mod tests {
         let setting = Setting::new(1, b"text"[..].into());
         let edit = |n| SettingEdit { name: format!("{kind}.{n}"), to: Some(setting.clone()) };
         Edited::of(&(0..count).map(edit).collect::<Vec<_>>(), "", &Settings::default()).unwrap()
+    }
+
+    #[test]
+    fn last_target_cannot_be_removed_while_older_members_need_one() {
+        let edits = Arc::new(vec![SettingEdit { name: "target.old".to_owned(), to: None }]);
+        let leaving = |count| Edited { edits: Arc::clone(&edits), ..list("target", count) };
+        assert!(leaving(0).check_size(level::NAT - 1).is_err());
+        assert_eq!(leaving(1).check_size(level::NAT - 1), Ok(()));
+        assert_eq!(leaving(0).check_size(level::NAT), Ok(()));
     }
 
     #[test]

@@ -576,7 +576,10 @@ impl Member {
         if let Some(Handover { phase: Phase::Promoting, .. }) = self.succession.handover {
             self.drain_once_promoted(now);
         }
-        let delays = |it: &Handover| now < it.until && self.targets.delays_switchover(now, it.to);
+        let delays = |it: &Handover| {
+            now < it.until
+                && (self.targets.delays_switchover(now, it.to) || self.nat.delays_switchover(it.to))
+        };
         let awaits_flows = self.succession.handover.as_ref().is_some_and(delays);
         match self.succession.handover.as_ref().map(|handover| &handover.phase) {
             // Workers that are still loading SAs will be ordered to serve afterwards. That must not

@@ -10,12 +10,14 @@
 //!    0      1 ...
 //!    'H'    protobuf Message { status | offer | answer | echo | entries | neighbours
 //!                              | ask placements | placements | settings order | settings answer
-//!                              | settings part | leaving | disconnect | disconnect answer }
+//!                              | settings part | leaving | disconnect | disconnect answer
+//!                              | NAT mappings | NAT acknowledgement }
 //! ```
 //!
 //! The message types after `answer` are sent only to members whose status messages carry a
 //! timestamp, which shows that their release knows those types.
 
+use crate::nat::replication::{Ack, Batch};
 use crate::settings::Verdict;
 use crate::succession::config_digests::{Digests, Entries};
 use crate::succession::health::fault::{Fault, Faults};
@@ -104,6 +106,10 @@ pub(crate) enum MemberMessage {
     AskPlacements(ListRequest),
     /// One part of the owner's list of flow-to-target assignments.
     Placements(Part),
+    /// NAT mappings from the owner.
+    NatMappings(Batch),
+    /// A standby's confirmation that it has applied a batch of NAT mappings.
+    NatAck(Ack),
     /// An operator's configuration request, forwarded to the owner.
     SettingsOrder {
         /// The number that the sending member gave to the forwarded configuration request.
@@ -283,6 +289,7 @@ impl MemberMessage {
             Self::SettingsOrder { .. }
             | Self::SettingsPart { .. }
             | Self::SettingsAnswer { .. } => Lane::Append,
+            Self::NatMappings(_) | Self::NatAck(_) => Lane::Append,
             _ => Lane::Heartbeat,
         }
     }
@@ -296,6 +303,8 @@ impl MemberMessage {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let body = match self {
             Self::Status(status, extension) => Body::Status(status.to_wire(extension)),
+            Self::NatMappings(batch) => Body::NatMappings(batch.clone()),
+            Self::NatAck(ack) => Body::NatAck(*ack),
             Self::Leaving => Body::Leaving(()),
             Self::Disconnect { ticket, filter } => Body::Disconnect(DisconnectWire {
                 ticket: *ticket,
@@ -368,6 +377,8 @@ impl MemberMessage {
             Body::Status(wire) => {
                 Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire))
             }
+            Body::NatMappings(batch) => Self::NatMappings(batch),
+            Body::NatAck(ack) => Self::NatAck(ack),
             Body::Leaving(()) => Self::Leaving,
             Body::Disconnect(DisconnectWire { ticket, attributes }) => {
                 Self::Disconnect { ticket, filter: SessionFilter::parse(&attributes).ok()? }
@@ -521,7 +532,7 @@ impl StatusExtension {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct MessageWire {
-    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
     body: Option<Body>,
 }
 
@@ -555,6 +566,10 @@ enum Body {
     Disconnect(DisconnectWire),
     #[prost(message, tag = "14")]
     DisconnectAnswer(DisconnectAnswerWire),
+    #[prost(message, tag = "15")]
+    NatMappings(Batch),
+    #[prost(message, tag = "16")]
+    NatAck(Ack),
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]

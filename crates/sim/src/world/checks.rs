@@ -8,7 +8,7 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, ipv4, ipv6, mld, ndp, udp};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// The maximum number of violations recorded. The first violations are the most informative.
 const VIOLATIONS_MAX: usize = 16;
@@ -16,6 +16,24 @@ const VIOLATIONS_MAX: usize = 16;
 /// A violation of a safety invariant that the simulator detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
+    /// A NAT address and port belonged to two inner endpoints at once.
+    NatPortShared {
+        /// The time of the second endpoint's packet.
+        at: Nanos,
+        /// The NAT address and port.
+        external: SocketAddrV4,
+        /// The two inner endpoints.
+        inner: [SocketAddrV4; 2],
+    },
+    /// A peer received the reply to another peer's request.
+    ReplyToWrongPeer {
+        /// The time at which the reply arrived.
+        at: Nanos,
+        /// The inner address of the peer that received the reply.
+        client: Ipv4Addr,
+        /// The inner endpoint that had sent the request.
+        meant_for: SocketAddrV4,
+    },
     /// A member broke one of the rules by which shards share the common address.
     Shard {
         /// The time of the violation.
@@ -231,6 +249,8 @@ pub struct Checks {
     latest_requests: Option<HashMap<(MemberId, Ipv4Addr), u64>>,
     violations: Vec<Violation>,
     synchronisation: bool,
+    /// Whether all requests must come from an address on the inside network.
+    source_nat: bool,
 }
 
 impl Checks {
@@ -241,6 +261,10 @@ impl Checks {
 
     pub(crate) fn expect_mapping(&mut self, map: holdfast_ipsec::PrefixMap) {
         self.mappings.push(map);
+    }
+
+    pub(crate) const fn expect_source_nat(&mut self) {
+        self.source_nat = true;
     }
 
     /// Exempts INFORMATIONAL requests with Message ID zero from the retransmission check. They may
@@ -471,7 +495,12 @@ impl Checks {
     fn inside(&mut self, at: Nanos, member: MemberId, sent: Sent) {
         let Kind::Request { client, request } = sent.kind else { return };
         let mut mapped = self.mappings.iter().filter_map(|map| map.to_mapped(client.into()));
-        if sent.source != client && !mapped.any(|mapped| mapped == sent.source) {
+        let is_expected = if self.source_nat {
+            sent.source.octets()[..3] == super::INSIDE.octets()[..3]
+        } else {
+            sent.source == client || mapped.any(|mapped| mapped == sent.source)
+        };
+        if !is_expected {
             self.report(Violation::ForeignPacket { at, member, source: sent.source });
         }
         if !self.delivered.insert((client, request)) {

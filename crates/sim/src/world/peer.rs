@@ -18,7 +18,7 @@ use holdfast_ipsec::{
 };
 use holdfast_packet::{HeapBuf, MacAddr, Nanos, PacketBuf, arp, ethernet, frame, ipv4, ipv6, ndp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
 /// The maximum number of sent requests that a simulated peer remembers. Replies to other requests
 /// are not matched.
@@ -65,6 +65,8 @@ pub(crate) struct PeerSetup {
     /// Whether the simulated client sends to the ports of several load-balancing services, instead
     /// of only port 7.
     pub(crate) has_several_ports: bool,
+    /// Whether each request states its source port, for the checks of source NAT.
+    pub(crate) states_port: bool,
     /// The subnets behind the peer, each with its own Child SA.
     pub(crate) subnets: Vec<TrafficSelector>,
     /// If set, the peer tunnels everything except traffic to the cluster's address, and its client
@@ -119,6 +121,11 @@ pub struct Peer {
     /// The number of times that the client has replaced its flows.
     renewals: u16,
     has_several_ports: bool,
+    states_port: bool,
+    /// The time of the last reply that arrived at the port that its request had stated.
+    reached: BTreeMap<SocketAddrV4, Nanos>,
+    /// The endpoint of another peer for which a reply has arrived here.
+    foreign_reply: Option<SocketAddrV4>,
     /// The send time of each of the simulated client's requests.
     sent: BTreeMap<u64, Nanos>,
     /// The arrival time of each reply to the simulated client.
@@ -255,6 +262,9 @@ impl Peer {
             next_request: Nanos::ZERO,
             requests: 0,
             renewals: 0,
+            states_port: setup.states_port,
+            reached: BTreeMap::new(),
+            foreign_reply: None,
             has_several_ports: setup.has_several_ports,
             sent: BTreeMap::new(),
             answers: BTreeMap::new(),
@@ -702,6 +712,9 @@ impl Peer {
         };
         let id = self.requests.to_be_bytes();
         let mut payload = [id.as_slice(), &self.client.octets(), MARKER].concat();
+        if self.states_port {
+            payload.extend(port.to_be_bytes());
+        }
         payload.resize(payload.len().max(self.payload_len), 0);
         let inner = if self.ipv6 {
             frame::udp_packet_v6(v6_of(source), port, v6_of(self.destination), to, &payload)

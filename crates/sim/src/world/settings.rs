@@ -16,6 +16,8 @@
 //!   reversed          if present, the connections are in reverse order
 //!   target.NAME       the target's weight, "1"
 //!   user.NAME         the user's password, or "as started" for the initial password
+//!   nat.addresses     the NAT addresses, "192.0.2.110 192.0.2.111"
+//!   nat.host_ports    with nat.addresses, the ports on a member's own address, "61000-65535"
 //!   spread            if present, flows are load-balanced by identity
 //!   refused.ID        if present, member ID rejects the configuration
 //! ```
@@ -143,7 +145,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         },
         groups: groups(settings).into(),
         succession: config.succession.clone(),
-        addresses: None,
+        addresses: with_nat(traffic, settings),
         at_next_start: Vec::new(),
     };
     Ok(super::shards::add(super::services::add(shared, traffic, settings), settings))
@@ -254,4 +256,17 @@ impl World {
         self.configured().into_iter().try_for_each(uses_it)?;
         (revision > 0).then_some(revision)
     }
+}
+
+/// Returns the member's addresses with the configuration's NAT options, if it has any.
+fn with_nat(traffic: &Traffic, settings: &SettingMap) -> Option<holdfast_member::Addresses> {
+    let mut addresses = traffic.addresses.clone();
+    let listed = text(settings, "nat", "addresses")?.split(' ');
+    addresses.nat.addresses = listed.filter_map(|it| it.parse().ok()).collect();
+    if let Some((first, last)) =
+        text(settings, "nat", "host_ports").and_then(|it| it.split_once('-'))
+    {
+        addresses.nat.host_ports = first.parse().ok()?..=last.parse().ok()?;
+    }
+    Some(addresses)
 }

@@ -140,6 +140,9 @@ pub struct Setup {
     /// address. They send to [`SERVICE`] initially, and can also reach [`HOST`] and, through
     /// [`GATEWAY`], [`BEYOND`].
     pub phones: bool,
+    /// Whether the peers are translated to [`super::NAT_ADDRESSES`], and send to [`BEYOND`]. This
+    /// needs `phones`.
+    pub source_nat: bool,
     /// Whether peers connect to a second common address.
     pub further_common: bool,
     /// The network of members with one port. It needs `phones`, one peer and one target.
@@ -178,6 +181,14 @@ pub struct Setup {
     pub shell: Option<Arc<dyn Shell>>,
     /// A bug to inject on purpose, to show that the simulator's checks detect it.
     pub mutation: Option<Mutation>,
+}
+
+impl Setup {
+    /// Returns the default setup with three peers behind source NAT, two of which share an address.
+    #[must_use]
+    pub fn with_source_nat() -> Self {
+        Self { source_nat: true, phones: true, peers: 3, ..Self::default() }
+    }
 }
 
 impl Default for Setup {
@@ -220,6 +231,7 @@ impl Default for Setup {
             outside_v6: false,
             nat: false,
             phones: false,
+            source_nat: false,
             further_common: false,
             site: None,
             shard: None,
@@ -315,7 +327,10 @@ pub(super) fn peer_setup(setup: &Setup, number: u8) -> PeerSetup {
         nat: setup.nat,
         has_several_ports: setup.services,
         subnets: subnets(setup),
-        calls: (setup.phones.then_some(SERVICE)).or(setup.further_common.then_some(COMMON)),
+        states_port: setup.source_nat,
+        calls: (setup.source_nat.then_some(BEYOND))
+            .or(setup.phones.then_some(SERVICE))
+            .or(setup.further_common.then_some(COMMON)),
         user: setup.users.then(|| format!("user{number}")),
     }
 }
@@ -357,6 +372,7 @@ const OWN_FROM: MemberAddresses = MemberAddresses {
     v4: [Some(Ipv4Addr::new(198, 51, 100, 200)), Some(Ipv4Addr::new(192, 0, 2, 200))],
     v6: [None; 2],
     to_kernel: [false; 2],
+    is_shared: [false; 2],
 };
 
 pub(super) fn member_config(setup: &Setup) -> MemberConfig {
@@ -370,6 +386,9 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     }
     if setup.phones {
         connection.local_ts = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
+    }
+    if setup.source_nat {
+        connection.source_nat = holdfast_ike::SourceNat::Any;
     }
     connection.transport = setup.transport;
     connection.per_worker = setup.per_worker;
@@ -444,6 +463,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                 further_commons: further_commons(setup),
                 shards: setup.shard.map(|own| super::shards_of(own, super::shards::SHARDS)),
                 mapped_ports: Arc::default(),
+                nat: holdfast_member::NatConfig::default(),
             },
             port_macs: PortMacs { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
             lookups: Arc::default(),
@@ -477,6 +497,9 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     };
     let file = if setup.shared_settings { settings_of(&config) } else { SettingMap::new() };
     let mut config = MemberConfig { file_settings: file, ..config };
+    if setup.source_nat {
+        super::traffic_of(&mut config).addresses.nat.addresses = super::NAT_ADDRESSES.into();
+    }
     setup.shell.iter().for_each(|shell| shell.configure(&mut config));
     config
 }

@@ -3,7 +3,7 @@
 use crate::file::password;
 use crate::packets;
 use crate::shell::{Daemon, PKI, TLS_MSK};
-use crate::terms::{Packet, Peer, Proof, Range, Selectors};
+use crate::terms::{Ends, Packet, Peer, Proof, Range, Selectors};
 use holdfast_api::{ResponseKind, SettingsPlan};
 use holdfast_cluster::{MemberId, Mutation, SettingMap, State};
 use holdfast_eap::testing::Peer as EapPeer;
@@ -11,7 +11,6 @@ use holdfast_ike::testing::ClientConfig;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_member::{OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_sim::world::{RunState, Setup, World};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 /// The number of peers that can be connected at the same time.
@@ -35,9 +34,9 @@ const ADDRESS_REQUEST: [u8; 8] = [1, 0, 0, 0, 0, 1, 0, 0];
 /// A packet and its sender, which is a device or else a host on the inside network.
 pub(crate) type Probe = (Option<u8>, Packet);
 
-/// The receiver of a packet, which is a device or else the inside network, and the remote address
+/// The receiver of a packet, which is a device or else the inside network, and the addresses
 /// that the packet has there.
-pub(crate) type Arrival = (Option<u8>, Ipv4Addr);
+pub(crate) type Arrival = (Option<u8>, Ends);
 
 /// An IKE SA, with the selectors of its Child SA if it has one.
 #[derive(Debug)]
@@ -272,10 +271,10 @@ impl Cluster {
         });
         let mut arrivals = vec![Vec::new(); probes.len()];
         for (receiver, bytes) in inside.chain(outside) {
-            if let Some((number, remote)) = packets::identify(&bytes, receiver.is_none())
+            if let Some((number, ends)) = packets::identify(&bytes, receiver.is_none())
                 && let Some(place) = number.checked_sub(first)
             {
-                arrivals[usize::from(place)].push((receiver, remote));
+                arrivals[usize::from(place)].push((receiver, ends));
             }
         }
         arrivals

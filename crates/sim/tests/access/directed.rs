@@ -24,6 +24,8 @@ fn configuration(name: &str, remote: Range, has_pool: bool) -> Configuration {
         remote_ts: vec![remote],
         has_pool,
         map_remote: Vec::new(),
+        map_local: Vec::new(),
+        source_nat: false,
         metric: 0,
         allow: None,
     };

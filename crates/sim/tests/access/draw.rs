@@ -2,7 +2,7 @@
 //!
 //! All values come from small sets that overlap, so that the features meet each other often.
 
-use crate::model::{Model, level_of, mapped};
+use crate::model::{Model, level_of, mapped, reached, shown};
 use crate::terms::{
     Auth, Ca, Certificate, Configuration, Connection, Kind, Packet, Peer, Proof, Protocol, Range,
     Rule, Selectors, Service, Subject, Tunnel, User,
@@ -76,6 +76,16 @@ const LOCAL_NETWORKS: [Range; 6] = [
     Range::prefix([192, 0, 2, 0], 24),
     Range::host(service_address(0)),
     Range::host(service_address(2)),
+];
+/// The entries of `map_local`. One of them gives two services the addresses of two others.
+const ONE_TO_ONE: [(Range, Range); 3] = [
+    (LOCAL_NETWORKS[2], Range::prefix([172, 30, 5, 0], 30)),
+    (LOCAL_NETWORKS[3], Range::prefix([172, 30, 6, 0], 24)),
+    (Range::prefix([203, 0, 113, 84], 30), LOCAL_NETWORKS[2]),
+];
+const MANY_TO_ONE: [(Range, Range); 2] = [
+    (Range::prefix([192, 0, 0, 0], 16), Range::prefix([203, 0, 113, 9], 32)),
+    (Range::ALL, Range::prefix([172, 30, 7, 1], 32)),
 ];
 const PORTS: [u16; 3] = [22, 53, 443];
 const HIGH_PORTS: (u16, u16) = (32_768, 65_535);
@@ -196,10 +206,13 @@ impl Draw {
                 remote_ts: Vec::new(),
                 has_pool: false,
                 map_remote: Vec::new(),
+                map_local: Vec::new(),
+                source_nat: false,
                 metric: self.one(&[0, 0, 1]),
                 allow: self.allow(),
             };
             self.set_addresses(&mut new);
+            self.set_nat(&mut new, 15);
             new
         };
         let place = self.below(config.connections.len() as u64 + 1);
@@ -260,6 +273,18 @@ impl Draw {
         connection.map_remote = own.map(|own| (own, mapped)).into_iter().collect();
     }
 
+    fn set_nat(&mut self, connection: &mut Connection, percent: u64) {
+        let [one, many] = [&ONE_TO_ONE[..], &MANY_TO_ONE].map(|all| self.maybe(percent, all));
+        connection.map_local = one.into_iter().chain(many).collect();
+        connection.source_nat = many.is_none() && self.percent(2 * percent);
+        let is_offered = |all: &Vec<Range>| {
+            connection.map_local.iter().all(|(_, seen)| all.iter().any(|it| it.covers(*seen)))
+        };
+        if !connection.local_ts.iter().all(is_offered) || connection.source_nat {
+            connection.local_ts = Some(vec![Range::ALL]);
+        }
+    }
+
     fn allow(&mut self) -> Option<Vec<Rule>> {
         self.percent(50).then(|| (0..self.below(5)).map(|_| self.rule()).collect())
     }
@@ -296,11 +321,12 @@ impl Draw {
 
     /// Changes one of the options that decide which packets a connection passes.
     fn edit_rights(&mut self, connection: &mut Connection) {
-        match self.below(8) {
+        match self.below(9) {
             0 | 1 => connection.local_ts = self.local_ts(),
             2 | 3 => self.set_addresses(connection),
             4 => self.set_map(connection, 70),
             5 => connection.metric ^= 1,
+            6 => self.set_nat(connection, 35),
             _ => connection.allow = self.allow(),
         }
     }
@@ -403,8 +429,11 @@ impl Draw {
         if all.is_empty() { ranges[0].nth(1) } else { self.one(&all) }
     }
 
-    fn packet(&mut self, remote: Ipv4Addr, tunnel: &Tunnel) -> Packet {
-        let is_covered = |host| tunnel.negotiated.local.iter().any(|it| it.contains(host));
+    fn packet(&mut self, model: Model<'_>, remote: Ipv4Addr, tunnel: &Tunnel) -> Packet {
+        let is_covered = |host| {
+            shown(model.connection(&tunnel.connection), host)
+                .is_some_and(|seen| tunnel.negotiated.local.iter().any(|it| it.contains(seen)))
+        };
         let hosts = [0; 3].map(|_| self.one(&LOCAL_HOSTS));
         Packet {
             remote,
@@ -424,9 +453,17 @@ impl Draw {
     ) -> Packet {
         let other = &tunnels[self.below(tunnels.len() as u64) as usize];
         let [own, others] = [tunnel, other].map(|it| self.remote_address(&it.negotiated.remote));
-        let packet = self.packet(own, tunnel);
-        // The model does not say which other addresses a router behind the peer may have.
-        let may_report = model.may_send(tunnels, tunnel, own, packet.local);
+        let (mut packet, connection) =
+            (self.packet(model, own, tunnel), model.connection(&tunnel.connection));
+        if self.percent(85) {
+            packet.local = shown(connection, packet.local).unwrap_or(packet.local);
+        }
+        let has_nat = tunnels.iter().any(|it| model.connection(&it.connection).source_nat);
+        // The model does not say which other addresses a router behind the peer may have, and it
+        // has no NAT mappings that an error could be about.
+        let may_report = reached(connection, packet.local).is_some_and(|local| {
+            model.may_send(tunnels, tunnel, own, local) && !(has_nat && model.is_routed(local))
+        });
         match self.below(10) {
             0 if may_report => Packet { kind: Kind::ErrorAbout(own), ..packet },
             1 if may_report => Packet { kind: Kind::ErrorAbout(others), ..packet },
@@ -441,7 +478,7 @@ impl Draw {
         if self.percent(85) {
             remote = mapped(model.connection(&tunnel.connection), remote);
         }
-        self.packet(remote, tunnel)
+        self.packet(model, remote, tunnel)
     }
 }
 
@@ -484,6 +521,9 @@ fn repair(config: &mut Configuration, level: u32) {
                 }
                 Subject::Network { .. } => true,
             });
+        }
+        if level < 23 {
+            (connection.map_local, connection.source_nat) = (Vec::new(), false);
         }
         if level_of(connection) > level {
             connection.allow = None;

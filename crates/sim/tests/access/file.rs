@@ -1,7 +1,7 @@
 //! Writes a configuration of the model as the options that an operator would write.
 
 use crate::shell::PKI;
-use crate::terms::{Auth, Ca, Configuration, Connection, Protocol, Rule, Subject};
+use crate::terms::{Auth, Ca, Configuration, Connection, Protocol, Range, Rule, Subject};
 use holdfast_cluster::SettingMap;
 use holdfast_ike::testing::certificates::GATEWAY;
 use holdfast_sim::world::setting;
@@ -135,11 +135,14 @@ fn options_of(connection: &Connection) -> String {
         remote_ts,
         has_pool,
         map_remote,
+        map_local,
+        source_nat,
         metric,
         allow,
     } = connection;
-    let maps: Vec<String> =
-        map_remote.iter().map(|(own, to)| format!("{own:?} -> {to:?}")).collect();
+    let maps = |all: &[(Range, Range)]| -> Vec<String> {
+        all.iter().map(|(own, to)| format!("{own:?} -> {to:?}")).collect()
+    };
     [
         match auth {
             Auth::Psk(key) => format!("psk = '{key}'\n"),
@@ -156,7 +159,9 @@ fn options_of(connection: &Connection) -> String {
         option("local_ts", local_ts.as_deref().map(list)),
         option("remote_ts", (!has_pool).then(|| list(remote_ts))),
         option("pool", has_pool.then(|| quoted(&pool_name(connection)))),
-        unless_empty("map_remote", &maps),
+        unless_empty("map_remote", &maps(map_remote)),
+        unless_empty("map_local", &maps(map_local)),
+        option("source_nat", source_nat.then(|| "true".to_owned())),
         option("metric", (*metric > 0).then(|| metric.to_string())),
         option("allow", allow.as_ref().map(|it| list(&it.iter().map(rule).collect::<Vec<_>>()))),
     ]

@@ -41,7 +41,7 @@ const CONFIGURATIONS: u64 = 1_000;
 const REPORTS_MAX: usize = 3;
 
 /// The cases that a run must have compared, each with its minimum in a thousand configurations.
-const CASES_MIN: [(&str, u64); 21] = [
+const CASES_MIN: [(&str, u64); 24] = [
     ("clusters with a late member", 2),
     ("configurations during an upgrade", 10),
     ("upgrades", 2),
@@ -62,6 +62,9 @@ const CASES_MIN: [(&str, u64); 21] = [
     ("packets from peers passed", 2_000),
     ("packets from peers denied", 2_000),
     ("packets from peers mapped", 100),
+    ("packets with source NAT", 100),
+    ("packets to mapped hosts", 100),
+    ("packets from mapped hosts", 200),
     ("packets to peers passed", 2_000),
 ];
 

@@ -4,8 +4,8 @@
 //! connection a peer gets, and [`Model::inbound`] and [`Model::outbound`] say which packets pass.
 
 use crate::terms::{
-    Auth, Ca, Certificate, Configuration, Connection, Kind, Packet, Peer, Proof, Protocol, Range,
-    Rule, Selectors, Subject, Tunnel,
+    Auth, Ca, Certificate, Configuration, Connection, Ends, Kind, NAT_ADDRESS, Packet, Peer, Proof,
+    Protocol, Range, Rule, Selectors, Subject, Tunnel,
 };
 use std::net::Ipv4Addr;
 
@@ -207,6 +207,7 @@ pub(crate) fn level_of(connection: &Connection) -> u32 {
         (!connection.groups.is_empty() || !connection.allowed_sources.is_empty(), 17),
         (connection.disconnect_at_expiry, 17),
         (connection.allow.iter().flatten().any(is_strict), 20),
+        (connection.source_nat || !connection.map_local.is_empty(), 23),
     ];
     needs.iter().filter(|(is_used, _)| *is_used).map(|(_, level)| *level).max().unwrap_or(1)
 }
@@ -226,15 +227,12 @@ fn matches(wanted: &str, name: &str) -> bool {
 
 // docs/peers.md, "Overlapping subnets", docs/access.md and docs/services.md.
 impl<'a> Model<'a> {
-    /// Returns the source address with which a packet from a tunnel reaches the inside network, or
-    /// `None` if it is dropped.
-    pub(crate) fn inbound(
-        self,
-        tunnels: &[Tunnel],
-        tunnel: &Tunnel,
-        packet: Packet,
-    ) -> Option<Ipv4Addr> {
+    /// Returns the addresses with which a new flow from a tunnel may reach the inside network. The
+    /// result is empty if the packet is dropped.
+    pub(crate) fn inbound(self, tunnels: &[Tunnel], tunnel: &Tunnel, packet: Packet) -> Vec<Ends> {
         let connection = self.connection(&tunnel.connection);
+        let Some(local) = reached(connection, packet.local) else { return Vec::new() };
+        let packet = Packet { local, ..packet };
         // An ICMP error counts as a reply to the packet that it quotes.
         let flow = match packet.kind {
             Kind::ErrorAbout(remote) => Packet { remote, kind: Kind::Udp, ..packet },
@@ -244,9 +242,23 @@ impl<'a> Model<'a> {
         let is_allowed = connection.allow.as_ref().is_none_or(|rules| {
             rules.iter().find(|rule| applies(rule, flow, service)).is_some_and(|it| !it.is_deny)
         });
-        let is_served = service.is_some() || !within(&self.service_addresses(), flow.local);
+        let is_served = service.is_some() || self.is_routed(local);
         let may_send = self.may_send(tunnels, tunnel, flow.remote, flow.local);
-        (may_send && is_allowed && is_served).then(|| mapped(connection, packet.remote))
+        if !(may_send && is_allowed && is_served) {
+            return Vec::new();
+        }
+        // The tunnel that would carry the replies decides about source NAT.
+        let carriers = self.carriers(tunnels, mapped(connection, flow.remote), local);
+        let source = |it: &Tunnel| match self.connection(&it.connection).source_nat {
+            true if self.is_routed(local) => NAT_ADDRESS,
+            _ => mapped(connection, packet.remote),
+        };
+        carriers.into_iter().map(|it| Ends { remote: source(it), local }).collect()
+    }
+
+    /// Returns whether packets to an inside address are routed, and not load-balanced.
+    pub(crate) fn is_routed(self, local: Ipv4Addr) -> bool {
+        !within(&self.service_addresses(), local)
     }
 
     /// Returns whether the selectors let the peer of a tunnel send from `source` to `local`.
@@ -263,12 +275,20 @@ impl<'a> Model<'a> {
     }
 
     /// Returns the tunnels of which one carries a packet from the inside network, each with the
-    /// destination address that its peer sees. The result is empty if the packet is dropped.
-    pub(crate) fn outbound(self, tunnels: &[Tunnel], packet: Packet) -> Vec<(u8, Ipv4Addr)> {
-        let holders = self.holders(tunnels, packet.remote, packet.local);
-        let best = least(holders, |it| Some(self.connection(&it.connection).metric));
-        let seen = |it: &Tunnel| unmapped(self.connection(&it.connection), packet.remote);
-        best.into_iter().map(|it| (it.device, seen(it).unwrap())).collect()
+    /// addresses that its peer sees. The result is empty if the packet is dropped.
+    pub(crate) fn outbound(self, tunnels: &[Tunnel], packet: Packet) -> Vec<(u8, Ends)> {
+        let seen = |it: &Connection| Ends {
+            remote: unmapped(it, packet.remote).unwrap(),
+            local: shown(it, packet.local).unwrap(),
+        };
+        let best = self.carriers(tunnels, packet.remote, packet.local);
+        best.into_iter().map(|it| (it.device, seen(self.connection(&it.connection)))).collect()
+    }
+
+    fn carriers(self, tunnels: &[Tunnel], remote: Ipv4Addr, local: Ipv4Addr) -> Vec<&Tunnel> {
+        least(self.holders(tunnels, remote, local), |it| {
+            Some(self.connection(&it.connection).metric)
+        })
     }
 
     /// Returns the connections that an address belongs to, whether or not they have tunnels.
@@ -293,7 +313,7 @@ impl<'a> Model<'a> {
                 &owner.remote_ts,
                 address,
             )?);
-            within(&self.carried(tunnel).local, local).then_some(width)
+            within(&self.carried(tunnel).local, shown(owner, local)?).then_some(width)
         })
     }
 
@@ -326,7 +346,10 @@ impl<'a> Model<'a> {
     }
 
     pub(crate) fn local_ts(self, connection: &Connection) -> Vec<Range> {
-        connection.local_ts.clone().unwrap_or_else(|| self.service_addresses())
+        connection.local_ts.clone().unwrap_or_else(|| match &connection.map_local[..] {
+            [] => self.service_addresses(),
+            maps => maps.iter().map(|(_, seen)| *seen).collect(),
+        })
     }
 
     fn service_addresses(self) -> Vec<Range> {
@@ -389,6 +412,27 @@ fn unmapped(connection: &Connection, address: Ipv4Addr) -> Option<Ipv4Addr> {
     let map = connection.map_remote.iter().find(|(_, mapped)| mapped.contains(address));
     let own = map.map_or(address, |(own, mapped)| own.nth(address.to_bits() - mapped.0));
     (mapped(connection, own) == address).then_some(own)
+}
+
+/// Returns the address under which a connection's peers see an inside host, if they can see it.
+pub(crate) fn shown(connection: &Connection, host: Ipv4Addr) -> Option<Ipv4Addr> {
+    let maps = || connection.map_local.iter();
+    let fitting = maps().filter(|(inside, _)| inside.contains(host));
+    match fitting.min_by_key(|(inside, seen)| inside.size() != seen.size()) {
+        Some((_, seen)) if seen.size() == 1 => Some(seen.nth(0)),
+        Some((inside, seen)) => Some(seen.nth(host.to_bits() - inside.0)),
+        None => maps().all(|(_, seen)| !seen.contains(host)).then_some(host),
+    }
+}
+
+/// Returns the inside host to which a connection's peers open a flow by sending to `address`.
+pub(crate) fn reached(connection: &Connection, address: Ipv4Addr) -> Option<Ipv4Addr> {
+    match connection.map_local.iter().find(|(_, seen)| seen.contains(address)) {
+        Some((inside, seen)) => {
+            (inside.size() == seen.size()).then(|| inside.nth(address.to_bits() - seen.0))
+        }
+        None => shown(connection, address).filter(|it| *it == address),
+    }
 }
 
 /// Returns the size of the narrowest of a connection's `ranges` that contains `address` after

@@ -1,9 +1,8 @@
 //! Builds the packets with which the test probes the cluster, and recognises them when they arrive.
 
-use crate::terms::{Kind, Packet};
+use crate::terms::{Ends, Kind, Packet};
 use holdfast_packet::checksum::{Sum, checksum};
 use holdfast_packet::{frame, ipv4};
-use std::net::Ipv4Addr;
 
 const ICMP: u8 = 1;
 const TCP: u8 = 6;
@@ -54,10 +53,11 @@ pub(crate) fn build(packet: Packet, is_from_peer: bool, number: u16) -> Vec<u8> 
     frame::ipv4_packet(&ipv4::Repr::new(source, destination, protocol, 0), &message)
 }
 
-/// Returns the number and the remote address of a probe in the given direction.
-pub(crate) fn identify(bytes: &[u8], is_from_peer: bool) -> Option<(u16, Ipv4Addr)> {
+/// Returns the number and the addresses of a probe in the given direction.
+pub(crate) fn identify(bytes: &[u8], is_from_peer: bool) -> Option<(u16, Ends)> {
     let packet = ipv4::View::parse(bytes).ok()?;
     let (rest, number) = packet.payload().split_last_chunk()?;
-    let remote = if is_from_peer { packet.source() } else { packet.destination() };
-    rest.ends_with(tag(is_from_peer)).then(|| (u16::from_be_bytes(*number), remote))
+    let (from, to) = (packet.source(), packet.destination());
+    let (remote, local) = if is_from_peer { (from, to) } else { (to, from) };
+    rest.ends_with(tag(is_from_peer)).then(|| (u16::from_be_bytes(*number), Ends { remote, local }))
 }

@@ -2,9 +2,9 @@
 
 use crate::cluster::{Arrival, Cluster, DEVICES, Probe, Session};
 use crate::draw::Draw;
-use crate::model::{Fate, Model, covers, mapped};
+use crate::model::{Fate, Model, covers, mapped, reached};
 use crate::shell::Daemon;
-use crate::terms::{Auth, Configuration, Kind, Peer, Proof, Range, Selectors, Tunnel};
+use crate::terms::{Auth, Configuration, Kind, NAT_ADDRESS, Peer, Proof, Range, Selectors, Tunnel};
 use crate::{Counts, file, promises};
 use holdfast_cluster::level::LEVEL;
 use holdfast_cluster::{Mutation, SettingMap};
@@ -312,7 +312,8 @@ impl Run<'_> {
         let has_ended = |held: &Tunnel| !self.tunnels.iter().any(|it| it.peer == held.peer);
         earlier.retain(|((sender, packet), _)| {
             let address = mapped(old.connection(&user.connection), packet.remote);
-            let holders = old.holders(&self.probed, address, packet.local);
+            let local = reached(old.connection(&user.connection), packet.local);
+            let holders = old.holders(&self.probed, address, local.unwrap_or(packet.local));
             !holders.into_iter().any(|it| Some(it.device) != *sender && has_ended(it))
         });
         self.send(earlier.iter().map(|(probe, _)| *probe).collect())?;
@@ -488,8 +489,8 @@ impl Run<'_> {
             let expected: Vec<Arrival> = match sender.and_then(tunnel_of) {
                 Some(tunnel) => model
                     .inbound(&self.tunnels, tunnel, packet)
-                    .map(|it| (None, it))
                     .into_iter()
+                    .map(|it| (None, it))
                     .collect(),
                 None => model
                     .outbound(&self.tunnels, packet)
@@ -502,8 +503,14 @@ impl Run<'_> {
                 *arrivals = self.cluster.send(&[probe]).remove(0);
                 self.counts.add("packets sent again");
             }
-            for (receiver, remote) in arrivals.iter() {
-                let address = if sender.is_some() { *remote } else { packet.remote };
+            for (receiver, ends) in arrivals.iter() {
+                let address = match sender.and_then(tunnel_of) {
+                    Some(it) if ends.remote == NAT_ADDRESS => {
+                        mapped(model.connection(&it.connection), packet.remote)
+                    }
+                    Some(_) => ends.remote,
+                    None => packet.remote,
+                };
                 if let Some(user) = sender.or(*receiver).and_then(tunnel_of) {
                     promises::address_has_no_narrower_owner(
                         model,
@@ -523,7 +530,16 @@ impl Run<'_> {
                 ));
             }
             self.counts.add(match (sender, arrivals.first()) {
-                (Some(_), Some((_, source))) if *source != packet.remote => {
+                (Some(_), Some((_, ends))) if ends.remote == NAT_ADDRESS => {
+                    "packets with source NAT"
+                }
+                (Some(_), Some((_, ends))) if ends.local != packet.local => {
+                    "packets to mapped hosts"
+                }
+                (None, Some((_, ends))) if ends.local != packet.local => {
+                    "packets from mapped hosts"
+                }
+                (Some(_), Some((_, ends))) if ends.remote != packet.remote => {
                     "packets from peers mapped"
                 }
                 (Some(_), Some(_)) => "packets from peers passed",

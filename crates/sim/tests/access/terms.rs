@@ -3,6 +3,16 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
+/// The cluster's inside address, which is the default address of source NAT.
+pub(crate) const NAT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
+
+/// The addresses of a packet where it arrives.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Ends {
+    pub(crate) remote: Ipv4Addr,
+    pub(crate) local: Ipv4Addr,
+}
+
 /// An inclusive range of IPv4 addresses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Range(pub(crate) u32, pub(crate) u32);
@@ -79,6 +89,9 @@ pub(crate) struct Connection {
     pub(crate) has_pool: bool,
     /// The peer's prefixes, each with its mapped prefix.
     pub(crate) map_remote: Vec<(Range, Range)>,
+    /// The inside prefixes, each with the prefix or the single address that the peer sees.
+    pub(crate) map_local: Vec<(Range, Range)>,
+    pub(crate) source_nat: bool,
     pub(crate) metric: u8,
     pub(crate) allow: Option<Vec<Rule>>,
 }

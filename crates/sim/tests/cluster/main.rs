@@ -59,6 +59,7 @@ mod session_log;
 mod settings;
 mod shapes;
 mod shards;
+mod source_nat;
 mod steering;
 mod succession;
 mod takeover;

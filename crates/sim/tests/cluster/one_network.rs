@@ -147,6 +147,23 @@ fn no_other_member_uses_a_common_address_that_is_a_machines_own() {
 }
 
 #[test]
+fn removing_the_lost_machine_that_had_the_common_address_lets_the_others_serve() {
+    let mut world = serving(Site::new(MovedBy::Arp).without_floating_address(), [Missing; 3]);
+    world.switch_off(ONE);
+    world.run_for_ms(2_000);
+    let leader = status(&mut world, TWO).cluster.leader.unwrap();
+    ask(&mut world, leader, OperatorRequest::change_members(None, Some(ONE)));
+    world.run_for_ms(1_000);
+    set_common(&mut world, FLOATING);
+    site(&mut world).public_to = FLOATING;
+    world.run_for_ms(100);
+    // Until this change, the removed machine's address counted as floating.
+    site(&mut world).forbidden_frames = 0;
+    world.run_for_ms(2_000);
+    assert_serves(&mut world);
+}
+
+#[test]
 fn ownership_returns_to_the_machine_whose_address_becomes_the_common_address() {
     let mut world = grown(MovedBy::Arp);
     world.run_for_ms(1_000);
@@ -171,11 +188,13 @@ fn tunnel_follows_the_public_address_to_the_new_floating_address_and_survives_a_
         assert!(world.peers()[0].longest_silence_ms(since, world.now()) <= 20);
         assert_ok(&mut world);
 
+        assert!(status(&mut world, ONE).notices[0].what.contains("which does not float"));
         let child_sa = world.peers()[0].sending();
         site(&mut world).public_to = FLOATING;
         run(&mut world, hooks, 600);
         assert_serves(&mut world);
         assert_eq!(world.peers()[0].sending(), child_sa, "some clients refuse a rekey");
+        assert_eq!(status(&mut world, ONE).notices, []);
 
         world.switch_off(ONE);
         run(&mut world, hooks, 1_000);

@@ -2,8 +2,10 @@
 //! options that differ on each machine are derived or asked for.
 
 use super::{JoinArguments, address_or_port, ports};
+use crate::cli::bootstrap::is_interface_name;
+use crate::cli::host_setup::{Verdict, sharing};
 use crate::common::joining::client::{CONNECT_TIMEOUT, unexpected};
-use crate::common::joining::machine::{Draft, Joiner, ask, directory, require, unusable};
+use crate::common::joining::machine::{Draft, Joiner, ask, directory, has_data, require, unusable};
 use crate::common::joining::{JoinError, MemberOffer, OfferedMember};
 use crate::common::preflight;
 use crate::common::socket_access::find_group;
@@ -62,12 +64,15 @@ impl MemberFile {
         joiner.apply_options(&mut draft);
         if !offer.witness {
             let shared = Draft(offer.shared.parse().map_err(|_| unexpected())?);
-            choices.push(ports::choose(
-                &mut draft,
-                &template,
-                &shared,
-                arguments.ports.as_deref(),
-            )?);
+            let common = shared.get("addresses", "common");
+            if common.is_some() && common == template.get("outside", "address") {
+                return Err(JoinError::new(
+                    "the cluster has no floating address, so this machine could never take over",
+                    "run `holdfast cluster invite --floating ADDRESS` on the first member",
+                ));
+            }
+            let given = arguments.ports.as_deref();
+            choices.push(ports::choose(&mut draft, &template, &shared, given)?);
             own_addresses(&mut draft, &template, arguments)?;
             agent_address(&mut draft, &template, address.ip());
             if template
@@ -115,13 +120,12 @@ impl MemberFile {
     }
 
     /// Checks that the daemon could start on this machine with the file at `path`.
-    pub(super) fn check(&self, path: &Path) -> Result<(), JoinError> {
+    pub(super) fn check(&mut self, path: &Path) -> Result<(), JoinError> {
         let unused = (1..).find(|id| self.others.iter().all(|it| it.id != *id)).unwrap_or_default();
         let text = self.text(unused);
         let config = Config::parse(&text, directory(path)).map_err(|it| unusable(it.iter()))?;
         let data = &config.member.data_dir;
-        let mut entries = std::fs::read_dir(data).into_iter().flatten().flatten();
-        if entries.any(|it| it.file_name() != "lost+found") {
+        if has_data(data) {
             return Err(JoinError::new(
                 format_args!("the data directory {} is not empty", data.display()),
                 "stop holdfastd, move the directory's contents away, and use the same token again",
@@ -130,6 +134,20 @@ impl MemberFile {
         let faults = preflight::machine_faults(path, &text, &config);
         if !faults.is_empty() {
             return Err(unusable(faults.iter()));
+        }
+        if sharing::applies_to(&config) {
+            for it in sharing::examine(path, &config, None, &ports::host_network()?) {
+                match it.verdict {
+                    Verdict::Fault => {
+                        return Err(JoinError::new(
+                            it.what,
+                            it.remedy + "; then use the same token again",
+                        ));
+                    }
+                    Verdict::Advice => self.choices.push(format!("{}; {}", it.what, it.remedy)),
+                    Verdict::Passed => {}
+                }
+            }
         }
         for address in self.own.second_address.into_iter().chain([self.own.address]) {
             TcpListener::bind(address).map_err(|error| {
@@ -224,6 +242,11 @@ fn own_addresses(
         for (option, name) in OWN_OPTIONS {
             let Some(owners) = template.get(side, option) else { continue };
             let is_address = option.starts_with("address");
+            // The kernel has already supplied the subnet and the router of a shared interface.
+            let device = draft.get(side, "device").and_then(Value::as_str);
+            if device.is_none_or(|it| !is_address && is_interface_name(it)) {
+                continue;
+            }
             let flag = match is_address {
                 true => format!("--{side}-address ADDRESS"),
                 false => format!("--set {side}.{option}=VALUE"),

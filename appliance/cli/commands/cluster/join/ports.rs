@@ -1,7 +1,9 @@
 //! Chooses the NICs of a new member.
 
-use crate::cli::commands::cluster::new::two_devices;
+use crate::cli::bootstrap::is_interface_name;
+use crate::cli::commands::cluster::new::parse_devices;
 use crate::cli::host_setup::is_spare_nic;
+use crate::cli::host_setup::network::HostNetwork;
 use crate::common::joining::JoinError;
 use crate::common::joining::machine::{Draft, Route, require};
 use crate::common::os::interface_mtu;
@@ -10,19 +12,23 @@ use std::path::Path;
 
 pub(super) const SIDES: [&str; 2] = ["outside", "inside"];
 
-/// Sets the devices of both ports, and returns a line that names them.
+/// Sets the devices of the ports, and returns a line that names them.
 pub(super) fn choose(
     draft: &mut Draft,
     template: &Draft,
     shared: &Draft,
     given: Option<&str>,
 ) -> Result<String, JoinError> {
-    let text = |side| Some(draft.get(side, "device")?.as_str()?.to_owned());
-    let devices = match (given, SIDES.map(text)) {
+    let sides = &SIDES[..1 + usize::from(template.0.contains_key("inside"))];
+    let text = |side: &&str| Some(draft.get(side, "device")?.as_str()?.to_owned());
+    let devices = match (given, sides.iter().map(text).collect()) {
         (Some(given), _) => parse(given)?,
-        (None, [Some(outside), Some(inside)]) => [outside, inside],
-        (None, _) => match derive(template, shared) {
+        (None, Some(devices)) => devices,
+        (None, None) => match derive(template, shared) {
             Some(devices) => devices,
+            None if sides.len() == 1 => {
+                parse(&require("this machine's NIC, such as eth0", "--ports NIC")?)?
+            }
             None => parse(&require(
                 "this machine's outside and inside NICs, such as eth1,eth2",
                 "--ports OUTSIDE,INSIDE",
@@ -31,37 +37,64 @@ pub(super) fn choose(
     };
     for (side, device) in SIDES.into_iter().zip(&devices) {
         draft.set(side, "device", device.as_str());
+        if is_interface_name(device) {
+            adopt_addresses(draft, shared, side, device)?;
+        }
     }
-    let [outside, inside] = devices;
-    Ok(format!("using {outside} as the outside port and {inside} as the inside port"))
+    if let [outside, inside] = &devices[..] {
+        return Ok(format!("using {outside} as the outside port and {inside} as the inside port"));
+    }
+    draft.0.remove("inside");
+    Ok(format!("using {} for both sides", devices.concat()))
+}
+
+pub(super) fn host_network() -> Result<HostNetwork, JoinError> {
+    HostNetwork::read().map_err(|it| JoinError::new(it.message, it.next_action))
+}
+
+/// Takes a shared interface's address from the kernel, and its subnet and router if they are not
+/// the cluster's.
+fn adopt_addresses(
+    draft: &mut Draft,
+    shared: &Draft,
+    side: &str,
+    interface: &str,
+) -> Result<(), JoinError> {
+    let uplink = host_network()?.uplink(Some(interface)).map_err(|what| {
+        JoinError::new(what, "name the right interface with --ports, and use the same token again")
+    })?;
+    let cluster = |option| Some(shared.get("addresses", option)?.as_str()?.to_owned());
+    let (network, router) =
+        (Some(uplink.network.to_string()), uplink.router.map(|it| it.to_string()));
+    let mut options = vec![("address", Some(uplink.address.to_string()))];
+    if side == "outside"
+        && (network != cluster("outside_prefix") || router != cluster("outside_gateway"))
+    {
+        options.extend([("network", network), ("gateway", router)]);
+    }
+    for (option, value) in options {
+        if let Some(value) = value.filter(|_| draft.get(side, option).is_none()) {
+            draft.set(side, option, value);
+        }
+    }
+    Ok(())
 }
 
 fn is_interface(name: &str) -> bool {
     interface_mtu(name).is_ok()
 }
 
-fn parse(text: &str) -> Result<[String; 2], JoinError> {
-    let devices = match text.split_once(',') {
-        Some((outside, inside))
-            if is_interface(outside) && is_interface(inside) && outside != inside =>
-        {
-            Ok([
-                format!("net_af_packet0,iface={outside}"),
-                format!("net_af_packet1,iface={inside}"),
-            ])
-        }
-        _ => two_devices(text),
-    };
-    devices.map_err(|what| {
+fn parse(text: &str) -> Result<Vec<String>, JoinError> {
+    parse_devices(text).map_err(|what| {
         JoinError::new(
             format_args!("--ports {text}: {what}"),
-            "name two interfaces from `ip link` or two PCI addresses, the outside first, and use the same token again",
+            "name one or two interfaces from `ip link` or PCI addresses, the outside first, and use the same token again",
         )
     })
 }
 
-/// Returns this machine's counterparts of the owner's devices, if both are clear.
-fn derive(template: &Draft, shared: &Draft) -> Option<[String; 2]> {
+/// Returns this machine's counterparts of the owner's devices, if all are clear.
+fn derive(template: &Draft, shared: &Draft) -> Option<Vec<String>> {
     // A port that is built from further devices is too specific to copy.
     if template.get("dpdk", "devices").and_then(|it| it.as_array()).is_some_and(|it| !it.is_empty())
     {
@@ -69,20 +102,27 @@ fn derive(template: &Draft, shared: &Draft) -> Option<[String; 2]> {
     }
     let counterpart = |side, floating| {
         let text = template.get(side, "device")?.as_str()?;
-        let device: Device = text.parse().ok()?;
+        let route = shared.get("addresses", floating).and_then(|it| it.as_str()?.parse().ok());
+        let route = route.and_then(Route::to);
+        let Ok(device) = text.parse::<Device>() else {
+            return route.map(|it| (it.interface, None));
+        };
         let Some(owners) = device.interface().filter(|_| device.port_name().starts_with("net_af_"))
         else {
             let is_spare = device.nics().all(|nic| is_spare_nic(Path::new("/"), &nic));
             return is_spare.then(|| (text.to_owned(), None));
         };
-        let route = shared.get("addresses", floating).and_then(|it| it.as_str()?.parse().ok());
         // With a VLAN, the route would name the VLAN's interface instead of the trunk.
-        let route = route.and_then(Route::to).filter(|_| template.get(side, "vlan").is_none());
+        let route = route.filter(|_| template.get(side, "vlan").is_none());
         let connected = route.filter(|it| it.gateway.is_none()).map(|it| it.interface);
         let own = connected.or_else(|| is_interface(owners).then(|| owners.to_owned()))?;
         Some((text.replace(&format!("iface={owners}"), &format!("iface={own}")), Some(own)))
     };
-    let (outside, inside) = (counterpart("outside", "common")?, counterpart("inside", "inside")?);
+    let outside = counterpart("outside", "common")?;
+    if !template.0.contains_key("inside") {
+        return Some(vec![outside.0]);
+    }
+    let inside = counterpart("inside", "inside")?;
     let is_clash = outside.1.is_some() && outside.1 == inside.1 && outside.0 != inside.0;
-    (!is_clash).then_some([outside.0, inside.0])
+    (!is_clash).then(|| vec![outside.0, inside.0])
 }

@@ -21,6 +21,9 @@ pub struct AddressPool {
     pub widths: Arc<RangeWidths>,
     /// The parts of the configured pool that belong to other shards. They are not in `ranges`.
     pub other_shards: Vec<AddressRange>,
+    /// The pool's addresses that lie within the inside network, where the gateway answers ARP and
+    /// neighbour solicitations for their peers.
+    pub on_link: Vec<AddressRange>,
     /// The parts of the address pool's `ranges` that are assigned only by a RADIUS server or by
     /// `fixed`.
     pub reserved: Vec<AddressRange>,

@@ -47,7 +47,9 @@ impl TablesKeeper {
         let is_held = || self.held_back.iter().any(|held| held.sa.spi == spi);
         let is_added = self.selectors.contains_key(&spi) || is_held();
         let Some(child) = state.child(spi).filter(|_| is_added) else { return false };
+        self.nat.update(child, state);
         let change = self.access.update(child, state);
+        self.review_proxied(child, state);
         self.dirty |= self.access.has_unpublished_rules();
         if change == Change::Nothing {
             return false;

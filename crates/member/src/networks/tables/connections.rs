@@ -2,8 +2,11 @@
 //! time-critical thread.
 
 use crate::networks::access::rule_book;
+use holdfast_datapath::ConnectionNetworks;
 use holdfast_ike::{Connection, Start};
-use holdfast_ipsec::{ConnectionId, Limits, RuleBook, Selectors, Spd, mapped_selectors};
+use holdfast_ipsec::{
+    ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, mapped_selectors,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,6 +27,8 @@ pub(crate) struct ConnectionTables {
     pub(super) limits: Arc<BTreeMap<String, Limits>>,
     /// The selectors of the traffic that makes the gateway initiate an on-demand IKE connection.
     pub(super) awaited: Arc<Spd<()>>,
+    /// The addresses of pools that lie within the inside network.
+    pub(super) on_link: Arc<RangeWidths>,
     /// The IKE connections' access rules and prefix NAT mappings, compiled for the packet workers.
     pub(super) rules: Arc<RuleBook>,
     /// The access rules of the previous configuration, which stay in use for a moment. Holding them
@@ -31,6 +36,9 @@ pub(crate) struct ConnectionTables {
     previous_rules: Option<Arc<RuleBook>>,
     /// Whether all connections of `previous_rules` still exist with the same traffic selectors.
     keeps_selectors: bool,
+    pub(super) networks: Arc<ConnectionNetworks>,
+    /// Whether any connection needs NAT ports.
+    pub(crate) has_stateful_nat: bool,
 }
 
 impl Default for ConnectionTables {
@@ -47,9 +55,13 @@ impl ConnectionTables {
         let mut awaited = Spd::new();
         for connection in connections.iter().filter(|it| it.start == Start::OnTraffic) {
             let remote = mapped_selectors(&connection.prefix_maps, &connection.remote_ts);
-            awaited.insert(Selectors { local: connection.local_ts.clone(), remote }, ());
+            awaited.insert(Selectors { local: connection.inside_ts().into_owned(), remote }, ());
         }
+        let pools = connections.iter().filter_map(|it| it.pool.as_ref());
+        let pools: BTreeMap<_, _> = pools.map(|it| (&it.name, &it.on_link)).collect();
+        let on_link = pools.into_values().flatten().map(|range| (*range, 0));
         Self {
+            on_link: Arc::new(RangeWidths::new(on_link)),
             per_worker: Arc::new(spread.map(|it| it.name.clone()).collect()),
             metrics: Arc::new(backups.map(|it| (it.name.clone(), it.metric)).collect()),
             to_reorder: Arc::default(),
@@ -58,6 +70,8 @@ impl ConnectionTables {
             rules: rule_book(connections),
             previous_rules: None,
             keeps_selectors: false,
+            networks: Arc::new(super::host::networks_of(connections)),
+            has_stateful_nat: connections.iter().any(crate::nat::table::is_stateful),
         }
     }
 

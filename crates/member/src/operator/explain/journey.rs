@@ -53,6 +53,7 @@ fn to_target(findings: &Findings) -> Journey {
         steps.push(step("numbers", found));
     }
     steps.extend(mapping_step(findings, false));
+    steps.extend(findings.map_local.from_peer.clone());
     if let Some(service) = &findings.named {
         let port = service.target_port.map(|port| format!(", whose targets listen on port {port}"));
         steps.push(step("service", format!("{}{}", service.name, port.unwrap_or_default())));
@@ -68,6 +69,7 @@ fn to_target(findings: &Findings) -> Journey {
         } else {
             format!("not load-balanced: routed through the inside gateway {via}")
         };
+        steps.extend(findings.source_nat.from_peer.clone());
         steps.push(step("way", found));
         return finished(steps, end, findings, &via.to_string());
     }
@@ -98,7 +100,9 @@ fn to_target(findings: &Findings) -> Journey {
 
 fn to_peer(findings: &Findings) -> Journey {
     let end = &findings.explanation.to_peer;
-    let mut steps = Vec::from_iter(mapping_step(findings, true));
+    let mut steps = Vec::from_iter(findings.source_nat.to_peer.clone());
+    steps.extend(findings.map_local.to_peer.clone());
+    steps.extend(mapping_step(findings, true));
     if let Some(sa) = &findings.child {
         let found =
             format!("outbound SPI {:08x} to peer {}, {}", sa.outbound_spi, sa.peer, sa.suite);
@@ -220,6 +224,9 @@ fn delivery(target: &TargetReply, local: bool) -> String {
     match target.delivery {
         _ if local => "delivered locally on this host, without using the inside network".to_owned(),
         Delivery::Clear => format!("sent over the inside network{next_hop}, without encapsulation"),
+        Delivery::Nat => format!(
+            "sent over the inside network{next_hop}, from a NAT address to the target's own address"
+        ),
         Delivery::Marked => {
             format!("sent over the inside network{next_hop}, GUE-encapsulated and authenticated")
         }

@@ -107,7 +107,7 @@ impl Fault {
             }
             Self::Descriptors => "raise the member's limit on open files (LimitNOFILE)",
             Self::ForeignAddress => {
-                "set `common` in [addresses] to an unused address with `holdfast config edit`"
+                "set `addresses.common` and any `nat.addresses` to unused addresses with `holdfast config edit`"
             }
             Self::NoHook => {
                 "install /etc/holdfast/hooks.d/move-address on the member, and start holdfast-hooks"
@@ -147,7 +147,9 @@ impl fmt::Display for Fault {
                 "it cannot run a target health check, or the checks fail only on this member",
             ),
             Self::Descriptors => f.write_str("it has run out of file descriptors"),
-            Self::ForeignAddress => f.write_str("the common address belongs to another machine"),
+            Self::ForeignAddress => {
+                f.write_str("a NAT address or the common address belongs to another machine")
+            }
             Self::NoHook => f.write_str("it runs no hook that moves the floating addresses"),
             Self::HookFailed => f.write_str("its hook did not move the floating addresses"),
             Self::Agents => f.write_str("a target's agent is connected only to other members"),

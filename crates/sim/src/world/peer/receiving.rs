@@ -1,11 +1,12 @@
 //! The receive path of a simulated peer.
 
 use super::{FLAGS_OFFSET, Outer, Peer, RESPONSE_FLAG, TIMEOUT_MS};
+use crate::world::nat::stated_endpoint;
 use holdfast_ike::Datagram;
 use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::{HeapBuf, Nanos, PacketBuf, arp, ethernet, ipv4, ipv6, ndp, udp};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 impl Peer {
     /// Processes a frame that the simulated peer has received.
@@ -24,6 +25,15 @@ impl Peer {
             ethernet::TYPE_IPV6 if self.outside_v6 => self.on_packet_v6(now, view.payload()),
             _ => {}
         }
+    }
+
+    /// Returns when a reply last reached an endpoint of this peer through source NAT.
+    pub(crate) fn reached_at(&self, endpoint: SocketAddrV4) -> Option<Nanos> {
+        self.reached.get(&endpoint).copied()
+    }
+
+    pub(crate) const fn take_foreign_reply(&mut self) -> Option<SocketAddrV4> {
+        self.foreign_reply.take()
     }
 
     fn on_arp(&mut self, packet: &[u8]) {
@@ -109,7 +119,14 @@ impl Peer {
 
     fn on_esp(&mut self, now: Nanos, outer: &Outer, esp: &[u8]) {
         match self.open(outer, esp) {
-            Ok((spi, payload)) => {
+            Ok((spi, port, payload)) => {
+                if let Some(stated) = stated_endpoint(&payload).filter(|_| self.states_port) {
+                    if *stated.ip() != self.client {
+                        self.foreign_reply = Some(stated);
+                    } else if stated.port() == port {
+                        self.reached.insert(stated, now);
+                    }
+                }
                 // Traffic on a pair confirms that the cluster has it, regardless of which side
                 // initiated it.
                 let used = self.pairs.get(&spi).map(|pair| pair.parameters.outbound_spi);
@@ -147,8 +164,8 @@ impl Peer {
         spi.and_then(|spi| self.pairs.get(&spi)).map_or(0, |pair| pair.order)
     }
 
-    /// Decrypts an ESP packet and returns its SPI and the inner UDP payload.
-    fn open(&mut self, outer: &Outer, esp: &[u8]) -> Result<(Spi, Vec<u8>), DropReason> {
+    /// Decrypts an ESP packet and returns its SPI, and the inner UDP destination port and payload.
+    fn open(&mut self, outer: &Outer, esp: &[u8]) -> Result<(Spi, u16, Vec<u8>), DropReason> {
         let spi = esp.first_chunk().map(|spi| u32::from_be_bytes(*spi)).unwrap_or_default();
         let spi = Spi::new(spi).map_err(|_| DropReason::UnknownSpi)?;
         let pair = self.pairs.get_mut(&spi).ok_or(DropReason::UnknownSpi)?;
@@ -171,6 +188,6 @@ impl Peer {
         };
         let datagram = payload.and_then(udp::View::parse);
         let datagram = datagram.map_err(|_| DropReason::InnerMalformed)?;
-        Ok((spi, datagram.payload().to_vec()))
+        Ok((spi, datagram.destination_port(), datagram.payload().to_vec()))
     }
 }

@@ -6,8 +6,9 @@
     reason = "a test's helper fails its test and prints what it found"
 )]
 
-#[path = "../support/common/mod.rs"]
+#[path = "../../support/common/mod.rs"]
 mod common;
+mod init;
 
 use common::{TIMEOUT, programs};
 use holdfast_testbed::guest::{Guest, Location};

@@ -1,0 +1,85 @@
+//! Generates the sections and files of a remote access gateway on one shared interface.
+
+use super::member::{explained, shared_interface};
+use crate::cli::host_setup::network::Uplink;
+use crate::common::pki::gateway_ca::{GatewayCredential, KEY_FILE};
+use crate::config::Prefix;
+use std::fmt::Write;
+use std::net::Ipv4Addr;
+use toml::Value;
+use zeroize::Zeroizing;
+
+/// The file beside the configuration that holds the gateway's certificate chain.
+pub(in crate::cli) const CERTIFICATE_FILE: &str = "gateway.pem";
+const PRIVATE_KEY_FILE: &str = "gateway.key";
+
+/// The choices of `holdfast init`.
+pub struct RemoteAccess {
+    /// The DNS name or IPv4 address that clients connect to.
+    pub(in crate::cli) public: String,
+    pub(in crate::cli) uplink: Uplink,
+    pub(in crate::cli) floating: Option<Ipv4Addr>,
+    pub(in crate::cli) is_moved_by_hook: bool,
+    pub(in crate::cli) pool: Prefix,
+    pub(in crate::cli) dns: Vec<Ipv4Addr>,
+    pub(in crate::cli) timing: &'static str,
+    pub(in crate::cli) credential: GatewayCredential,
+}
+
+impl std::fmt::Debug for RemoteAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RemoteAccess").field("public", &self.public).finish_non_exhaustive()
+    }
+}
+
+impl RemoteAccess {
+    pub(in crate::cli) fn common(&self) -> Ipv4Addr {
+        self.floating.unwrap_or(self.uplink.address)
+    }
+
+    /// Returns the names and contents of the gateway's certificate and key files.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let GatewayCredential { chain, key, ca_key } = &self.credential;
+        let own = [(CERTIFICATE_FILE, chain.as_str()), (PRIVATE_KEY_FILE, key.as_str())];
+        own.into_iter().chain(ca_key.as_ref().map(|it| (KEY_FILE, it.as_str())))
+    }
+
+    /// Returns the configuration `text` with the certificate and key inline, so that it can be
+    /// checked before any file exists.
+    pub(in crate::cli) fn with_files_inline(&self, text: &str) -> Zeroizing<String> {
+        self.files().fold(Zeroizing::new(text.to_owned()), |text, (name, content)| {
+            text.replace(&format!("_file = \"{name}\""), &format!(" = {}", Value::from(content)))
+                .into()
+        })
+    }
+
+    /// Returns the sections that follow `[cluster]`.
+    pub(super) fn sections(&self) -> String {
+        let Uplink { interface, address, network, router } = &self.uplink;
+        let mut text = shared_interface(interface, (*address).into()) + "\n[addresses]\n";
+        let about = match self.floating {
+            Some(_) => "The floating address (cluster VIP) that peers connect to.",
+            None => "This machine's own address, until the cluster gets a floating address.",
+        };
+        explained(&mut text, &format!("common = \"{}\"", self.common()), about);
+        let _ = writeln!(text, "outside_prefix = \"{network}\"");
+        text.extend(router.map(|router| format!("outside_gateway = \"{router}\"\n")));
+        if self.is_moved_by_hook {
+            explained(&mut text, "moved_by = \"hook\"", "A script in hooks.d moves the address.");
+        }
+        let (public, pool) = (Value::from(self.public.as_str()), self.pool);
+        let dns = Value::from(self.dns.iter().map(ToString::to_string).collect::<Vec<_>>());
+        let _ = write!(
+            text,
+            "\n[ike]\nlocal_id = {public}\n\n\
+             [[credential]]\nname = \"gateway\"\n\
+             certificate_file = \"{CERTIFICATE_FILE}\"\nkey_file = \"{PRIVATE_KEY_FILE}\"\n\n\
+             [[pool]]\nname = \"people\"\naddresses = [\"{pool}\"]\ndns = {dns}\n\n\
+             [[connection]]\nname = \"people\"\npool = \"people\"\n"
+        );
+        explained(&mut text, "auth = \"eap\"", "Users log in with a name and a password.");
+        explained(&mut text, "local_ts = [\"0.0.0.0/0\"]", "All IPv4 traffic uses the tunnel.");
+        explained(&mut text, "source_nat = true", "Other hosts see the common address.");
+        text
+    }
+}

@@ -1,0 +1,164 @@
+//! Gives a floating address to a gateway that would otherwise use its machine's own address.
+
+use crate::cli::answer::Fault;
+use crate::cli::host_setup::network::{HostNetwork, Uplink, is_routable};
+use crate::cli::host_setup::sharing::{HOOKS_DIRECTORY, missing_hook};
+use crate::cli::render::escape;
+use crate::cli::settings::{ChangeOptions, change, entry_of, find, text_of};
+use crate::common::joining::machine::ask;
+use crate::common::systemctl::enable_and_start;
+use crate::config::Config;
+use clap::{Args, ValueEnum};
+use holdfast_api::{ChangeSettings, Setting};
+use std::fs::DirBuilder;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum MovedBy {
+    /// Announce the address with gratuitous ARP, as on a LAN. This is the default.
+    Arp,
+    /// Let a script in /etc/holdfast/hooks.d move the address, as in a cloud.
+    Hook,
+}
+
+/// The arguments that `holdfast init` and `holdfast cluster invite` share.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct FloatingOptions {
+    /// An unused IPv4 address that moves to another member in a failover (the cluster VIP). A
+    /// single machine can do without one.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(in crate::cli) floating: Option<Ipv4Addr>,
+    /// The method that moves the floating address to a new owner.
+    #[arg(long, value_name = "METHOD", value_enum)]
+    moved_by: Option<MovedBy>,
+}
+
+impl FloatingOptions {
+    /// Returns whether a hook moves the address, if the command line says.
+    pub(in crate::cli) fn by_hook(&self) -> Option<bool> {
+        self.moved_by.map(|it| it == MovedBy::Hook)
+    }
+
+    pub(super) const fn is_given(&self) -> bool {
+        self.floating.is_some() || self.moved_by.is_some()
+    }
+}
+
+/// Checks that `address` can float on the network of `uplink`.
+pub(in crate::cli) fn check(
+    address: Ipv4Addr,
+    by_hook: bool,
+    uplink: &Uplink,
+    host: &HostNetwork,
+) -> Result<(), Fault> {
+    let network = uplink.network;
+    let why = if let Some(interface) = host.interface_with(address) {
+        format!("the kernel has it on {}", escape(interface))
+    } else if Some(address) == uplink.router {
+        "it is the router's address".to_owned()
+    } else if !is_routable(address) || [network.address(), network.last()].contains(&address) {
+        "it is not a routable host address".to_owned()
+    } else if !by_hook && !network.contains(address) {
+        format!("ARP cannot move an address that is outside {network}")
+    } else {
+        return Ok(());
+    };
+    Err(Fault::usage(
+        format_args!("{address} cannot be the floating address: {why}"),
+        "give an unused address in this machine's network with --floating; in a cloud, also add --moved-by hook",
+    ))
+}
+
+/// Starts the service that runs hooks, which needs its directory beside the file `config`.
+pub(in crate::cli) fn start_hooks(config: &Path) -> Result<(), String> {
+    let directory = config.with_file_name(HOOKS_DIRECTORY);
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
+    created.map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+    enable_and_start("holdfast-hooks").map(drop)
+}
+
+/// Replaces the common address with a floating address if it is this member's own. `path` is the
+/// member's file. Without `is_needed`, only the command line can ask for that. Returns notes for
+/// the operator.
+pub(super) fn ensure(
+    options: &FloatingOptions,
+    is_needed: bool,
+    path: &Path,
+    config: &Config,
+) -> Result<Vec<String>, Fault> {
+    let port = config.traffic.as_ref().map(|it| &it.outside);
+    let own = port.and_then(|it| it.shared_interface().zip(it.address));
+    if !options.is_given() && (own.is_none() || !is_needed) {
+        return Ok(Vec::new());
+    }
+    let socket = &config.member.socket;
+    let settings = find(socket, &["addresses.", "nat."].map(str::to_owned))?;
+    let value =
+        |name| Some(entry_of(&settings, "addresses", name).ok()?.get(name)?.as_str()?.to_owned());
+    let common = value("common").and_then(|it| it.parse().ok());
+    let was_by_hook = value("moved_by").is_some_and(|it| it == "hook");
+    let mut by_hook = options.by_hook().unwrap_or(was_by_hook);
+    let Some((interface, own)) = own.filter(|it| Some(it.1) == common) else {
+        if options.floating.is_none_or(|it| Some(it) == common) && by_hook == was_by_hook {
+            return Ok(Vec::new());
+        }
+        return Err(Fault::usage(
+            "the cluster already has a floating address, which this command does not change",
+            "omit --floating and --moved-by; `holdfast config show` lists both under [addresses]",
+        ));
+    };
+    if text_of(&settings, "nat", "addresses").is_ok_and(|it| it.contains(&format!("\"{own}\""))) {
+        return Err(Fault::failure(
+            format_args!("nat.addresses lists {own}, which cannot move to another member"),
+            "remove that address or the whole option, and invite again",
+        ));
+    }
+    let address = options.floating.map_or_else(|| ask_address(own), Ok)?;
+    if !options.is_given() && !was_by_hook {
+        let answer = ask("how the address moves: arp on a LAN (the default), or hook in a cloud");
+        let method = answer.map(|it| MovedBy::from_str(&it, true)).transpose();
+        let method = method.map_err(|it| Fault::usage(escape(&it), "answer arp or hook"))?;
+        by_hook = method == Some(MovedBy::Hook);
+    }
+    let host = HostNetwork::read()?;
+    let uplink = host.uplink(Some(interface));
+    let uplink = uplink.map_err(|it| Fault::failure(escape(&it), "run `holdfast doctor`"))?;
+    check(address, by_hook, &uplink, &host)?;
+    // New flows use the address at once, and get no replies until a hook has moved it here.
+    if let Some(finding) = missing_hook(path).filter(|_| by_hook) {
+        return Err(Fault::failure(escape(&finding.what), finding.remedy));
+    }
+    let setting = |name: &str, value: Option<String>| Setting {
+        name: format!("addresses.{name}"),
+        rank: 0,
+        text: value.map(|it| format!("{name} = \"{it}\"\n")),
+    };
+    let mut settings = vec![setting("common", Some(address.to_string()))];
+    if by_hook != was_by_hook {
+        settings.push(setting("moved_by", by_hook.then(|| "hook".to_owned())));
+    }
+    let request = ChangeSettings { settings, ..ChangeSettings::default() };
+    change(socket, request, &ChangeOptions::default(), &format!("floating address {address}"))?;
+    Ok(vec![
+        format!(
+            "the floating address is now {address}; make the gateway's public name or address lead there instead of to {own}"
+        ),
+        "tunnels stay up, but the flows that are open now will end when another member takes over"
+            .to_owned(),
+    ])
+}
+
+fn ask_address(own: Ipv4Addr) -> Result<Ipv4Addr, Fault> {
+    let why = format!("{own} belongs to this machine, and cannot move to another member");
+    let next_action =
+        "add --floating with an unused IPv4 address; in a cloud, also add --moved-by hook";
+    let answer = ask(&format!("an unused IPv4 address as the floating address ({why})"));
+    let answer = answer.ok_or_else(|| {
+        Fault::usage(format_args!("the cluster has no floating address: {why}"), next_action)
+    })?;
+    answer
+        .parse()
+        .map_err(|_| Fault::usage(format!("{answer:?} is not an IPv4 address"), next_action))
+}

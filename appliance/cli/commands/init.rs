@@ -1,0 +1,303 @@
+//! `holdfast init`: makes this machine a remote access gateway, as a cluster of one member.
+//!
+//! ```text
+//!   kernel, resolv.conf --choose--> Plan --check in memory--> install --> start and wait
+//! ```
+//!
+//! The command sends no packet: it neither resolves the public name nor asks a metadata service.
+
+mod choose;
+mod install;
+
+use super::cluster::floating::{self, FloatingOptions};
+use super::cluster::{PORT_DEFAULT, join::wait};
+use super::{CONFIG_DEFAULT, credential};
+use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::bootstrap::{self, Member, Plan, RemoteAccess, Shared};
+use crate::cli::host_setup::network::{HostNetwork, Uplink};
+use crate::cli::host_setup::{Verdict, sharing};
+use crate::cli::render::{escape, escape_lines};
+use crate::cli::request::status;
+use crate::cli::settings::{find, seconds};
+use crate::common::joining::machine::{directory, has_data};
+use crate::common::pki::gateway_ca::{self, CERTIFICATE_DAYS, GatewayCredential};
+use crate::common::{preflight, systemctl};
+use crate::config::{Config, Prefix, Problem};
+use clap::Args;
+use holdfast_pki::{CertificateInfo, Name};
+use serde_json::json;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use time::OffsetDateTime;
+
+#[derive(Debug, Args)]
+pub(super) struct InitArguments {
+    /// The DNS name or public IPv4 address that clients connect to.
+    #[arg(long, value_name = "NAME", value_parser = choose::public_name)]
+    public: String,
+    #[command(flatten)]
+    floating: FloatingOptions,
+    /// The network interface to use. The default is the interface of the default route.
+    #[arg(long, value_name = "NAME")]
+    interface: Option<String>,
+    /// The addresses to lease to clients. The default is a /24 that this machine has no route to.
+    #[arg(long, value_name = "PREFIX")]
+    pool: Option<Prefix>,
+    /// A DNS server for clients. May be repeated. The default is this machine's DNS servers.
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    dns: Vec<Ipv4Addr>,
+    /// Use this certificate, with its intermediate CAs, instead of creating a CA for the gateway.
+    #[arg(long, value_name = "FILE")]
+    certificate_file: Option<PathBuf>,
+    /// The certificate's private key, unless it is in the same file.
+    #[arg(long, value_name = "FILE", requires = "certificate_file")]
+    key_file: Option<PathBuf>,
+    /// The file whose first line is the passphrase of the key or of a PKCS#12 bundle.
+    #[arg(long, value_name = "FILE", requires = "certificate_file")]
+    passphrase_file: Option<PathBuf>,
+    /// The TCP port for traffic between members.
+    #[arg(long, value_name = "PORT", default_value_t = PORT_DEFAULT)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    cluster_port: u16,
+    /// Check this machine and print the configuration file, without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Write the files, but do not start the services.
+    #[arg(long)]
+    no_start: bool,
+    /// The time to wait for the daemon to start.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = seconds)]
+    timeout: u32,
+    /// The configuration file to write. The certificates are written beside it. The packaged
+    /// service reads only the default, so another file needs --no-start.
+    #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
+    config: PathBuf,
+}
+
+/// Sets up the gateway, and returns once users can be added.
+pub(super) fn run(arguments: &InitArguments) -> Outcome {
+    let path = &arguments.config;
+    install::refuse_existing_setup(path)?;
+    let starts = !arguments.dry_run && !arguments.no_start;
+    if starts && (path != Path::new(CONFIG_DEFAULT) || !systemctl::is_installed()) {
+        return Err(Fault::usage(
+            format_args!("starting the services needs systemctl and the file {CONFIG_DEFAULT}"),
+            "add --no-start, and start holdfastd yourself",
+        ));
+    }
+    let (host, mut notes) = (HostNetwork::read()?, Vec::new());
+    let gateway = std::rc::Rc::new(gateway(arguments, &host, &mut notes)?);
+    let address = SocketAddr::from((gateway.uplink.address, arguments.cluster_port));
+    let member =
+        Member::new(1, install::MEMBER, address, Some(vec![gateway.uplink.interface.clone()]));
+    let plan = Plan {
+        name: gateway.public.clone(),
+        members: vec![member],
+        shared: Shared::RemoteAccess(gateway.clone()),
+        shards: None,
+        ca_on_members: true,
+    };
+    let text = bootstrap::configuration(&plan, &plan.members[0]);
+    let config = check(path, &gateway.with_files_inline(&text), &host, &mut notes)?;
+    TcpListener::bind(address).map_err(|error| {
+        let what = format_args!("cannot listen on {address} for other members: {error}");
+        Fault::failure(what, "choose another port with --cluster-port")
+    })?;
+    if !arguments.dry_run {
+        install::install(&plan, path)?;
+    }
+    if starts {
+        start(&config.member.socket, arguments, &mut notes)?;
+    }
+    let Uplink { interface, address, network, router } = &gateway.uplink;
+    let value = json!({
+        "public": gateway.public, "interface": interface, "address": address,
+        "network": network.to_string(), "router": router, "floating": gateway.floating,
+        "dns": gateway.dns, "pool": gateway.pool.to_string(), "timing": gateway.timing,
+        "file": path.to_string_lossy(), "configuration": *text,
+        "written": !arguments.dry_run, "started": starts,
+    });
+    let shown = if arguments.dry_run { text.to_string() } else { summary(&gateway, arguments) };
+    let notes = notes.iter().map(|it| escape(it)).collect();
+    Ok(Answer { notes, ..Answer::new(escape_lines(&shown), &value)? })
+}
+
+/// Chooses every value that the command line leaves open.
+fn gateway(
+    arguments: &InitArguments,
+    host: &HostNetwork,
+    notes: &mut Vec<String>,
+) -> Result<RemoteAccess, Fault> {
+    let uplink = host.uplink(arguments.interface.as_deref()).map_err(|what| {
+        let next_action =
+            "name an interface with an IPv4 address and a default route with --interface";
+        Fault::failure(escape(&what), next_action)
+    })?;
+    if uplink.router.is_none() {
+        return Err(Fault::failure(
+            format_args!(
+                "{} has no default route through an IPv4 router",
+                escape(&uplink.interface)
+            ),
+            "add the route, or choose another interface with --interface",
+        ));
+    }
+    let floating = arguments.floating.floating;
+    let is_moved_by_hook = arguments.floating.by_hook().unwrap_or(false);
+    if let Some(floating) = floating {
+        floating::check(floating, is_moved_by_hook, &uplink, host)?;
+    }
+    let root = Path::new("/");
+    let dns = choose::dns(&arguments.dns, root, notes)?;
+    let used = dns.iter().copied().chain(floating).chain(uplink.router);
+    let used: Vec<_> = used.chain(arguments.public.parse().ok()).collect();
+    Ok(RemoteAccess {
+        public: arguments.public.clone(),
+        pool: choose::pool(arguments.pool, &uplink, host, &used)?,
+        timing: choose::timing(root, is_moved_by_hook),
+        credential: certificate(arguments)?,
+        uplink,
+        floating,
+        is_moved_by_hook,
+        dns,
+    })
+}
+
+/// Reads the operator's certificate, or creates one.
+fn certificate(arguments: &InitArguments) -> Result<GatewayCredential, Fault> {
+    let public = &arguments.public;
+    let Some(file) = &arguments.certificate_file else {
+        return gateway_ca::create(public, OffsetDateTime::now_utc())
+            .map_err(|error| Fault::failure(error, "give a certificate with --certificate-file"));
+    };
+    let key_file = arguments.key_file.as_ref().unwrap_or(file);
+    let entry = credential::entry("gateway", file, key_file, arguments.passphrase_file.as_deref())?;
+    let text = |option| entry.get(option).and_then(|it| it.as_str()).unwrap_or_default().to_owned();
+    let (chain, key) = (text("certificate"), zeroize::Zeroizing::new(text("key")));
+    let unusable = |file: &Path, what: &str| {
+        Fault::failure(
+            escape(&format!("{}: {what}", file.display())),
+            "check --public, --certificate-file and --key-file; an encrypted file also needs the right --passphrase-file",
+        )
+    };
+    let info = CertificateInfo::new(chain.as_bytes(), &[])
+        .map_err(|_| unusable(file, "cannot read a server certificate from this file"))?;
+    if !key.contains("PRIVATE KEY-----") || key.contains("ENCRYPTED") {
+        return Err(unusable(key_file, "cannot read a private key from this file"));
+    }
+    let is_public = |name: &Name| match name {
+        Name::Dns(name) => name.eq_ignore_ascii_case(public),
+        Name::Address(address) => address.to_string() == *public,
+        _ => false,
+    };
+    if !info.names().iter().any(is_public) {
+        return Err(unusable(file, &format!("the certificate has no subjectAltName {public}")));
+    }
+    Ok(GatewayCredential { chain, key, ca_key: None })
+}
+
+/// Checks that a daemon with the configuration `text` would work on this machine.
+fn check(
+    path: &Path,
+    text: &str,
+    host: &HostNetwork,
+    notes: &mut Vec<String>,
+) -> Result<Config, Fault> {
+    let line = |it: &Problem| format!("{}; {}", it.what, it.remedy);
+    let refusal = |lines: Vec<String>| {
+        let next_action = "fix this, and run the command again; nothing was written";
+        Fault::failure(escape_lines(&lines.join("\n")), next_action)
+    };
+    let config = Config::parse(text, directory(path))
+        .map_err(|problems| refusal(problems.iter().map(line).collect()))?;
+    if has_data(&config.member.data_dir) {
+        return Err(install::already_set_up(&config.member.data_dir));
+    }
+    let mut faults: Vec<_> =
+        preflight::machine_faults(path, text, &config).iter().map(line).collect();
+    // The summary already asks for the first user.
+    let warnings = config.warnings.iter().map(|it| line(&it.problem));
+    notes.extend(warnings.filter(|it| !it.contains("holdfast user add")));
+    for finding in sharing::examine(path, &config, None, host) {
+        let line = format!("{}; {}", finding.what, finding.remedy);
+        match finding.verdict {
+            Verdict::Fault => faults.push(line),
+            Verdict::Advice => notes.push(line),
+            Verdict::Passed => {}
+        }
+    }
+    if faults.is_empty() { Ok(config) } else { Err(refusal(faults)) }
+}
+
+/// Starts the services, and waits until the member serves its first configuration.
+fn start(socket: &Path, arguments: &InitArguments, notes: &mut Vec<String>) -> Result<(), Fault> {
+    let failed = |what: String| {
+        Fault::failure(
+            format_args!("the files are written, but the gateway does not run: {}", escape(&what)),
+            "check `journalctl -u holdfastd` and `holdfast doctor`, then run `systemctl enable --now holdfastd \
+             holdfast-hooks`; `holdfast init` is not needed again",
+        )
+    };
+    if !systemctl::enable_and_start("holdfastd").map_err(failed)? {
+        notes.push("could not enable holdfastd; check that it starts at boot".to_owned());
+    }
+    notes.extend(floating::start_hooks(&arguments.config).err());
+    let step = || match (status(socket), find(socket, &[])) {
+        (Err(fault), _) | (_, Err(fault)) => Some(fault.message),
+        (Ok(status), Ok(settings))
+            if status.lease_left_us == 0 || settings.revisions.is_empty() =>
+        {
+            Some(status.problems.first().map_or("it has no owner yet", |it| &it.what).to_owned())
+        }
+        _ => None,
+    };
+    wait(Duration::from_secs(arguments.timeout.into()), &mut |_| (), step).map_err(failed)
+}
+
+fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
+    let RemoteAccess { public, uplink, pool, timing, .. } = gateway;
+    let Uplink { interface, address, network, router } = uplink;
+    let (file, common) = (arguments.config.display(), gateway.common());
+    let state = match arguments.no_start {
+        true => format!("is set up. Start it with `holdfastd --config {file}`"),
+        false => "is running".to_owned(),
+    };
+    let floating = match (gateway.floating, gateway.is_moved_by_hook) {
+        (None, _) => "none; `holdfast cluster invite` asks for one".to_owned(),
+        (Some(it), true) => format!("{it}, moved by a hook"),
+        (Some(it), false) => format!("{it}, announced with ARP"),
+    };
+    let certificate = match gateway.credential.ca_key {
+        Some(_) => {
+            format!("valid for {CERTIFICATE_DAYS} days; renew it with `holdfast credential renew`")
+        }
+        None => "a copy of yours; renew it with `holdfast credential replace gateway`".to_owned(),
+    };
+    let list =
+        |all: &[Ipv4Addr]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    format!(
+        "The gateway {public} {state}.
+
+  Interface         {interface}, {address}/{length}, shared with the kernel
+  Router            {router}
+  Floating address  {floating}
+  DNS servers       {dns}
+  Pool              {pool}, translated to {common}
+  Certificate       {certificate}
+  Timing            {timing}
+  Configuration     {file}
+
+Next steps:
+1. Open UDP ports 500 and 4500 and ESP (IP protocol 50) to {common}, where {public} must lead.
+   Open TCP port {port} only for machines that will join this cluster.
+2. Add a user: holdfast user add alice --profile apple
+3. Back up {directory}, which holds the private keys. After each change, such as a new user,
+   also back up the configuration with `holdfast config export`.",
+        length = network.length(),
+        router = list(router.as_slice()),
+        dns = list(&gateway.dns),
+        port = arguments.cluster_port,
+        directory = directory(&arguments.config).display(),
+    )
+}

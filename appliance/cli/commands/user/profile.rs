@@ -1,0 +1,105 @@
+//! `holdfast user add --profile`: writes the client profile of a new user.
+
+use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::commands::client;
+use crate::cli::render::escape;
+use crate::cli::settings::{as_map, fetch};
+use crate::config::shared::text_of;
+use crate::convert::profiles::{Client, Profile, ProfileOptions};
+use clap::Args;
+use holdfast_cluster::SettingMap;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct UserProfile {
+    /// Also write a profile for this kind of VPN client. It does not contain the password.
+    #[arg(long, value_name = "CLIENT", value_enum)]
+    profile: Option<Client>,
+    /// The connection for the profile, if several connections have `auth = "eap"`.
+    #[arg(long, value_name = "NAME", requires = "profile")]
+    connection: Option<String>,
+    /// The profile's file. The default is named after the user, in the current directory.
+    #[arg(long, value_name = "FILE", requires = "profile")]
+    output: Option<PathBuf>,
+}
+
+/// A profile that is not written yet.
+pub(super) struct Prepared {
+    profile: Profile,
+    output: PathBuf,
+}
+
+impl UserProfile {
+    /// Generates the profile if one is wanted, so that an unsuitable client fails before any change.
+    pub(super) fn prepare(self, socket: &Path, user: &str) -> Result<Option<Prepared>, Fault> {
+        let Some(kind) = self.profile else { return Ok(None) };
+        let settings = as_map(&fetch(socket, false)?);
+        if settings.with_prefix("shards.").next().is_some() {
+            let next_action = "omit --profile, and run `holdfast client profile` afterwards";
+            return Err(Fault::failure("--profile does not work with shards", next_action));
+        }
+        let connection = self.connection.map_or_else(|| only_connection(&settings), Ok)?;
+        let options = ProfileOptions { user: Some(user.to_owned()), ..ProfileOptions::default() };
+        let profile = client::generate(&settings, &connection, kind, &options)?;
+        Ok(Some(Prepared { profile, output: self.output.unwrap_or_else(|| file_name(user, kind)) }))
+    }
+}
+
+impl Prepared {
+    /// Writes the profile and adds the user, or does neither.
+    pub(super) fn write_and(self, add: impl FnOnce() -> Outcome) -> Outcome {
+        let files = client::write(&self.output, &self.profile, false)?;
+        let added =
+            add().inspect_err(|_| files.iter().for_each(|it| drop(std::fs::remove_file(it))))?;
+        let names: Vec<_> = files.iter().map(|it| it.display().to_string()).collect();
+        let text =
+            names.iter().fold(added.text, |text, it| format!("{text}\nWrote {}", escape(it)));
+        let mut value: serde_json::Value = serde_json::from_str(&added.json).unwrap_or_default();
+        value["files"] = names.into();
+        let notes = self.profile.remarks.iter().map(|it| escape(it)).collect();
+        Ok(Answer { notes, ..Answer::new(text, &value)? })
+    }
+}
+
+fn only_connection(settings: &SettingMap) -> Result<String, Fault> {
+    let names = settings.with_prefix("connection.").filter_map(|(_, setting)| {
+        let entry: toml::Table = text_of(setting).parse().ok()?;
+        entry.get("auth").filter(|it| it.as_str() == Some("eap"))?;
+        Some(entry.get("name")?.as_str()?.to_owned())
+    });
+    match &names.collect::<Vec<_>>()[..] {
+        [only] => Ok(only.clone()),
+        [] => Err(Fault::usage("no connection has auth = \"eap\"", "add one; see docs/clients.md")),
+        several => Err(Fault::usage(
+            escape(&format!("several connections have auth = \"eap\": {}", several.join(", "))),
+            "choose one with --connection",
+        )),
+    }
+}
+
+/// Returns a file name in the current directory, whatever characters the user's name has.
+fn file_name(user: &str, client: Client) -> PathBuf {
+    let extension = match client {
+        Client::Apple => "mobileconfig",
+        Client::Windows => "ps1",
+        Client::Strongswan => "conf",
+        Client::StrongswanApp => "sswan",
+        Client::Android => "txt",
+        Client::Networkmanager => "nmconnection",
+    };
+    let is_safe = |at, it: char| it.is_alphanumeric() || at > 0 && matches!(it, '.' | '-' | '@');
+    let stem: String =
+        user.char_indices().map(|(at, it)| if is_safe(at, it) { it } else { '_' }).collect();
+    format!("{stem}.{extension}").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn profile_is_named_after_the_user_and_stays_in_the_current_directory() {
+        assert_eq!(file_name("zoë@example.org", Client::Windows), Path::new("zoë@example.org.ps1"));
+        assert_eq!(file_name("../a b", Client::Strongswan), Path::new("_._a_b.conf"));
+    }
+}

@@ -1,0 +1,214 @@
+//! The kernel's IPv4 interfaces and routes, as `ip` reports them.
+
+use crate::cli::answer::Fault;
+use crate::cli::render::escape;
+use crate::common::child_output::collect;
+use crate::config::Prefix;
+use serde::Deserialize;
+use std::io;
+use std::net::Ipv4Addr;
+use std::process::{Command, Stdio};
+
+/// Runs a system tool, and returns its standard output.
+pub(super) fn output_of(program: &str, arguments: &[&str]) -> io::Result<String> {
+    // After `su`, root's path lacks these directories.
+    let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    path.push(":/usr/sbin:/sbin");
+    let mut command = Command::new(program);
+    command.args(arguments).env("PATH", path).stdin(Stdio::null());
+    let output = collect(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the prefix of this length that contains `address`.
+pub(in crate::cli) fn subnet(address: Ipv4Addr, length: u32) -> Option<Prefix> {
+    let mask = u32::MAX.checked_shl(32u32.checked_sub(length)?).unwrap_or(0);
+    format!("{}/{length}", Ipv4Addr::from_bits(address.to_bits() & mask)).parse().ok()
+}
+
+/// Returns whether a peer can send packets to `address` through a router.
+pub(in crate::cli) fn is_routable(address: Ipv4Addr) -> bool {
+    (1..224).contains(&address.octets()[0]) && !address.is_loopback() && !address.is_link_local()
+}
+
+/// Returns whether two prefixes have an address in common.
+pub(in crate::cli) fn overlap(one: Prefix, other: Prefix) -> bool {
+    one.contains(other.address()) || other.contains(one.address())
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Link {
+    ifname: String,
+    link_type: String,
+    master: Option<String>,
+    addr_info: Vec<Address>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Address {
+    local: String,
+    prefixlen: u32,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Route {
+    dst: String,
+    dev: String,
+    gateway: Option<Ipv4Addr>,
+    prefsrc: Option<Ipv4Addr>,
+    metric: u32,
+    table: Option<String>,
+    flags: Vec<String>,
+    nexthops: Vec<Self>,
+}
+
+impl Link {
+    fn addresses(&self) -> impl Iterator<Item = (Ipv4Addr, Prefix)> {
+        self.addr_info.iter().filter_map(|it| {
+            let address = it.local.parse().ok()?;
+            Some((address, subnet(address, it.prefixlen)?))
+        })
+    }
+}
+
+/// The interface that a member shares with the kernel, with the machine's place in its network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::cli) struct Uplink {
+    pub(in crate::cli) interface: String,
+    pub(in crate::cli) address: Ipv4Addr,
+    pub(in crate::cli) network: Prefix,
+    /// The default router. It is outside `network` if the address is a /32.
+    pub(in crate::cli) router: Option<Ipv4Addr>,
+}
+
+/// A snapshot of this machine's interfaces and of all its IPv4 routing tables.
+#[derive(Debug)]
+pub(in crate::cli) struct HostNetwork {
+    links: Vec<Link>,
+    routes: Vec<Route>,
+}
+
+impl HostNetwork {
+    pub(in crate::cli) fn read() -> Result<Self, Fault> {
+        let read = || {
+            let routes = output_of("ip", &["-json", "-4", "route", "show", "table", "all"])?;
+            Self::parse(&output_of("ip", &["-json", "address", "show"])?, &routes)
+        };
+        read().map_err(|error| {
+            let what = format!("cannot read this machine's addresses with `ip`: {error}");
+            Fault::failure(escape(&what), "install the package iproute2")
+        })
+    }
+
+    pub(in crate::cli) fn parse(links: &str, routes: &str) -> io::Result<Self> {
+        Ok(Self { links: serde_json::from_str(links)?, routes: serde_json::from_str(routes)? })
+    }
+
+    fn link(&self, name: &str) -> Option<&Link> {
+        self.links.iter().find(|it| it.ifname == name)
+    }
+
+    /// Returns the bridge, bond or VRF to which an interface belongs.
+    pub(super) fn master_of(&self, name: &str) -> Option<&str> {
+        self.link(name)?.master.as_deref()
+    }
+
+    /// Returns the interface on which the kernel has `address`.
+    pub(in crate::cli) fn interface_with(&self, address: Ipv4Addr) -> Option<&str> {
+        let link = self.links.iter().find(|link| link.addresses().any(|it| it.0 == address))?;
+        Some(&link.ifname)
+    }
+
+    /// Returns the networks that the machine is in or has a route to, each with its interface.
+    pub(in crate::cli) fn networks(&self) -> impl Iterator<Item = (Prefix, &str)> {
+        let own =
+            self.links.iter().flat_map(|link| link.addresses().map(|it| (it.1, &*link.ifname)));
+        let routed = self.routes.iter().filter_map(|it| Some((it.dst.parse().ok()?, &*it.dev)));
+        // VPN clients override the default route with its two halves.
+        own.chain(routed).filter(|(network, _)| network.length() > 1)
+    }
+
+    /// Describes the interface `wanted`, or else the Ethernet interface of the best default route.
+    pub(in crate::cli) fn uplink(&self, wanted: Option<&str>) -> Result<Uplink, String> {
+        let is_ethernet = |name: &str| self.link(name).is_some_and(|it| it.link_type == "ether");
+        let defaults = self.routes.iter().filter(|it| it.dst == "default");
+        let mut hops: Vec<_> = defaults
+            .flat_map(|route| {
+                let rank = (route.table.as_ref().is_some_and(|it| it != "main"), route.metric);
+                route.nexthops.iter().chain([route]).map(move |hop| (rank, hop, route.prefsrc))
+            })
+            .filter(|(_, hop, _)| is_ethernet(&hop.dev) && wanted.is_none_or(|it| it == hop.dev))
+            .filter(|(_, hop, _)| !hop.flags.iter().any(|it| it == "linkdown" || it == "dead"))
+            .collect();
+        hops.sort_by_key(|(rank, ..)| *rank);
+        let best = hops.first();
+        if let Some((rank, hop, _)) = best
+            && let Some((_, other, _)) = hops.iter().find(|it| it.0 == *rank && it.1.dev != hop.dev)
+        {
+            return Err(format!("both {} and {} have a default route", hop.dev, other.dev));
+        }
+        let name = wanted.or(best.map(|it| &*it.1.dev));
+        let name = name.ok_or("no Ethernet interface has an IPv4 default route")?;
+        let link = self.link(name).filter(|_| is_ethernet(name));
+        let link = link.ok_or_else(|| format!("this machine has no Ethernet interface {name}"))?;
+        if let Some(master) = &link.master {
+            return Err(format!("{name} is a port of {master}"));
+        }
+        let (router, source) = best.map_or((None, None), |it| (it.1.gateway, it.2));
+        let usable = link.addresses().filter(|(address, _)| !address.is_link_local());
+        let own = usable.min_by_key(|(address, network)| {
+            (Some(*address) != source, !router.is_some_and(|it| network.contains(it)))
+        });
+        let (address, mut network) = own.ok_or_else(|| format!("{name} has no IPv4 address"))?;
+        // An on-link router in another subnet also forwards to the machine's neighbours.
+        if router.is_some_and(|it| !network.contains(it)) {
+            network = Prefix::host(address);
+        }
+        Ok(Uplink { interface: name.to_owned(), address, network, router })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINKS: &str = r#"[
+        {"ifname":"eth0","link_type":"ether","addr_info":[{"local":"fe80::1","prefixlen":64},
+            {"local":"192.168.7.2","prefixlen":24},{"local":"10.0.1.10","prefixlen":24}]},
+        {"ifname":"eth1","link_type":"ether","addr_info":[{"local":"203.0.113.9","prefixlen":32}]},
+        {"ifname":"eth2","link_type":"ether","master":"br0"},
+        {"ifname":"wg0","link_type":"none","addr_info":[{"local":"10.8.0.2","prefixlen":24}]}]"#;
+
+    #[test]
+    fn uplink_follows_the_best_default_route_and_is_never_guessed() {
+        let eth0 = r#""dst":"default","dev":"eth0","gateway":"10.0.1.1""#;
+        let eth1 = r#""dst":"default","dev":"eth1","gateway":"172.31.1.1""#;
+        let first = "eth0 10.0.1.10 10.0.1.0/24 Some(10.0.1.1)";
+        let second = "eth1 203.0.113.9 203.0.113.9/32 Some(172.31.1.1)";
+        let tie = "both eth0 and eth1 have a default route";
+        for (routes, wanted, expected) in [
+            (format!(r#"{{"dst":"default","dev":"wg0"}},{{{eth0},"metric":9}}"#), None, first),
+            (format!(r#"{{{eth0},"metric":9}},{{{eth1}}}"#), None, second),
+            (format!(r#"{{{eth0},"flags":["linkdown"]}},{{{eth1},"metric":9}}"#), None, second),
+            (format!(r#"{{{eth1},"table":"7"}},{{{eth0},"metric":9}}"#), None, first),
+            (format!("{{{eth0}}},{{{eth1}}}"), None, tie),
+            (format!(r#"{{"dst":"default","nexthops":[{{{eth0}}},{{{eth1}}}]}}"#), None, tie),
+            (format!("{{{eth0}}},{{{eth1}}}"), Some("eth1"), second),
+            (String::new(), None, "no Ethernet interface has an IPv4 default route"),
+            (String::new(), Some("eth2"), "eth2 is a port of br0"),
+            (String::new(), Some("wg0"), "this machine has no Ethernet interface wg0"),
+        ] {
+            let uplink = HostNetwork::parse(LINKS, &format!("[{routes}]")).unwrap().uplink(wanted);
+            let (Ok(found) | Err(found)) = uplink.map(|it| {
+                format!("{} {} {} {:?}", it.interface, it.address, it.network, it.router)
+            });
+            assert_eq!(found, expected, "{routes}");
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Finds conflicts between a member and the rest of a machine whose interface it shares.
+//!
+//! The daemon takes its frames before netfilter and sends past it, so rules for forwarded traffic,
+//! such as Docker's, do not matter. Rules for traffic to the machine itself do.
+
+use super::doctor::{Finding, Verdict, finding, passed};
+use super::firewall::{Firewall, Probe, port_range};
+use super::network::{HostNetwork, output_of};
+use crate::cli::commands::hooks::has_address_hook;
+use crate::config::{Config, MovedBy, Traffic};
+use holdfast_ipsec::AddressRange;
+use holdfast_netdev::HOST_INTERFACE;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+/// The directory of the hooks, beside the configuration file.
+pub(in crate::cli) const HOOKS_DIRECTORY: &str = "hooks.d";
+/// The netfilter hooks that a packet for this machine passes.
+const INBOUND: [&str; 2] = ["prerouting", "input"];
+/// A port that stands for the services that no rule names.
+const ANY_PORT: u16 = 9;
+const IKE_PORT: u16 = 500;
+
+/// The state of the running cluster, which may differ from the member's file.
+#[derive(Debug)]
+pub(in crate::cli) struct Running {
+    /// The cluster-wide configuration, with placeholders for the ports.
+    pub(in crate::cli) traffic: Traffic,
+    pub(in crate::cli) members: usize,
+}
+
+/// Returns whether the member shares an interface with the kernel.
+pub(in crate::cli) fn applies_to(config: &Config) -> bool {
+    config.traffic.as_ref().is_some_and(|it| it.outside.shared_interface().is_some())
+}
+
+/// Checks the machine of the member that is configured in `file`.
+pub(in crate::cli) fn examine(
+    file: &Path,
+    config: &Config,
+    running: Option<&Running>,
+    host: &HostNetwork,
+) -> Vec<Finding> {
+    let Some(own) = &config.traffic else { return Vec::new() };
+    let Some((interface, address)) = own.outside.shared_interface().zip(own.outside.address) else {
+        return Vec::new();
+    };
+    let traffic = running.map_or(own, |it| &it.traffic);
+    let (checks, firewall) = (Checks { interface, address, traffic, host }, Firewall::read());
+    let members = running.map_or(config.cluster.members.len(), |it| it.members);
+    let mut ports = checks.sockets();
+    ports.extend(checks.redirections(&firewall));
+    ports.extend(checks.kernel_ports(running.is_some()));
+    let mut findings = Vec::new();
+    for (check, problems, otherwise) in [
+        (
+            "interface",
+            checks.addresses(&own.inside.device),
+            &*format!("{interface} is shared with the kernel"),
+        ),
+        ("ports", ports, "nothing else uses the ports for IKE and source NAT"),
+        (
+            "firewall",
+            checks.filters(&firewall, config, members),
+            "no rule was found that blocks the gateway",
+        ),
+    ] {
+        findings.extend(problems.is_empty().then(|| passed(check, otherwise)));
+        findings.extend(problems.into_iter().map(|it| finding(check, it.0, it.1, it.2)));
+    }
+    if traffic.addresses.moved_by == MovedBy::Hook && traffic.addresses.common != address {
+        // A running daemon reports the missing hook as a problem itself.
+        findings.extend(missing_hook(file).filter(|_| running.is_none()));
+    }
+    findings
+}
+
+/// Checks that the hook that moves the floating address is beside the configuration `file`.
+pub(in crate::cli) fn missing_hook(file: &Path) -> Option<Finding> {
+    let directory = file.with_file_name(HOOKS_DIRECTORY);
+    let what = "no hook on this machine moves the floating address";
+    let remedy =
+        format!("install an executable {}/move-address; see docs/cloud.md", directory.display());
+    (!has_address_hook(&directory)).then(|| finding("hook", Verdict::Advice, what, remedy))
+}
+
+/// A conflict's severity, description and fix.
+type Conflict = (Verdict, String, String);
+
+struct Checks<'a> {
+    interface: &'a str,
+    address: Ipv4Addr,
+    traffic: &'a Traffic,
+    host: &'a HostNetwork,
+}
+
+const fn v4(address: IpAddr) -> Option<Ipv4Addr> {
+    if let IpAddr::V4(address) = address { Some(address) } else { None }
+}
+
+impl Checks<'_> {
+    /// Returns the name, first address and last address of each IPv4 range of a pool.
+    fn pools(&self) -> impl Iterator<Item = (&str, Ipv4Addr, Ipv4Addr)> {
+        let pools = self.traffic.connections.iter().filter_map(|it| it.pool.as_ref());
+        pools.flat_map(|pool| {
+            pool.ranges.iter().filter_map(|range| match *range {
+                AddressRange::V4(first, last) => Some((&*pool.name, first, last)),
+                AddressRange::V6(..) => None,
+            })
+        })
+    }
+
+    fn ike_ports(&self) -> [u16; 2] {
+        [IKE_PORT, self.traffic.ike.nat_traversal_port]
+    }
+
+    /// Returns the ports that source NAT uses on the machine's own address, if it uses that address.
+    fn nat_ports(&self) -> Option<&RangeInclusive<u16>> {
+        let addresses = &self.traffic.addresses;
+        let is_used = self.traffic.connections.iter().any(|it| it.source_nat.is_on())
+            || self.traffic.targets.iter().any(|it| it.delivery == holdfast_member::Delivery::Nat);
+        (is_used && addresses.nat_addresses().contains(&self.address))
+            .then_some(&addresses.nat.host_ports)
+    }
+
+    const fn probe(&self, protocol: &'static str, port: u16) -> Probe<'_> {
+        Probe {
+            interface: self.interface,
+            protocol,
+            source: None,
+            destination: Some(self.address),
+            port,
+        }
+    }
+
+    /// Checks the kernel's addresses and routes. `inside` is the device of the inside port.
+    fn addresses(&self, inside: &str) -> Vec<Conflict> {
+        let Self { interface, address, host, .. } = *self;
+        let mut all = Vec::new();
+        let mut fault = |what, remedy| all.push((Verdict::Fault, what, remedy));
+        if let Some(master) = host.master_of(interface) {
+            fault(
+                format!("{interface} is a port of {master}"),
+                format!("set device = \"{master}\" in [outside]"),
+            );
+        } else if host.interface_with(address) != Some(interface) {
+            let remedy =
+                "give the machine a fixed address, and correct device or address in [outside]";
+            fault(format!("the kernel does not have {address} on {interface}"), remedy.to_owned());
+        }
+        let shared = &self.traffic.addresses;
+        let floating =
+            shared.common_addresses().filter_map(v4).chain(shared.nat_addresses().iter().copied());
+        for floating in floating.filter(|it| *it != address) {
+            if let Some(other) = host.interface_with(floating) {
+                let what =
+                    format!("the kernel also has the floating address {floating}, on {other}");
+                fault(what, format!("remove {floating} from this machine's network configuration"));
+            }
+        }
+        for (name, first, last) in self.pools() {
+            let mut others =
+                host.networks().filter(|it| ![interface, inside, HOST_INTERFACE].contains(&it.1));
+            if let Some((network, other)) =
+                others.find(|it| it.0.address() <= last && first <= it.0.last())
+            {
+                let what = format!("pool {name:?} overlaps {network} on {other}");
+                fault(what, "change the addresses of the pool or of that network".to_owned());
+            }
+        }
+        all.dedup();
+        all
+    }
+
+    fn sockets(&self) -> Vec<Conflict> {
+        let conflict = |line: &str| {
+            let words: Vec<&str> = line.split_whitespace().collect();
+            let (protocol, (bound, port)) = (*words.first()?, words.get(4)?.rsplit_once(':')?);
+            let port: u16 = port.parse().ok()?;
+            let program = line.split('"').nth(1).unwrap_or("another program");
+            let bound = bound.split('%').next()?;
+            if program == "holdfastd"
+                || !["*", "0.0.0.0", &self.address.to_string()].contains(&bound)
+            {
+                return None;
+            }
+            let what = format!("{program} listens on {} port {port}", protocol.to_uppercase());
+            if protocol == "udp" && self.ike_ports().contains(&port) {
+                let remedy =
+                    "stop and disable the other IKE daemon, such as strongSwan or libreswan";
+                return Some((Verdict::Fault, what, remedy.to_owned()));
+            }
+            self.nat_ports()
+                .filter(|it| it.contains(&port))
+                .map(|_| within_nat_ports(Verdict::Advice, &what))
+        };
+        match output_of("ss", &["--no-header", "-lntup"]) {
+            Ok(text) => text.lines().filter_map(conflict).collect(),
+            Err(error) => {
+                let what = format!("cannot list the open ports with `ss`: {error}");
+                vec![(Verdict::Advice, what, "apt install iproute2".to_owned())]
+            }
+        }
+    }
+
+    fn redirections(&self, firewall: &Firewall) -> Vec<Conflict> {
+        let find = |protocol: &'static str, ports: &RangeInclusive<u16>| {
+            let (chain, port) = firewall.redirecting(&self.probe(protocol, 0), ports)?;
+            Some(format!("{chain} forwards {} port {port}", protocol.to_uppercase()))
+        };
+        let of_ike = self.ike_ports().into_iter().filter_map(|port| find("udp", &(port..=port)));
+        let remedy = "remove that rule, or stop the container that publishes the port";
+        let of_ike =
+            of_ike.map(|what| (Verdict::Fault, what + ", which IKE needs", remedy.to_owned()));
+        let of_nat = ["tcp", "udp"].into_iter().filter_map(|it| find(it, self.nat_ports()?));
+        of_ike.chain(of_nat.map(|what| within_nat_ports(Verdict::Fault, &what))).collect()
+    }
+
+    /// Checks that the kernel picks no port of source NAT for its own flows.
+    fn kernel_ports(&self, is_running: bool) -> Option<Conflict> {
+        let read = |name| std::fs::read_to_string(Path::new("/proc/sys/net/ipv4").join(name)).ok();
+        let range = read("ip_local_port_range")?.split_whitespace().collect::<Vec<_>>().join("-");
+        let reserved: Vec<_> =
+            read("ip_local_reserved_ports")?.trim().split(',').filter_map(port_range).collect();
+        let nat = self.nat_ports()?;
+        port_range(&range)?
+            .find(|port| nat.contains(port) && !reserved.iter().any(|it| it.contains(port)))?;
+        let what = format!(
+            "the kernel's port range {range} (net.ipv4.ip_local_port_range) overlaps nat.host_ports {}-{}",
+            nat.start(),
+            nat.end()
+        );
+        let (verdict, remedy) = match is_running {
+            true => (
+                Verdict::Fault,
+                "narrow that range, or add nat.host_ports to net.ipv4.ip_local_reserved_ports",
+            ),
+            false => (
+                Verdict::Advice,
+                "holdfastd reserves these ports; do not overwrite net.ipv4.ip_local_reserved_ports",
+            ),
+        };
+        Some((verdict, what, remedy.to_owned()))
+    }
+
+    fn filters(&self, firewall: &Firewall, config: &Config, members: usize) -> Vec<Conflict> {
+        let unread = |error| {
+            (
+                Verdict::Advice,
+                format!("cannot read the firewall's rules: {error}"),
+                "run this command as root".to_owned(),
+            )
+        };
+        let mut all: Vec<_> = firewall.errors.iter().map(unread).collect();
+        if let Some((address, port)) =
+            config.own_address().and_then(|it| Some((v4(it.ip())?, it.port())))
+            && let Some(interface) = self.host.interface_with(address)
+            && let probe =
+                (Probe { interface, destination: Some(address), ..self.probe("tcp", port) })
+            && let Some(chain) = firewall.dropping(&INBOUND, &probe)
+        {
+            let verdict = if members > 1 { Verdict::Fault } else { Verdict::Advice };
+            let what = format!("{chain} blocks TCP port {port}, so no other member can connect");
+            all.push((verdict, what, chain.remedy(interface, Some(port))));
+        }
+        let source = self.pools().next().map(|it| it.1);
+        let of_peer = Probe { interface: HOST_INTERFACE, source, ..self.probe("tcp", ANY_PORT) };
+        if let Some(chain) = firewall.dropping(&INBOUND, &of_peer) {
+            let what = format!(
+                "{chain} blocks peers from those services of this machine that it does not list"
+            );
+            all.push((Verdict::Advice, what, chain.remedy(HOST_INTERFACE, None)));
+        }
+        let source = Some(self.traffic.addresses.common);
+        let to_peer = |port| Probe { source, destination: None, ..self.probe("udp", port) };
+        if let Some(chain) =
+            self.ike_ports().into_iter().find_map(|it| firewall.dropping(&["egress"], &to_peer(it)))
+        {
+            let what = format!("{chain} drops the packets that the gateway sends to peers");
+            all.push((
+                Verdict::Fault,
+                what,
+                "accept the common address's packets in that chain".to_owned(),
+            ));
+        }
+        all
+    }
+}
+
+fn within_nat_ports(verdict: Verdict, what: &str) -> Conflict {
+    let remedy = "move that service to another port, or change host_ports in [nat]";
+    (verdict, format!("{what}, which is within nat.host_ports"), remedy.to_owned())
+}

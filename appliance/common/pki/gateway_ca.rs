@@ -1,0 +1,173 @@
+//! The CA that `holdfast init` creates for the certificate that VPN clients see.
+//!
+//! It is separate from the cluster's CA, because users' devices install it as a root. For the same
+//! reason, name constraints limit it to the gateway's name.
+
+use super::{PkiError, files, public_key_of};
+use holdfast_pki::{ItemKind, Name, to_pem};
+use openssl::{pkey::PKey, rsa::Rsa};
+use rcgen::{
+    BasicConstraints, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData,
+    SanType,
+};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use std::net::Ipv4Addr;
+use std::path::Path;
+use time::{Duration, OffsetDateTime};
+use zeroize::Zeroizing;
+
+/// The file beside a full member's configuration that holds the CA's key. The CA's certificate is
+/// replicated with the gateway's certificate.
+pub(crate) const KEY_FILE: &str = "gateway-ca.key";
+/// The lifetime of the gateway's certificate. Apple devices reject more than 825 days.
+pub(crate) const CERTIFICATE_DAYS: i64 = 820;
+const CA_DAYS: i64 = 30 * 365;
+/// RSA is the only type of key that all built-in clients accept with their default settings.
+const RSA_BITS: u32 = 3_072;
+/// The maximum length of a common name (RFC 5280, appendix A.1).
+const COMMON_NAME_CHARS_MAX: usize = 64;
+
+/// The gateway's certificate chain and keys, in PEM. It has no `Debug`, because it holds secrets.
+pub(crate) struct GatewayCredential {
+    pub(crate) chain: String,
+    pub(crate) key: Zeroizing<String>,
+    /// The CA's key, unless the operator brought the certificate.
+    pub(crate) ca_key: Option<Zeroizing<String>>,
+}
+
+/// Creates a CA and a certificate for `public`, which is a DNS name or an IPv4 address.
+pub(crate) fn create(public: &str, now: OffsetDateTime) -> Result<GatewayCredential, PkiError> {
+    let (ca_key, key) = (rsa_key()?, rsa_key()?);
+    let mut ca = parameters(&format!("Holdfast CA for {public}"), now, CA_DAYS)?;
+    ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    // Windows looks for an IP address among the DNS names too.
+    let address = public.parse::<Ipv4Addr>().ok();
+    let mut names = Vec::from_iter(address.map(|it| Name::Address(it.into())));
+    names.push(Name::Dns(public.to_owned()));
+    // A type of name that is not listed would be unrestricted.
+    let subnet = CidrSubnet::from_v4_prefix(address.unwrap_or(Ipv4Addr::UNSPECIFIED).octets(), 32);
+    let permitted_subtrees =
+        vec![GeneralSubtree::DnsName(public.to_owned()), GeneralSubtree::IpAddress(subnet)];
+    ca.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
+    let chain = issue(&names, &key, ca.self_signed(&ca_key)?.der(), &ca_key, now)?;
+    let [key, ca_key] = [key, ca_key].map(|it| Zeroizing::new(it.serialize_pem()));
+    Ok(GatewayCredential { chain, key, ca_key: Some(ca_key) })
+}
+
+/// Returns `chain` with a new certificate for the same names and key, signed with the CA's key in
+/// `key_file`.
+pub(crate) fn renew(chain: &str, key_file: &Path, now: OffsetDateTime) -> Result<String, PkiError> {
+    let ca_key = KeyPair::from_pem(&files::read(key_file, ItemKind::Keys)?)?;
+    let foreign = || PkiError::Content {
+        path: key_file.to_owned(),
+        what: "the certificate in use is from another CA".to_owned(),
+    };
+    let all: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes()).flatten().collect();
+    let [own, ca] = &all[..] else { return Err(foreign()) };
+    if public_key_of(ca) != Some(ca_key.subject_public_key_info()) {
+        return Err(foreign());
+    }
+    let info = holdfast_pki::CertificateInfo::new(chain.as_bytes(), &[]).map_err(|_| foreign())?;
+    let key = rcgen::SubjectPublicKeyInfo::from_der(&public_key_of(own).ok_or_else(foreign)?)?;
+    issue(info.names(), &key, ca, &ca_key, now)
+}
+
+/// Returns whether the first certificates of two PEM chains are for the same key.
+pub(crate) fn have_same_key(one: &str, other: &str) -> bool {
+    let key = |chain: &str| public_key_of(&CertificateDer::from_pem_slice(chain.as_bytes()).ok()?);
+    key(one).is_some_and(|it| Some(it) == key(other))
+}
+
+/// Returns a server certificate followed by the CA's, which client profiles take from the chain.
+fn issue(
+    names: &[Name],
+    key: &impl PublicKeyData,
+    ca: &CertificateDer<'_>,
+    ca_key: &KeyPair,
+    now: OffsetDateTime,
+) -> Result<String, PkiError> {
+    let (mut alternatives, mut common_name) = (Vec::new(), None);
+    for name in names {
+        match name {
+            Name::Dns(name) => {
+                common_name.get_or_insert(name.as_str());
+                alternatives.push(SanType::DnsName(name.as_str().try_into()?));
+            }
+            Name::Address(address) => alternatives.push(SanType::IpAddress(*address)),
+            _ => {}
+        }
+    }
+    let mut own = parameters(common_name.unwrap_or("gateway"), now, CERTIFICATE_DAYS)?;
+    own.subject_alt_names = alternatives;
+    own.is_ca = IsCa::ExplicitNoCa;
+    own.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+    own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    own.use_authority_key_identifier_extension = true;
+    Ok(own.signed_by(key, &Issuer::from_ca_cert_der(ca, ca_key)?)?.pem() + &to_pem(ca))
+}
+
+fn parameters(name: &str, now: OffsetDateTime, days: i64) -> Result<CertificateParams, PkiError> {
+    let mut parameters = CertificateParams::default();
+    let name: String = name.chars().take(COMMON_NAME_CHARS_MAX).collect();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    // A device's clock may be behind.
+    parameters.not_before = now - Duration::DAY;
+    parameters.not_after = now + Duration::days(days);
+    // The default is derived from the key, and would repeat at a renewal.
+    let mut serial = vec![0; 16];
+    getrandom::fill(&mut serial).map_err(|_| rcgen::Error::KeyGenerationUnavailable)?;
+    parameters.serial_number = Some(serial.into());
+    Ok(parameters)
+}
+
+/// Generates a key with OpenSSL, because ring can only use RSA keys.
+fn rsa_key() -> Result<KeyPair, rcgen::Error> {
+    let key = Rsa::generate(RSA_BITS).and_then(PKey::from_rsa);
+    let der = key.and_then(|it| it.private_key_to_pkcs8()).map(Zeroizing::new);
+    KeyPair::try_from(der.map_err(|_| rcgen::Error::KeyGenerationUnavailable)?.as_slice())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openssl::stack::Stack;
+    use openssl::x509::{X509, X509PurposeId, X509StoreContext, store::X509StoreBuilder};
+
+    /// Returns OpenSSL's verdict on the first certificate of `chain`, for a client that trusts `ca`.
+    fn verdict(chain: &str, ca: &X509) -> &'static str {
+        let mut store = X509StoreBuilder::new().unwrap();
+        store.add_cert(ca.clone()).unwrap();
+        store.set_purpose(X509PurposeId::SSL_SERVER).unwrap();
+        let (own, none) = (X509::from_pem(chain.as_bytes()).unwrap(), Stack::new().unwrap());
+        let mut context = X509StoreContext::new().unwrap();
+        let result =
+            context.init(&store.build(), &own, &none, |it| it.verify_cert().map(|_| it.error()));
+        result.unwrap().error_string()
+    }
+
+    #[test]
+    fn gateway_ca_renews_an_expired_certificate_and_cannot_certify_other_names() {
+        let (dir, now) = (tempfile::tempdir().unwrap(), OffsetDateTime::now_utc());
+        let old = create("vpn.example.org", now - Duration::days(900)).unwrap();
+        let (key_file, ca_key) = (dir.path().join(KEY_FILE), old.ca_key.unwrap());
+        std::fs::write(&key_file, &ca_key).unwrap();
+        let ca = X509::stack_from_pem(old.chain.as_bytes()).unwrap().remove(1);
+        assert_eq!(verdict(&old.chain, &ca), "certificate has expired");
+        let new = renew(&old.chain, &key_file, now).unwrap();
+        assert_eq!(verdict(&new, &ca), "ok");
+        assert!(have_same_key(&old.chain, &new));
+        let own = X509::from_pem(new.as_bytes()).unwrap();
+        assert_eq!(own.subject_alt_names().unwrap()[0].dnsname(), Some("vpn.example.org"));
+        assert!(own.not_before().diff(own.not_after()).unwrap().days < 825);
+
+        let (ca_key, der) = (KeyPair::from_pem(&ca_key).unwrap(), ca.to_der().unwrap().into());
+        for name in [Name::Dns("bank.example.org".into()), Name::Address([192, 0, 2, 1].into())] {
+            let other = issue(&[name], &KeyPair::generate().unwrap(), &der, &ca_key, now).unwrap();
+            assert_eq!(verdict(&other, &ca), "permitted subtree violation");
+        }
+        std::fs::write(&key_file, &old.key).unwrap();
+        assert!(renew(&new, &key_file, now).unwrap_err().to_string().contains("another CA"));
+    }
+}

@@ -1,0 +1,194 @@
+//! Makes the filter and the routes of a shared interface follow the workers' tables. A thread does
+//! this, because the kernel can take longer than a lease lasts.
+
+use crate::common::log;
+use holdfast_datapath::{HostTable, Tables};
+use holdfast_ipsec::AddressRange;
+use holdfast_netdev::{Claims, Keeper, Network};
+use holdfast_packet::Side;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// The interval at which the filter follows the machine's own addresses and sockets.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The parts of the workers' tables that determine the claims. A login or a rekey changes none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Facts {
+    commons: Vec<IpAddr>,
+    nat_traversal_port: u16,
+    insides: Vec<IpAddr>,
+    routers: Vec<IpAddr>,
+    own: Option<IpAddr>,
+    host: HostTable,
+}
+
+impl Facts {
+    fn of(tables: &Tables) -> Option<Self> {
+        let commons =
+            tables.further_commons.iter().map(|it| it.address).chain([tables.common.into()]);
+        let routers = [tables.gateway, tables.inside_routes.gateway];
+        let (mut host, own) = (tables.host.as_deref()?.clone(), tables.member.host_address());
+        // Mappings stay on the own address after a floating address has replaced it.
+        let is_translating =
+            own.is_some_and(|it| host.nat_addresses.contains(&it) || tables.nat.has_address(it));
+        host.host_ports.take_if(|_| !is_translating);
+        Some(Self {
+            commons: commons.chain(tables.outside_v6.map(|it| it.common.into())).collect(),
+            nat_traversal_port: tables.nat_traversal_port,
+            insides: tables
+                .v6
+                .iter()
+                .map(|it| it.inside.into())
+                .chain([tables.inside.into()])
+                .collect(),
+            routers: routers.into_iter().flatten().map(IpAddr::V4).collect(),
+            own: own.map(IpAddr::V4),
+            host,
+        })
+    }
+
+    fn claims(&self, sides: &[Side], is_owner: bool) -> Claims {
+        let mut claims =
+            Claims { nat_traversal_port: self.nat_traversal_port, ..Claims::default() };
+        if sides.contains(&Side::Outside) {
+            claims.endpoints.clone_from(&self.commons);
+        }
+        let Some(own) = self.own.filter(|_| sides.contains(&Side::Inside)) else { return claims };
+        let HostTable { machines, networks, nat_addresses, host_ports, .. } = &self.host;
+        let prefixes =
+            |(_, range): &(usize, AddressRange)| Network::covering(range.first(), range.span());
+        let addresses = nat_addresses.iter().copied().map(IpAddr::V4).chain(self.insides.clone());
+        claims.networks = networks.remote.iter().flat_map(prefixes).collect();
+        claims.networks.extend(addresses.map(Network::from));
+        claims.host_ports.clone_from(host_ports);
+        // A standby's machine reaches the peers through the owner, as any other host does.
+        let reaching = networks.local.iter().filter(|(_, range)| is_owner && range.contains(own));
+        let reaching: BTreeSet<usize> = reaching.map(|(connection, _)| *connection).collect();
+        // No route may cut the machine off from its router or from the other members.
+        let is_routed = |(connection, range): &&(usize, AddressRange)| {
+            reaching.contains(connection)
+                && range.first().is_ipv4()
+                && !machines.iter().chain(&self.routers).any(|it| range.contains(*it))
+        };
+        claims.routes = networks.remote.iter().filter(is_routed).flat_map(prefixes).collect();
+        claims
+    }
+}
+
+#[derive(Debug)]
+enum Change {
+    Facts(Box<Facts>),
+    Ownership(bool),
+    Stop,
+}
+
+/// The controller's handle to the thread of one interface. Dropping it undoes the thread's changes.
+#[derive(Debug)]
+pub(in crate::daemon::worker) struct ClaimsThread {
+    changes: Sender<Change>,
+    facts: Facts,
+    is_owner: bool,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl ClaimsThread {
+    pub(super) fn start(
+        interface: String,
+        sides: &'static [Side],
+        keeper: Keeper,
+    ) -> io::Result<Self> {
+        let (changes, received) = channel();
+        let thread = thread::Builder::new().name("holdfast-claims".into());
+        let thread = thread.spawn(move || run(&interface, sides, keeper, &received))?;
+        Ok(Self { changes, facts: Facts::default(), is_owner: false, thread: Some(thread) })
+    }
+
+    /// Passes on the changes in newly published tables. Never blocks.
+    pub(in crate::daemon::worker) fn follow(&mut self, tables: &Tables) {
+        // Comparing the contents of the networks could take milliseconds.
+        let is_new = |it: &Facts| {
+            !Arc::ptr_eq(&it.host.networks, &self.facts.host.networks) || *it != self.facts
+        };
+        if let Some(facts) = Facts::of(tables).filter(is_new) {
+            self.facts = facts.clone();
+            self.send(Change::Facts(Box::new(facts)));
+        }
+    }
+
+    /// Passes on whether this member is the owner. Never blocks.
+    pub(in crate::daemon::worker) fn set_owner(&mut self, is_owner: bool) {
+        if std::mem::replace(&mut self.is_owner, is_owner) != is_owner {
+            self.send(Change::Ownership(is_owner));
+        }
+    }
+
+    fn send(&self, change: Change) {
+        // The send fails only if the thread has panicked.
+        let _ = self.changes.send(change);
+    }
+}
+
+impl Drop for ClaimsThread {
+    fn drop(&mut self) {
+        self.send(Change::Stop);
+        let _ended = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn run(interface: &str, sides: &[Side], mut keeper: Keeper, changes: &Receiver<Change>) {
+    let (mut facts, mut claims) = (Facts::default(), Claims::default());
+    let (mut is_owner, mut reported) = (false, None);
+    loop {
+        match changes.recv_timeout(REVIEW_INTERVAL) {
+            Ok(first) => {
+                for change in [first].into_iter().chain(changes.try_iter()) {
+                    match change {
+                        Change::Facts(new) => facts = *new,
+                        Change::Ownership(new) => is_owner = new,
+                        Change::Stop => return,
+                    }
+                }
+                claims = facts.claims(sides, is_owner);
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+        let error = keeper.apply(&claims).err().map(|error| error.to_string());
+        if let Some(error) = error.as_ref().filter(|_| error != reported) {
+            log::warn!(interface, "{error}; Holdfast tries again every second");
+        }
+        reported = error;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_datapath::ConnectionNetworks;
+
+    #[test]
+    fn owner_routes_only_the_networks_that_may_reach_its_machine_and_contain_no_member() {
+        let network = |n| AddressRange::V4([10, n, 0, 0].into(), [10, n, 0, 255].into());
+        let prefix = |n| Network::covering(network(n).first(), 255).next().unwrap();
+        let networks = Arc::new(ConnectionNetworks {
+            local: vec![(0, network(0)), (1, network(9))],
+            remote: vec![(0, network(1)), (0, network(2)), (1, network(3))],
+        });
+        let host =
+            HostTable { networks, machines: vec![[10, 2, 0, 7].into()], ..HostTable::default() };
+        let facts = Facts { own: Some([10, 0, 0, 7].into()), host, ..Facts::default() };
+        let claims = facts.claims(&Side::ALL, true);
+        assert_eq!(
+            (claims.networks, claims.routes),
+            ([1, 2, 3].map(prefix).into(), [prefix(1)].into())
+        );
+        assert!(facts.claims(&Side::ALL, false).routes.is_empty());
+        assert_eq!(facts.claims(&[Side::Outside], true), Claims::default());
+    }
+}

@@ -1,0 +1,192 @@
+//! Nodes: many-to-one `map_local`, which hides inside hosts from a partner behind one address.
+//!
+//! Packets are translated right before encryption and right after decryption, so policies and access
+//! rules see the inside addresses. The partner's packets take the slow path.
+
+use crate::control::tables::Tables;
+use crate::nat::mapping::{Endpoint, Purpose};
+use crate::nat::ports::Waiter;
+use crate::nat::table::NatPeer;
+use crate::nodes::accept::Finished;
+use crate::nodes::access::OFFSET_OVER_TCP_FLAGS;
+use crate::nodes::delivery::link;
+use crate::nodes::distribute::{DecryptedPackets, Passed};
+use crate::nodes::fragments::Known;
+use crate::worker::{Context, Nodes};
+use holdfast_ipsec::{DropReason, InboundSa, LocalMaps, Spi};
+use holdfast_packet::address_translation::change_address;
+use holdfast_packet::napt::{self, End, Message};
+use holdfast_packet::{FlowKey, PackedFlow, PacketBuf, Port, ethernet, icmp, ipv4};
+use std::net::IpAddr;
+
+/// A partner's fragment for a shared address, with a key for its datagram and its SA.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SharedFragment {
+    First(PackedFlow),
+    /// A fragment without ports. It follows a first fragment that has passed all checks.
+    Later(PackedFlow),
+}
+
+impl SharedFragment {
+    /// Classifies the untranslated packet that `sa` has decrypted in `esp`.
+    pub(crate) fn of(
+        tables: &Tables,
+        sa: &InboundSa,
+        finished: &Finished,
+        esp: &[u8],
+    ) -> Option<Self> {
+        let Finished::V4(opened) = finished else { return None };
+        let packet = ipv4::View::parse(esp.get(opened.inner.clone())?).ok()?;
+        if !packet.is_fragment()
+            || !tables.access.rules_of(sa)?.local.is_shared(opened.flow.dst.into())
+        {
+            return None;
+        }
+        // Two partners may use the same addresses at both ends.
+        let [addresses, _] = opened.flow.words();
+        let rest = u64::from(sa.spi().get()) << 32 | u64::from(packet.protocol()) << 16;
+        let datagram =
+            PackedFlow::from_words([addresses, rest | u64::from(packet.identification())]);
+        // A later fragment that could lead around the access rules follows nothing, and is dropped.
+        match packet.fragment_offset() {
+            0 => Some(Self::First(datagram)),
+            OFFSET_OVER_TCP_FLAGS if packet.protocol() == ipv4::PROTOCOL_TCP => None,
+            _ => (packet.header_len() == ipv4::HEADER_LEN).then_some(Self::Later(datagram)),
+        }
+    }
+}
+
+impl Tables {
+    /// Gives a packet that the SA `spi` has carried to a shared address its inside destination.
+    pub(crate) fn restore_inside_host(&self, spi: Spi, packet: &mut [u8]) -> Option<()> {
+        let message = Message::of(packet, icmp::TYPE_ECHO_REPLY)?;
+        let mapped = self.nat.destination_of(message.flow()?)?;
+        let state = mapped.state();
+        if !state.is_for(Purpose::Local) || mapped.holder != self.nat.peer(spi)?.holder {
+            return None;
+        }
+        // The mapping may be older than the connection's `map_local`.
+        let address =
+            self.access.mapping(spi)?.local.shared_address(state.inner().address().into());
+        address.filter(|it| it == mapped.external().ip())?;
+        if let Message::Data(flow, flags) = message {
+            mapped.note_reply(state, Endpoint::both(flow).0.as_remote(mapped.protocol), flags);
+        }
+        napt::set_endpoint(packet, End::Destination, state.inner().socket());
+        Some(())
+    }
+}
+
+impl<P: Port> Nodes<P> {
+    /// Applies `map_local` to the source of a frame for the SA `spi`. Returns the frame unless it has to
+    /// wait for a port or is dropped.
+    pub(crate) fn map_local_source(
+        &mut self,
+        context: &Context<'_>,
+        spi: Spi,
+        local: &LocalMaps,
+        mut frame: P::Buf,
+    ) -> Option<P::Buf> {
+        let Some((header, packet)) = frame.bytes_mut().split_first_chunk_mut() else {
+            return Some(frame);
+        };
+        let Err(reason) = self.hide_inside_host(context, spi, local, packet) else {
+            return Some(frame);
+        };
+        // A fragment that was cut here has no Ethernet header yet.
+        let own = link(context.tables, context.tables.inside_mac, ethernet::TYPE_IPV4);
+        if !ethernet::View::parse(header).is_ok_and(|it| {
+            it.destination() == context.tables.inside_mac && it.ether_type() == ethernet::TYPE_IPV4
+        }) {
+            *header = own;
+        }
+        self.wait_or_drop(context, spi, Waiter::FromInside(frame), reason);
+        None
+    }
+
+    fn hide_inside_host(
+        &mut self,
+        context: &Context<'_>,
+        spi: Spi,
+        local: &LocalMaps,
+        packet: &mut [u8],
+    ) -> Result<(), DropReason> {
+        if local.many_to_one().is_empty() {
+            change_address(packet, End::Source, |inside| local.to_peer(inside));
+            return Ok(());
+        }
+        let message = Message::of(packet, icmp::TYPE_ECHO_REQUEST);
+        let flow =
+            message.and_then(Message::flow).or_else(|| Some(FlowKey::parse(packet)?.packed()));
+        let address = flow.and_then(|flow| local.shared_address(flow.key().src.into()));
+        if address.is_some() && message == Some(Message::LaterFragment) {
+            napt::scramble_identification(packet, context.tables.flow_seed);
+        } else if let Some(flow) = flow.filter(|_| address.is_some()) {
+            let peer = context.tables.nat.peer(spi).ok_or(DropReason::NatPortsExhausted)?;
+            let peer = NatPeer { address, previous: None, ..peer };
+            return self.hide_source(context, packet, flow, &peer, (Purpose::Local, None));
+        }
+        // A hidden router may send an ICMP error about a flow that is not hidden.
+        let seen =
+            |inside| local.to_peer(inside).or_else(|| local.shared_address(inside).map(IpAddr::V4));
+        change_address(packet, End::Source, seen);
+        Ok(())
+    }
+
+    /// Records the translated `flow` of an accepted first fragment, and forwards the fragments that
+    /// have waited for it.
+    #[cold]
+    pub(crate) fn begin_shared_datagram(
+        &mut self,
+        context: &Context<'_>,
+        spi: Spi,
+        datagram: PackedFlow,
+        flow: PackedFlow,
+    ) {
+        let seed = context.tables.flow_seed;
+        let known = Known { datagram, connection: flow, is_established: false, seen: context.now };
+        self.shared_fragments.remember(known, seed);
+        while let Some((_, buf)) = self.shared_fragments.pop_ready() {
+            match self.follow_first(context, spi, buf, flow) {
+                Ok(Some(passed)) => {
+                    let mut burst = DecryptedPackets::new();
+                    burst.add(passed, &self.v4.flows, seed);
+                    self.distribute(context, &mut burst);
+                }
+                Ok(None) => {}
+                Err(reason) => context.drop_packet(reason),
+            }
+        }
+    }
+
+    /// Gives a later fragment the addresses of its first fragment, or holds it until that arrives.
+    #[cold]
+    pub(crate) fn follow_shared(
+        &mut self,
+        context: &Context<'_>,
+        spi: Spi,
+        datagram: PackedFlow,
+        buf: P::Buf,
+    ) -> Result<Option<Passed<P::Buf>>, DropReason> {
+        if let Some(first) =
+            self.shared_fragments.find(&datagram, context.now, context.tables.flow_seed)
+        {
+            return self.follow_first(context, spi, buf, first.connection);
+        }
+        self.has_waiting = true;
+        let lost = self.shared_fragments.wait(datagram, spi, buf, context.now);
+        lost.map_or(Ok(None), |_| Err(DropReason::FragmentsFull))
+    }
+
+    fn follow_first(
+        &mut self,
+        context: &Context<'_>,
+        spi: Spi,
+        mut buf: P::Buf,
+        flow: PackedFlow,
+    ) -> Result<Option<Passed<P::Buf>>, DropReason> {
+        napt::set_address(buf.bytes_mut(), End::Source, flow.key().src);
+        napt::set_address(buf.bytes_mut(), End::Destination, flow.key().dst);
+        self.follow(context, spi, buf, flow)
+    }
+}

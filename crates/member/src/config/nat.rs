@@ -1,0 +1,36 @@
+//! The cluster-wide settings of source NAT.
+
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+/// The `[nat]` configuration section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NatConfig {
+    /// The addresses to which peers are translated. An empty list stands for the inside address.
+    pub addresses: Vec<Ipv4Addr>,
+    /// The ports and ICMP identifiers that are used on an address that is a machine's own.
+    pub host_ports: RangeInclusive<u16>,
+}
+
+impl Default for NatConfig {
+    fn default() -> Self {
+        // Linux takes its own ephemeral ports from 32768 to 60999.
+        Self { addresses: Vec::new(), host_ports: 61_000..=u16::MAX }
+    }
+}
+
+impl NatConfig {
+    /// Returns the NAT addresses of a cluster whose inside address is `inside`.
+    #[must_use]
+    pub fn addresses_or<'a>(&'a self, inside: &'a Ipv4Addr) -> &'a [Ipv4Addr] {
+        if self.addresses.is_empty() { std::slice::from_ref(inside) } else { &self.addresses }
+    }
+}
+
+impl super::Addresses {
+    /// Returns the addresses to which peers are translated.
+    #[must_use]
+    pub fn nat_addresses(&self) -> &[Ipv4Addr] {
+        self.nat.addresses_or(&self.inside)
+    }
+}

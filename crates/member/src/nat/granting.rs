@@ -1,0 +1,364 @@
+//! The owner's decisions to grant, retire and free the peers' NAT ports.
+//!
+//! One log entry is under way at a time, so each decision is based on the committed ports. A port
+//! passes to another peer only after it was out of use for [`QUIET_MS`] on this owner's clock. A new
+//! owner starts that time again.
+
+use super::allocation::{Allocator, Lack, RESERVE_ONE_IN, Wish};
+use super::table::{Activity, NatKeeper, block};
+use crate::context::Context;
+use crate::event::MemberEvent;
+use holdfast_api::Problem;
+use holdfast_cluster::limits::{NAT_BLOCK_PORTS, NAT_RANGES_MAX};
+use holdfast_cluster::{Command, NatHolding, PortRange, State, level, small};
+use holdfast_packet::Nanos;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::Ipv4Addr;
+
+/// The time for which a holder's ports and tunnels must be unchanged before it gives ports back.
+/// Late replies end within this time (RFC 6888, REQ-8).
+const QUIET_MS: u64 = 120_000;
+
+/// The value of [`QUIET_MS`] in simulations with small limits.
+const SMALL_QUIET_MS: u64 = 1_000;
+
+/// The pause between two log entries with ports, which bounds their share of the log.
+const ENTRY_PAUSE_MS: u64 = 2;
+
+/// The number of new blocks, and of requests, at which a log entry is full. Every member allocates
+/// memory for each block while it applies the entry.
+const BLOCKS_PER_ENTRY: u32 = 32;
+
+/// The maximum number of blocks by which a peer grows at once. Below that, its ports double.
+const GROWTH_BLOCKS_MAX: u32 = 32;
+
+/// The maximum number of waiting requests. Workers repeat a request that is dropped.
+const REQUESTS_MAX: usize = 16_384;
+
+/// The number of blocks after which one step of the search for unneeded ports ends.
+const BLOCKS_PER_SWEEP: u32 = 128;
+
+/// The pause between two searches for unneeded ports.
+const SWEEP_PAUSE_MS: u64 = 250;
+
+/// The time for which a lack of ports is shown in the status, and not logged again.
+const LACK_MS: u64 = 60_000;
+
+/// The work that waits for a holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Request {
+    /// The holder needs ports on the address that a worker named, or its first ports for `None`.
+    Grow(Option<Ipv4Addr>),
+    Shrink,
+}
+
+/// The latest refusal of ports to a peer that had none left.
+#[derive(Debug)]
+struct Refused {
+    event: MemberEvent,
+    at: Nanos,
+    logged: Nanos,
+}
+
+/// The owner's state for granting ports.
+#[derive(Debug)]
+pub(super) struct Granting {
+    since: Nanos,
+    /// The time of each holder's last [`Activity::Changed`] during this ownership.
+    changed: BTreeMap<u64, Nanos>,
+    queue: VecDeque<(u64, Request)>,
+    queued: BTreeSet<(u64, Request)>,
+    /// The index of the log entry that is under way, and the holders that it takes ports from.
+    proposed: Option<(u64, Vec<u64>)>,
+    next_entry: Nanos,
+    /// The time of the next step of the search for unneeded ports, and the last holder it has seen.
+    sweep: (Nanos, Option<u64>),
+    /// The latest refusal for each kind of [`Lack`].
+    refused: [Option<Refused>; 2],
+}
+
+impl Granting {
+    pub(super) const fn new(now: Nanos) -> Self {
+        Self {
+            since: now,
+            changed: BTreeMap::new(),
+            queue: VecDeque::new(),
+            queued: BTreeSet::new(),
+            proposed: None,
+            next_entry: now,
+            sweep: (now, None),
+            refused: [None, None],
+        }
+    }
+
+    pub(super) fn request(&mut self, holder: u64, address: Option<Ipv4Addr>) {
+        self.enqueue((holder, Request::Grow(address)));
+    }
+
+    fn enqueue(&mut self, request: (u64, Request)) {
+        if self.queue.len() < REQUESTS_MAX && self.queued.insert(request) {
+            self.queue.push_back(request);
+        }
+    }
+
+    /// Takes note of the log entries that were applied since the last call.
+    pub(super) fn observe(&mut self, state: &State, keeper: &mut NatKeeper, now: Nanos) {
+        if self.proposed.as_ref().is_some_and(|(index, _)| *index <= state.applied()) {
+            self.conclude(state, keeper);
+        }
+        for activity in keeper.take_activity() {
+            match activity {
+                Activity::Login(holder) => self.request(holder, None),
+                Activity::Changed(holder) if state.nat().of(holder).is_some() => {
+                    self.changed.insert(holder, now);
+                }
+                Activity::Changed(holder) => {
+                    self.changed.remove(&holder);
+                }
+            }
+        }
+    }
+
+    /// Stops waiting for the last log entry. If it had no effect, withdrawn blocks come back.
+    pub(super) fn conclude(&mut self, state: &State, keeper: &mut NatKeeper) {
+        for holder in self.proposed.take().into_iter().flat_map(|(_, holders)| holders) {
+            keeper.on_ports_changed(holder, state);
+        }
+    }
+
+    pub(super) fn due(&self, cx: &Context) -> Option<Nanos> {
+        let is_ready = !self.queue.is_empty() && self.proposed.is_none();
+        (is_ready && cx.level() >= level::NAT).then(|| self.next_entry.max(cx.propose_retry))
+    }
+
+    /// Looks for unneeded ports among the next few holders.
+    pub(super) fn sweep(&mut self, state: &State, keeper: &NatKeeper, now: Nanos) {
+        if now < self.sweep.0 {
+            return;
+        }
+        let mut blocks = 0;
+        for holding in state.nat().after(self.sweep.1) {
+            if self.shrink(holding, state, keeper, now).is_some() {
+                self.enqueue((holding.holder, Request::Shrink));
+            }
+            blocks += holding.ranges.iter().map(|range| range.blocks).sum::<u32>();
+            if blocks >= BLOCKS_PER_SWEEP {
+                self.sweep.1 = Some(holding.holder);
+                return;
+            }
+        }
+        self.sweep = (now.plus_ms(SWEEP_PAUSE_MS), None);
+    }
+
+    /// Proposes one log entry for the oldest requests, if one is due. Requests that get no entry
+    /// are made again by the workers or the next sweep.
+    pub(super) fn propose(
+        &mut self,
+        cx: &mut Context,
+        keeper: &mut NatKeeper,
+        now: Nanos,
+        unix_s: u64,
+        is_stopped: bool,
+    ) {
+        if self.due(cx).is_none_or(|due| now < due) {
+            return;
+        }
+        self.next_entry = now.plus_ms(ENTRY_PAUSE_MS);
+        let Some(owner) = cx.ownership.owner().filter(|_| !is_stopped) else { return };
+        let state = cx.replica.state();
+        let mut allocator = Allocator::new(state.nat());
+        let (mut holdings, mut shrunk) = (Vec::<NatHolding>::new(), Vec::new());
+        for _ in 0..BLOCKS_PER_ENTRY {
+            let Some(&(holder, request)) = self.queue.front() else { break };
+            if allocator.blocks() >= BLOCKS_PER_ENTRY
+                || holdings.iter().any(|it| it.holder == holder)
+            {
+                break;
+            }
+            self.queue.pop_front();
+            self.queued.remove(&(holder, request));
+            let Request::Grow(asked) = request else {
+                let new = state.nat().of(holder).and_then(|it| self.shrink(it, state, keeper, now));
+                shrunk.extend(new.clone());
+                holdings.extend(new);
+                continue;
+            };
+            match grow(holder, asked, state, keeper, &mut allocator) {
+                Some(Ok(holding)) => {
+                    // The first block of an address makes every member allocate a large index.
+                    let is_costly =
+                        holding.in_use().any(|it| !keeper.has_blocks_of(it.address.into()));
+                    holdings.push(holding);
+                    if is_costly {
+                        break;
+                    }
+                }
+                Some(Err((lack, event))) => {
+                    let refused = &mut self.refused[lack as usize];
+                    let logged = refused.as_ref().map(|it| it.logged);
+                    let logged =
+                        logged.filter(|it| now.ms_since(*it) < LACK_MS).unwrap_or_else(|| {
+                            cx.out.event(event.clone());
+                            now
+                        });
+                    *refused = Some(Refused { event, at: now, logged });
+                }
+                None => {}
+            }
+        }
+        if !holdings.is_empty()
+            && let Ok(id) =
+                cx.replica.propose(now, &Command::SetNatPorts { owner, unix_s, holdings })
+        {
+            // A flow that began in one of these blocks during the commit would lose its port.
+            shrunk.iter().for_each(|holding| keeper.withdraw_others(holding));
+            self.proposed = Some((id.index, shrunk.iter().map(|it| it.holder).collect()));
+        }
+    }
+
+    /// Returns a holder's ports without those that it cannot use or does not need, if it has any.
+    fn shrink(
+        &self,
+        holding: &NatHolding,
+        state: &State,
+        keeper: &NatKeeper,
+        now: Nanos,
+    ) -> Option<NatHolding> {
+        let NatHolding { holder, user, .. } = *holding;
+        let changed = self.changed.get(&holder).copied().unwrap_or(self.since);
+        let is_quiet = now.ms_since(changed) >= small(QUIET_MS, SMALL_QUIET_MS);
+        let tunnels = || keeper.tunnels_of(holder, state);
+        if tunnels().next().is_none() {
+            return is_quiet.then(|| NatHolding { holder, user, ranges: Vec::new() });
+        }
+        let mut blocks = split(&holding.ranges);
+        blocks.retain(|block| !(block.is_retired && is_quiet));
+        for bits in holding.in_use().map(|range| range.address).collect::<BTreeSet<_>>() {
+            let address = Ipv4Addr::from(bits);
+            let is_current = tunnels().any(|(peer, connection)| {
+                peer.address == Some(address)
+                    || connection.is_none_or(|it| it.local_maps.is_shared(address.into()))
+            });
+            let usable = keeper.usable(address);
+            let is_served = is_current || keeper.serves(address);
+            let free = usable.without(&state.nat().taken(address)).count();
+            let usage = keeper.table().usage(holder, address);
+            // A peer keeps room to grow. An idle peer gives up its last block if others need it.
+            let keeps_room =
+                is_current && (usage.used > 0 || free > usable.count() / RESERVE_ONE_IN);
+            let needed = if keeps_room { 2 * usage.used + u32::from(NAT_BLOCK_PORTS) } else { 0 };
+            let mut surplus = usage.ports.saturating_sub(needed) / u32::from(NAT_BLOCK_PORTS);
+            for it in blocks.iter_mut().rev().filter(|it| it.address == bits && !it.is_retired) {
+                let is_idle = || keeper.table().is_idle(block(address, it.first_block));
+                if !is_served
+                    || !usable.contains(it.first_block)
+                    || is_quiet && surplus > 0 && is_idle()
+                {
+                    it.is_retired = true;
+                    surplus = surplus.saturating_sub(1);
+                }
+            }
+        }
+        let ranges = join(blocks);
+        (ranges != holding.ranges && ranges.len() <= NAT_RANGES_MAX).then_some(NatHolding {
+            holder,
+            user,
+            ranges,
+        })
+    }
+
+    pub(super) fn problem(&self, now: Nanos) -> Option<Problem> {
+        self.report(Lack::Address, now, "add an address to `nat.addresses`, or widen `nat.host_ports` if the address is this machine's own")
+    }
+
+    /// Returns the report of a peer that is at its own limit, which does not affect other peers.
+    pub(super) fn notice(&self, now: Nanos) -> Option<Problem> {
+        self.report(Lack::Share, now, "find out why the peer has so many flows; with more `nat.addresses` or wider `nat.host_ports`, the shares are larger")
+    }
+
+    fn report(&self, lack: Lack, now: Nanos, next_action: &str) -> Option<Problem> {
+        let refused = self.refused[lack as usize].as_ref();
+        let what = refused.filter(|it| now.ms_since(it.at) < LACK_MS)?.event.to_string();
+        Some(Problem { what, next_action: next_action.to_owned() })
+    }
+}
+
+/// Returns a holder's ports with more blocks, or the reason why its new flows are dropped. Returns
+/// `None` if there is nothing to change or to report.
+fn grow(
+    holder: u64,
+    asked: Option<Ipv4Addr>,
+    state: &State,
+    keeper: &NatKeeper,
+    allocator: &mut Allocator<'_>,
+) -> Option<Result<NatHolding, (Lack, MemberEvent)>> {
+    // Ports go only to a peer that the session log can name.
+    let session = state.sessions().of_holder(holder).next()?;
+    let address = keeper.tunnels_of(holder, state).find_map(|(peer, connection)| {
+        let connection = connection?;
+        if asked.is_some_and(|it| connection.local_maps.is_shared(it.into())) {
+            return asked;
+        }
+        let paired = peer.address.filter(|it| asked.is_none_or(|asked| asked == *it))?;
+        if keeper.table().usage(holder, paired).ports > 0 {
+            return Some(paired);
+        }
+        keeper.choices(connection).max_by_key(|it| allocator.free(*it, keeper.usable(*it)).count())
+    })?;
+    let usage = keeper.table().usage(holder, address);
+    if usage.ports > 0 && !usage.is_low() {
+        return None;
+    }
+    let held = state.nat().of(holder);
+    let ranges = held.map_or(&[][..], |it| &it.ranges);
+    let (user, usable) =
+        (held.map_or_else(|| session.user(), |it| it.user), keeper.usable(address));
+    let mut blocks = split(ranges);
+    let mut is_revived = false;
+    for it in blocks.iter_mut().filter(|it| it.address == address.to_bits()) {
+        is_revived |= usable.contains(it.first_block) && std::mem::take(&mut it.is_retired);
+    }
+    if !is_revived {
+        // A quarter of the list is left for the ranges that retiring splits.
+        let room = (NAT_RANGES_MAX * 3 / 4).saturating_sub(ranges.len()) as u32;
+        let more = (usage.ports / u32::from(NAT_BLOCK_PORTS)).min(GROWTH_BLOCKS_MAX).min(room);
+        let more = (usage.ports > 0).then_some(more);
+        match allocator.take(Wish { user, address, usable, more }) {
+            Ok(numbers) => blocks.extend(numbers.into_iter().map(|first_block| PortRange {
+                address: address.to_bits(),
+                first_block,
+                blocks: 1,
+                is_retired: false,
+            })),
+            Err(_) if asked.is_none() || usage.used < usage.ports => return None,
+            Err(lack) => {
+                let (identity, ports) = (session.peer.identity.clone(), usage.ports);
+                let is_address_full = lack == Lack::Address;
+                let event =
+                    MemberEvent::NatPortsExhausted { address, identity, ports, is_address_full };
+                return Some(Err((lack, event)));
+            }
+        }
+    }
+    let ranges = join(blocks);
+    (ranges.len() <= NAT_RANGES_MAX).then_some(Ok(NatHolding { holder, user, ranges }))
+}
+
+/// Returns one range for each block.
+fn split(ranges: &[PortRange]) -> Vec<PortRange> {
+    let blocks = |range: PortRange| {
+        range.numbers().map(move |first_block| PortRange { first_block, blocks: 1, ..range })
+    };
+    ranges.iter().copied().flat_map(blocks).collect()
+}
+
+/// Joins the ranges that continue each other.
+fn join(mut ranges: Vec<PortRange>) -> Vec<PortRange> {
+    ranges.dedup_by(|next, last| {
+        let continues = (next.address, next.is_retired, next.first_block)
+            == (last.address, last.is_retired, last.numbers().end);
+        last.blocks += if continues { next.blocks } else { 0 };
+        continues
+    });
+    ranges
+}

@@ -1,0 +1,47 @@
+//! Builds the workers' table for an interface that is shared with the kernel.
+
+use super::ConnectionTables;
+use crate::context::Context;
+use crate::succession::Succession;
+use holdfast_datapath::{ConnectionNetworks, HostTable};
+use holdfast_ike::Connection;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+pub(super) fn networks_of(connections: &[Connection]) -> ConnectionNetworks {
+    let mut networks = ConnectionNetworks::default();
+    for (index, connection) in connections.iter().enumerate() {
+        networks.remote.extend(connection.remote_ranges().map(|(range, _)| (index, range)));
+        if !connection.transport {
+            networks.local.extend(connection.inside_ts().iter().map(|it| (index, it.addresses)));
+        }
+    }
+    networks
+}
+
+/// Returns the table, or `None` if this member shares no interface.
+pub(super) fn table(
+    cx: &Context,
+    configured: &ConnectionTables,
+    succession: &Succession,
+) -> Option<Box<HostTable>> {
+    let traffic = cx.config.traffic.as_ref().filter(|it| it.own.is_shared.contains(&true))?;
+    let logged = cx.replica.state().membership().records().map(|(_, record)| record);
+    let listeners = logged
+        .chain(cx.config.member_addresses.values())
+        .flat_map(|it| [&it.address, &it.second_address, &it.agent_address])
+        .filter_map(|it| it.parse::<SocketAddr>().ok());
+    let (mut machines, mut cluster_ports): (Vec<_>, Vec<_>) =
+        listeners.map(|it| (it.ip(), it.port())).unzip();
+    machines.extend(succession.other_inside_addresses());
+    machines.extend(traffic.own.v4.into_iter().flatten().map(IpAddr::V4));
+    cluster_ports.sort_unstable();
+    cluster_ports.dedup();
+    Some(Box::new(HostTable {
+        machines,
+        cluster_ports,
+        networks: Arc::clone(&configured.networks),
+        nat_addresses: traffic.addresses.nat_addresses().to_vec(),
+        host_ports: Some(traffic.addresses.nat.host_ports.clone()),
+    }))
+}

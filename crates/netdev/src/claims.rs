@@ -1,0 +1,164 @@
+//! The traffic that the gateway claims on an interface, and the filter rules that follow from it.
+
+use crate::filter::{Pattern, Verdict};
+use holdfast_packet::ipv4::{PROTOCOL_ESP, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
+use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
+use holdfast_packet::{icmp, udp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
+
+const ICMPV6_PACKET_TOO_BIG: u8 = 2;
+
+/// The link-local, multicast and broadcast addresses, which stay with the kernel even if a peer's
+/// network contains them.
+const NEVER_ROUTED: [Network; 3] = [
+    Network { address: IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0)), length: 16 },
+    Network { address: IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), length: 3 },
+    Network { address: IpAddr::V6(Ipv6Addr::new(0xfe00, 0, 0, 0, 0, 0, 0, 0)), length: 7 },
+];
+
+/// An IP prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Network {
+    pub(crate) address: IpAddr,
+    pub(crate) length: u8,
+}
+
+impl Network {
+    /// Returns the prefixes that cover exactly the addresses from `first` to `first + span`.
+    pub fn covering(first: IpAddr, span: u128) -> impl Iterator<Item = Self> {
+        let start = match first {
+            IpAddr::V4(first) => first.to_bits().into(),
+            IpAddr::V6(first) => first.to_bits(),
+        };
+        blocks(start, start.saturating_add(span)).map(move |(start, free)| match first {
+            IpAddr::V4(_) => {
+                Self { address: Ipv4Addr::from(start as u32).into(), length: 32 - free }
+            }
+            IpAddr::V6(_) => Self { address: Ipv6Addr::from(start).into(), length: 128 - free },
+        })
+    }
+}
+
+impl From<IpAddr> for Network {
+    fn from(address: IpAddr) -> Self {
+        Self { address, length: if address.is_ipv4() { 32 } else { 128 } }
+    }
+}
+
+/// Divides a range into aligned blocks. Returns the first number and the free bits of each block.
+fn blocks(first: u128, last: u128) -> impl Iterator<Item = (u128, u8)> {
+    let mut next = Some(first);
+    std::iter::from_fn(move || {
+        let first = next.filter(|first| *first <= last)?;
+        let fitting = (last - first).checked_add(1).map_or(128, u128::ilog2);
+        let free = first.trailing_zeros().min(fitting);
+        next = 1_u128.checked_shl(free).and_then(|size| first.checked_add(size));
+        Some((first, free as u8))
+    })
+}
+
+/// The traffic that belongs to the gateway. No claim takes a whole address from the kernel.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Claims {
+    /// The addresses at which the gateway terminates IKE and ESP.
+    pub endpoints: Vec<IpAddr>,
+    /// The UDP port for NAT traversal on the `endpoints`.
+    pub nat_traversal_port: u16,
+    /// The gateway's other addresses, and the networks of its peers.
+    pub networks: Vec<Network>,
+    /// The ports for source NAT on the machine's own address, if NAT uses that address.
+    pub host_ports: Option<RangeInclusive<u16>>,
+    /// The IPv4 networks of the peers that may reach this machine.
+    pub routes: BTreeSet<Network>,
+}
+
+/// The addresses and ports that the kernel uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Machine {
+    pub(crate) own: IpAddr,
+    pub(crate) addresses: Vec<Network>,
+    /// The protocol and port of each socket within [`Claims::host_ports`].
+    pub(crate) sockets: BTreeSet<(u8, u16)>,
+}
+
+impl Claims {
+    /// Returns the filter's rules. The longest pattern wins, and among equal ones the last below.
+    pub(crate) fn rules(&self, machine: &Machine) -> BTreeMap<Pattern, Verdict> {
+        let mut rules = BTreeMap::new();
+        let mut set = |pattern, verdict| _ = rules.insert(pattern, verdict);
+        let message =
+            |to, protocol, kind: u8| Pattern::ports(to, protocol, u16::from(kind) << 8, 8);
+        // A peer with a wide network does not get the traffic for the machine's containers.
+        for network in machine.addresses.iter().chain(&NEVER_ROUTED) {
+            set(Pattern::network(*network), Verdict::Kernel);
+        }
+        let endpoints = self.endpoints.iter().copied().map(Network::from);
+        for network in self.networks.iter().copied().chain(endpoints) {
+            set(Pattern::network(network), Verdict::Holdfast);
+        }
+        let own = machine.own;
+        let of_kernel: Vec<_> =
+            machine.addresses.iter().map(|it| it.address).chain([own]).collect();
+        for address in &of_kernel {
+            set(Pattern::network((*address).into()), Verdict::Kernel);
+        }
+        // The kernel never answers ICMP errors, echo replies or incomplete datagrams without their
+        // first fragment, so both get these and each ignores those of the other.
+        if let Some(ports) = &self.host_ports {
+            for protocol in [PROTOCOL_TCP, PROTOCOL_UDP] {
+                for (port, free) in blocks((*ports.start()).into(), (*ports.end()).into()) {
+                    set(Pattern::ports(own, protocol, port as u16, 16 - free), Verdict::Holdfast);
+                }
+            }
+            for (protocol, port) in &machine.sockets {
+                set(Pattern::ports(own, *protocol, *port, 16), Verdict::Kernel);
+            }
+            for protocol in [PROTOCOL_TCP, PROTOCOL_UDP, PROTOCOL_ICMP] {
+                set(Pattern::early_fragments(own, protocol), Verdict::Both);
+            }
+            for kind in [
+                icmp::TYPE_ECHO_REPLY,
+                icmp::TYPE_UNREACHABLE,
+                icmp::TYPE_TIME_EXCEEDED,
+                icmp::TYPE_PARAMETER_PROBLEM,
+            ] {
+                set(message(own, PROTOCOL_ICMP, kind), Verdict::Both);
+            }
+        }
+        for &address in &self.endpoints {
+            set(Pattern::protocol(address, PROTOCOL_ESP), Verdict::Tunnel);
+            set(Pattern::ports(address, PROTOCOL_UDP, udp::PORT_IKE, 16), Verdict::Holdfast);
+            set(
+                Pattern::ports(address, PROTOCOL_UDP, self.nat_traversal_port, 16),
+                Verdict::Tunnel,
+            );
+            if of_kernel.contains(&address) {
+                set(Pattern::early_fragments(address, PROTOCOL_UDP), Verdict::Both);
+                let too_big = match address {
+                    IpAddr::V4(_) => message(address, PROTOCOL_ICMP, icmp::TYPE_UNREACHABLE),
+                    IpAddr::V6(_) => message(address, PROTOCOL_ICMPV6, ICMPV6_PACKET_TOO_BIG),
+                };
+                set(too_big, Verdict::Both);
+            }
+        }
+        rules
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_range_is_covered_exactly_by_prefixes() {
+        let covering = |first: &str, span| {
+            let all = Network::covering(first.parse().unwrap(), span);
+            all.map(|it| format!("{}/{}", it.address, it.length)).collect::<Vec<_>>()
+        };
+        assert_eq!(covering("10.0.0.3", 6), ["10.0.0.3/32", "10.0.0.4/30", "10.0.0.8/31"]);
+        assert_eq!(covering("0.0.0.0", u32::MAX.into()), ["0.0.0.0/0"]);
+        assert_eq!(covering("::", u128::MAX), ["::/0"]);
+    }
+}

@@ -1,0 +1,164 @@
+//! Opens a shared interface, and counts its losses.
+
+use crate::filter::Filter;
+use crate::host_link::HostLink;
+use crate::ingress::Ingress;
+use crate::netlink::Link;
+use crate::packet_ring::{self, PacketRing};
+use crate::sys::{set_option, word_at};
+use crate::{HOST_INTERFACE, Keeper, Queue, cannot, xdp};
+use holdfast_packet::MacAddr;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// `PACKET_MR_UNICAST` of `linux/if_packet.h`.
+const MEMBERSHIP_UNICAST: i32 = 3;
+
+/// The settings for opening a shared interface.
+#[derive(Debug, Clone)]
+pub struct Options<'a> {
+    /// The name of the interface.
+    pub name: &'a str,
+    /// The kernel's address on the interface.
+    pub own: Ipv4Addr,
+    /// The number of workers, which need not match the number of the NIC's queues.
+    pub workers: u16,
+    /// The largest MTU to use, even if the interface's MTU is larger.
+    pub mtu_max: u16,
+    /// The virtual MAC addresses at which the owner receives.
+    pub virtual_macs: Vec<MacAddr>,
+    /// Whether all multicast frames are needed, for IPv6 neighbour discovery.
+    pub all_multicast: bool,
+    /// Whether peers reach the machine through this interface's queues.
+    pub reaches_host: bool,
+}
+
+/// The numbers of frames that an interface has lost.
+#[derive(Debug, Default)]
+pub struct Losses<T = u64> {
+    /// The frames for which a socket had no room.
+    pub missed: T,
+    /// The frames for which no buffer was free or large enough.
+    pub no_buffer: T,
+    /// The merged frames that could not be split.
+    pub malformed: T,
+    /// The frames that the kernel refused to send.
+    pub unsent: T,
+}
+
+/// An open interface. Dropping it returns all traffic to the kernel.
+#[derive(Debug)]
+pub struct Interface {
+    index: u32,
+    mac: MacAddr,
+    virtual_macs: Vec<MacAddr>,
+    pub(crate) filter: Arc<Filter>,
+    pub(crate) _ingress: Ingress,
+    _xdp: Option<OwnedFd>,
+    packet_sockets: Vec<OwnedFd>,
+    xdp_sockets: Vec<OwnedFd>,
+    losses: Arc<Losses<AtomicU64>>,
+}
+
+impl Interface {
+    /// Opens an interface with a queue for each worker. Nothing is claimed until [`Keeper::apply`].
+    ///
+    /// # Errors
+    /// Returns the step that failed, with the system's error.
+    pub fn open(options: Options<'_>) -> io::Result<(Self, Vec<Queue>, Keeper)> {
+        let link = Link::named(options.name)?;
+        let mac = link.get(libc::IFLA_ADDRESS).try_into().ok().filter(|_| link.is_ethernet());
+        let mac = MacAddr(mac.ok_or_else(|| io::Error::other("it is not an Ethernet interface"))?);
+        let mtu = word_at(link.get(libc::IFLA_MTU), 0).min(options.mtu_max.into()) as u16;
+        let index = link.index();
+        let filter = Filter::new([&[mac], &options.virtual_macs[..]].concat());
+        let filter = Arc::new(filter.map_err(cannot("create a BPF map, which needs CAP_BPF"))?);
+        let program = filter.for_sockets().map_err(cannot("load the socket filter"))?;
+        let rings = PacketRing::open(index, &program, options.workers)
+            .map_err(cannot("open a packet socket"))?;
+        let host = options.reaches_host.then(|| HostLink::open(options.own, mtu)).transpose();
+        let host = host.map_err(cannot(&format!("create the TUN interface {HOST_INTERFACE}")))?;
+        let ingress = filter.for_ingress().and_then(|program| Ingress::attach(&program, index));
+        let mut interface = Self {
+            index,
+            mac,
+            virtual_macs: options.virtual_macs,
+            filter: Arc::clone(&filter),
+            _ingress: ingress.map_err(cannot("attach the tc ingress filter"))?,
+            _xdp: None,
+            packet_sockets: Vec::new(),
+            xdp_sockets: Vec::new(),
+            losses: Arc::default(),
+        };
+        let mut queues = Vec::new();
+        for ring in rings {
+            interface.packet_sockets.push(ring.socket.try_clone()?);
+            let losses = Arc::clone(&interface.losses);
+            let mut queue = Queue::new(ring, packet_ring::sender(index)?, mac, mtu, losses);
+            let tun = || host.as_ref().map(|host| host.tun.try_clone()).transpose();
+            queue.to_host = tun()?;
+            // With one reader, the host's packets stay in order.
+            queue.from_host = tun()?.filter(|_| queues.is_empty());
+            queues.push(queue);
+        }
+        if options.all_multicast {
+            interface.subscribe(true, libc::PACKET_MR_ALLMULTI, MacAddr::ZERO)?;
+        }
+        Ok((interface, queues, Keeper::new(options.own, filter, host)))
+    }
+
+    /// Makes `queues` receive ESP through AF_XDP.
+    ///
+    /// # Errors
+    /// Returns the reason why AF_XDP is not available. The queues then work as before.
+    pub fn attach_xdp(&mut self, queues: &mut [Queue]) -> io::Result<()> {
+        let (attached, sockets) = xdp::attach(self.index, &self.filter)?;
+        self.xdp_sockets =
+            sockets.iter().map(|it| it.socket.try_clone()).collect::<Result<_, _>>()?;
+        for (socket, worker) in sockets.into_iter().zip((0..queues.len()).cycle()) {
+            queues[worker].xdp.push(socket);
+        }
+        self._xdp = Some(attached);
+        Ok(())
+    }
+
+    /// Returns the interface's MAC address.
+    pub const fn mac(&self) -> MacAddr {
+        self.mac
+    }
+
+    /// Adds or removes the NIC's filters for the virtual MAC addresses.
+    ///
+    /// # Errors
+    /// Returns the kernel's refusal.
+    pub fn receive_virtual_macs(&self, is_wanted: bool) -> io::Result<()> {
+        self.virtual_macs
+            .iter()
+            .try_for_each(|mac| self.subscribe(is_wanted, MEMBERSHIP_UNICAST, *mac))
+    }
+
+    /// Changes a receive filter of the NIC. The kernel removes the filter when the socket closes.
+    fn subscribe(&self, is_wanted: bool, kind: i32, mac: MacAddr) -> io::Result<()> {
+        let socket = self.packet_sockets.first().ok_or(io::ErrorKind::NotConnected)?;
+        let kind_and_len = [kind as u16, 6].map(u16::to_ne_bytes);
+        let request = [&self.index.to_ne_bytes(), kind_and_len.as_flattened(), &mac.0, &[0; 2]];
+        let name =
+            if is_wanted { libc::PACKET_ADD_MEMBERSHIP } else { libc::PACKET_DROP_MEMBERSHIP };
+        set_option(socket, libc::SOL_PACKET, name, &request.concat())
+    }
+
+    /// Returns the losses since the interface was opened.
+    pub fn losses(&self) -> Losses {
+        let Losses { missed, no_buffer, malformed, unsent } = &*self.losses;
+        missed.fetch_add(self.packet_sockets.iter().map(packet_ring::take_drops).sum(), Relaxed);
+        Losses {
+            missed: missed.load(Relaxed) + self.xdp_sockets.iter().map(xdp::drops).sum::<u64>(),
+            no_buffer: no_buffer.load(Relaxed),
+            malformed: malformed.load(Relaxed),
+            unsent: unsent.load(Relaxed),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Packet I/O on a network interface that is shared with the Linux kernel.
+//!
+//! This crate is internal to Holdfast and has no stable API.
+//!
+//! ```text
+//!   interface --> XDP --> GRO --> packet socket --> tc ingress --> firewall, sockets
+//!                  | ESP               | claimed        | claimed        ^  | routes to peers
+//!                  v                   v                v                |  v
+//!               AF_XDP -----------> Queue            dropped          TUN device
+//!                                    | ^                                  ^
+//!   interface <-- packet socket -----' '----------------------------------'
+//! ```
+//!
+//! One BPF filter with one table of rules runs at all three hooks, and [`Keeper`] derives the rules
+//! from the gateway's [`Claims`] and the machine's addresses. The filter stops working when its file
+//! descriptors close, so a crash leaves the interface to the kernel.
+//!
+//! DPDK's `net_af_packet` and `net_af_xdp` cannot do this: the first neither filters nor splits merged
+//! frames, and the second cannot give a frame to both the kernel and the application. XDP takes only
+//! ESP, because cleartext TCP is cheaper after GRO, and because XDP does not show whether a checksum
+//! is complete.
+//!
+//! The `unsafe` code is in `sys`, for system calls and shared rings that have no safe interface.
+
+#![deny(unsafe_code)]
+
+mod bpf;
+mod claims;
+mod filter;
+mod host_link;
+mod host_ports;
+mod ingress;
+mod interface;
+mod keeper;
+pub mod netlink;
+mod packet_ring;
+mod queue;
+mod sys;
+mod xdp;
+
+pub use claims::{Claims, Network};
+pub use host_link::HOST_INTERFACE;
+pub use interface::{Interface, Losses, Options};
+pub use keeper::Keeper;
+pub use queue::Queue;
+
+use std::io;
+
+/// Returns a function that adds the failed step to an error's message.
+fn cannot(step: &str) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("cannot {step}: {error}"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! Requests to the kernel's routing netlink. They can block for a long time.
+
+use crate::Network;
+use crate::sys::{half_at, word_at, words};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with,
+};
+use std::io;
+use std::net::IpAddr;
+
+/// The flags of a request that creates an object, or replaces the existing one.
+pub const CREATE_OR_REPLACE: u16 = (libc::NLM_F_CREATE | libc::NLM_F_REPLACE) as u16;
+/// The flags of a request that creates an object, and fails if the object exists.
+pub const CREATE_IF_MISSING: u16 = (libc::NLM_F_CREATE | libc::NLM_F_EXCL) as u16;
+pub(crate) const DUMP: u16 = libc::NLM_F_DUMP as u16;
+
+const HEADER_LEN: usize = 16;
+/// The size of the longest datagram in which the kernel answers.
+const ANSWER_BYTES_MAX: usize = 32_768;
+
+/// Encodes attributes, each given with its type.
+pub(crate) fn encode(attributes: &[(u16, &[u8])]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (kind, value) in attributes {
+        bytes.extend((value.len() as u16 + 4).to_ne_bytes());
+        bytes.extend(kind.to_ne_bytes());
+        bytes.extend(*value);
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
+    }
+    bytes
+}
+
+/// Returns an attribute of a message whose fixed part has `head_len` bytes.
+pub(crate) fn attribute(message: &[u8], head_len: usize, kind: u16) -> Option<&[u8]> {
+    let mut rest = message.get(head_len..)?;
+    loop {
+        let len = usize::from(half_at(rest, 0));
+        let value = rest.get(4..len)?;
+        if half_at(rest, 2) == kind {
+            return Some(value);
+        }
+        rest = rest.get(len.next_multiple_of(4)..)?;
+    }
+}
+
+/// Builds a request from its fixed part `head` and its attributes.
+pub fn message(kind: u16, flags: u16, head: &[u8], attributes: &[(u16, &[u8])]) -> Vec<u8> {
+    let flags = flags | (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
+    let attributes = encode(attributes);
+    let len = words(&[(HEADER_LEN + head.len() + attributes.len()) as u32]);
+    [&len[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], head, &attributes].concat()
+}
+
+/// Sends a request, and returns the messages of the answer without their headers.
+///
+/// # Errors
+/// Returns the kernel's refusal.
+pub fn exchange(request: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+    // The default protocol is `NETLINK_ROUTE`, and the default destination is the kernel.
+    let kernel = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    send(&kernel, request, SendFlags::empty())?;
+    let (mut answers, mut buffer) = (Vec::new(), vec![0; ANSWER_BYTES_MAX]);
+    loop {
+        let (len, _) = recv(&kernel, &mut buffer[..], RecvFlags::empty())?;
+        let mut rest = &buffer[..len];
+        while !rest.is_empty() {
+            let len = word_at(rest, 0) as usize;
+            let body = rest.get(HEADER_LEN..len).ok_or(io::ErrorKind::UnexpectedEof)?;
+            if matches!(half_at(rest, 4).into(), libc::NLMSG_ERROR | libc::NLMSG_DONE) {
+                return match word_at(body, 0).cast_signed() {
+                    0.. => Ok(answers),
+                    code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+                };
+            }
+            answers.push(body.to_vec());
+            rest = rest.get(len.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+/// Returns the addresses of all interfaces, each with the prefix length of its network.
+pub(crate) fn addresses() -> io::Result<Vec<Network>> {
+    let network = |message: &Vec<u8>| {
+        let local = attribute(message, 8, libc::IFA_LOCAL);
+        let bytes = local.or_else(|| attribute(message, 8, libc::IFA_ADDRESS))?;
+        let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+        let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?;
+        Some(Network { address, length: *message.get(1)? })
+    };
+    Ok(exchange(&message(libc::RTM_GETADDR, DUMP, &[0; 8], &[]))?
+        .iter()
+        .filter_map(network)
+        .collect())
+}
+
+/// The kernel's description of an interface.
+#[derive(Debug)]
+pub(crate) struct Link(Vec<u8>);
+
+impl Link {
+    pub(crate) fn named(name: &str) -> io::Result<Self> {
+        let name = [name.as_bytes(), &[0]].concat();
+        let request = message(libc::RTM_GETLINK, 0, &[0; 16], &[(libc::IFLA_IFNAME, &name)]);
+        Ok(Self(exchange(&request)?.pop().ok_or(io::ErrorKind::NotFound)?))
+    }
+
+    pub(crate) fn is_ethernet(&self) -> bool {
+        half_at(&self.0, 2) == libc::ARPHRD_ETHER
+    }
+
+    pub(crate) fn index(&self) -> u32 {
+        word_at(&self.0, 4)
+    }
+
+    /// Returns an attribute, which is empty if the interface lacks it.
+    pub(crate) fn get(&self, kind: u16) -> &[u8] {
+        attribute(&self.0, 16, kind).unwrap_or_default()
+    }
+}

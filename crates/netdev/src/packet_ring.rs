@@ -1,0 +1,118 @@
+//! Packet sockets (packet(7)), whose frames each follow a virtio header.
+
+use crate::sys::{self, Mapping, half_at, number, set_option, word_at, words};
+use holdfast_packet::virtio::HEADER_LEN;
+use libc::{SOL_PACKET, SOL_SOCKET};
+use rustix::net::AddressFamily;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering::{Acquire, Release};
+
+/// The number of slots in a ring, which last 40 ms at 100000 frames per second.
+const SLOTS: usize = 4_096;
+const SLOT_BYTES: usize = 2_048;
+const BLOCK_BYTES: usize = 1 << 16;
+/// The limit on the waiting frames that exceed a slot, in bytes. The kernel doubles this value.
+const LONG_FRAMES_BYTES: u32 = 8 << 20;
+/// The limit on the frames that wait for the interface, in bytes.
+const SEND_BYTES: u32 = 1 << 20;
+
+/// The options of `linux/if_packet.h`.
+const COPY_THRESHOLD: i32 = 7;
+const VIRTIO_HEADERS: i32 = 15;
+const IGNORE_OUTGOING: i32 = 23;
+const VERSION_2: u32 = 1;
+const NEW_FANOUT_GROUP: u32 = 0x2000 << 16;
+
+fn open() -> io::Result<OwnedFd> {
+    let socket = sys::raw_socket(AddressFamily::PACKET)?;
+    set_option(&socket, SOL_PACKET, VIRTIO_HEADERS, &words(&[1]))?;
+    Ok(socket)
+}
+
+fn bind(socket: &OwnedFd, interface: u32, protocol: u16) -> io::Result<()> {
+    let front = [(libc::AF_PACKET as u16).to_ne_bytes(), protocol.to_be_bytes()];
+    sys::bind(socket, &[front.as_flattened(), &words(&[interface, 0, 0, 0])].concat())
+}
+
+/// Opens a socket that only sends. It has no ring, in which frames could outlast the lease.
+pub(crate) fn sender(interface: u32) -> io::Result<OwnedFd> {
+    let socket = open()?;
+    set_option(&socket, SOL_SOCKET, libc::SO_SNDBUFFORCE, &words(&[SEND_BYTES]))?;
+    bind(&socket, interface, 0)?;
+    Ok(socket)
+}
+
+/// A received frame.
+#[derive(Debug)]
+pub(crate) enum Slot<'a> {
+    /// The virtio header and the frame.
+    Whole(&'a [u8]),
+    /// The frame exceeds the slot, and must be read from this socket.
+    Queued(&'a OwnedFd),
+    /// The frame exceeds the slot, and the socket had no room for it either.
+    Lost,
+}
+
+/// A socket with a receive ring, so that only long frames cost a system call.
+#[derive(Debug)]
+pub(crate) struct PacketRing {
+    pub(crate) socket: OwnedFd,
+    slots: Mapping,
+    next: usize,
+}
+
+impl PacketRing {
+    /// Opens `count` sockets, over which the kernel distributes the flows that `filter` admits.
+    pub(crate) fn open(interface: u32, filter: &OwnedFd, count: u16) -> io::Result<Vec<Self>> {
+        let mut group = NEW_FANOUT_GROUP.to_ne_bytes();
+        let one = |_| {
+            let socket = open()?;
+            let set =
+                |level, name, fields: &[u32]| set_option(&socket, level, name, &words(fields));
+            set(SOL_SOCKET, libc::SO_ATTACH_BPF, &[number(filter)])?;
+            set(SOL_SOCKET, libc::SO_RCVBUFFORCE, &[LONG_FRAMES_BYTES])?;
+            set(SOL_PACKET, libc::PACKET_VERSION, &[VERSION_2])?;
+            set(SOL_PACKET, COPY_THRESHOLD, &[1])?;
+            set(SOL_PACKET, IGNORE_OUTGOING, &[1])?;
+            let layout = [BLOCK_BYTES, SLOTS * SLOT_BYTES / BLOCK_BYTES, SLOT_BYTES, SLOTS];
+            set(SOL_PACKET, libc::PACKET_RX_RING, &layout.map(|it| it as u32))?;
+            let slots = Mapping::new(Some((&socket, 0)), SLOTS * SLOT_BYTES)?;
+            bind(&socket, interface, libc::ETH_P_ALL as u16)?;
+            if count > 1 {
+                set_option(&socket, SOL_PACKET, libc::PACKET_FANOUT, &group)?;
+                group = sys::option(&socket, SOL_PACKET, libc::PACKET_FANOUT)?;
+            }
+            Ok(Self { socket, slots, next: 0 })
+        };
+        (0..count).map(one).collect()
+    }
+
+    /// Passes the oldest frame to `take`, and returns whether there was one.
+    pub(crate) fn receive(&mut self, take: impl FnOnce(Slot<'_>)) -> bool {
+        let at = self.next * SLOT_BYTES;
+        let status = self.slots.word(at).load(Acquire);
+        if status & libc::TP_STATUS_USER == 0 {
+            return false;
+        }
+        // The slot begins with a `tpacket2_hdr`.
+        let slot = self.slots.slot(at, SLOT_BYTES);
+        let (len, start) = (word_at(slot, 4) as usize, usize::from(half_at(slot, 12)));
+        take(match slot.get(start.saturating_sub(HEADER_LEN)..start + len) {
+            _ if status & libc::TP_STATUS_COPY != 0 => Slot::Queued(&self.socket),
+            Some(whole) => Slot::Whole(whole),
+            None => Slot::Lost,
+        });
+        self.slots.word(at).store(libc::TP_STATUS_KERNEL, Release);
+        self.next = (self.next + 1) % SLOTS;
+        true
+    }
+}
+
+/// Returns the number of frames that a socket has lost since the previous call.
+pub(crate) fn take_drops(socket: &OwnedFd) -> u64 {
+    // An interface that was down leaves an error, which would wake the worker again and again.
+    let _ = rustix::net::sockopt::socket_error(socket);
+    sys::option::<8>(socket, SOL_PACKET, libc::PACKET_STATISTICS)
+        .map_or(0, |it| word_at(&it, 4).into())
+}

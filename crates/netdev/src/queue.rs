@@ -1,0 +1,285 @@
+//! One worker's sockets on a shared interface. Receiving and sending never block or allocate.
+//!
+//! The machine itself appears as a neighbour with the interface's own MAC address.
+
+use crate::Losses;
+use crate::packet_ring::{PacketRing, Slot};
+use crate::sys::send_batch;
+use crate::xdp::XdpSocket;
+use holdfast_packet::virtio::{HEADER_LEN, Headers, Merged, Offload, Run, Segment};
+use holdfast_packet::{ArrayVec, BURST, MacAddr, PacketBuf, ethernet, icmp, ipv4};
+use rustix::event::epoll;
+use rustix::io::{read, readv, writev};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// The size of the longest IPv6 packet with its virtio and Ethernet headers.
+const LONG_BYTES: usize = HEADER_LEN + ethernet::HEADER_LEN + 40 + u16::MAX as usize;
+
+/// A worker's receive and transmit queue on a shared interface.
+#[derive(Debug)]
+pub struct Queue {
+    ring: PacketRing,
+    pub(crate) xdp: Vec<XdpSocket>,
+    sender: OwnedFd,
+    pub(crate) to_host: Option<OwnedFd>,
+    pub(crate) from_host: Option<OwnedFd>,
+    /// The last frame that did not go directly from a ring into a buffer, behind its virtio header.
+    long: Box<[u8]>,
+    /// The packets in `long` that did not fit into the last burst.
+    merged: Option<Merged>,
+    /// The source that is read first. It rotates, so that a flood on one starves no other.
+    turn: usize,
+    mac: MacAddr,
+    mtu: u16,
+    losses: Arc<Losses<AtomicU64>>,
+}
+
+/// A burst that is being received.
+struct Burst<'a, B, A> {
+    frames: &'a mut ArrayVec<B, BURST>,
+    alloc: A,
+    losses: &'a Losses<AtomicU64>,
+}
+
+impl<B: PacketBuf, A: FnMut(usize) -> Option<B>> Burst<'_, B, A> {
+    fn push(&mut self, len: usize, fill: impl FnOnce(&mut [u8])) {
+        let Some(mut buf) = (self.alloc)(len) else { return count(&self.losses.no_buffer) };
+        fill(buf.bytes_mut());
+        self.frames.push(buf);
+    }
+
+    /// Adds the frame behind a virtio header, or returns its layout if it must be split.
+    fn add(&mut self, message: &[u8]) -> Option<Merged> {
+        let (header, frame) = message.split_first_chunk()?;
+        let offload = Offload::parse(header);
+        if !offload.is_merged() {
+            self.push(frame.len(), |to| {
+                to.copy_from_slice(frame);
+                offload.finish_checksum(to);
+            });
+            return None;
+        }
+        let merged = Merged::parse(offload, frame);
+        if merged.is_none() {
+            count(&self.losses.malformed);
+        }
+        merged
+    }
+
+    /// Adds the remaining packets of a merged frame, as many as fit.
+    fn split(&mut self, merged: &mut Option<Merged>, message: &[u8]) {
+        while let Some(rest) = merged.take_if(|_| !self.frames.is_full()) {
+            self.push(rest.next_len(), |to| rest.write_next(&message[HEADER_LEN..], to));
+            *merged = rest.advanced();
+        }
+    }
+}
+
+fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Relaxed);
+}
+
+impl Queue {
+    pub(crate) fn new(
+        ring: PacketRing,
+        sender: OwnedFd,
+        mac: MacAddr,
+        mtu: u16,
+        losses: Arc<Losses<AtomicU64>>,
+    ) -> Self {
+        let (xdp, to_host, from_host, merged, turn) = Default::default();
+        let long = vec![0; LONG_BYTES].into();
+        Self { ring, xdp, sender, to_host, from_host, long, merged, turn, mac, mtu, losses }
+    }
+
+    /// Returns the interface's MAC address.
+    pub const fn mac(&self) -> MacAddr {
+        self.mac
+    }
+
+    /// Returns the size of the largest IP packet that may be sent.
+    pub const fn mtu(&self) -> u16 {
+        self.mtu
+    }
+
+    /// Returns a descriptor that is readable while a frame waits in the kernel.
+    ///
+    /// # Errors
+    /// Returns the error of `epoll`.
+    pub fn readiness(&self) -> io::Result<OwnedFd> {
+        let all = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let xdp = self.xdp.iter().map(|it| &it.socket);
+        for source in xdp.chain([&self.ring.socket]).chain(&self.from_host) {
+            epoll::add(&all, source, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
+        }
+        Ok(all)
+    }
+
+    /// Appends frames to `into`, as they would appear on a wire, and returns their number. `alloc`
+    /// returns a buffer of a given length.
+    pub fn receive<B: PacketBuf>(
+        &mut self,
+        into: &mut ArrayVec<B, BURST>,
+        alloc: impl FnMut(usize) -> Option<B>,
+    ) -> usize {
+        let Self { ring, xdp, from_host, long, merged, turn, mac, losses, .. } = self;
+        let (before, sources) = (into.len(), xdp.len() + 2);
+        let mut burst = Burst { frames: into, alloc, losses };
+        burst.split(merged, long);
+        *turn = (*turn + 1) % sources;
+        for source in (*turn..sources).chain(0..*turn) {
+            if let Some(socket) = xdp.get_mut(source) {
+                let room = burst.frames.remaining_capacity();
+                socket
+                    .receive(room, |frame| burst.push(frame.len(), |to| to.copy_from_slice(frame)));
+                continue;
+            }
+            for _ in 0..BURST {
+                let has_read = if burst.frames.is_full() {
+                    false
+                } else if source == xdp.len() {
+                    ring.receive(|slot| *merged = take_slot(slot, long, &mut burst))
+                } else {
+                    let message = from_host.as_ref().and_then(|tun| read_host(tun, *mac, long));
+                    *merged = message.and_then(|message| burst.add(message));
+                    message.is_some()
+                };
+                if !has_read {
+                    break;
+                }
+                burst.split(merged, long);
+            }
+        }
+        into.len() - before
+    }
+
+    /// Sends frames from the front of `from`, removes them, and returns their number. The frames for
+    /// which the socket has no room stay in `from`.
+    pub fn send<B: PacketBuf>(&mut self, from: &mut ArrayVec<B, BURST>) -> usize {
+        let (mut sent, mut may_join) = (0, true);
+        let host_of =
+            |frame: &B| self.to_host.as_ref().filter(|_| frame.bytes().starts_with(&self.mac.0));
+        while let Some(first) = from.get(sent) {
+            let (host, rest) = (host_of(first), &mut from[sent..]);
+            let len = rest.iter().take_while(|it| host_of(it).is_some() == host.is_some()).count();
+            let frames = &mut rest[..len];
+            if host.is_some() {
+                frames.iter_mut().for_each(|frame| _ = disguise_error(frame.bytes_mut()));
+            }
+            let frames: ArrayVec<&[u8], BURST> = frames.iter().map(PacketBuf::bytes).collect();
+            match self.write(&frames, host, may_join) {
+                Ok(count) => sent += count,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                // Some kernels, such as 6.1.103 and 6.6.44, refuse joined packets of certain lengths.
+                Err(_) if may_join => may_join = false,
+                Err(_) => {
+                    count(&self.losses.unsent);
+                    sent += 1;
+                }
+            }
+        }
+        from.drain(..sent).count()
+    }
+
+    /// Writes at least one of `frames` to the interface or to `host`, and returns their number.
+    /// Consecutive TCP segments are joined, so that they pass through the kernel once.
+    fn write(&self, frames: &[&[u8]], host: Option<&OwnedFd>, may_join: bool) -> io::Result<usize> {
+        let link = if host.is_some() { ethernet::HEADER_LEN } else { 0 }..ethernet::HEADER_LEN;
+        // Each message is its new headers, and its frames without their first `skipped` bytes.
+        let mut messages = ArrayVec::<(Headers, Range<usize>, usize), BURST>::new();
+        let mut next = 0;
+        while next < frames.len() {
+            let (headers, len, skipped) = match may_join.then(|| run_of(&frames[next..])).flatten()
+            {
+                Some((run, len)) => {
+                    (run.headers(&frames[next][link.clone()]), len, link.end + run.headers_len())
+                }
+                None => (Headers::from_iter([0; HEADER_LEN]), 1, link.start),
+            };
+            messages.push((headers, next..next + len, skipped));
+            next += len;
+        }
+        let mut parts = ArrayVec::<IoSlice<'_>, { 2 * BURST }>::new();
+        for (headers, range, skipped) in &messages {
+            parts.push(IoSlice::new(headers));
+            let rests =
+                frames[range.clone()].iter().map(|it| it.get(*skipped..).unwrap_or_default());
+            parts.extend(rests.map(IoSlice::new));
+        }
+        let mut each = messages
+            .iter()
+            .enumerate()
+            .map(|(at, (_, range, _))| &parts[at + range.start..=at + range.end]);
+        let written = match host {
+            Some(tun) => {
+                writev(tun, each.next().unwrap_or_default())?;
+                1 + each.take_while(|parts| writev(tun, parts).is_ok()).count()
+            }
+            None => send_batch(&self.sender, each)?,
+        };
+        Ok(messages.iter().take(written).map(|(_, range, _)| range.len()).sum())
+    }
+}
+
+/// Adds a ring's frame to `burst`, or moves it to `long` and returns its layout if it must be split.
+fn take_slot<B: PacketBuf>(
+    slot: Slot<'_>,
+    long: &mut [u8],
+    burst: &mut Burst<'_, B, impl FnMut(usize) -> Option<B>>,
+) -> Option<Merged> {
+    let len = match slot {
+        Slot::Whole(message) => {
+            return burst.add(message).inspect(|_| long[..message.len()].copy_from_slice(message));
+        }
+        // The first read after the interface was down returns an error instead of the frame.
+        Slot::Queued(socket) => read(socket, &mut *long).or_else(|_| read(socket, &mut *long)).ok(),
+        Slot::Lost => None,
+    };
+    if len.is_none() {
+        count(&burst.losses.missed);
+    }
+    burst.add(&long[..len?])
+}
+
+/// Reads a packet from the machine into `long`, and gives it an Ethernet header. The result is empty
+/// for IPv6, such as the router solicitations that the kernel sends on every interface.
+fn read_host<'a>(tun: &OwnedFd, mac: MacAddr, long: &'a mut [u8]) -> Option<&'a [u8]> {
+    let (header, frame) = long.split_first_chunk_mut::<HEADER_LEN>()?;
+    let (link, packet) = frame.split_first_chunk_mut()?;
+    let len = readv(tun, &mut [IoSliceMut::new(header), IoSliceMut::new(packet)]).ok()?;
+    *link =
+        ethernet::Repr { destination: mac, source: mac, ether_type: ethernet::TYPE_IPV4 }.bytes();
+    Offload::add_link_header(header);
+    let is_v4 = packet.first()? >> 4 == 4;
+    long.get(..if is_v4 { len + ethernet::HEADER_LEN } else { 0 })
+}
+
+/// Makes an ICMP error for the machine come from the destination of the quoted packet. The kernel
+/// discards packets from its own address, and from addresses that it routes elsewhere.
+fn disguise_error(frame: &mut [u8]) -> Option<()> {
+    let packet = frame.get_mut(ethernet::HEADER_LEN..)?;
+    let view = ipv4::View::parse(packet).ok()?;
+    let is_plain = view.header_len() == ipv4::HEADER_LEN && !view.is_fragment();
+    if !is_plain
+        || view.protocol() != ipv4::PROTOCOL_ICMP
+        || !icmp::is_error(*view.payload().first()?)
+    {
+        return None;
+    }
+    let quoted: [u8; 4] = *view.payload().get(icmp::HEADER_LEN + 16..)?.first_chunk()?;
+    ipv4::Repr { source: quoted.into(), ..ipv4::Repr::of(&view) }.emit(packet).ok()
+}
+
+/// Joins the TCP segments at the front of `frames`, and returns them with their number if there are
+/// several.
+fn run_of<'a>(frames: &[&'a [u8]]) -> Option<(Run<'a>, usize)> {
+    let link = frames.first()?.get(..ethernet::HEADER_LEN)?;
+    let mut segments = frames.iter().map_while(|frame| Segment::parse(frame.strip_prefix(link)?));
+    let mut run = Run::new(segments.next()?);
+    let others = segments.take_while(|next| run.append(*next)).count();
+    (others > 0).then_some((run, 1 + others))
+}

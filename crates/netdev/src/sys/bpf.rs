@@ -1,0 +1,111 @@
+//! The `bpf` system call: maps, programs and links. The numbers are those of `linux/bpf.h`.
+
+use super::{checked, number, words};
+use std::io;
+use std::os::fd::{FromRawFd, OwnedFd};
+
+const MAP_CREATE: u32 = 0;
+const MAP_UPDATE: u32 = 2;
+const MAP_DELETE: u32 = 3;
+const PROGRAM_LOAD: u32 = 5;
+const LINK_CREATE: u32 = 28;
+
+/// The log level at which the verifier writes errors and statistics, but no instructions.
+const LOG_ERRORS: u32 = 4;
+const LOG_BYTES: usize = 1 << 16;
+
+/// # Safety
+/// Each address in `attributes` must point to as much memory as the command uses.
+unsafe fn call(command: u32, attributes: &[u8]) -> io::Result<usize> {
+    // SAFETY: the commands above only read `attributes`, and the caller vouches for the addresses.
+    let outcome =
+        unsafe { libc::syscall(libc::SYS_bpf, command, attributes.as_ptr(), attributes.len()) };
+    checked(outcome as i32)
+}
+
+/// # Safety
+/// As for [`call`], and the command must return a descriptor.
+unsafe fn create(command: u32, attributes: &[u8]) -> io::Result<OwnedFd> {
+    // SAFETY: the caller's guarantee.
+    let fd = unsafe { call(command, attributes) }?;
+    // SAFETY: the descriptor is new, so it has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) })
+}
+
+fn address_of<T>(value: *const T) -> [u8; 8] {
+    (value.expose_provenance() as u64).to_ne_bytes()
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MapKind {
+    Programs = 3,
+    LeastRecentlyUsed = 9,
+    LongestPrefix = 11,
+    XdpSockets = 17,
+}
+
+/// A map from keys of `KEY` bytes to 32-bit values.
+#[derive(Debug)]
+pub(crate) struct Map<const KEY: usize>(OwnedFd);
+
+impl<const KEY: usize> Map<KEY> {
+    pub(crate) fn new(kind: MapKind, entries_max: u32) -> io::Result<Self> {
+        let grows_on_demand = u32::from(kind == MapKind::LongestPrefix);
+        let attributes = words(&[kind as u32, KEY as u32, 4, entries_max, grows_on_demand]);
+        // SAFETY: the command has no addresses, and returns a descriptor.
+        unsafe { create(MAP_CREATE, &attributes) }.map(Self)
+    }
+
+    pub(crate) fn number(&self) -> u32 {
+        number(&self.0)
+    }
+
+    /// Sets an entry, or removes it if `value` is `None`.
+    pub(crate) fn set(&self, key: &[u8; KEY], value: Option<u32>) -> io::Result<()> {
+        let mut attributes = words(&[self.number(), 0]);
+        attributes.extend(address_of(key));
+        attributes.extend(value.iter().flat_map(|value| address_of(value)));
+        // SAFETY: the key and the value are alive, and have the sizes with which the map was created.
+        unsafe { call(if value.is_some() { MAP_UPDATE } else { MAP_DELETE }, &attributes) }
+            .map(drop)
+    }
+}
+
+/// The place at which a program runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hook {
+    Socket = 1,
+    TrafficControl = 3,
+    Xdp = 6,
+}
+
+/// Loads a program. A refusal includes the verifier's reason.
+pub(crate) fn load(hook: Hook, instructions: &[[u8; 8]]) -> io::Result<OwnedFd> {
+    let mut log = vec![0_u8; LOG_BYTES];
+    let mut attributes = words(&[hook as u32, instructions.len() as u32]);
+    attributes.extend(address_of(instructions.as_ptr()));
+    attributes.extend(address_of(c"Apache-2.0".as_ptr()));
+    attributes.extend(words(&[LOG_ERRORS, LOG_BYTES as u32]));
+    attributes.extend(address_of(log.as_mut_ptr()));
+    // The kernel version and the flags are unused. The name follows them.
+    attributes.extend([0; 8]);
+    attributes.extend(b"holdfast");
+    // SAFETY: the addresses are those of the counted instructions, of a C string and of the log. The
+    // command returns a descriptor.
+    unsafe { create(PROGRAM_LOAD, &attributes) }.map_err(|error| {
+        let log = String::from_utf8_lossy(&log);
+        let reason = log.split(['\n', '\0']).next().unwrap_or_default();
+        io::Error::new(error.kind(), format!("{error} {reason}").trim_end())
+    })
+}
+
+/// Attaches a program to an interface until the returned descriptor is closed.
+pub(crate) fn link(
+    program: &OwnedFd,
+    interface: u32,
+    kind: u32,
+    flags: u32,
+) -> io::Result<OwnedFd> {
+    // SAFETY: the command has no addresses, and returns a descriptor.
+    unsafe { create(LINK_CREATE, &words(&[number(program), interface, kind, flags])) }
+}

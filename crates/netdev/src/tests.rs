@@ -1,0 +1,275 @@
+//! Tests against the kernel. Each has a veth pair in a network namespace of its own, and needs root.
+
+use super::*;
+use crate::ingress::Ingress;
+use crate::netlink::Link;
+use holdfast_packet::{ArrayVec, HeapBuf, MacAddr, frame, ipv4, probe};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::thread::CapabilitySet;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::process::Command;
+use std::time::Duration;
+
+const OWN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 10);
+const NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 20);
+const PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+const NEIGHBOUR_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 20]);
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn sh(script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn datagram(to: Ipv4Addr, port: u16) -> Vec<u8> {
+    frame::udp_packet(NEIGHBOUR, 9, to, port, b"sixteen bytes ..")
+}
+
+fn listen(port: u16) -> UdpSocket {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket
+}
+
+fn claims() -> Claims {
+    Claims {
+        endpoints: vec![OWN.into(), "2001:db8::10".parse().unwrap()],
+        nat_traversal_port: 4_500,
+        networks: vec![IpAddr::V4(PEER).into()],
+        host_ports: Some(61_000..=u16::MAX),
+        routes: [IpAddr::V4(PEER).into()].into(),
+    }
+}
+
+struct Site {
+    interface: Interface,
+    queues: Vec<Queue>,
+    keeper: Keeper,
+    wire: OwnedFd,
+    /// A socket of the kernel, at which a datagram marks the end of the frames sent before it.
+    marker: UdpSocket,
+}
+
+impl Site {
+    fn new() -> Self {
+        sys::enter_new_network();
+        // The BPF verifier is stricter with the capabilities of the packaged unit.
+        let mut sets = rustix::thread::capabilities(None).unwrap();
+        sets.effective -= CapabilitySet::SYS_ADMIN | CapabilitySet::PERFMON;
+        rustix::thread::set_capabilities(None, sets).unwrap();
+        // Frames that are sent on one CPU arrive in order.
+        let mut cpu = rustix::thread::CpuSet::new();
+        cpu.set(rustix::thread::sched_getcpu());
+        rustix::thread::sched_setaffinity(None, &cpu).unwrap();
+        sh("echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter
+            ip link add eth0 numrxqueues 2 numtxqueues 2 type veth peer wire numrxqueues 1 numtxqueues 1
+            for link in eth0 wire; do ip link set $link arp off addrgenmode none; ip link set $link up; done
+            ip address add 192.0.2.10/24 dev eth0
+            ip address add 2001:db8::10/64 dev eth0 nodad
+            until ip link show wire | grep -q 'state UP'; do :; done");
+        let (interface, queues, mut keeper) = Interface::open(Options {
+            name: "eth0",
+            own: OWN,
+            workers: 2,
+            mtu_max: 1_500,
+            virtual_macs: Vec::new(),
+            all_multicast: true,
+            reaches_host: true,
+        })
+        .unwrap();
+        keeper.apply(&claims()).unwrap();
+        let wire = packet_ring::sender(Link::named("wire").unwrap().index()).unwrap();
+        Self { interface, queues, keeper, wire, marker: listen(7) }
+    }
+
+    fn framed(&self, packet: &[u8]) -> Vec<u8> {
+        frame::ethernet_frame(self.interface.mac(), NEIGHBOUR_MAC, packet)
+    }
+
+    fn received(&mut self) -> Vec<Vec<u8>> {
+        let (mut frames, mut burst) = (Vec::new(), ArrayVec::new());
+        for queue in &mut self.queues {
+            while queue.receive(&mut burst, |len| Some(HeapBuf::from_frame(&vec![0; len]))) > 0 {
+                frames.extend(burst.drain(..).map(HeapBuf::into_vec));
+            }
+        }
+        frames
+    }
+
+    /// Sends a frame to the interface. Returns what Holdfast got, and whether the kernel's IP layer
+    /// got a packet.
+    fn deliver(&mut self, virtio: [u8; 10], frame: &[u8]) -> (Vec<Vec<u8>>, bool) {
+        let in_receives = || -> u64 {
+            let table = |name| fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap();
+            let field =
+                |line: &str, at| line.split_whitespace().nth(at).unwrap().parse::<u64>().unwrap();
+            let v6 = table("dev_snmp6/eth0");
+            let v6 = |name| field(v6.lines().find(|it| it.starts_with(name)).unwrap(), 1);
+            field(table("snmp").lines().nth(1).unwrap(), 3) + v6("Ip6InReceives")
+                - v6("Ip6InMcastPkts")
+        };
+        let before = in_receives();
+        rustix::io::write(&self.wire, &[&virtio, frame].concat()).unwrap();
+        rustix::io::write(&self.wire, &[vec![0; 10], self.framed(&datagram(OWN, 7))].concat())
+            .unwrap();
+        self.marker.recv(&mut [0; 64]).unwrap();
+        (self.received(), in_receives() > before + 1)
+    }
+
+    fn receiver_of(&mut self, packet: &[u8]) -> &'static str {
+        let frame = self.framed(packet);
+        match self.deliver([0; 10], &frame) {
+            (frames, true) if frames.is_empty() => "kernel",
+            (frames, also_kernel) => {
+                assert_eq!(frames, [frame]);
+                if also_kernel { "both" } else { "holdfast" }
+            }
+        }
+    }
+}
+
+fn fragment(identification: u8, flags_and_offset: u16, port: u16) -> Vec<u8> {
+    let mut packet = datagram(OWN, port);
+    packet[5] = identification;
+    packet[6..8].copy_from_slice(&flags_and_offset.to_be_bytes());
+    packet
+}
+
+fn expect_division(site: &mut Site) {
+    let raw = |protocol, first| {
+        frame::ipv4_packet(&ipv4::Repr::new(NEIGHBOUR, OWN, protocol, 0), &[first; 28])
+    };
+    let [from, to] = ["2001:db8::20", "2001:db8::10"].map(|it| it.parse().unwrap());
+    let v6 = |port| frame::udp_packet_v6(from, 9, to, port, b"data");
+    let cases = [
+        (datagram(OWN, 22), "kernel"),
+        (datagram(OWN, 500), "holdfast"),
+        (datagram(OWN, 4_500), "holdfast"),
+        (datagram(OWN, 60_999), "kernel"),
+        (datagram(OWN, 61_000), "holdfast"),
+        (datagram(OWN, u16::MAX), "holdfast"),
+        (datagram(PEER, 22), "holdfast"),
+        (datagram(Ipv4Addr::new(10, 77, 0, 2), 4_500), "kernel"),
+        (raw(ipv4::PROTOCOL_ESP, 1), "holdfast"),
+        (raw(ipv4::PROTOCOL_ICMP, 8), "kernel"),
+        (raw(ipv4::PROTOCOL_ICMP, 3), "both"),
+        (fragment(1, 0x2000, 4_500), "holdfast"),
+        (fragment(2, 0x2000, 53), "kernel"),
+        (fragment(1, 3, 53), "holdfast"),
+        (fragment(2, 3, 4_500), "kernel"),
+        (fragment(3, 3, 53), "both"),
+        (v6(22), "kernel"),
+        (v6(4_500), "holdfast"),
+    ];
+    for (index, (packet, receiver)) in cases.iter().enumerate() {
+        assert_eq!(site.receiver_of(packet), *receiver, "case {index}");
+    }
+    for (to, expected) in [(site.interface.mac(), 1), (MacAddr([2; 6]), 0)] {
+        let probe = probe::Repr { kind: probe::Kind::Small, number: 1 }.frame(to, NEIGHBOUR_MAC);
+        assert_eq!(site.deliver([0; 10], &probe).0.len(), expected);
+    }
+}
+
+#[test]
+fn filter_takes_only_the_claimed_traffic_and_never_an_address_of_the_kernel() {
+    let mut site = Site::new();
+    expect_division(&mut site);
+    sh("ip address add 172.17.0.1/16 dev wire");
+    let networks = Network::covering(Ipv4Addr::UNSPECIFIED.into(), u32::MAX.into()).collect();
+    site.keeper.apply(&Claims { networks, ..Claims::default() }).unwrap();
+    let receivers = [OWN, [172, 17, 0, 2].into(), [10, 9, 9, 9].into()];
+    let receivers = receivers.map(|to| site.receiver_of(&datagram(to, 500)));
+    assert_eq!(receivers, ["kernel", "kernel", "holdfast"]);
+}
+
+#[test]
+fn af_xdp_receives_esp_and_leaves_no_program_behind() {
+    let mut site = Site::new();
+    site.interface.attach_xdp(&mut site.queues).unwrap();
+    assert!(site.queues.iter().all(|queue| queue.xdp.len() == 1));
+    expect_division(&mut site);
+    let esp = site.framed(&datagram(OWN, 4_500));
+    // The rings wrap around.
+    for _ in 0..5_000 {
+        rustix::io::write(&site.wire, &[&[0; 10], &esp[..]].concat()).unwrap();
+        let socket = &mut site.queues[0].xdp[0];
+        let timeout = Timespec::try_from(TIMEOUT).unwrap();
+        assert_eq!(poll(&mut [PollFd::new(&socket.socket, PollFlags::IN)], Some(&timeout)), Ok(1));
+        socket.receive(1, |frame| assert_eq!(frame, esp));
+    }
+    drop(site);
+    let links = sh("ip link");
+    assert!(!links.contains("xdp") && !links.contains(HOST_INTERFACE), "{links}");
+}
+
+#[test]
+fn tc_filter_of_older_kernels_stops_at_a_crash_and_is_removed_by_the_next_process() {
+    let mut site = Site::new();
+    let program = site.interface.filter.for_ingress().unwrap();
+    let attach = || Ingress::as_filter(&program, Link::named("eth0").unwrap().index()).unwrap();
+    site.interface._ingress = Ingress::Link { _link: program.try_clone().unwrap() };
+    let mut crashed = std::mem::ManuallyDrop::new(attach());
+    expect_division(&mut site);
+    let Ingress::Filter { _programs: programs, .. } = &mut *crashed else { panic!("a link") };
+    *programs = sys::bpf::Map::new(sys::bpf::MapKind::Programs, 1).unwrap();
+    // The kernel empties the closed table in the background.
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while site.receiver_of(&datagram(OWN, 500)) != "both" {
+        assert!(std::time::Instant::now() < deadline);
+    }
+    site.interface._ingress = attach();
+    assert_eq!(site.receiver_of(&datagram(OWN, 500)), "holdfast");
+    drop(site);
+    assert!(!sh("tc qdisc show dev eth0").contains("clsact"));
+}
+
+#[test]
+fn merged_frames_are_split_across_bursts_with_complete_checksums() {
+    use holdfast_packet::virtio::Segment;
+    let mut site = Site::new();
+    for len in [1_200, 65_000] {
+        let data: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+        let tcp = [0, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9, 0x50, 0x10, 1, 0, 0, 0, 0, 0];
+        let ip = ipv4::Repr { dont_fragment: true, ..ipv4::Repr::new(NEIGHBOUR, PEER, 6, 0) };
+        let merged = site.framed(&frame::ipv4_packet(&ip, &[&tcp, &data[..]].concat()));
+        let virtio = [0x0101, 54, 500, 34, 16].map(u16::to_ne_bytes);
+        let (frames, _) = site.deliver(virtio.as_flattened().try_into().unwrap(), &merged);
+        let segments: Vec<_> = frames.iter().map(|it| Segment::parse(&it[14..]).unwrap()).collect();
+        assert!(segments.iter().all(Segment::is_intact));
+        assert!(segments.iter().map(|it| it.payload).eq(data.chunks(500)));
+    }
+}
+
+#[test]
+fn peer_reaches_a_socket_of_the_machine_also_after_its_address_was_removed_for_a_moment() {
+    let mut site = Site::new();
+    sh("ip address del 192.0.2.10/24 dev eth0; ip address add 192.0.2.10/24 dev eth0");
+    site.keeper.apply(&claims()).unwrap();
+    let (server, request) =
+        (listen(53), site.framed(&frame::udp_packet(PEER, 9, OWN, 53, b"hello")));
+    assert_eq!(site.queues[1].send(&mut ArrayVec::from_iter([HeapBuf::from_frame(&request)])), 1);
+    let (_, peer) = server.recv_from(&mut [0; 64]).unwrap();
+    server.send_to(b"reply", peer).unwrap();
+    let replies = site.received();
+    assert_eq!(replies[0][26..], frame::udp_packet(OWN, 53, PEER, 9, b"reply")[12..]);
+}
+
+#[test]
+fn nat_ports_are_reserved_while_in_use_and_leave_bound_ports_to_the_kernel() {
+    let mut site = Site::new();
+    sh("cd /proc/sys/net/ipv4; echo 1024 65000 > ip_local_port_range
+        echo 8080,62000 > ip_local_reserved_ports");
+    let reserved = || sh("cat /proc/sys/net/ipv4/ip_local_reserved_ports");
+    let _server = listen(61_616);
+    site.keeper.apply(&claims()).unwrap();
+    assert_eq!(reserved(), "8080,61000-65000\n");
+    assert_eq!(
+        [61_616, 61_617].map(|port| site.receiver_of(&datagram(OWN, port))),
+        ["kernel", "holdfast"]
+    );
+    drop(site);
+    assert_eq!(reserved(), "8080,62000\n");
+}

@@ -1,0 +1,152 @@
+//! Joins consecutive TCP segments of a flow into one merged packet.
+
+use super::{
+    GSO_TCP_V4, GSO_TCP_V6, HEADER_LEN, NEEDS_CHECKSUM, PSH, TCP_CHECKSUM_AT, TCP_FLAGS_AT, put,
+    set_length,
+};
+use crate::checksum::Sum;
+use crate::field::{self, u16_at, u32_at};
+use crate::ipv4::{self, PROTOCOL_TCP};
+use crate::tcp::{self, FLAG_ACK};
+use crate::{ArrayVec, ethernet, ipv6};
+
+/// The maximum length of a joined packet, which must fit into the length field of its IP header.
+const JOINED_BYTES_MAX: usize = u16::MAX as usize;
+const TCP_HEADER_MAX: usize = 60;
+
+/// The virtio, Ethernet, IP and TCP headers of a joined packet.
+pub type Headers =
+    ArrayVec<u8, { HEADER_LEN + ethernet::HEADER_LEN + ipv6::HEADER_LEN + TCP_HEADER_MAX }>;
+
+/// A TCP segment directly behind an IPv6 header, or behind an IPv4 header that has no options and
+/// forbids fragmentation, so that its identification has no meaning (RFC 6864).
+#[derive(Debug, Clone, Copy)]
+pub struct Segment<'a> {
+    /// The IP header.
+    pub ip: &'a [u8],
+    /// The TCP header with its options.
+    pub tcp: &'a [u8],
+    /// The data.
+    pub payload: &'a [u8],
+}
+
+impl<'a> Segment<'a> {
+    /// Divides an IP packet, if it is such a segment and has no padding.
+    pub fn parse(packet: &'a [u8]) -> Option<Self> {
+        let (ip_len, len) = match packet {
+            [0x45, _, _, _, _, _, 0x40, 0, _, PROTOCOL_TCP, ..] => {
+                (ipv4::HEADER_LEN, usize::from(u16_at(packet, 2)))
+            }
+            [0x60..=0x6f, _, _, _, _, _, PROTOCOL_TCP, ..] => {
+                (ipv6::HEADER_LEN, ipv6::HEADER_LEN + usize::from(u16_at(packet, 4)))
+            }
+            _ => return None,
+        };
+        let (ip, rest) = packet.split_at_checked(ip_len)?;
+        let (tcp, payload) = rest.split_at_checked(usize::from(rest.get(12)? >> 4) * 4)?;
+        (tcp.len() >= tcp::HEADER_LEN && len == packet.len()).then_some(Self { ip, tcp, payload })
+    }
+
+    const fn is_v4(&self) -> bool {
+        self.ip.len() == ipv4::HEADER_LEN
+    }
+
+    /// Returns both ports as one number.
+    pub fn ports(&self) -> u32 {
+        u32_at(self.tcp, 0)
+    }
+
+    fn sequence(&self) -> u32 {
+        u32_at(self.tcp, 4)
+    }
+
+    fn flags(&self) -> u8 {
+        self.tcp.get(TCP_FLAGS_AT).copied().unwrap_or(0)
+    }
+
+    /// Returns whether a segment has the same flow, traffic class with its ECN mark, flow label, hop
+    /// limit, acknowledgement, window and options.
+    fn has_headers_of(&self, other: &Self) -> bool {
+        let ip = if self.is_v4() { [0..2, 8..9, 12..20] } else { [0..4, 7..8, 8..40] };
+        let options = TCP_CHECKSUM_AT + 2..self.tcp.len();
+        let tcp = [0..4, 8..TCP_FLAGS_AT, TCP_FLAGS_AT + 1..TCP_CHECKSUM_AT, options];
+        ip.into_iter().all(|range| self.ip.get(range.clone()) == other.ip.get(range))
+            && tcp.into_iter().all(|range| self.tcp.get(range.clone()) == other.tcp.get(range))
+    }
+
+    /// Returns whether the checksums are correct.
+    pub fn is_intact(&self) -> bool {
+        let sum = pseudo_header(self.ip, PROTOCOL_TCP, self.tcp.len() + self.payload.len());
+        (!self.is_v4() || Sum::new().with(self.ip).is_valid())
+            && sum.with(self.tcp).with(self.payload).is_valid()
+    }
+}
+
+/// Consecutive segments of a flow. The joined packet is [`Self::headers`] and all their payloads.
+#[derive(Debug, Clone, Copy)]
+pub struct Run<'a> {
+    first: Segment<'a>,
+    last: Segment<'a>,
+    payload_len: usize,
+}
+
+impl<'a> Run<'a> {
+    /// Begins a run with one segment.
+    pub const fn new(first: Segment<'a>) -> Self {
+        Self { first, last: first, payload_len: first.payload.len() }
+    }
+
+    /// Appends a segment, if splitting the result would give the same segments.
+    pub fn append(&mut self, next: Segment<'a>) -> bool {
+        let Self { first, last, payload_len } = *self;
+        let continues = last.flags() == FLAG_ACK
+            && next.flags() & !PSH == FLAG_ACK
+            && last.sequence().wrapping_add(last.payload.len() as u32) == next.sequence()
+            && last.payload.len() == first.payload.len()
+            && (1..=first.payload.len()).contains(&next.payload.len())
+            && self.headers_len() + payload_len + next.payload.len() <= JOINED_BYTES_MAX
+            && first.has_headers_of(&next)
+            // The kernel does not check a joined packet, so a damaged segment must go alone.
+            && (payload_len > first.payload.len() || first.is_intact())
+            && next.is_intact();
+        if continues {
+            (self.last, self.payload_len) = (next, payload_len + next.payload.len());
+        }
+        continues
+    }
+
+    /// Returns the length of each segment's IP and TCP headers.
+    pub const fn headers_len(&self) -> usize {
+        self.first.ip.len() + self.first.tcp.len()
+    }
+
+    /// Returns the headers of the joined packet. `link` is an Ethernet header, or empty.
+    pub fn headers(&self, link: &[u8]) -> Headers {
+        let Segment { ip, tcp, payload } = self.first;
+        let kind = if self.first.is_v4() { GSO_TCP_V4 } else { GSO_TCP_V6 };
+        let (mut headers, tcp_at) =
+            (Headers::from_iter([NEEDS_CHECKSUM, kind]), link.len() + ip.len());
+        for field in [tcp_at + tcp.len(), payload.len(), tcp_at, TCP_CHECKSUM_AT] {
+            headers.extend((field as u16).to_ne_bytes());
+        }
+        headers.extend(link.iter().chain(ip).chain(tcp).copied());
+        let packet = headers.split_at_mut(HEADER_LEN + link.len()).1;
+        let (ip, tcp) = packet.split_at_mut(ip.len());
+        set_length(ip, self.headers_len() + self.payload_len);
+        field::put(tcp, TCP_FLAGS_AT, &[self.last.flags()]);
+        let sum = pseudo_header(ip, PROTOCOL_TCP, tcp.len() + self.payload_len);
+        put(tcp, TCP_CHECKSUM_AT, !sum.finish());
+        headers
+    }
+}
+
+/// Returns the source and destination addresses of an IP packet.
+pub fn addresses(packet: &[u8]) -> &[u8] {
+    let is_v6 = packet.first().is_some_and(|first| first >> 4 == 6);
+    packet.get(if is_v6 { 8..ipv6::HEADER_LEN } else { 12..ipv4::HEADER_LEN }).unwrap_or_default()
+}
+
+/// Returns the sum of the pseudo-header for `len` bytes behind the IP header `ip`.
+pub(super) fn pseudo_header(ip: &[u8], protocol: u8, len: usize) -> Sum {
+    Sum::new().with(addresses(ip)).with_word(protocol.into()).with_word(len as u16)
+}

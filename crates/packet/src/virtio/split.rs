@@ -1,0 +1,141 @@
+//! Splits a merged frame into the packets that a NIC's segmentation offload would send.
+
+use super::join::pseudo_header;
+use super::{
+    GSO_TCP_V4, GSO_TCP_V6, GSO_UDP, Offload, PSH, TCP_CHECKSUM_AT, TCP_FLAGS_AT, UDP_CHECKSUM_AT,
+    complete, put, set_length,
+};
+use crate::field::{self, u16_at, u32_at};
+use crate::ipv4::{self, PROTOCOL_TCP, PROTOCOL_UDP};
+use crate::{ethernet, ipv6, tcp, udp};
+
+const CWR: u8 = 0x80;
+const PROTOCOL_GRE: u8 = 47;
+const GRE_HAS_CHECKSUM: u16 = 0x8000;
+const GRE_CHECKSUM_AT: usize = 4;
+
+/// The place of an IP packet in a frame.
+#[derive(Debug, Clone, Copy)]
+struct Layer {
+    start: usize,
+    headers_len: usize,
+    end: usize,
+    protocol: u8,
+}
+
+impl Layer {
+    fn at(frame: &[u8], start: usize) -> Option<Self> {
+        let packet = frame.get(start..)?;
+        let v4 =
+            ipv4::View::parse(packet).map(|it| (it.header_len(), it.total_len(), it.protocol()));
+        let v6 = |_| {
+            ipv6::View::parse(packet).map(|it| (it.headers_len(), it.total_len(), it.protocol()))
+        };
+        let (headers_len, len, protocol) = v4.or_else(v6).ok()?;
+        Some(Self { start, headers_len, end: start + len, protocol })
+    }
+
+    const fn payload(&self) -> usize {
+        self.start + self.headers_len
+    }
+
+    /// Sets the lengths, identification and checksums of this layer in packet number `index`.
+    fn finish(&self, frame: &mut [u8], index: usize, is_tunnel: bool) -> Option<()> {
+        let (ip, payload) = frame.get_mut(self.start..)?.split_at_mut_checked(self.headers_len)?;
+        if ip.first()? >> 4 == 4 {
+            put(ip, 4, u16_at(ip, 4).wrapping_add(index as u16));
+        }
+        set_length(ip, self.headers_len + payload.len());
+        let partial = !pseudo_header(ip, self.protocol, payload.len()).finish();
+        let (at, partial) = match self.protocol {
+            PROTOCOL_TCP => (TCP_CHECKSUM_AT, partial),
+            PROTOCOL_UDP => {
+                put(payload, 4, payload.len() as u16);
+                let has_checksum = !is_tunnel || u16_at(payload, UDP_CHECKSUM_AT) != 0;
+                has_checksum.then_some((UDP_CHECKSUM_AT, partial))?
+            }
+            PROTOCOL_GRE if u16_at(payload, 0) & GRE_HAS_CHECKSUM != 0 => (GRE_CHECKSUM_AT, 0),
+            _ => return None,
+        };
+        put(payload, at, partial);
+        complete(payload, at);
+        Some(())
+    }
+}
+
+/// The layout of a merged frame, and the next packet to take from it.
+#[derive(Debug, Clone, Copy)]
+pub struct Merged {
+    /// The outer packet, if the merged packet is in a tunnel such as GRE or VXLAN.
+    tunnel: Option<Layer>,
+    packet: Layer,
+    /// The length of all headers, which each packet repeats.
+    headers_len: usize,
+    segment_size: usize,
+    index: usize,
+}
+
+impl Merged {
+    /// Reads the headers of a merged Ethernet frame. Returns `None` if they contradict `offload`.
+    pub fn parse(offload: Offload, frame: &[u8]) -> Option<Self> {
+        let outer = Layer::at(frame, ethernet::HEADER_LEN)?;
+        // Only the place of the checksum reveals a tunnel.
+        let transport = offload.checksum.map_or(outer.payload(), |(start, _)| start);
+        let tunnel = (transport != outer.payload()).then_some(outer);
+        let inner = |len| {
+            let inner = Layer::at(frame, transport.checked_sub(len)?)?;
+            let fits = inner.start >= outer.payload() && inner.end == outer.end;
+            (fits && inner.payload() == transport).then_some(inner)
+        };
+        let packet = match tunnel {
+            Some(_) => inner(ipv4::HEADER_LEN).or_else(|| inner(ipv6::HEADER_LEN))?,
+            None => outer,
+        };
+        let transport_len = match (offload.kind, packet.protocol) {
+            (GSO_TCP_V4 | GSO_TCP_V6, PROTOCOL_TCP) => {
+                tcp::HEADER_LEN + tcp::View::parse(frame.get(transport..)?).ok()?.options().len()
+            }
+            (GSO_UDP, PROTOCOL_UDP) => udp::HEADER_LEN,
+            _ => return None,
+        };
+        let (headers_len, segment_size) = (transport + transport_len, offload.segment_size);
+        let merged = Self { tunnel, packet, headers_len, segment_size, index: 0 };
+        (segment_size > 0 && headers_len <= packet.end).then_some(merged)
+    }
+
+    /// Returns the offset of the next packet's payload in the merged frame.
+    const fn offset(&self) -> usize {
+        self.headers_len + self.index * self.segment_size
+    }
+
+    /// Returns the length of the next packet's frame.
+    pub fn next_len(&self) -> usize {
+        self.headers_len + self.segment_size.min(self.packet.end - self.offset())
+    }
+
+    /// Writes the next packet of `frame` to a buffer of [`Self::next_len`] bytes.
+    pub fn write_next(&self, frame: &[u8], to: &mut [u8]) {
+        let payload = self.offset()..self.offset() + self.next_len() - self.headers_len;
+        field::put(to, 0, frame.get(..self.headers_len).unwrap_or_default());
+        field::put(to, self.headers_len, frame.get(payload).unwrap_or_default());
+        if self.packet.protocol == PROTOCOL_TCP {
+            let header = to.get_mut(self.packet.payload()..).unwrap_or_default();
+            let sequence = u32_at(header, 4).wrapping_add((self.index * self.segment_size) as u32);
+            field::put(header, 4, &sequence.to_be_bytes());
+            let only_first = if self.index > 0 { CWR } else { 0 };
+            let only_last = if self.advanced().is_some() { PSH | tcp::FLAG_FIN } else { 0 };
+            if let Some(flags) = header.get_mut(TCP_FLAGS_AT) {
+                *flags &= !(only_first | only_last);
+            }
+        }
+        self.packet.finish(to, self.index, false);
+        if let Some(tunnel) = self.tunnel {
+            tunnel.finish(to, self.index, true);
+        }
+    }
+
+    /// Moves on to the following packet, if there is one.
+    pub fn advanced(&self) -> Option<Self> {
+        Some(Self { index: self.index + 1, ..*self }).filter(|next| next.offset() < self.packet.end)
+    }
+}

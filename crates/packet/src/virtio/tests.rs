@@ -1,0 +1,76 @@
+use super::*;
+use crate::{MacAddr, frame, ipv4, tcp};
+use proptest::prelude::*;
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+
+fn split(offload: Offload, packet: &[u8]) -> Vec<Vec<u8>> {
+    let frame = frame::ethernet_frame(MacAddr::ZERO, MacAddr::ZERO, packet);
+    let write = |rest: Merged| {
+        let mut to = vec![0; rest.next_len()];
+        rest.write_next(&frame, &mut to);
+        to.split_off(ethernet::HEADER_LEN)
+    };
+    std::iter::successors(Merged::parse(offload, &frame), Merged::advanced).map(write).collect()
+}
+
+fn packet(identification: u16, protocol: u8, payload: &[u8]) -> Vec<u8> {
+    frame::ipv4_packet(
+        &ipv4::Repr { identification, ..ipv4::Repr::new(HOST, HOST, protocol, 0) },
+        payload,
+    )
+}
+
+/// Builds a TCP segment whose payload bytes are their own sequence numbers.
+fn segment(identification: u16, data: std::ops::Range<u8>, flags: u8) -> Vec<u8> {
+    let mut bytes =
+        vec![0, 1, 0, 2, 0, 0, 0, data.start, 0, 0, 0, 9, 0x50, flags, 1, 0, 0, 0, 0, 0];
+    bytes.extend(data);
+    let sum = crate::checksum::Sum::new().with_pseudo_header(HOST, HOST, 6, bytes.len() as u16);
+    let sum = sum.with(&bytes).finish();
+    put(&mut bytes, TCP_CHECKSUM_AT, sum);
+    packet(identification, ipv4::PROTOCOL_TCP, &bytes)
+}
+
+#[test]
+fn merged_tcp_packet_is_split_also_inside_gre() {
+    let (cwr, last) = (0x80, PSH | tcp::FLAG_FIN);
+    let whole = segment(7, 0..250, cwr | last);
+    let parts = [segment(7, 0..101, cwr), segment(8, 101..202, 0), segment(9, 202..250, last)];
+    let offload = Offload { kind: GSO_TCP_V4, segment_size: 101, checksum: None };
+    assert_eq!(split(offload, &whole), parts);
+
+    let in_gre =
+        |(id, inner): (u16, &Vec<u8>)| packet(id, 47, &[&[0, 0, 8, 0], &inner[..]].concat());
+    let found = split(Offload { checksum: Some((58, 16)), ..offload }, &in_gre((0, &whole)));
+    assert_eq!(found, (0..).zip(&parts).map(in_gre).collect::<Vec<_>>());
+}
+
+#[test]
+fn merged_udp_packet_is_split_into_datagrams() {
+    let datagram =
+        |data: &[u8]| frame::udp_packet_v6(Ipv6Addr::LOCALHOST, 1, Ipv6Addr::LOCALHOST, 2, data);
+    let offload = Offload { kind: GSO_UDP, segment_size: 3, checksum: Some((54, 6)) };
+    assert_eq!(split(offload, &datagram(b"onetwo")), [datagram(b"one"), datagram(b"two")]);
+}
+
+#[test]
+fn sctp_checksum_is_crc32c() {
+    assert_eq!(crc32c(b"123456789"), 0xe306_9283);
+}
+
+proptest! {
+    #[test]
+    fn contradictory_offloads_and_headers_cause_no_panic(
+        kind in 1..6_u8,
+        segment_size in 0..60_usize,
+        checksum in proptest::option::of((0..120_usize, 0..20_usize)),
+        (at, byte) in (0..40_usize, any::<u8>()),
+    ) {
+        let (offload, mut packet) = (Offload { kind, segment_size, checksum }, segment(0, 0..50, 0));
+        packet[at] = byte;
+        prop_assert!(split(offload, &packet).iter().all(|part| part.len() <= packet.len()));
+        offload.finish_checksum(&mut packet);
+    }
+}

@@ -1,0 +1,216 @@
+//! Tests of `holdfast init` and the commands that follow it, on machines with one NIC.
+//! `./scripts/test sites` adds systemd and a VPN client.
+#![allow(clippy::unwrap_used, reason = "a test's helper fails its test")]
+
+use holdfast_testbed::namespace::Namespace;
+use std::io::{Read, Write};
+use std::net::UdpSocket;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+const INIT: &str = "holdfast init --public vpn.example.org";
+
+/// Creates a machine's directories, and a `systemctl` that wakes the process that becomes the daemon.
+const PREPARE: &str = r#"
+mkdir bin etc run run/holdfast lib
+cp /etc/ld.so.cache /etc/passwd /etc/group etc/
+cp /etc/protocols etc/ || true
+echo nameserver 10.0.1.2 >etc/resolv.conf
+mkfifo start
+printf '#!/bin/sh\necho "$4" >>enabled\n[ "$4" != holdfastd ] || echo >start\n' >bin/systemctl
+chmod +x bin/systemctl"#;
+const ENTER: &str = "mount --bind etc /etc; mount --bind lib /var/lib; mount -n --bind run /run";
+
+/// A network namespace with its own `/etc`, `/run` and `/var/lib`.
+struct Machine {
+    namespace: Namespace,
+    dir: tempfile::TempDir,
+    daemon: Option<Child>,
+}
+
+fn router(test: &str) -> Namespace {
+    let router = Namespace::create(&format!("init{}{test}", std::process::id())).unwrap();
+    router.run(&["sysctl", "-w", "net.ipv4.ip_forward=1"]).unwrap();
+    router
+}
+
+impl Machine {
+    /// Creates the machine 10.0.`zone`.10 with this prefix length, on a link of its own.
+    fn new(router: &Namespace, zone: u8, interface: &str, length: u8) -> Self {
+        let name = format!("{}{zone}", router.name());
+        let namespace = Namespace::create(&name).unwrap();
+        let link = format!(
+            "link add z{zone} up type veth peer name {interface} netns {name}\n\
+             address add 10.0.{zone}.1/24 dev z{zone}\n"
+        );
+        router.ip_batch(&link).unwrap();
+        let own = format!(
+            "link set lo up\nlink set {interface} up\naddress add 10.0.{zone}.10/{length} dev {interface}\n\
+             route add default via 10.0.{zone}.1 dev {interface} onlink\n"
+        );
+        namespace.ip_batch(&own).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        assert!(
+            Command::new("sh").args(["-ec", PREPARE]).current_dir(&dir).status().unwrap().success()
+        );
+        let mut machine = Self { namespace, dir, daemon: None };
+        let daemon = "read line <start; exec holdfastd --config /etc/holdfast/holdfast.toml";
+        machine.daemon = Some(machine.command(daemon).spawn().unwrap());
+        machine
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let programs = Path::new(env!("CARGO_BIN_EXE_holdfast")).parent().unwrap().display();
+        let path = format!("{}/bin:{programs}:/usr/bin:/usr/sbin", self.dir.path().display());
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", self.namespace.name(), "sh", "-ec"]);
+        command.arg(format!("{ENTER}\nexec 2>&1\n{line}")).env("PATH", path).current_dir(&self.dir);
+        command.stdin(Stdio::null());
+        command
+    }
+
+    /// Runs a command line, checks its exit code and parts of its output, and returns the output.
+    #[track_caller]
+    fn expect(&self, line: &str, code: i32, parts: &[&str]) -> String {
+        let output = self.command(line).output().unwrap();
+        let said = String::from_utf8(output.stdout).unwrap();
+        let is_expected =
+            output.status.code() == Some(code) && parts.iter().all(|it| said.contains(it));
+        assert!(is_expected, "{line}: {}, expected {code} and {parts:?}\n{said}", output.status);
+        said
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> String {
+        self.expect(line, 0, &[])
+    }
+
+    /// Runs a command on a terminal, answers each prompt, and returns everything that was shown.
+    fn converse(&self, line: &str, dialogue: &[(&str, &str)]) -> String {
+        let mut command = self.command(&format!("script -qc '{line}' /dev/null"));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (mut screen, mut shown) = (child.stdout.take().unwrap(), String::new());
+        for (prompt, answer) in dialogue {
+            while !shown.ends_with(prompt) {
+                assert_eq!(
+                    screen.by_ref().take(1).read_to_string(&mut shown).unwrap(),
+                    1,
+                    "{shown}"
+                );
+            }
+            writeln!(child.stdin.as_ref().unwrap(), "{answer}").unwrap();
+        }
+        screen.read_to_string(&mut shown).unwrap();
+        child.wait().unwrap();
+        shown
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if let Some(daemon) = &mut self.daemon {
+            daemon.kill().ok();
+            daemon.wait().ok();
+        }
+    }
+}
+
+#[test]
+fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machine() {
+    let router = router("grow");
+    let [first, second, witness] = [(1, "eth0", 24), (2, "ens5", 32), (3, "eth0", 24)]
+        .map(|it| Machine::new(&router, it.0, it.1, it.2));
+    first.expect(INIT, 0, &["is running", "eth0, 10.0.1.10/24", "10.0.1.2", "4500", "Back up"]);
+    first.expect("cat enabled", 0, &["holdfastd\nholdfast-hooks"]);
+    first.expect("holdfast host prepare --dry-run", 0, &["already prepared"]);
+
+    let add = |again| {
+        let dialogue = [("Password: ", "of no value"), ("Repeat the password: ", again)];
+        first.converse("holdfast user add alice --profile apple", &dialogue)
+    };
+    assert!(add("mistyped").contains("passwords differ"));
+    let shown = add("of no value");
+    assert!(shown.contains("Wrote alice.mobileconfig") && !shown.contains("no value"), "{shown}");
+    first.expect("cat alice.mobileconfig", 0, &["vpn.example.org", "com.apple.security.root"]);
+    first.expect(
+        "touch bob.ps1; echo secret | holdfast user add bob --profile windows",
+        1,
+        &["bob.ps1"],
+    );
+    first.expect("holdfast user list", 0, &["1 user."]);
+    first.run("holdfast credential renew; holdfast config reload");
+
+    let invite = "holdfast cluster invite";
+    first.expect(invite, 2, &["no floating address"]);
+    first.expect(&format!("{invite} --floating 10.0.9.9"), 2, &["outside 10.0.1.0/24"]);
+    first.expect(&format!("{invite} --floating 10.0.9.9 --moved-by hook"), 1, &["move-address"]);
+    first.run("ln -s /bin/true /etc/holdfast/hooks.d/move-address");
+    let shown = first.converse(invite, &[("member): ", "10.0.9.9"), ("cloud: ", "hook")]);
+    let join = |shown: &str| format!("{} --timeout 30s", shown.lines().last().unwrap());
+    second.expect(&join(&shown), 0, &["using ens5 for both sides", "has joined"]);
+    let own = ["network = \"10.0.2.10/32\"", "gateway = \"10.0.2.1\"", "common = \"10.0.9.9\""];
+    second.expect("cat /etc/holdfast/holdfast.toml", 0, &own);
+    second.expect(&format!("{invite} --floating 10.0.9.8"), 2, &["already has a floating address"]);
+    witness.run(&(join(&second.run(invite)) + " --witness"));
+    assert!(!witness.run("ls /etc/holdfast").contains("ca.key"));
+
+    drop(first);
+    let certificate = || second.run("holdfast config show | grep '^certificate ='");
+    let before = certificate();
+    second.run("timeout 30 sh -c 'until holdfast credential renew; do sleep 0.2; done'");
+    assert_ne!(certificate(), before);
+}
+
+#[test]
+fn init_writes_all_or_nothing_and_doctor_names_conflicts_with_the_host() {
+    let router = router("host");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run("holdfast init --public 203.0.113.10 --no-start --config own/holdfast.toml");
+    machine.run("holdfast client profile people --for android --config own/holdfast.toml");
+    let own = "--certificate-file own/gateway.pem --key-file own/gateway.key --no-start";
+    machine.expect(&format!("{INIT} {own}"), 1, &["no subjectAltName vpn.example.org"]);
+    let init = format!("holdfast init --public 203.0.113.10 {own}");
+    machine.expect(&format!("{init} --floating 10.0.1.10"), 2, &["the kernel has it on eth0"]);
+    let bound = machine.namespace.spawn("ike", || UdpSocket::bind("0.0.0.0:500").unwrap());
+    let ike = bound.unwrap().join().unwrap().unwrap();
+    machine.expect(&init, 1, &["listens on UDP port 500"]);
+    drop(ike);
+    let shown = machine.run(&format!("{init} --dry-run 2>/dev/null; test ! -e /etc/holdfast"));
+    machine.expect(
+        &format!("mkdir /etc/holdfast; echo mine >/etc/holdfast/gateway.key; {init}"),
+        1,
+        &["gateway.key"],
+    );
+    assert_eq!(
+        machine.run("cd /etc/holdfast; ls -A; cat *; rm gateway.key"),
+        "gateway.key\nmine\n"
+    );
+    machine.run(&init);
+    assert_eq!(machine.run("cat /etc/holdfast/holdfast.toml"), shown);
+    machine.expect(&init, 1, &["already set up"]);
+
+    let is_open = ["ok      firewall"];
+    machine.expect("holdfast doctor", 0, &is_open);
+    machine.run(
+        "nft 'table inet host {
+            chain ssh { tcp dport { 22, 80-90 } accept; }
+            chain input {
+                type filter hook input priority 0; policy drop;
+                ct state vmap { established : accept, invalid : drop }
+                iif lo accept; icmp type echo-request accept; udp dport 7000 accept; counter jump ssh
+            }
+        }'",
+    );
+    let blocked = ["nftables (table inet host, chain input) blocks TCP port 7000", "blocks peers"];
+    let advice = machine.expect("holdfast doctor", 0, &blocked);
+    advice.split('`').filter(|it| it.starts_with("nft ")).for_each(|fix| drop(machine.run(fix)));
+    machine.expect("holdfast doctor", 0, &is_open);
+    machine.run(
+        "nft 'table ip nat { chain in { type nat hook prerouting priority -100; udp dport 4500 dnat to 10.213.0.2; }; }'
+        ip link add docker0 type bridge; ip address add 10.213.0.1/16 dev docker0
+        echo 1024 65000 >/proc/sys/net/ipv4/ip_local_port_range",
+    );
+    let conflicts =
+        ["forwards UDP port 4500", "overlaps 10.213.0.0/16 on docker0", "port range 1024-65000"];
+    machine.expect("holdfast doctor", 3, &conflicts);
+}
