@@ -9,6 +9,7 @@ SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" openssl python3)
 CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl
 # The commit that `scripts/test upgrade` starts from by default.
 PREVIOUS_RELEASE=e46d6e35
+container_options=()
 
 # build_for_sites: builds the programs. With a test among its targets, Cargo reuses the build of `scripts/test`.
 build_for_sites() {
@@ -20,14 +21,16 @@ build_for_sites() {
 
 # prepare_containers: installs the Debian that the containers boot, and builds the package for it.
 prepare_containers() {
+  is_debian || return 0
   install_packages "${PACKAGE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}"
   TRIAL_DEBIAN=$CONTAINER_DEBIAN trial_debian "$TARGET/containers/root"
   HOLDFAST_COMPRESSION=none make_packages "$TARGET/debug" "$TARGET/containers"
+  container_options=(--debian "$TARGET/containers")
 }
 
 run_sites() {
-  /usr/bin/python3 -B tests/system/sites/run.py --programs "$TARGET/debug" --debian "$TARGET/containers" \
-    --logs "$TARGET/sites" "$@"
+  /usr/bin/python3 -B tests/system/sites/run.py --programs "$TARGET/debug" --logs "$TARGET/sites" \
+    "${container_options[@]}" "$@"
 }
 
 # sites [SITE [PART...]] [--hold]: runs the named site, or else all sites and the slow tests.

@@ -156,6 +156,12 @@ fn cluster_new_takes_interface_names_and_needs_no_targets() {
         assert!(peer.contains(&format!("remote_ts = {reached}")), "{peer}");
         assert!(!ran.out.contains("targets.sh") && !lab.join("targets.sh").exists());
     }
+    let home = tempfile::tempdir().unwrap();
+    let ran = new_cluster(
+        &home.path().join("lab"),
+        &format!("{words} --ports eth0 --member m2=10.0.1.100"),
+    );
+    assert!(ran.stderr.contains("is the address of m2"), "{}", ran.stderr);
 }
 
 #[test]

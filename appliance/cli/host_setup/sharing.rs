@@ -82,7 +82,7 @@ pub(in crate::cli) fn missing_hook(file: &Path) -> Option<Finding> {
     let what = "no hook on this machine moves the floating address";
     let remedy =
         format!("install an executable {}/move-address; see docs/cloud.md", directory.display());
-    (!has_address_hook(&directory)).then(|| finding("hook", Verdict::Advice, what, remedy))
+    (!has_address_hook(&directory)).then(|| finding("hook", Verdict::Fault, what, remedy))
 }
 
 /// A conflict's severity, description and fix.

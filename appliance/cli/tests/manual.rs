@@ -27,6 +27,7 @@ fn every_command_in_the_documentation_parses() {
     for page in pages.chain([root.join("README.md")]) {
         // Join continuation lines.
         let text = fs::read_to_string(&page).unwrap().replace("\\\n", " ");
+        let text = text.replace("--port PORT", "--port 1");
         for (number, piece) in text.split("```").enumerate() {
             let is_block = number % 2 == 1;
             let commands: Vec<&str> = match is_block {

@@ -1,15 +1,14 @@
 //! The CA that `holdfast init` creates for the certificate that VPN clients see.
 //!
 //! It is separate from the cluster's CA, because users' devices install it as a root. For the same
-//! reason, name constraints limit it to the gateway's name.
+//! reason, a name constraint keeps it from certifying other DNS names.
 
 use super::{PkiError, files, public_key_of};
 use holdfast_pki::{ItemKind, Name, to_pem};
 use openssl::{pkey::PKey, rsa::Rsa};
 use rcgen::{
-    BasicConstraints, CertificateParams, CidrSubnet, DnType, ExtendedKeyUsagePurpose,
-    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData,
-    SanType,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData, SanType,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use std::net::Ipv4Addr;
@@ -46,10 +45,8 @@ pub(crate) fn create(public: &str, now: OffsetDateTime) -> Result<GatewayCredent
     let address = public.parse::<Ipv4Addr>().ok();
     let mut names = Vec::from_iter(address.map(|it| Name::Address(it.into())));
     names.push(Name::Dns(public.to_owned()));
-    // A type of name that is not listed would be unrestricted.
-    let subnet = CidrSubnet::from_v4_prefix(address.unwrap_or(Ipv4Addr::UNSPECIFIED).octets(), 32);
-    let permitted_subtrees =
-        vec![GeneralSubtree::DnsName(public.to_owned()), GeneralSubtree::IpAddress(subnet)];
+    // IP addresses stay unrestricted, because strongSwan 5.9.8 rejects a CA that restricts them.
+    let permitted_subtrees = vec![GeneralSubtree::DnsName(public.to_owned())];
     ca.name_constraints = Some(NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
     let chain = issue(&names, &key, ca.self_signed(&ca_key)?.der(), &ca_key, now)?;
     let [key, ca_key] = [key, ca_key].map(|it| Zeroizing::new(it.serialize_pem()));
@@ -163,10 +160,9 @@ mod tests {
         assert!(own.not_before().diff(own.not_after()).unwrap().days < 825);
 
         let (ca_key, der) = (KeyPair::from_pem(&ca_key).unwrap(), ca.to_der().unwrap().into());
-        for name in [Name::Dns("bank.example.org".into()), Name::Address([192, 0, 2, 1].into())] {
-            let other = issue(&[name], &KeyPair::generate().unwrap(), &der, &ca_key, now).unwrap();
-            assert_eq!(verdict(&other, &ca), "permitted subtree violation");
-        }
+        let name = Name::Dns("bank.example.org".into());
+        let other = issue(&[name], &KeyPair::generate().unwrap(), &der, &ca_key, now).unwrap();
+        assert_eq!(verdict(&other, &ca), "permitted subtree violation");
         std::fs::write(&key_file, &old.key).unwrap();
         assert!(renew(&new, &key_file, now).unwrap_err().to_string().contains("another CA"));
     }

@@ -215,7 +215,7 @@ impl NatPorts {
     /// Passes all ports on to a new owner, which takes no work unless a simulation injects a bug.
     pub(crate) fn take_over(&mut self) {
         if mutated(Mutation::NatPortsForgotten) {
-            self.taken.clear();
+            *self = Self::default();
         }
     }
 

@@ -162,11 +162,12 @@ pub struct Session {
 
 impl Session {
     /// Returns the ID of the user against whose share the session's NAT ports count. Anybody can
-    /// claim an unproven name, so such a session counts as a user of its own.
+    /// claim an unproven name, so the outer IP address stands in for it.
     #[must_use]
     pub fn user(&self) -> u64 {
-        let name = self.peer.identity.to_lowercase();
-        if self.peer.is_unproven { self.usage.id } else { sha256_words(&[name.as_bytes()]) }
+        let SessionPeer { identity, outer, is_unproven, .. } = &*self.peer;
+        let name = if *is_unproven { outer.trim_end_matches(char::is_numeric) } else { identity };
+        sha256_words(&[&[(*is_unproven).into()], name.to_lowercase().as_bytes()])
     }
 
     fn bytes(&self) -> usize {

@@ -58,16 +58,17 @@ pub(super) fn is_router_of(network: Prefix, router: Ipv4Addr) -> bool {
 
 pub(super) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     if config.addresses.is_one_network() {
-        one_network(config, places.addresses, problems);
+        one_network(config, places, problems);
     }
     if config.addresses.moved_by == MovedBy::Hook {
         moved_by_hook(config, places, problems);
     }
 }
 
-fn one_network(config: &Traffic, at: usize, problems: &Problems<'_>) {
-    let Traffic { addresses, outside, .. } = config;
-    if !config.has_one_port() {
+fn one_network(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
+    let (Traffic { addresses, outside, .. }, at) = (config, places.addresses);
+    // A proposal may have placeholders for the ports. Each member checks it against its own.
+    if !config.has_one_port() && !places.is_proposed {
         let what = "this member has two ports, but the cluster has no separate inside address";
         problems.add(at, what, "set inside and inside_prefix in [addresses], or remove [inside]");
     }
@@ -90,7 +91,7 @@ fn one_network(config: &Traffic, at: usize, problems: &Problems<'_>) {
 
 fn moved_by_hook(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let at = places.addresses;
-    if config.outside.address.is_none() || config.inside.address.is_none() {
+    if config.outside.address.and(config.inside.address).is_none() && !places.is_proposed {
         let what = "with moved_by = \"hook\", each port needs an address of this member for ARP";
         problems.add(at, what, "set address in [outside], and in [inside] if the file has it");
     }

@@ -652,7 +652,7 @@ fn all_config_errors_are_reported_at_once_in_file_order() {
 fn missing_required_config_sections_are_reported() {
     let problems = Config::parse("", Path::new("/")).unwrap_err();
     let whats: Vec<_> = problems.iter().map(|p| p.what.as_str()).collect();
-    for section in ["member", "cluster", "addresses", "outside", "inside"] {
+    for section in ["member", "cluster", "addresses", "outside"] {
         let expected = format!("the required section [{section}] is missing");
         assert!(whats.contains(&expected.as_str()), "{expected} not in {whats:?}");
     }

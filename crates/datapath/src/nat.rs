@@ -25,6 +25,7 @@ mod from_inside;
 mod from_peer;
 mod many_to_one;
 mod mapping;
+mod peers;
 mod ports;
 mod replication;
 mod table;

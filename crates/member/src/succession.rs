@@ -484,12 +484,15 @@ impl Member {
             return;
         }
         if self.succession.next_status <= now && !self.succession.warm {
-            // Without a leader, no list of neighbours will arrive.
+            // Without a leader that may become the owner, no list of neighbours will arrive.
+            let is_barred =
+                |id| self.succession.faults_of(&self.cx, now, id).contains(Fault::ForeignAddress);
+            let expects_no_list = self.cx.replica.leader().is_none_or(is_barred);
             let knows_neighbours =
                 self.succession.has_neighbour_list || self.networks.are_resolved();
             self.succession.warm = !self.succession.is_quarantined(now)
                 && self.tables.is_published()
-                && (knows_neighbours || self.cx.replica.leader().is_none());
+                && (knows_neighbours || expects_no_list);
         }
         self.succession.review_first_checks(&self.cx, &self.targets, now);
         let fitness = self.own_fitness();

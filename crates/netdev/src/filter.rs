@@ -185,7 +185,8 @@ impl Filter {
     fn classifier(&self, hook: Hook) -> Assembler {
         let mut code = Assembler::default();
         code.copy(CONTEXT, R1).set(OFFSET, 0).set(FRAGMENT, 0);
-        code.put(KEY, KEY_BITS).put(DATAGRAM, 0);
+        // The verifier of Linux 6.1 also follows mispredicted branches, which can read these early.
+        code.put(KEY, KEY_BITS).put(KEY_PROTOCOL, 0).put(DATAGRAM, 0);
         // Without `CAP_PERFMON`, the verifier lets a helper write only to initialized memory.
         for at in (NEXT_HEADER..IP + 40).step_by(8) {
             code.put(at, 0);

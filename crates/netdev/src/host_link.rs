@@ -5,7 +5,7 @@
 
 use crate::netlink::{CREATE_IF_MISSING, Link, exchange, message};
 use crate::sys::{self, words};
-use crate::{Network, cannot};
+use crate::{Network, cannot, when_free};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -29,7 +29,7 @@ pub(crate) struct HostLink {
 
 impl HostLink {
     pub(crate) fn open(own: Ipv4Addr, mtu: u16) -> io::Result<Self> {
-        let tun = sys::open_tun(HOST_INTERFACE)?;
+        let tun = when_free(|| sys::open_tun(HOST_INTERFACE))?;
         let (index, up) = (Link::named(HOST_INTERFACE)?.index(), libc::IFF_UP as u32);
         let mtu = words(&[mtu.saturating_sub(TUNNEL_BYTES).into()]);
         let head = words(&[0, index, up, up]);

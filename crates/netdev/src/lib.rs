@@ -44,7 +44,24 @@ pub use interface::{Interface, Losses, Options};
 pub use keeper::Keeper;
 pub use queue::Queue;
 
-use std::io;
+use std::time::Duration;
+use std::{io, thread};
+
+/// The retries for a busy resource, which last a second in all.
+const BUSY_RETRIES: u32 = 50;
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Repeats `acquire` while it finds its resource busy. The kernel may still be releasing the devices
+/// and queues of a process that was just killed.
+fn when_free<T>(acquire: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    for _ in 0..BUSY_RETRIES {
+        match acquire() {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => thread::sleep(BUSY_PAUSE),
+            outcome => return outcome,
+        }
+    }
+    acquire()
+}
 
 /// Returns a function that adds the failed step to an error's message.
 fn cannot(step: &str) -> impl FnOnce(io::Error) -> io::Error {

@@ -258,7 +258,7 @@ fn read_host<'a>(tun: &OwnedFd, mac: MacAddr, long: &'a mut [u8]) -> Option<&'a 
     long.get(..if is_v4 { len + ethernet::HEADER_LEN } else { 0 })
 }
 
-/// Makes an ICMP error for the machine come from the destination of the quoted packet. The kernel
+/// Makes a path MTU report for the machine come from the destination of the quoted packet. The kernel
 /// discards packets from its own address, and from addresses that it routes elsewhere.
 fn disguise_error(frame: &mut [u8]) -> Option<()> {
     let packet = frame.get_mut(ethernet::HEADER_LEN..)?;
@@ -266,7 +266,7 @@ fn disguise_error(frame: &mut [u8]) -> Option<()> {
     let is_plain = view.header_len() == ipv4::HEADER_LEN && !view.is_fragment();
     if !is_plain
         || view.protocol() != ipv4::PROTOCOL_ICMP
-        || !icmp::is_error(*view.payload().first()?)
+        || !view.payload().starts_with(&[icmp::TYPE_UNREACHABLE, icmp::CODE_FRAGMENTATION_NEEDED])
     {
         return None;
     }

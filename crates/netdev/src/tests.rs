@@ -227,7 +227,7 @@ fn tc_filter_of_older_kernels_stops_at_a_crash_and_is_removed_by_the_next_proces
 }
 
 #[test]
-fn merged_frames_are_split_across_bursts_with_complete_checksums() {
+fn merged_frames_are_split_across_bursts_and_joined_again_for_sending() {
     use holdfast_packet::virtio::Segment;
     let mut site = Site::new();
     for len in [1_200, 65_000] {
@@ -240,6 +240,25 @@ fn merged_frames_are_split_across_bursts_with_complete_checksums() {
         let segments: Vec<_> = frames.iter().map(|it| Segment::parse(&it[14..]).unwrap()).collect();
         assert!(segments.iter().all(Segment::is_intact));
         assert!(segments.iter().map(|it| it.payload).eq(data.chunks(500)));
+
+        let (far_end, filter) =
+            (Link::named("wire").unwrap().index(), site.interface.filter.for_sockets().unwrap());
+        let mut ring = packet_ring::PacketRing::open(far_end, &filter, 1).unwrap().remove(0);
+        site.queues[0].to_host = None;
+        assert_eq!(
+            site.queues[0]
+                .send(&mut frames[..3].iter().map(|it| HeapBuf::from_frame(it)).collect()),
+            3
+        );
+        let timeout = Timespec::try_from(TIMEOUT).unwrap();
+        poll(&mut [PollFd::new(&ring.socket, PollFlags::IN)], Some(&timeout)).unwrap();
+        assert!(ring.receive(|slot| {
+            let packet_ring::Slot::Whole(joined) = slot else { panic!("{slot:?}") };
+            assert_eq!(
+                (&joined[4..10], &joined[64..]),
+                (virtio[2..].as_flattened(), &data[..len.min(1_500)])
+            );
+        }));
     }
 }
 
@@ -255,6 +274,13 @@ fn peer_reaches_a_socket_of_the_machine_also_after_its_address_was_removed_for_a
     server.send_to(b"reply", peer).unwrap();
     let replies = site.received();
     assert_eq!(replies[0][26..], frame::udp_packet(OWN, 53, PEER, 9, b"reply")[12..]);
+
+    let mut report = [&[3, 4, 0, 0, 0, 0, 5, 0], &replies[0][14..42]].concat();
+    let sum = holdfast_packet::checksum::checksum(&report);
+    report[2..4].copy_from_slice(&sum.to_be_bytes());
+    let report = site.framed(&frame::ipv4_packet(&ipv4::Repr::new(OWN, OWN, 1, 0), &report));
+    site.queues[0].send(&mut ArrayVec::from_iter([HeapBuf::from_frame(&report)]));
+    assert!(sh("ip route get 10.77.0.1").contains("mtu 1280"));
 }
 
 #[test]

@@ -3,16 +3,15 @@
 //! The sockets use copy mode. In zero-copy mode the NIC's queue would depend on this process for its
 //! buffers, so a stalled daemon would stop the kernel's traffic too.
 
-use crate::cannot;
 use crate::filter::Filter;
 use crate::sys::bpf::{Map, MapKind, link};
 use crate::sys::{self, Mapping, number, set_option, word_at, words};
+use crate::{cannot, when_free};
 use libc::SOL_XDP;
 use rustix::net::AddressFamily;
+use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::time::Duration;
-use std::{io, thread};
 
 /// The number of NIC queues that get a socket, each with 4 MiB of locked memory. ESP on further queues
 /// reaches the packet sockets.
@@ -21,9 +20,6 @@ const CHUNKS: u32 = 2_048;
 const CHUNK_BYTES: u32 = 2_048;
 /// The longest frame that fits into a chunk behind the kernel's headroom.
 const FRAME_MAX: i32 = CHUNK_BYTES as i32 - 256;
-/// The wait for a busy queue: the kernel frees a closed socket's queue in the background.
-const BIND_ATTEMPTS: u32 = 50;
-const BIND_PAUSE: Duration = Duration::from_millis(20);
 
 /// The constants of `linux/bpf.h` and `linux/if_link.h`.
 const ATTACH_XDP: u32 = 37;
@@ -33,7 +29,7 @@ const DRIVER_MODE: u32 = 1 << 2;
 pub(crate) fn attach(interface: u32, filter: &Filter) -> io::Result<(OwnedFd, Vec<XdpSocket>)> {
     let table = Map::new(MapKind::XdpSockets, QUEUES_MAX).map_err(cannot("create an XDP map"))?;
     let program = filter.for_xdp(&table, FRAME_MAX).map_err(cannot("load the XDP program"))?;
-    let attached = link(&program, interface, ATTACH_XDP, DRIVER_MODE)
+    let attached = when_free(|| link(&program, interface, ATTACH_XDP, DRIVER_MODE))
         .map_err(cannot("attach an XDP program to the interface's driver"))?;
     let mut sockets = Vec::new();
     for queue in 0..QUEUES_MAX {
@@ -102,13 +98,7 @@ impl XdpSocket {
         free.memory.word(free.producer).store(CHUNKS, Release);
         let front = [libc::AF_XDP as u16, libc::XDP_COPY].map(u16::to_ne_bytes);
         let address = [front.as_flattened(), &words(&[interface, queue, 0])].concat();
-        let mut attempts = 1..BIND_ATTEMPTS;
-        while let Err(error) = sys::bind(&socket, &address) {
-            if error.kind() != io::ErrorKind::ResourceBusy || attempts.next().is_none() {
-                return Err(error);
-            }
-            thread::sleep(BIND_PAUSE);
-        }
+        when_free(|| sys::bind(&socket, &address))?;
         Ok(Self { socket, chunks, received, free, count: 0 })
     }
 

@@ -145,8 +145,8 @@ assert_detected! {
 }
 
 assert_detected_as! {
-    detects_nat_ports_forgotten_as_shared_port: NatPortsForgotten, 1 => "NatPortShared";
-    detects_nat_changes_unsent_as_broken_flows: NatChangesUnsent, 1 => "did not survive";
+    detects_nat_ports_forgotten_as_shared_port: NatPortsForgotten, 21 => "NatPortShared";
+    detects_nat_changes_unsent_as_broken_flows: NatChangesUnsent, 21 => "did not survive";
     detects_floor_one_short_as_delivered_twice: FloorOneShort, 37 => "DeliveredTwice";
     detects_selectors_ignored_as_foreign_packet: SelectorsIgnored, 2 => "ForeignPacket";
     detects_sent_before_commit_as_forgotten_sa: SentBeforeCommit, 1 => "ForgottenSa";

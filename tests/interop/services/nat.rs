@@ -121,6 +121,12 @@ fn nat_delivery_map_local_and_an_on_link_pool_keep_their_downloads_through_a_fai
     }
 
     let owner = setup.cluster.wait_until_warm(TIMEOUT).expect("every member is ready");
+    let (source, service) = (format!("{}:40000", PARTNERS_SERVER.ip()), INTRANET.to_string());
+    let explained = setup.cluster.run_cli(owner, &["explain", "tcp", &source, &service]);
+    let explained = explained.expect("the owner explains the flow").to_string();
+    for words in [&format!("destination {SEEN} to {WEB_ADDRESS}"), "from a NAT address"] {
+        assert!(explained.contains(words), "{explained}");
+    }
     let downloads = paths.map(|(host, server, ..)| {
         (server, Download::start_at(host, server).expect("the download starts"))
     });

@@ -10,14 +10,14 @@ use std::process::{Child, Command, Stdio};
 
 const INIT: &str = "holdfast init --public vpn.example.org";
 
-/// Creates a machine's directories, and a `systemctl` that wakes the process that becomes the daemon.
+/// Creates a machine's directories, and a `systemctl` that wakes the process that becomes a service.
 const PREPARE: &str = r#"
 mkdir bin etc run run/holdfast lib
 cp /etc/ld.so.cache /etc/passwd /etc/group etc/
 cp /etc/protocols etc/ || true
 echo nameserver 10.0.1.2 >etc/resolv.conf
-mkfifo start
-printf '#!/bin/sh\necho "$4" >>enabled\n[ "$4" != holdfastd ] || echo >start\n' >bin/systemctl
+mkfifo holdfastd holdfast-hooks
+printf '#!/bin/sh\necho "$4" >>enabled\necho >"$4"\n' >bin/systemctl
 chmod +x bin/systemctl"#;
 const ENTER: &str = "mount --bind etc /etc; mount --bind lib /var/lib; mount -n --bind run /run";
 
@@ -25,7 +25,7 @@ const ENTER: &str = "mount --bind etc /etc; mount --bind lib /var/lib; mount -n 
 struct Machine {
     namespace: Namespace,
     dir: tempfile::TempDir,
-    daemon: Option<Child>,
+    services: Vec<Child>,
 }
 
 fn router(test: &str) -> Namespace {
@@ -53,9 +53,10 @@ impl Machine {
         assert!(
             Command::new("sh").args(["-ec", PREPARE]).current_dir(&dir).status().unwrap().success()
         );
-        let mut machine = Self { namespace, dir, daemon: None };
-        let daemon = "read line <start; exec holdfastd --config /etc/holdfast/holdfast.toml";
-        machine.daemon = Some(machine.command(daemon).spawn().unwrap());
+        let mut machine = Self { namespace, dir, services: Vec::new() };
+        let daemon = "read line <holdfastd; exec holdfastd --config /etc/holdfast/holdfast.toml";
+        let hooks = "read line <holdfast-hooks; exec holdfast hooks";
+        machine.services = [daemon, hooks].map(|it| machine.command(it).spawn().unwrap()).into();
         machine
     }
 
@@ -108,9 +109,9 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if let Some(daemon) = &mut self.daemon {
-            daemon.kill().ok();
-            daemon.wait().ok();
+        for service in &mut self.services {
+            service.kill().ok();
+            service.wait().ok();
         }
     }
 }
@@ -144,9 +145,13 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
     first.expect(invite, 2, &["no floating address"]);
     first.expect(&format!("{invite} --floating 10.0.9.9"), 2, &["outside 10.0.1.0/24"]);
     first.expect(&format!("{invite} --floating 10.0.9.9 --moved-by hook"), 1, &["move-address"]);
-    first.run("ln -s /bin/true /etc/holdfast/hooks.d/move-address");
+    let hook = "install -D /bin/true /etc/holdfast/hooks.d/move-address";
+    first.run(hook);
+    router.ip_batch("route add 10.0.9.9 via 10.0.1.10\n").unwrap();
     let shown = first.converse(invite, &[("member): ", "10.0.9.9"), ("cloud: ", "hook")]);
     let join = |shown: &str| format!("{} --timeout 30s", shown.lines().last().unwrap());
+    second.expect(&join(&shown), 1, &["move-address", "use the same token again"]);
+    second.run(hook);
     second.expect(&join(&shown), 0, &["using ens5 for both sides", "has joined"]);
     let own = ["network = \"10.0.2.10/32\"", "gateway = \"10.0.2.1\"", "common = \"10.0.9.9\""];
     second.expect("cat /etc/holdfast/holdfast.toml", 0, &own);
@@ -155,6 +160,7 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
     assert!(!witness.run("ls /etc/holdfast").contains("ca.key"));
 
     drop(first);
+    router.ip_batch("route replace 10.0.9.9 via 10.0.2.10\n").unwrap();
     let certificate = || second.run("holdfast config show | grep '^certificate ='");
     let before = certificate();
     second.run("timeout 30 sh -c 'until holdfast credential renew; do sleep 0.2; done'");

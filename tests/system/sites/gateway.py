@@ -21,6 +21,12 @@ HTTP, SSH, CLUSTER = 80, 22, 7000
 PASSWORD = "of no value 1"
 DEGRADED = 3
 CAP_SYS_ADMIN = 21
+# A container may be unable to apply the unit's LimitRTPRIO. Several members on one busy machine need real-time
+# scheduling to keep their lease. A single member runs with the unit unchanged.
+ALLOW_REAL_TIME = """install -D -m 644 /dev/stdin /etc/systemd/system/holdfastd.service.d/real-time.conf <<END
+[Service]
+CapabilityBoundingSet=CAP_SYS_NICE
+END"""
 
 
 def router_of(address: str) -> str:
@@ -81,6 +87,8 @@ class Gateway:
 
     def install(self, machine: Container) -> None:
         self.boot(machine)
+        if len(self.machines) > 1:
+            machine.run(ALLOW_REAL_TIME)
         self.manual.follow(START, "Install the package").run(machine, "apt install")
 
     def power_off(self, machine: Container) -> None:

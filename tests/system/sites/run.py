@@ -22,7 +22,10 @@ from harness.site import REPOSITORY, Site, say
 from lab import NEW, OLD
 
 SITES = {"vm": vm, "lan": lan, "cloud": cloud, "lifecycle": lifecycle, "upgrade": upgrade}
-PAGES = ["start.md", "lan.md", "cloud.md", "operate.md", "upgrade.md"]
+# The sites that install the Debian package in containers, with their pages.
+PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md"}
+NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
+PAGES = [*PACKAGED.values(), "operate.md", "upgrade.md"]
 FURTHER_SECTIONS = [("targets.md", "Drain a target for maintenance")]
 # The blocks of those pages that no site runs, by their first words, each with the reason.
 EXEMPT = {
@@ -44,6 +47,8 @@ def parse_arguments() -> argparse.Namespace:
     known = [part.__name__ for part in SITES[arguments.site].PARTS] if arguments.site else []
     if not set(arguments.parts) <= set(known):
         parser.error(f"the parts of {arguments.site} are: {', '.join(known)}")
+    if arguments.site in PACKAGED and not arguments.debian:
+        parser.error(f"site {arguments.site} {NEEDS_DEBIAN}")
     return arguments
 
 
@@ -72,14 +77,14 @@ def run_site(name: str, manual: Manual, arguments: argparse.Namespace) -> bool:
             say(f"The machines' logs and files are in {arguments.logs / name}.")
             if arguments.hold:
                 enter = f"nsenter --all --target $(pgrep --parent {os.environ['SITE_PID']})"
-                for machine in site.machines:
+                for machine in filter(lambda it: it.init, site.machines):
                     say(f"Run a command on {machine.name}: {enter} {' '.join(machine.enter())} COMMAND")
                 signal.pause()
             return False
 
 
-def check_coverage(manual: Manual) -> bool:
-    sections = [it for it in manual.sections if it.page in PAGES]
+def check_coverage(manual: Manual, pages: set[str]) -> bool:
+    sections = [it for it in manual.sections if it.page in pages]
     sections += [manual.section(*it) for it in FURTHER_SECTIONS]
     untested = manual.untested(sections, exempt=tuple(EXEMPT))
     for block in untested:
@@ -100,8 +105,11 @@ def main() -> int:
     manual = Manual(REPOSITORY / "docs")
     if arguments.site:
         return int(not run_site(arguments.site, manual, arguments))
-    failed = [it for it in SITES if not run_site(it, manual, arguments)]
-    return int(bool(failed) or not check_coverage(manual))
+    left_out = {} if arguments.debian else PACKAGED
+    for name in left_out:
+        say(f"Site {name} is left out, because it {NEEDS_DEBIAN}")
+    failed = [it for it in SITES if it not in left_out and not run_site(it, manual, arguments)]
+    return int(bool(failed) or not check_coverage(manual, {*PAGES} - {*left_out.values()}))
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 """The site of docs/start.md: one virtual machine with one address, behind 1:1 NAT."""
 
+import re
 import subprocess
 
 from gateway import HTTP, SSH, START, Gateway, expect_driver, network_of, one_to_one_nat
@@ -141,7 +142,7 @@ def restart(lab: OneMachine) -> None:
 
 
 def firewall(lab: OneMachine) -> None:
-    """Docker's rules break nothing. A firewall hides only the machine's own services, and `doctor` names it."""
+    """Docker's rules break nothing. A firewall hides only the machine's own services, and `doctor` has the fix."""
     lab.vm.run(DOCKER)
     lab.expect_service(OWN)
     lab.exchange(OWN, SSH)
@@ -149,7 +150,10 @@ def firewall(lab: OneMachine) -> None:
     lab.expect_service(OWN)
     lab.expect_hidden(lab.web, OWN, SSH)
     findings = lab.vm.run("holdfast doctor", codes=(0, 1, 3))
-    expect("inet guard" in findings, f"doctor does not name the firewall:\n{findings}")
+    fixes = re.findall(r"`(nft insert rule inet guard [^`]+)`", findings)
+    expect(fixes, f"doctor does not name the firewall:\n{findings}")
+    lab.vm.run("\n".join(fixes))
+    lab.exchange(OWN, SSH)
 
 
 PARTS = [check, access, renew, restart, firewall]

@@ -351,6 +351,19 @@ impl<'a> Validator<'a> {
         let targets = self.targets(inside);
         let connections = self.connections();
         let (common, inside) = (common?, inside?);
+        let full = || members.iter().filter(|it| it.ports.is_some());
+        let has_common = |it: &&Member| {
+            it.address.ip() == common.address || it.inside_address == Some(common.address)
+        };
+        if let Some(Member { name, .. }) = full().find(has_common).filter(|_| full().count() > 1) {
+            self.problem(
+                format_args!(
+                    "--common {} is the address of {name}, so it cannot move to another member",
+                    common.address
+                ),
+                "give an unused address",
+            );
+        }
         let service = Service { common, gateway, inside, targets, connections };
         let sides = service.shard_addresses(self.arguments.shards.unwrap_or(0));
         for (addresses, network) in sides.into_iter().zip([common.network, inside.network]) {

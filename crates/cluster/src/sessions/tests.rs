@@ -83,3 +83,14 @@ fn vpn_sessions_share_nat_ports_only_with_the_same_proven_identity_and_inner_add
     );
     assert_ne!(holder(5, SessionPeer { is_unproven: true, ..peer("home") }), alice);
 }
+
+#[test]
+fn unproven_sessions_count_as_one_nat_user_for_each_outer_address() {
+    let user = |outer, is_unproven| {
+        let peer = Arc::new(SessionPeer { is_unproven, ..peer(outer) });
+        Session { peer, usage: SessionUsage::default(), is_updated: false }.user()
+    };
+    assert_eq!(user("192.0.2.1:500", false), user("192.0.2.2:500", false));
+    assert_eq!(user("192.0.2.1:500", true), user("192.0.2.1:4500", true));
+    assert_ne!(user("192.0.2.1:500", true), user("192.0.2.2:500", true));
+}

@@ -6,7 +6,7 @@ const SHARED: &str = "device = 'eth0'\naddress = '198.51.100.7'\n";
 
 fn with_ports(ports: &str) -> Result<Traffic, String> {
     let text = MEMBER.replace("device = \"net_null0\"\n[inside]\ndevice = \"net_null1\"", ports);
-    let config = Config::parse(&text, Path::new("/"));
+    let config = Config::parse(&(text + &site("branch", "10.1.0.0/24")), Path::new("/"));
     config.map(|it| it.traffic.unwrap()).map_err(|problems| format!("{problems:?}"))
 }
 

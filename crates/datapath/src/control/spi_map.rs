@@ -20,7 +20,6 @@ impl<T> Default for SpiMap<T> {
 }
 
 impl<T: Copy + PartialEq> SpiMap<T> {
-    #[inline]
     pub(crate) fn get(&self, spi: Spi) -> Option<T> {
         let shard = self.0.get(shard_of(spi))?;
         let at = shard.binary_search_by_key(&spi, |(spi, _)| *spi).ok()?;

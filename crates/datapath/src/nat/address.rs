@@ -4,8 +4,10 @@
 //! in a hash index, whose entries are only hints: each is verified against the mapping itself.
 
 use crate::nat::block::{Block, NAT_BLOCK_PORTS, Occupancy, PORTS, Ports, Slot, ones};
-use crate::nat::mapping::{Endpoint, Key, Protocol, Purpose, State};
+use crate::nat::mapping::{Endpoint, Key, Others, Protocol, Purpose, State};
 use crate::nat::table::NatUsage;
+use arrayvec::ArrayVec;
+use holdfast_packet::{BURST, PackedFlow, tcp};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -47,6 +49,15 @@ pub(super) struct Address {
 #[inline(always)]
 const fn tag(hash: u64) -> u32 {
     (hash >> 48) as u32 | 1
+}
+
+/// Prefetches values that are scattered over many pages. A prefetch holds up the CPU until its page
+/// is found, so the searches overlap only in a loop that does nothing else.
+#[inline(always)]
+pub(super) fn prefetch_all<'a, T: 'a>(values: impl Iterator<Item = &'a T>) {
+    let mut all = ArrayVec::<_, BURST>::new();
+    values.for_each(|value| all.push(value));
+    all.iter().for_each(|value| holdfast_crypto::prefetch_near(*value, 1));
 }
 
 impl Address {
@@ -98,12 +109,23 @@ impl Address {
         })
     }
 
+    #[inline(always)]
+    pub(super) fn prefetch_block(&self, port: u16) {
+        holdfast_crypto::prefetch_near(&self.blocks[usize::from(port) / PORTS], 1);
+    }
+
     /// Returns a port if it is in an assigned block. It may be free.
     #[inline(always)]
     pub(super) fn port(&self, protocol: Protocol, port: u16) -> Option<Mapped<'_>> {
         let (holder, block) = self.blocks[usize::from(port) / PORTS].as_ref()?;
         let slot = &block.protocols[protocol as usize].slots[usize::from(port) % PORTS];
         Some(Mapped { address: self, block, slot, holder: *holder, protocol, port })
+    }
+
+    /// Returns the port to which a flow to this address is sent, if it is in an assigned block.
+    #[inline(always)]
+    pub(super) fn destination_of(&self, flow: PackedFlow) -> Option<Mapped<'_>> {
+        self.port(Protocol::of(flow.protocol())?, flow.key().dst_port)
     }
 
     /// Returns the ports of the block at `first` for which `select` returns a bit.
@@ -171,7 +193,7 @@ impl Address {
 pub(super) struct Mapped<'a> {
     address: &'a Address,
     block: &'a Block,
-    slot: &'a Slot,
+    pub(super) slot: &'a Slot,
     pub(super) holder: u64,
     pub(super) protocol: Protocol,
     port: u16,
@@ -186,11 +208,6 @@ impl<'a> Mapped<'a> {
     #[inline(always)]
     const fn offset(self) -> usize {
         self.port as usize % PORTS
-    }
-
-    #[inline(always)]
-    pub(super) fn prefetch(self) {
-        holdfast_crypto::prefetch_near(self.slot, 1);
     }
 
     /// Returns the address and port that remote endpoints see.
@@ -232,23 +249,71 @@ impl<'a> Mapped<'a> {
     /// Records a packet from the inner endpoint to `remote`.
     #[inline(always)]
     pub(super) fn note_request(self, remote: Endpoint, flags: u8) {
-        let (state, is_known) = (self.state(), self.remote() == remote);
-        let after = move |state: State| state.after_request(is_known, flags);
-        if after(state) != state {
-            if state.is_closed() && !after(state).is_closed() {
-                self.slot.remote.store(remote.0, Relaxed);
-            }
-            self.update(state, after);
+        let state = self.state();
+        if self.remote() != remote {
+            self.note_other_request(state, remote, flags);
+        } else if state.after_request(flags) != state {
+            self.update(state, move |state| state.after_request(flags));
         }
     }
 
     /// Records a packet from `remote` to the inner endpoint of a mapping that was found in `state`.
     #[inline(always)]
     pub(super) fn note_reply(self, state: State, remote: Endpoint, flags: u8) {
-        let is_known = self.remote() == remote;
-        if state.after_reply(is_known, flags) != state {
-            self.update(state, move |state| state.after_reply(is_known, flags));
+        if self.remote() != remote {
+            self.note_other_reply(state, remote, flags);
+        } else if state.after_reply(flags) != state {
+            self.update(state, move |state| state.after_reply(flags));
         }
+    }
+
+    #[inline(never)]
+    fn note_other_request(self, state: State, remote: Endpoint, flags: u8) {
+        let after = |state: State| state.after_request(flags);
+        if self.change_others(|it| it.changed(remote, after)) {
+            self.update(state, State::active);
+        } else if flags & tcp::FLAG_RST != 0 {
+            // The inner endpoint refuses a stranger, who must not keep the port occupied.
+        } else if flags & tcp::FLAG_SYN != 0 && state.is_closed() {
+            self.slot.remote.store(remote.0, Relaxed);
+            self.update(state, after);
+        } else if self.change_others(|it| it.with(remote)?.changed(remote, after)) {
+            self.update(state, State::active);
+        } else {
+            self.update(state, State::shared);
+        }
+    }
+
+    #[inline(never)]
+    fn note_other_reply(self, state: State, remote: Endpoint, flags: u8) {
+        if state.is_shared()
+            || self.change_others(|it| it.changed(remote, |state| state.after_reply(flags)))
+        {
+            self.update(state, State::active);
+        }
+    }
+
+    /// Returns the word that holds the mapping's further TCP connections, if it can have any.
+    fn others(self) -> Option<&'a AtomicU32> {
+        let has_others = self.protocol == Protocol::Tcp && !self.state().is_for(Purpose::Target);
+        has_others.then(|| &self.ports().targets[self.offset()])
+    }
+
+    /// Changes the further TCP connections, and returns whether `change` applied to them.
+    fn change_others(self, change: impl Fn(Others) -> Option<Others>) -> bool {
+        let Some(word) = self.others() else { return false };
+        for _ in 0..UPDATES_MAX {
+            let old = word.load(Relaxed);
+            let Some(Others(new)) = change(Others(old)) else { break };
+            if new == old {
+                return true;
+            }
+            if word.compare_exchange(old, new, Relaxed, Relaxed).is_ok() {
+                self.mark_changed();
+                return true;
+            }
+        }
+        false
     }
 
     /// Changes the flags of the mapping that was `seen`, unless it has expired meanwhile.
@@ -256,7 +321,10 @@ impl<'a> Mapped<'a> {
     fn update(self, seen: State, after: impl Fn(State) -> State) {
         for _ in 0..UPDATES_MAX {
             let state = self.state();
-            if state == State::FREE || state.without_flags() != seen.without_flags() {
+            if state == State::FREE
+                || after(state) == state
+                || state.without_flags() != seen.without_flags()
+            {
                 return;
             }
             if self.replace(state, after(state)) {
@@ -329,15 +397,20 @@ impl<'a> Mapped<'a> {
         occupancy.search_from.store(0, Relaxed);
     }
 
+    fn timeout_s(self, state: State, is_scarce: bool) -> u32 {
+        let timeout = |state: State| state.timeout_s(self.protocol, self.remote(), is_scarce);
+        let others = Others(self.others().map_or(0, |word| word.load(Relaxed)));
+        others.states().map(timeout).fold(timeout(state), u32::max)
+    }
+
     /// Removes the mapping if it has timed out. A packet that passes meanwhile keeps it.
-    pub(super) fn expire(self, now_s: u32) {
+    pub(super) fn expire(self, now_s: u32, is_scarce: bool) {
         let (state, active_at) = (self.state(), &self.ports().active_at[self.offset()]);
         if state != state.idle() {
             active_at.store(now_s, Relaxed);
             self.replace(state, state.idle());
         } else if state != State::FREE
-            && now_s.saturating_sub(active_at.load(Relaxed))
-                > state.timeout_s(self.protocol, self.remote())
+            && now_s.saturating_sub(active_at.load(Relaxed)) > self.timeout_s(state, is_scarce)
             && self.replace(state, State::FREE)
         {
             self.release(state);

@@ -37,7 +37,7 @@ pub(super) struct Ports {
     /// A bit for each port whose mapping has changed since it was last replicated.
     pub(super) changed: AtomicU64,
     pub(super) slots: [Slot; PORTS],
-    /// The target's address, for NAT delivery.
+    /// The target's address for NAT delivery, and otherwise a TCP mapping's `Others`.
     pub(super) targets: [AtomicU32; PORTS],
     /// The time at which the controller last found each mapping active, in seconds.
     pub(super) active_at: [AtomicU32; PORTS],

@@ -10,7 +10,7 @@
 
 use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
-use crate::nat::address::Mapped;
+use crate::nat::address::{Mapped, prefetch_all};
 use crate::nat::mapping::{Endpoint, Protocol, Purpose, State};
 use crate::nat::table::NatTable;
 use crate::nodes::classify::{InnerPacket, checked_packet};
@@ -97,13 +97,21 @@ impl<P: Port> Nodes<P> {
             let header = FastPathHeader::in_frame(buf.bytes(), own);
             found.push(header.and_then(|header| {
                 let flow = header.flow()?;
-                let mapped = tables.nat.destination_of(flow).inspect(|it| it.prefetch());
-                Some((flow, header.len, header.ttl, mapped))
+                let address = tables.nat.address(flow.key().dst);
+                let address = address.inspect(|it| it.prefetch_block(flow.key().dst_port));
+                Some((flow, header.len, header.ttl, address))
             }));
         }
+        prefetch_all(
+            found
+                .iter()
+                .flatten()
+                .filter_map(|(flow, .., address)| Some((*address)?.destination_of(*flow)?.slot)),
+        );
         let (mut outgoing, mut others) = (OutboundBurst::new(), ArrayVec::<_, BURST>::new());
         for (buf, found) in burst.drain(..).zip(&found) {
-            if let Some((flow, len, hops, Some(mapped))) = *found
+            if let Some((flow, len, hops, Some(address))) = *found
+                && let Some(mapped) = address.destination_of(flow)
                 && let Some(flow) = restored(mapped, flow)
             {
                 let opens_or_closes = flow.protocol() == ipv4::PROTOCOL_TCP
@@ -168,6 +176,9 @@ impl<P: Port> Nodes<P> {
         outgoing: &mut [OutboundPacket<P::Buf>],
     ) {
         let tables = context.tables;
+        for outbound in places.keys().filter_map(|place| self.sad.outbound(place?)) {
+            tables.nat.peers.prefetch(outbound.outer.id());
+        }
         for (place, packets) in places.over(outgoing) {
             let Some(outbound) = place.and_then(|place| self.sad.outbound(place)) else { continue };
             let spi = outbound.outer.id();

@@ -11,14 +11,15 @@
 
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;
-use crate::nat::address::{Address, Mapped};
-use crate::nat::mapping::{Key, Purpose};
+use crate::nat::address::{Address, Mapped, prefetch_all};
+use crate::nat::mapping::{Key, Protocol, Purpose};
 use crate::nat::ports::Waiter;
 use crate::nat::table::NatPeer;
 use crate::nodes::access::allows_on;
 use crate::nodes::delivery::{link, put_link};
 use crate::nodes::distribute::{DecryptedPackets, ForwardingKey, Passed};
 use crate::nodes::inner::Inner;
+use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};
@@ -33,10 +34,20 @@ use std::net::Ipv4Addr;
 enum Plan<'a> {
     Balance,
     Route,
+    /// The flow is routed, and this SA carries its replies.
+    Peer(Spi),
     /// The flow gets source NAT, and its key has this hash in the address's index.
-    Search(Key, &'a Address, u64),
-    /// The flow gets source NAT, and the index suggests this mapping.
-    Translate(Key, Mapped<'a>),
+    Search {
+        holder: u64,
+        address: &'a Address,
+        hash: u64,
+    },
+    /// The flow gets source NAT, and the index suggests this port.
+    Translate {
+        holder: u64,
+        address: &'a Address,
+        port: u16,
+    },
     /// Each packet takes the slow path.
     Examine,
 }
@@ -63,6 +74,12 @@ impl Tables {
             return Plan::Balance;
         }
         let Some(spi) = self.reply_sa(connection) else { return Plan::Examine };
+        self.nat.peers.prefetch(spi);
+        Plan::Peer(spi)
+    }
+
+    #[inline(always)]
+    fn plan_for_peer(&self, spi: Spi, connection: PackedFlow) -> Plan<'_> {
         let Some(peer) = self.nat.peer(spi).filter(|it| it.source_nat) else { return Plan::Route };
         let address = peer.address.and_then(|address| self.nat.address(address));
         let (Some(key), Some(address)) =
@@ -70,11 +87,41 @@ impl Tables {
         else {
             return Plan::Examine;
         };
-        let hash = key.hash(address.seed);
-        if let Some(hint) = address.hints(hash).first() {
-            holdfast_crypto::prefetch_near(hint, 1);
+        Plan::Search { holder: peer.holder, address, hash: key.hash(address.seed) }
+    }
+
+    /// Appends a plan for each run. Each step is a loop that prefetches what the next one reads.
+    #[inline(never)]
+    fn plan_burst<'a>(
+        &'a self,
+        runs: &Runs<ForwardingKey<PackedFlow>>,
+        plans: &mut ArrayVec<Plan<'a>, BURST>,
+    ) {
+        runs.keys().for_each(|run| self.spd.prefetch(run.connection.key().src));
+        for run in runs.keys() {
+            plans.push(self.plan(run));
         }
-        Plan::Search(key, address, hash)
+        for (plan, run) in plans.iter_mut().zip(runs.keys()) {
+            if let Plan::Peer(spi) = *plan {
+                *plan = self.plan_for_peer(spi, run.connection);
+            }
+        }
+        prefetch_all(plans.iter().filter_map(|plan| match *plan {
+            Plan::Search { address, hash, .. } => address.hints(hash).first(),
+            _ => None,
+        }));
+        for plan in plans.iter_mut() {
+            if let Plan::Search { holder, address, hash } = *plan
+                && let Some(port) = address.candidates(hash).next()
+            {
+                address.prefetch_block(port);
+                *plan = Plan::Translate { holder, address, port };
+            }
+        }
+        prefetch_all(plans.iter().zip(runs.keys()).filter_map(|(plan, run)| {
+            let Plan::Translate { address, port, .. } = *plan else { return None };
+            Some(address.port(Protocol::of(run.connection.protocol())?, port)?.slot)
+        }));
     }
 
     /// Returns the Ethernet header for packets that are routed to `destination`.
@@ -98,31 +145,21 @@ impl<P: Port> Nodes<P> {
     ) {
         let (DecryptedPackets { packets, forwarding_keys, hashes, flows }, tables) =
             (onward, context.tables);
-        forwarding_keys.keys().for_each(|it| tables.spd.prefetch(it.connection.key().src));
-        let mut plans = ArrayVec::<_, BURST>::new();
-        for key in forwarding_keys.keys() {
-            plans.push(tables.plan(key));
-        }
-        for plan in &mut plans {
-            if let Plan::Search(key, address, hash) = *plan
-                && let Some(port) = address.candidates(hash).next()
-                && let Some(mapped) = address.port(key.protocol, port)
-            {
-                mapped.prefetch();
-                *plan = Plan::Translate(key, mapped);
-            }
-        }
+        let mut plans = ArrayVec::new();
+        tables.plan_burst(forwarding_keys, &mut plans);
         let (mut count, mut packets, mut flows) = (0, packets.drain(..), flows.drain(..));
         for ((ForwardingKey { connection, has_flow }, len), (plan, hash)) in
             forwarding_keys.iter().zip(plans.iter().zip(hashes.drain(..)))
         {
             let packets = packets.by_ref().take(len);
-            if let Plan::Translate(key, mapped) = plan
+            if let Plan::Translate { holder, address, port } = *plan
+                && let Some(key) = &Key::of(holder, connection, Purpose::Source)
+                && let Some(mapped) = address.port(key.protocol, port)
                 && mapped.has_key(key)
                 && !tables.nat.has_address(key.remote.address())
                 && let Some(link) = tables.link_to(key.remote.address(), connection)
             {
-                count += self.route_mapped(context, connection, (key, *mapped), &link, packets);
+                count += self.route_mapped(context, connection, (key, mapped), &link, packets);
                 continue;
             }
             let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);

@@ -16,6 +16,8 @@ const ESTABLISHED_IDLE_S: u32 = 7_440;
 const TRANSITORY_IDLE_S: u32 = 240;
 /// The time for which a closed TCP connection keeps its port: the TIME-WAIT of a Linux server.
 const CLOSED_IDLE_S: u32 = 60;
+/// The idle timeout of DNS queries and closed TCP connections whose holder is short of ports.
+const SCARCE_IDLE_S: u32 = 3;
 
 /// A protocol that has its own space of ports. ICMP uses the echo identifier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,7 +115,7 @@ pub(super) struct State(pub(super) u64);
 impl State {
     pub(super) const FREE: Self = Self(0);
     const PURPOSE: u64 = 3 << 48;
-    /// The inner endpoint has talked to several remote endpoints, so no FIN or RST ends the mapping.
+    /// The inner endpoint has more remote endpoints than are recorded, so the longest timeout applies.
     const SHARED: u64 = 1 << 50;
     /// The remote endpoint has sent a TCP segment, and its latest one was not a reset.
     const ANSWERED: u64 = 1 << 51;
@@ -158,49 +160,116 @@ impl State {
         self.0 & flags == flags
     }
 
-    /// Returns whether the mapping's only TCP connection has ended.
-    pub(super) const fn is_closed(self) -> bool {
-        self.has(Self::CLOSED) && !self.has(Self::SHARED)
+    pub(super) const fn shared(self) -> Self {
+        Self(self.active().0 | Self::SHARED)
     }
 
-    /// Returns the state after a packet from the inner endpoint with these TCP flags. `is_known` says
-    /// whether it goes to the recorded remote endpoint.
+    pub(super) const fn is_shared(self) -> bool {
+        self.has(Self::SHARED)
+    }
+
+    pub(super) const fn is_closed(self) -> bool {
+        self.has(Self::CLOSED)
+    }
+
+    /// Returns the state after a packet from the inner endpoint, which has these TCP flags or none.
     #[inline(always)]
-    pub(super) const fn after_request(self, is_known: bool, flags: u8) -> Self {
+    pub(super) const fn after_request(self, flags: u8) -> Self {
         let bits = self.active().0;
         Self(match () {
-            () if flags & tcp::FLAG_SYN != 0 && self.is_closed() => self.without_flags().active().0,
-            () if !is_known => bits | Self::SHARED,
-            () if flags & tcp::FLAG_SYN != 0 => bits & !Self::CLOSED,
+            () if flags & (tcp::FLAG_SYN | tcp::FLAG_RST | tcp::FLAG_FIN) == 0 => bits,
             () if flags & tcp::FLAG_RST != 0 => bits | Self::CLOSED,
             () if flags & tcp::FLAG_FIN != 0 => bits | Self::INNER_FIN,
-            () => bits,
+            () if self.is_closed() => bits & !(Self::CLOSED | Self::ANSWERED),
+            () => bits & !Self::CLOSED,
         })
     }
 
     /// Returns the state after a packet to the inner endpoint. Sequence numbers are not tracked, so a
     /// reset may be forged: it only shortens the timeout until the next segment (RFC 7857, 2.2).
     #[inline(always)]
-    pub(super) const fn after_reply(self, is_known: bool, flags: u8) -> Self {
-        let (bits, is_shared) = (self.active().0, self.has(Self::SHARED));
+    pub(super) const fn after_reply(self, flags: u8) -> Self {
+        let bits = self.active().0;
         Self(match () {
-            () if !is_known && !is_shared => self.0,
-            () if flags == 0 || flags & tcp::FLAG_RST != 0 && is_shared => bits,
+            () if flags == 0 => bits,
             () if flags & tcp::FLAG_RST != 0 => bits & !Self::ANSWERED,
             () if flags & tcp::FLAG_FIN != 0 => bits | Self::ANSWERED | Self::REMOTE_FIN,
             () => bits | Self::ANSWERED,
         })
     }
 
-    pub(super) const fn timeout_s(self, protocol: Protocol, remote: Endpoint) -> u32 {
+    /// Returns the idle timeout. `is_scarce` says whether the holder is short of ports.
+    pub(super) const fn timeout_s(
+        self,
+        protocol: Protocol,
+        remote: Endpoint,
+        is_scarce: bool,
+    ) -> u32 {
         match protocol {
             Protocol::Icmp => ICMP_IDLE_S,
-            Protocol::Udp if remote.port() == DNS_PORT && !self.has(Self::SHARED) => DNS_IDLE_S,
-            Protocol::Udp => UDP_IDLE_S,
+            Protocol::Udp if remote.port() != DNS_PORT || self.is_shared() => UDP_IDLE_S,
+            Protocol::Udp if is_scarce => SCARCE_IDLE_S,
+            Protocol::Udp => DNS_IDLE_S,
+            Protocol::Tcp if self.is_shared() => ESTABLISHED_IDLE_S,
+            Protocol::Tcp if self.is_closed() && is_scarce => SCARCE_IDLE_S,
             Protocol::Tcp if self.is_closed() => CLOSED_IDLE_S,
             Protocol::Tcp if self.has(Self::ANSWERED) => ESTABLISHED_IDLE_S,
             Protocol::Tcp => TRANSITORY_IDLE_S,
         }
+    }
+}
+
+/// Up to two further TCP connections of a mapping, because hosts use one source port for several
+/// destinations. Each has 16 bits: a fingerprint of its remote endpoint above its three TCP flags of
+/// [`State`]. Members exchange these bits.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Others(pub(super) u32);
+
+impl Others {
+    const SHIFTS: [u32; 2] = [0, u16::BITS];
+    const FLAGS: u16 = 0b111;
+    const FLAGS_AT: u32 = State::ANSWERED.trailing_zeros();
+
+    fn fingerprint(remote: Endpoint) -> u16 {
+        ((remote.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16 & !Self::FLAGS)
+            .max(Self::FLAGS + 1)
+    }
+
+    const fn entry(self, shift: u32) -> u16 {
+        (self.0 >> shift) as u16
+    }
+
+    const fn state(self, shift: u32) -> State {
+        State(((self.entry(shift) & Self::FLAGS) as u64) << Self::FLAGS_AT)
+    }
+
+    const fn set(self, shift: u32, entry: u16) -> Self {
+        Self(self.0 & !(0xffff << shift) | (entry as u32) << shift)
+    }
+
+    pub(super) fn states(self) -> impl Iterator<Item = State> {
+        Self::SHIFTS
+            .into_iter()
+            .filter(move |it| self.entry(*it) != 0)
+            .map(move |it| self.state(it))
+    }
+
+    /// Changes the state of the connection to `remote`. Returns `None` if there is none.
+    pub(super) fn changed(self, remote: Endpoint, after: impl Fn(State) -> State) -> Option<Self> {
+        let own = Self::fingerprint(remote);
+        let shift = Self::SHIFTS.into_iter().find(|it| self.entry(*it) & !Self::FLAGS == own)?;
+        Some(
+            self.set(
+                shift,
+                own | (after(self.state(shift)).0 >> Self::FLAGS_AT) as u16 & Self::FLAGS,
+            ),
+        )
+    }
+
+    /// Adds a connection to `remote`. Returns `None` if both others may still be open.
+    pub(super) fn with(self, remote: Endpoint) -> Option<Self> {
+        let is_free = |shift: &u32| self.entry(*shift) == 0 || self.state(*shift).is_closed();
+        Some(self.set(Self::SHIFTS.into_iter().find(is_free)?, Self::fingerprint(remote)))
     }
 }
 

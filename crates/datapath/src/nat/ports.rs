@@ -12,7 +12,7 @@ use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::napt::{self, End, Message};
-use holdfast_packet::{Nanos, PackedFlow, PacketBuf, Port, icmp, siphash_2_4};
+use holdfast_packet::{Nanos, PackedFlow, PacketBuf, Port, icmp, siphash_2_4, tcp};
 use std::net::Ipv4Addr;
 
 /// The maximum number of packets that wait for a port on one worker. Each occupies a packet buffer.
@@ -78,6 +78,9 @@ impl<P: Port> Nodes<P> {
         let mapped = match find(peer.address).or_else(|| find(peer.previous)) {
             Some(mapped) => mapped,
             None if matches!(message, Message::Error(_)) => return Err(DropReason::NatNoMapping),
+            None if matches!(message, Message::Data(_, flags) if flags & tcp::FLAG_RST != 0) => {
+                return Err(DropReason::NatNoMapping);
+            }
             None => {
                 let address = peer.address.ok_or(DropReason::NatPortsExhausted)?;
                 let random = siphash_2_4(tables.flow_seed, now.0, connection.words()) as u32;

@@ -146,8 +146,9 @@ impl NatTable {
             if left == 0 {
                 return ControlFlow::Break(());
             }
-            if address.holder_of(first).is_some() {
-                address.mappings(first).for_each(|mapped| mapped.expire(now_s));
+            if let Some(holder) = address.holder_of(first) {
+                let is_scarce = address.usage(holder).is_low();
+                address.mappings(first).for_each(|mapped| mapped.expire(now_s, is_scarce));
                 left -= 1;
             }
             ControlFlow::Continue(1)

@@ -1,9 +1,8 @@
 //! The table of NAT peers, addresses and port blocks that the controller publishes.
 
-use crate::control::spi_map::SpiMap;
 use crate::nat::address::{Address, Mapped};
 use crate::nat::block::{NatBlock, PORTS};
-use crate::nat::mapping::{Endpoint, Protocol};
+use crate::nat::peers::Peers;
 use holdfast_ipsec::Spi;
 use holdfast_packet::PackedFlow;
 use std::collections::BTreeSet;
@@ -47,7 +46,7 @@ impl NatUsage {
 /// The state of stateful NAT. A clone has its own peers and blocks, but shares the mappings.
 #[derive(Clone, Default)]
 pub struct NatTable {
-    peers: SpiMap<NatPeer>,
+    pub(super) peers: Peers,
     peer_count: usize,
     /// The addresses that have blocks, as a hash table with linear probing that is at most half full.
     pub(super) addresses: Arc<[Option<Address>]>,
@@ -164,8 +163,7 @@ impl NatTable {
     /// Returns the port to which a flow is addressed, if it is in a block.
     #[inline(always)]
     pub(super) fn destination_of(&self, flow: PackedFlow) -> Option<Mapped<'_>> {
-        let (_, to) = Endpoint::both(flow);
-        self.address(to.address())?.port(Protocol::of(flow.protocol())?, to.port())
+        self.address(flow.key().dst)?.destination_of(flow)
     }
 
     /// Returns the holder of the block that contains a port.

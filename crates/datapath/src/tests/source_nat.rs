@@ -357,6 +357,8 @@ fn nat_mappings_on_the_previous_address_stay_in_use() {
 fn nat_timeouts_depend_on_the_protocol_and_tcp_state_also_on_a_standby() {
     let (up, down) = (|flags| (true, SERVER, flags), |flags| (false, SERVER, flags));
     let open = |rest: &[(bool, End, u8)]| [&[up(SYN), down(SYN | ACK)], rest].concat();
+    let to = |port, flags| (true, (STRANGER.0, port), flags);
+    let from = |port, flags| (false, (STRANGER.0, port), flags);
     let dns = (true, (SERVER.0, 53), 0);
     let cases = [
         (vec![up(0)], 300),
@@ -369,7 +371,11 @@ fn nat_timeouts_depend_on_the_protocol_and_tcp_state_also_on_a_standby() {
         (open(&[down(RST)]), 240),
         (open(&[down(RST), down(ACK)]), 7_440),
         (open(&[(false, STRANGER, RST)]), 7_440),
-        (open(&[(true, STRANGER, SYN), up(FIN), down(FIN)]), 7_440),
+        (open(&[up(RST), (false, STRANGER, SYN), (true, STRANGER, RST)]), 60),
+        (open(&[to(1, SYN), from(1, ACK), up(FIN), down(FIN)]), 7_440),
+        (open(&[to(1, SYN), to(1, RST)]), 7_440),
+        (open(&[to(1, SYN), to(2, SYN), from(1, FIN), to(1, FIN), to(2, RST), up(RST)]), 60),
+        (open(&[to(1, SYN), to(2, SYN), to(3, SYN), to(1, RST), to(2, RST), up(RST)]), 7_440),
         (open(&[up(RST), (true, STRANGER, SYN), (false, STRANGER, SYN | ACK)]), 7_440),
     ];
     let (mut bench, standby) = (Bench::with_source_nat(), Bench::with_source_nat());
@@ -392,6 +398,19 @@ fn nat_timeouts_depend_on_the_protocol_and_tcp_state_also_on_a_standby() {
             assert_eq!(is_idle, [false, false, true], "{packets:?}");
         }
     }
+}
+
+#[test]
+fn peer_that_is_short_of_nat_ports_gets_those_of_closed_connections_back_early() {
+    let mut bench = Bench::with_source_nat();
+    let segments =
+        |count, flags| Vec::from_iter((0..count).map(|port| tcp((CLIENT, port), SERVER, flags)));
+    assert!(bench.upload(&segments(1, RST)).is_empty(), "a reset creates no mapping");
+    bench.upload(&segments(64, SYN));
+    bench.upload(&segments(60, RST));
+    bench.expire_at(0);
+    bench.expire_at(4);
+    assert_eq!(bench.tables.nat.usage(0, INSIDE).used, 4);
 }
 
 #[test]

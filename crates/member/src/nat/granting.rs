@@ -240,7 +240,8 @@ impl Granting {
                     || connection.is_none_or(|it| it.local_maps.is_shared(address.into()))
             });
             let usable = keeper.usable(address);
-            let is_served = is_current || keeper.serves(address);
+            let is_served = is_current
+                || tunnels().filter_map(|(_, it)| it).any(|it| keeper.may_keep(it, address));
             let free = usable.without(&state.nat().taken(address)).count();
             let usage = keeper.table().usage(holder, address);
             // A peer keeps room to grow. An idle peer gives up its last block if others need it.

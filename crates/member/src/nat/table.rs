@@ -191,7 +191,9 @@ impl NatKeeper {
         let peer = NatPeer {
             holder,
             address: paired.or_else(|| self.choices(connection).next()),
-            previous: held().filter(|it| Some(*it) != paired && self.serves(*it)).last(),
+            previous: held()
+                .filter(|it| Some(*it) != paired && self.may_keep(connection, *it))
+                .last(),
             source_nat: connection.source_nat.is_on(),
         };
         if before == Some(peer) {
@@ -296,9 +298,12 @@ impl NatKeeper {
         all.filter(|it| if nat.is_on() { nat.allows(*it) } else { self.options.has_targets })
     }
 
-    /// Returns whether replies to `address` reach this member while it is the owner.
-    pub(super) fn serves(&self, address: Ipv4Addr) -> bool {
-        self.options.addresses.contains(&address) || self.options.own.contains(&Some(address))
+    /// Returns whether a connection's existing flows may stay on `address`. Hosts may grant access by
+    /// NAT address, so the connection must still allow it.
+    pub(super) fn may_keep(&self, connection: &Connection, address: Ipv4Addr) -> bool {
+        let (Options { addresses, own, .. }, nat) = (&self.options, &connection.source_nat);
+        (addresses.contains(&address) || own.contains(&Some(address)))
+            && (!nat.is_on() || nat.allows(address))
     }
 
     /// Returns the blocks of an address that peers may get.

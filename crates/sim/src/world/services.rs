@@ -69,7 +69,7 @@ pub(super) fn add(
     started: &Traffic,
     settings: &SettingMap,
 ) -> SharedConfig {
-    let mut addresses = started.addresses.clone();
+    let mut addresses = shared.addresses.take().unwrap_or_else(|| started.addresses.clone());
     for (name, setting) in settings.iter() {
         let text = std::str::from_utf8(setting.text().as_bytes()).unwrap_or_default();
         if let Some(name) = name.strip_prefix("service.") {

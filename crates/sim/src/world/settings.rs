@@ -191,6 +191,8 @@ fn read_access_option(connection: &mut Connection, line: &str) -> Option<()> {
             }
         }
         connection.allow = Some(allow.into());
+    } else if let Some(address) = line.strip_prefix("source_nat = ") {
+        connection.source_nat = holdfast_ike::SourceNat::Only(vec![address.parse().ok()?]);
     } else if let Some(list) = line.strip_prefix("remote_ts =") {
         connection.remote_ts = list.split('"').filter_map(network).collect();
     } else {

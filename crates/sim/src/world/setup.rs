@@ -145,7 +145,7 @@ pub struct Setup {
     pub source_nat: bool,
     /// Whether peers connect to a second common address.
     pub further_common: bool,
-    /// The network of members with one port. It needs `phones`, one peer and one target.
+    /// The network of members with one port. It needs `phones`, `nat`, one peer and one target.
     pub site: Option<super::Site>,
     /// The cluster's number in a system of three shards, of which the other two are emulated.
     pub shard: Option<u8>,

@@ -529,17 +529,17 @@ impl Run<'_> {
                     "{probe:?} arrived at {arrivals:?}, and the model expects one of {expected:?}"
                 ));
             }
+            for (_, ends) in arrivals.iter() {
+                let case =
+                    sender.map_or("packets from mapped hosts", |_| "packets to mapped hosts");
+                self.counts.add_many(case, usize::from(ends.local != packet.local));
+                self.counts
+                    .add_many("packets with source NAT", usize::from(ends.remote == NAT_ADDRESS));
+            }
             self.counts.add(match (sender, arrivals.first()) {
-                (Some(_), Some((_, ends))) if ends.remote == NAT_ADDRESS => {
-                    "packets with source NAT"
-                }
-                (Some(_), Some((_, ends))) if ends.local != packet.local => {
-                    "packets to mapped hosts"
-                }
-                (None, Some((_, ends))) if ends.local != packet.local => {
-                    "packets from mapped hosts"
-                }
-                (Some(_), Some((_, ends))) if ends.remote != packet.remote => {
+                (Some(_), Some((_, ends)))
+                    if ![packet.remote, NAT_ADDRESS].contains(&ends.remote) =>
+                {
                     "packets from peers mapped"
                 }
                 (Some(_), Some(_)) => "packets from peers passed",

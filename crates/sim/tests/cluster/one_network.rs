@@ -58,7 +58,7 @@ fn set_traffic(world: &mut World, is_on: bool) {
 
 fn serving(site: Site, hooks: [Hook; 3]) -> World {
     let setup = Setup { phones: true, targets: 1, shared_settings: true, ..Setup::default() };
-    let mut world = world(Setup { site: Some(site), ..setup });
+    let mut world = world(Setup { site: Some(site), nat: true, ..setup });
     run(&mut world, hooks, 1_500);
     let mut world = connect(world);
     assert_eq!(owner(&world), ONE);
@@ -76,6 +76,11 @@ fn grown(moved_by: MovedBy) -> World {
 fn set_common(world: &mut World, address: std::net::Ipv4Addr) {
     let owner = owner(world);
     change(world, owner, edit("addresses.common", Some(&address.to_string())));
+}
+
+fn ike_sas(world: &World) -> Vec<holdfast_cluster::IkeSpi> {
+    let state = world.node(owner(world)).unwrap().member().state();
+    state.ike_sas().map(|(spi, _)| spi).collect()
 }
 
 fn switch_over(world: &mut World, to: MemberId) {
@@ -142,7 +147,8 @@ fn no_other_member_uses_a_common_address_that_is_a_machines_own() {
     world.run_for_ms(2_000);
     assert_eq!(world.owner(), None);
     world.restart(ONE, false).unwrap();
-    world.run_for_ms(3_000);
+    world.run_for_ms(2_000);
+    assert_eq!(world.owner(), Some(ONE), "{:?}", status(&mut world, TWO));
     assert_serves(&mut world);
 }
 
@@ -180,7 +186,7 @@ fn ownership_returns_to_the_machine_whose_address_becomes_the_common_address() {
 fn tunnel_follows_the_public_address_to_the_new_floating_address_and_survives_a_failover() {
     for moved_by in [MovedBy::Arp, MovedBy::Hook] {
         let (mut world, hooks) = (grown(moved_by), hooks_for(moved_by));
-        let (since, ike_sa) = (world.now(), world.peers()[0].gateway_spi());
+        let (since, ike_sa) = (world.now(), ike_sas(&world));
         run(&mut world, hooks, 500);
         let now = world.now();
         world.peers_mut()[0].rekey(now);
@@ -199,7 +205,7 @@ fn tunnel_follows_the_public_address_to_the_new_floating_address_and_survives_a_
         world.switch_off(ONE);
         run(&mut world, hooks, 1_000);
         assert_serves(&mut world);
-        assert_eq!(world.peers()[0].gateway_spi(), ike_sa);
+        assert_eq!(ike_sas(&world), ike_sa);
     }
 }
 
@@ -208,7 +214,7 @@ fn tunnel_survives_if_the_public_address_moves_only_after_the_failover() {
     for to_floating in [true, false] {
         let mut world = grown(MovedBy::Hook);
         run(&mut world, [Works; 3], 1_000);
-        let ike_sa = world.peers()[0].gateway_spi();
+        let ike_sa = ike_sas(&world);
         world.switch_off(ONE);
         run(&mut world, [Hangs; 3], 2_000);
         let successor = owner(&world);
@@ -216,7 +222,7 @@ fn tunnel_survives_if_the_public_address_moves_only_after_the_failover() {
         site(&mut world).public_to = if to_floating { FLOATING } else { own };
         run(&mut world, [Works; 3], 700);
         assert_serves(&mut world);
-        assert_eq!(world.peers()[0].gateway_spi(), ike_sa);
+        assert_eq!(ike_sas(&world), ike_sa);
     }
 }
 

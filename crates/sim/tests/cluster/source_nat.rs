@@ -132,6 +132,9 @@ fn nat_flows_of_100_ms_survive_two_crashes_in_a_row_while_only_the_server_sends(
         assert_eq!(world.broken_nat_flows(&flows), 0);
         world.run_for_ms(1_000);
         assert_eq!(send(&mut world, &[0, 1, 2]), flows);
+        for _ in 0..3 {
+            open(&mut world);
+        }
         assert_invariants(&mut world);
     }
 }
@@ -277,7 +280,7 @@ fn simulator_reports_a_reply_that_reaches_the_wrong_peer_through_a_port_granted_
         world.checks().violations().iter().any(|it| it.to_string().starts_with("ReplyToWrongPeer"))
     };
     // Only the first few violations are kept, so the replies follow the first shared port.
-    for peer in [2, 1, 0].repeat(8) {
+    for peer in [[0; 8], [1; 8], [2; 8]].concat() {
         world.peers_mut()[peer].new_flows();
         set_traffic(&mut world, &[peer], Some(500));
         let is_shared = world.run_until(40, |world| !world.checks().violations().is_empty());
@@ -320,5 +323,17 @@ fn owner_announces_the_current_nat_addresses_and_answers_arp_for_them() {
         world.run_for_ms(1);
         assert_eq!(world.take_claim(address), expected);
     }
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn existing_flows_leave_a_nat_address_that_their_connection_may_no_longer_use() {
+    let mut world = configured(Setup { members: 1, ..Setup::with_source_nat() });
+    let mut flows = open(&mut world);
+    let [kept, withdrawn] = NAT_ADDRESSES;
+    set(&mut world, "connection.peers", &format!("10.77.0.0/16\nsource_nat = {kept}"));
+    flows.retain(|external, _| *external.ip() == withdrawn);
+    assert_eq!(world.broken_nat_flows(&flows), 2 * 64);
+    assert_eq!(addresses(&send(&mut world, &[0, 1, 2])), [kept]);
     assert_invariants(&mut world);
 }

@@ -7,6 +7,7 @@ from pathlib import Path
 from .failure import eventually, expect
 from .site import ROOT, Machine, Site, shell
 
+HUGEPAGES = "/sys/kernel/mm/hugepages"
 CGROUPS = Path("/sys/fs/cgroup")
 # The container may do what a virtual machine may, so that only the units' own sandboxes restrict Holdfast.
 NSPAWN = (
@@ -66,6 +67,8 @@ class Container(Machine):
             words = ["unshare", "--mount", "sh", "-ec", script]
             self.init = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.pid = eventually(self.find_systemd)
+        # Hide the hugepages that this machine may have, before the network lets any service of Holdfast start.
+        self.run(f"[ ! -d {HUGEPAGES} ] || mount -t tmpfs tmpfs {HUGEPAGES}")
         self.plug_in(self.pid)
         eventually(lambda: self.run("ip route | grep default; systemctl is-active basic.target"))
 
