@@ -219,7 +219,12 @@ impl Member {
     /// Follows a Child SA's peer to a new source address or port. If that is not possible now, the
     /// worker reports the move again.
     pub(crate) fn on_moved(&mut self, now: Nanos, spi: Spi, source: SocketAddr) {
-        if self.may_begin_exchange(now) && self.ike.update_peer_address(now, spi, source) {
+        // If the record may be out of date, even a packet above the horizon may be a replay.
+        let is_fresh = !self.state().child(spi).is_some_and(|child| child.has_retired_keys());
+        if is_fresh
+            && self.may_begin_exchange(now)
+            && self.ike.update_peer_address(now, spi, source)
+        {
             self.cx.out.event(MemberEvent::PeerMoved { spi, peer: source });
         }
     }

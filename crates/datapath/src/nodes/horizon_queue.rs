@@ -22,6 +22,7 @@ use crate::control::counters::Metric;
 use crate::control::lease::LeaseState;
 use crate::nodes::inbound::InboundPacket;
 use crate::nodes::io::Io;
+use crate::nodes::nat_rebinding::udp_source;
 use crate::state::holding::{Queues, share_of};
 use crate::state::runs::Runs;
 use crate::state::sad::Sad;
@@ -220,8 +221,14 @@ impl<P: Port> Nodes<P> {
         let share = || share_of(context.tables.flow_seed, inbound.sa.remote());
         let room = above_horizon.queues.admit(spi, free, share);
         let (mut highest, mut new) = (inbound.sa.highest_authenticated(), 0);
+        // Every packet of a slow peer may come this way, so its addresses are checked here too.
+        let (is_check_due, mut ends) = (inbound.is_source_check_due(context.now), None);
         let early = packets.iter_mut().take(room).map_while(|packet| {
             let sequence = number_if_ahead(packet)?;
+            if is_check_due && sequence > highest {
+                let start = packet.start();
+                ends = packet.buf.as_mut().and_then(|buf| udp_source(buf, start));
+            }
             new += usize::from(sequence > highest);
             highest = highest.max(sequence);
             Some(Early { since: context.now, packet: packet.take(), copy: None })
@@ -235,8 +242,7 @@ impl<P: Port> Nodes<P> {
         }
         inbound.sa.record_above_horizon(highest);
         inbound.note_waiting(above_horizon.queues.len_of(spi));
-        // The next accepted packet will reveal whether the peer's address has changed.
-        inbound.note_authentic(new, context.now, |_| None, events, context.counters);
+        inbound.note_authentic(new, context.now, |_| ends, events, context.counters);
         context.counters.add(Metric::Ahead, kept as u64);
         kept
     }

@@ -60,6 +60,16 @@ fn late_replayed_or_forged_packets_do_not_report_nat_rebinding() {
 }
 
 #[test]
+fn nat_rebinding_is_reported_for_a_packet_that_waits_for_its_horizon() {
+    let mut bench = Bench::with_encapsulation(NAT);
+    bench.install_inbound(&parameters(0, NAT), 0, 0);
+    bench.poll();
+    let sealed = [sent_from(ELSEWHERE, &bench.peer.seal(&request(1)))];
+    assert_eq!(bench.reported_peer_addresses(&sealed), [ELSEWHERE]);
+    assert_eq!(bench.reported_peer_addresses(&sealed), [], "a copy is not new");
+}
+
+#[test]
 fn newest_of_reordered_packets_determines_the_peer_address() {
     let mut bench = Bench::with_encapsulation(NAT);
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|port| bench.peer.seal(&request(port)));
