@@ -41,7 +41,7 @@ use crate::codec::{Chain, ExchangeType};
 use crate::context::{Outbox, SaContext};
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::encryption::{IvCounter, IvSource};
-use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
+use crate::sa::{IkeSa, Outstanding, Path, Pending, SaTable};
 
 /// Whether the Message ID that the peer expects next is known, lost in a stale restore, or
 /// recovered.
@@ -204,7 +204,7 @@ impl IkeSa {
 
     /// Starts probing for the Message ID that the peer expects, so that a request can be sent.
     pub(crate) fn start_search(&mut self, out: &mut Outbox, now: Nanos) {
-        self.search_round(out, 0);
+        self.search_round(out, 0, self.path);
         let pending = Pending::Search;
         let deadline = now.plus_ms(ROUND_MS);
         let message_id = last_of_round(self, 0);
@@ -237,7 +237,8 @@ impl IkeSa {
         if attempt == rounds {
             cx.out.outcomes.push_back(Outcome::MessageIdsLost(self.local_spi));
         }
-        self.search_round(cx.out, attempt);
+        let other = self.alternative_path(cx.settings).filter(|_| attempt % 2 == 1);
+        self.search_round(cx.out, attempt, other.unwrap_or(self.path));
         let message_id = last_of_round(self, attempt);
         if let Some(outstanding) = &mut self.outstanding {
             (outstanding.attempt, outstanding.message_id) = (attempt, message_id);
@@ -246,12 +247,11 @@ impl IkeSa {
         Some(())
     }
 
-    fn search_round(&mut self, out: &mut Outbox, attempt: u32) {
+    fn search_round(&mut self, out: &mut Outbox, attempt: u32, path: Path) {
         let (first, last) = (self.window.next_request(), last_of_round(self, attempt));
         if self.recovery.searched.replace(last) != Some(last) {
             out.step.dirty.insert(self.local_spi);
         }
-        let path = self.path;
         let known = Some(&self.recovery.first_probe).filter(|messages| !messages.is_empty());
         if let Some(messages) = known {
             out.send(path, messages);

@@ -74,6 +74,15 @@ impl Context {
         })
     }
 
+    /// Returns whether a switchover would cut off the peers, because a sample of them all connect to
+    /// this member's own address and no hook would move them.
+    pub(crate) fn are_peers_tied_here(&self) -> bool {
+        let own = self.config.traffic.as_ref().and_then(Traffic::own_endpoint);
+        let Some(own) = own.filter(|_| !self.is_moved_by_hook()) else { return false };
+        let mut children = self.replica.state().children().take(limits::HEALTH_PEERS_LOOKED_AT);
+        children.len() > 0 && children.all(|it| it.parameters.local == own)
+    }
+
     /// Returns whether a hook, and not ARP, moves the floating addresses.
     pub(crate) fn is_moved_by_hook(&self) -> bool {
         self.config.addresses().is_some_and(|it| it.moved_by == MovedBy::Hook)

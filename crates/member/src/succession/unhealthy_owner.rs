@@ -39,6 +39,9 @@ impl Succession {
             {
                 return None;
             }
+            if fault.is_partial() && cx.are_peers_tied_here() {
+                return None;
+            }
             let is_better = |id: &MemberId| {
                 let fitness = self.fitness_of(now, *id);
                 let is_fit = fitness.is_some_and(|it| it.is_fit());

@@ -2,7 +2,7 @@
 
 use super::settings::{change, edit};
 use super::*;
-use holdfast_member::{AddressHook, Input, MovedBy};
+use holdfast_member::{AddressHook, Input, MovedBy, Resources};
 use holdfast_sim::world::{FLOATING, Impairment, Network, RunState, Site};
 
 const ALL: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
@@ -238,6 +238,33 @@ fn peer_that_only_receives_is_found_after_a_hook_has_moved_the_public_address() 
     world.send_from_target(0, client);
     world.run_for_ms(10);
     assert_eq!(world.peers()[0].calls(), 1);
+}
+
+#[test]
+fn idle_peer_is_found_at_the_floating_address_after_all_members_have_restarted() {
+    let mut world = grown(MovedBy::Arp);
+    set_traffic(&mut world, false);
+    world.run_for_ms(200);
+    let before = ike_sas(&world);
+    ALL.into_iter().for_each(|id| world.switch_off(id));
+    site(&mut world).public_to = FLOATING;
+    ALL.into_iter().for_each(|id| world.restart(id, true).unwrap());
+    world.run_for_ms(3_000);
+    assert_eq!((owner(&world), ike_sas(&world)), (ONE, before));
+    set_traffic(&mut world, true);
+    assert_serves(&mut world);
+}
+
+#[test]
+fn degraded_owner_gives_way_only_once_its_peers_could_follow() {
+    let mut world = grown(MovedBy::Arp);
+    world.set_resources(ONE, Resources { out_of_descriptors: true, ..Resources::default() });
+    world.run_for_ms(3_000);
+    assert_serves(&mut world);
+    site(&mut world).public_to = FLOATING;
+    world.run_for_ms(1_000);
+    assert_ne!(owner(&world), ONE);
+    assert_serves(&mut world);
 }
 
 #[test]

@@ -269,10 +269,11 @@ fn idle_peer_gives_its_last_nat_ports_to_a_peer_that_needs_them() {
 
 #[test]
 fn simulator_reports_a_reply_that_reaches_the_wrong_peer_through_a_port_granted_twice() {
-    let mut world = connected(Setup {
+    let mut world = configured(Setup {
         mutation: Some(holdfast_sim::Mutation::NatPortsForgotten),
         ..Setup::with_source_nat()
     });
+    set(&mut world, "nat.addresses", &NAT_ADDRESSES[0].to_string());
     let flows: Flows = (0..2).flat_map(|_| open(&mut world)).collect();
     crash_owner(&mut world);
     world.run_for_ms(1_000);
@@ -280,7 +281,7 @@ fn simulator_reports_a_reply_that_reaches_the_wrong_peer_through_a_port_granted_
         world.checks().violations().iter().any(|it| it.to_string().starts_with("ReplyToWrongPeer"))
     };
     // Only the first few violations are kept, so the replies follow the first shared port.
-    for peer in [[0; 8], [1; 8], [2; 8]].concat() {
+    for peer in [0, 1, 2].repeat(8) {
         world.peers_mut()[peer].new_flows();
         set_traffic(&mut world, &[peer], Some(500));
         let is_shared = world.run_until(40, |world| !world.checks().violations().is_empty());

@@ -107,7 +107,7 @@ impl Fault {
             }
             Self::Descriptors => "raise the member's limit on open files (LimitNOFILE)",
             Self::ForeignAddress => {
-                "set `addresses.common` and any `nat.addresses` to unused addresses with `holdfast config edit`"
+                "set `addresses.common` and any `nat.addresses` to unused addresses with `holdfast config apply FILE`"
             }
             Self::NoHook => {
                 "install /etc/holdfast/hooks.d/move-address on the member, and start holdfast-hooks"
