@@ -41,7 +41,13 @@ pub(super) fn open(
         _ if !sides.contains(&Side::Outside) => Some("the inside port receives no ESP".to_owned()),
         Driver::AfPacket => Some("outside.driver selects it".to_owned()),
         Driver::AfXdp => interface.attach_xdp(&mut queues).map(|()| None).map_err(failed)?,
-        Driver::Auto if resets_for_xdp(name) => Some("XDP would reset this NIC's link".to_owned()),
+        // It passes the program on to a virtual function, whose frames our sockets would reject.
+        Driver::Auto if has_driver(name, &["hv_netvsc"]) => {
+            Some("AF_XDP would miss the frames of accelerated networking".to_owned())
+        }
+        Driver::Auto if has_driver(name, &RESET_FOR_XDP) => {
+            Some("XDP would reset this NIC's link".to_owned())
+        }
         Driver::Auto => interface.attach_xdp(&mut queues).err().map(|error| error.to_string()),
     };
     let driver = if obstacle.is_some() { "af_packet" } else { "af_xdp" };
@@ -52,9 +58,9 @@ pub(super) fn open(
     Ok((interface, queues, claims))
 }
 
-fn resets_for_xdp(interface: &str) -> bool {
+fn has_driver(interface: &str, names: &[&str]) -> bool {
     let driver = fs::read_link(format!("/sys/class/net/{interface}/device/driver"));
-    driver.is_ok_and(|driver| RESET_FOR_XDP.iter().any(|name| driver.ends_with(name)))
+    driver.is_ok_and(|driver| names.iter().any(|name| driver.ends_with(name)))
 }
 
 pub(super) fn statistics(interface: &Interface) -> PortStatistics {

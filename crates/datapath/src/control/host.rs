@@ -8,6 +8,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+/// The clouds' metadata services that are not link-local: Azure's WireServer and Alibaba Cloud's.
+/// They would take a translated peer for the machine itself.
+const METADATA_SERVICES: [Ipv4Addr; 2] =
+    [Ipv4Addr::new(168, 63, 129, 16), Ipv4Addr::new(100, 100, 100, 200)];
+/// The port that stays open there, because Azure's DNS server has the same address.
+const PORT_DNS: u16 = 53;
+
 /// The facts that divide traffic between the gateway and the machines that it runs on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostTable {
@@ -33,13 +40,15 @@ pub struct ConnectionNetworks {
 }
 
 impl Tables {
-    /// Returns whether a peer's flow leads to a cluster port of a member's machine.
+    /// Returns whether a peer's flow leads to a cluster port of a member's machine, or to a cloud's
+    /// metadata service.
     #[inline]
     pub(crate) fn is_closed(&self, flow: &Flow) -> bool {
         self.host.as_ref().is_some_and(|host| {
-            host.cluster_ports.contains(&flow.ports().1)
-                && matches!(flow.protocol(), PROTOCOL_TCP | PROTOCOL_UDP)
-                && host.machines.contains(&flow.addresses().1)
+            let (address, port) = (flow.addresses().1, flow.ports().1);
+            let is_cluster = host.cluster_ports.contains(&port) && host.machines.contains(&address);
+            let is_metadata = METADATA_SERVICES.iter().any(|it| *it == address) && port != PORT_DNS;
+            (is_cluster || is_metadata) && matches!(flow.protocol(), PROTOCOL_TCP | PROTOCOL_UDP)
         })
     }
 }

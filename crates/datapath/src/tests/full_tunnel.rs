@@ -217,6 +217,9 @@ fn peers_reach_the_members_machines_on_a_shared_interface_but_not_the_cluster_po
         (HOST, 7_000, None),
         (BEYOND, 7_000, Some(GATEWAY_MAC)),
         (Ipv4Addr::new(169, 254, 0, 7), 80, None),
+        (Ipv4Addr::new(168, 63, 129, 16), 80, None),
+        (Ipv4Addr::new(168, 63, 129, 16), 53, Some(GATEWAY_MAC)),
+        (Ipv4Addr::new(100, 100, 100, 200), 80, None),
     ] {
         let whole = frame::udp_packet(CLIENT, 1, to, port, &[0; 16]);
         let mut first_fragment = whole.clone();
