@@ -136,6 +136,20 @@ impl<S: Source> Rig<S> {
         );
         let outside = vlan.map_or("[outside]".to_owned(), |id| format!("[outside]\nvlan = {id}"));
         cluster.change_settings(|text| {
+            // The only option of targets is NAT delivery, which cannot serve an IPv6 address.
+            let is_kept = |line: &&str| {
+                target_options.is_empty()
+                    || !["service = ", "inside_ipv6 = "].iter().any(|it| line.starts_with(it))
+            };
+            let without_v6 = |line: &str| match line.split_once(", ") {
+                Some((v4, v6))
+                    if !target_options.is_empty() && v4.contains("_ts = ") && v6.contains("::") =>
+                {
+                    format!("{v4}]\n")
+                }
+                _ => line.to_owned(),
+            };
+            let text: String = text.split_inclusive('\n').filter(is_kept).map(without_v6).collect();
             text.replace("memory_mb = 64\nidle = \"adaptive\"", &dpdk)
                 .replace("[outside]", &outside)
                 .replace("[[target]]\n", &format!("[[target]]\n{target_options}"))
