@@ -16,7 +16,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = ROUTING;
+pub const LEVEL: u32 = CONTAINMENT;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -48,6 +48,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (HORIZON_KINDS, "short failovers for clients that refuse rekeys, full rate from idle"),
         (NAT, "source NAT, map_local, one network for both sides, addresses that a hook moves"),
         (ROUTING, "route-based tunnels, BGP, traffic between tunnels, an MTU for each connection"),
+        (CONTAINMENT, "`cluster revoke`, witnesses without keys, post-quantum replication, PPKs"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -155,6 +156,10 @@ pub const NAT: u32 = 23;
 /// The cluster feature level that introduces route-based tunnels, replicated BGP sessions, traffic
 /// between tunnels, and the MTU and MSS of a connection.
 pub const ROUTING: u32 = 24;
+
+/// The cluster feature level that introduces revoked certificates, secrets that witnesses cannot
+/// read, ML-KEM between members, ML-KEM-1024 and post-quantum pre-shared keys.
+pub const CONTAINMENT: u32 = 25;
 
 /// The cluster-wide options that were added after [`SETTINGS`], each with the level from which
 /// every member can parse it.
