@@ -13,7 +13,7 @@ const SYSTEM_DIRS: &[&str] = &["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed=PKG_CONFIG_PATH");
-    println!("cargo::rustc-check-cfg=cfg(dpdk)");
+    println!("cargo::rustc-check-cfg=cfg(dpdk, asan)");
     if let Some(directory) = output(&["pkg-config", "--variable=libdir", "libdpdk"]) {
         println!("cargo::rustc-cfg=dpdk");
         if !is_system_dir(&directory) {

@@ -10,7 +10,6 @@ use aes_gcm::aead::consts::{U12, U16};
 use aes_gcm::aead::{AeadInOut, KeyInit};
 use aes_gcm::{Aes128Gcm, Aes256Gcm, AesGcm};
 use chacha20poly1305::ChaCha20Poly1305;
-use subtle::ConstantTimeEq;
 use zeroize::Zeroize;
 
 use crate::algorithm::{AeadAlgorithm, DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
@@ -18,6 +17,7 @@ use crate::encrypt_then_mac::EtmKey;
 use crate::gmac::Gmac;
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
+use crate::verdict::tags_match;
 use crate::{CryptoError, Level};
 
 type Aes192Gcm = AesGcm<aes::Aes192, U12>;
@@ -213,14 +213,14 @@ impl AeadKey {
         let is_authentic = data.len() as u64 <= DATA_LEN_MAX
             && match &self.0 {
                 #[cfg(target_arch = "x86_64")]
-                Cipher::Vectors(key) => key.run(false, nonce, aad, data).ct_eq(tag).into(),
+                Cipher::Vectors(key) => tags_match(&key.run(false, nonce, aad, data), tag),
                 #[cfg(target_arch = "x86_64")]
-                Cipher::Lanes(key) => key.run(false, nonce, aad, data).ct_eq(tag).into(),
+                Cipher::Lanes(key) => tags_match(&key.run(false, nonce, aad, data), tag),
                 Cipher::Aes128(cipher) => opens(&**cipher, nonce, aad, data, tag),
                 Cipher::Aes192(cipher) => opens(&**cipher, nonce, aad, data, tag),
                 Cipher::Aes256(cipher) => opens(&**cipher, nonce, aad, data, tag),
                 Cipher::ChaCha20(cipher) => opens(&**cipher, nonce, aad, data, tag),
-                Cipher::Gmac(gmac) => gmac.tag(nonce, aad, data).ct_eq(tag).into(),
+                Cipher::Gmac(gmac) => tags_match(&gmac.tag(nonce, aad, data), tag),
                 Cipher::Composed(_) | Cipher::Placeholder => false,
             };
         if is_authentic {

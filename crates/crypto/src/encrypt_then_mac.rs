@@ -14,12 +14,12 @@ use ctr::Ctr32BE;
 use hmac::{Hmac, KeyInit, Mac};
 use sha1::Sha1;
 use sha2::{Sha256, Sha384, Sha512};
-use subtle::ConstantTimeEq;
 
 use crate::block::{BLOCK_LEN, BlockCipher};
 use crate::etm_suite::{CTR_NONCE_LEN, Composition, Parts};
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
+use crate::verdict::tags_match;
 use crate::{CbcKey, CryptoError, IntegrityAlgorithm, Level, SecretBytes};
 
 /// The label for deriving the key that generates CBC IVs. It is shorter than any message that ESP
@@ -166,7 +166,7 @@ fn open_one(
     let mut authentic = false;
     mac.sign(&[header, iv, data, behind], |whole| {
         let expected = whole.get(..icv.len()).unwrap_or_default();
-        authentic = !expected.is_empty() && expected.ct_eq(icv).into();
+        authentic = !expected.is_empty() && tags_match(expected, icv);
     });
     if authentic { cipher.decrypt(iv, data) } else { Err(CryptoError::NotAuthentic) }
 }
@@ -269,4 +269,4 @@ impl Authenticator {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -3,10 +3,10 @@
 use hmac::Hmac;
 use sha1::Sha1;
 use sha2::{Sha256, Sha384, Sha512};
-use subtle::ConstantTimeEq;
 
 use crate::CryptoError;
 use crate::prf::hmac;
+use crate::verdict::tags_match;
 
 /// An integrity algorithm, named after its IKEv2 transform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,8 +78,7 @@ impl IntegrityAlgorithm {
     /// # Errors
     /// Returns [`CryptoError::NotAuthentic`] if the ICV does not match or has the wrong length.
     pub fn verify(self, key: &[u8], parts: &[&[u8]], icv: &[u8]) -> Result<(), CryptoError> {
-        let authentic: bool =
-            icv.len() == self.icv_len() && self.sign(key, parts).ct_eq(icv).into();
+        let authentic = icv.len() == self.icv_len() && tags_match(&self.sign(key, parts), icv);
         if authentic { Ok(()) } else { Err(CryptoError::NotAuthentic) }
     }
 }

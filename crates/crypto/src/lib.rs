@@ -85,6 +85,7 @@ mod selection;
 mod self_test;
 #[cfg(target_arch = "x86_64")]
 mod simd;
+mod verdict;
 
 pub use aead::AeadKey;
 pub use algorithm::{AeadAlgorithm, DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
@@ -101,6 +102,8 @@ pub use prf::PrfAlgorithm;
 pub use random::Random;
 pub use secret::SecretBytes;
 pub use selection::{Engine, self_test};
+#[cfg(feature = "valgrind")]
+pub use simd::valgrind;
 
 /// Prefetches the first `lines` cache lines of `value` into the L2 cache, without waiting for them.
 ///

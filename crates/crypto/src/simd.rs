@@ -18,7 +18,7 @@
 //! * Calls into functions with target features. A [`GcmKey`] cannot be created on a CPU that lacks
 //!   an instruction of its vector width.
 //! * The test-only `emulation` module, which runs the VAES kernels on any CPU with wide enough
-//!   vectors.
+//!   vectors, and the `valgrind` module, which marks secrets for the constant-time check.
 //!
 //! The kernels run in constant time: no branch or address depends on keys or data, only on lengths
 //! and on which packets share a key. Values left in registers and on the stack are not wiped.
@@ -42,12 +42,16 @@ mod same_sa_run;
 mod schedule;
 mod single;
 mod upcoming;
+#[cfg(feature = "valgrind")]
+pub mod valgrind;
 mod wide;
 mod width;
 mod words;
 
 pub(crate) use blocks::{prefetch_for_write, prefetch_l1, prefetch_l2};
 pub(crate) use chacha::ChaChaKey;
+#[cfg(test)]
+pub(crate) use encrypt_then_mac::write_icvs;
 pub(crate) use encrypt_then_mac::{CbcHmac, Vectors, run as run_etm};
 pub(crate) use gcm_key::GcmKey;
 pub(crate) use job::{Expanded, Job, Keyed};

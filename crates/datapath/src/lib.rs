@@ -86,6 +86,7 @@ mod nat;
 mod nodes;
 mod sharing;
 mod state;
+mod sync;
 mod trunk;
 mod worker;
 

@@ -21,6 +21,7 @@ use super::job::{Expanded, Job};
 use super::width::{Wide, Width};
 use crate::Level;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
+use crate::verdict::declassify;
 use blocks::{BLOCK_LEN, Halves, LANES, States, key_stream};
 use poly1305::tags;
 
@@ -238,7 +239,7 @@ fn write_or_verify_tag<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
         return true;
     }
     let differing = u128::from_ne_bytes(tag) ^ u128::from_ne_bytes(*job.tag());
-    let ok = std::hint::black_box(differing) == 0;
+    let ok = declassify(std::hint::black_box(differing) == 0);
     job.opened(ok);
     ok
 }

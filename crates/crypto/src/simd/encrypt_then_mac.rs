@@ -34,6 +34,7 @@ use super::blocks::prefetch_l2;
 use super::schedule::{RoundKeys, expand};
 use super::width::{Lanes, Wide, Width, has_vector_aes};
 use crate::etm_suite::{Composition, EtmPacket};
+use crate::verdict::declassify;
 use crate::{IntegrityAlgorithm, Level};
 use decrypt::decrypt;
 use encrypt::{Pairs, Singles, encrypt};
@@ -312,7 +313,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
             let differing = icv.iter().zip(expected).fold(0, |differing, (word, expected)| {
                 differing | (u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(*expected))
             });
-            job.ok = std::hint::black_box(differing) == 0;
+            job.ok = declassify(std::hint::black_box(differing) == 0);
         }
     }
 
@@ -488,4 +489,12 @@ fn run_batch<K: Vectors>(jobs: &mut [EtmPacket<'_, K>], seals: bool) {
 fn kind_of<K: Vectors>(job: &EtmPacket<'_, K>) -> Option<Kind> {
     let kind = job.key.vectors()?.kind;
     job.data_len(kind.composition).map(|_| kind)
+}
+
+/// Runs only the HMAC kernels on packets of one key and length, because published HMAC vectors do
+/// not have the format of a packet.
+#[cfg(test)]
+pub(crate) fn write_icvs<K: Vectors>(keys: &CbcHmac, jobs: &mut [EtmPacket<'_, K>]) {
+    let (order, count) = (std::array::from_fn(|at| at as u16), jobs.len());
+    Packets { jobs, kind: keys.kind, order, count }.hash::<true>();
 }

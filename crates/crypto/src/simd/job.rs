@@ -7,6 +7,7 @@ use super::chacha::ChaChaKey;
 use super::width::{HalfKey, Key, Width};
 use crate::Level;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
+use crate::verdict::declassify;
 
 /// A packet's AEAD key, which may have been expanded for the SIMD code of one vector width.
 pub(crate) trait Expanded {
@@ -70,6 +71,6 @@ pub(super) fn finish<J: Job>(job: &mut J, tag: __m128i) {
         }
     } else {
         let differing = _mm_xor_si128(tag, load_block(job.tag()));
-        job.opened(_mm_testz_si128(differing, differing) == 1);
+        job.opened(declassify(_mm_testz_si128(differing, differing) == 1));
     }
 }

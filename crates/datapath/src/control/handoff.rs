@@ -13,14 +13,14 @@
 mod tests;
 
 use crate::nodes::classify::InnerPacket;
+use crate::sync::{AtomicU32, Consumer, Producer, RingBuffer, fence};
 use arrayvec::ArrayVec;
 use crossbeam::utils::CachePadded;
 use holdfast_ipsec::Spi;
 use holdfast_packet::BURST;
-use rtrb::{Consumer, Producer, RingBuffer};
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering, fence};
+use std::sync::atomic::Ordering;
 
 /// The maximum number of workers. Each has one bit in the 32-bit word (doorbell) that signals
 /// handed-off packets to another worker.

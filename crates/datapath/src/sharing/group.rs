@@ -3,14 +3,13 @@
 
 use super::batch::Batch;
 use crate::control::handoff::{WORKERS_MAX, bits};
-use crossbeam::atomic::AtomicCell;
+use crate::sync::{AtomicBool, AtomicCell, AtomicU32};
 use crossbeam::utils::CachePadded;
 use holdfast_crypto::AeadBurst;
 use holdfast_packet::PacketBuf;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU32};
 
 /// The number of batches that one worker can have in one direction. Each has a bit in a word.
 pub(super) const SLOTS: u32 = u32::BITS;
