@@ -84,6 +84,18 @@ impl Session {
         Ok(session)
     }
 
+    /// Returns packets that end the connections of a record, even if it is out of date.
+    ///
+    /// A reset needs the exact sequence number. These packets make the neighbour send that number,
+    /// and a session that lacks the connection answers with the reset.
+    pub fn probes(config: &Config, record: &[u8]) -> Vec<Vec<u8>> {
+        let record = Record::decode(Nanos::ZERO, record).unwrap_or_default();
+        let mut packets = Vec::new();
+        let mut wire = Wire { config, timestamp: record.timestamp_ceiling, packets: &mut packets };
+        record.connections.into_iter().for_each(|connection| connection.tcp.probe(&mut wire));
+        packets
+    }
+
     /// Returns the settings in force.
     pub const fn config(&self) -> &Config {
         &self.config

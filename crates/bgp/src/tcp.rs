@@ -302,6 +302,12 @@ impl Tcp {
         }
     }
 
+    /// Sends a keep-alive probe (RFC 9293, 3.8.4), which the neighbour must acknowledge.
+    pub(crate) fn probe(mut self, wire: &mut Wire<'_>) {
+        self.unacknowledged = self.unacknowledged.wrapping_sub(1);
+        self.emit(wire, FLAG_ACK, 0..0);
+    }
+
     /// Returns the number of queued bytes within the neighbour's window.
     fn allowed(&self) -> usize {
         self.queue.len().min(self.remote_window.into())

@@ -263,7 +263,14 @@ impl Bgp {
 
     /// Removes every session.
     pub(crate) fn clear(&mut self) -> Vec<Effect> {
-        take(self).sessions.iter().filter_map(|(id, it)| dropped(id, Arc::clone(it))).collect()
+        let mut effects = Vec::new();
+        for (session, it) in take(self).sessions.iter() {
+            effects.extend(dropped(session, Arc::clone(it)));
+            if it.record.is_established {
+                effects.push(Effect::BgpConnectionLost { session, state: it.record.state.clone() });
+            }
+        }
+        effects
     }
 
     fn put<'a>(

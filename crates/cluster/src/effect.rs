@@ -87,6 +87,13 @@ pub enum Effect {
         /// thread.
         routes: std::sync::Arc<crate::BgpSession>,
     },
+    /// An established BGP session was removed without its neighbour's knowledge.
+    BgpConnectionLost {
+        /// The ID of the BGP session.
+        session: u64,
+        /// The last [`crate::BgpRecord::state`] in this log, which may be out of date.
+        state: Vec<u8>,
+    },
     /// A peer's NAT ports changed. Read them from [`crate::State::nat`].
     NatPortsChanged {
         /// The peer that has or had the ports.

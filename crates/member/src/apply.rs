@@ -185,6 +185,7 @@ impl Member {
             Effect::BgpRoutesChanged { session, prefixes } => {
                 tables.routing.on_learned(TunnelId(session), prefixes)
             }
+            Effect::BgpConnectionLost { session, state } => self.speaker.on_lost(session, state),
             Effect::BgpRoutesDropped { session, routes } => {
                 tables.routing.on_session_replaced(TunnelId(session));
                 cx.out.push(Output::Discard(Discarded::new("BGP routes", routes)));

@@ -26,7 +26,7 @@ use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use crate::routing::{Routing, TunnelId};
-use holdfast_bgp::Cease;
+use holdfast_bgp::{Cease, Session};
 use holdfast_cluster::{Bgp, BgpChange, Command, Mutation, level, mutated};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_ipsec::Spi;
@@ -46,6 +46,8 @@ pub(crate) struct Speaker {
     secret: SecretBytes,
     /// The number of established sessions that have ended on this member.
     resets: u64,
+    /// The last records of the connections that a retirement of all keys has removed from the log.
+    lost: BTreeMap<u64, Vec<u8>>,
     running: Running,
 }
 
@@ -103,7 +105,7 @@ impl Speaker {
     pub(crate) fn new(seed: &[u8; 32]) -> Self {
         let secret = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast bgp"]);
         let secret = SecretBytes::new(secret.as_bytes().to_vec());
-        Self { secret, resets: 0, running: Running::default() }
+        Self { secret, resets: 0, lost: BTreeMap::new(), running: Running::default() }
     }
 
     /// Forgets everything that is not committed. The sessions continue from their records.
@@ -116,6 +118,14 @@ impl Speaker {
         match take(&mut self.running.stage) {
             Stage::Proposed(batch) if !refused => self.running.stage = Stage::Applied(batch),
             _ => self.running = Running::default(),
+        }
+    }
+
+    /// Remembers a connection that the neighbour still has, so that this member can end it.
+    pub(crate) fn on_lost(&mut self, id: u64, record: Vec<u8>) {
+        self.lost.insert(id, record);
+        if self.lost.len() > limits::UNCLOSED_MAX {
+            self.lost.pop_first();
         }
     }
 
@@ -155,6 +165,9 @@ impl Speaker {
             batch.created += 1;
         }
         let peering = peerings.entry(neighbour.id).or_insert_with(|| {
+            if let Some(record) = self.lost.get(&neighbour.id) {
+                unclosed.keep(neighbour.id, Session::probes(&neighbour.config, record));
+            }
             let unique = [neighbour.id, facts.now.0].map(u64::to_le_bytes);
             let seed =
                 PrfAlgorithm::HmacSha256.prf(self.secret.as_bytes(), &[unique.as_flattened()]);
@@ -164,7 +177,11 @@ impl Speaker {
                 seed.as_bytes().first_chunk().copied().unwrap_or_default(),
             )
         });
-        let repeat_at = unclosed.send(facts.now, neighbour.id, batch);
+        if peering.session.is_established() {
+            self.lost.remove(&neighbour.id);
+            unclosed.forget(neighbour.id);
+        }
+        let repeat_at = unclosed.send(facts.now, neighbour, batch);
         peering.visit(facts, neighbour, shares, batch).min(repeat_at)
     }
 }

@@ -44,10 +44,10 @@ pub(super) const ROUTING_WAIT_MS: u64 = 10;
 pub(super) const CATCH_UP_MS: u64 = 5_000;
 
 /// The number of ended sessions whose last segments wait for their tunnel to come back.
-pub(super) const UNCLOSED_MAX: usize = 1_024;
+pub(super) const UNCLOSED_MAX: usize = holdfast_cluster::limits::BGP_SESSIONS_MAX;
 
-/// How often those segments are sent. The first may arrive before the peer has installed its SA.
-pub(super) const CLOSE_SENDS: u8 = 3;
+/// How often those segments are sent at most. They are lost until the tunnel has been rekeyed.
+pub(super) const CLOSE_SENDS: u8 = 30;
 
 /// The time between two of those transmissions.
 pub(super) const CLOSE_INTERVAL_MS: u64 = 300;

@@ -1,8 +1,9 @@
-//! Closes the TCP connections that ended while their tunnel was down.
+//! Closes the TCP connections that ended while their tunnel or the whole cluster was down.
 //!
 //! After a short outage, such as a reauthentication, the neighbour still has the old connection. It
 //! would refuse a new one until its next KEEPALIVE is answered with a reset.
 
+use super::neighbour::Neighbour;
 use super::{Batch, limits};
 use crate::routing::TunnelId;
 use holdfast_packet::Nanos;
@@ -28,11 +29,17 @@ impl Unclosed {
         self.0.insert(id, Closing { packets, sends_left: limits::CLOSE_SENDS, due: Nanos::ZERO });
     }
 
-    /// Adds the segments for a tunnel that is up to `batch`, and returns when they are next due.
-    pub(super) fn send(&mut self, now: Nanos, id: u64, batch: &mut Batch) -> Nanos {
+    /// Notes that the neighbour has accepted a new connection.
+    pub(super) fn forget(&mut self, id: u64) {
+        self.0.remove(&id);
+    }
+
+    /// Adds the segments for a neighbour to `batch`, and returns when they are next due.
+    pub(super) fn send(&mut self, now: Nanos, to: &Neighbour<'_>, batch: &mut Batch) -> Nanos {
+        let (id, tunnel) = (to.id, to.tunnel.map(|_| TunnelId(to.id)));
         let Some(closing) = self.0.get_mut(&id) else { return Nanos::MAX };
         if closing.due <= now {
-            batch.packets.extend(closing.packets.iter().map(|it| (Some(TunnelId(id)), it.clone())));
+            batch.packets.extend(closing.packets.iter().map(|it| (tunnel, it.clone())));
             closing.due = now.plus_ms(limits::CLOSE_INTERVAL_MS);
             closing.sends_left -= 1;
         }

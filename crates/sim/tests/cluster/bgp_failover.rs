@@ -62,7 +62,9 @@ fn bgp_tables_agree_after_repeated_failovers_while_routes_change() {
 
 #[test]
 fn bgp_sessions_survive_random_faults() {
-    for seed in seeds(8).map(|number| 1_002 + 5 * number) {
+    // Quiet neighbours after one and after two restarts of the cluster.
+    let restarts = [7_601_192, 7_601_827];
+    for seed in seeds(8).map(|number| 1_002 + 5 * number).chain(restarts) {
         let failures = run_bgp(&Plan::new(seed), false).failures;
         assert!(failures.is_empty(), "holdfast-sim --seed {seed}: {failures:?}");
     }

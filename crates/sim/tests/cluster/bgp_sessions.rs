@@ -335,7 +335,8 @@ fn bgp_sessions_start_again_after_a_power_loss_of_the_whole_cluster() {
     let mut site = usual();
     MEMBERS.into_iter().for_each(|id| site.world.kill(id));
     MEMBERS.into_iter().for_each(|id| site.world.restart(id, true).unwrap());
-    site.wait("new sessions", |site| site.routers.iter().all(|it| it.tables.ups == 2));
+    let ms = site.wait("new sessions", |site| site.routers.iter().all(|it| it.tables.ups == 2));
+    assert!(ms < 3_000, "the neighbours waited {ms} ms for their next KEEPALIVE");
     site.wait("the route", |site| site.route(0) == Some(A));
     site.assert_resets([1; 3]);
 }
