@@ -4,7 +4,7 @@ use super::setup::{COMMON, peer_setup};
 use super::{Checks, Peer, RunState, Setup, Violation, World, traffic_of};
 use holdfast_bgp::testing::{Audit, Tables};
 use holdfast_bgp::{IpNet, Path};
-use holdfast_cluster::{Bgp, BgpSession, Owner, State};
+use holdfast_cluster::{Bgp, BgpSession, Configuration, Owner, State};
 use holdfast_ike::{BgpPeering, Link, Routing};
 use holdfast_member::{BgpConfig, MemberConfig};
 use holdfast_packet::Nanos;
@@ -43,6 +43,8 @@ pub(super) struct Auditor {
     /// The highest log index that any member has applied, and the sessions at that index.
     applied: u64,
     committed: Bgp,
+    /// The members at that index, unless they are still the first ones.
+    members: Option<Configuration>,
     /// The ID of the session of each link address.
     ids: BTreeMap<IpAddr, u64>,
     audit: Audit,
@@ -59,6 +61,7 @@ impl Auditor {
         }
         if state.applied() > self.applied {
             (self.applied, self.committed) = (state.applied(), state.bgp().clone());
+            self.members = state.membership().configuration().cloned();
         }
     }
 
@@ -103,7 +106,10 @@ impl World {
     #[must_use]
     pub fn bgp_difference(&self) -> Option<String> {
         let running = self.nodes().filter(|(_, node)| node.run_state() == RunState::Running);
-        let has_routes = |id: &_| !self.config.witnesses.contains(id) && !self.leaving.contains(id);
+        let has_routes = |id: &_| {
+            !self.config.witnesses.contains(id)
+                && self.bgp.members.as_ref().is_none_or(|members| members.contains(*id))
+        };
         for (id, node) in running.filter(|(id, _)| has_routes(id)) {
             let sessions = node.member().state().bgp().sessions();
             let sessions: BTreeMap<_, _> = sessions.map(|(_, it)| (neighbour(it), it)).collect();

@@ -434,6 +434,7 @@ impl Peer {
         if let Some(spi) = self.sending {
             // Fails only if the same operation is already in progress.
             let _ = self.ike().ike().delete_child(now, spi);
+            self.routing.iter_mut().for_each(|routing| routing.deletions += 1);
         }
     }
 

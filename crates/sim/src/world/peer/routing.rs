@@ -13,6 +13,8 @@ pub(super) struct Routing {
     unaudited: Vec<Vec<u8>>,
     /// The times at which the peer began the logins that succeeded.
     logins: Vec<Nanos>,
+    /// The number of times that the peer has deleted its Child SA, which ends its tunnel.
+    pub(super) deletions: usize,
     due: Nanos,
 }
 
@@ -23,7 +25,7 @@ impl Routing {
         let config = config(client.to_bits(), link_of(client), HUB);
         let mut router = Router::new(Nanos::ZERO, config, seed);
         router.announce(IpAddr::V4(client).into(), Path::default());
-        Self { router, unaudited: Vec::new(), logins: Vec::new(), due: Nanos::ZERO }
+        Self { router, unaudited: Vec::new(), logins: Vec::new(), deletions: 0, due: Nanos::ZERO }
     }
 
     pub(super) fn deadline(&self) -> Option<Nanos> {
@@ -54,7 +56,7 @@ impl Peer {
     /// Returns how often a peer with BGP has had to set up its tunnel again.
     #[must_use]
     pub fn reconnections(&self) -> usize {
-        self.routing.as_ref().map_or(0, |routing| routing.logins.len().saturating_sub(1))
+        self.routing.as_ref().map_or(0, |it| it.logins.len().saturating_sub(1) + it.deletions)
     }
 
     pub(crate) fn take_unaudited(&mut self) -> Option<Vec<u8>> {
