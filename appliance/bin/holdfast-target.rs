@@ -3,6 +3,7 @@
 use clap::Parser;
 use holdfast::agent::{self, StateFile};
 use holdfast::common::log::Log;
+use holdfast::common::opener;
 use holdfast::common::os::forbid_core_dumps;
 use holdfast::common::pki::CredentialFiles;
 use holdfast::common::preflight::{self, Checked};
@@ -37,6 +38,10 @@ fn main() -> ExitCode {
             agent::restore(config);
             ExitCode::SUCCESS
         }),
+        (Some(TargetCommand::OpenFiles(arguments)), _) => match opener::run(&arguments) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => exit_with_error(&error, FAILURE),
+        },
         (None, Some(config)) => with(&config, |config| {
             let _log = Log::start(&config.log);
             match agent::run(config) {

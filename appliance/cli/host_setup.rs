@@ -191,6 +191,18 @@ pub fn missing_nics(shards: &[Config], root: &Path) -> Vec<String> {
     nics.filter(|nic| !root.join(nics::DEVICES).join(nic).exists()).collect()
 }
 
+/// Returns the device files through which DPDK opens the configured NICs that are bound to vfio.
+pub(super) fn vfio_groups(config: &Config, root: &Path) -> Vec<PathBuf> {
+    let Some(traffic) = &config.traffic else { return Vec::new() };
+    let others = traffic.dpdk.devices.iter().chain(traffic.local.iter().map(|it| &it.device));
+    let all = nics_of(traffic).chain(others.flat_map(|device| nics::addresses_of(device)));
+    let groups = all.filter_map(|nic| {
+        let group = fs::read_link(root.join(nics::DEVICES).join(nic).join("iommu_group")).ok()?;
+        Some(root.join("dev/vfio").join(group.file_name()?))
+    });
+    groups.filter(|device| device.exists()).collect()
+}
+
 /// Describes what the configured NICs need and no host preparation step can provide, such as
 /// firmware.
 #[must_use]

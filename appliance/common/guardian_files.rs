@@ -10,9 +10,13 @@
 //! its end does not prove a crash, and both sides would have to reconnect.
 
 use crate::common::durable::{self, Survives};
+use crate::common::handover::User;
 use crate::common::life_locks::LifeLocks;
+use crate::common::log;
 use crate::common::vm_rollback::KernelLog;
 use crate::config::files::{STATE_BYTES_MAX, read_plain};
+use crate::config::opener;
+use rustix::fs::{XattrFlags, setxattr};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -20,6 +24,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// The daemon process that the crash monitor watches, and the members to notify if it dies. Fields
 /// may only be added.
@@ -71,6 +76,23 @@ impl WatchInfo {
     }
 }
 
+/// Lets the packaged guardian's user read and write a file or socket of the daemon, as its owner
+/// and its group may. This takes an ACL, because the control socket's group is the operator's choice.
+pub(crate) fn admit_guardian(path: &Path) {
+    static GUARDIAN: LazyLock<Option<User>> =
+        LazyLock::new(|| opener::socket().and_then(|_| User::named("holdfast-guardian").ok()));
+    let Some(guardian) = *GUARDIAN else { return };
+    // The format of linux/posix_acl_xattr.h: a version, then each entry's tag, access and ID.
+    let [owner, user, group, mask, others] = [0x01_u32, 0x02, 0x04, 0x10, 0x20];
+    let (version, rw) = (2, 0o6 << 16);
+    let entries = [owner | rw, user | rw, group | rw, mask | rw, others];
+    let words = [version].into_iter().chain(entries.into_iter().flat_map(|it| [it, guardian.uid]));
+    let acl: Vec<u8> = words.flat_map(u32::to_le_bytes).collect();
+    if let Err(error) = setxattr(path, "system.posix_acl_access", &acl, XattrFlags::empty()) {
+        log::warn!(%error, "cannot give the guardian access to {}; put `member.socket` on a file system with ACLs", path.display());
+    }
+}
+
 /// Returns the path of the lock file of the daemon with this control socket.
 pub(crate) fn lock_file_path(socket: &Path) -> PathBuf {
     sibling_path(socket, "life")
@@ -114,6 +136,7 @@ impl GuardianHandle {
         // An existing file belongs to an earlier process.
         let _none = fs::remove_file(sibling_path(socket, "charge"));
         let locks = LifeLocks::create(&lock_file_path(socket), process)?;
+        admit_guardian(&lock_file_path(socket));
         locks.hold()?;
         let process = format!("{process:x}");
         let kernel_log_from = KernelLog::end().ok();
@@ -156,6 +179,7 @@ impl GuardianHandle {
             (sibling_path(&self.socket, "charge"), sibling_path(&self.socket, "charge-new"));
         let text = serde_json::to_vec(&info)?;
         durable::replace_with(&path, &unfinished, 0o666, Survives::ProcessCrash, |file| {
+            admit_guardian(&unfinished);
             file.write_all(&text)
         })?;
         self.written = info;

@@ -7,6 +7,7 @@ use holdfast_packet::MacAddr;
 use memmap2::{Mmap, MmapMut};
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
+use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 use socket2::{MsgHdr, SockAddr, SockRef};
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -338,6 +339,33 @@ pub fn lock_memory() -> io::Result<()> {
     // Remove the limit first, or allocations would fail once it is reached.
     setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None })?;
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
+}
+
+/// A limit on the capabilities of this process's threads. A thread can change only its own, and
+/// DPDK starts threads that run none of our code, so a signal handler makes the change.
+#[derive(Debug)]
+pub(crate) struct CapabilityLimit(());
+
+impl CapabilityLimit {
+    /// This signal is not queued, and DPDK's TAP driver takes the real-time signals.
+    const SIGNAL: libc::c_int = libc::SIGURG;
+
+    pub(crate) fn new(kept: CapabilitySet) -> io::Result<Self> {
+        let (kept, inheritable) = (kept & capabilities(None)?.permitted, CapabilitySet::empty());
+        let sets = CapabilitySets { effective: kept, permitted: kept, inheritable };
+        let limit = move || {
+            let _seen_by_sender = set_capabilities(None, sets);
+        };
+        // SAFETY: the handler makes one system call, and neither allocates, locks nor panics.
+        unsafe { signal_hook::low_level::register(Self::SIGNAL, limit) }?;
+        Ok(Self(()))
+    }
+
+    /// Asks a thread to drop the other capabilities, and does not wait for that.
+    pub(crate) fn apply_to(&self, thread: i32) {
+        // SAFETY: the call takes no pointers, and reaches only this process, which has a handler.
+        unsafe { libc::syscall(libc::SYS_tgkill, std::process::id(), thread, Self::SIGNAL) };
+    }
 }
 
 /// Makes glibc merge small blocks when they are freed, and not in bulk during a later allocation.

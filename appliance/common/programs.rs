@@ -108,6 +108,9 @@ pub enum TargetCommand {
         "holdfast-target renew --conclude --config /etc/holdfast-target/target.toml",
     ])]
     Renew(TargetRenewArguments),
+    /// Open the files that the configuration names for the agent on standard input.
+    #[command(hide = true)]
+    OpenFiles(super::opener::OpenerArguments),
     /// Remove the network settings that a crashed agent left behind, so that the host uses ARP
     /// again.
     #[command(after_help = examples!["holdfast-target restore --config /etc/holdfast-target/target.toml"])]

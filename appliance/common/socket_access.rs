@@ -9,6 +9,7 @@
 //! setgid directory, from which the socket inherits its group. If there is no such directory, the
 //! daemon calls `chown` instead.
 
+use crate::common::handover::{Pinned, User};
 use crate::config::Member;
 use mio::net::UnixListener;
 use std::fs::{self, DirBuilder, Permissions};
@@ -66,19 +67,28 @@ pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
 /// # Errors
 /// Fails if the socket's directory cannot be created, or if a group cannot enter it and it contains
 /// other files.
-pub fn prepare(member: &Member) -> io::Result<()> {
+pub(crate) fn prepare(member: &Member, user: User) -> io::Result<()> {
+    let path = member.socket.parent().unwrap_or(Path::new("/"));
+    let dir = Pinned::directory(path, user)?;
+    if dir.metadata()?.uid() != user.uid && !has_other_files(&dir.path(), &member.socket)? {
+        chown(dir.path(), Some(user.uid), None)?;
+    }
     let groups = [Access::Full, Access::ReadOnly].map(|access| group_of(member, access).0);
     // The daemon repeats the lookup and logs why it failed.
     for group in groups.into_iter().filter_map(|name| find_group(name).ok()) {
-        let dir = member.socket.parent().unwrap_or(Path::new("/"));
-        create_private_dir(dir)?;
-        allow_group_in_dir(dir, &member.socket, group)?;
-        let own = group_dir(dir, group);
-        create_private_dir(&own)?;
-        chown(&own, None, Some(group))?;
-        fs::set_permissions(&own, Permissions::from_mode(0o2700))?;
+        allow_group_in_dir(&dir.path(), &member.socket, group)?;
+        let own = Pinned::directory(&group_dir(path, group), user)?;
+        own.give_to(User { gid: group, ..user })?;
+        fs::set_permissions(own.path(), Permissions::from_mode(0o2700))?;
     }
     Ok(())
+}
+
+/// Returns whether the control socket's directory contains anything that is not the daemon's.
+fn has_other_files(dir: &Path, socket: &Path) -> io::Result<bool> {
+    let own = [socket.file_name().unwrap_or_default().as_encoded_bytes(), b"group-"];
+    let mut names = fs::read_dir(dir)?.flatten().map(|entry| entry.file_name());
+    Ok(names.any(|name| !own.iter().any(|own| name.as_encoded_bytes().starts_with(own))))
 }
 
 /// Creates a directory that only its Unix owner can access, unless it exists.
@@ -202,15 +212,12 @@ pub(crate) fn allow_group_in_dir(dir: &Path, socket: &Path, group: u32) -> io::R
         // each socket has its own group.
         return fs::set_permissions(dir, Permissions::from_mode(0o711));
     }
-    let own = socket.file_name().unwrap_or_default().as_encoded_bytes();
-    for entry in fs::read_dir(dir)? {
-        if !entry?.file_name().as_encoded_bytes().starts_with(own) {
-            let what = format!(
-                "the group cannot enter the directory {}, and holdfastd does not change the permissions of a directory that contains other files; put the control socket in a directory of its own",
-                dir.display()
-            );
-            return Err(io::Error::new(ErrorKind::PermissionDenied, what));
-        }
+    if has_other_files(dir, socket)? {
+        let what = format!(
+            "the group cannot enter the directory {}, and holdfastd does not change the permissions of a directory that contains other files; put the control socket in a directory of its own",
+            socket.parent().unwrap_or(dir).display()
+        );
+        return Err(io::Error::new(ErrorKind::PermissionDenied, what));
     }
     chown(dir, None, Some(group))?;
     fs::set_permissions(dir, Permissions::from_mode(0o710))

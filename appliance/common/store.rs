@@ -297,6 +297,14 @@ pub fn force_quorum(dir: &Path, config: &Config) -> Result<ForcedQuorum, StoreEr
     Ok(forced)
 }
 
+/// Runs a command's `work` on a stopped member's data directory, with the daemon's write access.
+pub(crate) fn as_owner<T: Send>(
+    dir: &Path,
+    work: impl FnOnce() -> Result<T, StoreError> + Send,
+) -> Result<T, StoreError> {
+    super::handover::as_owner(dir, work).map_err(StoreError::io(dir))?
+}
+
 fn lock(dir: &Path) -> Result<File, StoreError> {
     let path = dir.join(LOCK);
     let mut options = OpenOptions::new();

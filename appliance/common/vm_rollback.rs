@@ -5,15 +5,15 @@
 //! it reseeds its random number generator and logs that, so this module reads the kernel log.
 
 use crate::common::os::{CONTROLLER_PRIORITY, set_realtime_priority};
+use crate::config::files;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
-use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 /// The kernel log device, which returns one record per read (Documentation/ABI/testing/dev-kmsg).
-const KERNEL_LOG: &str = "/dev/kmsg";
+pub(crate) const KERNEL_LOG: &str = "/dev/kmsg";
 
 /// The message that `drivers/char/random.c` logs when the VM generation ID changes, since Linux
 /// 5.18.
@@ -38,7 +38,7 @@ impl RollbackDetector {
     /// Starts a thread that follows the kernel log and calls `then` when it reports a rollback or
     /// clone.
     pub(crate) fn listen(&self, then: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        let mut log = File::open(KERNEL_LOG)?;
+        let mut log = files::open(KERNEL_LOG.as_ref())?;
         log.seek(SeekFrom::End(0))?;
         let reported = Arc::clone(&self.0);
         let listen = move || {
@@ -69,8 +69,8 @@ pub(crate) struct KernelLog {
 impl KernelLog {
     /// Opens the kernel log at the record with the sequence number `first`, or else at its end.
     pub(crate) fn open(first: Option<u64>) -> io::Result<Self> {
-        let mut file =
-            File::options().read(true).custom_flags(libc::O_NONBLOCK).open(KERNEL_LOG)?;
+        let mut file = files::open(KERNEL_LOG.as_ref())?;
+        rustix::fs::fcntl_setfl(&file, rustix::fs::OFlags::NONBLOCK)?;
         if first.is_none() {
             file.seek(SeekFrom::End(0))?;
         }

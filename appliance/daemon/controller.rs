@@ -57,6 +57,7 @@ use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::auth::radius::RadiusSockets;
 use crate::daemon::auth::radius_disconnect::DisconnectListener;
 use crate::daemon::health_checks::Checker;
+use crate::daemon::platform::privileges;
 use crate::daemon::platform::sd_notify::{READY_ANYWAY_MS, ServiceManager};
 use crate::daemon::resolver::Resolver;
 use crate::daemon::settings::{SettingsReader, Task};
@@ -312,6 +313,9 @@ impl Controller {
         };
         if let Err(error) = self.rollback.listen(end_lease) {
             log::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
+        }
+        if let Err(error) = privileges::drop_after_start(&self.parts.config) {
+            log::error!(%error, "cannot drop the capabilities that only the start of holdfastd needs");
         }
         let outcome = self.run_loop();
         // Whatever the outcome, the workers must stop serving the common address.

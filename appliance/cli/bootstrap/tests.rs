@@ -268,7 +268,9 @@ fn cluster_new_gives_members_on_one_machine_their_own_paths_and_units() {
     ] {
         assert!(unit.contains(line), "{line}\n{unit}");
     }
-    assert!(!unit.contains("/etc/holdfast/") && !unit.contains(".service"), "{unit}");
+    for of_first_member in ["/etc/holdfast/", "holdfast-host", "holdfast-guardian"] {
+        assert!(!unit.contains(of_first_member), "{unit}");
+    }
 }
 
 #[test]

@@ -4,11 +4,14 @@ use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::host_setup::{self, HostError, Step, drop_in};
 use crate::cli::shards::{configs, one_config};
+use crate::common::handover::{self, User};
+use crate::common::opener::{self, OpenerArguments};
 use crate::common::programs::examples;
 use crate::common::socket_access;
 use clap::Subcommand;
 use serde_json::json;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
@@ -48,9 +51,15 @@ pub(super) enum HostCommand {
     /// unencrypted. A running daemon adds them again.
     #[command(after_help = examples!["holdfast host remove-routes"])]
     RemoveRoutes,
-    /// Prepare the group ownership of the control sockets, which holdfastd has no privilege to set.
+    /// Open the files that the configuration names for the service on standard input.
     #[command(hide = true)]
-    Sockets {
+    OpenFiles(OpenerArguments),
+    /// Prepare the ownership of the daemon's data directory, control sockets and NICs.
+    #[command(hide = true, alias = "sockets")]
+    HandOver {
+        /// The daemon's user, if that is not the caller.
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
         /// This member's configuration file.
         #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
         config: PathBuf,
@@ -83,7 +92,15 @@ pub(super) fn run(command: HostCommand, shard: Option<u8>) -> Outcome {
             })?;
             Answer::new("This machine has no routes to peers.".to_owned(), &json!({ "done": true }))
         }
-        HostCommand::Sockets { config } => sockets(&config, shard),
+        HostCommand::OpenFiles(arguments) => {
+            opener::run(&arguments).map_err(|error| {
+                Fault::failure(error, "let holdfast-files.socket run this command")
+            })?;
+            Answer::new(String::new(), &json!({}))
+        }
+        HostCommand::HandOver { user, config } => {
+            hand_over(&config, shard.unwrap_or(0), user.as_deref())
+        }
     }
 }
 
@@ -136,11 +153,29 @@ fn refused(error: &HostError) -> Fault {
     Fault::failure(error, next_action)
 }
 
-/// Prepares the group ownership of the daemon's control sockets.
-fn sockets(file: &Path, shard: Option<u8>) -> Outcome {
-    // Each unit prepares only its own sockets, because the other daemons may be running.
-    let config = one_config(file, Some(shard.unwrap_or(0)))?;
-    socket_access::prepare(&config.member).map_err(|error| {
+/// Gives the daemon's user what the daemon cannot take for itself.
+fn hand_over(file: &Path, shard: u8, user: Option<&str>) -> Outcome {
+    // Each unit prepares only its own shard, because the other daemons may be running.
+    let config = one_config(file, Some(shard))?;
+    let user = user.map(User::named).transpose();
+    let user = user.map_err(|error| Fault::failure(error, "run `systemd-sysusers`"))?;
+    if let Some(user) = user {
+        let failed = |path: &Path, error| {
+            let what = format!("cannot give {} to the daemon's user: {error}", path.display());
+            Fault::failure(what, "correct that, and restart holdfastd")
+        };
+        for device in host_setup::vfio_groups(&config, Path::new("/")) {
+            chown(&device, Some(user.uid), None).map_err(|error| failed(&device, error))?;
+        }
+        // The data directory of a further shard is within that of shard 0.
+        for dir in config.member.data_dir.ancestors().take(if shard == 0 { 1 } else { 2 }) {
+            if file.starts_with(dir) {
+                return Err(failed(dir, io::Error::other("it contains the configuration file")));
+            }
+            handover::data_directory(dir, user).map_err(|error| failed(dir, error))?;
+        }
+    }
+    socket_access::prepare(&config.member, user.unwrap_or_else(User::current)).map_err(|error| {
         Fault::failure(error, "check member.socket_group and member.read_group; until this is fixed, only root can use the control socket")
     })?;
     Answer::new(String::new(), &json!({ "file": file }))

@@ -165,7 +165,7 @@ fn summary(list: &StoreList) -> String {
 
 /// Checks the Raft log of a stopped member.
 fn check_store(directory: &Path) -> Outcome {
-    let checked = store::check(directory).map_err(|error| {
+    let checked = store::as_owner(directory, || store::check(directory)).map_err(|error| {
         Fault::failure(error, "check the path and make sure that holdfastd is stopped; if the log is damaged, replace the member with `holdfast cluster replace`")
     })?;
     let torn = checked.torn_tail.is_some();

@@ -11,6 +11,7 @@ const NAMES: &[(&str, &str)] = &[
     ("agent::members_file", "holdfast::target::links"),
     ("agent::system", "holdfast::target::system"),
     ("common::ab_update::watch", "holdfast::system::watch"),
+    ("common::guardian_files", "holdfast::guardian"),
     ("common::journal", "holdfast::records"),
     ("common::listening", "holdfast::listening"),
     ("common::log", "holdfast::log"),

@@ -200,6 +200,14 @@ fn joined<'a>(sections: impl Iterator<Item = &'a str>) -> Zeroizing<String> {
 
 /// Atomically replaces a file's content, and keeps its owner, group and permissions.
 fn replace(path: &Path, content: &str) -> Result<(), PkiError> {
+    crate::common::handover::as_owner(path.parent().unwrap_or(path), || {
+        replace_target(path, content)
+    })
+    .map_err(|source| PkiError::File { path: path.to_owned(), source })?
+}
+
+/// Replaces the file to which `path` leads.
+fn replace_target(path: &Path, content: &str) -> Result<(), PkiError> {
     let file = |source| PkiError::File { path: path.to_owned(), source };
     let path = &fs::canonicalize(path).map_err(file)?;
     let before = fs::metadata(path).map_err(file)?;

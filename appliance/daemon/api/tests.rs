@@ -178,8 +178,9 @@ fn control_socket_inherits_its_group_from_a_setgid_directory() {
     let (socket_group, read_group) = (group.clone(), group);
     let data_dir = directory.to_owned();
     let member = Member { id: 1, data_dir, socket: path.clone(), socket_group, read_group };
-    crate::common::socket_access::prepare(&member).unwrap();
-    crate::common::socket_access::prepare(&member)
+    let user = crate::common::handover::User::current();
+    crate::common::socket_access::prepare(&member, user).unwrap();
+    crate::common::socket_access::prepare(&member, user)
         .expect("the preparation can be repeated at each start");
     let made = directory.join(format!("group-{own}"));
     assert_eq!(fs::metadata(&made).unwrap().mode() & 0o7777, 0o2700);

@@ -76,6 +76,7 @@ impl EventLoop {
                 Ok(()) => {}
             }
         }
+        crate::common::guardian_files::admit_guardian(socket);
         Ok(server)
     }
 

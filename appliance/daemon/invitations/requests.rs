@@ -9,7 +9,7 @@ use crate::common::audit::{AuditRecord, AuditResult, clipped};
 use crate::common::joining::token::{SecretDigest, digest_of, name_of};
 use crate::common::joining::{BY_HAND, Grant, INVITE_AGAIN, Invite, JoinError, Request, Response};
 use crate::common::pki::{self, CaKey, Holder, Pin, pin_of};
-use crate::config::{MEMBERS_MAX, now_unix_s};
+use crate::config::{MEMBERS_MAX, files, now_unix_s};
 use holdfast_api::{ChangeMembers, FailureKind, NewMember, RequestKind};
 use holdfast_cluster::{
     Claim, Invitation, InvitationCommand, InvitationError, InvitationStep, InvitedRole, MemberId,
@@ -18,6 +18,7 @@ use holdfast_cluster::{
 use holdfast_member::{OperatorReply, OperatorRequest};
 use holdfast_pki::ItemKind;
 use serde_json::{Value, json};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 /// The longest time for which a token is valid.
@@ -302,7 +303,9 @@ impl Session<'_> {
             })?;
             (certificate, None)
         };
-        let gateway_ca_key = (ca_key.is_some() && gateway_ca.exists())
+        let is_absent =
+            || files::open(&gateway_ca).is_err_and(|it| it.kind() == ErrorKind::NotFound);
+        let gateway_ca_key = (ca_key.is_some() && !is_absent())
             .then(|| read(&gateway_ca, ItemKind::Keys))
             .transpose()?;
         Ok(Grant {

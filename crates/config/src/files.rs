@@ -1,5 +1,6 @@
 //! Reads files and streams up to a size limit, so that a wrong path costs neither time nor memory.
 
+use crate::opener;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -33,6 +34,17 @@ const STREAM_BUFFER_BYTES: u64 = 64 * KIB;
 /// for the group.
 const SECRET_FORBIDDEN_MODE: u32 = 0o027;
 
+/// Opens a file for reading. A packaged service that may not do so asks its [`opener`].
+///
+/// # Errors
+/// Returns the system's error, or the opener's.
+pub fn open(path: &Path) -> io::Result<File> {
+    File::open(path).or_else(|error| match (error.kind(), opener::socket()) {
+        (io::ErrorKind::PermissionDenied, Some(socket)) => opener::open(&socket, path),
+        _ => Err(error),
+    })
+}
+
 /// Reads a file of at most `max_bytes`.
 ///
 /// # Errors
@@ -51,7 +63,7 @@ pub(crate) fn read_bounded(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<
 pub(crate) fn read_secret(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, String> {
     let name = path.display();
     let named = |error: io::Error| format!("{name}: {error}");
-    let file = File::open(path).map_err(named)?;
+    let file = open(path).map_err(named)?;
     let metadata = file.metadata().map_err(named)?;
     if !metadata.is_dir() && metadata.permissions().mode() & SECRET_FORBIDDEN_MODE != 0 {
         return Err(format!(
@@ -66,7 +78,7 @@ pub(crate) fn read_secret(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u
 /// # Errors
 /// Returns the system's error, or [`io::ErrorKind::FileTooLarge`] with the limit.
 pub fn read(path: &Path, max_bytes: u64) -> io::Result<Zeroizing<Vec<u8>>> {
-    read_open(&File::open(path)?, max_bytes)
+    read_open(&open(path)?, max_bytes)
 }
 
 /// Reads a file of at most `max_bytes` that holds no secret, or whose copy needs no wiping.

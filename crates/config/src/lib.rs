@@ -39,6 +39,7 @@ mod local_maps;
 mod mapped_ports;
 mod nat;
 mod networks;
+pub mod opener;
 mod overlaps;
 pub mod packet_memory;
 mod peers;

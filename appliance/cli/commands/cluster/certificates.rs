@@ -160,6 +160,13 @@ pub(super) fn renew(shards: &Shards, arguments: &RenewArguments) -> Outcome {
         Fault::failure(error, "give this member's configuration file with --config")
     })?;
     let cluster = &config.cluster;
+    // A truncated file was completed from the daemon's copy, which must not decide what root writes.
+    let named = crate::config::shared::Document::named_files(&arguments.config);
+    if ![&cluster.ca, &cluster.certificate, &cluster.key].iter().all(|it| named.contains(it)) {
+        let what =
+            format!("{} does not name this member's certificate files", arguments.config.display());
+        return Err(Fault::failure(what, "restore the [cluster] section of the file"));
+    }
     let files = CredentialFiles {
         ca: cluster.ca.clone(),
         certificate: cluster.certificate.clone(),

@@ -133,7 +133,8 @@ fn refuse_witness(config: &Config) -> Result<(), Fault> {
 /// Rewrites the stopped member's log. `next_step` ends the text of the answer.
 fn force(config: &Config, next_step: &str) -> Outcome {
     let survivor = config.member.id;
-    let forced = store::force_quorum(&config.member.data_dir, &replica_config(config, 0))
+    let (dir, replica) = (&config.member.data_dir, replica_config(config, 0));
+    let forced = store::as_owner(dir, || store::force_quorum(dir, &replica))
         .map_err(|error| {
             Fault::failure(error, "make sure that holdfastd is stopped, and check the Raft log with `holdfast store check`")
         })?;

@@ -11,7 +11,7 @@ use crate::{Config, ConfigError, sections, shards, text};
 use holdfast_cluster::SettingMap;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
@@ -75,6 +75,35 @@ impl Document {
             respell("cluster", cluster, Spelling::Released).ok()?;
         }
         Some(Self { directory, shard, own, shared: SettingMap::new(), with_files: BTreeSet::new() })
+    }
+
+    /// Returns the files that a member's or an agent's configuration file names, and the CA's key
+    /// beside the CA's certificate. Of a damaged file, only the local sections count. Their saved
+    /// copy never counts, because the daemon writes it.
+    #[must_use]
+    pub fn named_files(path: &Path) -> Vec<PathBuf> {
+        let bytes = files::read(path, CONFIG_BYTES_MAX).unwrap_or_default();
+        let parsed = table(&bytes).or_else(|| {
+            let own = own_lines(&bytes);
+            table(&own).or_else(|| table(&own[..=own.iter().rposition(|it| *it == b'\n')?]))
+        });
+        let mut whole = Value::Table(parsed.unwrap_or_default());
+        let directory = path.parent().unwrap_or(Path::new("."));
+        let file = |value: &Value| Some(directory.join(value.as_str()?));
+        let of_cluster = |option: &str| file(whole.get("cluster")?.get(option)?);
+        let mut named =
+            Vec::from_iter(["ca", "certificate", "key"].into_iter().filter_map(of_cluster));
+        named.extend(of_cluster("ca").map(|ca| ca.with_file_name("ca.key")));
+        let mut values = vec![&whole];
+        while let Some(value) = values.pop() {
+            values.extend(value.as_array().into_iter().flatten());
+            for (option, value) in value.as_table().into_iter().flatten() {
+                named.extend(option.ends_with("_file").then(|| file(value)).flatten());
+                values.push(value);
+            }
+        }
+        wipe(&mut whole);
+        named
     }
 
     /// Keeps a copy of the member-local sections of a valid file in the data directory.
