@@ -30,7 +30,7 @@ make_packages() {
   (
     cd "$work/holdfast"
     mkdir programs man
-    install -t programs "$programs"/{holdfastd,holdfast,holdfast-target}
+    install -t programs "$programs"/{holdfastd,holdfast,holdfast-target,holdfast-witness}
   )
   cp -r appliance/dist/ansible "$work/holdfast/"
   copy_manual "$work/holdfast/manual"

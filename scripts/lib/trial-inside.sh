@@ -7,11 +7,11 @@ told() { set +x; echo "-- $*"; set -x; }
 pid_of() { systemctl show --property=MainPID --value "$1"; }
 get() { exec 3<>"/dev/tcp/127.0.0.1/9179"; printf 'GET %s HTTP/1.1\r\n\r\n' "$1" >&3; cat <&3; exec 3>&-; }
 
-dpkg --install /out/old/*.deb
+dpkg --install /out/old/holdfast{,-target}_*.deb
 [ -s /usr/share/holdfast/ansible/roles/holdfast/tasks/main.yml ]
 getent group holdfast holdfast-read
 for unit in holdfastd holdfast-host holdfast-exporter holdfast-hooks holdfast-guardian holdfast-target \
-  holdfastd@1 holdfast-hooks@1 holdfast-guardian@1; do
+  holdfast-files@1 holdfast-target-files@1 holdfastd@1 holdfast-hooks@1 holdfast-guardian@1; do
   [ "$(systemctl is-active $unit)" = inactive ]
   systemd-analyze verify --man=no $unit.service
 done
@@ -30,13 +30,15 @@ cat >/run/records <<END
 cat /proc/$(pid_of client)/loginuid /etc/passwd >/dev/null
 printf 'SYSLOG_IDENTIFIER=holdfast-audit\nMESSAGE=native\n' | logger --journald
 seq 1000 | logger --tag holdfast-audit
-journalctl --sync
+# journald looks the unit of a sender up while that process exists.
+until [ -e /run/received ]; do sleep 0.1; done
 END
 sed -E '/^(Condition|Requires|Wants|After|ExecStartPre|Restart|Watchdog)/d; s/^Type=.*/Type=oneshot/
   s|^ExecStart=.*|ExecStart=/bin/sh -e /run/records|' /lib/systemd/system/holdfastd.service >/run/systemd/system/records.service
-systemctl start records
+systemctl start --no-block records
 for _ in $(seq 100); do journalctl --quiet --identifier holdfast-audit --grep '^1000$' && break; sleep 0.2; done
 [ "$(journalctl --quiet --identifier holdfast-audit | wc -l)" = 1001 ]
+touch /run/received
 rm /run/systemd/journald.conf.d/strict.conf
 systemctl stop client
 systemctl restart systemd-journald
@@ -128,10 +130,11 @@ for _ in $(seq 100); do holdfast status --json | grep -q 'hook broken fails' || 
 [ "$(holdfast status --json | grep -c 'hook broken fails')" = 0 ]
 told "a failing ownership hook is a problem in the status"
 
+/out/confinement
 /out/doctor
 before=$(pid_of holdfastd)
 systemctl stop holdfast-guardian
-dpkg --install /out/new/*.deb
+dpkg --install /out/new/holdfast{,-target}_*.deb
 [ "$(systemctl is-active holdfast-guardian)" = active ]
 [ "$before" = "$(pid_of holdfastd)" ] && [ "$before" != 0 ]
 told "an upgrade leaves the tunnels alone, and starts the guardian"

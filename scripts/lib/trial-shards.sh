@@ -34,6 +34,7 @@ systemctl enable --now --no-block holdfastd holdfastd@1 holdfast-hooks@1
 for shard in 0 1; do eventually owns $shard; done
 eventually grep -qx /run/holdfast-shard-1/holdfast.sock /run/hook-sockets
 eventually guardian_logged 'monitoring a new holdfastd'
+/out/threads holdfastd@1 holdfastd 1400
 told "shard 1 runs with its own guardian and hook service"
 
 sed -i 's|10.77.0.0/16|10.78.0.0/16|' /etc/holdfast/holdfast.toml

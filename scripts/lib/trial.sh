@@ -7,7 +7,7 @@ TRIAL_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bu
 
 # try_packages PROGRAMS
 try_packages() {
-  local programs=$1 work=$TARGET/package/trial status=0
+  local programs=$1 work=$TARGET/package/trial status=0 part
   install_packages "${PACKAGE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}"
   mkdir -p "$work/out"
   rm -rf "${work:?}/out"/*
@@ -16,8 +16,7 @@ try_packages() {
   # The same programs under a later version: what an upgrade does to a running member is in the packages' scripts.
   for package in "$work"/out/old/*.deb; do later_version "$package" "$work/out/new"; done
   install -m 755 scripts/lib/trial-inside.sh "$work/out/trial"
-  install -m 755 scripts/lib/trial-doctor.sh "$work/out/doctor"
-  install -m 755 scripts/lib/trial-shards.sh "$work/out/shards"
+  for part in confinement doctor shards threads; do install -m 755 "scripts/lib/trial-$part.sh" "$work/out/$part"; done
   trial_repository "$work/out/repository"
   boot_trial "$work" >"$work/log" 2>&1 || status=$?
   if [ "$status" != 0 ] || [ "$(cat "$work/out/verdict" 2>/dev/null)" != well ]; then
@@ -69,7 +68,8 @@ boot_trial() {
     if [ -e /sys/fs/cgroup/cgroup.procs ] && mkdir -p "$group/host" 2>/dev/null; then echo "$BASHPID" >"$group/host/cgroup.procs"; fi
     unshare --mount --propagation=private sh -c '
       mount -t tmpfs tmpfs /run
-      exec env SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 systemd-nspawn --quiet --boot --directory="$1/root" \
+      exec env SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network \
+        systemd-nspawn --quiet --boot --directory="$1/root" \
         --volatile=overlay --register=no --keep-unit --private-network --machine=holdfast-trial \
         --bind-ro=/sys/module --bind="$1/out:/out" --console=pipe \
         systemd.run="/out/trial" systemd.run_success_action=exit systemd.run_failure_action=exit \

@@ -210,6 +210,9 @@ class Lab:
     def check(self) -> None:
         """Checks the cluster after a procedure."""
         self.wait_for_status()
+        if not self.site.has_two_releases:
+            for machine in self.members.values():
+                machine.expect_confined("holdfastd")
         self.expect_service()
 
     def fail_over(self) -> None:

@@ -1,7 +1,17 @@
 """The site of docs/lan.md: one machine grows into two and a witness, behind a router that forwards two ports."""
 
-from gateway import DEGRADED, PUBLIC, START, Gateway, expect_driver, wait_for_owner
-from harness.failure import eventually
+import shutil
+
+from gateway import (
+    ALLOW_REAL_TIME,
+    DEGRADED,
+    PUBLIC,
+    START,
+    Gateway,
+    expect_driver,
+    wait_for_owner,
+)
+from harness.failure import eventually, expect
 from harness.manual import Manual
 from harness.site import Site
 
@@ -45,11 +55,17 @@ def grow(lab: Gateway) -> None:
     lab.expect_service(FLOATING)
     forward_ports(lab, FLOATING)
     lab.expect_service(FLOATING)
-    lab.install(vm3)
+    lab.boot(vm3)
+    vm3.run(ALLOW_REAL_TIME)
+    shutil.copy(next(vm3.debian.glob("holdfast-witness_*.deb")), vm3.file("."))
     steps = lab.manual.follow(PAGE, "Add a witness")
+    steps.run(vm3, "apt install")
+    expect("librte" not in vm3.run("dpkg --status holdfast-witness"), "the witness's package needs DPDK")
     lab.join(steps, vm3)
     lab.wait_until_ok()
     steps.run(vm1, "holdfast status")
+    for machine in lab.machines:
+        machine.expect_confined("holdfastd")
     # These downloads use the first machine's own address, which cannot fail over.
     lab.end_downloads()
     lab.start_downloads()

@@ -29,6 +29,8 @@ def build(site: Site, manual: Manual) -> Lab:
     admin.run("scp -r lab/m1/. root@10.99.0.1:/etc/holdfast; ssh root@10.99.0.1 systemctl enable --now holdfastd")
     membership.connect_agents(lab)
     lab.wait_for_status()
+    for target in lab.targets:
+        target.expect_confined("holdfast-target")
     lab.connect_clients()
     lab.check()
     return lab

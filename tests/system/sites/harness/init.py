@@ -3,8 +3,9 @@
 Usage: init.py MACHINE_DIRECTORY UNIT_DIRECTORY
 
 A request arrives on the socket `control` as a JSON list of words, with the caller's three standard
-file descriptors. The response is the exit code. The units are the packages' own files, without their
-sandbox, and without `Requires=`, because `holdfast host prepare` would change the real machine.
+file descriptors. The response is the exit code. The units are the packages' own files, with their users,
+capabilities and file openers. They run without their sandbox, and without `Requires=`, because
+`holdfast host prepare` would change the real machine.
 """
 
 import contextlib
@@ -47,26 +48,40 @@ class Unit:
         self.decided = threading.Event()
         self.active = False
         self.lock = threading.Lock()
+        self.user = "root"
 
     def values(self, key: str) -> list[str]:
         return [value for name, value in self.lines if name == key]
 
-    def spawn(self, line: str, **variables: str) -> subprocess.Popen[bytes]:
-        environment = ENVIRONMENT | variables
+    def spawn(self, line: str, stdin: int | None = None, /, **variables: str) -> subprocess.Popen[bytes]:
+        environment = ENVIRONMENT | variables | {"USER": self.user}
         environment |= dict(it.split("=", 1) for it in self.values("Environment"))
+        if self.user != "root" and not line.lstrip("-").startswith("+"):
+            # CAP_SYS_NICE stands for LimitRTPRIO, which a container may be unable to apply.
+            names = self.values("CapabilityBoundingSet")[0].split() + ["CAP_SYS_NICE"] * (self.name == "holdfastd")
+            caps = "-all" + "".join(f",+{it.removeprefix('CAP_').lower()}" for it in names)
+            identity = f"--reuid={self.user} --regid={self.user} --clear-groups --no-new-privs"
+            line = f"setpriv {identity} --inh-caps={caps} --ambient-caps={caps} {line}"
         line = line.lstrip("-+").replace("/usr/bin/holdfast", "/usr/local/bin/holdfast")
         for name, value in environment.items():
             line = line.replace(f"${{{name}}}", value)
         with open(MACHINE / f"{self.name}.log", "ab") as log:
-            return subprocess.Popen(shlex.split(line), env=environment, cwd="/", stdout=log, stderr=log, umask=0o077)
+            words = shlex.split(line)
+            return subprocess.Popen(words, env=environment, cwd="/", stdin=stdin, stdout=log, stderr=log, umask=0o077)
 
     def run_all(self, key: str) -> int:
         return max((self.spawn(line).wait() for line in self.values(key)), default=0)
 
     def run_once(self) -> int:
+        # A release without a file opener has units that run as root.
+        words = ["holdfast", "host", "open-files", "--help"]
+        probe = subprocess.run(words, env=ENVIRONMENT, capture_output=True, check=False)
+        self.user = self.values("User")[0] if self.values("User") and probe.returncode == 0 else "root"
         runtime = [Path("/run", it) for it in self.values("RuntimeDirectory")]
         for directory in runtime + [Path("/var/lib", it) for it in self.values("StateDirectory")]:
             directory.mkdir(exist_ok=True)
+            if directory.owner() != self.user:
+                subprocess.run(["chown", "-R", f"{self.user}:", directory], check=True)
         self.run_all("ExecStartPre")
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
             notifications.bind(f"\0{self.name}")
@@ -100,7 +115,7 @@ class Unit:
         if not all(Path(it).exists() for it in self.values("ConditionPathExists")):
             return 0
         for wanted in " ".join(self.values("Wants")).split():
-            if wanted.endswith(".service"):
+            if wanted.removesuffix(".service") in UNITS:
                 UNITS[wanted.removesuffix(".service")].start(block=False)
         with self.lock:
             if not (self.supervisor and self.supervisor.is_alive()):
@@ -150,13 +165,35 @@ class Unit:
         raise LookupError(f"the verb {verb} is not emulated")
 
 
-def systemctl(arguments: list[str]) -> int:
+def systemctl(arguments: list[str], output: int) -> int:
     options = [it for it in arguments if it.startswith("-")]
     verb, *patterns = [it.removesuffix(".service") for it in arguments if it not in options]
     if verb == "default":
         return max((UNITS[it.name].start(block=False) for it in ENABLED.iterdir()), default=0)
+    if verb == "show" and "--property=MainPID" in options:
+        process = UNITS[patterns[0]].process
+        os.write(output, f"{process.pid if process else 0}\n".encode())
+        return 0
     names = [name for it in patterns for name in fnmatch.filter(UNITS, it) or [it]]
     return max(UNITS[name].control(verb, options) for name in names)
+
+
+def listen(file: Path) -> None:
+    """Starts a socket unit, which runs its service for each connection."""
+    unit, service = Unit(file.stem, file), Unit(file.stem, file.with_name(f"{file.stem}@.service"))
+    path = unit.values("ListenSequentialPacket")[0]
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    listener.bind(path)
+    listener.listen()
+    shutil.chown(path, unit.values("SocketUser")[0], unit.values("SocketGroup")[0])
+    Path(path).chmod(int(unit.values("SocketMode")[0], 8))
+
+    def accept() -> None:
+        while True:
+            with listener.accept()[0] as connection:
+                service.spawn(service.values("ExecStart")[0], connection.fileno())
+
+    threading.Thread(target=accept).start()
 
 
 def execute(words: list[str], files: list[int], caller: socket.socket) -> int:
@@ -183,7 +220,7 @@ def answer(caller: socket.socket) -> None:
         words = json.loads(request)
         try:
             is_ours = words[0] == "systemctl"
-            code = systemctl(words[1:]) if is_ours else execute(words, files, caller)
+            code = systemctl(words[1:], files[1]) if is_ours else execute(words, files, caller)
         except (LookupError, OSError, ValueError) as error:
             os.write(files[2], f"{shlex.join(words)}: {error!r}\n".encode())
             code = 1
@@ -202,6 +239,8 @@ def main() -> None:
     subprocess.run(["sh", "-ec", "\n".join(mounts)], check=True, env=ENVIRONMENT)
     ENABLED.mkdir(parents=True, exist_ok=True)
     Path("/run/systemd/system").mkdir(parents=True)
+    for file in UNIT_FILES.glob("systemd/*-files.socket"):
+        listen(file)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     listener.bind(str(MACHINE / "control"))
     listener.listen()

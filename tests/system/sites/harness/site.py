@@ -23,6 +23,9 @@ ROOT = Path("/dev/shm/site")
 PROGRAMS = ["holdfast", "holdfastd", "holdfast-target"]
 # The files that a machine gets from the real /etc.
 FROM_ETC = "alternatives group ld.so.cache nsswitch.conf os-release passwd protocols services"
+# The users of the services, each named like its unit, and the capabilities that they keep.
+USERS = {"holdfastd": "1400", "holdfast-guardian": "0", "holdfast-target": "1000"}
+FIRST_USER_ID = 64_900
 OUTPUT_BYTES_MAX = 1 << 20
 BEGAN = time.monotonic()
 
@@ -99,6 +102,9 @@ class Machine:
         (self.disk / "etc").mkdir(parents=True)
         (self.disk / "usr/local/bin").mkdir(parents=True)
         shell(f"cd /etc; for it in {FROM_ETC}; do [ ! -e $it ] || cp -a $it {self.disk}/etc; done")
+        for number, user in enumerate(USERS, FIRST_USER_ID):
+            self.append("/etc/passwd", f"{user}:x:{number}:{number}::/:/bin/false")
+            self.append("/etc/group", f"{user}:x:{number}:")
         (ROOT / "hosts" / self.name).symlink_to(self.disk)
 
     def enter(self) -> list[str]:
@@ -184,6 +190,12 @@ class Machine:
         """Returns the JSON output of a `holdfast` command. A degraded cluster is not an error."""
         return json.loads(self.run(f"holdfast --json {command} 2>/dev/null", codes=(0, 3)))
 
+    def expect_confined(self, unit: str) -> None:
+        """Checks the user and the capabilities of every thread of a service."""
+        is_witness = unit == "holdfastd" and self.ask("status")["role"] == "witness"
+        script = (REPOSITORY / "scripts/lib/trial-threads.sh").read_text()
+        self.run(f"set -- {unit} {unit} {0 if is_witness else USERS[unit]}\n{script}")
+
     def file(self, path: str) -> Path:
         """Returns where a file of the machine is. A relative path starts in /root."""
         return self.disk / Path("/root", path).relative_to("/")
@@ -221,12 +233,15 @@ class Site:
         self.networks: list[str] = []
         self.has_two_releases = len(set(releases.values())) > 1
         expect(os.getpid() == 1, "a site must run in its own namespaces")
+        # The services' users must reach the programs.
+        os.umask(0o022)
         shell("mount -t tmpfs tmpfs /dev/shm")
         (ROOT / "hosts").mkdir(parents=True)
         # A machine may not see the repository, which can be in /root.
         shutil.copytree(HARNESS / "bin", ROOT / "bin")
         shutil.copy(HARNESS / "init.py", ROOT)
         shutil.copytree(REPOSITORY / "appliance/dist/package/debian", ROOT / "units")
+        shutil.copytree(REPOSITORY / "appliance/dist/package/systemd", ROOT / "units/systemd")
         shell("sysctl -q -e -w net.ipv6.conf.default.disable_ipv6=1")
         shell("sysctl -q -e -w net.bridge.bridge-nf-call-iptables=0")
         for version, programs in releases.items():
