@@ -140,7 +140,9 @@ fn outcome(status: &Value, version: u64) -> Option<bool> {
 /// Returns whether the version that a daemon reports, such as `0.1.0 (1a2b3c4d5e6f)`, matches the
 /// Debian package that `package` (the output of `dpkg-deb --show`) describes.
 fn is_release_of(package: &str, running: &str) -> bool {
-    let Some(("holdfast", version)) = package.trim().split_once('\t') else { return false };
+    let Some(("holdfast" | "holdfast-witness", version)) = package.trim().split_once('\t') else {
+        return false;
+    };
     let (number, build) = running.split_once(' ').unwrap_or((running, ""));
     let commit = build.trim_matches(['(', ')']);
     // A debug build names no commit.
@@ -295,6 +297,11 @@ impl Upgrade<'_> {
     ) -> Result<bool, Fault> {
         let (remote, file) = (self.reach(member), &self.wanted.file);
         let is_package = self.name.ends_with(".deb");
+        // The full package would replace a witness's own, and bring DPDK along.
+        let probe = "find /usr/bin -name holdfast-witness";
+        let is_small = is_package && remote.run(probe, SHORT_TIMEOUT)?.contains("holdfast-witness");
+        let small = file.with_file_name(self.name.replacen("holdfast_", "holdfast-witness_", 1));
+        let file = if is_small { &small } else { file };
         if is_first {
             self.status_if_it_may_stop(member)
         } else {
@@ -305,7 +312,7 @@ impl Upgrade<'_> {
         let content = File::open(file).map_err(|error| {
             Fault::failure(
                 format!("cannot read {}: {error}", file.display()),
-                "check the file's permissions",
+                "check that the file exists and is readable",
             )
         })?;
         let there = format!("/var/tmp/{}", self.name);

@@ -47,6 +47,7 @@ case $2 in
   cat*) cat >received ;;
   dpkg-deb*) printf 'holdfast\t0.1.0+7.%s\n' "$(cat packaged)" ;;
   *apt-get*) [ "$host" != "$(cat broken)" ] || { echo "no room" >&2; exit 100; } ;;
+  find*) [ ! -e small-$host ] || echo /usr/bin/holdfast-witness ;;
   hang) exec sleep 100 ;;
 esac
 "#;
@@ -123,6 +124,15 @@ fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, 
     };
     let result = upgrade_all(&wanted, Duration::ZERO, screen);
     (result, fs::read_to_string(path("log")).unwrap())
+}
+
+#[test]
+fn upgrade_gives_a_witness_with_its_own_package_the_file_beside_the_full_package() {
+    let files = [("small-10.99.0.3", ""), ("holdfast-witness_1.deb", "a release")];
+    assert!(upgraded_with("holdfast_1.deb", &files).0.is_ok());
+    let (result, log) = upgraded_with("holdfast_1.deb", &files[..1]);
+    assert!(result.is_err_and(|fault| fault.message.contains("holdfast-witness_1.deb")));
+    assert!(!log.contains("10.99.0.3 cat"), "{log}");
 }
 
 #[test]
