@@ -9,6 +9,7 @@ pub mod health_checks;
 pub mod invitations;
 pub mod platform;
 mod prerequisites;
+pub mod program;
 pub mod records;
 pub mod resolver;
 pub mod settings;

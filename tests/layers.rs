@@ -113,9 +113,12 @@ fn no_library_crate_depends_on_dpdk() {
 /// on a backend server, neither of which has DPDK.
 #[test]
 fn only_the_daemon_needs_the_dpdk_libraries() {
-    for (program, needs_dpdk) in
-        [("holdfastd", true), ("holdfast", false), ("holdfast-target", false)]
-    {
+    for (program, needs_dpdk) in [
+        ("holdfastd", true),
+        ("holdfast", false),
+        ("holdfast-witness", false),
+        ("holdfast-target", false),
+    ] {
         // The shell that wraps the compiler drops variables with a hyphen in their name.
         let path = Path::new(env!("CARGO_BIN_EXE_holdfast")).with_file_name(program);
         let output = Command::new("readelf").arg("--dynamic").arg(path).output();

@@ -20,7 +20,7 @@ use crate::daemon::invitations::InvitationServer;
 use crate::daemon::platform::host_monitor::HostMonitor;
 use crate::daemon::resolver::Resolver;
 use crate::daemon::settings::{SettingsReader, StartupState, new_shard};
-use crate::daemon::worker::{self, WorkerError, WorkerOptions, WorkerSet};
+use crate::daemon::worker::{self, StartError, WorkerOptions, WorkerSet};
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::{CryptoError, Level};
 use holdfast_datapath::{LeaseCell, MemberAddresses, Prefix, TablesPublisher};
@@ -55,7 +55,7 @@ pub enum DaemonError {
     Pki(#[from] PkiError),
     /// DPDK, its ports or its threads did not start.
     #[error(transparent)]
-    Workers(#[from] WorkerError),
+    Workers(#[from] StartError),
     /// The member cannot start with this configuration or replicated log.
     #[error(transparent)]
     Member(#[from] MemberError),
@@ -91,7 +91,12 @@ fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> DaemonError {
 ///
 /// # Errors
 /// Returns a [`DaemonError`] if startup fails or the daemon cannot continue.
-pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError> {
+pub(super) fn run(
+    config: Config,
+    path: &Path,
+    log: Control,
+    start: Option<worker::Start>,
+) -> Result<(), DaemonError> {
     choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
         .map_err(DaemonError::SelfTest)?;
     if let Err(error) = lock_memory() {
@@ -120,7 +125,7 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
         );
     }
     let shared = StartupConfig::of(config, path, &store)?;
-    let parts = assemble(shared, store, credentials, log)?;
+    let parts = assemble(shared, store, credentials, log, start)?;
     Controller::new(parts).map_err(io("cannot start the controller thread"))?.run()?;
     log::info!("holdfastd stopped");
     Ok(())
@@ -218,6 +223,7 @@ fn assemble(
     store: Store,
     credentials: Credentials,
     log: Control,
+    start: Option<worker::Start>,
 ) -> Result<Parts, DaemonError> {
     let config = shared.config.clone();
     let incarnation = store.incarnation;
@@ -227,7 +233,7 @@ fn assemble(
     let seed = fresh_seed()?;
     let mut guardian = create_guardian_handle(&config, Member::process_of(&seed));
     let locks = guardian.as_ref().map(GuardianHandle::locks);
-    let workers = start_workers(&config, &event_loop, &lease, locks, &mut tables)?;
+    let workers = start_workers(start, &config, &event_loop, &lease, locks, &mut tables)?;
     if let Some(guardian) = &mut guardian {
         guardian.expect_threads(workers.count());
     }
@@ -362,13 +368,16 @@ fn statistics(config: &Config, workers: &WorkerSet) -> Result<stats::Writer, Dae
 }
 
 fn start_workers(
+    start: Option<worker::Start>,
     config: &Config,
     event_loop: &EventLoop,
     lease: &LeaseCell,
     locks: Option<&'static LifeLocks>,
     tables: &mut TablesPublisher,
-) -> Result<WorkerSet, WorkerError> {
-    let Some(traffic) = &config.traffic else { return Ok(WorkerSet::default()) };
+) -> Result<WorkerSet, StartError> {
+    let Some((traffic, start)) = config.traffic.as_ref().zip(start) else {
+        return Ok(WorkerSet::default());
+    };
     let options = WorkerOptions {
         outside: traffic.outside.clone(),
         inside: traffic.inside.clone(),
@@ -381,7 +390,7 @@ fn start_workers(
         timing: config.cluster.timing.election_timing(),
         wake: Arc::new(event_loop.wake()),
     };
-    worker::start(&options, tables)
+    start(&options, tables)
 }
 
 /// Converts the operator's configuration to a [`MemberConfig`].

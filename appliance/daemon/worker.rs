@@ -171,12 +171,35 @@ pub struct WorkerSet {
     port_monitor: Option<PortMonitor>,
     /// The DPDK environment and the packet buffer pool, or `None` for a witness (a member without
     /// data ports).
-    dpdk: Option<(Eal, Mempool)>,
+    dpdk: Option<Box<dyn Dpdk>>,
     /// The dead-queue detectors of the outside and inside ports.
     queue_watches: [QueueWatch; 2],
     /// The number of frames that the controller has dropped on their way to the ports.
     pub(crate) unsent_frames: u64,
 }
+
+/// The controller's calls into DPDK. They are indirect, so that only a program that calls [`start`]
+/// links DPDK.
+trait Dpdk: fmt::Debug + Send + Sync {
+    fn run_timers(&self);
+    fn free_buffers(&self) -> usize;
+}
+
+impl Dpdk for (Eal, Mempool) {
+    fn run_timers(&self) {
+        self.0.run_timers();
+    }
+
+    fn free_buffers(&self) -> usize {
+        self.1.available() as usize
+    }
+}
+
+/// A function that calls [`start`].
+pub type Start = fn(&WorkerOptions, &mut TablesPublisher) -> Result<WorkerSet, StartError>;
+
+/// A [`WorkerError`] without its type, because printing one needs DPDK.
+pub type StartError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The controller thread's rings, wake signals and watchdog for one packet-processing worker.
 #[derive(Debug)]
@@ -214,7 +237,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
         steering: steering.unwrap_or_default(),
         claims,
         port_monitor: Some(monitor),
-        dpdk: Some((eal, pool)),
+        dpdk: Some(Box::new((eal, pool))),
         ..WorkerSet::default()
     };
     let vlans = [plan.outside.vlan, plan.inside.vlan];
@@ -375,7 +398,7 @@ impl WorkerSet {
     /// verdict ends when the queue works again, or after ten seconds in which nothing has tested
     /// the queue.
     pub fn queue_fault(&mut self, side: Side, now: Nanos) -> Option<u32> {
-        let (_, pool) = self.dpdk?;
+        let free_buffers = self.dpdk.as_ref()?.free_buffers();
         let port = self.port_of(side);
         // Two VLANs on one port share its queues.
         let sides = || Side::ALL.into_iter().filter(|side| self.port_of(*side) == port);
@@ -397,7 +420,7 @@ impl WorkerSet {
         let sample = Sample {
             is_link_up: self.link_up(side),
             // Drivers refill their receive rings in bursts.
-            is_pool_empty: (pool.available() as usize) < BURST,
+            is_pool_empty: free_buffers < BURST,
             port: *self.port_monitor.as_ref()?.last().statistics.get(port)?,
             workers: self.counters().map(counts).collect(),
         };
@@ -408,8 +431,8 @@ impl WorkerSet {
     /// from the thread that called [`start`], which owns those timers. Like every method here that
     /// reports on the ports, it never waits for a driver.
     pub fn poll_ports(&mut self) {
-        if let Some((eal, _)) = self.dpdk {
-            eal.run_timers();
+        if let Some(dpdk) = &self.dpdk {
+            dpdk.run_timers();
         }
         if let Some(monitor) = &mut self.port_monitor {
             monitor.update();

@@ -44,6 +44,7 @@ const NAMES: &[(&str, &str)] = &[
     ("daemon::invitations", "holdfast::invitations"),
     ("daemon::platform::route", "holdfast::route"),
     ("daemon::prerequisites", "holdfast::daemon"),
+    ("daemon::program", "holdfastd"),
     ("daemon::records::sessions", "holdfast::records"),
     ("daemon::settings", "holdfast::settings"),
     ("daemon::start", "holdfast::daemon"),

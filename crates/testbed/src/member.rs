@@ -52,6 +52,12 @@ impl Programs {
         }
     }
 
+    /// Returns the daemon for a witness. Earlier releases have only `holdfastd`.
+    pub fn witness(&self) -> PathBuf {
+        let own = self.holdfastd.with_file_name("holdfast-witness");
+        if own.exists() { own } else { self.holdfastd.clone() }
+    }
+
     /// Returns the binaries in `dir` if it is given, otherwise the result of [`Programs::find`].
     ///
     /// # Errors
@@ -401,7 +407,8 @@ impl Cluster {
     ) -> Result<(), TestbedError> {
         let namespace = testbed.topology.member(number)?;
         let log = self.log(number);
-        let holdfastd = self.options.programs.holdfastd.clone();
+        let (programs, is_witness) = (&self.options.programs, self.witnesses.contains(&number));
+        let holdfastd = if is_witness { programs.witness() } else { programs.holdfastd.clone() };
         let (shard, name) = (self.shard_option(), format!("holdfastd ({})", self.name_of(number)));
         let driver = self.driver;
         let member = self.member(number)?;

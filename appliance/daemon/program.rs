@@ -1,0 +1,52 @@
+//! The `main` function of `holdfastd` and `holdfast-witness`.
+
+use crate::common::log::{self, Log};
+use crate::common::os::{disable_malloc_fastbins, forbid_core_dumps};
+use crate::common::programs::{DaemonArguments, FAILURE, USAGE};
+use crate::daemon::{settings, start, worker};
+use clap::Parser;
+use std::process::ExitCode;
+
+/// Runs the member that the command line names. Without `workers`, it must be a witness.
+#[must_use]
+pub fn main(workers: Option<worker::Start>) -> ExitCode {
+    disable_malloc_fastbins();
+    let arguments = DaemonArguments::parse();
+    if !arguments.core_dumps
+        && let Err(error) = forbid_core_dumps()
+    {
+        eprintln!(
+            "holdfastd: cannot disable core dumps, so a crash may write keys to disk: {error}"
+        );
+    }
+    let config = match settings::config_at_start(&arguments.config, arguments.shard) {
+        Ok(config) => config,
+        Err(error) => return exit_with_error(&error, USAGE),
+    };
+    if workers.is_none() && !config.is_witness() {
+        let error = format!(
+            "{} is the configuration of a full member, but this program runs only a witness; install the package holdfast",
+            arguments.config.display()
+        );
+        return exit_with_error(&error, USAGE);
+    }
+    let log = Log::start_in_shard(&config.log, config.shard);
+    for warning in &config.warnings {
+        let (file, problem) = (arguments.config.display(), &warning.problem);
+        log::warn!(event = "configuration", "{file}:{problem}");
+    }
+    match start::run(config, &arguments.config, log.control.clone(), workers) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            log::error!("{error}");
+            log.write_raw_line(&format!("holdfastd: {error}"));
+            ExitCode::from(if error.is_permanent() { arguments.final_code } else { FAILURE })
+        }
+    }
+}
+
+/// Prints the error to standard error and returns `code` as the exit code.
+fn exit_with_error(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
+    eprintln!("holdfastd: {error}");
+    ExitCode::from(code)
+}
