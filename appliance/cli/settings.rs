@@ -237,7 +237,24 @@ pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
     Ok(bytes)
 }
 
+/// Refuses settings without texts, which would look like an empty configuration.
+fn readable(settings: Settings) -> Result<Settings, Fault> {
+    if settings.settings.iter().all(|setting| setting.text.is_some()) {
+        return Ok(settings);
+    }
+    let fault = Fault::failure(
+        "a witness, or another member without the log key, cannot read the cluster-wide configuration",
+        "run the command on the owner",
+    );
+    Err(Fault { exit: super::answer::Exit::Degraded, ..fault })
+}
+
 pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
+    fetch_any(socket, with_keys).and_then(readable)
+}
+
+/// Fetches the configuration like [`fetch`], but also from a witness, which knows no texts.
+pub(super) fn fetch_any(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
     let request = RequestKind::Settings(SettingsRequest { with_keys });
     match DaemonClient::connect(socket)?.ask(request)? {
         ResponseKind::Settings(settings) => Ok(*settings),
@@ -250,7 +267,7 @@ pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
 pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
     let request = RequestKind::FindSettings(FindSettings { names: names.to_vec() });
     match DaemonClient::connect(socket)?.ask(request) {
-        Ok(ResponseKind::Settings(settings)) => Ok(*settings),
+        Ok(ResponseKind::Settings(settings)) => readable(*settings),
         _ => fetch(socket, false),
     }
 }

@@ -10,7 +10,8 @@ pub(super) use reload::unit_socket;
 use crate::cli::answer::{Answer, Exit, Fault, Outcome, config_error};
 use crate::cli::render::{Column, Table, Width, dash, duration, escape, rfc3339};
 use crate::cli::settings::{
-    ChangeOptions, as_map, change, fetch, find, format_plan, preview, read_input, send_change,
+    ChangeOptions, as_map, change, fetch, fetch_any, find, format_plan, preview, read_input,
+    send_change,
 };
 use crate::cli::shards::Shards;
 use crate::cli::shards::configuration::{differences, restore_secrets};
@@ -276,7 +277,7 @@ fn as_file(settings: &Settings, new_names: bool) -> Zeroizing<String> {
 }
 
 fn log(socket: &Path, width: Width) -> Outcome {
-    let settings = fetch(socket, false)?;
+    let settings = fetch_any(socket, false)?;
     Answer::new(revisions(&settings, width), &settings.revisions)
 }
 

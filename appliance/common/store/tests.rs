@@ -437,7 +437,7 @@ fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
 /// two later entries.
 fn one_entry_and_a_received_checkpoint(snapshot: Bytes) -> Vec<WriteBatch> {
     let checkpoint = Checkpoint {
-        snapshot: SnapshotImage { index: 9, term: 1, data: SnapshotData::received(snapshot) },
+        snapshot: SnapshotImage { index: 9, term: 1, data: SnapshotData::received(snapshot, None) },
         hard_state: HardState { term: 1, vote: 1, commit: 9 },
         entries: Vec::new(),
     };

@@ -209,7 +209,8 @@ pub fn shown_settings(
     let shown = shown.iter().map(|(name, setting)| {
         let text = text_of(setting);
         let text = if with_keys { text.to_owned() } else { without_keys(name, text, digests) };
-        api::Setting { name: name.clone(), rank: setting.rank(), text: Some(text) }
+        let text = (!setting.is_encrypted()).then_some(text);
+        api::Setting { name: name.clone(), rank: setting.rank(), text }
     });
     let on_trial = settings.first_on_trial().zip(settings.on_trial_s());
     let revisions = settings.revisions().rev().map(|revision| api::Revision {

@@ -7,6 +7,7 @@ use crate::bgp::{Bgp, BgpChange};
 use crate::command::{Command, Direction, GrantItem, StateChange};
 use crate::crls::{CrlCommand, Crls};
 use crate::digest::sha256_words;
+use crate::encryption::{Encryption, RecipientKey, decrypt_snapshot, encrypt_snapshot};
 use crate::records::{
     ChildRecord, Hold, HoldKind, IkeRecord, RecordName, RecordOwnership, fixed_digest,
 };
@@ -59,6 +60,9 @@ pub enum CodecError {
     /// A field of the log entry or snapshot is absent or outside its range.
     #[error("{0} is missing or out of range")]
     Invalid(&'static str),
+    /// An encrypted field was changed, or belongs to another log key.
+    #[error("an encrypted key or password in it is damaged")]
+    Undecryptable,
     /// The command is longer than [`limits::COMMAND_BYTES_MAX`].
     #[error("a change of {0} bytes is too large for one entry of the replicated log")]
     TooLarge(usize),
@@ -70,28 +74,36 @@ impl Command {
     /// # Errors
     /// Returns [`CodecError::TooLarge`] if the command does not fit into one entry.
     pub fn encode(&self) -> Result<Zeroizing<Vec<u8>>, CodecError> {
-        let message =
-            wire::Command { version_major: wire::VERSION_MAJOR, body: Some(body_to_wire(self)) };
         // The length is computed first, so the buffer never moves and leaves no copy of a key.
-        let bytes = Zeroizing::new(message.encode_to_vec());
-        if bytes.len() > limits::COMMAND_BYTES_MAX {
-            return Err(CodecError::TooLarge(bytes.len()));
-        }
-        Ok(bytes)
+        let bytes = Zeroizing::new(self.to_wire().encode_to_vec());
+        check_size(bytes.len(), limits::COMMAND_BYTES_MAX).map(|()| bytes)
     }
 
-    /// Decodes a log entry.
+    /// Decodes a command without decrypting it. For log entries, see [`State::decode`].
     ///
     /// # Errors
     /// Returns [`CodecError`] if the entry is corrupt or was written by a newer release.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        if bytes.len() > limits::COMMAND_BYTES_MAX {
-            return Err(CodecError::TooLarge(bytes.len()));
-        }
-        let message = wire::Command::decode(bytes).map_err(|_| CodecError::Malformed)?;
-        check_version(message.version_major)?;
+        Self::from_wire(parse_command(bytes)?)
+    }
+
+    pub(crate) fn to_wire(&self) -> wire::Command {
+        wire::Command { version_major: wire::VERSION_MAJOR, body: Some(body_to_wire(self)) }
+    }
+
+    pub(crate) fn from_wire(message: wire::Command) -> Result<Self, CodecError> {
         body_from_wire(message.body.ok_or(CodecError::Invalid("the command"))?)
     }
+}
+
+pub(crate) fn parse_command(bytes: &[u8]) -> Result<wire::Command, CodecError> {
+    check_size(bytes.len(), limits::ENTRY_BYTES_MAX)?;
+    let message = wire::Command::decode(bytes).map_err(|_| CodecError::Malformed)?;
+    check_version(message.version_major).map(|()| message)
+}
+
+pub(crate) const fn check_size(bytes: usize, most: usize) -> Result<(), CodecError> {
+    if bytes > most { Err(CodecError::TooLarge(bytes)) } else { Ok(()) }
 }
 
 impl State {
@@ -104,11 +116,19 @@ impl State {
         self.freeze().encode()
     }
 
-    /// Decodes a state from a snapshot.
+    /// Decodes a state from a snapshot. The state of an encrypted snapshot is locked.
     ///
     /// # Errors
     /// Returns [`CodecError`] if the bytes are not a consistent snapshot of a known version.
     pub fn restore(bytes: &[u8]) -> Result<Self, CodecError> {
+        Self::restore_as(None, bytes)
+    }
+
+    /// Decodes a state from a snapshot, and decrypts its secrets if `own` can read the log keys.
+    ///
+    /// # Errors
+    /// See [`Self::restore`].
+    pub fn restore_as(own: Option<&RecipientKey>, bytes: &[u8]) -> Result<Self, CodecError> {
         let mut message = wire::Snapshot::decode(bytes).map_err(|_| CodecError::Malformed)?;
         check_version(message.version_major)?;
         let owner = message.owner.take().map(|owner| owner_from_wire(&owner));
@@ -121,6 +141,10 @@ impl State {
         let mut state = Self::assemble(message.applied, owner);
         state.membership = Membership::from_wire(message.membership.take());
         check_level(state.membership.level())?;
+        state.encryption = Encryption::open(message.log_keys.take(), own);
+        if let Some(ring) = state.keyring() {
+            decrypt_snapshot(&mut message, ring)?;
+        }
         state.settings = Arc::new(Settings::from_wire(message.settings.take())?);
         state.crls = Crls::from_wire(std::mem::take(&mut message.crls))?;
         state.sessions = Sessions::from_wire(std::mem::take(&mut message.sessions))?;
@@ -152,11 +176,16 @@ impl State {
     ///
     /// The hash is the first eight bytes of a SHA-256 over the incremental digests and the
     /// remaining fields. It is safe to display, because it does not reveal the keys that it covers.
+    /// In an encrypted log it covers no secrets, so that witnesses can compute it too.
     #[must_use]
     pub fn hash(&self) -> u64 {
         let (ike_sas, children) = (self.ike_sas.digest(), self.children.digest());
-        let rest = self.freeze_without_records().encode();
-        let settings = self.settings.digest() ^ self.crls.digest() ^ self.sessions.log().digest();
+        let is_encrypted = self.log_keys().is_some();
+        let mut rest = self.freeze_without_records();
+        rest.mark_secret.take_if(|_| is_encrypted);
+        let rest = rest.encode();
+        let settings =
+            self.settings.digest(is_encrypted) ^ self.crls.digest() ^ self.sessions.log().digest();
         let settings = settings ^ self.nat.holdings.digest() ^ self.bgp.sessions.digest();
         let parts: [&[u8]; 4] =
             [&rest, &ike_sas.to_le_bytes(), &children.to_le_bytes(), &settings.to_le_bytes()];
@@ -174,7 +203,8 @@ impl Frozen {
         let deadlines = self.draining.iter().filter_map(|(target, deadline)| {
             deadline.map(|unix_s| wire::DrainUntil { target: target.0, unix_s })
         });
-        let message = wire::Snapshot {
+        let mut message = wire::Snapshot {
+            log_keys: self.encryption.keys.as_deref().cloned(),
             version_major: wire::VERSION_MAJOR,
             applied: self.applied,
             owner: self.owner.map(owner_to_wire),
@@ -192,6 +222,9 @@ impl Frozen {
             bgp: self.bgp.to_wire(),
             nat: self.nat.iter().map(|(_, holding)| (**holding).clone()).collect(),
         };
+        if let Some(ring) = &self.encryption.ring {
+            encrypt_snapshot(&mut message, ring);
+        }
         Zeroizing::new(message.encode_to_vec())
     }
 }
@@ -217,6 +250,10 @@ pub(crate) fn check_level(found: u32) -> Result<(), CodecError> {
 fn body_to_wire(command: &Command) -> wire::Body {
     match command {
         Command::Noop => wire::Body::Noop(wire::Noop {}),
+        Command::SetLogKeys { keys, transition } => wire::Body::SetLogKeys(wire::SetLogKeys {
+            keys: Some((**keys).clone()),
+            transition: Some(secret_to_wire(transition)),
+        }),
         Command::Members(members) => wire::Body::Members(members.to_wire()),
         Command::Settings { owner, command } => wire::Body::Settings(wire::ChangeSettings {
             owner: Some(owner_to_wire(*owner)),
@@ -299,6 +336,10 @@ fn body_to_wire(command: &Command) -> wire::Body {
 fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
     Ok(match body {
         wire::Body::Noop(_) => Command::Noop,
+        wire::Body::SetLogKeys(set) => Command::SetLogKeys {
+            keys: Arc::new(set.keys.ok_or(CodecError::Invalid("the log key"))?),
+            transition: secret_from_wire(set.transition, "the transition key")?,
+        },
         wire::Body::Members(members) => Command::Members(MemberCommand::from_wire(members)?),
         wire::Body::Settings(change) => Command::Settings {
             owner: required_owner(change.owner)?,

@@ -85,6 +85,15 @@ pub enum Command {
         /// [`crate::limits::MARK_SECRET_BYTES`] random bytes.
         secret: SecretBytes,
     },
+    /// Sets the keys under which the secrets of all later entries are encrypted. Apply it with
+    /// [`crate::State::apply_as`].
+    SetLogKeys {
+        /// The keys, which only full members can read.
+        keys: std::sync::Arc<crate::LogKeys>,
+        /// The key under which a witness encrypts the secrets that it already has. It is empty except
+        /// in the first such command.
+        transition: SecretBytes,
+    },
     /// Records the final ESP sequence numbers of an owner that has stopped for a switchover. No
     /// further numbers are allocated to that owner. See [`crate::settlement`].
     Settle {
@@ -328,6 +337,7 @@ impl Command {
                 level::CONTINUITY
             }
             Self::Bgp { .. } => level::ROUTING,
+            Self::SetLogKeys { .. } => level::CONTAINMENT,
             Self::SetNatPorts { .. } => level::NAT,
             Self::CountSessions { .. } => level::SESSION_LOG,
             Self::Settings { command: SettingsCommand::Propose { metadata, .. }, .. }
@@ -371,6 +381,7 @@ impl Command {
             | Self::Settle { owner, .. } => Some(*owner),
             Self::Noop
             | Self::SetAgent { .. }
+            | Self::SetLogKeys { .. }
             | Self::SetTarget { .. }
             | Self::DrainUntil { .. }
             | Self::Members(_) => None,

@@ -52,6 +52,7 @@
 //! * **Atomic**: the changes of one IKE exchange are applied together or not at all.
 //! * **Bounded**: see [`limits`].
 //! * **Secret**: keys and exported IKE SAs are zeroized on drop and omitted from `Debug` output.
+//!   A witness holds only their ciphertexts; see [`State::is_locked`].
 #![forbid(unsafe_code)]
 
 mod adoption;
@@ -62,6 +63,7 @@ mod configuration;
 mod crls;
 mod digest;
 mod effect;
+mod encryption;
 mod identity;
 mod invitations;
 pub mod level;
@@ -87,6 +89,7 @@ pub use command::{Command, Direction, GrantItem, StateChange};
 pub use configuration::Configuration;
 pub use crls::{CrlCommand, CrlOrigin, Crls, DELTA_CRL_PREFIX, StoredCrl};
 pub use effect::{Effect, Refusal};
+pub use encryption::{Keyring, LogKeys, RecipientKey};
 pub use identity::{Epoch, IkeSpi, Incarnation, MemberId, Owner, TargetId};
 pub use invitations::{
     Claim, Invitation, InvitationCommand, InvitationError, InvitationStep, Invitations, InvitedRole,

@@ -65,6 +65,10 @@ pub const INVITATION_RETRY_S: u64 = 3_600;
 /// write.
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 
+/// The maximum size of a log entry: a command, and at most 256 bytes that encryption adds to each of
+/// its changes.
+pub const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX + 256 * CHANGES_MAX;
+
 /// The length in bytes of the secret for GUE delivery. It equals the output size of the PRF that
 /// derives keys from it.
 pub const MARK_SECRET_BYTES: usize = 32;

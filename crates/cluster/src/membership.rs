@@ -419,6 +419,7 @@ impl State {
             return;
         }
         self.drop_all_sas();
+        self.end_encryption();
         self.bgp.clear();
         self.membership.force(survivor, first);
     }

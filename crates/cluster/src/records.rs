@@ -68,6 +68,11 @@ impl IkeRecord {
             fixed,
         }
     }
+
+    /// Replaces the digest of the secret state by its `length`, which a witness knows too.
+    pub(crate) fn digest_only(&mut self, length: usize) {
+        self.fixed = Mixer::new(length as u64).bytes(self.connection.as_bytes()).end();
+    }
 }
 
 impl Digest<IkeSpi> for IkeRecord {
@@ -150,7 +155,7 @@ impl Digest<Spi> for ChildRecord {
             .word(self.horizon)
             .word(self.replaces.map_or(0, |spi| u64::from(spi.get())));
         let numbers = match &self.unknown_fields {
-            none if none.is_none() => numbers,
+            none if none.is_none() || self.fixed == 0 => numbers,
             fields => numbers.bytes(fields.record()).bytes(fields.parameters()),
         };
         let numbers = match (self.inbound_bytes, self.outbound_bytes) {
@@ -219,6 +224,12 @@ impl ChildRecord {
             ownership,
             fixed,
         }
+    }
+
+    /// Leaves the parameters and the unknown fields out of the digest, because they differ on a
+    /// witness.
+    pub(crate) const fn digest_no_parameters(&mut self) {
+        self.fixed = 0;
     }
 
     /// Gives a new active node ESP sequence numbers that no previously active node can have used or

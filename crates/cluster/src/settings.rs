@@ -28,7 +28,9 @@ mod rollback;
 use crate::State;
 use crate::digest::{Mixer, sha256_words};
 use crate::effect::{Effect, Refusal};
+use crate::encryption::OVERHEAD;
 use crate::limits::{self, SettingsLimits};
+use crate::wire::Fingerprints;
 use holdfast_crypto::SecretBytes;
 use map::{SharedMap, Weighed, Weight};
 use revocations::Revocations;
@@ -43,11 +45,28 @@ const USER: &str = "user.";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting(Arc<Content>);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct Content {
     rank: u64,
     text: SecretBytes,
     digest: u64,
+    encrypted: Option<Box<(SecretBytes, Fingerprints)>>,
+}
+
+impl PartialEq for Content {
+    /// Compares encrypted texts by their digests, because their log keys may differ.
+    fn eq(&self, other: &Self) -> bool {
+        (self.rank, self.digest, &self.text) == (other.rank, other.digest, &other.text)
+    }
+}
+
+impl Eq for Content {}
+
+/// Returns the lines of a VPN user's configuration entry whose change revokes the user's logins: all
+/// but `groups`. New groups take effect when the established SAs are checked against the
+/// configuration.
+pub(crate) fn login_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"groups = "))
 }
 
 impl Setting {
@@ -56,15 +75,35 @@ impl Setting {
     #[must_use]
     pub fn new(rank: u64, text: SecretBytes) -> Self {
         let digest = sha256_words(&[&rank.to_le_bytes(), text.as_bytes()]);
-        Self(Arc::new(Content { rank, text, digest }))
+        Self(Arc::new(Content { rank, text, digest, encrypted: None }))
     }
 
-    /// Returns the lines of a VPN user's configuration entry whose change revokes the user's
-    /// logins: all but `groups`. New groups take effect when the established SAs are checked
-    /// against the configuration.
-    fn login_lines(&self) -> impl Iterator<Item = &[u8]> {
-        let lines = self.text().as_bytes().split(|byte| *byte == b'\n');
-        lines.filter(|line| !line.starts_with(b"groups = "))
+    /// Creates a setting of a locked state.
+    fn encrypted(rank: u64, ciphertext: SecretBytes, fingerprints: Fingerprints) -> Self {
+        let digest = Mixer::new(rank).word(fingerprints.text).end();
+        let encrypted = Some(Box::new((ciphertext, fingerprints)));
+        Self(Arc::new(Content { rank, text: SecretBytes::default(), digest, encrypted }))
+    }
+
+    /// Returns whether this member lacks the key for the setting, whose text is then empty.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.0.encrypted.is_some()
+    }
+
+    pub(crate) fn fingerprints(&self) -> Option<Fingerprints> {
+        self.0.encrypted.as_ref().map(|it| it.1)
+    }
+
+    fn text_len(&self) -> usize {
+        let encrypted = self.0.encrypted.as_ref();
+        encrypted.map_or(self.text().len(), |it| it.0.len().saturating_sub(OVERHEAD))
+    }
+
+    fn has_login_of(&self, other: &Self) -> bool {
+        let fingerprint = |it: &Self| it.fingerprints().map(|it| it.login);
+        fingerprint(self) == fingerprint(other)
+            && login_lines(self.text().as_bytes()).eq(login_lines(other.text().as_bytes()))
     }
 
     /// Returns the configuration setting's position among the settings of the same list.
@@ -194,7 +233,7 @@ impl Outcome {
         self.active.set(name, to.cloned());
         self.undo.set(name, (original != to).then(|| original.cloned()));
         if let Some((user, original)) = name.strip_prefix(USER).zip(original) {
-            let revision = match to.is_some_and(|it| it.login_lines().eq(original.login_lines())) {
+            let revision = match to.is_some_and(|it| it.has_login_of(original)) {
                 true => before.revocations.by_user.get(user).copied(),
                 false => Some(before.generation.saturating_add(1)),
             };
@@ -382,24 +421,34 @@ impl Settings {
         Some(all.into_iter().map(edit).collect())
     }
 
+    /// Returns the values with which a new value of a setting can be compared: when it is proposed,
+    /// and when it is rolled back.
+    pub(crate) fn comparable(&self, name: &str) -> [Option<&Setting>; 3] {
+        let latest = self.revisions.back().and_then(|it| it.undo.get(name)?.as_ref());
+        let earlier = self.earlier_trial.as_ref().and_then(|it| it.undo.get(name)?.as_ref());
+        [self.active.get(name), latest, earlier]
+    }
+
     /// Returns a digest for comparing the configuration state between members. It is 0 while the
-    /// state is empty.
+    /// state is empty. Of encrypted texts, it covers only the lengths.
     #[must_use]
-    pub(crate) fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self, is_encrypted: bool) -> u64 {
+        let of = |totals: Weight| if is_encrypted { totals.bytes as u64 } else { totals.digest };
         if *self == Self::default() {
             return 0;
         }
-        let proposed = self.proposal.iter().map(|proposal| {
-            proposal.edits.totals().digest.wrapping_add(proposal.number.unwrap_or(0))
-        });
+        let proposed = self
+            .proposal
+            .iter()
+            .map(|proposal| of(proposal.edits.totals()).wrapping_add(proposal.number.unwrap_or(0)));
         let revisions = self.revisions.iter();
         let revisions =
-            revisions.map(|it| Mixer::new(it.generation).word(it.undo.totals().digest).end());
-        let entries = self.active.totals().digest;
+            revisions.map(|it| Mixer::new(it.generation).word(of(it.undo.totals())).end());
+        let entries = of(self.active.totals());
         let parts = [entries, sum(proposed), sum(revisions), u64::from(self.is_on_trial)];
         // These add nothing while they are empty, so that earlier releases compute the same digest.
         let trial = self.earlier_trial.iter();
-        let trial = trial.map(|it| Mixer::new(it.first).word(it.undo.totals().digest).end());
+        let trial = trial.map(|it| Mixer::new(it.first).word(of(it.undo.totals())).end());
         let mixer = parts.into_iter().chain(trial).fold(Mixer::new(self.generation), Mixer::word);
         self.revocations.mix_into(mixer).end()
     }
@@ -606,7 +655,7 @@ impl SettingsLimits {
 
 fn weight_of(name: &str, setting: Option<&Setting>) -> Weight {
     let (bytes, content, rank) =
-        setting.map_or((0, 0, 0), |it| (it.text().len(), it.0.digest, it.rank()));
+        setting.map_or((0, 0, 0), |it| (it.text_len(), it.0.digest, it.rank()));
     let digest = Mixer::new(content).bytes(name.as_bytes()).end();
     Weight { bytes: name.len().saturating_add(bytes), digest, rank }
 }

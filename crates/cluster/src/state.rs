@@ -4,6 +4,7 @@ use crate::bgp::Bgp;
 use crate::command::{Command, GrantItem, StateChange};
 use crate::crls::Crls;
 use crate::effect::{Effect, Refusal};
+use crate::encryption::Encryption;
 use crate::nat::{NatHolding, NatPorts};
 use crate::record_map::RecordMap;
 use crate::records::{
@@ -50,6 +51,7 @@ pub struct State {
     pub(crate) sessions: Sessions,
     pub(crate) nat: NatPorts,
     pub(crate) bgp: Bgp,
+    pub(crate) encryption: Encryption,
     /// The number of SA records that belong to the currently active node. All other records are
     /// inherited.
     owned_records: usize,
@@ -81,6 +83,7 @@ pub struct Frozen {
     pub(crate) sessions: SessionLog,
     pub(crate) nat: RecordMap<u64, Arc<NatHolding>>,
     pub(crate) bgp: Bgp,
+    pub(crate) encryption: Encryption,
 }
 
 /// The information needed to roll back one change to an SA record if a later change in the same log
@@ -126,6 +129,7 @@ impl State {
             sessions: SessionLog::default(),
             nat: RecordMap::default(),
             bgp: Bgp::default(),
+            encryption: self.encryption.clone(),
         }
     }
 
@@ -140,6 +144,7 @@ impl State {
         }
         let outcome = match command {
             Command::Noop => Ok(Vec::new()),
+            Command::SetLogKeys { keys, .. } => Ok(self.set_log_keys(keys)),
             Command::Members(command) => self.change_members(index, command),
             Command::TakeOwnership { owner } => self.take_ownership(*owner, false),
             Command::TakeOwnershipAndRetireKeys { owner } => self.take_ownership(*owner, true),
@@ -360,11 +365,11 @@ impl State {
         if connection.len() > limits::CONNECTION_NAME_BYTES_MAX {
             return Err(Refusal::TooLarge("the connection name"));
         }
-        let bytes = state.as_bytes().len();
+        let bytes = self.secret_len(state);
         if bytes > limits::IKE_STATE_BYTES_MAX {
             return Err(Refusal::TooLarge("the state of the IKE SA"));
         }
-        let replaced = self.ike_sas.get(spi).map(|record| record.state.as_bytes().len());
+        let replaced = self.ike_sas.get(spi).map(|record| self.secret_len(&record.state));
         if replaced.is_none() && self.ike_sas.len() >= limits::IKE_SAS_MAX {
             return Err(Refusal::TooManyIkeSas);
         }
@@ -478,14 +483,21 @@ impl State {
 
     /// Inserts, replaces or removes an IKE SA record, and keeps the byte count in sync. All such
     /// changes must go through this function.
-    pub(crate) fn set_ike(&mut self, spi: IkeSpi, record: Option<IkeRecord>) -> Option<IkeRecord> {
-        let added = record.as_ref().map_or(0, |record| record.state.as_bytes().len());
+    pub(crate) fn set_ike(
+        &mut self,
+        spi: IkeSpi,
+        mut record: Option<IkeRecord>,
+    ) -> Option<IkeRecord> {
+        let added = record.as_ref().map_or(0, |record| self.secret_len(&record.state));
+        if self.log_keys().is_some() {
+            record.iter_mut().for_each(|record| record.digest_only(added));
+        }
         self.track_ownership(RecordName::Ike(spi), record.as_ref().map(|record| &record.ownership));
         let previous = match record {
             Some(record) => self.ike_sas.insert(spi, record),
             None => self.ike_sas.remove(spi),
         };
-        let removed = previous.as_ref().map_or(0, |record| record.state.as_bytes().len());
+        let removed = previous.as_ref().map_or(0, |record| self.secret_len(&record.state));
         self.ike_bytes = self.ike_bytes.saturating_add(added).saturating_sub(removed);
         previous
     }
@@ -495,8 +507,11 @@ impl State {
     pub(crate) fn set_child(
         &mut self,
         spi: Spi,
-        record: Option<ChildRecord>,
+        mut record: Option<ChildRecord>,
     ) -> Option<ChildRecord> {
+        if self.log_keys().is_some() {
+            record.iter_mut().for_each(ChildRecord::digest_no_parameters);
+        }
         let parent = record.as_ref().map(|record| record.ike);
         let count = |record: &ChildRecord| count_selectors(&record.parameters);
         let added = record.as_ref().map_or(0, count);
@@ -595,7 +610,7 @@ impl State {
     /// Sets the GUE delivery secret unless it is already set. The first secret must stay, because a
     /// target may already have a key derived from it.
     fn init_mark_secret(&mut self, secret: &SecretBytes) -> Result<Vec<Effect>, Refusal> {
-        if secret.len() != limits::MARK_SECRET_BYTES {
+        if self.secret_len(secret) != limits::MARK_SECRET_BYTES {
             return Err(Refusal::TooLarge("the secret for GUE delivery"));
         }
         if self.mark_secret.is_some() {
@@ -609,7 +624,7 @@ impl State {
     /// once it is set.
     #[must_use]
     pub fn mark_secret(&self) -> Option<&SecretBytes> {
-        self.mark_secret.as_ref()
+        self.mark_secret.as_ref().filter(|_| !self.is_locked())
     }
 
     /// Returns the downloaded certificate revocation lists. A change of them has no [`Effect`],

@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+mod encryption;
 mod large_grants;
 mod records;
 mod retired_keys;

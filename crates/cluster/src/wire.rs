@@ -43,7 +43,7 @@ pub(crate) struct Command {
     pub(crate) version_major: u32,
     #[prost(
         oneof = "Body",
-        tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213, 230, 240"
+        tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213, 230, 240, 250"
     )]
     pub(crate) body: Option<Body>,
 }
@@ -92,6 +92,36 @@ pub(crate) enum Body {
     SetNatPorts(SetNatPorts),
     #[prost(message, tag = "240")]
     Bgp(ChangeBgp),
+    #[prost(message, tag = "250")]
+    SetLogKeys(SetLogKeys),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct SetLogKeys {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) keys: Option<crate::LogKeys>,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) transition: Option<Secret>,
+}
+
+/// The first unknown field of encrypted [`ChildParameters`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct EncryptedKeys {
+    #[prost(bytes = "vec", tag = "250")]
+    pub(crate) keys: Vec<u8>,
+}
+
+/// The values by which a member without the log key compares encrypted settings.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Fingerprints {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) text: u64,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) login: u64,
+    #[prost(uint32, optional, tag = "3")]
+    pub(crate) text_of: Option<u32>,
+    #[prost(uint32, optional, tag = "4")]
+    pub(crate) login_of: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -493,6 +523,8 @@ pub(crate) struct Snapshot {
     pub(crate) nat: Vec<NatHolding>,
     #[prost(message, repeated, tag = "240")]
     pub(crate) bgp: Vec<BgpChangeWire>,
+    #[prost(message, optional, tag = "250")]
+    pub(crate) log_keys: Option<crate::LogKeys>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -717,6 +749,8 @@ pub(crate) struct SettingsOfSnapshot {
     pub(crate) membership: Option<Membership>,
     #[prost(message, optional, tag = "90")]
     pub(crate) settings: Option<Settings>,
+    #[prost(message, optional, tag = "250")]
+    pub(crate) log_keys: Option<crate::LogKeys>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -774,6 +808,8 @@ pub(crate) struct Setting {
     /// The TOML text of a configuration setting, or `None` if the setting is removed.
     #[prost(message, optional, tag = "3")]
     pub(crate) text: Option<Secret>,
+    #[prost(message, optional, tag = "250")]
+    pub(crate) fingerprints: Option<Fingerprints>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

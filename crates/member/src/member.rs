@@ -105,6 +105,7 @@ impl Member {
         replica_config.level_max = config.level_max;
         replica_config.manual_level_raise = config.level_by_hand;
         replica_config.process = Self::process_of(&seed);
+        replica_config.seed = PrfAlgorithm::HmacSha256.prf(&seed, &[b"holdfast log keys"]);
         replica_config.term_floor = config.epoch_floor;
         let replica = Replica::new(replica_config, recovered, now)?;
         let jitter_seed = derive_number(&seed, b"holdfast jitter");
@@ -152,9 +153,10 @@ impl Member {
         Ok(member)
     }
 
-    /// Mixes fresh random bytes into the generator of IKE's keys; see [`Ike::mix_entropy`].
+    /// Mixes fresh random bytes into the generators of keys; see [`Ike::mix_entropy`].
     pub fn mix_entropy(&mut self, entropy: &[u8]) {
         self.ike.mix_entropy(entropy);
+        self.cx.replica.mix_entropy(entropy);
     }
 
     /// Sets the time, in seconds since 1970, against which certificates and drain deadlines are

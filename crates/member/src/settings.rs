@@ -256,7 +256,7 @@ impl Member {
         self.settings.expire_forwarded(&mut self.cx, now);
         self.settings.forwarded.send_part(&mut self.cx, now);
         self.settings.discard_superseded(&mut self.cx);
-        if self.cx.config.is_witness() {
+        if self.cx.config.is_witness() || self.state().is_locked() {
             return;
         }
         self.settings.propose_part(&mut self.cx, now);

@@ -467,6 +467,7 @@ impl Member {
             warm: self.succession.warm
                 && !self.succession.awaits_checks
                 && self.sas.are_warm()
+                && !self.state().is_locked()
                 && self.tables.is_complete()
                 && !self.tables.routing.is_loading()
                 && self.nat.is_warm(&self.tables.nat)
@@ -585,10 +586,12 @@ impl Member {
         }
         let known = from != self.cx.config.id && self.cx.replica.configuration().contains(from);
         let message = MemberMessage::decode(bytes).filter(|_| known);
+        // Digests of the configuration would let a witness test guesses of passwords.
+        let is_witness = self.cx.replica.is_witness(from);
         match message {
             Some(MemberMessage::Status(status, extension)) => {
                 self.succession.note_health_of(&self.cx, now, from, &status, &extension);
-                if let Some(sent) = extension.sent {
+                if let Some(sent) = extension.sent.filter(|_| !is_witness) {
                     let digests = self.succession.configs.digests();
                     let faults = self.succession.health.faults();
                     self.cx.out.send(from, &MemberMessage::Echo { sent, digests, faults });
@@ -628,14 +631,13 @@ impl Member {
             }
             Some(MemberMessage::Echo { sent, digests, faults }) => {
                 self.succession.others.echoed(now, from, sent, faults);
-                if self.cx.replica.is_witness(from) {
+                if is_witness {
                     self.succession.health.losses.note_alive(now, from);
                 }
                 let is_shared = self.cx.replica.state().settings().generation() > 0;
                 let most = if is_shared { limits::ENTRIES_SENT_MAX } else { usize::MAX };
-                for (digest, entries) in
-                    self.succession.configs.record_digests(now, from, digests, most)
-                {
+                let lists = self.succession.configs.record_digests(now, from, digests, most);
+                for (digest, entries) in lists.into_iter().filter(|_| !is_witness) {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }
             }

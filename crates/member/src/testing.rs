@@ -153,6 +153,6 @@ pub(crate) fn disk_with_children(
     Recovered {
         hard_state: HardState { term: 1, vote: 0, commit: index },
         snapshot: Some(SnapshotImage { index, term: 1, data: state.snapshot().into() }),
-        entries: Vec::new(),
+        ..Recovered::default()
     }
 }

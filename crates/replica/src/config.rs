@@ -83,6 +83,8 @@ pub struct Config {
     /// A random number chosen at startup. It distinguishes two processes with the same boot
     /// counter.
     pub process: u64,
+    /// Fresh random bytes, from which log keys are drawn.
+    pub seed: holdfast_crypto::SecretBytes,
     /// An upper bound on the Raft terms that this member can have reached before it restarted, or 0
     /// if unknown. Terms never exceed the Unix time in seconds, so that time at startup can be
     /// used.
@@ -120,6 +122,7 @@ impl Config {
             timing,
             incarnation,
             process: 0,
+            seed: holdfast_crypto::SecretBytes::default(),
             term_floor: 0,
             level_max: u32::MAX,
             manual_level_raise: false,
@@ -266,6 +269,9 @@ pub enum TransferError {
     /// The target of the leadership transfer is a witness, which cannot become the active node.
     #[error("member {0} is a witness and cannot become the owner")]
     Witness(MemberId),
+    /// The target of the leadership transfer cannot decrypt the log.
+    #[error("member {0} has not received the log key yet")]
+    NoLogKey(MemberId),
 }
 
 pub(crate) fn check_members(config: &Config) -> Result<(), ReplicaError> {

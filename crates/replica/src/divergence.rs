@@ -62,7 +62,7 @@ impl Replica {
     fn discard_history(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
         let metadata = snapshot.get_metadata();
         let (index, term) = (metadata.index, metadata.term);
-        let data = SnapshotData::received(snapshot.data.clone());
+        let data = SnapshotData::received(snapshot.data.clone(), Some(self.recipient_key.clone()));
         let superseded = self.node.mut_store().install(metadata.clone(), data.clone());
         self.outputs.push_back(crate::Output::Discard(superseded));
         let image = SnapshotImage { index, term, data };

@@ -85,12 +85,12 @@ impl Replica {
                 |id: &MemberId| *id != silent && !self.deaths.contains_member(self.now, *id);
             voters.copied().filter(is_left)
         };
-        let witness = self.is_witness(own);
-        let full = left().filter(|id| !self.is_witness(*id)).count();
+        let witness = self.cannot_own(own);
+        let full = left().filter(|id| !self.cannot_own(*id)).count();
         let order = &self.config.election_order;
         let place = |id| (order.iter().position(|it| *it == id).unwrap_or(order.len()), id);
         let before =
-            left().filter(|id| self.is_witness(*id) == witness && place(*id) < place(own)).count();
+            left().filter(|id| self.cannot_own(*id) == witness && place(*id) < place(own)).count();
         let places_ahead = match (witness, self.healthy && !self.is_behind()) {
             (false, true) => 0,
             (false, false) => full,
@@ -125,7 +125,7 @@ impl Replica {
     pub(crate) fn reclaim_leadership(&mut self) -> bool {
         let term = self.term();
         let stranded = self.is_leader()
-            && !self.is_witness(self.config.id)
+            && !self.cannot_own(self.config.id)
             && self.lease.is_suspended(term)
             && !(self.is_sole_voter() && self.writes.are_pending())
             && self.node.raft.lead_transferee.is_none();
@@ -140,7 +140,8 @@ impl Replica {
         stranded
     }
 
-    /// Gives up the leadership if this leader is a witness. Returns whether it took a step.
+    /// Gives up the leadership if this leader is a witness or lacks the log key. Returns whether it
+    /// took a step.
     ///
     /// A witness is elected only if its log is longer than that of every live full member. It
     /// replicates the missing entries and then transfers leadership. A successor that started after
@@ -148,7 +149,7 @@ impl Replica {
     /// steps down after a failed transfer, as soon as the successor's log can win an election.
     pub(crate) fn transfer_if_witness(&mut self, now: Nanos) -> bool {
         let raft = &self.node.raft;
-        if !self.is_leader() || !self.is_witness(self.config.id) || raft.lead_transferee.is_some() {
+        if !self.is_leader() || !self.cannot_own(self.config.id) || raft.lead_transferee.is_some() {
             return false;
         }
         let Some(successor) = self.best_successor() else { return false };

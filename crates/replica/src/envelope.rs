@@ -50,11 +50,11 @@ const SNAPSHOT_DATA_KEY: u8 = 1 << 3 | 2;
 
 /// The maximum size of a Raft message between members in bytes, which is that of a snapshot with
 /// its header.
-pub const ENVELOPE_BYTES_MAX: usize = 832 * 1024 * 1024;
+pub const ENVELOPE_BYTES_MAX: usize = 960 * 1024 * 1024;
 
 // A snapshot has the active settings, a proposal that removes them and adds as many, the rollback
 // data of earlier unconfirmed revisions, the history, and the CRLs with an incomplete one. The last
-// term is the room for the Child SAs, the revoked logins and the framing.
+// term is the room for the Child SAs, the revoked logins, the encryption and the framing.
 const _: () = assert!(
     limits::IKE_STATE_BYTES_TOTAL_MAX
         + 5 * limits::SETTINGS_BYTES_MAX
@@ -63,7 +63,7 @@ const _: () = assert!(
         + limits::CRL_BYTES_MAX
         + limits::SESSIONS_BYTES_MAX
         + limits::BGP_BYTES_MAX
-        + 192 * 1024 * 1024
+        + 320 * 1024 * 1024
         <= ENVELOPE_BYTES_MAX
 );
 
@@ -159,6 +159,9 @@ pub(crate) struct MemberInfo {
     /// The other members that the member has heard from at an address that the log lacks.
     #[prost(message, repeated, tag = "70")]
     pub(crate) moved: Vec<Moved>,
+    /// The key to which the leader should encrypt the log key; empty if the member needs none.
+    #[prost(bytes = "vec", tag = "250")]
+    pub(crate) public_key: Vec<u8>,
 }
 
 impl MemberInfo {
@@ -337,6 +340,7 @@ mod tests {
             promise_ns: 25_000_000,
             member_info: Some(MemberInfo {
                 moved: Vec::new(),
+                public_key: vec![5],
                 release: "1.2".to_owned(),
                 level: 7,
                 manual_level_raise: true,

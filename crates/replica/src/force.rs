@@ -4,7 +4,7 @@ use crate::output::{Checkpoint, HardState, Recovered, SnapshotImage};
 use crate::replica::open_store;
 use crate::store::{LogStore, configuration_from_raft};
 use crate::{Config, EntryKind, ReplicaError};
-use holdfast_cluster::Command;
+use holdfast_cluster::{Command, RecipientKey};
 use raft::{GetEntriesContext, RawNode, Storage};
 
 /// The number of Raft terms to skip when an operator forces one member to run without the others.
@@ -30,7 +30,7 @@ pub fn force_quorum(config: &Config, recovered: &Recovered) -> Result<Checkpoint
     let (store, mut state, _) = open_store(config, recovered)?;
     let hard_state = store.hard_state();
     let last = store.last();
-    apply_all(config, store, &mut state)?;
+    apply_all(config, recovered.recipient_key.as_ref(), store, &mut state)?;
     let index = last.saturating_add(1);
     let term = hard_state.term.saturating_add(TERMS_SKIPPED);
     state.force_quorum(index, config.id, &config.members);
@@ -44,6 +44,7 @@ pub fn force_quorum(config: &Config, recovered: &Recovered) -> Result<Checkpoint
 /// Applies the whole Raft log to the state for a force-quorum, committed or not.
 fn apply_all(
     config: &Config,
+    own: Option<&RecipientKey>,
     store: LogStore,
     state: &mut holdfast_cluster::State,
 ) -> Result<(), ReplicaError> {
@@ -71,12 +72,8 @@ fn apply_all(
             }
             continue;
         }
-        let command = match entry.data.is_empty() {
-            true => Command::Noop,
-            false => Command::decode(&entry.data)
-                .map_err(|error| ReplicaError::Entry { index, error })?,
-        };
-        drop(state.apply(index, &command));
+        let applied = state.decode(&entry.data).and_then(|it| state.apply_as(own, index, &it));
+        applied.map_err(|error| ReplicaError::Entry { index, error })?;
     }
     Ok(())
 }

@@ -91,6 +91,7 @@ mod election_order;
 mod envelope;
 mod force;
 pub mod lease;
+mod log_keys;
 mod members;
 mod message_bytes;
 mod output;

@@ -120,7 +120,7 @@ impl Replica {
             .membership_proposal
             .is_some_and(|(term, index)| term == raft.term && self.state.applied() < index);
         self.is_leader()
-            && !self.is_witness(self.config.id)
+            && !self.cannot_own(self.config.id)
             && raft.lead_transferee.is_none()
             && !raft.has_pending_conf()
             && !self.configuration.is_joint()
@@ -228,10 +228,15 @@ impl Replica {
     fn next_change_of_voters(&self) -> Step {
         let (own, joins) = (self.config.id, self.joining());
         if let Some(id) = joins.filter(|id| !self.configuration.contains(*id)) {
+            // A new witness must never see a secret in plaintext.
+            if self.is_witness(id) && self.awaits_first_key() {
+                return Step::Nothing;
+            }
             return Step::Configure(change(&[(ConfChangeType::AddLearnerNode, id)], false));
         }
         // While the new member catches up, a pair must still be able to move its vote.
-        let is_ready = joins.is_none_or(|id| self.has_caught_up(id));
+        let has_key = |id| self.is_witness(id) || !self.cannot_own(id);
+        let is_ready = joins.is_none_or(|id| self.has_caught_up(id) && has_key(id));
         let leaves = self.state.membership().change().and_then(|change| change.remove);
         let leaves = leaves.filter(|id| is_ready && self.configuration.contains(*id));
         if leaves == Some(own) {
@@ -281,7 +286,7 @@ impl Replica {
             return Step::HandOverTo(successor);
         }
         let can_lead =
-            |id: &MemberId| !self.is_witness(*id) && self.is_active(*id) && self.has_caught_up(*id);
+            |id: &MemberId| !self.cannot_own(*id) && self.is_active(*id) && self.has_caught_up(*id);
         let learner = self.configuration.learners.iter().copied().find(can_lead);
         learner.map_or(Step::Nothing, |id| {
             Step::Configure(change(&[(ConfChangeType::AddNode, id)], true))
@@ -309,11 +314,11 @@ impl Replica {
         })
     }
 
-    /// Returns the active voter with the longest log, excluding witnesses and this member.
+    /// Returns the active voter with the longest log, among the others that can be the owner.
     pub(crate) fn best_successor(&self) -> Option<MemberId> {
         let raft = &self.node.raft;
         let others = self.configuration.voters.iter().copied();
-        let fit = others.filter(|id| *id != self.config.id && !self.is_witness(*id));
+        let fit = others.filter(|id| *id != self.config.id && !self.cannot_own(*id));
         let ranked = fit.filter_map(|id| {
             let progress = raft.prs().get(id.0).filter(|progress| progress.recent_active)?;
             Some((progress.matched, std::cmp::Reverse(id)))

@@ -2,7 +2,7 @@
 
 use crate::{LinkAddresses, MessageBytes, ReplicaError, SnapshotData, Superseded};
 use bytes::Bytes;
-use holdfast_cluster::{CodecError, Command, Effect, MemberId, Settings};
+use holdfast_cluster::{CodecError, Command, Effect, MemberId, RecipientKey, Settings};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,8 +37,8 @@ pub enum Output {
         /// The effects that the applied Raft log command had on the replicated state.
         effects: Vec<Effect>,
     },
-    /// The whole replicated state was replaced by a snapshot from the Raft leader. The caller must
-    /// read the state again.
+    /// The whole replicated state was replaced by a snapshot from the Raft leader, or was locked or
+    /// unlocked. The caller must read the state again.
     StateReplaced {
         /// The index of the last entry that the snapshot covers.
         index: u64,
@@ -232,6 +232,9 @@ pub struct Recovered {
     pub snapshot: Option<SnapshotImage>,
     /// The contiguous Raft log entries that follow the snapshot.
     pub entries: Vec<LogEntry>,
+    /// The key with which this member reads the log keys. Without one, it needs a leader's help
+    /// after every start.
+    pub recipient_key: Option<RecipientKey>,
 }
 
 impl Recovered {
@@ -246,6 +249,7 @@ impl Recovered {
             let is_command = entry.kind == EntryKind::Command && !entry.data.is_empty();
             is_command && entry.index <= self.hard_state.commit
         });
-        Settings::recover(snapshot, committed.map(|entry| (entry.index, &*entry.data)))
+        let entries = committed.map(|entry| (entry.index, &*entry.data));
+        Settings::recover(self.recipient_key.as_ref(), snapshot, entries)
     }
 }

@@ -201,7 +201,7 @@ impl Replica {
             return Err(());
         }
         self.configuration = configuration;
-        let data = SnapshotData::received(snapshot.data.clone());
+        let data = SnapshotData::received(snapshot.data.clone(), Some(self.recipient_key.clone()));
         let superseded = self.node.mut_store().install(metadata.clone(), data);
         self.outputs.push_back(Output::Discard(superseded));
         Ok(())
@@ -247,21 +247,24 @@ impl Replica {
             self.outputs.push_back(Output::Applied { index, term, command, effects });
             return self.halt_if_removed();
         }
-        let command = if entry.data.is_empty() {
-            Command::Noop
-        } else {
-            match Command::decode(&entry.data) {
-                Ok(command) => command,
-                Err(error) => {
-                    // Skipping the entry would make this member's state diverge from the others'.
-                    self.halt(ReplicaError::Entry { index, error });
-                    return Err(());
-                }
-            }
-        };
         let skipped = mutated(Mutation::EntrySkipped) && self.config.id.0 == 2 && index % 4 == 0;
-        let command = if skipped { Command::Noop } else { command };
-        let effects = self.state.apply(index, &command);
+        let was_plain = self.state.log_keys().is_none();
+        let applied = self
+            .state
+            .decode(if skipped { &[] } else { &entry.data })
+            .and_then(|it| Ok((self.state.apply_as(Some(&self.recipient_key), index, &it)?, it)));
+        // Skipping the entry would make this member's state diverge from the others'.
+        let ((effects, replaced), command) =
+            applied.map_err(|error| self.halt(ReplicaError::Entry { index, error }))?;
+        self.has_plaintext |= was_plain && self.state.log_keys().is_some();
+        if let Some(before) = replaced {
+            self.outputs.push_back(Output::Discard(Superseded::state(*before)));
+            self.outputs.push_back(Output::StateReplaced { index });
+            // The caller gives up its claim to the ownership, and can repeat it only in a new term.
+            if self.is_leader() {
+                self.lease.suspend(self.term());
+            }
+        }
         let members = matches!(command, Command::Members(_));
         if clears_keys(&command, &effects) {
             self.keys_cleared.get_or_insert(now);
@@ -400,7 +403,8 @@ impl Replica {
             let recorded = self.state.membership().configuration().is_some();
             let undurable = recorded && !self.snapshot_has_members;
             let long = entries >= rule.entries || store.bytes_since_snapshot() >= rule.bytes;
-            again || entries > 0 && (long || wanted || undurable || self.is_key_erasure_due(now))
+            let erases = self.has_plaintext || self.is_key_erasure_due(now);
+            again || entries > 0 && (long || wanted || undurable || erases)
         };
         if !due {
             return;
@@ -413,8 +417,11 @@ impl Replica {
         let image = SnapshotImage { index, term, data };
         let rule = self.config.compaction;
         self.snapshot_has_members = self.state.membership().configuration().is_some();
+        // A full member drops these entries too, because a new witness could ask for them.
+        let retained =
+            if std::mem::take(&mut self.has_plaintext) { 0 } else { rule.retained_entries };
         let store = self.node.mut_store();
-        store.compact(&image, rule.retained_entries, rule.bytes);
+        store.compact(&image, retained, rule.bytes);
         let checkpoint = Checkpoint {
             hard_state: store.hard_state(),
             entries: store.entries_after(index),

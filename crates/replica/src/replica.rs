@@ -7,12 +7,14 @@ use crate::continuity::VoteResponses;
 use crate::crash_reports::Deaths;
 use crate::envelope::{Envelope, MemberInfo, MessageError, lane_of};
 use crate::lease::{Lease, Process, Promise};
+use crate::log_keys::ProposedKeys;
 use crate::output::{EntryKind, LogEntry, Output, Recovered, Role};
 use crate::ready::Writes;
 use crate::store::{LogStore, configuration_to_raft};
 use holdfast_cluster::{
-    Command, Configuration, Epoch, MemberId, Mutation, Owner, State, level, mutated,
+    Command, Configuration, Epoch, MemberId, Mutation, Owner, RecipientKey, State, level, mutated,
 };
+use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, ProgressState, RawNode, SnapshotStatus, StateRole};
@@ -97,6 +99,11 @@ pub struct Replica {
     pub(crate) snapshots_sent: BTreeMap<MemberId, SentSnapshot>,
     /// The time of the oldest deletion of an SA key that may still be in a Raft log file on disk.
     pub(crate) keys_cleared: Option<Nanos>,
+    /// Whether the log still has entries from before its secrets were encrypted.
+    pub(crate) has_plaintext: bool,
+    pub(crate) recipient_key: RecipientKey,
+    pub(crate) proposed_keys: Option<ProposedKeys>,
+    pub(crate) random: Random,
     pub(crate) configuration: Configuration,
     /// The latest information that each other member advertised about itself.
     pub(crate) member_infos: BTreeMap<MemberId, MemberInfo>,
@@ -184,7 +191,14 @@ impl Replica {
         let quarantine_ns = if mutated(Mutation::QuarantineSkipped) { 0 } else { quarantine_ns };
         let quarantine_until = now.plus_ns(quarantine_ns);
         let term = node.raft.term;
+        let mut random = Random::from_seed(&mut [0; 32]);
+        random.mix(std::mem::take(&mut config.seed).as_bytes());
+        let stored_key = recovered.recipient_key;
         let mut replica = Self {
+            recipient_key: stored_key.unwrap_or_else(|| RecipientKey::generate(&mut random)),
+            random,
+            proposed_keys: None,
+            has_plaintext: false,
             lease: Lease::default(),
             members_changed: true,
             membership_proposal: None,
@@ -472,8 +486,8 @@ impl Replica {
         if needed > cluster {
             return Err(ProposeError::Level { needed, cluster });
         }
-        let data = command.encode()?;
-        self.node.propose(Vec::new(), data.to_vec()).map_err(|_| ProposeError::Busy)?;
+        let data = self.encode(command)?;
+        self.node.propose(Vec::new(), data).map_err(|_| ProposeError::Busy)?;
         let id = ProposalId { index: self.node.raft.raft_log.last_index(), term: self.term() };
         self.drive(now);
         Ok(id)
@@ -494,6 +508,9 @@ impl Replica {
         }
         if self.is_witness(successor) {
             return Err(TransferError::Witness(successor));
+        }
+        if self.cannot_own(successor) {
+            return Err(TransferError::NoLogKey(successor));
         }
         self.node.transfer_leader(successor.0);
         self.drive(now);
@@ -626,6 +643,7 @@ impl Replica {
             let again = !self.halted
                 && (self.reclaim_leadership()
                     || self.transfer_if_witness(now)
+                    || self.advance_log_keys()
                     || self.advance_membership());
             if !again {
                 break;
@@ -642,7 +660,7 @@ impl Replica {
     }
 
     pub(crate) fn refresh_lease(&mut self, now: Nanos) {
-        if self.is_leader() && !self.is_witness(self.config.id) {
+        if self.is_leader() && !self.cannot_own(self.config.id) {
             let (id, promise_ns) = (self.config.id, self.config.timing.promise_ns());
             self.lease.renew(self.node.raft.term, now, id, promise_ns, &self.configuration);
         } else {
@@ -695,6 +713,7 @@ impl Replica {
             manual_level_raise: self.config.manual_level_raise,
             deaths: Vec::new(),
             moved: self.moved_members(),
+            public_key: self.advertised_key().to_vec(),
             supports_crash_reports: true,
             skips_terms: true,
         }
@@ -856,8 +875,8 @@ pub(crate) fn open_store(
     let (mut state, mut begin) = (State::new(), 0);
     if let Some(image) = &recovered.snapshot {
         let index = image.index;
-        state =
-            State::restore(&image.data).map_err(|error| ReplicaError::Snapshot { index, error })?;
+        state = State::restore_as(recovered.recipient_key.as_ref(), &image.data)
+            .map_err(|error| ReplicaError::Snapshot { index, error })?;
         if state.applied() != index {
             return Err(ReplicaError::Log(
                 "the snapshot is not for the position in the log that it claims",

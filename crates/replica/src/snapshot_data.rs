@@ -11,7 +11,7 @@
 //! ```
 
 use bytes::Bytes;
-use holdfast_cluster::{CodecError, Frozen, State};
+use holdfast_cluster::{CodecError, Frozen, RecipientKey, State};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -35,7 +35,7 @@ enum Source {
     /// The frozen copy of the replicated state still has to be encoded as a snapshot.
     Origin(Box<Origin>),
     /// The snapshot that was received from the leader still has to be decoded.
-    Received,
+    Received(Option<RecipientKey>),
     /// The result of decoding a received Raft snapshot, which the replica has not taken yet.
     Restored(Box<Result<State, CodecError>>),
     /// The Raft snapshot needs no further encoding or decoding.
@@ -64,8 +64,8 @@ impl SnapshotData {
     /// Wraps a snapshot from the leader, to be decoded by the thread that stores it. The owner of
     /// the `bytes` buffer is responsible for zeroizing it.
     #[must_use]
-    pub fn received(bytes: Bytes) -> Self {
-        Self::of(bytes, Source::Received)
+    pub fn received(bytes: Bytes, own: Option<RecipientKey>) -> Self {
+        Self::of(bytes, Source::Received(own))
     }
 
     fn of(bytes: Bytes, source: Source) -> Self {
@@ -86,7 +86,7 @@ impl SnapshotData {
     /// Returns whether the Raft snapshot was received from the leader and is not decoded yet.
     #[must_use]
     pub fn is_unread(&self) -> bool {
-        matches!(*self.0.source(), Source::Received)
+        matches!(*self.0.source(), Source::Received(_))
     }
 
     /// Decodes a received snapshot, unless that was already done, and keeps the state for the
@@ -98,9 +98,9 @@ impl SnapshotData {
     /// replica halts with the reason.
     pub fn restore(&self) -> Result<(), CodecError> {
         let mut source = self.0.source();
-        if matches!(*source, Source::Received) {
+        if let Source::Received(own) = &*source {
             // A panic during decoding leaves the received bytes unchanged.
-            let restored = State::restore(self.ready().unwrap_or_default());
+            let restored = State::restore_as(own.as_ref(), self.ready().unwrap_or_default());
             *source = Source::Restored(Box::new(restored));
         }
         match &*source {
@@ -226,7 +226,7 @@ mod tests {
     fn received_snapshot_is_decoded_once_and_handed_to_the_replica() {
         let mut state = State::new();
         state.apply(3, &Command::Noop);
-        let received = || SnapshotData::received(Bytes::from_owner(state.snapshot()));
+        let received = || SnapshotData::received(Bytes::from_owner(state.snapshot()), None);
         let data = received();
         let stored = data.clone();
         assert!(stored.is_unread() && stored.ready().is_some());
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(data.take_restored().unwrap(), state);
         // This also works if the snapshot was not decoded beforehand.
         assert_eq!(received().take_restored().unwrap(), state);
-        let broken = SnapshotData::received(Bytes::from_static(b"no snapshot"));
+        let broken = SnapshotData::received(Bytes::from_static(b"no snapshot"), None);
         let error = broken.restore().unwrap_err();
         assert_eq!(broken.take_restored().unwrap_err(), error);
     }

@@ -750,6 +750,13 @@ impl World {
             (*id, state.applied(), state.hash())
         });
         self.checks.last_states(states.collect());
+        if let Some((owner, full)) = self.owner().and_then(|id| Some((id, self.nodes.get(&id)?))) {
+            let running = self.nodes.iter().filter(|it| it.1.run_state() == RunState::Running);
+            for (id, node) in running.filter(|(_, node)| node.member().state().is_locked()) {
+                let key = full.disk().claim(owner);
+                self.checks.secrets(*id, node.member().state(), full.member().state(), &key);
+            }
+        }
         self.checks.violations().to_vec()
     }
 }

@@ -4,7 +4,7 @@
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::render::escape;
-use crate::cli::settings::{as_map, fetch, send_change};
+use crate::cli::settings::{as_map, fetch_any, send_change};
 use crate::config::{Config, SOCKET_DEFAULT};
 use holdfast_api::{ReloadSettings, RequestKind, TakeCertificates};
 use rustix::process::{Pid, Signal, kill_process};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// member refuses either.
 pub(super) fn run(socket: &Path) -> Outcome {
     // A member that cannot show its configuration can still be reloaded.
-    let before = fetch(socket, false);
+    let before = fetch_any(socket, false);
     let certificates = send_change(socket, RequestKind::TakeCertificates(TakeCertificates {}));
     let file = match send_change(socket, RequestKind::ReloadSettings(ReloadSettings {})) {
         // Only a daemon that does not know the request answers with a usage error.

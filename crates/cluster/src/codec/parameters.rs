@@ -1,6 +1,7 @@
 //! The encoding of a Child SA's negotiated parameters: keys, traffic selectors and addresses.
 
 use super::CodecError;
+use crate::encryption::OVERHEAD;
 use crate::{limits, wire};
 use holdfast_crypto::{AeadAlgorithm, Composition, IntegrityAlgorithm, SecretBytes};
 use holdfast_ipsec::{
@@ -125,7 +126,7 @@ fn key_from_wire(key: Option<wire::Key>) -> Result<SaKey, CodecError> {
 
 pub(super) fn mark_secret_from_wire(mut secret: wire::Secret) -> Result<SecretBytes, CodecError> {
     let bytes = SecretBytes::new(std::mem::take(&mut secret.bytes));
-    let right = bytes.len() == limits::MARK_SECRET_BYTES;
+    let right = matches!(bytes.len().checked_sub(limits::MARK_SECRET_BYTES), Some(0 | OVERHEAD));
     if right { Ok(bytes) } else { Err(CodecError::Invalid("the secret for GUE delivery")) }
 }
 

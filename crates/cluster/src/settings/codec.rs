@@ -5,6 +5,7 @@ use super::{
     SettingsCommand, Undo,
 };
 use crate::codec::{CodecError, owner_from_wire};
+use crate::encryption::{Encryption, RecipientKey, decrypt_settings};
 use crate::{Command, MemberCommand, Membership, State, wire};
 use holdfast_crypto::SecretBytes;
 use prost::Message;
@@ -52,38 +53,45 @@ impl SettingsCommand {
 impl Settings {
     /// Recovers only the configuration from a stored log, for callers that need it early in
     /// startup. The inputs are the snapshot and the committed entries after it, with their indices.
+    /// The result is empty if `own` cannot decrypt it.
     ///
     /// # Errors
     /// Returns [`CodecError`] if the snapshot or an entry is corrupt or was written by a newer
     /// release.
     pub fn recover<'a>(
+        own: Option<&RecipientKey>,
         snapshot: Option<&[u8]>,
         entries: impl IntoIterator<Item = (u64, &'a [u8])>,
     ) -> Result<Arc<Self>, CodecError> {
         let mut state = State::new();
         if let Some(bytes) = snapshot {
             // Skip the snapshot's other fields, which are slow to decode.
-            let part =
+            let mut part =
                 wire::SettingsOfSnapshot::decode(bytes).map_err(|_| CodecError::Malformed)?;
             state = State::assemble(part.applied, part.owner.as_ref().map(owner_from_wire));
             // The limits of a configuration depend on the feature level.
             state.membership = Membership::from_wire(part.membership);
+            state.encryption = Encryption::open(part.log_keys, own);
+            if let Some((settings, ring)) = part.settings.as_mut().zip(state.keyring()) {
+                decrypt_settings(settings, ring)?;
+            }
             state.settings = Arc::new(Self::from_wire(part.settings)?);
         }
         for (index, bytes) in entries {
-            let command = Command::decode(bytes)?;
+            let command = state.decode(bytes)?;
             let matters = matches!(
                 command,
                 Command::TakeOwnership { .. }
                     | Command::TakeOwnershipAndRetireKeys { .. }
                     | Command::Members(MemberCommand::RaiseLevel(_))
                     | Command::Settings { .. }
+                    | Command::SetLogKeys { .. }
             );
             if matters {
-                state.apply(index, &command);
+                state.apply_as(own, index, &command)?;
             }
         }
-        Ok(Arc::clone(state.settings()))
+        Ok(if state.is_locked() { Arc::default() } else { Arc::clone(state.settings()) })
     }
 
     /// Encodes the replicated configuration state. Returns `None` while it is empty, so that older
@@ -151,8 +159,10 @@ impl Settings {
 
 impl wire::Setting {
     fn from_parts(name: &str, setting: Option<&Setting>) -> Self {
-        let text = setting.map(|it| wire::Secret { bytes: it.text().as_bytes().to_vec() });
-        Self { name: name.to_owned(), rank: setting.map_or(0, Setting::rank), text }
+        let text = setting.map(|it| it.0.encrypted.as_ref().map_or(it.text(), |it| &it.0));
+        let text = text.map(|text| wire::Secret { bytes: text.as_bytes().to_vec() });
+        let fingerprints = setting.and_then(Setting::fingerprints);
+        Self { name: name.to_owned(), rank: setting.map_or(0, Setting::rank), text, fingerprints }
     }
 }
 
@@ -161,9 +171,13 @@ fn edit_to_wire(edit: &SettingEdit) -> wire::Setting {
 }
 
 fn edit_from_wire(setting: wire::Setting) -> SettingEdit {
-    let wire::Setting { name, rank, text } = setting;
+    let wire::Setting { name, rank, text, fingerprints } = setting;
     let text = text.map(|mut text| SecretBytes::new(std::mem::take(&mut text.bytes)));
-    SettingEdit { name, to: text.map(|text| Setting::new(rank, text)) }
+    let to = text.map(|text| match fingerprints {
+        Some(fingerprints) => Setting::encrypted(rank, text, fingerprints),
+        None => Setting::new(rank, text),
+    });
+    SettingEdit { name, to }
 }
 
 fn undo_to_wire(undo: &Undo) -> Vec<wire::Setting> {

@@ -202,7 +202,7 @@ fn cluster_configuration_is_recovered_from_a_stored_log_without_decoding_sas() {
         entries.push((index, command.encode().unwrap()));
     }
     let behind = entries.iter().map(|(index, bytes)| (*index, bytes.as_slice()));
-    assert_eq!(Settings::recover(Some(&snapshot), behind).as_ref(), Ok(log.state.settings()));
+    assert_eq!(Settings::recover(None, Some(&snapshot), behind).as_ref(), Ok(log.state.settings()));
     assert_eq!(log.texts(), pairs(&[("a", "2")]));
 }
 
@@ -379,7 +379,9 @@ fn large_configuration_needs_its_feature_level_also_when_a_stored_log_is_recover
     assert_eq!(log.state.settings().active().len(), 5_000);
     for (done, snapshot) in snapshots.iter().enumerate() {
         let behind = entries[done..].iter().map(|(index, bytes)| (*index, bytes.as_slice()));
-        assert!(Settings::recover(Some(snapshot), behind).as_ref() == Ok(log.state.settings()));
+        assert!(
+            Settings::recover(None, Some(snapshot), behind).as_ref() == Ok(log.state.settings())
+        );
     }
 
     log.change((0..5_000).map(|n| without(&format!("user.{n}"))).collect(), 0);

@@ -314,6 +314,10 @@ impl TablesKeeper {
     /// peer may not know it yet. In that case it waits until the SA that it replaces is removed or
     /// it is [confirmed](Self::confirm).
     pub(crate) fn add(&mut self, child: &ChildRecord, state: &State, mask: u32) {
+        // The policy depends on the peer's identity. It is added when the state is unlocked.
+        if state.is_locked() {
+            return;
+        }
         let spi = child.parameters.inbound_spi;
         let sa = SaRef { worker: spi.outbound_worker(mask), spi };
         self.access.update(child, state, &self.configured.routes);

@@ -472,6 +472,12 @@ fn check_changeable(cx: &Context, is_whole: bool) -> Result<(), Failure> {
             "run the command on a member that is not a witness",
         ));
     }
+    if cx.replica.state().is_locked() {
+        return Err(refused(
+            "this member has not received the log key",
+            "run the command on the owner",
+        ));
+    }
     if cx.level() < level::SETTINGS {
         return Err(refused(
             "the cluster-wide configuration is not available yet: a member runs an older release or has never connected",

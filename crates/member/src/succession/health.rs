@@ -98,6 +98,7 @@ pub(crate) struct Health {
     checks_differ: u32,
     /// Whether a target's agent is connected to another member and not to this member.
     lacks_agent: bool,
+    lacks_log_key: bool,
     /// The fault for which this member stepped down as the leader, and the number of periodic
     /// health evaluations for which it stays reported.
     stepped_down: Option<(Fault, u32)>,
@@ -127,6 +128,7 @@ impl Health {
             leading: Leading::default(),
             checks_differ: 0,
             lacks_agent: false,
+            lacks_log_key: false,
             stepped_down: None,
             found: BTreeMap::new(),
             faults: Faults::NONE,
@@ -329,6 +331,8 @@ impl Health {
         if !cx.config.is_witness() {
             self.losses.review(now, own, |member| configuration.contains(member));
         }
+        let is_witness = cx.config.is_witness() || cx.replica.is_witness(own);
+        self.lacks_log_key = cx.replica.state().is_locked() && !is_witness;
         let (issued, done) = cx.replica.write_progress();
         self.writes.review(issued, done);
         self.stepped_down =
@@ -385,6 +389,7 @@ impl Health {
         let checks_differ = self.checks_differ >= limits::HEALTH_CHECKS_DIFFER_REVIEWS;
         faults.set(Fault::Checks, checks_differ || self.resources.checks_impossible);
         faults.set(Fault::Agents, self.lacks_agent);
+        faults.set(Fault::NoLogKey, self.lacks_log_key);
         faults.set(Fault::Descriptors, self.resources.out_of_descriptors);
         let before = std::mem::replace(&mut self.faults, faults);
         for fault in Faults(before.0 ^ faults.0).iter() {

@@ -200,6 +200,6 @@ const fn grace_period_ms(fault: Fault, cannot_run_checks: bool) -> Option<u64> {
         Fault::ForeignAddress | Fault::HookFailed => Some(0),
         // An owner that already has the addresses serves without its hook.
         Fault::NoHook => None,
-        Fault::Disk | Fault::Commits | Fault::Lease => None,
+        Fault::Disk | Fault::Commits | Fault::Lease | Fault::NoLogKey => None,
     }
 }

@@ -64,7 +64,7 @@ fn disk(sas: u32) -> Recovered {
     Recovered {
         hard_state: HardState { term: 1, vote: 0, commit: index },
         snapshot: Some(SnapshotImage { index, term: 1, data: state.snapshot().into() }),
-        entries: Vec::new(),
+        ..Recovered::default()
     }
 }
 

@@ -4,7 +4,7 @@ use super::network::{Node, Running, WAL_KEY};
 use super::{Disk, Network};
 use crate::wal::{WalKey, WalWriter, recover};
 use crate::{Config, Replica, force_quorum};
-use holdfast_cluster::{Incarnation, MemberId, MemberRecord};
+use holdfast_cluster::{Incarnation, MemberId, MemberRecord, RecipientKey};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
@@ -60,7 +60,8 @@ impl Network {
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs");
         let key = || WalKey::new(&WAL_KEY);
-        let recovery = recover(&key(), &node.disk.files()).expect("the log is intact");
+        let mut recovery = recover(&key(), &node.disk.files()).expect("the log is intact");
+        recovery.recovered.recipient_key = Some(recipient_key(id));
         let checkpoint = force_quorum(&config, &recovery.recovered).expect("a readable log");
         let (mut writer, ops) = WalWriter::start(key(), [7; 32], &recovery).expect("a segment");
         ops.into_iter().for_each(|op| node.disk.perform(op));
@@ -117,14 +118,15 @@ impl Network {
         let mut seed = [0; 32];
         seed.iter_mut().for_each(|byte| *byte = self.prng.next_u64() as u8);
         self.node_mut(id).boot += 1;
-        let config = self.config_of(id);
+        let config = Config { seed: seed[..].into(), ..self.config_of(id) };
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs already");
-        let recovery =
+        let mut recovery =
             recover(&WalKey::new(&WAL_KEY), &node.disk.files()).expect("the log is intact");
         let (writer, ops) =
             WalWriter::start(WalKey::new(&WAL_KEY), seed, &recovery).expect("a new segment");
         ops.into_iter().for_each(|op| node.disk.perform(op));
+        recovery.recovered.recipient_key = Some(recipient_key(id));
         let replica = Replica::new(config, recovery.recovered, local).expect("a replica");
         node.running = Some(Running {
             replica,
@@ -147,4 +149,8 @@ impl Network {
         node.disk.crash(&mut prng);
         self.prng = prng;
     }
+}
+
+fn recipient_key(id: MemberId) -> RecipientKey {
+    RecipientKey::new(&[id.0 as u8; 32])
 }

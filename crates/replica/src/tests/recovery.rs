@@ -228,7 +228,7 @@ fn replica_refuses_a_stored_raft_log_with_a_gap_or_a_lost_end() {
     let entry =
         |index| LogEntry { term: 1, index, kind: EntryKind::Command, data: bytes::Bytes::new() };
     let hard_state = HardState { term: 1, vote: 1, commit: 2 };
-    let whole = Recovered { hard_state, snapshot: None, entries: vec![entry(1), entry(2)] };
+    let whole = Recovered { hard_state, entries: vec![entry(1), entry(2)], ..Recovered::default() };
     assert_eq!(start(whole.clone()), Ok(()));
     let hole = Recovered { entries: vec![entry(1), entry(3)], ..whole.clone() };
     assert!(matches!(start(hole), Err(ReplicaError::Log(_))));

@@ -200,5 +200,5 @@ fn replay(segments: Vec<Scan>) -> Result<((u64, u64), Recovered), WalError> {
             format!("committed log entry {} (the log ends at entry {last})", hard_state.commit);
         return Err(WalError::Missing(what));
     }
-    Ok((begin, Recovered { hard_state, snapshot: None, entries }))
+    Ok((begin, Recovered { hard_state, snapshot: None, entries, recipient_key: None }))
 }

@@ -3,7 +3,7 @@
 use super::dual_stack::v4_of;
 use super::peer::MARKER;
 use super::watch::Request;
-use holdfast_cluster::MemberId;
+use holdfast_cluster::{MemberId, RecipientKey, State};
 use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, ipv4, ipv6, mld, ndp, udp};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -202,6 +202,11 @@ pub enum Violation {
         /// The two members whose replicated states differ, each with the digest of its state.
         hashes: [(MemberId, u64); 2],
     },
+    /// A witness's snapshot does not give a full member the owner's state.
+    SecretsDiffer {
+        /// The member without the log key.
+        member: MemberId,
+    },
     /// A member halted unexpectedly.
     Halted {
         /// The simulated member that halted unexpectedly.
@@ -376,6 +381,21 @@ impl Checks {
             states
                 .into_iter()
                 .for_each(|(member, applied, hash)| self.state(member, applied, hash));
+        }
+    }
+
+    /// Checks that the owner's `key` turns a witness's state into the owner's. Their hashes do not
+    /// cover the secrets.
+    pub(crate) fn secrets(
+        &mut self,
+        member: MemberId,
+        locked: &State,
+        full: &State,
+        key: &RecipientKey,
+    ) {
+        let opened = State::restore_as(Some(key), &locked.snapshot()).map(|it| it.snapshot());
+        if locked.applied() == full.applied() && opened != Ok(full.snapshot()) {
+            self.report(Violation::SecretsDiffer { member });
         }
     }
 

@@ -1,6 +1,6 @@
 //! A simulated disk that loses unsynced writes on a power failure.
 
-use holdfast_cluster::Incarnation;
+use holdfast_cluster::{Incarnation, MemberId, RecipientKey};
 use holdfast_replica::{LogEntry, Recovered, WriteBatch};
 use std::collections::VecDeque;
 
@@ -17,6 +17,12 @@ impl Disk {
     #[must_use]
     pub fn holding(stored: Recovered) -> Self {
         Self { synced: stored, ..Self::default() }
+    }
+
+    /// Gives the disk the key with which `member` reads the log keys, unless it has one.
+    pub fn claim(&mut self, member: MemberId) -> RecipientKey {
+        let key = &mut self.synced.recipient_key;
+        key.get_or_insert_with(|| RecipientKey::new(&[member.0 as u8; 32])).clone()
     }
 
     /// Increments and returns the boot counter on the simulated disk, as the daemon does first at

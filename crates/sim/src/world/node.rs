@@ -299,6 +299,7 @@ impl Node {
         let lease = LeaseCell::new();
         let mut publisher = TablesPublisher::new();
         let workers = start_workers(&config, limits, &lease, &mut publisher);
+        let recovered = Recovered { recipient_key: Some(disk.claim(config.id)), ..recovered };
         let mut member = Member::new(config.clone(), recovered, random.seed(), clock.read(now))?;
         member.set_clock(clock.read(now), certificates::UNIX_S);
         member.offload_jobs();

@@ -68,6 +68,7 @@ mod takeover;
 mod targets;
 mod transport;
 mod volume;
+mod witness_secrets;
 
 use holdfast_api::{Failure, FailureKind};
 use holdfast_cluster::MemberId;

@@ -40,12 +40,14 @@ pub enum Fault {
     NoHook,
     /// The member became the owner, and its hook did not move the floating addresses to it.
     HookFailed,
+    /// The member cannot decrypt the secrets in the log.
+    NoLogKey,
 }
 
 impl Fault {
     /// All health faults of a cluster member. A fault's position is its bit in messages between
     /// members, so new ones go at the end.
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::Silent(Side::Outside),
         Self::Silent(Side::Inside),
         Self::HostsSilent(Side::Outside),
@@ -66,6 +68,7 @@ impl Fault {
         Self::ForeignAddress,
         Self::NoHook,
         Self::HookFailed,
+        Self::NoLogKey,
     ];
 
     fn bit(self) -> u32 {
@@ -115,6 +118,9 @@ impl Fault {
             Self::HookFailed => {
                 "see `journalctl -u holdfast-hooks` on the member; after the fix, restart a standby or wait 5 minutes"
             }
+            Self::NoLogKey => {
+                "start another full member that has run before; if none is left, see `holdfast cluster force-quorum --help`"
+            }
             Self::Agents => "check `listen` in the member's [targets], and its firewall",
         }
     }
@@ -152,6 +158,7 @@ impl fmt::Display for Fault {
             }
             Self::NoHook => f.write_str("it runs no hook that moves the floating addresses"),
             Self::HookFailed => f.write_str("its hook did not move the floating addresses"),
+            Self::NoLogKey => f.write_str("it has not received the log key"),
             Self::Agents => f.write_str("a target's agent is connected only to other members"),
         }
     }

@@ -1,0 +1,124 @@
+//! Tests that a witness follows an encrypted log exactly, without learning its secrets.
+
+use super::*;
+use holdfast_crypto::Random;
+use holdfast_packet::testing::Prng;
+
+/// The states of a full member and of a witness that apply the same entries.
+struct Pair {
+    full: State,
+    witness: State,
+    key: RecipientKey,
+    random: Random,
+}
+
+impl Pair {
+    fn new() -> (Self, Owner) {
+        let (Log(full), owner) = with_children();
+        let (key, random) = (RecipientKey::new(&[1; 32]), Random::from_seed(&mut [2; 32]));
+        (Self { witness: full.clone(), full, key, random }, owner)
+    }
+
+    fn apply(&mut self, command: &Command) {
+        let entry = match self.full.keyring() {
+            Some(ring) => self.full.encrypt(command, ring).unwrap(),
+            None => command.encode().unwrap().to_vec(),
+        };
+        assert!(self.full.keyring().is_none() || !has_secret(&entry));
+        assert_eq!(self.full.decode(&entry).as_ref(), Ok(command));
+        let index = self.full.applied() + 1;
+        let (effects, _) = self.full.apply_as(Some(&self.key), index, command).unwrap();
+        let seen = self.witness.decode(&entry).unwrap();
+        assert_eq!(self.witness.apply_as(None, index, &seen).unwrap().0, effects);
+        assert_eq!(self.witness.hash(), self.full.hash(), "after {command:?}");
+    }
+
+    fn change_key(&mut self) {
+        let (ring, transition) = match self.full.keyring() {
+            Some(ring) => (ring.renewed(&mut self.random).unwrap(), SecretBytes::default()),
+            None => Keyring::first(&mut self.random).unwrap(),
+        };
+        let keys = ring.wrap([(MemberId(1), self.key.public_key())], &mut self.random).unwrap();
+        self.apply(&Command::SetLogKeys { keys: keys.into(), transition });
+    }
+}
+
+fn has_secret(bytes: &[u8]) -> bool {
+    bytes.windows(8).any(|it| it == [SECRET; 8] || it == b"password")
+}
+
+/// Draws a step from so few values that old and new settings are often equal.
+fn settings_step(settings: &Settings, random: &mut Prng) -> SettingsCommand {
+    let generation = settings.generation();
+    let mut draw = |count| random.next_u64() % count;
+    match draw(8) {
+        0 => SettingsCommand::Revert { generation, unix_s: 1 },
+        _ if settings.proposed().is_some() => SettingsCommand::Activate(generation + 1),
+        kind => {
+            let text = format!("groups = [{}]\npassword = '{}'\n", draw(2), draw(2));
+            let to = (kind > 1).then(|| Setting::new(draw(8) / 7, text.as_bytes().into()));
+            let confirm_within_s = draw(6) as u32;
+            SettingsCommand::Propose {
+                generation: generation + 1,
+                edits: vec![SettingEdit { name: "user.ann".to_owned(), to }],
+                is_last: draw(4) > 0,
+                metadata: ChangeMetadata {
+                    confirm_within_s,
+                    is_tracked: true,
+                    ..Default::default()
+                },
+            }
+        }
+    }
+}
+
+#[test]
+fn witness_reaches_the_state_of_a_full_member_across_key_changes_without_any_secret() {
+    for seed in 0..20 {
+        let ((mut pair, owner), mut random) = (Pair::new(), Prng::new(seed));
+        for _ in 0..150 {
+            let other_keys =
+                ChildSaParameters { outbound_key: key(7), ..parameters(0x1000, false) };
+            let ike = |change| Command::Ike { owner, changes: vec![put_ike(IKE), change] };
+            match random.next_u64() % 24 {
+                0..3 => pair.change_key(),
+                3 => pair.witness = State::restore(&pair.witness.snapshot()).unwrap(),
+                4 if seed % 2 == 0 => pair.witness = State::restore(&pair.full.snapshot()).unwrap(),
+                5 => pair.apply(&ike(put_child(IKE, parameters(0x1000, false)))),
+                6 => pair.apply(&ike(put_child(IKE, other_keys))),
+                7 => pair.apply(&ike(delete_child(0x1000, None))),
+                8 => pair.apply(&ike(redirect(0x2000, true))),
+                9 => pair.apply(&Command::SetMarkSecret { owner, secret: vec![SECRET; 32].into() }),
+                _ => {
+                    let command = settings_step(pair.full.settings(), &mut random);
+                    pair.apply(&Command::Settings { owner, command });
+                }
+            }
+        }
+        let snapshot = pair.witness.snapshot();
+        assert!(!has_secret(&snapshot) && !has_secret(&pair.full.snapshot()), "seed {seed}");
+        assert_eq!(State::restore_as(Some(&pair.key), &snapshot).as_ref(), Ok(&pair.full));
+        let recovered = |key| Settings::recover(key, Some(&snapshot), []).unwrap();
+        assert_eq!(recovered(Some(&pair.key)), *pair.full.settings());
+        assert_eq!(recovered(None).generation(), 0);
+    }
+}
+
+#[test]
+fn encrypted_log_refuses_plaintext_damage_and_other_keys() {
+    let (mut pair, owner) = Pair::new();
+    assert!(has_secret(&pair.witness.snapshot()));
+    pair.change_key();
+    let removed = pair.full.clone();
+    pair.change_key();
+    let stranger = RecipientKey::new(&[9; 32]);
+    assert!(State::restore_as(Some(&stranger), &pair.full.snapshot()).unwrap().is_locked());
+    for change in [put_ike(IKE), put_child(IKE, parameters(0x3000, true))] {
+        let command = Command::Ike { owner, changes: vec![change] };
+        let mut entry = pair.full.encrypt(&command, pair.full.keyring().unwrap()).unwrap();
+        assert_eq!(removed.decode(&entry), Err(CodecError::Undecryptable));
+        *entry.last_mut().unwrap() ^= 1;
+        assert_eq!(pair.full.decode(&entry), Err(CodecError::Undecryptable));
+        assert_eq!(pair.full.decode(&command.encode().unwrap()), Err(CodecError::Undecryptable));
+    }
+}
