@@ -24,7 +24,7 @@
 //! * all changes to the host are undone at exit; after a crash, `holdfast-target restore` undoes
 //!   them.
 
-mod coalesce;
+pub mod coalesce;
 mod directory;
 mod gue;
 mod health;

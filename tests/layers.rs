@@ -39,9 +39,9 @@ const LAYERS: &[(&str, u32)] = &[
     // Development only: clusters in virtual time.
     ("holdfast-sim", 5),
     // Development only: fuzz targets.
-    ("holdfast-fuzz", 3),
+    ("holdfast-fuzz", 8),
     // Development only: unifies the Cargo features of all crates.
-    ("holdfast-features", 8),
+    ("holdfast-features", 9),
 ];
 
 /// Third-party packages that only one crate may depend on, each with that crate.

@@ -10,16 +10,16 @@ use std::io::{IoSlice, Write};
 
 /// The writes for one batch of IP packets. The packets of each flow keep their order.
 #[derive(Debug)]
-pub(super) struct Writes<'a>(Vec<Joined<'a>>);
+pub struct Writes<'a>(Vec<Joined<'a>>);
 
 impl<'a> Writes<'a> {
     /// Creates an empty list of writes for a batch of up to `packets`.
-    pub(super) fn with_capacity(packets: usize) -> Self {
+    pub fn with_capacity(packets: usize) -> Self {
         Self(Vec::with_capacity(packets))
     }
 
     /// Adds an IP packet whose length field has been checked.
-    pub(super) fn push(&mut self, packet: &'a [u8]) {
+    pub fn push(&mut self, packet: &'a [u8]) {
         let segment = Segment::parse(packet);
         let ports = segment.map(|it| it.ports());
         if let Some(next) = segment.filter(|it| !it.payload.is_empty()) {
@@ -38,7 +38,7 @@ impl<'a> Writes<'a> {
 
     /// Writes the packets to a TUN device that expects virtio headers. Returns the numbers of
     /// packets that the device accepted and refused.
-    pub(super) fn write_to(&self, tun: &mut impl Write) -> (u64, u64) {
+    pub fn write_to(&self, tun: &mut impl Write) -> (u64, u64) {
         let (mut accepted, mut refused) = (0, 0);
         for joined in &self.0 {
             if joined.write_joined(tun) {

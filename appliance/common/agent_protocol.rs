@@ -24,7 +24,7 @@
 //! * A target's key for an epoch is sent only to that target.
 
 pub(crate) mod members;
-pub(crate) mod message;
+pub mod message;
 
 pub use members::MemberList;
 pub(crate) use message::{

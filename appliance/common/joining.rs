@@ -15,7 +15,7 @@
 
 pub(crate) mod client;
 pub mod machine;
-pub(crate) mod token;
+pub mod token;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use token::{Secret, SecretDigest};
 use zeroize::Zeroizing;
 
 /// The maximum size of a request. The largest request holds one certificate.
-pub(crate) const REQUEST_BYTES_MAX: usize = 8 * 1024;
+pub const REQUEST_BYTES_MAX: usize = 8 * 1024;
 
 /// The maximum size of a response. The largest response lists the networks of all peers.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -52,10 +52,12 @@ impl JoinError {
     }
 }
 
-/// A request to a member. It has no `Debug`, because it may hold the token's secret.
+/// A request to a member.
+#[expect(missing_debug_implementations, reason = "the secret must not be logged")]
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Request {
+pub enum Request {
+    /// Records an invitation.
     Invite(Invite),
     /// Asks whether a machine has claimed the invitation.
     Poll(SecretDigest),
@@ -73,7 +75,7 @@ pub(crate) enum Request {
 
 /// The request to record an invitation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Invite {
+pub struct Invite {
     pub(crate) digest: SecretDigest,
     pub(crate) witness: bool,
     pub(crate) target: Option<String>,
@@ -184,10 +186,7 @@ pub(crate) fn send(stream: &mut impl Write, message: &impl Serialize) -> io::Res
 }
 
 /// Reads a message that [`send`] wrote, unless it is longer than `bytes_max`.
-pub(crate) fn receive<T: DeserializeOwned>(
-    stream: &mut impl Read,
-    bytes_max: usize,
-) -> io::Result<T> {
+pub fn receive<T: DeserializeOwned>(stream: &mut impl Read, bytes_max: usize) -> io::Result<T> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
     let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);

@@ -25,8 +25,8 @@
 //! * Every refused connection is counted under a [`Refusal`].
 
 mod channel;
-mod frame;
-mod greeting;
+pub mod frame;
+pub mod greeting;
 mod handshakes;
 mod incoming;
 mod path_probe;

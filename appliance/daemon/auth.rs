@@ -1,7 +1,7 @@
 //! The threads and sockets that authenticate peers outside of the controller thread.
 
 pub(crate) mod crls;
-pub(crate) mod eap_tls;
+pub mod eap_tls;
 pub(crate) mod public_key;
 pub(crate) mod radius;
 pub(crate) mod radius_disconnect;

@@ -13,8 +13,8 @@
 //! A check that cannot be run on this member says nothing about its target. The target keeps its
 //! last result, and [`Checker::local_fault`] returns the reason.
 
-mod dns;
-mod http;
+pub mod dns;
+pub mod http;
 mod monitor;
 mod probe;
 mod runner;

@@ -21,7 +21,7 @@
 
 mod connections;
 mod history;
-mod http;
+pub mod http;
 mod listener;
 mod metrics;
 mod page;

@@ -91,7 +91,7 @@ fn address_bytes(address: &IpAddr) -> Vec<u8> {
 
 /// A message from the agent on a backend server to a cluster member.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct FromTarget {
+pub struct FromTarget {
     #[prost(oneof = "FromTargetBody", tags = "1, 2, 3, 4")]
     pub(crate) body: Option<FromTargetBody>,
 }

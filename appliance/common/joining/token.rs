@@ -29,8 +29,9 @@ pub(crate) fn name_of(digest: &SecretDigest) -> String {
     hex::encode(&digest[..4])
 }
 
-/// A token. It has no `Debug`, because it holds the secret.
-pub(crate) struct Token {
+/// A token.
+#[expect(missing_debug_implementations, reason = "the secret must not be logged")]
+pub struct Token {
     pub(crate) pin: Pin,
     pub(crate) secret: Secret,
     /// The cluster addresses of the members to ask.
@@ -38,7 +39,8 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    pub(crate) fn encode(&self) -> String {
+    /// Returns the token as text.
+    pub fn encode(&self) -> String {
         let mut bytes = [&self.pin[..], &self.secret].concat();
         for member in &self.members {
             match member.ip() {
@@ -52,7 +54,8 @@ impl Token {
         format!("{PREFIX}{}", hex::encode(bytes))
     }
 
-    pub(crate) fn decode(text: &str) -> Result<Self, JoinError> {
+    /// Parses the text of a token.
+    pub fn decode(text: &str) -> Result<Self, JoinError> {
         Self::parse(text.trim()).ok_or_else(|| {
             JoinError::new(
                 "the token is incomplete or mistyped",

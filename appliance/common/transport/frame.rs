@@ -20,7 +20,7 @@ const MORE: u32 = 1 << 31;
 
 /// The error for a frame or message that exceeds its length limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TooLong;
+pub struct TooLong;
 
 /// An encoder that splits a message into frames, and builds only one frame at a time.
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ impl FrameEncoder {
 
 /// A decoder that reassembles messages from the length-prefixed frames of a TLS stream.
 #[derive(Debug)]
-pub(super) struct Assembler {
+pub struct Assembler {
     received: Vec<u8>,
     /// The payloads of the earlier length-prefixed frames of the message that is being received.
     message: Vec<u8>,
@@ -89,7 +89,8 @@ pub(super) struct Assembler {
 }
 
 impl Assembler {
-    pub(super) const fn new(message_bytes_max: usize) -> Self {
+    /// Creates an assembler for messages of up to `message_bytes_max`.
+    pub const fn new(message_bytes_max: usize) -> Self {
         Self { received: Vec::new(), message: Vec::new(), message_bytes_max }
     }
 
@@ -98,12 +99,13 @@ impl Assembler {
         self.message_bytes_max = message_bytes_max;
     }
 
-    pub(super) fn push(&mut self, bytes: &[u8]) {
+    /// Adds bytes from the stream.
+    pub fn push(&mut self, bytes: &[u8]) {
         self.received.extend_from_slice(bytes);
     }
 
     /// Returns the next message that has been completely reassembled from frames, if there is one.
-    pub(super) fn next_message(&mut self) -> Result<Option<Vec<u8>>, TooLong> {
+    pub fn next_message(&mut self) -> Result<Option<Vec<u8>>, TooLong> {
         loop {
             let Some((header, rest)) = self.received.split_first_chunk::<HEADER_BYTES>() else {
                 return Ok(None);

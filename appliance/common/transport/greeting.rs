@@ -24,7 +24,7 @@ pub(super) enum Purpose {
 /// The first message on a connection between members, which names the sender, the receiver and the
 /// kind of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Greeting {
+pub struct Greeting {
     pub(super) from: u64,
     pub(super) to: u64,
     pub(super) shard: u8,
@@ -36,7 +36,8 @@ impl Greeting {
         Self { from, to, shard, purpose: Purpose::Lane(lane) }
     }
 
-    pub(super) fn encode(self) -> Vec<u8> {
+    /// Returns the greeting in its wire format.
+    pub fn encode(self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&self.from.to_be_bytes());
         bytes.extend_from_slice(&self.to.to_be_bytes());
@@ -50,7 +51,8 @@ impl Greeting {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    /// Parses a greeting.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (magic, rest) = bytes.split_first_chunk::<4>()?;
         let (from, rest) = rest.split_first_chunk()?;
         let (to, rest) = rest.split_first_chunk()?;

@@ -12,7 +12,7 @@ const RESPONSE_BIT: u8 = 0x80;
 const CODE_MASK: u8 = 0x0f;
 
 /// Returns a query for the A record of `name`. The configuration has checked the name's length.
-pub(super) fn query(id: [u8; 2], name: &str) -> Vec<u8> {
+pub fn query(id: [u8; 2], name: &str) -> Vec<u8> {
     let mut query = [&id[..], &FLAGS_AND_COUNTS[..]].concat();
     for label in name.split('.').filter(|label| !label.is_empty()) {
         query.push(u8::try_from(label.len()).unwrap_or(u8::MAX));
@@ -23,7 +23,7 @@ pub(super) fn query(id: [u8; 2], name: &str) -> Vec<u8> {
 }
 
 /// Returns whether the DNS `response` reports success, or `None` if it does not answer `query`.
-pub(super) fn verdict(query: &[u8], response: &[u8]) -> Option<io::Result<()>> {
+pub fn verdict(query: &[u8], response: &[u8]) -> Option<io::Result<()>> {
     let (header, rest) = response.split_first_chunk::<HEADER_LEN>()?;
     if !query.starts_with(&header[..2]) || header[2] & RESPONSE_BIT == 0 {
         return None;

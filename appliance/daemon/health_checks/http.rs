@@ -25,7 +25,7 @@ pub(super) fn request(target: SocketAddr, name: Option<&str>, path: &str) -> Vec
 /// A parser that finds the status of the final response. Interim responses such as 103 may precede
 /// it (RFC 9110 section 15.2).
 #[derive(Debug, Default)]
-pub(super) struct StatusParser {
+pub struct StatusParser {
     /// The bytes after the last complete interim (1xx) response.
     unparsed: Vec<u8>,
     skipped_bytes: usize,
@@ -34,7 +34,7 @@ pub(super) struct StatusParser {
 impl StatusParser {
     /// Parses the next bytes of the HTTP response to a health check, and returns the final status
     /// once it is complete. The header fields of the final response do not matter.
-    pub(super) fn parse(&mut self, bytes: &[u8]) -> io::Result<Option<u16>> {
+    pub fn parse(&mut self, bytes: &[u8]) -> io::Result<Option<u16>> {
         let mut config = ParserConfig::default();
         config.ignore_invalid_headers_in_responses(true);
         self.unparsed.extend_from_slice(bytes);

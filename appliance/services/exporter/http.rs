@@ -22,7 +22,7 @@ const PROBE_PATHS: [&str; 3] = ["/owner", "/ready", "/live"];
 /// The exporter's access policy, which says which HTTP clients may see more than the status codes
 /// of the health probe paths.
 #[derive(Debug)]
-pub(super) enum Policy {
+pub enum Policy {
     /// Only HTTP clients that present this bearer token get full access.
     Token(String),
     /// Only HTTP clients whose `Host` is `localhost`, an IP address or one of these names get full
@@ -38,7 +38,7 @@ pub(super) enum Policy {
 
 /// The parts of an HTTP request that the exporter uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Request {
+pub struct Request {
     method: String,
     /// The path of an HTTP request, without its query string.
     pub(super) path: String,
@@ -48,7 +48,7 @@ pub(super) struct Request {
 
 /// An HTTP response of the metrics exporter, with its status code and body.
 #[derive(Debug, Clone)]
-pub(super) struct HttpResponse {
+pub struct HttpResponse {
     status: u16,
     content_type: &'static str,
     body: Vec<u8>,
@@ -71,7 +71,8 @@ impl HttpResponse {
         Self { status: 200, content_type: "text/html; charset=utf-8", body: html.into_bytes() }
     }
 
-    pub(super) fn not_found() -> Self {
+    /// Returns the response for an unknown path.
+    pub fn not_found() -> Self {
         Self::text(404, "not found; the exporter serves /, /metrics, /owner, /ready and /live\n")
     }
 
@@ -119,11 +120,7 @@ fn date_field(now: ASN1Time) -> String {
 impl Policy {
     /// Returns the encoded HTTP response to a request's line and headers. `answer` is called only
     /// for what the client may see.
-    pub(super) fn respond(
-        &self,
-        head: &[u8],
-        answer: &impl Fn(&Request) -> HttpResponse,
-    ) -> Vec<u8> {
+    pub fn respond(&self, head: &[u8], answer: &impl Fn(&Request) -> HttpResponse) -> Vec<u8> {
         let (answer, allow) = match parse(head) {
             Some(Ok(request)) => self.decide(&request, answer),
             Some(Err(what)) => {
@@ -181,7 +178,7 @@ impl Policy {
 }
 
 /// Reads until an HTTP request's line and headers are complete, malformed or too long.
-pub(super) fn read_head(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+pub fn read_head(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let (mut head, mut piece) = (Vec::new(), [0; 1_024]);
     while head.len() < HEAD_BYTES_MAX && parse(&head).is_none() {
         match stream.read(&mut piece)? {

@@ -10,7 +10,7 @@ const ACTIONS_MAX: usize = 64;
 
 /// Alters, repeats, reorders and loses the segments of two sessions, and restores the sessions in
 /// between. The pair audits every segment that they send.
-pub fn bgp_tcp(bytes: &[u8]) {
+pub(crate) fn bgp_tcp(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let mut pair = Pair::new(1, |_| {});
     if input.byte() > 63 {
@@ -67,7 +67,7 @@ fn alter(packet: &mut Vec<u8>, input: &mut Input<'_>) {
 }
 
 /// Sends a session variations of a valid OPEN and a valid UPDATE, and arbitrary messages.
-pub fn bgp_messages(bytes: &[u8]) {
+pub(crate) fn bgp_messages(bytes: &[u8]) {
     const OPEN: &[u8] = b"\x04\x00\x07\x00\x1e\x01\x01\x01\x01\x1c\x02\x1a\x01\x04\x00\x01\x00\x01\
         \x01\x04\x00\x02\x00\x01\x40\x06\x00\x78\x00\x01\x01\x80\x41\x04\x00\x00\x00\x07";
     const UPDATE: &[u8] = b"\x00\x02\x08\x0b\x00\x3f\x80\x0e\x18\x00\x02\x01\x10sixteen byte hop\x00\
@@ -79,7 +79,7 @@ pub fn bgp_messages(bytes: &[u8]) {
         pair.poll();
         pair.deliver();
     }
-    let open = vary(OPEN, &mut input);
+    let open = input.vary(OPEN);
     pair.routers[1].replace_open(&open);
     pair.run(0);
     pair.routers[1].send_message(2, UPDATE);
@@ -88,7 +88,7 @@ pub fn bgp_messages(bytes: &[u8]) {
     while pair.routers[0].session.is_established() && !input.has_ended() {
         match input.byte() {
             kind @ 0..8 => pair.routers[1].send_message(kind, input.piece()),
-            _ => pair.routers[1].send_message(2, &vary(UPDATE, &mut input)),
+            _ => pair.routers[1].send_message(2, &input.vary(UPDATE)),
         };
         pair.run(0);
         let ours = &mut pair.routers[0];
@@ -101,13 +101,4 @@ pub fn bgp_messages(bytes: &[u8]) {
         assert!(!reason.contains(char::is_control), "{reason:?}");
         ours.restore(pair.now).expect("a committed record can be restored");
     }
-}
-
-fn vary(original: &[u8], input: &mut Input<'_>) -> Vec<u8> {
-    let mut bytes = original.to_vec();
-    match input.byte() {
-        0xff => return input.piece().to_vec(),
-        count => (0..count % 4).for_each(|_| bytes[input.below(original.len())] = input.byte()),
-    }
-    bytes
 }

@@ -1,16 +1,13 @@
 use crate::input::Input;
-use holdfast_crypto::SecretBytes;
-use holdfast_eap::radius::{Answer, Client, Conversation, Datagram, Origin, Server};
+use holdfast_eap::radius::{Answer, Conversation};
 use holdfast_eap::{
     Authenticator, CertificateFault, Offer, PasswordHash, Question, Reply, Routing, TlsFragments,
     User,
 };
-use holdfast_packet::Nanos;
 
-/// Sends EAP responses from a peer that does not know the password, and RADIUS datagrams from an
-/// on-path attacker. Checks that no login succeeds, and that every conversation can be saved and
-/// restored.
-pub fn eap(bytes: &[u8]) {
+/// Sends EAP responses from a peer that does not know the password. Checks that no login succeeds,
+/// and that every conversation can be saved and restored.
+pub(crate) fn eap(bytes: &[u8]) {
     let mut input = Input::new(bytes);
     let (certificates, passwords) = (Offer::Certificates, Offer::Passwords);
     let offers = [
@@ -29,23 +26,13 @@ pub fn eap(bytes: &[u8]) {
     let (ours, mut request) = Authenticator::begin(offer, "peer", input.byte());
     let (mut ours, mut pieces) =
         (ours.with_fallback(other).with_routing(routing), TlsFragments::default());
-    let secret = SecretBytes::new(b"a key of the fuzzer".to_vec());
-    let (access, accounting) = (([192, 0, 2, 1], 1812).into(), ([192, 0, 2, 1], 1813).into());
-    let mut client = Client::new(
-        "gateway",
-        vec![Server { accounting: Some(accounting), ..Server::new(access, secret) }],
-    );
     while !input.has_ended() {
-        let (flags, random) = (input.byte(), input.array());
-        let mut response = input.piece().to_vec();
-        let _damaged = Authenticator::restore(&response);
-        let payload = response.clone();
-        client.handle_datagram(&Datagram { socket: 0, server: access, payload });
-        assert_eq!(client.poll_answer(), None, "a RADIUS answer was accepted without the secret");
+        let (flags, random) = (input.byte(), [7; 16]);
+        let mut response = response(&mut input, &request);
         let [high, low] = u16::try_from(response.len()).expect("short").to_be_bytes();
         // Correct the code, identifier and length, because otherwise the response is rejected
         // immediately.
-        if flags & 1 == 0
+        if flags != 1
             && let Some(head) = response.get_mut(..4)
         {
             head.copy_from_slice(&[2, request[1], high, low]);
@@ -63,10 +50,12 @@ pub fn eap(bytes: &[u8]) {
                 Err(_) => Answer::TlsRejected(CertificateFault::Tls),
             };
             reply = ours.handle_answer(answer);
-        } else if let Reply::Ask(question) = reply {
-            let origin = Origin { calling_station: String::new(), session_id: String::new() };
-            let _too_long = client.ask(Nanos::ZERO, 0, question, origin, random);
-            reply = ours.handle_answer(Answer::Reject);
+        } else if let Reply::Ask(_) = reply {
+            let eap = input.vary(&[1, flags, 0, 6, 25, 0x20]);
+            let challenge = Answer::Challenge { eap, conversation: Conversation::default() };
+            // The format that `ByMethod` saves for older members omits the state of a relayed method.
+            let rejects = input.one_in(4) || routing == Routing::ByMethod;
+            reply = ours.handle_answer(if rejects { Answer::Reject } else { challenge });
         }
         match reply {
             Reply::Request { packet, .. } => request = packet,
@@ -75,5 +64,22 @@ pub fn eap(bytes: &[u8]) {
         }
         let saved = ours.save();
         assert_eq!(Authenticator::restore(saved.as_bytes()).as_ref(), Ok(&ours));
+        let _damaged = Authenticator::restore(&input.vary(saved.as_bytes()));
     }
+}
+
+/// Returns a variation of an Identity, a Nak, an EAP-TLS fragment or an MSCHAPv2 Response.
+fn response(input: &mut Input<'_>, request: &[u8]) -> Vec<u8> {
+    let name = input.vary_text(&["alice", "OFFICE\\alice", "alice@example.org"]).into_bytes();
+    let data = match input.below(5) {
+        0 => [&[1], &name[..]].concat(),
+        1 => vec![3, input.pick(&[13, 26, 25, 0])],
+        2 => vec![13, input.byte() & 0xe0, 0, 0, 0, 2, 22],
+        3 => vec![26, input.byte() % 8],
+        _ => {
+            let id = request.get(6).map_or(0, |id| id.wrapping_add(input.byte() % 2));
+            [&[26, 2, id, 0, (54 + name.len()) as u8, 49][..], &[0; 49], &name].concat()
+        }
+    };
+    input.vary(&[&[0; 4], &data[..]].concat())
 }

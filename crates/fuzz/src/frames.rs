@@ -1,18 +1,21 @@
 use crate::input::Input;
+use crate::traffic::{self, CLIENT, COMMON, PEER, TARGET};
+use holdfast::agent::coalesce::Writes;
 use holdfast_crypto::{AeadAlgorithm, AeadKey, Portable};
-use holdfast_datapath::{Tables, Worker, WorkerCommand, WorkerLimits, WorkerParts};
+use holdfast_datapath::{
+    MarkKey, Tables, Worker, WorkerCommand, WorkerLimits, WorkerParts, open_mark,
+};
 use holdfast_ipsec::{
     ChildSaParameters, Encapsulation, InboundSa, Mode, OutboundSa, SaKey, Selectors, SequenceRange,
     Spi, TrafficSelector,
 };
-use holdfast_packet::{MacAddr, MemoryPort, Nanos, Side, ethernet, frame, ipv4};
+use holdfast_packet::virtio::{Merged, Offload};
+use holdfast_packet::{
+    HeapBuf, MacAddr, MemoryPort, Nanos, PacketBuf, Side, ethernet, frame, gue, ipv4, offload, vlan,
+};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
-const CLIENTS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 0);
-const TARGET: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 11);
 const OUTSIDE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 1]);
 const INSIDE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 2]);
 const PEER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 2, 1]);
@@ -20,48 +23,25 @@ const TARGET_MAC: MacAddr = MacAddr([2, 0, 0, 0, 3, 1]);
 const SPI: u32 = 0x1000;
 const SECRET: [u8; 20] = [7; 20];
 
-/// The way the fuzzer's bytes are turned into a frame.
-enum Kind {
-    /// The fuzzer's bytes are used as a whole Ethernet frame.
-    Whole(Side),
-    /// The fuzzer's bytes are used as an IPv4 packet from the IPsec peer or a backend.
-    Packet(Side),
-    /// The fuzzer's bytes are the plaintext of a correctly encrypted ESP packet, including its
-    /// trailer.
-    Text,
-}
-
-impl Kind {
-    const fn of(choice: u8) -> Self {
-        match choice % 8 {
-            0 => Self::Whole(Side::Outside),
-            1 => Self::Whole(Side::Inside),
-            2 => Self::Packet(Side::Outside),
-            3 | 4 => Self::Packet(Side::Inside),
-            _ => Self::Text,
-        }
-    }
-}
-
 /// Delivers frames to both ports of an active node's datapath worker that has one SA and one
 /// backend. Checks that only ESP and the gateway's own messages leave through the outside port.
-pub fn frames(octets: &[u8]) {
+pub(crate) fn frames(octets: &[u8]) {
     let mut input = Input::new(octets);
     let mut worker = owner();
     let mut now = Nanos::from_secs(1);
     let mut sequence = 0;
     while !input.has_ended() {
-        let [choice, pause] = input.array();
-        let octets = input.piece();
-        let (side, bytes) = match Kind::of(choice) {
-            Kind::Whole(side) => (side, octets.to_vec()),
-            Kind::Packet(side) => (side, packet_from(side, octets)),
-            Kind::Text => {
+        let (side, pause) = (input.pick(&[Side::Outside, Side::Inside]), input.byte());
+        let bytes = match side {
+            Side::Outside if !input.one_in(4) => {
                 sequence += 1;
-                let esp = authentic(sequence, octets);
+                let number = if input.one_in(8) { input.number() as u32 } else { sequence };
+                let esp = authentic(number, &plaintext(&mut input));
                 let header = ipv4::Repr::new(PEER, COMMON, ipv4::PROTOCOL_ESP, 0);
-                (Side::Outside, packet_from(Side::Outside, &frame::ipv4_packet(&header, &esp)))
+                frame::ethernet_frame(OUTSIDE_MAC, PEER_MAC, &frame::ipv4_packet(&header, &esp))
             }
+            Side::Outside => traffic::frame(&mut input, OUTSIDE_MAC, PEER_MAC, [PEER, COMMON]),
+            Side::Inside => traffic::frame(&mut input, INSIDE_MAC, TARGET_MAC, [COMMON, CLIENT]),
         };
         worker.port_mut(side).deliver(&bytes);
         now = now.plus_us(u64::from(pause).pow(3));
@@ -73,11 +53,46 @@ pub fn frames(octets: &[u8]) {
     }
 }
 
-fn packet_from(side: Side, packet: &[u8]) -> Vec<u8> {
-    match side {
-        Side::Outside => frame::ethernet_frame(OUTSIDE_MAC, PEER_MAC, packet),
-        Side::Inside => frame::ethernet_frame(INSIDE_MAC, TARGET_MAC, packet),
+/// Returns an inner packet with its ESP trailer.
+fn plaintext(input: &mut Input<'_>) -> Vec<u8> {
+    let mut text = traffic::packet(input, [CLIENT, COMMON]);
+    let (padding, next) = ((6 - text.len() % 4) as u8, gue::Inner::of(&text) as u8);
+    let trailer = Vec::from_iter((1..=padding).chain([padding, next]));
+    text.extend(if input.one_in(8) { input.vary(&trailer) } else { trailer });
+    text
+}
+
+/// Passes a frame through the code between the kernel and Holdfast: VLAN tags, checksums and the
+/// splitting of merged frames on a member, and then GUE and the joining of segments on a target.
+pub(crate) fn offloads(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
+    let frame = traffic::frame(&mut input, INSIDE_MAC, TARGET_MAC, [CLIENT, COMMON]);
+    let mut buffer = HeapBuf::from_frame(&frame);
+    vlan::untag(&mut buffer);
+    let mut frame = buffer.bytes().to_vec();
+    let (kind, [flags, size, start, at]) = (input.pick(&[0, 1, 4, 5]), input.array());
+    let header = Offload::parse(&[flags, kind, 0, 0, size, 0, start, 0, at, 0]);
+    let mut frames = Vec::new();
+    for rest in std::iter::successors(Merged::parse(header, &frame), Merged::advanced).take(100) {
+        let mut next = vec![0; rest.next_len()];
+        rest.write_next(&frame, &mut next);
+        frames.push(if input.one_in(8) { input.vary(&next) } else { next });
     }
+    header.finish_checksum(&mut frame);
+    offload::finish_checksum(frame.get_mut(ethernet::HEADER_LEN..).unwrap_or_default());
+    frames.push(frame);
+
+    let key = MarkKey::new(&[7; 16]).expect("the right length");
+    let (mut writes, mut accepted) = (Writes::with_capacity(frames.len()), 0);
+    for packet in frames.iter().map(|it| it.get(ethernet::HEADER_LEN..).unwrap_or_default()) {
+        let mark = gue::Repr { epoch: 1, tag: key.tag(1, packet), inner: gue::Inner::of(packet) };
+        let datagram = [&input.vary(&mark.bytes())[..], packet].concat();
+        if open_mark(&datagram, 1, &key) == Ok(packet) {
+            writes.push(packet);
+            accepted += 1;
+        }
+    }
+    assert_eq!(writes.write_to(&mut std::io::sink()), (accepted, 0));
 }
 
 /// Returns whether a frame may be sent: ARP, a reply to a health probe, or ESP or an error from the
@@ -124,7 +139,7 @@ fn parameters() -> ChildSaParameters {
         mode: Mode::Tunnel,
         selectors: Selectors {
             local: vec![TrafficSelector::host(COMMON)],
-            remote: vec![TrafficSelector::prefix(CLIENTS, 16)],
+            remote: vec![TrafficSelector::prefix(CLIENT, 16)],
         },
         connection: "fuzzer".to_owned(),
     }

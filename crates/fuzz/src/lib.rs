@@ -2,34 +2,17 @@
 //!
 //! This crate is internal to Holdfast and has no stable API.
 //!
-//! Each target is a function that takes bytes and panics if an invariant is violated.
-//! `scripts/fuzz` runs the targets under libFuzzer, which searches for inputs that reach new code.
-//! The tests in this crate feed them random inputs. The crate is not part of the product.
-//!
-//! ```text
-//!   aead           every AES-GCM implementation agrees with the portable one
-//!   bgp_messages   no BGP message yields an invalid route, or a record that cannot be restored
-//!   bgp_tcp        no TCP segment makes a BGP session send what it has not committed
-//!   certificates   only an unmodified certificate and signature are accepted
-//!   eap            no login succeeds without the password or the RADIUS secret
-//!   frames         no frame, even valid ESP, makes a worker leak plaintext to the outside
-//!   ike            unauthenticated IKE messages never establish an SA
-//!   insider        an authenticated peer gets only what its connection allows, and every
-//!                  SA record can be restored
-//!   records        decoded log entries and snapshots round-trip through their encoding
-//! ```
-//!
-//! Contract: a target depends only on its input, and keeps no state between calls.
+//! A harness is a function that takes bytes and panics if an invariant is violated. It keeps no state
+//! between calls, and opens no socket. A target is a group of harnesses. `scripts/fuzz` runs the
+//! targets under libFuzzer, and the tests replay the inputs in `corpus/`, which those runs produced.
+//! docs/develop.md lists the parsers of each target.
 //!
 //! # Example
 //!
-//! Run every target on one input, as when reproducing a crash:
+//! Run a target on one input, as when reproducing a crash:
 //!
 //! ```
-//! for (name, target) in holdfast_fuzz::TARGETS {
-//!     assert!(!name.is_empty());
-//!     target(b"any bytes"); // This panics if an invariant is violated.
-//! }
+//! holdfast_fuzz::run("streams", b"any bytes"); // This panics if an invariant is violated.
 //! ```
 #![allow(
     clippy::expect_used,
@@ -41,54 +24,65 @@ mod aead;
 mod bgp;
 mod certificates;
 mod eap;
+mod eap_tls;
+mod files;
 mod frames;
 mod ike;
 mod input;
-mod insider;
+mod member;
+mod protobuf;
+mod radius;
 mod records;
+mod streams;
+mod traffic;
 
-pub use aead::aead;
-pub use bgp::{bgp_messages, bgp_tcp};
-pub use certificates::certificates;
-pub use eap::eap;
-pub use frames::frames;
-pub use ike::ike;
-pub use insider::insider;
-pub use records::records;
-
-/// The entry point of a fuzz target, which takes the fuzzer's input bytes.
-pub type Target = fn(&[u8]);
-
-/// All fuzz targets and their names.
-pub const TARGETS: [(&str, Target); 9] = [
-    ("aead", aead),
-    ("bgp_messages", bgp_messages),
-    ("bgp_tcp", bgp_tcp),
-    ("certificates", certificates),
-    ("eap", eap),
-    ("frames", frames),
-    ("ike", ike),
-    ("insider", insider),
-    ("records", records),
-];
+/// Runs a target on one input, whose first byte selects the harness.
+pub fn run(target: &str, input: &[u8]) {
+    let harnesses: &[fn(&[u8])] = match target {
+        "aead" => &[aead::aead, aead::encrypt_then_mac],
+        "files" => &[files::configuration, files::import, certificates::containers],
+        "ike" => &[ike::ike],
+        "login" => &[eap::eap, eap_tls::eap_tls, radius::radius, certificates::certificates],
+        "member" => &[member::member],
+        "packets" => &[frames::frames, frames::offloads, bgp::bgp_tcp, bgp::bgp_messages],
+        "streams" => &[
+            streams::health_checks,
+            streams::exporter,
+            streams::framing,
+            streams::join,
+            records::records,
+        ],
+        _ => panic!("there is no fuzz target {target:?}"),
+    };
+    if let Some((choice, rest)) = input.split_first() {
+        harnesses[usize::from(*choice) % harnesses.len()](rest);
+    }
+}
 
 #[cfg(test)]
 mod tests {
-    use super::TARGETS;
-    use rand_chacha::ChaCha8Rng;
-    use rand_core::{Rng, SeedableRng};
+    use std::fs;
+
+    fn replay(target: &str) {
+        let corpus = fs::read_to_string(format!("corpus/{target}")).unwrap();
+        assert!(!corpus.is_empty(), "{target} has no corpus");
+        for (line, number) in corpus.lines().zip(1..) {
+            eprintln!("corpus/{target}:{number}");
+            super::run(target, &openssl::base64::decode_block(line).unwrap());
+        }
+    }
 
     #[test]
-    fn fuzz_targets_do_not_panic_on_random_input() {
-        for (name, target) in TARGETS {
-            for seed in 0..1_500 {
-                let mut random = ChaCha8Rng::seed_from_u64(seed);
-                let len = usize::try_from(random.next_u64() % 700).expect("small");
-                let mut bytes = vec![0; len];
-                random.fill_bytes(&mut bytes);
-                eprintln!("{name} {seed}");
-                target(&bytes);
-            }
+    fn fuzz_corpus_causes_no_panic() {
+        for file in fs::read_dir("corpus").unwrap() {
+            replay(file.unwrap().file_name().to_str().unwrap());
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "the planted panic")]
+    fn fuzz_corpus_finds_a_panic_that_is_planted_after_ike_authentication() {
+        holdfast_ike::set_mutation(Some(holdfast_ike::Mutation::PanicOnDelete));
+        replay("ike");
     }
 }

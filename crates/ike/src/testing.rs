@@ -11,5 +11,6 @@ pub(crate) mod mutation;
 mod pair;
 
 pub use client::{AbortMethod, Client, ClientConfig, RekeyRefusal};
-pub use forge::Inside;
+pub(crate) use forge::rewritten;
+pub use forge::{Inside, PayloadList, with_rewriter};
 pub use pair::{Committed, Network, Pair};

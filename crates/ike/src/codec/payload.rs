@@ -253,7 +253,7 @@ fn require<T>(payload: Option<T>, kind: PayloadType) -> Result<T, Malformed> {
 
 /// An ordered list of IKE payloads to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Chain(Vec<(PayloadType, Vec<u8>)>);
+pub(crate) struct Chain(pub(crate) Vec<(PayloadType, Vec<u8>)>);
 
 impl Chain {
     /// Creates an empty list of IKE payloads.

@@ -29,6 +29,11 @@ impl IkeSa {
             return Fate::Discard;
         }
         self.skip_sequence_numbers(cx.out, contents);
+        #[cfg(any(test, feature = "testing"))]
+        if contents.deletes.contains(&Delete::Other) {
+            let is_planted = crate::testing::mutation::mutated(crate::Mutation::PanicOnDelete);
+            assert!(!is_planted, "the planted panic");
+        }
         let mut answered = Vec::new();
         for delete in &contents.deletes {
             if let Delete::Esp(spis) = delete {

@@ -304,6 +304,8 @@ impl InitExtras {
 
 /// Builds an unencrypted IKE message.
 pub(crate) fn plain_message(header: &Header, chain: &Chain) -> Vec<u8> {
+    #[cfg(any(test, feature = "testing"))]
+    let chain = &*crate::testing::rewritten(chain);
     let body = chain.emit();
     let mut message = header.emit(chain.first().0, HEADER_LEN + body.len());
     message.extend_from_slice(&body);

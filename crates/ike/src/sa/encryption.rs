@@ -134,6 +134,8 @@ impl<'a> DirectionKeys<'a> {
         limit: Option<usize>,
         iv: &mut IvSource<'_>,
     ) -> Result<Vec<Vec<u8>>, CryptoError> {
+        #[cfg(any(test, feature = "testing"))]
+        let chain = &*crate::testing::rewritten(chain);
         let content = chain.emit();
         let limit = limit.unwrap_or(usize::MAX);
         if self.message_len(content.len(), false) <= limit {

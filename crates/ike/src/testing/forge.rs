@@ -1,6 +1,9 @@
 //! A misbehaving authenticated client, which encrypts arbitrary content with valid keys.
 
-use crate::codec::{ExchangeType, HEADER_LEN, Header, PayloadType, Payloads};
+use std::borrow::Cow;
+use std::cell::RefCell;
+
+use crate::codec::{Chain, ExchangeType, HEADER_LEN, Header, PayloadType, Payloads};
 use crate::sa::SaTable;
 use crate::sa::encryption::{FragmentNumber, IvSource};
 use crate::testing::Client;
@@ -9,6 +12,33 @@ use crate::{Ike, IkeSpi};
 /// The type of the first encrypted payload of an IKE message that a test forges, and the plaintext,
 /// which need not be valid payloads.
 pub type Inside<'a> = (u8, &'a [u8]);
+
+/// The types and bodies of a message's payloads.
+pub type PayloadList = Vec<(u8, Vec<u8>)>;
+
+type Rewriter = Box<dyn FnMut(&mut PayloadList)>;
+
+thread_local! {
+    static REWRITER: RefCell<Option<Rewriter>> = const { RefCell::new(None) };
+}
+
+/// Runs `act`, and passes each message that it builds through `rewriter`. The sender encrypts,
+/// fragments and signs the result, so even a rewritten IKE_SA_INIT can lead to an IKE SA.
+pub fn with_rewriter(rewriter: impl FnMut(&mut PayloadList) + 'static, act: impl FnOnce()) {
+    REWRITER.set(Some(Box::new(rewriter)));
+    act();
+    REWRITER.set(None);
+}
+
+pub(crate) fn rewritten(chain: &Chain) -> Cow<'_, Chain> {
+    REWRITER.with_borrow_mut(|rewriter| {
+        let Some(rewriter) = rewriter else { return Cow::Borrowed(chain) };
+        let mut list: PayloadList =
+            chain.0.iter().map(|(kind, body)| (kind.0, body.clone())).collect();
+        rewriter(&mut list);
+        Cow::Owned(Chain(list.into_iter().map(|(kind, body)| (PayloadType(kind), body)).collect()))
+    })
+}
 
 impl Client {
     /// Builds a request of type `exchange` on the client's IKE SA with index `place`, modulo the

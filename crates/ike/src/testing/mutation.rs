@@ -30,6 +30,9 @@ pub enum Mutation {
     PartialChildDeleted,
     /// An injected fault: a `remote_id` matches users of every Windows domain.
     DomainIgnored,
+    /// A Delete payload for an unknown protocol causes a panic. Only an authenticated peer can send
+    /// one, so this shows that the fuzzer gets past authentication.
+    PanicOnDelete,
 }
 
 /// Returns whether `mutation` is enabled on this thread.
@@ -50,7 +53,10 @@ pub(crate) fn falsify(mut sa: IkeSa) -> IkeSa {
             Mutation::AnsweredAhead => expected = expected.saturating_add(1),
             Mutation::RequestForgotten => sa.outstanding = None,
             Mutation::RequestBehind => next = next.saturating_sub(1),
-            Mutation::ShardOmitted | Mutation::PartialChildDeleted | Mutation::DomainIgnored => {}
+            Mutation::ShardOmitted
+            | Mutation::PartialChildDeleted
+            | Mutation::DomainIgnored
+            | Mutation::PanicOnDelete => {}
         }
         sa.window = crate::sa::window::Window::new(expected, next, response);
     }

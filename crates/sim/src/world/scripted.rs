@@ -62,6 +62,11 @@ impl World {
         }
     }
 
+    /// Sends an arbitrary frame from the first host on a side.
+    pub fn send_frame(&mut self, side: Side, frame: Vec<u8>) {
+        self.transmit(side, Attachment::Host(0), frame);
+    }
+
     /// Takes the IP packets that members have sent on the inside network. They are recorded only if
     /// the setup has a [`Shell`].
     pub fn take_inside_packets(&mut self) -> Vec<Vec<u8>> {

@@ -1,0 +1,112 @@
+//! A whole member in the simulator, so that parsed values also reach the code that acts on them.
+
+use crate::input::Input;
+use crate::protobuf;
+use crate::traffic::{self, CLIENT, COMMON, PEER};
+use holdfast::daemon::api::{DigestKeys, parse_capture, settings_request};
+use holdfast_api::{Request, RequestKind};
+use holdfast_cluster::{Epoch, MemberId, TargetId};
+use holdfast_member::{Delivery, OperatorRequest, TargetEvent, TargetReport};
+use holdfast_packet::{MacAddr, Side};
+use holdfast_sim::world::{Setup, Violation, World};
+use prost::Message;
+use std::sync::LazyLock;
+
+const OWNER: MemberId = MemberId(1);
+
+/// The tags of all requests of the management API.
+static REQUESTS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    (1..1_000).filter(|tag| decode(&protobuf::nested(*tag, &[])).is_some()).collect()
+});
+
+fn decode(bytes: &[u8]) -> Option<RequestKind> {
+    Request::decode(bytes).ok()?.kind
+}
+
+/// Sends an owner frames on both sides, packets through a tunnel, API requests and agents' reports.
+pub(crate) fn member(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
+    let mut world = connected(&mut input);
+    while !input.has_ended() {
+        match input.below(8) {
+            0..=2 => world.send_from_peer(0, &traffic::packet(&mut input, [CLIENT, COMMON])),
+            3..=5 => {
+                let sides =
+                    [(Side::Outside, 0, [PEER, COMMON]), (Side::Inside, 1, [COMMON, CLIENT])];
+                let (side, link, ends) = input.pick(&sides);
+                let (to, from) = (MacAddr([2, 0, 0, link, 0, 1]), MacAddr([2, 0, 0, link, 1, 0]));
+                world.send_frame(side, traffic::frame(&mut input, to, from, ends));
+            }
+            6 => ask(&mut world, &mut input),
+            _ => world.target_event(OWNER, TargetId(input.pick(&[1, 2])), report(&mut input)),
+        }
+        world.run_for_us(input.pick(&[0, 0, 200, 2_000]));
+    }
+    world.run_for_ms(5);
+    world.ask(OWNER, OperatorRequest::STATUS);
+    // The simulator's other checks assume that only its own hosts send packets.
+    for violation in world.checks().violations() {
+        use Violation::{Halted, IvTwice, NumberTwice, QueueTooLong};
+        let is_fault = matches!(
+            violation,
+            Halted { .. } | IvTwice { .. } | NumberTwice { .. } | QueueTooLong { .. }
+        );
+        assert!(!is_fault, "{violation:?}");
+    }
+}
+
+fn connected(input: &mut Input<'_>) -> World {
+    let mut setup = Setup { members: 1, targets: 2, ipv6: true, ..Setup::default() };
+    match input.below(8) {
+        0 => setup.shared_settings = true,
+        1 => setup.outside_v6 = true,
+        2 => setup.transport = true,
+        3 => (setup.transport, setup.outside_v6) = (true, true),
+        4 => (setup.source_nat, setup.phones) = (true, true),
+        5 => (setup.bgp, setup.ipv6) = (true, false),
+        6 => (setup.nat, setup.phones, setup.workers) = (true, true, 2),
+        _ => setup.delivery = Delivery::Marked,
+    }
+    let mut world = World::new(setup).expect("a valid setup");
+    world.run_until(10_000, |world| world.owner().is_some()).expect("an owner");
+    let now = world.now();
+    world.peers_mut()[0].connect(now);
+    world.run_until(10_000, |world| world.peers()[0].is_connected()).expect("a tunnel");
+    world.run_for_ms(5);
+    world
+}
+
+/// Hands a request to the code that the daemon calls for it.
+fn ask(world: &mut World, input: &mut Input<'_>) {
+    let tag = input.pick(&REQUESTS);
+    match decode(&protobuf::message::<Request>(input, tag)) {
+        Some(RequestKind::Capture(request)) => _ = parse_capture(&request),
+        Some(RequestKind::ChangeSettings(change)) => {
+            let keys = DigestKeys { cluster: None, own: [0; 32][..].into(), legacy_seed: 0 };
+            let settings = world.node(OWNER).expect("the owner").member().state().settings();
+            if let Ok(request) = settings_request(change, settings, &keys) {
+                world.ask(OWNER, OperatorRequest::ChangeSettings(Box::new(request)));
+            }
+        }
+        Some(request) => _ = world.ask(OWNER, OperatorRequest::Api(request)),
+        None => {}
+    }
+}
+
+fn report(input: &mut Input<'_>) -> TargetEvent {
+    let (first, second) = (input.number(), input.number());
+    match input.below(6) {
+        0 => TargetEvent::Joined,
+        1 => TargetEvent::Left,
+        2 => TargetEvent::Acknowledged { epoch: Epoch(first) },
+        3 => TargetEvent::Refused { epoch: Epoch(first), known: Epoch(second) },
+        _ => TargetEvent::Report(TargetReport {
+            healthy: !input.one_in(4),
+            load_percent: first as u32,
+            connections: second,
+            marks_refused: second,
+            clear_dropped: second,
+            notices_refused: second,
+        }),
+    }
+}
