@@ -275,7 +275,10 @@ impl Handshake {
     fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
             let read = self.tls.read_tls(&mut bytes);
-            read.map_err(|error| Error::General(error.to_string()))?;
+            // After a close_notify, rustls reads nothing more, so this loop would never end.
+            if read.map_err(|error| Error::General(error.to_string()))? == 0 {
+                return Err(Error::AlertReceived(AlertDescription::CloseNotify));
+            }
             self.tls.process_new_packets()?;
         }
         let is_tls13 = self.tls.protocol_version() == Some(ProtocolVersion::TLSv1_3);

@@ -296,3 +296,25 @@ fn eap_tls_refusal_reason_is_reported_together_with_the_tls_alert() {
         );
     }
 }
+
+#[test]
+fn eap_tls_data_after_a_close_notify_fails_the_login() {
+    for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
+        let (_, config) = server(GATEWAY, CA).config.unwrap();
+        let mut handshake = Handshake::new(ServerConnection::new(config).unwrap());
+        let mut client = User::new(Some(CLIENT), CA, version).tls;
+        for flight in 0..3 {
+            if flight == 2 {
+                client.send_close_notify();
+            }
+            let (mut sent, mut answer) = (Vec::new(), Vec::new());
+            client.write_tls(&mut sent).unwrap();
+            handshake.feed(&sent).unwrap();
+            if handshake.tls.write_tls(&mut answer).unwrap() > 0 {
+                client.read_tls(&mut &answer[..]).unwrap();
+                client.process_new_packets().unwrap();
+            }
+        }
+        assert_eq!(handshake.process(peer(), &[23]), Err(CertificateFault::Tls));
+    }
+}
