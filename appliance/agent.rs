@@ -179,6 +179,7 @@ impl<'a> Agent<'a> {
         let members_file = MembersFile::new(&config.state);
         let mut directory = Directory::new(&config.members, members_file.read());
         directory.set_cluster(cluster_fingerprint(&credentials));
+        let credentials = credentials.without(&directory.remembered().retired_cas)?;
         let mut links = Links::new(&config.name, credentials, registry, FIRST_LINK_TOKEN);
         links.set_endpoints(directory.endpoints());
         log::info!(
@@ -295,7 +296,8 @@ impl<'a> Agent<'a> {
     /// Reloads the backend agent's TLS certificates from their files.
     fn reload_certificates(&mut self) {
         let config = self.config;
-        match Credentials::load(&config.ca, &config.certificate, &config.key) {
+        let files = Credentials::load(&config.ca, &config.certificate, &config.key);
+        match files.and_then(|it| it.without(&self.directory.remembered().retired_cas)) {
             Ok(credentials) => {
                 log::info!("reloaded the certificates after SIGHUP");
                 if self.directory.set_cluster(cluster_fingerprint(&credentials)) {
@@ -304,10 +306,31 @@ impl<'a> Agent<'a> {
                     self.host.release();
                 }
                 self.links.set_credentials(clock::now(), credentials);
+                self.links.set_endpoints(self.directory.endpoints());
             }
             Err(error) => {
                 log::error!(%error, "cannot reload the certificates; the previous certificates remain in use")
             }
+        }
+    }
+
+    /// Stops trusting the revoked members and the retired CAs.
+    fn enforce_revocations(&mut self) {
+        let remembered = self.directory.remembered();
+        self.members_file.mark_outdated();
+        self.members_file.update(remembered);
+        self.links.set_endpoints(self.directory.endpoints());
+        let owner = self.owner_tracker.latest().map(|notice| notice.owner.member.0);
+        let follows_revoked = owner.is_some_and(|owner| remembered.revoked.contains(&owner));
+        if follows_revoked {
+            // The thief may have announced an epoch that no real owner reaches.
+            self.owner_tracker = OwnerTracker::default();
+        }
+        match self.links.credentials().without(&remembered.retired_cas) {
+            Ok(same) if !follows_revoked && same.is_same(self.links.credentials()) => {}
+            // The new connections also make the owner announce itself again.
+            Ok(credentials) => self.links.set_credentials(clock::now(), credentials),
+            Err(error) => log::error!(%error, "the members no longer accept this target"),
         }
     }
 
@@ -317,6 +340,12 @@ impl<'a> Agent<'a> {
 
     fn receive_notices(&mut self) {
         while let Some((from, message)) = self.links.poll_received() {
+            if self.directory.remembered().revoked.contains(&from) {
+                continue;
+            }
+            if message.members.as_ref().is_some_and(|it| self.directory.learn_revocations(it)) {
+                self.enforce_revocations();
+            }
             match &message.members {
                 Some(list) if self.directory.learn(from, list) => {
                     log::info!(members = ?self.directory.learned(), "learned the members' addresses from member {from}");

@@ -4,8 +4,11 @@
 //! list adds addresses, because a wrong address costs only a connection attempt. Only the newest
 //! list removes any, and never one that a connected member still lists. A member that is outdated,
 //! or was left behind by a forced quorum, therefore cannot hide a current member.
+//!
+//! A revocation in any list is final, because a revoked member's key could announce a GUE key.
 
 use crate::common::agent_protocol::MemberList;
+use crate::common::agent_protocol::members::{RETIRED_CAS_MAX, REVOKED_MAX};
 use crate::config::MEMBERS_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +32,12 @@ pub(super) struct Remembered {
     version: (u64, u64),
     /// The learned addresses, oldest first.
     endpoints: Vec<Endpoint>,
+    /// The IDs of the revoked members.
+    #[serde(default)]
+    pub(super) revoked: Vec<u64>,
+    /// The digests of the public keys of the retired CAs.
+    #[serde(default)]
+    pub(super) retired_cas: Vec<Vec<u8>>,
 }
 
 /// The addresses of the members, as far as the agent knows them.
@@ -54,6 +63,21 @@ impl Directory {
         if is_new {
             self.remembered.version = (0, 0);
             self.lists.clear();
+            self.remembered.revoked.clear();
+            self.remembered.retired_cas.clear();
+        }
+        is_new
+    }
+
+    /// Takes in the revocations of a list, and returns whether any of them is new.
+    pub(super) fn learn_revocations(&mut self, list: &MemberList) -> bool {
+        let Remembered { version, revoked, retired_cas, .. } = &mut self.remembered;
+        let is_new = add_new(revoked, &list.revoked, REVOKED_MAX)
+            | add_new(retired_cas, &list.retired_cas, RETIRED_CAS_MAX);
+        if is_new {
+            // The newest list may have come from a thief.
+            *version = (0, 0);
+            self.lists.retain(|member, _| !revoked.contains(member));
         }
         is_new
     }
@@ -90,7 +114,8 @@ impl Directory {
 
     /// Returns every address to connect to.
     pub(super) fn endpoints(&self) -> BTreeSet<Endpoint> {
-        self.configured.iter().chain(&self.remembered.endpoints).copied().collect()
+        let all = self.configured.iter().chain(&self.remembered.endpoints).copied();
+        all.filter(|(member, _)| !self.remembered.revoked.contains(member)).collect()
     }
 
     /// Returns the addresses that the cluster has listed.
@@ -101,6 +126,15 @@ impl Directory {
     pub(super) const fn remembered(&self) -> &Remembered {
         &self.remembered
     }
+}
+
+/// Appends the unknown items among the first `most` of `listed`, and returns whether there were any.
+/// Twice as many are kept, so that the list of a member that lags behind displaces nothing.
+fn add_new<T: Clone + PartialEq>(known: &mut Vec<T>, listed: &[T], most: usize) -> bool {
+    let new: Vec<T> = listed.iter().take(most).filter(|it| !known.contains(it)).cloned().collect();
+    known.extend_from_slice(&new);
+    known.drain(..known.len().saturating_sub(2 * most));
+    !new.is_empty()
 }
 
 #[cfg(test)]
@@ -117,11 +151,28 @@ mod tests {
             id: *id,
             addresses: vec![endpoint(*id).1.to_string(), "not an address".into()],
         };
-        MemberList { epoch, applied, members: ids.iter().map(member).collect() }
+        MemberList {
+            epoch,
+            applied,
+            members: ids.iter().map(member).collect(),
+            ..MemberList::default()
+        }
     }
 
     fn ids(directory: &Directory) -> Vec<u64> {
         directory.endpoints().into_iter().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn revoked_member_stays_barred_despite_the_file_and_later_lists_until_the_cluster_is_rebuilt() {
+        let mut directory = Directory::new(&[endpoint(1)], Remembered::default());
+        let revoking = MemberList { revoked: vec![1], ..list((1, 1), &[2]) };
+        assert!(directory.learn_revocations(&revoking) && !directory.learn_revocations(&revoking));
+        let mut directory = Directory::new(&[endpoint(1)], directory.remembered().clone());
+        directory.learn(2, &list((9, 9), &[1, 2]));
+        assert_eq!(ids(&directory), [2]);
+        directory.set_cluster(7);
+        assert_eq!(ids(&directory), [1, 2]);
     }
 
     /// Returns the directory of a rebooted agent whose file lists only member 1, and which had

@@ -118,6 +118,10 @@ impl Links {
         }
     }
 
+    pub(crate) const fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
     /// Switches to new TLS credentials. Each established connection to a cluster member is replaced
     /// by a new one before it is closed.
     pub(crate) fn set_credentials(&mut self, now: Nanos, credentials: Credentials) {

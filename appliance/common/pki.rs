@@ -8,8 +8,8 @@
 //! the operator puts it beside `ca.pem` so that they can sign for invited machines.
 //!
 //! Certificates are valid until 2120, because an expiry would stop the cluster at an unplanned
-//! time. If a key is compromised, the CA is replaced while the cluster keeps running: see
-//! [`CredentialFiles`].
+//! time. A stolen certificate is revoked in the replicated log. A stolen CA is replaced while the
+//! cluster keeps running: see [`CredentialFiles`].
 //!
 //! Values that all members must derive identically, such as the seeds of the load-balancing hashes,
 //! come from the first certificate in `ca.pem`, or from a previous CA's certificate that is kept
@@ -20,10 +20,13 @@ mod credentials;
 pub(crate) mod files;
 pub(crate) mod gateway_ca;
 pub(crate) mod pinned;
+mod revoked;
 mod rotation;
 
 pub(crate) use ca_key::{CaKey, Holder, Pin, ca_key_path, pin_of, public_key_of};
+pub(crate) use credentials::pin;
 pub use credentials::{Credentials, Expiry};
+pub(crate) use revoked::is_revoked;
 pub use rotation::CredentialFiles;
 
 use rcgen::{
@@ -62,6 +65,11 @@ pub enum PkiError {
     /// Certificates were requested for a cluster without any members.
     #[error("a cluster needs at least one member")]
     NoMembers,
+    /// The files have no certificate from a CA that the cluster still trusts.
+    #[error(
+        "the certificate files are from a CA that the cluster has retired; install the files of the present CA"
+    )]
+    RetiredCa,
     /// The loaded certificates or key cannot be used for TLS.
     #[error("the cluster certificates cannot be used: {0}")]
     Tls(String),
@@ -159,7 +167,10 @@ fn member_params(cluster: Option<&str>, member: u64) -> Result<CertificateParams
 fn target_params(cluster: Option<&str>, name: &str) -> Result<CertificateParams, PkiError> {
     let dns = target_dns_name(name);
     let uri = cluster.map(|it| format!("holdfast://{it}/{}", dns.trim_end_matches(".holdfast")));
-    holder_params(&format!("Holdfast target {name}"), dns, uri)
+    let mut parameters = holder_params(&format!("Holdfast target {name}"), dns, uri)?;
+    let serial = revoked::serial_number(crate::config::target_id(name), super::clock::unix_ms());
+    parameters.serial_number = Some(serial.into());
+    Ok(parameters)
 }
 
 /// Returns the content of a TLS client's certificate. The URI is only informational.

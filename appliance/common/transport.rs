@@ -467,6 +467,9 @@ impl Transport {
             self.advance_probe(now, member);
         }
         self.incoming.handle_timeout(now);
+        if let Some(token) = self.incoming.next_untrusted() {
+            self.close_incoming(token, &CloseReason::Lost(io::ErrorKind::ConnectionAborted.into()));
+        }
     }
 
     /// Sends a TLS `close_notify` on all established outgoing connections.

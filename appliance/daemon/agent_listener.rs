@@ -9,11 +9,11 @@ use crate::common::agent_protocol::message::{
 };
 use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};
-use crate::common::pki::{Credentials, belongs_to_target};
+use crate::common::pki::{Credentials, belongs_to_target, is_revoked, pin};
 use crate::common::transport::{
     CloseReason, Drained, IncomingConnections, IncomingLimits, QueueLimits, Refusal,
 };
-use holdfast_cluster::{Epoch, TargetId};
+use holdfast_cluster::{Epoch, Revocations, TargetId};
 use holdfast_member::{OwnerAnnouncement, TargetEvent};
 use holdfast_packet::Nanos;
 use mio::{Interest, Registry, Token};
@@ -58,6 +58,7 @@ pub struct AgentListener {
     /// The listening socket of each link. A connection is identified by its target and its token.
     sockets: Vec<IncomingConnections<(TargetId, Token)>>,
     paths: Paths,
+    revocations: Revocations,
     /// The encoded member list with which agents are answered.
     member_list: Vec<u8>,
     events: VecDeque<(TargetId, TargetEvent)>,
@@ -105,6 +106,7 @@ impl AgentListener {
             targets,
             sockets,
             paths: Paths::default(),
+            revocations: Revocations::default(),
             member_list: Vec::new(),
             events: VecDeque::new(),
             target_queue: FairQueue::new(SHARE_PERCENT),
@@ -126,7 +128,30 @@ impl AgentListener {
 
     /// Uses these TLS `credentials` for all new connections from backend agents.
     pub fn set_credentials(&mut self, credentials: Credentials) {
-        self.sockets.iter().for_each(|it| it.handshakes.set_tls_config(credentials.server()));
+        self.sockets.iter_mut().for_each(|it| it.set_credentials(&credentials));
+    }
+
+    /// Refuses the revoked certificates from now on, and closes their connections.
+    pub fn set_revocations(&mut self, revocations: &Revocations, credentials: &Credentials) {
+        if revocations.retired_cas() != self.revocations.retired_cas() {
+            self.sockets.iter_mut().for_each(|it| it.check_again(credentials));
+        }
+        self.revocations.clone_from(revocations);
+        let certificates = self.sockets.iter().flat_map(IncomingConnections::certificates);
+        let barred = certificates.filter(|((target, _), it)| self.bars(*target, it));
+        for token in barred.map(|((_, token), _)| token).collect::<Vec<_>>() {
+            self.end(token, &CloseReason::Refused(Refusal::RevokedTarget));
+        }
+    }
+
+    fn bars(&self, target: TargetId, certificate: &[u8]) -> bool {
+        self.revocations.of_target(target).is_some_and(|it| is_revoked(certificate, it))
+    }
+
+    /// Returns the digests of the public keys with which the agent of `target` is connected.
+    pub fn keys_of(&self, target: TargetId) -> impl Iterator<Item = Vec<u8>> {
+        let certificates = self.sockets.iter().flat_map(IncomingConnections::certificates);
+        certificates.filter(move |((id, _), _)| *id == target).map(|(_, it)| pin(it))
     }
 
     /// Returns the connected targets whose certificates are from a CA that `credentials` is
@@ -223,6 +248,9 @@ impl AgentListener {
     /// fallen silent.
     pub fn handle_timeout(&mut self, now: Nanos) {
         self.sockets.iter_mut().for_each(|socket| socket.handle_timeout(now));
+        if let Some(token) = self.sockets.iter_mut().find_map(IncomingConnections::next_untrusted) {
+            self.end(token, &CloseReason::Refused(Refusal::ForeignCertificate));
+        }
         for token in self.paths.find_silent(now) {
             if !self.target_queue.contains(token) {
                 self.end(token, &CloseReason::Lost(io::ErrorKind::TimedOut.into()));
@@ -356,9 +384,13 @@ impl AgentListener {
         let id = self.targets.get(&hello.name).copied().filter(|_| hello.member == self.own);
         let socket = self.socket(token).ok_or(Refusal::NoCertificate)?;
         let certificate = socket.get_mut(token).and_then(|it| it.channel.certificate());
-        let is_own = belongs_to_target(certificate.ok_or(Refusal::NoCertificate)?, &hello.name);
+        let certificate = certificate.ok_or(Refusal::NoCertificate)?.clone();
+        let is_own = belongs_to_target(&certificate, &hello.name);
         let target = TargetId(id.filter(|_| is_own).ok_or(Refusal::WrongTarget)?);
-        socket.identify(token, (target, token));
+        if self.bars(target, &certificate) {
+            return Err(Refusal::RevokedTarget);
+        }
+        self.socket(token).ok_or(Refusal::NoCertificate)?.identify(token, (target, token));
         if let Some(replaced) = self.paths.add(target, token, hello.path) {
             self.end(replaced, &CloseReason::Lost(io::ErrorKind::ConnectionAborted.into()));
         }

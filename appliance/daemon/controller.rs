@@ -284,7 +284,7 @@ impl Controller {
             port_lost: false,
             rollback: RollbackDetector::default(),
             file_edits: FileEdits::default(),
-            certificates: CertificateReader::default(),
+            certificates: CertificateReader::new(parts.transport.credentials().clone()),
             commits: CommitLatency::default(),
             resources: ResourceWatch::default(),
             virtual_mac: VirtualMacWatch::new(&parts.config),
@@ -704,6 +704,7 @@ impl Controller {
     /// Carries out all pending outputs of the member's state machine, such as messages to send and
     /// log writes.
     fn execute_outputs(&mut self) -> Result<(), ControllerError> {
+        self.enforce_revocations()?;
         self.commits.end(clock::now(), self.parts.member.state().applied());
         // This comes before the parsing of a new revision, which can outlast a short trial.
         self.parts.settings.prepare_rollback(self.parts.member.state().settings());

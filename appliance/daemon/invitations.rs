@@ -151,9 +151,10 @@ impl Shared {
         let certificate = stream.conn.peer_certificates().and_then(<[_]>::first);
         let public_key = certificate.and_then(|it| public_key_of(it));
         let public_key = public_key.ok_or(io::ErrorKind::InvalidData)?;
-        let trusted = credentials.trusted_pins();
+        let mut trusted = credentials.trusted_pins();
         let response = match self.call(Task::View) {
             Some(view) => {
+                trusted.retain(|pin| !view.membership.is_ca_retired(pin));
                 Session { shared: self, source, public_key, trusted, view }.answer(request)
             }
             None => {

@@ -7,6 +7,7 @@ pub(super) mod join;
 mod membership;
 mod new;
 mod recovery;
+mod revoke;
 mod status;
 mod upgrade;
 
@@ -124,6 +125,17 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Revoke the certificate of a member or a target whose key or disk was stolen.
+    ///
+    /// Run this command on any full member. A revoked member is removed permanently, after a
+    /// switchover if it is the owner. The cluster then renews its own secrets, rekeys all SAs, and
+    /// closes the sessions that do not accept the rekey within 30 s. The command waits, and lists
+    /// those sessions and the keys and passwords that you must replace. The cluster continues if
+    /// you interrupt the command, and repeating the command shows the result.
+    ///
+    /// The command is refused if the members that remain connected would not be a majority.
+    #[command(after_help = examples!["holdfast cluster revoke 2", "holdfast cluster revoke --target web1"])]
+    Revoke(revoke::RevokeArguments),
     /// Cancel the membership change that is in progress.
     ///
     /// Run this command on the owner.
@@ -205,6 +217,7 @@ pub(super) fn run(
             let request = ChangeMembers { add: None, remove: Some(old), force };
             membership::add(shards, add, request, screen)
         }
+        ClusterCommand::Revoke(arguments) => revoke::run(socket, arguments, screen),
         ClusterCommand::Cancel => {
             request::command(socket, RequestKind::CancelMemberChange(CancelMemberChange {}))
         }

@@ -119,6 +119,7 @@ impl Command {
             | Self::Explain(_)
             | Self::Route(_)
             | Self::Bgp(_)
+            | Self::Cluster(Cluster::Revoke(_))
             | Self::Capture(_)
             | Self::Top(_)
             | Self::System(_) => Scope::One,

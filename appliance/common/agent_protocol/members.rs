@@ -4,6 +4,10 @@ use holdfast_cluster::{MemberRecord, State};
 use prost::Message;
 use std::net::{IpAddr, SocketAddr};
 
+/// The numbers of the latest revoked members and retired CAs that fit into a list.
+pub(crate) const REVOKED_MAX: usize = 64;
+pub(crate) const RETIRED_CAS_MAX: usize = 8;
+
 /// The addresses at which the members listen for agents, according to one member's log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct MemberList {
@@ -15,6 +19,12 @@ pub struct MemberList {
     pub(crate) applied: u64,
     #[prost(message, repeated, tag = "3")]
     pub(crate) members: Vec<ListedMember>,
+    /// The IDs of the revoked members that have left the cluster.
+    #[prost(uint64, repeated, tag = "4")]
+    pub(crate) revoked: Vec<u64>,
+    /// The digests of the public keys of the retired CAs.
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub(crate) retired_cas: Vec<Vec<u8>>,
 }
 
 /// One member of a [`MemberList`].
@@ -34,10 +44,20 @@ impl MemberList {
             let addresses = reachable_addresses(record)?.map(|it| it.to_string()).collect();
             Some(ListedMember { id: id.0, addresses })
         });
+        let revocations = state.revocations();
+        let revoked = revocations.members().rev().filter(|id| state.membership().is_retired(*id));
         Self {
             epoch: state.owner().map_or(0, |owner| owner.epoch.0),
             applied: state.applied(),
             members: members.collect(),
+            revoked: revoked.take(REVOKED_MAX).map(|id| id.0).collect(),
+            retired_cas: revocations
+                .retired_cas()
+                .iter()
+                .rev()
+                .take(RETIRED_CAS_MAX)
+                .cloned()
+                .collect(),
         }
     }
 }

@@ -87,7 +87,7 @@ fn hint(ca: &CertificateDer<'_>) -> DistinguishedName {
 }
 
 /// A certificate with its key and the digest (hint) that identifies its CA in the TLS handshake.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct OwnCertificate {
     certificate: CertificateDer<'static>,
     ca_hint: Option<DistinguishedName>,
@@ -333,6 +333,14 @@ impl Credentials {
     ) -> Result<Self, PkiError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let own_certificates = Arc::new(OwnCertificates::new(own, keys, &cas, &provider)?);
+        Self::assemble(cas, own_certificates, provider)
+    }
+
+    fn assemble(
+        cas: CaSet,
+        own_certificates: Arc<OwnCertificates>,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, PkiError> {
         let mut roots = RootCertStore::empty();
         for ca in &cas.trusted {
             roots.add(ca.clone()).map_err(tls)?;
@@ -363,6 +371,39 @@ impl Credentials {
             .with_client_cert_resolver(own_certificates.clone());
         client.resumption = Resumption::disabled();
         Ok(Self { cas, own_certificates, server: Arc::new(server), client: Arc::new(client) })
+    }
+
+    /// Returns these credentials without the CAs whose pins are in `retired`, and without the
+    /// certificates from those CAs. Fails if no certificate remains.
+    pub(crate) fn without(&self, retired: &[Vec<u8>]) -> Result<Self, PkiError> {
+        let mut cas = self.cas.clone();
+        cas.trusted.retain(|ca| !retired.contains(&pin(ca)));
+        if cas == self.cas {
+            return Ok(self.clone());
+        }
+        let (hints, mut own) = (cas.hints(), self.own_certificates.0.clone());
+        let is_trusted = |ca: &DistinguishedName| hints.iter().any(|it| it.as_ref() == ca.as_ref());
+        own.retain(|own| own.ca_hint.as_ref().is_some_and(is_trusted));
+        if own.is_empty() {
+            return Err(PkiError::RetiredCa);
+        }
+        Self::assemble(
+            cas,
+            Arc::new(OwnCertificates(own)),
+            Arc::clone(self.server.crypto_provider()),
+        )
+    }
+
+    /// Returns the cluster's first CA if it is no longer trusted, followed by the trusted CAs.
+    pub(crate) fn history(&self) -> holdfast_cluster::CaHistory {
+        let former = Some(&self.cas.origin).filter(|origin| !self.cas.trusted.contains(origin));
+        let pins = former.into_iter().chain(&self.cas.trusted).map(pin).collect();
+        holdfast_cluster::CaHistory { pins, retired: former.is_some().into() }
+    }
+
+    /// Returns whether a trusted CA has issued `certificate`.
+    pub(crate) fn trusts(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.cas.trusted.iter().any(|ca| is_signed_by(certificate, ca))
     }
 
     /// Returns the TLS configuration for incoming connections.
@@ -445,6 +486,11 @@ impl Credentials {
             .prf(self.cas.origin.as_ref(), &[purpose.as_bytes()]);
         digest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }
+}
+
+/// Returns the digest of a certificate's public key, as the replicated log stores it.
+pub(crate) fn pin(certificate: &CertificateDer<'_>) -> Vec<u8> {
+    super::pin_of(&super::public_key_of(certificate).unwrap_or_default()).into()
 }
 
 /// Parses every PEM section of one type. Returns `None` if there is none or one is malformed.

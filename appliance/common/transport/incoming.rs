@@ -57,6 +57,10 @@ pub(crate) struct IncomingConnections<W> {
     /// The incoming TLS connections that still have unread data and must be read again without
     /// waiting for a poll event.
     pub(super) unread: BTreeSet<Token>,
+    /// The credentials in use, if a CA has been retired since the start.
+    after_retirement: Option<Credentials>,
+    /// The connections whose handshake may have trusted a CA that is now retired.
+    unchecked: BTreeSet<Token>,
 }
 
 impl<W: Copy + Eq> IncomingConnections<W> {
@@ -85,7 +89,29 @@ impl<W: Copy + Eq> IncomingConnections<W> {
             next_token: first_token,
             connections: BTreeMap::new(),
             unread: BTreeSet::new(),
+            after_retirement: None,
+            unchecked: BTreeSet::new(),
         })
+    }
+
+    /// Uses `credentials` for new connections.
+    pub(crate) fn set_credentials(&mut self, credentials: &Credentials) {
+        self.handshakes.set_tls_config(credentials.server());
+        self.after_retirement.iter_mut().for_each(|it| it.clone_from(credentials));
+    }
+
+    /// Has [`Self::next_untrusted`] check all connections, because a CA was retired.
+    pub(crate) fn check_again(&mut self, credentials: &Credentials) {
+        self.after_retirement = Some(credentials.clone());
+        self.unchecked = self.connections.keys().copied().collect();
+    }
+
+    /// Checks one connection, and returns it if its CA is retired. A check verifies a signature, so
+    /// hundreds at once would delay a heartbeat.
+    pub(crate) fn next_untrusted(&mut self) -> Option<Token> {
+        let token = self.unchecked.pop_first()?;
+        let certificate = self.connections.get(&token)?.channel.certificate()?;
+        (!self.after_retirement.as_ref()?.trusts(certificate)).then_some(token)
     }
 
     /// Returns the counters of the connections that a TLS listener has refused, by reason.
@@ -114,6 +140,9 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         let deadline = now.plus_ms(self.limits.greeting_timeout_ms);
         self.connections
             .insert(token, IncomingConnection { channel, from, identity: None, deadline });
+        // The handshake may have begun before a retirement.
+        self.unchecked.retain(|token| self.connections.contains_key(token));
+        self.unchecked.extend(self.after_retirement.as_ref().map(|_| token));
         let sources = self.unidentified().map(|(token, connection)| (*token, connection.from.ip()));
         let is_full = self.unidentified().count() > self.limits.unidentified;
         if let Some(victim) = eviction_candidate(sources, &BTreeSet::new()).filter(|_| is_full) {

@@ -235,6 +235,17 @@ impl RedundantTransport {
         self.all_mut().for_each(|link| link.set_credentials(credentials.clone()));
     }
 
+    /// Returns whether every connected member has a certificate from a CA that is trusted now.
+    #[must_use]
+    pub fn trusts_all(&self) -> bool {
+        self.all().flat_map(Transport::untrusted_lanes).next().is_none()
+    }
+
+    /// Closes the connections that were made with certificates of a CA that is now retired.
+    pub fn close_untrusted(&mut self, now: Nanos) {
+        self.all_mut().for_each(|link| link.close_untrusted(now));
+    }
+
     /// Returns this member's TLS certificates, keys and trusted CAs.
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {

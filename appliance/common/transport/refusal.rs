@@ -23,6 +23,7 @@ holdfast_packet::counter_enum! {
         GreetingLate, "greeting_late", "The remote host did not complete the TLS handshake and hello message in time.";
         TooManyUnauthenticated, "too_many_strangers", "Too many incoming connections are still waiting to complete the TLS handshake and hello message.";
         WrongShard, "wrong_shard", "The remote daemon or guardian belongs to another shard, so it has the wrong port for this member.";
+        RevokedTarget, "revoked_target", "A target agent connected with a certificate that `holdfast cluster revoke` has barred; it needs a new key and certificate.";
     }
 }
 

@@ -7,7 +7,9 @@
 //! ```
 
 use super::greeting::Purpose;
-use super::{Outgoing, OutgoingState, REPLACED_LINGER_MS, Transport, TransportEvent};
+use super::{
+    CloseReason, Outgoing, OutgoingState, REPLACED_LINGER_MS, Refusal, Transport, TransportEvent,
+};
 use crate::common::pki::Credentials;
 use holdfast_packet::Nanos;
 use mio::Token;
@@ -18,10 +20,26 @@ impl Transport {
     /// Uses these TLS `credentials` for the connections between members from now on. Each outgoing
     /// connection stays in use until its replacement is established.
     pub fn set_credentials(&mut self, credentials: Credentials) {
-        self.incoming.handshakes.set_tls_config(credentials.server());
+        self.incoming.set_credentials(&credentials);
         self.credentials = credentials;
         for member in self.paths.keys().copied().collect::<Vec<_>>() {
             self.replace_lanes(member);
+        }
+    }
+
+    /// Returns the outgoing connections whose other end has no certificate from a trusted CA.
+    pub(super) fn untrusted_lanes(&self) -> impl Iterator<Item = Token> {
+        self.outgoing.iter().filter_map(|(token, outgoing)| {
+            let OutgoingState::Up { channel } = &outgoing.state else { return None };
+            (!self.credentials.trusts(channel.certificate()?)).then_some(*token)
+        })
+    }
+
+    /// Closes the connections that were made with certificates of a CA that is now retired.
+    pub(super) fn close_untrusted(&mut self, now: Nanos) {
+        self.incoming.check_again(&self.credentials);
+        for token in self.untrusted_lanes().collect::<Vec<_>>() {
+            self.close_outgoing(now, token, CloseReason::Refused(Refusal::ForeignCertificate));
         }
     }
 

@@ -113,7 +113,7 @@ fn credentials(dir: &Path, stem: &str) -> Credentials {
 }
 
 fn members() -> MemberList {
-    MemberList { epoch: 3, applied: 9, members: Vec::new() }
+    MemberList { epoch: 3, applied: 9, ..MemberList::default() }
 }
 
 fn notice() -> OwnerAnnouncement {

@@ -209,6 +209,10 @@ fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
                 it.add.as_ref().map(|new| format!("{}={}", new.member, clipped(&new.address)));
             ("membership_change", json!({ "add": add, "remove": it.remove }))
         }
+        RequestKind::Revoke(it) => (
+            "revocation",
+            json!({ "member": it.member, "target": it.target.as_deref().map(clipped) }),
+        ),
         RequestKind::CancelMemberChange(_) => ("membership_cancel", json!({})),
         RequestKind::Finalize(_) => ("upgrade_finalize", json!({})),
         RequestKind::TakeCertificates(_) => ("certificates_reload", json!({})),

@@ -1,16 +1,22 @@
-//! Reloads this member's cluster certificates at run time.
+//! Reloads this member's cluster certificates at run time, and enforces the revocations.
 
-use super::Controller;
+use super::{Controller, ControllerError};
 use crate::common::clock;
 use crate::common::log;
 use crate::common::pki::{Credentials, PkiError};
 use crate::daemon::api::refusal;
 use crossbeam::channel::{Receiver, Sender, unbounded};
-use holdfast_api::{Done, FailureKind, ResponseKind};
+use holdfast_api::{Done, Failure, FailureKind, ResponseKind, Revoke};
+use holdfast_cluster::{Revoked, TargetId, level};
+use holdfast_member::{Input, OperatorRequest};
+use holdfast_packet::Nanos;
 use std::thread::Builder;
 
 /// The maximum number of concurrent certificate reloads: enough for a few operators and a signal.
 const RELOADS_MAX: usize = 8;
+
+/// The maximum length of the name in a target's revocation.
+const NAME_BYTES_MAX: usize = 256;
 
 /// The ID of the request that started a certificate reload, if any, and the result of the reload.
 type ReloadResult = (Option<u64>, Result<Credentials, PkiError>);
@@ -25,13 +31,17 @@ pub(super) struct CertificateReader {
     /// The reason why this member's cluster certificate files were refused when they were last
     /// read.
     pub(super) problem: Option<String>,
+    /// The content of the files in use, which may still include a retired CA.
+    files: Credentials,
+    /// The version of the revocations that are enforced, and the number of retired CAs in it.
+    enforced: (u64, usize),
 }
 
-impl Default for CertificateReader {
-    fn default() -> Self {
+impl CertificateReader {
+    pub(super) fn new(files: Credentials) -> Self {
         // The channel holds at most RELOADS_MAX results.
         let (report, results) = unbounded();
-        Self { report, results, in_progress: 0, problem: None }
+        Self { report, results, in_progress: 0, problem: None, files, enforced: (0, 0) }
     }
 }
 
@@ -68,18 +78,82 @@ impl Controller {
     }
 
     fn set_credentials(&mut self, credentials: Credentials) -> Result<&'static str, String> {
-        let present = self.parts.transport.credentials();
-        if credentials.is_same(present) {
+        if credentials.is_same(&self.certificates.files) {
             return Ok("this member's certificate files have not changed");
         }
         if credentials.cluster_seed("configuration") != self.parts.settings_seed {
             return Err("the CA certificates in `cluster.ca` belong to another cluster".to_owned());
         }
-        if let Some(agents) = &mut self.parts.agents {
-            agents.set_credentials(credentials.clone());
-        }
-        self.parts.transport.set_credentials(&credentials);
+        self.use_files(credentials).map_err(|error| error.to_string())?;
+        self.record_cas(clock::now());
         Ok("the new certificates are in use on this member")
+    }
+
+    /// Uses `files` for new connections, except for what they have from a retired CA.
+    fn use_files(&mut self, files: Credentials) -> Result<(), PkiError> {
+        let credentials = files.without(self.parts.member.state().revocations().retired_cas())?;
+        self.certificates.files = files;
+        if !credentials.is_same(self.parts.transport.credentials()) {
+            self.parts.transport.set_credentials(&credentials);
+            if let Some(agents) = &mut self.parts.agents {
+                agents.set_credentials(credentials);
+            }
+        }
+        Ok(())
+    }
+
+    /// On the owner, records the CAs of its files in the log, which retires those that it has
+    /// replaced. That waits for the connected members, which would otherwise be locked out.
+    pub(super) fn record_cas(&mut self, now: Nanos) {
+        let member = &mut self.parts.member;
+        if !member.is_active_owner(now) || member.state().membership().level() < level::CONTAINMENT
+        {
+            return;
+        }
+        let files = self.certificates.files.history();
+        if member.state().revocations().cas_after(&files).is_some()
+            && self.parts.transport.trusts_all()
+        {
+            member.record_cas(now, files);
+        }
+    }
+
+    /// Applies new revocations to the connections. This must precede the member's outputs, which
+    /// may have a revoked target's new key.
+    pub(super) fn enforce_revocations(&mut self) -> Result<(), ControllerError> {
+        let revocations = self.parts.member.state().revocations();
+        let (version, retired) = (revocations.version, revocations.retired_cas().len());
+        let before = std::mem::replace(&mut self.certificates.enforced, (version, retired));
+        if before.1 != retired {
+            self.use_files(self.certificates.files.clone())
+                .map_err(|error| ControllerError::HaltedPermanently(error.to_string()))?;
+            self.parts.transport.close_untrusted(clock::now());
+            log::info!(event = "certificates", "the cluster has retired its previous CA");
+        }
+        if let Some(agents) = self.parts.agents.as_mut().filter(|_| before.0 != version) {
+            let revocations = self.parts.member.state().revocations();
+            agents.set_revocations(revocations, self.parts.transport.credentials());
+        }
+        Ok(())
+    }
+
+    /// Completes an operator's revocation, and passes it to the member.
+    pub(super) fn revoke(&mut self, id: u64, request: Revoke) -> Result<(), ControllerError> {
+        let Revoke { member, target, force } = request;
+        let (subject, keys) = match (member, &target) {
+            (Some(member @ 1..), None) => (member, Vec::new()),
+            (None, Some(name)) if name.len() <= NAME_BYTES_MAX => {
+                let target = TargetId(crate::config::target_id(name));
+                (target.0, self.parts.agents.iter().flat_map(|it| it.keys_of(target)).collect())
+            }
+            _ => {
+                let failure = Failure::invalid("the request must name one member or one target");
+                self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
+                return Ok(());
+            }
+        };
+        let revocation = Revoked { id: subject, target, unix_ms: clock::unix_ms(), keys };
+        self.handle(Input::Operator { id, request: OperatorRequest::Revoke { revocation, force } })
     }
 
     fn report_certificates(&mut self, request_id: Option<u64>, outcome: Result<&str, String>) {

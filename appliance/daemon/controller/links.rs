@@ -77,6 +77,7 @@ impl Controller {
         waits.absent = absent.into_keys().collect();
         let line = lines.join("; ");
         self.service.set_status(if line.is_empty() { "running" } else { &line });
+        self.record_cas(now);
     }
 
     /// Adds the missing addresses and the faults of the links to a status.

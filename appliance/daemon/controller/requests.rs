@@ -29,6 +29,7 @@ impl Controller {
                 RequestKind::ChangeSettings(change) => self.change_settings(id, change),
                 RequestKind::ReloadSettings(_) => self.reload_file(Some(id)),
                 RequestKind::TakeCertificates(_) => self.reload_certificates(Some(id)),
+                RequestKind::Revoke(request) => self.revoke(id, request)?,
                 RequestKind::CaptureNext(_) => {
                     let answer = self.next_captured(id);
                     self.parts.server.answer(clock::now(), id, answer);

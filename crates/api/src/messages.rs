@@ -29,7 +29,7 @@ pub struct Request {
     /// know.
     #[prost(
         oneof = "RequestKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 103, 110, 120, 130, 131, 132, 133, 140, 150, 160, 170, 171, 190, 191, 210, 213, 250, 251, 252"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 101, 102, 103, 110, 120, 130, 131, 132, 133, 140, 150, 160, 170, 171, 190, 191, 210, 213, 250, 251, 252, 255, 256"
     )]
     pub kind: Option<RequestKind>,
 }
@@ -150,6 +150,12 @@ pub enum RequestKind {
     /// Ends BGP sessions, so that they start again.
     #[prost(message, tag = "252")]
     ResetBgp(crate::ResetBgp),
+    /// Revokes the certificate of a member or a target.
+    #[prost(message, tag = "255")]
+    Revoke(crate::Revoke),
+    /// Gets the progress of the recovery after a member's revocation.
+    #[prost(message, tag = "256")]
+    Recovery(crate::RecoveryRequest),
 }
 
 /// The access level of a management API request, which also determines how long its response may
@@ -180,6 +186,7 @@ impl RequestKind {
             | Self::ServiceList(_)
             | Self::RouteList(_)
             | Self::BgpList(_)
+            | Self::Recovery(_)
             | Self::ClusterStatus(_)
             | Self::DropReasons(_)
             | Self::StoreList(_)
@@ -210,6 +217,7 @@ impl RequestKind {
             | Self::ReloadSettings(_)
             | Self::ChangeSas(_)
             | Self::ResetBgp(_)
+            | Self::Revoke(_)
             | Self::StartConnection(_) => AccessLevel::Change,
         }
     }
@@ -311,7 +319,7 @@ pub struct Response {
     /// The response; `None` if a newer member sent a kind of response that this CLI does not know.
     #[prost(
         oneof = "ResponseKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 70, 71, 90, 100, 101, 110, 130, 170, 190, 250, 251"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 70, 71, 90, 100, 101, 110, 130, 170, 190, 250, 251, 256"
     )]
     pub kind: Option<ResponseKind>,
 }
@@ -381,6 +389,9 @@ pub enum ResponseKind {
     /// The response with a page of BGP sessions.
     #[prost(message, tag = "251")]
     BgpList(crate::BgpList),
+    /// The response with the progress of the recovery after a member's revocation.
+    #[prost(message, tag = "256")]
+    Recovery(crate::Recovery),
 }
 
 /// The response to an operator's command that succeeded.

@@ -483,6 +483,7 @@ fn change_to_wire(change: &StateChange) -> wire::StateChange {
                 ownership: None,
                 may_be_stale: false,
                 login_revision: *login_revision,
+                exposure: 0,
             };
             wire::Change::PutIke(WithUnknownFields::new(ike, unknown_fields.record()))
         }
@@ -590,6 +591,7 @@ fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> WithUnknownFields<wire::IkeSa
         ownership: Some(ownership_to_wire(&record.ownership)),
         may_be_stale: record.may_be_stale,
         login_revision: record.login_revision,
+        exposure: record.exposure,
     };
     WithUnknownFields::new(ike, record.unknown_fields.record())
 }
@@ -604,6 +606,7 @@ fn ike_from_wire(
     let mut record = IkeRecord::new(&ike.connection, state, unknown_fields, ownership);
     record.may_be_stale = ike.may_be_stale;
     record.login_revision = ike.login_revision;
+    record.exposure = ike.exposure;
     Ok((IkeSpi(ike.spi), record))
 }
 

@@ -77,7 +77,7 @@ pub enum Command {
         grants: Vec<GrantItem>,
     },
     /// Sets the secret from which the keys for authenticated GUE delivery to targets are derived.
-    /// Only the first such command has an effect.
+    /// It replaces a secret only while [`crate::State::is_renewal_due`].
     SetMarkSecret {
         /// The active node that generated the secret for authenticating GUE packets.
         owner: Owner,
@@ -354,6 +354,7 @@ impl Command {
             Self::Crl { .. } => level::SERVICES,
             Self::SetAgent { .. } => level::SELF_KNOWLEDGE,
             Self::DrainUntil { .. } => level::SAFE_OPERATIONS,
+            Self::Members(MemberCommand::Revocation(_)) => level::CONTAINMENT,
             Self::Members(command) if command.needs_self_knowledge() => level::SELF_KNOWLEDGE,
             Self::Members(_) => level::MEMBERSHIP,
             Self::Ike { changes, .. } => {

@@ -101,6 +101,8 @@ pub enum Effect {
     },
     /// The secret for GUE delivery was set. Read it from [`crate::State::mark_secret`].
     MarkSecretSet,
+    /// A target's certificates were revoked, which changes its GUE key.
+    TargetRevoked(TargetId),
     /// The owner (the active node) has stopped for a switchover. The value says whether the next
     /// owner can continue with the exact sequence numbers.
     Settled(Settlement),

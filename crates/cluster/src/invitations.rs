@@ -149,9 +149,14 @@ impl Invitations {
         self.all.values().filter(|it| !it.is_over(unix_s)).count() < limits::INVITATIONS_MAX
     }
 
-    /// Ends all invitations, for a log that may lack the latest claims.
+    /// Ends all invitations, after a revocation or for a log that may lack the latest claims.
     pub(crate) fn withdraw_all(&mut self) {
         self.all.clear();
+    }
+
+    /// Ends the invitations for the agent of the target `name`.
+    pub(crate) fn withdraw_target(&mut self, name: &str) {
+        self.all.retain(|_, it| !matches!(&it.role, InvitedRole::Target(target) if target == name));
     }
 
     /// Applies a command. `is_taken` says whether a member has or had an ID.

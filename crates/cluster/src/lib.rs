@@ -74,6 +74,7 @@ mod nat;
 pub mod numbers;
 mod record_map;
 mod records;
+mod revocations;
 mod sessions;
 mod settings;
 pub mod settlement;
@@ -101,6 +102,7 @@ pub use mutation::{Mutation, mutated, small};
 pub use nat::{BlockSet, NatHolding, NatPorts, PortRange};
 pub use numbers::HorizonKind;
 pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership};
+pub use revocations::{CaHistory, Rekeyed, RevocationCommand, Revocations, Revoked};
 pub use sessions::{
     Session, SessionChange, SessionLog, SessionPeer, SessionPosition, SessionStep, SessionTraffic,
     SessionUsage, Sessions,

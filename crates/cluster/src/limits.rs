@@ -48,6 +48,18 @@ pub const MEMBERS_MAX: usize = 7;
 /// The maximum number of removed member IDs: enough to replace a member every day for eleven years.
 pub const RETIRED_MEMBERS_MAX: usize = 4_096;
 
+/// The maximum number of different members and targets that can be revoked.
+pub const REVOKED_MAX: usize = 1_024;
+
+/// The number of a revoked target's latest public keys that are remembered.
+pub const REVOKED_KEYS_MAX: usize = 4;
+
+/// The maximum number of the cluster's own CAs that the log records.
+pub const CLUSTER_CAS_MAX: usize = 256;
+
+/// The number of closed sessions that a revocation lists. The session log has the others.
+pub const LISTED_CLOSED_MAX: usize = 100;
+
 /// The maximum bytes of a member's address. An IPv6 address with scope and port is shorter.
 pub const MEMBER_ADDRESS_BYTES_MAX: usize = 255;
 

@@ -89,6 +89,7 @@ pub struct Membership {
     pub(crate) change: Option<MemberChange>,
     pub(crate) processes: BTreeMap<MemberId, ProcessIdentity>,
     pub(crate) invitations: Invitations,
+    pub(crate) revocations: crate::Revocations,
 }
 
 impl Membership {
@@ -125,6 +126,12 @@ impl Membership {
     #[must_use]
     pub fn is_retired(&self, member: MemberId) -> bool {
         self.retired.contains(&member)
+    }
+
+    /// Returns whether the CA whose public key has the digest `pin` was replaced.
+    #[must_use]
+    pub fn is_ca_retired(&self, pin: &[u8]) -> bool {
+        self.revocations.retired_cas().iter().any(|retired| retired == pin)
     }
 
     /// Returns the IDs of removed members, in ascending order.
@@ -230,6 +237,16 @@ impl Membership {
         Ok(vec![Effect::MembersChanged])
     }
 
+    /// Begins to remove a revoked member, or bans its ID if it is not in the cluster.
+    pub(crate) fn expel(&mut self, index: u64, member: MemberId) -> Result<(), Refusal> {
+        let is_configured = self.configuration.as_ref().is_none_or(|all| all.contains(member));
+        if is_configured || self.records.contains_key(&member) {
+            return self.begin(index, None, Some(member)).map(drop);
+        }
+        self.retired.insert(member);
+        Ok(())
+    }
+
     /// Replaces a member's addresses and preference. Its role stays, because the role decides
     /// whether the member may hold a lease.
     fn update(&mut self, member: MemberId, record: &MemberRecord) -> Result<Vec<Effect>, Refusal> {
@@ -260,6 +277,9 @@ impl Membership {
         let (Some(change), Some(configuration)) = (self.change, &self.configuration) else {
             return Err(Refusal::NoMemberChange);
         };
+        if self.revocations.members().any(|member| change.remove == Some(member)) {
+            return Err(Refusal::TooLateToCancel);
+        }
         let joined = change.add.filter(|member| configuration.learners.contains(member));
         let begun = change.add.filter(|member| !configuration.contains(*member));
         match (joined, begun) {
@@ -322,6 +342,7 @@ impl Membership {
         self.records.retain(|id, _| *id == survivor);
         self.processes.clear();
         self.invitations.withdraw_all();
+        self.revocations.pardon(survivor);
         self.configuration = Some(Configuration::of_voters([survivor]));
         self.change = None;
         self.generation = self.generation.saturating_add(1);
@@ -353,13 +374,15 @@ pub enum MemberCommand {
     Joined(MemberId),
     /// Creates or uses an invitation.
     Invitation(InvitationCommand),
+    /// Revokes a certificate, retires a CA, or records the progress of the recovery.
+    Revocation(crate::RevocationCommand),
 }
 
 impl MemberCommand {
     /// Returns whether the command may be written only from [`level::SELF_KNOWLEDGE`] on.
     pub(crate) fn needs_self_knowledge(&self) -> bool {
         match self {
-            Self::Update(..) | Self::Joined(_) | Self::Invitation(_) => true,
+            Self::Update(..) | Self::Joined(_) | Self::Invitation(_) | Self::Revocation(_) => true,
             Self::Record(members) => members.iter().any(|(_, it)| it.needs_self_knowledge()),
             Self::Begin { add, .. } => add.iter().any(|(_, it)| it.needs_self_knowledge()),
             Self::RaiseLevel(_) | Self::Cancel | Self::Started(_) => false,
@@ -394,6 +417,7 @@ impl State {
             MemberCommand::Started(starts) => Ok(membership.register_processes(starts)),
             MemberCommand::Update(member, record) => membership.update(*member, record),
             MemberCommand::Joined(member) => membership.finish_join(*member),
+            MemberCommand::Revocation(command) => self.change_revocations(index, command),
         }
     }
 

@@ -44,6 +44,9 @@ pub struct IkeRecord {
     /// The revision of the shared configuration under which the peer began to log in. It is 0 for a
     /// login before the first revision or before [`crate::level::SAFE_OPERATIONS`].
     pub login_revision: u64,
+    /// A number that identifies the session across rekeys while a revoked member may know a key of
+    /// this IKE SA or of its Child SAs, and otherwise 0.
+    pub exposure: u32,
     /// The digest of the IKE SA record's immutable fields: `connection`, `state` and
     /// `unknown_fields`.
     fixed: u64,
@@ -65,6 +68,7 @@ impl IkeRecord {
             ownership,
             may_be_stale: false,
             login_revision: 0,
+            exposure: 0,
             fixed,
         }
     }
@@ -85,6 +89,8 @@ impl Digest<IkeSpi> for IkeRecord {
             0 => mixer,
             revision => mixer.word(2).word(revision),
         };
+        let mixer =
+            if self.exposure == 0 { mixer } else { mixer.word(3).word(self.exposure.into()) };
         self.ownership.mix(mixer).end()
     }
 }

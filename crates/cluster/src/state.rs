@@ -33,6 +33,8 @@ pub struct State {
     owner: Option<Owner>,
     pub(crate) ike_sas: RecordMap<IkeSpi, IkeRecord>,
     ike_bytes: usize,
+    /// The number of IKE SAs that have an exposure.
+    pub(crate) exposed: usize,
     pub(crate) children: RecordMap<Spi, ChildRecord>,
     selectors: usize,
     /// An index of Child SAs by IKE SA, derived from `children`. `None` sorts before every SPI and
@@ -184,7 +186,7 @@ impl State {
                 self.owned_by(*owner).map(|()| self.bgp.apply(index, changes))
             }
             Command::SetMarkSecret { owner, secret } => {
-                self.owned_by(*owner).and_then(|()| self.init_mark_secret(secret))
+                self.owned_by(*owner).and_then(|()| self.set_mark_secret(secret))
             }
         };
         outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)])
@@ -267,6 +269,7 @@ impl State {
         if changes.len() > limits::CHANGES_MAX {
             return Err(Refusal::TooLarge("the list of SA changes"));
         }
+        let mut exposures = self.exposures_in(changes);
         let mut undo = Vec::new();
         let mut effects = Vec::new();
         for change in changes {
@@ -275,7 +278,10 @@ impl State {
                 return Err(refusal);
             }
         }
-        changes.iter().for_each(|change| self.change_session(owner, change));
+        for change in changes {
+            self.follow_exposure(change, &mut exposures);
+            self.change_session(owner, change);
+        }
         Ok(effects)
     }
 
@@ -319,8 +325,9 @@ impl State {
                 let ownership = RecordOwnership::active(owner);
                 let mut record =
                     IkeRecord::new(connection, state.clone(), unknown_fields.clone(), ownership);
-                record.login_revision =
-                    self.ike_sas.get(*spi).map_or(*login_revision, |known| known.login_revision);
+                let known = self.ike_sas.get(*spi);
+                (record.login_revision, record.exposure) =
+                    known.map_or((*login_revision, 0), |it| (it.login_revision, it.exposure));
                 undo.push(Undo::Ike(*spi, self.set_ike(*spi, Some(record))));
                 effects.push(Effect::IkeChanged(*spi));
             }
@@ -492,12 +499,15 @@ impl State {
         if self.log_keys().is_some() {
             record.iter_mut().for_each(|record| record.digest_only(added));
         }
+        let exposed = |it: &Option<IkeRecord>| it.iter().filter(|it| it.exposure != 0).count();
+        self.exposed = self.exposed.saturating_add(exposed(&record));
         self.track_ownership(RecordName::Ike(spi), record.as_ref().map(|record| &record.ownership));
         let previous = match record {
             Some(record) => self.ike_sas.insert(spi, record),
             None => self.ike_sas.remove(spi),
         };
         let removed = previous.as_ref().map_or(0, |record| self.secret_len(&record.state));
+        self.exposed = self.exposed.saturating_sub(exposed(&previous));
         self.ike_bytes = self.ike_bytes.saturating_add(added).saturating_sub(removed);
         previous
     }
@@ -607,13 +617,15 @@ impl State {
         Vec::from_iter(changed.then_some(Effect::TargetChanged { target, draining: false }))
     }
 
-    /// Sets the GUE delivery secret unless it is already set. The first secret must stay, because a
-    /// target may already have a key derived from it.
-    fn init_mark_secret(&mut self, secret: &SecretBytes) -> Result<Vec<Effect>, Refusal> {
+    /// Sets the GUE delivery secret if there is none or it is exposed. Any other secret must stay,
+    /// because a target may already have a key derived from it.
+    fn set_mark_secret(&mut self, secret: &SecretBytes) -> Result<Vec<Effect>, Refusal> {
         if self.secret_len(secret) != limits::MARK_SECRET_BYTES {
             return Err(Refusal::TooLarge("the secret for GUE delivery"));
         }
-        if self.mark_secret.is_some() {
+        if self.is_renewal_due() {
+            self.begin_renewal();
+        } else if self.mark_secret.is_some() {
             return Ok(Vec::new());
         }
         self.mark_secret = Some(secret.clone());

@@ -145,7 +145,7 @@ fn one_field(
 }
 
 impl Fields for IkeSa {
-    const KNOWN: &'static [u32] = &[1, 2, 3, 40, 80, 130];
+    const KNOWN: &'static [u32] = &[1, 2, 3, 40, 80, 130, 255];
 }
 
 impl Fields for PutChildSa {

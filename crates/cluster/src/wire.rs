@@ -294,6 +294,9 @@ pub(crate) struct IkeSa {
     /// cluster feature level `SAFE_OPERATIONS` on.
     #[prost(uint64, tag = "130")]
     pub(crate) login_revision: u64,
+    /// See [`crate::IkeRecord::exposure`]. It is written only in snapshots.
+    #[prost(uint32, tag = "255")]
+    pub(crate) exposure: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -622,7 +625,7 @@ pub(crate) struct RecordOwnership {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Members {
-    #[prost(oneof = "MembersBody", tags = "1, 2, 3, 4, 5, 6, 7, 20")]
+    #[prost(oneof = "MembersBody", tags = "1, 2, 3, 4, 5, 6, 7, 20, 255")]
     pub(crate) body: Option<MembersBody>,
 }
 
@@ -644,6 +647,8 @@ pub(crate) enum MembersBody {
     Joined(u64),
     #[prost(message, tag = "20")]
     Invitation(crate::invitations::wire::InvitationCommand),
+    #[prost(message, tag = "255")]
+    Revocation(crate::revocations::ChangeRevocations),
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -712,6 +717,8 @@ pub(crate) struct Membership {
     pub(crate) starts: Vec<ProcessIdentity>,
     #[prost(message, optional, tag = "20")]
     pub(crate) invitations: Option<crate::invitations::wire::Invitations>,
+    #[prost(message, optional, tag = "255")]
+    pub(crate) revocations: Option<crate::Revocations>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

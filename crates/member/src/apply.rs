@@ -103,6 +103,7 @@ impl Member {
             self.settings.on_step(&mut self.cx, command, refusal);
         }
         self.operations.on_applied(&mut self.cx.out, id, refused);
+        self.operations.conclude_revocations(&mut self.cx, now);
     }
 
     fn on_effect(&mut self, now: Nanos, ours: bool, effect: Effect, gone: &mut BTreeSet<Spi>) {
@@ -191,6 +192,7 @@ impl Member {
                 cx.out.push(Output::Discard(Discarded::new("BGP routes", routes)));
             }
             Effect::MarkSecretSet => self.targets.on_mark_secret(cx, tables, now),
+            Effect::TargetRevoked(target) => self.targets.on_revoked(tables, now, target),
             Effect::SettingsProposed
             | Effect::SettingsWithdrawn
             | Effect::SettingsChanged

@@ -121,6 +121,7 @@ mod crls;
 mod disconnects;
 mod error;
 mod event;
+mod exposure;
 mod ike;
 mod initiating;
 mod io;

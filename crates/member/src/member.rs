@@ -7,6 +7,7 @@ use crate::crls::CrlKeeper;
 use crate::disconnects::Disconnects;
 use crate::error::MemberError;
 use crate::event::MemberEvent;
+use crate::exposure::ExposedSas;
 use crate::ike::Exchanges;
 use crate::initiating::Initiator;
 use crate::io::{Input, Output};
@@ -48,6 +49,7 @@ pub struct Member {
 
     pub(crate) sas: Sas,
     old_sas: OldSaRekeying,
+    exposed_sas: ExposedSas,
     pub(crate) exchanges: Exchanges,
     pub(crate) initiator: Initiator,
     pub(crate) disconnects: Disconnects,
@@ -118,6 +120,7 @@ impl Member {
             disconnects: Disconnects::default(),
             sas: Sas::default(),
             old_sas: OldSaRekeying::default(),
+            exposed_sas: ExposedSas::default(),
             networks: Networks::new(now, &config),
             nat: Nat::default(),
             speaker: Speaker::new(&seed),
@@ -261,6 +264,10 @@ impl Member {
             if self.old_sas.due(&self.cx).is_some_and(|due| due <= now) {
                 let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
                 self.old_sas.advance(&self.cx, &mut self.ike, now, is_ike_ready);
+            }
+            if self.exposed_sas.due(&self.cx).is_some_and(|due| due <= now) {
+                let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
+                self.exposed_sas.advance(&mut self.cx, &mut self.ike, now, is_ike_ready);
             }
         }
         self.networks.review(&mut self.cx, &mut self.tables, now);
@@ -518,6 +525,7 @@ impl Member {
             self.tables.proxied_due(&self.networks),
             self.networks.shards_due(&self.cx),
             self.old_sas.due(&self.cx),
+            self.exposed_sas.due(&self.cx),
             self.bgp_due(self.now),
         ]
         .into_iter()

@@ -10,6 +10,7 @@ mod changes;
 mod cluster;
 mod explain;
 mod flow_list;
+mod revoke;
 mod route_list;
 mod sa_change;
 mod sa_list;
@@ -49,6 +50,13 @@ pub enum OperatorRequest {
     ChangeSettings(Box<SettingsRequest>),
     /// A change of an invitation. The daemon's I/O layer has authenticated the requester.
     Invitation(InvitationCommand),
+    /// A revocation, which the daemon's I/O layer has completed with the time and the keys in use.
+    Revoke {
+        /// The member or the target to revoke.
+        revocation: holdfast_cluster::Revoked,
+        /// See [`holdfast_api::Revoke::force`].
+        force: bool,
+    },
 }
 
 impl OperatorRequest {
@@ -107,6 +115,9 @@ impl Member {
             OperatorRequest::ChangeSettings(change) => {
                 self.settings.request_change(&mut self.cx, now, id, *change)
             }
+            OperatorRequest::Revoke { revocation, force } => {
+                self.operations.revoke(&mut self.cx, now, id, revocation, force)
+            }
             OperatorRequest::Invitation(command) => {
                 let command = Command::Members(MemberCommand::Invitation(command));
                 let text = "the invitation is updated".to_owned();
@@ -139,6 +150,9 @@ impl Member {
             RequestKind::BgpList(request) => {
                 OperatorReply::Response(ResponseKind::BgpList(self.list_bgp(now, request)?))
             }
+            RequestKind::Recovery(_) => OperatorReply::Response(ResponseKind::Recovery(
+                crate::exposure::recovery(cx.replica.state()),
+            )),
             RequestKind::ResetBgp(request) => {
                 OperatorReply::Done(self.reset_sessions(now, &request)?)
             }
@@ -210,6 +224,7 @@ impl Member {
             | RequestKind::ChangeSettings(_)
             | RequestKind::ReloadSettings(_)
             | RequestKind::TakeCertificates(_)
+            | RequestKind::Revoke(_)
             | RequestKind::ServiceReport(_)
             | RequestKind::Events(_)
             | RequestKind::SetLogLevel(_) => {
@@ -229,6 +244,7 @@ pub(crate) struct Operations {
     explaining: Vec<PendingExplanation>,
     counting: Vec<PendingCounters>,
     sa_changes: Vec<SaChangeRequest>,
+    revoking: Vec<revoke::PendingRevocation>,
     /// The number of replicated commands that all members refused, by reason.
     refusals: BTreeMap<&'static str, u64>,
 }
@@ -237,6 +253,7 @@ impl Operations {
     /// Returns the earliest deadline of the operator requests in progress.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let changes = self.changes.iter().map(|change| change.until);
+        let changes = changes.chain(self.revoking.iter().map(|it| it.until));
         let pages = self.flow_pages.iter().map(|page| page.until);
         let explaining = self.explaining.iter().map(|asked| asked.until);
         let counting = self.counting.iter().map(|asked| asked.until);
@@ -250,6 +267,7 @@ impl Operations {
         self.expire_explaining(&mut cx.out, now);
         self.expire_counting(&mut cx.out, now);
         self.expire_changes(&mut cx.out, now);
+        self.conclude_revocations(cx, now);
     }
 
     /// Counts a replicated command that all members refused.

@@ -658,6 +658,12 @@ impl Member {
             Some(MemberMessage::DisconnectAnswer { ticket, has_match }) => {
                 self.disconnects.on_answer(&mut self.cx, ticket, has_match);
             }
+            Some(MemberMessage::Revoke { operator, revocation }) => {
+                self.on_revoke(now, from, operator, revocation);
+            }
+            Some(MemberMessage::RevokeRefused { operator, failure }) => {
+                self.operations.on_revoke_refused(&mut self.cx, operator, &failure);
+            }
             Some(MemberMessage::Leaving) => self.succession.health.losses.leaves(now, from),
             Some(MemberMessage::Offer { number }) => {
                 let fitness = self.own_fitness();

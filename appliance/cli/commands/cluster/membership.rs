@@ -36,7 +36,7 @@ impl AddArguments {
 }
 
 /// The interval for polling the progress of a cluster membership change.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Adds a cluster member and, if `request` says so, removes another in the same change.
 pub(super) fn add(

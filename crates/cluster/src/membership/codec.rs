@@ -2,6 +2,7 @@
 
 use super::{MemberChange, MemberCommand, MemberRecord, Membership, ProcessIdentity};
 use crate::codec::{CodecError, check_level};
+use crate::revocations::{ChangeRevocations, Revocations};
 use crate::{Configuration, Incarnation, InvitationCommand, Invitations, MemberId, wire};
 use std::collections::BTreeSet;
 
@@ -17,6 +18,9 @@ impl MemberCommand {
                 remove: remove.map(|id| id.0),
             }),
             Self::Invitation(command) => wire::MembersBody::Invitation(command.to_wire()),
+            Self::Revocation(it) => {
+                wire::MembersBody::Revocation(ChangeRevocations { command: Some(it.clone()) })
+            }
             Self::Cancel => wire::MembersBody::Cancel(wire::Noop {}),
             Self::Started(starts) => {
                 let starts = starts.iter().map(|(id, start)| start_to_wire(*id, *start)).collect();
@@ -44,6 +48,9 @@ impl MemberCommand {
             },
             wire::MembersBody::Invitation(it) => {
                 Self::Invitation(InvitationCommand::from_wire(it)?)
+            }
+            wire::MembersBody::Revocation(it) => {
+                Self::Revocation(it.command.ok_or(CodecError::Invalid("the revocation"))?)
             }
             wire::MembersBody::Cancel(_) => Self::Cancel,
             wire::MembersBody::Started(starts) => {
@@ -110,6 +117,7 @@ impl Membership {
             records: self.records().map(|(id, record)| record_to_wire(id, record)).collect(),
             retired: ids(&self.retired),
             invitations: self.invitations.to_wire(),
+            revocations: Some(self.revocations.clone()).filter(|it| *it != Revocations::default()),
             change: self.change.map(|change| wire::MemberChange {
                 begun: change.begun,
                 add: change.add.map(|id| id.0),
@@ -134,6 +142,7 @@ impl Membership {
             records: wire.records.into_iter().map(record_from_wire).collect(),
             retired: set(wire.retired),
             invitations: Invitations::from_wire(wire.invitations),
+            revocations: wire.revocations.unwrap_or_default(),
             change: wire.change.map(|change| MemberChange {
                 begun: change.begun,
                 add: change.add.map(MemberId),

@@ -69,6 +69,12 @@ impl Ike {
         self.sas.of_child(spi).is_some_and(|sa| is_closing(sa, spi))
     }
 
+    /// Returns whether our request to rekey an IKE SA awaits its response.
+    #[must_use]
+    pub fn is_rekeying(&self, spi: IkeSpi) -> bool {
+        self.sas.by_spi.get(&spi).is_some_and(|sa| sa.rekeying_ike())
+    }
+
     /// Returns whether the peer that has created the Child SA `child` in the IKE SA `ike` may be a
     /// remote access client. Such a peer keeps a Child SA whose rekey it refuses.
     #[must_use]

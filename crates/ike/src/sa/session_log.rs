@@ -34,7 +34,8 @@ pub enum EndReason {
     SessionTimeout,
     /// The peer had no traffic for the Idle-Timeout from the RADIUS server.
     IdleTimeout,
-    /// The IKE SA or its last Child SA was not rekeyed when its lifetime or a failover required it.
+    /// The IKE SA or its last Child SA was not rekeyed when its lifetime, a failover or a
+    /// revocation required it.
     NotRekeyed,
     /// One side found an IKE message of the other side invalid.
     ProtocolError,

@@ -120,6 +120,11 @@ impl Balancer {
         }
     }
 
+    /// Has the targets' GUE keys derived again.
+    pub(crate) fn forget_keys(&mut self) {
+        self.markers.clear();
+    }
+
     /// Updates the load balancer's targets and services after a configuration change.
     pub(super) fn follow(&mut self, config: &MemberConfig) {
         // A target's address may have changed.
@@ -296,7 +301,7 @@ impl Balancer {
         if let Some(marker) = kept {
             return TargetDelivery::Marked(Arc::clone(marker));
         }
-        let Some(key) = mark_key(secret, owner.epoch, target.id) else {
+        let Some(key) = mark_key(secret, state.revocations(), owner.epoch, target.id) else {
             return TargetDelivery::KeyMissing;
         };
         let Some(ends) = config.addresses().and_then(|own| own.mark_ends(target.address)) else {

@@ -150,7 +150,7 @@ impl Operations {
 
 /// Refuses to remove a member that the cluster needs while other members are down, which is what a
 /// mistyped ID asks for. A new member counts as connected, because the change waits for it.
-fn check_majority_without(
+pub(super) fn check_majority_without(
     cx: &Context,
     leaving: MemberId,
     joining: Option<&MemberRecord>,

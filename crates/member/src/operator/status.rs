@@ -350,6 +350,9 @@ impl Member {
             );
         }
         settings_problems(&self.cx, &self.settings, &mut add);
+        if let Some(what) = crate::exposure::remaining(self.state()) {
+            add(what, "wait; `holdfast cluster revoke ID` shows the progress and the result");
+        }
         self.traffic_problems(now, &mut add);
         // Only the owner knows all that is wrong with the traffic, and a witness knows none of it.
         if let Some((owner, what)) = self.succession.problem_of_owner(&self.cx, now)

@@ -11,7 +11,7 @@
 //!    'H'    protobuf Message { status | offer | answer | echo | entries | neighbours
 //!                              | ask placements | placements | settings order | settings answer
 //!                              | settings part | leaving | disconnect | disconnect answer
-//!                              | NAT mappings | NAT acknowledgement }
+//!                              | NAT mappings | NAT acknowledgement | revoke | revoke refused }
 //! ```
 //!
 //! The message types after `answer` are sent only to members whose status messages carry a
@@ -23,7 +23,8 @@ use crate::succession::config_digests::{Digests, Entries};
 use crate::succession::health::fault::{Fault, Faults};
 use crate::succession::health::report::{HealthReport, HealthWire};
 use crate::targets::placement::{ListRequest, Part, PartWire, RequestWire};
-use holdfast_cluster::{Incarnation, MemberId};
+use holdfast_api::Failure;
+use holdfast_cluster::{Incarnation, MemberId, Revoked};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::PortMacs;
 use holdfast_eap::radius::SessionFilter;
@@ -54,6 +55,10 @@ pub(crate) enum MemberMessage {
     /// The sender stops on purpose. This is sent only to members whose status messages include a
     /// health report.
     Leaving,
+    /// An operator's revocation, forwarded to the leader.
+    Revoke { operator: u64, revocation: Revoked },
+    /// The leader's refusal of a forwarded revocation.
+    RevokeRefused { operator: u64, failure: Failure },
     /// The owner asks the receiver to take over. The receiver starts buffering frames and answers.
     Offer {
         /// The ID of the switchover (planned change of the active node) that this message belongs
@@ -290,6 +295,7 @@ impl MemberMessage {
             | Self::SettingsPart { .. }
             | Self::SettingsAnswer { .. } => Lane::Append,
             Self::NatMappings(_) | Self::NatAck(_) => Lane::Append,
+            Self::Revoke { .. } | Self::RevokeRefused { .. } => Lane::Append,
             _ => Lane::Heartbeat,
         }
     }
@@ -306,6 +312,14 @@ impl MemberMessage {
             Self::NatMappings(batch) => Body::NatMappings(batch.clone()),
             Self::NatAck(ack) => Body::NatAck(*ack),
             Self::Leaving => Body::Leaving(()),
+            Self::Revoke { operator, revocation } => Body::Revoke(RevokeWire {
+                operator: *operator,
+                content: revocation.encode_to_vec(),
+            }),
+            Self::RevokeRefused { operator, failure } => Body::RevokeRefused(RevokeWire {
+                operator: *operator,
+                content: failure.encode_to_vec(),
+            }),
             Self::Disconnect { ticket, filter } => Body::Disconnect(DisconnectWire {
                 ticket: *ticket,
                 attributes: filter.attributes().to_vec(),
@@ -380,6 +394,12 @@ impl MemberMessage {
             Body::NatMappings(batch) => Self::NatMappings(batch),
             Body::NatAck(ack) => Self::NatAck(ack),
             Body::Leaving(()) => Self::Leaving,
+            Body::Revoke(RevokeWire { operator, content }) => {
+                Self::Revoke { operator, revocation: Revoked::decode(&*content).ok()? }
+            }
+            Body::RevokeRefused(RevokeWire { operator, content }) => {
+                Self::RevokeRefused { operator, failure: Failure::decode(&*content).ok()? }
+            }
             Body::Disconnect(DisconnectWire { ticket, attributes }) => {
                 Self::Disconnect { ticket, filter: SessionFilter::parse(&attributes).ok()? }
             }
@@ -532,7 +552,10 @@ impl StatusExtension {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct MessageWire {
-    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(
+        oneof = "Body",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 255, 256"
+    )]
     body: Option<Body>,
 }
 
@@ -570,6 +593,18 @@ enum Body {
     NatMappings(Batch),
     #[prost(message, tag = "16")]
     NatAck(Ack),
+    #[prost(message, tag = "255")]
+    Revoke(RevokeWire),
+    #[prost(message, tag = "256")]
+    RevokeRefused(RevokeWire),
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct RevokeWire {
+    #[prost(uint64, tag = "1")]
+    operator: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    content: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]

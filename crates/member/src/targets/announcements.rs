@@ -19,7 +19,7 @@ use crate::io::Output;
 use crate::limits;
 use crate::networks::tables::TablesKeeper;
 use crate::targets::Targets;
-use holdfast_cluster::{Command, Epoch, Owner, TargetId};
+use holdfast_cluster::{Command, Epoch, Owner, Revocations, TargetId};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::{MARK_KEY_LEN, MarkKey};
 use holdfast_packet::{MacAddr, Nanos, Side};
@@ -500,15 +500,23 @@ fn load_quarters(load_percent: u32, present: u32) -> u32 {
 
 /// Derives the key that the owner of `epoch` shares with `target`, as `prf+` (RFC 7296 section
 /// 2.13) of the cluster's secret. Every member derives the same key, and a target learns nothing
-/// about other keys.
-pub(crate) fn mark_key(secret: &SecretBytes, epoch: Epoch, target: TargetId) -> Option<MarkKey> {
-    let seed: [&[u8]; 3] = [b"holdfast mark", &epoch.0.to_be_bytes(), &target.0.to_be_bytes()];
+/// about other keys. Each revocation of the target changes its key.
+pub(crate) fn mark_key(
+    secret: &SecretBytes,
+    revocations: &Revocations,
+    epoch: Epoch,
+    target: TargetId,
+) -> Option<MarkKey> {
+    let revoked = revocations.of_target(target).map(|it| it.unix_ms.to_be_bytes());
+    let revoked = revoked.as_slice().as_flattened();
+    let seed: [&[u8]; 4] =
+        [b"holdfast mark", &epoch.0.to_be_bytes(), &target.0.to_be_bytes(), revoked];
     let key = PrfAlgorithm::HmacSha256.prf_plus(secret.as_bytes(), &seed, MARK_KEY_LEN).ok()?;
     MarkKey::new(key.as_bytes())
 }
 
-/// This member's candidate for the secret that authenticates GUE packets to targets, which it
-/// proposes if it is the first owner.
+/// The source of the secrets that authenticate GUE packets to targets. The first owner proposes a
+/// secret, and so does the owner after a member's revocation.
 #[derive(Debug)]
 pub(crate) struct MarkSecret {
     drawn: SecretBytes,
@@ -517,7 +525,7 @@ pub(crate) struct MarkSecret {
 }
 
 impl MarkSecret {
-    /// Derives this member's candidate for the GUE authentication secret from the startup seed,
+    /// Derives the source of the GUE authentication secrets from the startup seed,
     /// with a label that nothing else uses.
     pub(crate) fn draw(seed: &[u8; 32]) -> Self {
         let drawn = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast mark secret"]);
@@ -631,11 +639,22 @@ impl Targets {
     }
 
     /// Repeats the owner announcements once the GUE authentication secret is set, because the
-    /// earlier ones carried no key.
+    /// earlier ones carried no key or an exposed one.
     pub(crate) fn on_mark_secret(&mut self, cx: &Context, tables: &mut TablesKeeper, now: Nanos) {
+        tables.balancer.forget_keys();
         tables.mark_changed();
         if let Some(owner) = cx.ownership.owner() {
             self.notices.begin(now, owner.epoch);
+        }
+    }
+
+    /// Switches to a revoked target's new GUE key, which its agent has yet to acknowledge.
+    pub(crate) fn on_revoked(&mut self, tables: &mut TablesKeeper, now: Nanos, target: TargetId) {
+        tables.balancer.forget_keys();
+        tables.mark_changed();
+        if let (Some(_), Some(entry)) = (self.notices.epoch, self.notices.entries.get_mut(&target))
+        {
+            entry.notice = Notice::Pending(Pending { attempts: 0, since: now, next: now });
         }
     }
 
@@ -647,7 +666,12 @@ impl Targets {
         if self.mark_secret_due(cx).is_none_or(|due| now < due) {
             return;
         }
-        let secret = self.mark_secret.drawn.clone();
+        // A replicated secret must not reveal the next one.
+        let derive = |label: &[u8]| {
+            PrfAlgorithm::HmacSha256.prf(self.mark_secret.drawn.as_bytes(), &[label])
+        };
+        let secret = derive(b"secret");
+        self.mark_secret.drawn = derive(b"next");
         // Wait before retrying, whether or not the proposal was accepted.
         let _proposed = cx.replica.propose(now, &Command::SetMarkSecret { owner, secret });
         self.mark_secret.next = now.plus_ms(limits::MARK_SECRET_RETRY_MS);
@@ -698,7 +722,9 @@ fn announcement(cx: &Context, owner: Owner, target: TargetId) -> OwnerAnnounceme
         services: service_addresses(&cx.config, target),
         inside: cx.config.address(Side::Inside),
         inside_mac: cx.config.floating_macs(Side::Inside)[0],
-        key: secret.and_then(|secret| mark_key(secret, owner.epoch, target)),
+        key: secret.and_then(|secret| {
+            mark_key(secret, cx.replica.state().revocations(), owner.epoch, target)
+        }),
     }
 }
 
@@ -708,7 +734,8 @@ fn wants_mark_secret(cx: &Context) -> bool {
     // The digests that stand for keys in the shared configuration are keyed with this secret
     // too.
     let has_settings = state.settings().generation() > 0 || !cx.config.file_settings.is_empty();
-    state.mark_secret().is_none() && (has_settings || cx.config.targets().iter().any(marked))
+    state.is_renewal_due()
+        || state.mark_secret().is_none() && (has_settings || cx.config.targets().iter().any(marked))
 }
 
 #[cfg(test)]

@@ -192,7 +192,9 @@ fn target_weight_follows_reported_load_in_steps_only_if_enabled() {
 #[test]
 fn gue_authentication_key_is_distinct_for_each_target_and_epoch() {
     let secret = SecretBytes::new(vec![1; 32]);
-    let key = |epoch, target| mark_key(&secret, Epoch(epoch), TargetId(target)).unwrap();
+    let key = |epoch, target| {
+        mark_key(&secret, &Revocations::default(), Epoch(epoch), TargetId(target)).unwrap()
+    };
     assert_eq!(key(1, 1), key(1, 1));
     assert_ne!(key(1, 1), key(2, 1));
     assert_ne!(key(1, 1), key(1, 2));

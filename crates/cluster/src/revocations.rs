@@ -1,0 +1,310 @@
+//! The revoked members and targets, the retired CAs, and the SAs that a revoked member knew.
+//!
+//! ```text
+//!   Revoke a member --> it is removed --> SetMarkSecret: a new secret, --> Rekeyed ... until no
+//!                                         and every IKE SA is exposed      IKE SA is exposed
+//! ```
+//!
+//! A member receives entries until its removal is applied. The owner proposes the new secret only
+//! afterwards, so the member knows neither that entry nor a later one.
+
+use crate::effect::{Effect, Refusal};
+use crate::{IkeSpi, MemberId, SessionStep, State, StateChange, TargetId, limits};
+use prost::{Message, Oneof};
+use std::collections::BTreeMap;
+
+/// An operator's revocation of a member or a target.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Revoked {
+    /// The ID of the member or the target.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The name of the target, or `None` for a member.
+    #[prost(string, optional, tag = "2")]
+    pub target: Option<String>,
+    /// The time of the revocation. A target's certificates that were issued until then are barred.
+    #[prost(uint64, tag = "3")]
+    pub unix_ms: u64,
+    /// The digests of the public keys that the target was seen to use. They are barred whatever
+    /// the clock of their issuer said.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub keys: Vec<Vec<u8>>,
+}
+
+/// The CAs in an owner's files, oldest first.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct CaHistory {
+    /// The digests of the CAs' public keys.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub pins: Vec<Vec<u8>>,
+    /// The number of CAs at the start of the list that are no longer trusted.
+    #[prost(uint32, tag = "2")]
+    pub retired: u32,
+}
+
+impl CaHistory {
+    /// Adds the CAs that are new in `files`, and retires those that are older than every CA that
+    /// `files` trusts. An abandoned rotation therefore retires nothing.
+    fn merge(&mut self, files: &Self) {
+        for pin in &files.pins {
+            if !self.pins.contains(pin) && self.pins.len() < limits::CLUSTER_CAS_MAX {
+                self.pins.push(pin.clone());
+            }
+        }
+        let trusted = files.pins.get(files.retired as usize..).unwrap_or_default();
+        let oldest = self.pins.iter().position(|pin| trusted.contains(pin));
+        self.retired = self.retired.max(oldest.unwrap_or(0) as u32);
+    }
+}
+
+/// The exposed IKE SAs that have been rekeyed with all their Child SAs, or closed.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Rekeyed {
+    /// The [`Revocations::renewal`] for which the SAs were rekeyed.
+    #[prost(uint64, tag = "1")]
+    pub renewal: u64,
+    /// The present local SPIs of the IKE SAs.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub ike_sas: Vec<u64>,
+}
+
+/// A Raft log command that changes the revocations.
+#[derive(Clone, PartialEq, Eq, Oneof)]
+pub enum RevocationCommand {
+    /// Revokes a member or a target.
+    #[prost(message, tag = "1")]
+    Revoke(Revoked),
+    /// Records the CAs in the owner's files.
+    #[prost(message, tag = "2")]
+    Cas(CaHistory),
+    /// Ends the exposure of IKE SAs.
+    #[prost(message, tag = "3")]
+    Rekeyed(Rekeyed),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct ChangeRevocations {
+    #[prost(oneof = "RevocationCommand", tags = "1, 2, 3")]
+    pub(crate) command: Option<RevocationCommand>,
+}
+
+/// Everything that the cluster has revoked, and the progress of the recovery.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Revocations {
+    /// The index of the last entry that revoked something or changed the CAs.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "2")]
+    revoked: Vec<Revoked>,
+    #[prost(message, optional, tag = "3")]
+    cas: Option<CaHistory>,
+    /// Whether a revoked member knows the present [`State::mark_secret`].
+    #[prost(bool, tag = "4")]
+    pub is_secret_exposed: bool,
+    /// The index of the entry that last replaced an exposed secret.
+    #[prost(uint64, tag = "5")]
+    pub renewal: u64,
+    /// Descriptions of the first sessions that have ended since then without being rekeyed.
+    #[prost(string, repeated, tag = "6")]
+    pub closed: Vec<String>,
+    /// The number of all such sessions.
+    #[prost(uint64, tag = "7")]
+    pub closed_total: u64,
+}
+
+impl Revocations {
+    /// Returns the latest revocation of the member or the target that `like` names.
+    #[must_use]
+    pub fn latest(&self, like: &Revoked) -> Option<&Revoked> {
+        self.revoked.iter().find(|it| (it.id, &it.target) == (like.id, &like.target))
+    }
+
+    /// Returns the latest revocation of a target.
+    #[must_use]
+    pub fn of_target(&self, target: TargetId) -> Option<&Revoked> {
+        self.revoked.iter().find(|it| it.id == target.0 && it.target.is_some())
+    }
+
+    /// Returns the revoked members, including one that is still being removed.
+    pub fn members(&self) -> impl DoubleEndedIterator<Item = MemberId> {
+        self.revoked.iter().filter(|it| it.target.is_none()).map(|it| MemberId(it.id))
+    }
+
+    /// Returns the digests of the public keys of the retired CAs, oldest first.
+    #[must_use]
+    pub fn retired_cas(&self) -> &[Vec<u8>] {
+        self.cas.as_ref().and_then(|it| it.pins.get(..it.retired as usize)).unwrap_or_default()
+    }
+
+    /// Returns the history that would result from recording `files`, if that is a change. A cluster
+    /// that has had only one CA records nothing.
+    #[must_use]
+    pub fn cas_after(&self, files: &CaHistory) -> Option<CaHistory> {
+        let mut merged = self.cas.clone().unwrap_or_default();
+        merged.merge(files);
+        (merged.pins.len() > 1 && Some(&merged) != self.cas.as_ref()).then_some(merged)
+    }
+
+    /// Forgets the revocation of the survivor of a forced quorum, which can no longer be removed.
+    pub(crate) fn pardon(&mut self, survivor: MemberId) {
+        self.revoked.retain(|it| it.target.is_some() || it.id != survivor.0);
+    }
+
+    fn insert(&mut self, mut new: Revoked) {
+        if let Some(old) = self.latest(&new).cloned() {
+            // A target's GUE key depends on the time, so the time must change even if a clock is wrong.
+            new.unix_ms = new.unix_ms.max(old.unix_ms.saturating_add(1));
+            self.revoked.retain(|it| *it != old);
+            new.keys.extend(old.keys);
+        }
+        new.keys.dedup();
+        new.keys.truncate(limits::REVOKED_KEYS_MAX);
+        self.revoked.push(new);
+    }
+}
+
+impl State {
+    /// Returns the revoked members and targets, and the retired CAs.
+    #[must_use]
+    pub const fn revocations(&self) -> &Revocations {
+        &self.membership.revocations
+    }
+
+    /// Returns whether a revoked member knows [`Self::mark_secret`], and would not learn a new one.
+    #[must_use]
+    pub fn is_renewal_due(&self) -> bool {
+        let revocations = self.revocations();
+        revocations.is_secret_exposed
+            && revocations.members().all(|member| self.membership.is_retired(member))
+    }
+
+    /// Returns the number of IKE SAs that have an [exposure](crate::IkeRecord::exposure).
+    #[must_use]
+    pub const fn exposed_ike_sas(&self) -> usize {
+        self.exposed
+    }
+
+    pub(crate) fn change_revocations(
+        &mut self,
+        index: u64,
+        command: &RevocationCommand,
+    ) -> Result<Vec<Effect>, Refusal> {
+        let revocations = &mut self.membership.revocations;
+        match command {
+            RevocationCommand::Revoke(revocation) => return self.revoke(index, revocation),
+            RevocationCommand::Cas(files) => {
+                if let Some(cas) = revocations.cas_after(files) {
+                    (revocations.cas, revocations.version) = (Some(cas), index);
+                }
+            }
+            RevocationCommand::Rekeyed(done) if done.renewal == revocations.renewal => {
+                done.ike_sas.iter().for_each(|spi| self.set_exposure(IkeSpi(*spi), 0));
+            }
+            RevocationCommand::Rekeyed(_) => {}
+        }
+        Ok(Vec::new())
+    }
+
+    fn revoke(&mut self, index: u64, revocation: &Revoked) -> Result<Vec<Effect>, Refusal> {
+        let membership = &mut self.membership;
+        let is_new = membership.revocations.latest(revocation).is_none();
+        if is_new && membership.revocations.revoked.len() >= limits::REVOKED_MAX {
+            return Err(Refusal::TooLarge("the list of revocations"));
+        }
+        // A token may be on the stolen disk, or have been made with a key from it.
+        let effect = if let Some(name) = &revocation.target {
+            membership.invitations.withdraw_target(name);
+            Effect::TargetRevoked(TargetId(revocation.id))
+        } else {
+            membership.expel(index, MemberId(revocation.id))?;
+            membership.invitations.withdraw_all();
+            membership.revocations.is_secret_exposed = true;
+            Effect::MembersChanged
+        };
+        membership.revocations.insert(revocation.clone());
+        membership.revocations.version = index;
+        Ok(vec![effect])
+    }
+
+    /// Notes that the exposed secret is replaced, and numbers the IKE SAs that must be rekeyed.
+    pub(crate) fn begin_renewal(&mut self) {
+        let renewal = self.applied();
+        let revocations = &mut self.membership.revocations;
+        (revocations.is_secret_exposed, revocations.renewal) = (false, renewal);
+        if self.exposed == 0 {
+            (revocations.closed, revocations.closed_total) = (Vec::new(), 0);
+        }
+        let mut numbers = 1..u32::MAX;
+        self.ike_sas.update_all(|ike| ike.exposure = numbers.next().unwrap_or(u32::MAX));
+        self.exposed = self.ike_sas.len();
+    }
+
+    /// Returns the exposures of the IKE SAs whose sessions change. They must be read before the
+    /// changes are applied, which may delete the records.
+    pub(crate) fn exposures_in(&self, changes: &[StateChange]) -> BTreeMap<u64, u32> {
+        let exposure = |change: &StateChange| match change {
+            StateChange::Session(it) => Some((it.ike, self.ike_sa(IkeSpi(it.ike))?.exposure)),
+            _ => None,
+        };
+        let changes = changes.iter().take_while(|_| self.exposed > 0);
+        changes.filter_map(exposure).filter(|(_, exposure)| *exposure != 0).collect()
+    }
+
+    /// Passes an exposure on at a rekey, and lists an exposed session that ends. A rekey alone does
+    /// not end the exposure, because its private value may have been in the old record.
+    pub(crate) fn follow_exposure(
+        &mut self,
+        change: &StateChange,
+        exposures: &mut BTreeMap<u64, u32>,
+    ) {
+        let StateChange::Session(change) = change else { return };
+        let Some(&exposure) = exposures.get(&change.ike) else { return };
+        match &change.step {
+            Some(SessionStep::Rekeyed(new)) => {
+                exposures.insert(*new, exposure);
+                self.set_exposure(IkeSpi(change.ike), 0);
+                self.set_exposure(IkeSpi(*new), exposure);
+            }
+            Some(SessionStep::Ended(reason)) => {
+                let Some(peer) = self.sessions.peer_of(IkeSpi(change.ike)) else { return };
+                let Revocations { closed, closed_total, .. } = &mut self.membership.revocations;
+                *closed_total = closed_total.saturating_add(1);
+                if closed.len() < limits::LISTED_CLOSED_MAX {
+                    let (identity, outer, connection) =
+                        (&peer.identity, &peer.outer, &peer.connection);
+                    closed.push(format!(
+                        "{identity:.128} at {outer}, connection {connection}: {reason}"
+                    ));
+                }
+            }
+            Some(SessionStep::Peer(_)) | None => {}
+        }
+    }
+
+    fn set_exposure(&mut self, spi: IkeSpi, exposure: u32) {
+        if let Some(mut record) = self.ike_sa(spi).cloned() {
+            record.exposure = exposure;
+            self.set_ike(spi, Some(record));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concluded_ca_rotation_retires_the_older_cas_for_good_and_an_abandoned_one_retires_none() {
+        let mut history = CaHistory::default();
+        let mut retired_after = |pins: &[u8], retired| {
+            history.merge(&CaHistory { pins: pins.iter().map(|it| vec![*it]).collect(), retired });
+            history.pins[..history.retired as usize].concat()
+        };
+        assert!(retired_after(&[1, 2], 0).is_empty());
+        assert!(retired_after(&[1], 0).is_empty());
+        assert_eq!(retired_after(&[1, 2], 1), [1]);
+        assert_eq!(retired_after(&[1], 0), [1]);
+        // The files keep only the first of the earlier CAs.
+        assert_eq!(retired_after(&[1, 3], 1), [1, 2]);
+    }
+}
