@@ -77,8 +77,18 @@ fn cluster_ca_is_rotated_without_a_restart_or_a_lost_connection() {
     cluster.stop(third);
     cluster.start(third);
     cluster.wait_for_owner(&[1, 2, 3]);
+    // Old files bring the retired CA back neither at a reload nor at a start.
+    cluster.wait("the retirement", || cluster.log(third).contains("has retired").then_some(()));
+    for name in ["ca.pem", &format!("member-{third}.pem"), &format!("member-{third}.key")] {
+        fs::copy(cluster.path("pki").join(name), cluster.path(&format!("pki-{third}")).join(name))
+            .unwrap();
+    }
+    let reload = cluster.run_cli(third, &["config", "reload"]);
     cluster.stop(third);
-    fs::write(cluster.config(third), cluster.configuration(third, "pki")).unwrap();
+    for (code, output) in [reload, super::refused(&cluster.config(third))] {
+        assert!(code > Some(0) && output.contains("a CA that the cluster has retired"), "{output}");
+    }
+    fs::remove_dir_all(cluster.path(&format!("data-{third}"))).unwrap();
     cluster.start(third);
     cluster.wait("a refusal", || {
         let refusals = cluster.cluster_status(owner)?.refusals;

@@ -54,6 +54,7 @@ mod reassignments;
 mod records;
 mod redundancy;
 mod restored;
+mod revoke;
 mod sa_changes;
 mod second_vip;
 mod services;

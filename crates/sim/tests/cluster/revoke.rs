@@ -1,0 +1,202 @@
+//! `holdfast cluster revoke`: the removal, the new secrets and the rekeys.
+
+use super::*;
+use holdfast_api::{ChangeSas, SaChange};
+use holdfast_cluster::{IkeSpi, Revoked, State, level};
+use holdfast_ike::testing::RekeyRefusal;
+use holdfast_sim::world::Login;
+use std::collections::BTreeSet;
+
+fn settled(setup: Setup) -> World {
+    let mut world = connected(Setup { shared_settings: setup.logins.is_empty(), ..setup });
+    set_traffic(&mut world, 20_000);
+    world.run_for_ms(1_500);
+    world
+}
+
+fn set_traffic(world: &mut World, interval_us: u64) {
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(interval_us)));
+}
+
+fn state(world: &World, member: MemberId) -> &State {
+    world.node(member).unwrap().member().state()
+}
+
+fn standbys(world: &World) -> Vec<MemberId> {
+    world.nodes().map(|(id, _)| id).filter(|id| *id != owner(world)).collect()
+}
+
+fn revoke(world: &mut World, at: MemberId, member: MemberId, force: bool) -> Result<(), String> {
+    world.allow_exit(member);
+    let revocation = Revoked { id: member.0, ..Revoked::default() };
+    match ask(world, at, OperatorRequest::Revoke { revocation, force }) {
+        OperatorReply::Done(_) => Ok(()),
+        OperatorReply::Refused(failure) => Err(failure.message),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The SAs whose keys follow from a stolen state and the recorded traffic.
+#[derive(Default)]
+struct Known {
+    ike_sas: BTreeSet<IkeSpi>,
+    children: BTreeSet<u32>,
+}
+
+impl Known {
+    fn of(stolen: &State) -> Self {
+        let mut known = Self::default();
+        known.ike_sas.extend(stolen.ike_sas().map(|(spi, _)| spi));
+        known.derive(stolen);
+        known
+    }
+
+    /// Adds the Child SAs of the known IKE SAs.
+    fn derive(&mut self, state: &State) {
+        let derived = state.children().filter(|it| self.ike_sas.contains(&it.ike));
+        self.children.extend(derived.map(|it| it.parameters.inbound_spi.get()));
+    }
+
+    /// Runs until `at` calls the recovery complete, and asserts that no Child SA is known then.
+    fn outlast(mut self, world: &mut World, at: MemberId) {
+        let is_complete = |world: &World| {
+            let state = state(world, at);
+            self.derive(state);
+            !state.revocations().is_secret_exposed && state.exposed_ike_sas() == 0
+        };
+        world.run_until(60_000, is_complete).expect("the recovery");
+        for child in state(world, at).children() {
+            assert!(!self.children.contains(&child.parameters.inbound_spi.get()), "{child:?}");
+        }
+    }
+}
+
+fn assert_all_served(world: &mut World, at: MemberId) {
+    assert_eq!(state(world, at).revocations().closed, [""; 0]);
+    let since = world.now();
+    let is_served = |world: &World| world.peers().iter().all(|it| it.was_answered_since(since));
+    world.run_until(TIMEOUT_MS, is_served).expect("answers");
+    assert_invariants(world);
+}
+
+#[test]
+fn revoking_an_owner_or_a_standby_renews_the_secret_and_all_sas_without_an_outage() {
+    let plain = || Setup { peers: 3, ..Setup::default() };
+    for (setup, is_owner) in [
+        (Setup { members: 2, ..plain() }, true),
+        (Setup { members: 2, ipv6: true, ..plain() }, false),
+        (Setup { workers: 2, nat: true, ..Setup::default() }, true),
+        (Setup { witnesses: 1, ..plain() }, true),
+        (Setup::with_source_nat(), false),
+    ] {
+        let mut world = settled(setup);
+        let (first, standby, since) = (owner(&world), standbys(&world)[0], world.now());
+        let (at, lost) = if is_owner { (standby, first) } else { (first, standby) };
+        let known = Known::of(state(&world, lost));
+        revoke(&mut world, at, lost, false).unwrap();
+        known.outlast(&mut world, at);
+        assert!(state(&world, at).membership().is_retired(lost));
+        assert_ne!(state(&world, at).mark_secret(), state(&world, lost).mark_secret());
+        assert!(world.peers().iter().all(|it| it.longest_silence_ms(since, world.now()) < 60));
+
+        let before = state(&world, at).clone();
+        revoke(&mut world, at, lost, false).unwrap();
+        assert_eq!(state(&world, at).revocations(), before.revocations());
+        revoke(&mut world, at, lost, true).unwrap();
+        Known::of(&before).outlast(&mut world, at);
+        assert_ne!(state(&world, at).mark_secret(), before.mark_secret());
+        assert_all_served(&mut world, at);
+    }
+}
+
+#[test]
+fn rekeys_after_a_revocation_continue_after_a_failover_and_on_a_member_that_was_down() {
+    for moment_us in moments(150_000, 9_000) {
+        let mut world =
+            settled(Setup { members: 5, peers: 8, seed: moment_us, ..Setup::default() });
+        let (first, others) = (owner(&world), standbys(&world));
+        let [down, lost, at, _] = others[..] else { panic!("five members") };
+        let mut known = Known::of(state(&world, lost));
+        world.kill(down);
+        revoke(&mut world, at, lost, false).unwrap();
+        world.run_until(TIMEOUT_MS, |it| state(it, at).exposed_ike_sas() > 0).expect("a renewal");
+        let copy = State::restore(&state(&world, at).snapshot()).unwrap();
+        assert_eq!((copy.exposed_ike_sas(), copy.hash()), (8, state(&world, at).hash()));
+        assert!(problems(&mut world, at).iter().any(|(what, _)| what.contains("revoked")));
+        world.run_for_us(moment_us);
+        known.derive(state(&world, at));
+        world.kill(first);
+        world.restart(down, false).unwrap();
+        known.outlast(&mut world, at);
+        assert_all_served(&mut world, at);
+        assert!(state(&world, down).membership().is_retired(lost));
+    }
+}
+
+#[test]
+fn ike_rekey_whose_private_value_was_stolen_is_followed_by_another() {
+    let mut world = settled(Setup::default());
+    let (at, lost) = (owner(&world), standbys(&world)[0]);
+    let parent = |world: &World| state(world, at).children().next().unwrap().ike;
+    let old = parent(&world);
+    world.peers_mut()[0].set_ignoring_requests(true);
+    let selection = ChangeSas { ike_spi: Some(old.0), ..ChangeSas::default() };
+    ask(&mut world, at, OperatorRequest::change_sas(SaChange::Rekey, selection));
+    world.run_for_ms(20);
+    let mut known = Known::of(state(&world, lost));
+    revoke(&mut world, at, lost, false).unwrap();
+    world.run_for_ms(2_000);
+    world.peers_mut()[0].set_ignoring_requests(false);
+    world.run_until(TIMEOUT_MS, |world| parent(world) != old).expect("the first rekey");
+    known.ike_sas.insert(parent(&world));
+    known.outlast(&mut world, at);
+    assert_all_served(&mut world, at);
+}
+
+#[test]
+fn sessions_that_refuse_or_ignore_the_rekey_after_a_revocation_are_closed_and_listed() {
+    let mut world =
+        settled(Setup { peers: 3, logins: vec![Login::Password; 3], ..Setup::default() });
+    set_traffic(&mut world, 500_000);
+    world.peers_mut()[0].refuse_rekeys(RekeyRefusal::Refuses(12_345));
+    world.peers_mut()[1].refuse_rekeys(RekeyRefusal::IsSilent);
+    let (at, lost) = (owner(&world), standbys(&world)[0]);
+    let known = Known::of(state(&world, lost));
+    revoke(&mut world, at, lost, false).unwrap();
+    known.outlast(&mut world, at);
+    let closed = &state(&world, at).revocations().closed;
+    let is_listed = |peer: &Peer| {
+        closed
+            .iter()
+            .any(|it| it.contains(&format!("{}:", peer.address())) && it.ends_with("not_rekeyed"))
+    };
+    assert_eq!(world.peers().iter().map(is_listed).collect::<Vec<_>>(), [true, true, false]);
+    assert_eq!(state(&world, at).children().len(), 1);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn revocation_is_refused_without_a_remaining_majority_a_known_member_or_the_feature_level() {
+    let mut world = settled(Setup::default());
+    let (first, others) = (owner(&world), standbys(&world));
+    world.kill(others[1]);
+    world.run_for_ms(500);
+    assert!(revoke(&mut world, others[0], first, true).unwrap_err().contains("not a majority"));
+    assert!(revoke(&mut world, first, MemberId(9), false).unwrap_err().contains("no member 9"));
+    assert_eq!(state(&world, first).revocations().version, 0);
+    for absent in [MemberId(9), others[1]] {
+        let known = Known::of(state(&world, first));
+        revoke(&mut world, first, absent, true).unwrap();
+        known.outlast(&mut world, first);
+        assert!(state(&world, first).membership().is_retired(absent));
+    }
+    for (setup, reason) in [
+        (Setup { members: 1, ..Setup::default() }, "last member"),
+        (Setup { level_max: level::ROUTING, ..Setup::default() }, "feature level"),
+    ] {
+        let mut world = connected(setup);
+        let first = owner(&world);
+        assert!(revoke(&mut world, first, first, false).unwrap_err().contains(reason));
+    }
+}
