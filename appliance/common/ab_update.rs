@@ -22,6 +22,7 @@
 mod boot;
 mod bundle;
 mod disk;
+mod downgrade;
 mod entries;
 mod image;
 mod signature;
@@ -31,6 +32,7 @@ mod trial;
 mod watch;
 
 pub(crate) use boot::Boot;
+pub(crate) use downgrade::{FORBID_DOWNGRADE, check_downgrade};
 pub(crate) use entries::{Entry, next};
 pub(crate) use image::VerifiedImage;
 pub(crate) use signature::Keyring;
@@ -75,6 +77,9 @@ pub(crate) enum SystemError {
     /// The file with the trusted keys cannot be used.
     #[error("cannot read the release keys in {}: {detail}", path.display())]
     InvalidKeyring { path: PathBuf, detail: String },
+    /// The release is older than the running one, and the operator has forbidden downgrades.
+    #[error("{0}, and this machine forbids downgrades")]
+    Downgrade(String),
     /// Another process is changing the installed systems.
     #[error("another upgrade or rollback is in progress on this machine")]
     Busy,
@@ -141,6 +146,7 @@ impl SystemError {
             Self::InvalidKeyring { .. } => {
                 "write the file with `gpg --export KEY`, or convert a text key with `gpg --dearmor`"
             }
+            Self::Downgrade(_) => "use a newer release, or remove /etc/holdfast/forbid-downgrade",
             Self::Busy => "wait for it to end, then check `holdfast system status`",
             Self::NoOtherSystem | Self::TrialNotPassed(_) | Self::LevelTooLow { .. } => {
                 "install the release you want with `holdfast system upgrade FILE`"

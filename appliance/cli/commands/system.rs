@@ -26,6 +26,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// The maximum number of retries of the check, after a system image is installed, that the cluster
 /// can do without this member while it reboots.
 const RETRIES_MAX: u32 = 15;
+/// The start of a warning, by which `holdfast cluster upgrade` finds it in an appliance's output.
+pub(super) const WARNING: &str = "warning: ";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SystemCommand {
@@ -48,7 +50,8 @@ pub(super) enum SystemCommand {
     ///
     /// The image must be signed by a release key that the appliance trusts. After that check, an
     /// owner performs a switchover. The new release is kept if the member becomes ready to take
-    /// over. Otherwise the appliance returns to the current release automatically.
+    /// over. Otherwise the appliance returns to the current release automatically. An older
+    /// release causes a warning, and is refused if /etc/holdfast/forbid-downgrade exists.
     #[command(after_help = examples!["holdfast system upgrade /var/tmp/holdfast.system"])]
     Upgrade {
         /// The system image to install (holdfast.system, built by scripts/release).
@@ -76,6 +79,9 @@ pub(super) enum SystemCommand {
 }
 
 pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_>) -> Outcome {
+    let mut report = |what: &str| {
+        let _closed = writeln!(screen.stderr, "holdfast: {what}");
+    };
     match command {
         SystemCommand::Status => {
             let boot = Boot::of_this_machine().map_err(refused)?;
@@ -84,17 +90,22 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
         SystemCommand::Verify { file, keyring } => {
             let image = verify(file, keyring.as_deref())?;
             let (release, signer) = (image.release(), &image.signer);
-            let text = format!("Holdfast {release} has a valid signature of key {signer}.");
-            Answer::new(text, &json!({ "release": release, "signer": signer }))
+            let mut text = format!("Holdfast {release} has a valid signature of key {signer}.");
+            let mut warning = None;
+            if let (None, Ok(boot)) = (keyring, Boot::of_this_machine()) {
+                warning = check_downgrade(&boot, release)?;
+            }
+            text.extend(warning.iter().map(|warning| format!("\n{WARNING}{warning}")));
+            Answer::new(text, &json!({ "release": release, "signer": signer, "warning": warning }))
         }
         SystemCommand::Upgrade { file, force } => {
-            let mut report = |what: &str| {
-                let _closed = writeln!(screen.stderr, "holdfast: {what}");
-            };
             let boot = Boot::of_this_machine().map_err(refused)?;
             ab_update::may_install(&boot).map_err(refused)?;
             report("verifying the system image");
             let image = verify(file, None)?;
+            if let Some(warning) = check_downgrade(&boot, image.release())? {
+                report(&format!("{WARNING}{warning}"));
+            }
             let status = request::status(socket);
             // This program may be newer than the running system, so the daemon's own level is
             // preferred.
@@ -115,7 +126,13 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
         }
         SystemCommand::Rollback { force } => {
             let boot = Boot::of_this_machine().map_err(refused)?;
-            ab_update::previous(&boot, None).map_err(refused)?;
+            let previous = ab_update::previous(&boot, None).map_err(refused)?;
+            // A release on trial would be rolled back by any reboot.
+            if boot.current().map_err(refused)?.tries.is_none()
+                && let Some(warning) = check_downgrade(&boot, &previous.release)?
+            {
+                report(&format!("{WARNING}{warning}"));
+            }
             // A daemon that does not run is of no use to the cluster, and is the usual reason for a
             // rollback.
             let running = running_socket(socket, Path::new(CONFIG_DEFAULT)).filter(|_| !force);
@@ -135,6 +152,12 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
 fn verify(file: &Path, keyring: Option<&Path>) -> Result<VerifiedImage, Fault> {
     let keyring = keyring.map_or_else(Keyring::of_this_machine, Keyring::read).map_err(refused)?;
     VerifiedImage::open(file, &keyring).map_err(refused)
+}
+
+fn check_downgrade(boot: &Boot, wanted: &str) -> Result<Option<String>, Fault> {
+    let running = boot.current().map_err(refused)?.release;
+    ab_update::check_downgrade(&running, wanted, Path::new(ab_update::FORBID_DOWNGRADE))
+        .map_err(refused)
 }
 
 fn refused(error: SystemError) -> Fault {

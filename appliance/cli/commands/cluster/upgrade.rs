@@ -15,7 +15,9 @@
 mod remote;
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::commands::system::WARNING;
 use crate::cli::lists::Screen;
+use crate::cli::render::escape;
 use crate::cli::stopping::{may_stop, of_each_shard};
 use clap::Args;
 use remote::{LONG_TIMEOUT, Remote, SHORT_TIMEOUT};
@@ -315,7 +317,8 @@ impl Upgrade<'_> {
                 "check that the file exists and is readable",
             )
         })?;
-        let there = format!("/var/tmp/{}", self.name);
+        let directory = remote.private_directory()?;
+        let there = format!("{}/{}", directory.path, self.name);
         remote.output(&format!("cat >{there}"), content.into(), &[Exit::Ok], LONG_TIMEOUT)?;
         if let Some(system) = &system {
             verify_system(&remote, system, &there, screen)?;
@@ -324,7 +327,7 @@ impl Upgrade<'_> {
         let package = if is_package {
             let package = remote.run(&format!("dpkg-deb --show {there}"), SHORT_TIMEOUT)?;
             let install = "DEBIAN_FRONTEND=noninteractive apt-get install -q -y";
-            remote.run(&format!("{install} {there} && rm {there}"), LONG_TIMEOUT)?;
+            remote.run(&format!("{install} {there}"), LONG_TIMEOUT)?;
             let shards = of_each_shard(&before).len();
             // Shards fail back by default, and may have returned during the installation.
             before = if shards > 1 {
@@ -386,7 +389,11 @@ fn verify_system(
     screen: &mut Screen<'_>,
 ) -> Result<(), Fault> {
     if status["verifies_signatures"] == true {
-        return remote.run(&format!("holdfast system verify {file}"), LONG_TIMEOUT).map(drop);
+        let output = remote.run(&format!("holdfast system verify {file}"), LONG_TIMEOUT)?;
+        for warning in output.lines().filter(|line| line.starts_with(WARNING)) {
+            let _closed = writeln!(screen.stderr, "holdfast: {}", escape(warning));
+        }
+        return Ok(());
     }
     let _closed = writeln!(
         screen.stderr,
@@ -411,7 +418,7 @@ fn install_system(remote: &Remote<'_>, file: &str, force: bool) -> Result<(), Fa
         let what = "the member did not become ready with the new release, or rolled back to the previous release";
         return Err(Fault::failure(what, ""));
     }
-    remote.run(&format!("rm -f {file}"), SHORT_TIMEOUT).map(drop)
+    Ok(())
 }
 
 /// Calls `look` repeatedly until it returns a value, or returns `None` after `READY_TIMEOUT`. A

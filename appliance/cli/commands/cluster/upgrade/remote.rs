@@ -21,7 +21,32 @@ pub(super) struct Remote<'a> {
     pub(super) login: String,
 }
 
+/// A directory on a member that no other user can write to. It is removed on drop.
+pub(super) struct PrivateDirectory<'a> {
+    remote: &'a Remote<'a>,
+    pub(super) path: String,
+}
+
+impl Drop for PrivateDirectory<'_> {
+    fn drop(&mut self) {
+        let _unreachable = self.remote.run(&format!("rm -rf {}", self.path), SHORT_TIMEOUT);
+    }
+}
+
 impl Remote<'_> {
+    /// Creates a directory in which a local user cannot replace a file before root installs it.
+    pub(super) fn private_directory(&self) -> Result<PrivateDirectory<'_>, Fault> {
+        const PREFIX: &str = "/var/tmp/holdfast-upgrade.";
+        let output = self.run(&format!("mktemp -d {PREFIX}XXXXXXXXXX"), SHORT_TIMEOUT)?;
+        let path = output.trim().to_owned();
+        // The path becomes a part of shell commands.
+        if path.strip_prefix(PREFIX).is_some_and(|it| it.chars().all(char::is_alphanumeric)) {
+            return Ok(PrivateDirectory { remote: self, path });
+        }
+        let what = format!("`mktemp` on {} printed {path:?} instead of a directory", self.login);
+        Err(Fault::failure(what, "check that the login shell prints nothing"))
+    }
+
     /// Runs a command over SSH that has to succeed, and returns what it printed.
     pub(super) fn run(&self, command: &str, limit: Duration) -> Result<String, Fault> {
         self.output(command, Stdio::null(), &[Exit::Ok], limit)

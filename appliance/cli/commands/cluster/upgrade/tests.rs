@@ -41,9 +41,11 @@ case $2 in
       s/^  \"version\": .*/  \"version\": \"0.1.0 ($release)\",/" $status
     [ $status = status ] || exit 3 ;;
   "holdfast system status --json") cat system ;;
-  "holdfast system verify"*) [ "$host" != "$(cat broken)" ] || { echo "not signed" >&2; exit 1; } ;;
+  "holdfast system verify"*) [ "$host" != "$(cat broken)" ] || { echo "not signed" >&2; exit 1; }
+    cat verified ;;
   "holdfast system upgrade"*) echo '{"version": 2}' ;;
   "holdfast handover") exit "$(cat handover)" ;;
+  "mktemp -d "*) cat directory ;;
   cat*) cat >received ;;
   dpkg-deb*) printf 'holdfast\t0.1.0+7.%s\n' "$(cat packaged)" ;;
   *apt-get*) [ "$host" != "$(cat broken)" ] || { echo "no room" >&2; exit 100; } ;;
@@ -92,9 +94,11 @@ fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
         ("owner", "10.99.0.1"),
         ("handover", "0"),
         ("fails-after", "never"),
+        ("verified", "valid\nwarning: this is a downgrade\n"),
         ("release", "new"),
         ("packaged", "new"),
         ("system", r#"{"systems": [{"state": "kept"}, {"state": "trial"}]}"#),
+        ("directory", "/var/tmp/holdfast-upgrade.a1B2\n"),
         ("ssh", SSH),
     ];
     usual.iter().chain(files).for_each(|(name, text)| fs::write(path(name), text).unwrap());
@@ -103,7 +107,7 @@ fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
 }
 
 /// Runs a rolling upgrade on the mock cluster nodes with a release file called `name`, and also
-/// returns the log of SSH commands.
+/// returns the log of SSH commands, followed by the messages for the operator.
 fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, String) {
     let directory = mock_members(files);
     let path = |name: &str| directory.path().join(name);
@@ -123,7 +127,7 @@ fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, 
         width: crate::cli::Width::Any,
     };
     let result = upgrade_all(&wanted, Duration::ZERO, screen);
-    (result, fs::read_to_string(path("log")).unwrap())
+    (result, fs::read_to_string(path("log")).unwrap() + str::from_utf8(&stderr).unwrap())
 }
 
 #[test]
@@ -239,6 +243,25 @@ fn rolling_upgrade_works_on_appliances_that_cannot_verify_signatures_yet() {
     let system = r#"{"systems": [{"version": 2, "state": "kept"}]}"#;
     let (result, log) = upgraded_with("holdfast.system", &[("system", system)]);
     assert!(result.is_ok() && !log.contains("system verify"), "{result:?} {log}");
+}
+
+#[test]
+fn rolling_upgrade_shows_the_downgrade_warning_of_each_appliance() {
+    let system = r#"{"systems": [{"version": 2, "state": "kept"}], "verifies_signatures": true}"#;
+    let (result, log) = upgraded_with("holdfast.system", &[("system", system)]);
+    assert!(result.is_ok(), "{result:?}");
+    assert_eq!(log.matches("holdfast: warning: this is a downgrade").count(), 3, "{log}");
+}
+
+#[test]
+fn package_is_installed_from_a_private_directory_that_is_also_removed_after_a_failure() {
+    let (_, log) = upgraded_with("holdfast_1.deb", &[("broken", "10.99.0.3")]);
+    for command in ["cat >", "install -q -y ", "rm -rf "] {
+        let command = format!("{command}/var/tmp/holdfast-upgrade.a1B2");
+        assert_eq!(log.matches(&command).count(), 2, "{log}");
+    }
+    let (result, log) = upgraded_with("holdfast_1.deb", &[("directory", "Welcome to /")]);
+    assert!(result.is_err() && !log.contains("Welcome"), "{log}");
 }
 
 #[test]
