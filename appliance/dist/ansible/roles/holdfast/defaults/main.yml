@@ -11,6 +11,7 @@ holdfast_repository: ""
 holdfast_repository_key: ""
 holdfast_version: ""
 holdfast_deb_dir: ""
+holdfast_deb_key: ""
 
 holdfast_wait_s: 300
 holdfast_ignored_problems: []

@@ -40,17 +40,18 @@
       register: holdfast_files
 
     # The marker outlives a failed reload, so that the next run tries again although the files are up to date.
+    # It is not in /run/holdfast, where the daemon's user could replace it with a link.
     - name: Mark the files for a reload
       ansible.builtin.file:
-        path: /run/holdfast/ansible-reload
+        path: /run/holdfast-ansible-reload
         state: touch
         mode: "0600"
       when: holdfast_files is changed
 
     - name: Reload the local options and the certificates
       ansible.builtin.shell:
-        cmd: holdfast config reload && rm /run/holdfast/ansible-reload
-        removes: /run/holdfast/ansible-reload
+        cmd: holdfast config reload && rm /run/holdfast-ansible-reload
+        removes: /run/holdfast-ansible-reload
   always:
     - name: Remove the private directory
       ansible.builtin.file:

@@ -36,6 +36,21 @@
         fail_msg: Put exactly one {{ holdfast_package }}_*.deb into {{ holdfast_deb_dir }}.
         quiet: true
 
+    - name: Verify the package file's signature
+      ansible.builtin.command:
+        argv: [sh, "{{ role_path }}/files/verify-package", "{{ holdfast_deb_key }}", "{{ holdfast_debs | first }}"]
+      delegate_to: localhost
+      vars:
+        ansible_become: false
+      changed_when: false
+      check_mode: false
+      when: holdfast_deb_key != ''
+
+    - name: Warn of an unverified package file
+      ansible.builtin.debug:
+        msg: "WARNING: the signature of {{ holdfast_debs | first }} is not checked. Set holdfast_deb_key."
+      when: holdfast_deb_key == ''
+
     - name: Copy the package file
       ansible.builtin.copy:
         src: "{{ holdfast_debs | first }}"
@@ -53,8 +68,11 @@
         else [holdfast_package ~ '=' ~ holdfast_version]) }}
 
 # The apt module cannot do this on a fresh host, because it needs python3-apt in check mode.
+# By default, apt only warns of an unreachable repository, and `latest` would then mean the installed version.
 - name: Ask apt whether it would install the package
-  ansible.builtin.shell: apt-get update --quiet && {{ holdfast_install | map('quote') | join(' ') }} --simulate
+  ansible.builtin.shell: >-
+    apt-get update --quiet {{ '--error-on=any' if holdfast_version != '' and holdfast_deb_dir == '' else '' }}
+    && {{ holdfast_install | map('quote') | join(' ') }} --simulate
   register: holdfast_simulation
   changed_when: false
   check_mode: false
