@@ -8,6 +8,7 @@
 //! Steps can be repeated, and a prepared machine needs none. A NIC that the machine itself uses, or
 //! will use once its network is up, is never rebound.
 
+pub(super) mod appliance;
 mod doctor;
 pub(super) mod drop_in;
 mod firewall;

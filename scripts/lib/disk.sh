@@ -18,7 +18,7 @@ APPLIANCE_DEBIAN=${DEBIAN_VERSIONS[-1]}
 APPLIANCE_PACKAGES=(linux-image-amd64 systemd-sysv systemd-boot-efi systemd-timesyncd udev dbus kmod iproute2 procps
   openssh-server zstd fdisk librte-meta-bus librte-meta-mempool librte-meta-net
   python3 ca-certificates systemd-resolved systemd-repart e2fsprogs util-linux-extra linux-sysctl-defaults
-  gpgv rsyslog rsyslog-openssl)
+  gpgv nftables rsyslog rsyslog-openssl)
 # What no appliance has any use for; half of what would be installed.
 EXCLUDED=('/usr/share/doc/*' '/usr/share/man/*' '/usr/share/locale/*' '/usr/share/info/*'
   '/usr/lib/modules/*/kernel/sound/*' '/usr/lib/modules/*/kernel/drivers/gpu/*' '/usr/lib/modules/*/kernel/drivers/media/*'
@@ -30,9 +30,9 @@ install_debian() {
     --essential-hook='cp -r appliance/dist/image/etc/initramfs-tools "$1/etc/"' --include="${APPLIANCE_PACKAGES[*]}"
 }
 
-# install_appliance ROOT PACKAGE KEY: what makes a Debian an appliance: the package that other machines install, too.
+# install_appliance ROOT PACKAGE KEYRING: what makes a Debian an appliance: the package that other machines install, too.
 install_appliance() {
-  local root=$1 package=$2 key=$3
+  local root=$1 package=$2 keyring=$3
   # Keeps systemd's tools from warning that ROOT has no /proc.
   local -x SYSTEMD_LOG_LEVEL=err
   cp -r appliance/dist/image/. "$root/"
@@ -44,10 +44,9 @@ install_appliance() {
   rm "$root/holdfast.deb"
   # ROOT is reused, and must not keep the key of an earlier build.
   rm -f "$root/usr/share/holdfast/release-keys.gpg"
-  [ -z "$key" ] || export_key "$key" "$root/usr/share/holdfast/release-keys.gpg"
-  # Whatever cards a machine has, the image is to start on it.
-  install -D -m 644 appliance/dist/package/examples/cards-without-iommu.conf \
-    "$root/etc/systemd/system/holdfastd.service.d/cards.conf"
+  [ -z "$keyring" ] || install -m 644 "$keyring" "$root/usr/share/holdfast/release-keys.gpg"
+  # holdfast-appliance.service enables this drop-in if a port needs it.
+  install -m 644 -t "$root/usr/share/holdfast" appliance/dist/package/examples/cards-without-iommu.conf
   ln -sf /usr/share/holdfast/shared-interface.conf "$root/etc/systemd/system/holdfastd.service.d/"
   echo holdfast >"$root/etc/hostname"
   # A link to a folder would be made inside the one that the package made.
@@ -64,13 +63,15 @@ install_appliance() {
   rm -f "$root"/etc/ssh/ssh_host_*
   : >"$root/etc/machine-id"
   chroot "$root" systemctl --quiet enable holdfast-host holdfastd holdfast-guardian holdfast-exporter holdfast-hooks \
-    holdfast-trial holdfast-journal-size holdfast-syslog systemd-networkd systemd-resolved systemd-timesyncd ssh
+    holdfast-appliance holdfast-trial holdfast-journal-size holdfast-syslog systemd-networkd systemd-resolved systemd-timesyncd ssh
   # Nothing is updated, scrubbed or backed up on a system that is read-only.
   chroot "$root" systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer \
     e2scrub_all.timer e2scrub_reap.service
   # holdfast-syslog runs rsyslog on request. Debian's own unit would fill /var with a second copy of the journal.
   rm -f "$root"/etc/systemd/system/{syslog.service,multi-user.target.wants/rsyslog.service}
   chroot "$root" systemctl --quiet mask rsyslog.service
+  # Debian's unit would flush the packet filter.
+  chroot "$root" systemctl --quiet mask nftables.service
   # This generator would also offer SSH to a hypervisor, over AF_VSOCK.
   mkdir -p "$root/etc/systemd/system-generators"
   ln -sfn /dev/null "$root/etc/systemd/system-generators/systemd-ssh-generator"

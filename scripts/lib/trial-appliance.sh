@@ -86,4 +86,5 @@ done
 start_server
 eventually has_received burst "$BURST"
 echo "-- all $BURST records arrive after an outage of the server and restarts of the forwarder"
+/out/ports
 touch /out/verdict

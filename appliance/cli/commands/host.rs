@@ -45,6 +45,9 @@ pub(super) enum HostCommand {
     /// `holdfast init` and `holdfast join` include this step.
     #[command(after_help = examples!["holdfast host allow-sharing"])]
     AllowSharing,
+    /// Set the appliance's packet filter and the daemon's privileges for the configured ports.
+    #[command(hide = true)]
+    Appliance,
     /// Remove the routes to peers that a stopped daemon has left on this machine.
     ///
     /// With a shared interface, these routes keep the machine from sending its packets for peers
@@ -82,6 +85,16 @@ pub(super) fn run(command: HostCommand, shard: Option<u8>) -> Outcome {
                 "Nothing has to change."
             };
             Answer::new(text.to_owned(), &json!({ "changed": changed }))
+        }
+        HostCommand::Appliance => {
+            let shards = configs(Path::new(CONFIG_DEFAULT), None)?;
+            host_setup::appliance::adapt(&shards).map_err(|error| {
+                Fault::failure(
+                    format_args!("cannot set up the appliance for its ports: {error}"),
+                    "check `device` in [outside] and [inside], then restart holdfast-appliance",
+                )
+            })?;
+            Answer::new(String::new(), &json!({ "done": true }))
         }
         HostCommand::RemoveRoutes => {
             holdfast_netdev::remove_peer_routes().map_err(|error| {

@@ -174,14 +174,13 @@ fn nics_of(traffic: &Traffic, root: &Path, shard: u8, prepare: &str) -> Vec<Find
         let remedy = format!("apt install -y {}", nics::firmware_package(root));
         findings.push(finding("firmware", Verdict::Fault, what, remedy));
     }
-    let has_iommu =
-        |address: &String| root.join(nics::DEVICES).join(address).join("iommu_group").exists();
     // This drop-in grants the privileges that DPDK needs for NICs without an IOMMU.
     let template = if shard == 0 { "" } else { "@" };
-    let drop_in = format!("etc/systemd/system/holdfastd{template}.service.d/cards.conf");
-    if !addresses.iter().all(has_iommu) && !root.join(&drop_in).exists() {
+    let drop_in = format!("systemd/system/holdfastd{template}.service.d/cards.conf");
+    let is_granted = ["etc", "run"].iter().any(|it| root.join(it).join(&drop_in).exists());
+    if !is_granted && addresses.iter().any(|address| nics::lacks_iommu(root, address)) {
         let remedy = format!(
-            "install -D -m 644 /usr/share/doc/holdfast/examples/cards-without-iommu.conf /{drop_in} && \
+            "install -D -m 644 /usr/share/doc/holdfast/examples/cards-without-iommu.conf /etc/{drop_in} && \
              systemctl daemon-reload"
         );
         let what = "a NIC has no IOMMU, and the systemd unit of holdfastd does not grant the \

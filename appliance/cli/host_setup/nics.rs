@@ -35,6 +35,16 @@ pub(in crate::cli) fn is_spare_nic(root: &Path, address: &str) -> bool {
         && interface_in_use(root, address).is_none()
 }
 
+/// Returns whether a NIC exists, and DPDK must give it physical addresses.
+pub(super) fn lacks_iommu(root: &Path, address: &str) -> bool {
+    let nic = root.join(DEVICES).join(address);
+    // In its no-IOMMU mode, vfio makes up a group with this name.
+    let group = fs::read_to_string(nic.join("iommu_group/name")).unwrap_or_default();
+    (nic.exists() && !nic.join("iommu_group").exists())
+        || group.trim() == "vfio-noiommu"
+        || link_name(&nic.join("driver")).is_some_and(|driver| driver.contains("uio"))
+}
+
 /// Returns the host changes, such as loading and binding a driver, that make the NICs at these PCI
 /// addresses usable by DPDK. NICs that are already usable need none.
 pub(super) fn binding_steps(root: &Path, addresses: &[String]) -> Result<Vec<Step>, HostError> {

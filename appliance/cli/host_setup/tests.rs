@@ -67,6 +67,27 @@ fn config(dpdk: &str) -> Config {
 }
 
 #[test]
+fn appliance_grants_the_iommu_exception_only_for_ports_that_need_it() {
+    let needs = |change: &dyn Fn(&Machine), outside: &str| {
+        let (machine, mut config) = (Machine::new(), config(""));
+        change(&machine);
+        config.traffic.as_mut().unwrap().outside.device = outside.to_owned();
+        appliance::needs_exception(&[config], machine.0.path())
+    };
+    let group = format!("{}/iommu_group", card(OUTSIDE));
+    let without_group = |it: &Machine| fs::remove_dir_all(it.0.path().join(&group)).unwrap();
+    assert!(!needs(&|it| it.drive(OUTSIDE, "vfio-pci"), OUTSIDE));
+    assert!(needs(&|it| it.drive(OUTSIDE, "uio_pci_generic"), OUTSIDE));
+    assert!(needs(&|it| it.put(&format!("{group}/name"), "vfio-noiommu\n"), OUTSIDE));
+    for port in [OUTSIDE, "net_bonding0,member=41:00.0", "net_af_xdp0,iface=eth0"] {
+        assert!(needs(&without_group, port), "{port}");
+    }
+    for port in ["eth0", "net_af_packet0,iface=eth0", "0000:99:00.0"] {
+        assert!(!needs(&without_group, port), "{port}");
+    }
+}
+
+#[test]
 fn host_prepare_tolerates_a_read_only_sysfs_only_for_hugepages() {
     let read_only = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
     assert!(Step::write(PAGES, 256).is_read_only_hugepages(&read_only));
