@@ -18,7 +18,7 @@ take_arguments() {
   arguments=()
   for argument; do
     case $option in
-      --json | --output | --keep | --programs | --against) [[ $argument == [-/]* ]] || argument=$CALLER/$argument ;;
+      --json | --output | --keep | --programs | --against | --public-key) [[ $argument == [-/]* ]] || argument=$CALLER/$argument ;;
     esac
     arguments+=("$argument")
     option=$argument
@@ -41,6 +41,7 @@ ROUTING_PACKAGES=(frr bird2)
 DNS_PACKAGES=(dnsmasq-base)
 FUZZ_PACKAGES=(g++)
 IMAGE_PACKAGES=(mmdebstrap dosfstools mtools fdisk e2fsprogs squashfs-tools)
+RELEASE_PACKAGES=("${IMAGE_PACKAGES[@]}" apt-utils debian-archive-keyring distro-info-data git gpg gpg-agent python3-venv uidmap)
 MACHINE_PACKAGES=(ovmf openssh-client)
 RADIUS_PACKAGES=(freeradius freeradius-utils)
 ORACLE_PACKAGES=("${RADIUS_PACKAGES[@]}" eapoltest fdisk gpg gpg-agent gpgv tshark python3-scapy python3-cryptography python3-cryptography-vectors)

@@ -24,7 +24,7 @@ for path in /run/lock /tmp "${TMPDIR:-}" "$repository" "$directory" "${CARGO_TAR
   case $path in / | /bin | /usr/bin) continue ;; esac
   if [ -d "$path" ] && [ ! "$path" -ef "$root$path" ]; then
     mkdir -p "$root$path"
-    mount --bind "$path" "$root$path"
+    mount --rbind "$path" "$root$path"
   fi
 done
 

@@ -12,6 +12,9 @@ package_version() {
   echo "$number+$commits.$commit"
 }
 
+# commit_date: prints the date that dpkg gives to every file, so that two builds of one commit are identical.
+commit_date() { git log -1 --no-show-signature --format=%cD 2>/dev/null || date -R; }
+
 # copy_manual DIRECTORY: copies the manual with the repository's layout, so that its links and pictures keep working.
 copy_manual() {
   mkdir -p "$1"
@@ -42,7 +45,7 @@ holdfast ($version) $(host_codename); urgency=medium
 
   * What changed is in the project's history.
 
- -- The Holdfast developers <holdfast@localhost>  $(date -R)
+ -- The Holdfast developers <holdfast@localhost>  $(commit_date)
 EOF
   (cd "$work/holdfast" && dpkg-buildpackage --build=binary --no-sign --no-check-builddeps) >"$work/log" 2>&1 ||
     { tail -40 "$work/log" >&2; die "the packages could not be built"; }

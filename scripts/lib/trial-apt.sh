@@ -35,6 +35,7 @@ refused 'NO_PUBKEY|Missing key' update
 install -m 644 /srv/release-keys.gpg "$keyring"
 echo "-- apt refuses the repository without its key"
 
+grep ^Valid-Until: "dists/$VERSION_CODENAME/InRelease"
 cp -a /srv/apt /srv/original
 update
 printf tampered | dd of="$(ls "pool/$VERSION_CODENAME"/holdfast_*.deb)" bs=1 seek=100000 conv=notrunc

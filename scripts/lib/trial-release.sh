@@ -11,16 +11,39 @@ tamper_with_system() {
   label_system "$2" "$version"
 }
 
+# as_builder HOME COMMAND...: runs a command as `nobody`, in a clone of the last commit and with this user's toolchain.
+as_builder() {
+  local home=$1
+  git clone --quiet --no-hardlinks . "$home/source"
+  mkdir -p "$home"/{.rustup/toolchains,.cargo/bin,.rustup/rust}
+  cp "$(command -v rustup)" "$home/.cargo/bin/"
+  ln -s rustup "$home/.cargo/bin/cargo"
+  ln -s rustup "$home/.cargo/bin/rustc"
+  ln -s ../rust "$home/.rustup/toolchains/$(cat .rust-version)-$(rustc --print host-tuple)"
+  echo nobody:2000000000:65536 >"$home/subids"
+  chown -R nobody: "$home"
+  # shellcheck disable=SC2016 # The inner shell expands the arguments.
+  unshare --mount sh -ec '
+    mount --bind --read-only "$(rustc --print sysroot)" "$0/.rustup/rust"
+    for file in /etc/subuid /etc/subgid; do mount --bind "$0/subids" "$file"; done
+    exec setpriv --reuid=nobody --regid=nogroup --clear-groups \
+      env --ignore-environment --chdir="$0/source" HOME="$0" PATH="$0/.cargo/bin:/usr/bin" "$@"' "$@"
+}
+
 # try_release [RELEASE-OPTION...]
 try_release() (
-  local work=$TARGET/release-trial version
-  install_packages gpg gpg-agent "${TRIAL_PACKAGES[@]}"
+  local work=$TARGET/release-trial version builder
+  install_packages "${RELEASE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}"
   rm -rf "$work/out"
-  GNUPGHOME=$(mktemp -d)
+  mkdir -p "$work/out"
+  GNUPGHOME=$(mktemp -d) builder=$(mktemp -d -p /var/tmp)
   export GNUPGHOME
-  trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME"' EXIT
+  trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME" "$builder"' EXIT
   gpg --quiet --batch --passphrase '' --quick-generate-key 'Holdfast test' ed25519 sign 1w
-  ./scripts/release --key 'Holdfast test' --output "$work/out/release" "$@"
+  export_key 'Holdfast test' "$builder/key.gpg"
+  as_builder "$builder" ./scripts/release --public-key ../key.gpg --output ../release "$@"
+  cp -r "$builder/release" "$work/out/"
+  ./scripts/release --key 'Holdfast test' --sign "$work/out/release"
   (cd "$work/out/release" && sha256sum --quiet --check SHA256SUMS)
   for version in "${DEBIAN_VERSIONS[@]}"; do
     try_repository "$work" "$version"
@@ -47,9 +70,11 @@ try_repository() {
 try_appliance() {
   local work=$1
   say "testing the appliance's system in a container"
-  ln -sfn "$TARGET/image/system/root" "$work/root"
+  rm -rf "$work/root"
+  unsquashfs -quiet -no-progress -dest "$work/root" "$work/out/release/holdfast.system"
   tamper_with_system "$work/out/release/holdfast.system" "$work/out/tampered.system"
   install -m 755 scripts/lib/trial-appliance.sh "$work/out/trial"
+  install -m 755 scripts/lib/trial-ports.sh "$work/out/ports"
   rm -f "$work/out/verdict"
   if ! boot_trial "$work" >"$work/log" 2>&1 || [ ! -e "$work/out/verdict" ]; then
     tail -n 60 "$work/log" "$work/out/log" >&2

@@ -1,0 +1,36 @@
+# shellcheck shell=bash
+# Builds programs that do not depend on where they are built, and compares two builds. Sourced after common.sh, never run.
+
+# build_reproducibly CARGO-ARGUMENT...: makes a release build in $TARGET/reproducible. Panic messages and build IDs
+# would otherwise depend on this machine's directories.
+build_reproducibly() (
+  local map rust=() c=() IFS=$'\x1f'
+  export CARGO_TARGET_DIR=$TARGET/reproducible CARGO_INCREMENTAL=0
+  # The last prefix that matches applies.
+  for map in "$(pwd -P)=/holdfast" "${CARGO_HOME:-$HOME/.cargo}=/cargo" "$CARGO_TARGET_DIR=/target" \
+    "$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')"; do
+    rust+=("--remap-path-prefix=$map")
+    c+=("-ffile-prefix-map=$map")
+  done
+  export CARGO_ENCODED_RUSTFLAGS="${rust[*]}" CC_SHELL_ESCAPED_FLAGS=1
+  unset IFS
+  CFLAGS=${c[*]@Q} build_told --release "$@"
+)
+
+# compare_builds [PACKAGE-OPTION...]: packages HEAD twice, with another directory, umask, time zone and locale.
+compare_builds() {
+  local work=$TARGET/comparison build name mask zone locale
+  rm -rf "$work"
+  for build in 'first 022 UTC C' 'second 077 JST-9 C.UTF-8'; do
+    read -r name mask zone locale <<<"$build"
+    (
+      umask "$mask"
+      git -c advice.detachedHead=false clone --quiet . "$work/$name-source"
+      env -u CARGO_TARGET_DIR TZ="$zone" LC_ALL="$locale" "$work/$name-source/scripts/package" --output "$work/$name" "$@"
+    )
+  done
+  diff --recursive "$work"/{first,second} || die "the builds differ; compare the packages in $work with diffoscope"
+  say "both builds gave these packages"
+  (cd "$work/first" && sha256sum -- *.deb)
+  rm -rf "$work"
+}
