@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Prepares and runs the test of the Ansible role. Sourced after common.sh, package.sh and trial.sh, never run.
+# Prepares and runs the tests in tests/ansible. Sourced after common.sh, package.sh and trial.sh, never run.
 
-# try_ansible PROGRAMS
-try_ansible() {
+# try_in_lab PROGRAMS SCRIPT
+try_in_lab() {
   local work=$TARGET/ansible package
   install_packages "${PACKAGE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}" "${BED_PACKAGES[@]}" \
     ansible-core apt-utils gpg gpg-agent jq openssh-client
@@ -12,5 +12,5 @@ try_ansible() {
   make_packages "$1" "$work/packages/old"
   for package in "$work"/packages/old/*.deb; do later_version "$package" "$work/packages/new"; done
   # The namespaces take every process, mount and interface of the test with them when it ends.
-  unshare --net --mount --pid --mount-proc --kill-child tests/ansible/run "$work" "$1"
+  unshare --net --mount --pid --mount-proc --kill-child "tests/ansible/$2" "$work" "$1"
 }

@@ -39,9 +39,12 @@ install_appliance() {
   cp "$package" "$root/holdfast.deb"
   # The link of an earlier image leads nowhere here, and the package would take it for a folder to make.
   rm -rf "$root/etc/holdfast"
+  chroot "$root" systemd-sysusers /usr/share/holdfast/users.conf
   chroot "$root" dpkg --install /holdfast.deb >"$root.log" 2>&1 ||
     { cat "$root.log" >&2; die "the package could not be installed"; }
   rm "$root/holdfast.deb"
+  ! grep -h ^holdfast "$root"/etc/{passwd,group} | grep -v '^[^:]*:x:7[0-9][0-9]:' ||
+    die "these users or groups have no fixed ID: add them to appliance/dist/image/usr/share/holdfast/users.conf"
   # ROOT is reused, and must not keep the key of an earlier build.
   rm -f "$root/usr/share/holdfast/release-keys.gpg"
   [ -z "$keyring" ] || install -m 644 "$keyring" "$root/usr/share/holdfast/release-keys.gpg"

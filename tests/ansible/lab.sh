@@ -48,12 +48,12 @@ stop_lab() {
   find "$CGROUP" -depth -type d -delete
 }
 
-# start_lab ROOT
-start_lab() {
+start_network() {
   local bridge host
   mount -t tmpfs tmpfs /run
   [ -e /sys/fs/cgroup/cgroup.procs ] || mount -t cgroup2 cgroup2 /sys/fs/cgroup
   CGROUP=$(mktemp -d /sys/fs/cgroup/holdfast-ansible.XXXXXX)
+  chmod 755 "$CGROUP"
   trap stop_lab EXIT
   trap 'exit 130' INT TERM HUP
   ip link set lo up
@@ -72,6 +72,14 @@ start_lab() {
       plug "$host" eth1 outside
       plug "$host" eth2 inside
     fi
+  done
+}
+
+# start_lab ROOT
+start_lab() {
+  local host
+  start_network
+  for host in "${!NUMBER[@]}"; do
     boot "$1" "$host" >"$host.console" 2>&1 </dev/null &
     disown
   done

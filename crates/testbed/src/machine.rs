@@ -257,6 +257,22 @@ impl Machine {
         visitor.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
+    /// Checks the user and the capabilities of every thread of the daemon and the guardian, and that
+    /// the daemon lacks the exception for NICs without an IOMMU, because this machine has one.
+    ///
+    /// # Errors
+    /// Fails if one of these checks or the login fails.
+    pub fn check_privileges(&self, testbed: &Testbed) -> Result<(), TestbedError> {
+        let threads = include_str!("../../../scripts/lib/trial-threads.sh");
+        let script = format!(
+            "check() {{\n{threads}}}\n\
+             check holdfastd holdfastd 1400\n\
+             check holdfast-guardian holdfast-guardian 0\n\
+             ! systemctl show --property=CapabilityBoundingSet holdfastd | grep cap_sys_admin >&2"
+        );
+        self.run(testbed, &script).map(drop)
+    }
+
     /// Copies a file to the path `there` on the virtual machine. The copy goes through a second
     /// disk, because the emulated NIC is slow.
     ///

@@ -155,7 +155,8 @@ impl Lab {
         self.wait_for("the machine to be fit", || {
             let active = self.machine.run(&self.setup.testbed, "systemctl is-active holdfastd");
             active.is_ok() && self.fitness().as_deref() == Some("fit")
-        })
+        })?;
+        self.retry(|| self.machine.check_privileges(&self.setup.testbed))
     }
 
     /// Returns the health of the cluster node in the emulated machine, as node 1 reports it.

@@ -93,6 +93,12 @@ fn appliance_image_boots_serves_as_owner_and_fails_over() {
         let status = setup.cluster.run_cli(1, &["cluster", "status"]);
         status.is_ok_and(|status| status["members"][2]["guardian_connected"] == true)
     });
+    machine.check_privileges(&setup.testbed).expect("every thread is confined");
+    let settings = "[ $(stat -c %u /var/lib/holdfast) = 700 ] && nft list chain inet holdfast cluster | grep accept && \
+        setpriv --reuid=holdfastd --regid=holdfastd --clear-groups cat /boot/loader/entries/*";
+    machine
+        .run(&setup.testbed, settings)
+        .expect("a fixed user, a filter and readable boot entries");
     machine.run(&setup.testbed, "systemctl kill -s KILL holdfastd").expect("the daemon runs");
     let proof = "journalctl --no-pager -b -u holdfast-guardian | grep 'holdfastd has exited'";
     wait_until("the guardian's report", STARTUP_TIMEOUT, || {
@@ -168,6 +174,12 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
 
     let bad = bad_release(&setup);
     machine.send(&setup.testbed, &bad, FILE).expect("the release fits on the machine");
+    let setting = "/etc/holdfast/forbid-downgrade";
+    let script = format!(
+        "touch {setting} && ! holdfast system upgrade --force {FILE} 2>&1 && rm {setting} && holdfast system verify {FILE}"
+    );
+    let output = machine.run(&setup.testbed, &script).expect("the downgrade fails");
+    assert!(output.contains("forbids downgrades") && output.contains("warning: "), "{output}");
     hand_over_to_machine(&setup);
     let returned = probes_lost_during(&setup, &prober, || {
         upgrade(&setup, &machine, "holdfast");
