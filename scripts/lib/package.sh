@@ -67,7 +67,7 @@ make_packages_in_system() {
   work=$(system_directory "$version")/packaging
   rm -rf "$work"
   mkdir -p "$work" "$output"
-  [ -z "$programs" ] || cp "$programs"/{holdfastd,holdfast,holdfast-target} "$work"
+  [ -z "$programs" ] || cp "$programs"/{holdfastd,holdfast,holdfast-target,holdfast-witness} "$work"
   in_system "$version" ./scripts/package --output "$work" ${programs:+--programs "$work"} | sed '/^\/.*\.deb$/d'
   rm -f "$output"/holdfast*.deb
   mv "$work"/*.deb "$output/"

@@ -9,6 +9,7 @@ holdfast_if_revision: ""
 
 holdfast_repository: ""
 holdfast_repository_key: ""
+holdfast_member_package: holdfast
 holdfast_version: ""
 holdfast_deb_dir: ""
 holdfast_deb_key: ""

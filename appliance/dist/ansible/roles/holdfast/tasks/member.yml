@@ -3,7 +3,7 @@
 - name: Find the member's package
   ansible.builtin.import_tasks: package.yml
   vars:
-    holdfast_package: holdfast
+    holdfast_package: "{{ holdfast_member_package }}"
 
 # The name ends with "(deleted)" if an upgrade was interrupted between the installation and the restart.
 - name: Find the program that the daemon runs
