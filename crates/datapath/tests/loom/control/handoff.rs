@@ -1,0 +1,1 @@
+../../../src/control/handoff.rs

@@ -1,0 +1,47 @@
+//! Model checks of the handoff and of cipher sharing. `loom` tries the interleavings of a few
+//! threads, and the stale values that the memory model lets their loads return.
+//!
+//! The modules under test are symbolic links to the product's source. In this crate, they import
+//! loom's atomics from `sync`, and packets without contents.
+
+#![allow(dead_code, unreachable_pub, reason = "the models use only a part of the linked source")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a test reports by panicking")]
+
+mod sync;
+
+mod control {
+    pub(crate) mod handoff;
+    pub(crate) mod mutation;
+}
+
+mod nodes {
+    pub(crate) mod classify {
+        pub(crate) type InnerPacket = ();
+    }
+}
+
+mod sharing {
+    mod batch;
+    mod group;
+    mod lane;
+    mod tests;
+}
+
+use loom::thread::{Builder, JoinHandle};
+
+/// The number of preemptions in one execution, unless `LOOM_MAX_PREEMPTIONS` is set. Each further
+/// one multiplies the running time.
+const PREEMPTIONS_MAX: usize = 2;
+/// The stack size of a thread in words. Loom's default is too small for bursts of packets.
+const STACK_WORDS: usize = 1 << 15;
+
+/// Runs `scenario` once for each possible execution.
+fn check(scenario: fn()) {
+    let mut model = loom::model::Builder::new();
+    model.preemption_bound.get_or_insert(PREEMPTIONS_MAX);
+    model.check(move || spawn(scenario).join().unwrap());
+}
+
+fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    Builder::new().stack_size(STACK_WORDS).spawn(body).unwrap()
+}

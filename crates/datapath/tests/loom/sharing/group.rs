@@ -1,0 +1,1 @@
+../../../src/sharing/group.rs
