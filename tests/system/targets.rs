@@ -10,6 +10,8 @@
 
 #[path = "../support/common/mod.rs"]
 mod common;
+#[path = "targets/revoke.rs"]
+mod revoke;
 
 use common::{
     TIMEOUT, TestPlan, TestSetup, allow_ipv6, forged_marked_packet, pinned_to, programs,

@@ -105,6 +105,20 @@ fn connect(a: &mut Member, b: &mut Member) {
 }
 
 #[test]
+fn retiring_a_ca_closes_the_open_connections_of_its_certificates() {
+    let (old, new) = (create_ca(&[1, 2]), create_ca(&[1]));
+    let (mut a, mut b) = pair(old.path());
+    let incoming = |end: &Member| end.transport.incoming.certificates().count();
+    connect(&mut a, &mut b);
+    run_until(&mut [&mut a, &mut b], |ends| incoming(ends[0]) == LANES.len());
+    a.transport.set_credentials(credentials(new.path(), 1));
+    assert!(a.transport.connected(2));
+    a.transport.close_untrusted(clock::now());
+    assert!(!a.transport.connected(2));
+    run_until(&mut [&mut a], |ends| incoming(ends[0]) == 0);
+}
+
+#[test]
 fn member_messages_arrive_in_order_with_the_authenticated_sender() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());

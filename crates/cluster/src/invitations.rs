@@ -299,6 +299,29 @@ mod tests {
     }
 
     #[test]
+    fn revocation_ends_the_invitations_that_the_thief_could_use_and_cannot_be_cancelled() {
+        let mut state = cluster();
+        for (secret, name) in [(1, "web1"), (2, "web2")] {
+            apply(&mut state, secret, 0, create(InvitedRole::Target(name.into())));
+            apply(&mut state, secret, 0, claim(secret));
+        }
+        for (secret, target) in [(1, Some("web1".into())), (2, None)] {
+            assert_eq!(apply(&mut state, secret, 0, claim(secret)), []);
+            let revoked = crate::Revoked { id: 4, target, ..Default::default() };
+            let command = MemberCommand::Revocation(crate::RevocationCommand::Revoke(revoked));
+            state.apply(state.applied() + 1, &Command::Members(command));
+            assert_eq!(
+                apply(&mut state, secret, 0, claim(secret)),
+                refused(InvitationError::Unknown)
+            );
+        }
+        let effects = state.apply(state.applied() + 1, &Command::Members(MemberCommand::Cancel));
+        assert_eq!(effects, [Effect::Refused(Refusal::TooLateToCancel)]);
+        assert!(!state.is_renewal_due(), "the member still receives entries");
+        assert_eq!(State::restore(&state.snapshot()).unwrap(), state);
+    }
+
+    #[test]
     fn invitations_are_limited_in_size_and_number_and_expired_ones_make_room() {
         let mut state = cluster();
         let long = InvitedRole::Target("x".repeat(limits::INVITATION_STEP_BYTES_MAX));

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import membership
 from harness.failure import eventually, expect
 from harness.site import Machine
 from lab import OPERATE, Lab
@@ -54,4 +55,14 @@ def replace_ca(lab: Lab) -> None:
         trusted = machine.run("cat /etc/holdfast*/ca.pem")
         previous = admin.file("lab/authority.old/ca.pem").read_text()
         expect(previous not in trusted, f"{machine.name} still trusts the previous CA")
+    lab.check()
+
+
+def revoke(lab: Lab) -> None:
+    """Revokes member 2, which was lost earlier, and a target, which then joins again under its name."""
+    steps = lab.manual.follow(OPERATE, "Revoke a stolen key")
+    steps.run(lab.owner(), "holdfast cluster revoke")
+    lab.check()
+    steps.run_quoted(lab.owner(), "holdfast cluster revoke --target web1")
+    membership.connect_agents(lab)
     lab.check()

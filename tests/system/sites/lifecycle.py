@@ -81,6 +81,10 @@ def replace(lab: Lab) -> None:
     lab.drill(without_first_link=True)
 
 
+def revoke(lab: Lab) -> None:
+    certificates.revoke(lab)
+
+
 def witness(lab: Lab) -> None:
     """Leaves members 5 and 6, and the witness 7."""
     membership.add_witness(lab, 7)
@@ -138,6 +142,7 @@ PARTS: list[Part] = [
     renew,
     upgrade,
     replace,
+    revoke,
     witness,
     renumber,
     shrink,
@@ -147,6 +152,7 @@ PARTS: list[Part] = [
 ]
 NEEDS: dict[Part, list[Part]] = {
     **{part: [grow] for part in (maintain, renew, upgrade, replace)},
+    revoke: [replace],
     witness: [replace],
     renumber: [witness],
     shrink: [witness],

@@ -49,6 +49,20 @@ fn failover_of_tunnels_with_only_keepalives_resumes_bgp_at_once_and_sends_no_upd
 }
 
 #[test]
+fn revoking_the_owner_rekeys_the_tunnels_and_keeps_their_bgp_sessions() {
+    let mut site = usual();
+    site.run(1_200);
+    let (lost, spi) = (owner(&site.world), site.world.peers()[A].sending());
+    site.world.allow_exit(lost);
+    let revocation = holdfast_cluster::Revoked { id: lost.0, ..Default::default() };
+    site.world.ask(lost, OperatorRequest::Revoke { revocation, force: false });
+    site.wait("a rekey", |site| site.world.peers()[A].sending() != spi);
+    site.run(HOLD_MS + 200);
+    assert_eq!((site.state().exposed_ike_sas(), site.route(0)), (0, Some(A)));
+    site.assert_resets([0; 3]);
+}
+
+#[test]
 fn routes_that_change_during_switchovers_and_failovers_all_reach_the_inside_router() {
     let mut site = usual();
     for round in 0..4 {

@@ -93,11 +93,11 @@ fn revoking_an_owner_or_a_standby_renews_the_secret_and_all_sas_without_an_outag
         let mut world = settled(setup);
         let (first, standby, since) = (owner(&world), standbys(&world)[0], world.now());
         let (at, lost) = if is_owner { (standby, first) } else { (first, standby) };
-        let known = Known::of(state(&world, lost));
+        let stolen = state(&world, lost).clone();
         revoke(&mut world, at, lost, false).unwrap();
-        known.outlast(&mut world, at);
+        Known::of(&stolen).outlast(&mut world, at);
         assert!(state(&world, at).membership().is_retired(lost));
-        assert_ne!(state(&world, at).mark_secret(), state(&world, lost).mark_secret());
+        assert_ne!(state(&world, at).mark_secret(), stolen.mark_secret());
         assert!(world.peers().iter().all(|it| it.longest_silence_ms(since, world.now()) < 60));
 
         let before = state(&world, at).clone();
@@ -112,7 +112,7 @@ fn revoking_an_owner_or_a_standby_renews_the_secret_and_all_sas_without_an_outag
 
 #[test]
 fn rekeys_after_a_revocation_continue_after_a_failover_and_on_a_member_that_was_down() {
-    for moment_us in moments(150_000, 9_000) {
+    for moment_us in moments(150_000, 19_000) {
         let mut world =
             settled(Setup { members: 5, peers: 8, seed: moment_us, ..Setup::default() });
         let (first, others) = (owner(&world), standbys(&world));
