@@ -1,5 +1,6 @@
 //! Tests of the algorithms against published vectors and independent implementations.
 
+mod kernels;
 mod known_answers;
 mod nist;
 pub(crate) mod oracle;

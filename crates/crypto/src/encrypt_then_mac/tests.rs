@@ -13,7 +13,7 @@ fn available() -> impl Iterator<Item = Level> {
 }
 
 /// Returns the AES-CBC and HMAC key as it would be on a CPU without SHA-NI.
-fn without_sha(mut key: EtmKey) -> EtmKey {
+pub(crate) fn without_sha(mut key: EtmKey) -> EtmKey {
     #[cfg(target_arch = "x86_64")]
     if let Keys::Vectors(keys) = &mut key.keys {
         keys.forget_sha();

@@ -2,7 +2,10 @@
 //! section 8 and RFC 8031 appendix A (key exchange). The expected values for the MODP groups and
 //! HMAC-SHA1 were computed with other implementations.
 
-use crate::{CbcKey, Group, IntegrityAlgorithm, PrfAlgorithm, PrivateKey};
+use super::kernels;
+use crate::{
+    AeadAlgorithm, AeadKey, CbcKey, Group, IntegrityAlgorithm, Level, PrfAlgorithm, PrivateKey,
+};
 
 fn from_hex(hex: &str) -> Vec<u8> {
     hex::decode(hex).expect("a vector is hexadecimal")
@@ -289,6 +292,8 @@ fn integrity_algorithms_match_known_answers() {
         assert_eq!(key.len(), algorithm.key_len());
         assert_eq!(prf.prf(&key, &[&data]).as_bytes(), from_hex(whole));
         assert_eq!(algorithm.sign(&key, &[&data]), icv);
+        #[cfg(target_arch = "x86_64")]
+        kernels::check_hmac(*algorithm, &key, &data, &icv);
         assert_eq!(algorithm.verify(&key, &[&data], &icv), Ok(()));
         assert!(algorithm.verify(&key, &[&data], &from_hex(whole)).is_err(), "not truncated");
         assert!(algorithm.verify(&key, &[&data, b"x"], &icv).is_err());
@@ -340,6 +345,7 @@ fn aes_cbc_matches_rfc_3602_vectors() {
         ),
     ];
     for (key, iv, plain, cipher) in cases {
+        kernels::check_cbc(&from_hex(key), &from_hex(iv), &plain, &from_hex(cipher));
         let key = CbcKey::new(&from_hex(key)).expect("16 bytes");
         let iv = from_hex(iv).try_into().expect("16 bytes");
         let mut data = plain.clone();
@@ -365,6 +371,22 @@ fn aes_cbc_rejects_partial_blocks_and_invalid_key_lengths() {
         assert_eq!(&blocks, b"two blocks of text, in the clear");
     }
     assert!(CbcKey::new(&[0; 17]).is_err());
+}
+
+/// The ESP packet of RFC 7634, appendix A.
+#[test]
+fn chacha20_poly1305_matches_rfc_7634_vector() {
+    let sealed = &from_hex(
+        "24039428b97f417e3c13753a4f05087b67c352e6a7fab1b982d466ef407ae5c614ee8099d52844eb61aa95df\
+         ab4c02f72aa71e7c4c4f64c9befe2facc638e8f3cbec163fac469b502773f6fb94e664da9165b82829f641e0",
+    );
+    let (algorithm, key) = (AeadAlgorithm::ChaCha20Poly1305, &Vec::from_iter(0x80..0xA0));
+    let nonce = from_hex("a0a1a2a31011121314151617").try_into().expect("12 bytes");
+    let tag = from_hex("76aaa8266b7fb0f7b11b369907e1ad43").try_into().expect("16 bytes");
+    let (aad, mut plain) = (&from_hex("0102030400000005"), sealed.clone());
+    let oracle = AeadKey::with_level(Level::Portable, algorithm, key).expect("a key");
+    oracle.open_one(&nonce, aad, &mut plain, &tag).expect("authentic");
+    kernels::AeadVector { algorithm, key, nonce, aad, plain: Some(&plain), sealed, tag }.check();
 }
 
 struct Exchange {
