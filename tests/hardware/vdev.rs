@@ -8,7 +8,7 @@
 //!   net_af_xdp     both ends of a veth pair      the memory that the kernel may use
 //!   net_tap        an interface of the kernel    the queue on which replies arrive
 //! ```
-#![cfg(dpdk)]
+#![cfg(any(dpdk, asan))]
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -18,7 +18,6 @@
 )]
 
 use arrayvec::ArrayVec;
-use holdfast::config::{self, packet_memory::Demand};
 use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, EalConfig, EspRule, Hugepages, MacFilters, Mbuf, Mempool,
     MempoolOptions, Port, PortOptions, QueuePair, RegisteredThread, Started,
@@ -458,11 +457,7 @@ fn send_every_buffer_through_af_xdp(test: &str, hugepages: Hugepages) {
         let eal = Eal::start(&EalConfig { hugepages, ..EalConfig::new(parsed, "vdev-test") });
         let eal = eal.unwrap();
         println!("hugepages: {}", eal.has_hugepages());
-        let ([a, b], dpdk) = (devices.map(|it| config::Port::new(it, 1)), config::Dpdk::default());
-        let demand = Demand::new([&a, &b], None, &dpdk).unwrap();
-        let free_mb = if eal.has_hugepages() { 64 } else { 0 };
-        let options = demand.layout(&demand.allocate(Path::new("/nowhere"), |_| free_mb)).pool;
-        let options = MempoolOptions { thread_cache: 0, ..options };
+        let options = MempoolOptions { thread_cache: 0, ..af_xdp_pool(eal, devices) };
         let pool = Mempool::new(eal, "pool", &options).unwrap();
         let (_a_port, mut a) = started(eal, "net_af_xdp0", pool);
         let (_b_port, mut b) = started(eal, "net_af_xdp1", pool);
@@ -475,6 +470,22 @@ fn send_every_buffer_through_af_xdp(test: &str, hugepages: Hugepages) {
         let jumbo = MempoolOptions { data_room_bytes: 4_096, ..options };
         assert_eq!(Mempool::new(eal, "jumbo", &jumbo).err(), Some(DpdkError::FrameExceedsPage));
     });
+}
+
+/// Returns the pool that the daemon would create for two AF_XDP ports.
+#[cfg(not(asan))]
+fn af_xdp_pool(eal: Eal, devices: [&str; 2]) -> MempoolOptions {
+    use holdfast::config::{self, packet_memory::Demand};
+    let ([a, b], dpdk) = (devices.map(|it| config::Port::new(it, 1)), config::Dpdk::default());
+    let demand = Demand::new([&a, &b], None, &dpdk).unwrap();
+    let free_mb = if eal.has_hugepages() { 64 } else { 0 };
+    demand.layout(&demand.allocate(Path::new("/nowhere"), |_| free_mb)).pool
+}
+
+/// Returns a pool for two AF_XDP ports. The sanitizer's build does not include the daemon.
+#[cfg(asan)]
+fn af_xdp_pool(_: Eal, _: [&str; 2]) -> MempoolOptions {
+    MempoolOptions { buffers: 12_287, fills_pages: true, ..MempoolOptions::default() }
 }
 
 /// The neighbour of the worker that decrypts a request has the SA for the reply.
