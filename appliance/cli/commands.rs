@@ -316,6 +316,7 @@ impl Arguments {
             Command::Cluster(ClusterCommand::Renew(_)) => "certificates_renew",
             Command::System(SystemCommand::Upgrade { .. }) => "system_upgrade",
             Command::System(SystemCommand::Rollback { .. }) => "system_rollback",
+            Command::Store(store::StoreCommand::RotateKey { .. }) => "seal_key_rotate",
             _ => return self.cover(words, screen, run_service),
         };
         super::audit::audited(action, || self.cover(words, screen, run_service))

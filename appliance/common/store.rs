@@ -4,7 +4,8 @@
 //! ```text
 //!   data_dir/  lock          held while a daemon runs
 //!              incarnation   the boot counter, incremented and synced at startup
-//!              seal.key      256 random bits, 0600; needed to decrypt the log
+//!              seal.key      256 random bits, 0600; needed to decrypt the log, see `seal`
+//!              recipient.key this member's private seed, encrypted under seal.key
 //!              promise       the duration of this member's vote promises, see `vote_promise`
 //!              member        the member and cluster that own this directory
 //!              CACHEDIR.TAG  tells backup programs to skip this directory
@@ -27,21 +28,24 @@
 //!   owner switches over and exits. A member that forgets its promises must not vote.
 
 mod files;
+mod seal;
 mod thread;
 pub mod vote_promise;
 
+pub use seal::request_rotation;
 pub use thread::{DiskMetrics, StorageReport, StorageThread};
 
 use crate::common::durable;
 use crate::common::socket_access::create_private_dir;
 use crate::config::files::{BULK_BYTES_MAX, STATE_BYTES_MAX, read_plain, read_text};
 use files::Files;
-use holdfast_cluster::State;
+use holdfast_cluster::{RecipientKey, State};
 use holdfast_replica::wal::{
     NamedBytes, Recovery, TornTail, WalError, WalKey, WalWriter, is_wal_file, recover,
 };
 use holdfast_replica::{Config, Recovered, ReplicaError, WriteBatch};
 use rustix::fs::{FlockOperation, flock};
+use seal::SealKeys;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -54,9 +58,12 @@ use zeroize::Zeroizing;
 const REPLACE_MEMBER_HINT: &str = "replace this member with a new member that has a new ID (`holdfast cluster replace`); the \
     other members keep running meanwhile";
 
+const CREDENTIAL_HINT: &str = "If you changed the credential seal.key, also pass the old one as seal.key.previous; otherwise the log is lost. ";
+
 const LOCK: &str = "lock";
 const INCARNATION: &str = "incarnation";
 const SEAL_KEY: &str = "seal.key";
+const RECIPIENT_KEY: &str = "recipient.key";
 const MEMBER: &str = "member";
 
 /// The name and content of the tag file whose signature tells backup programs to skip the
@@ -119,7 +126,8 @@ pub enum StoreError {
     },
     /// The replicated log in the data directory is corrupt or cannot be used.
     #[error(
-        "cannot use the replicated log in {folder}: {source}; nothing was changed. To recover, {REPLACE_MEMBER_HINT}"
+        "cannot use the replicated log in {folder}: {source}; nothing was changed. {}To recover, {REPLACE_MEMBER_HINT}",
+        if matches!(source, WalError::DecryptionFailed { .. }) { CREDENTIAL_HINT } else { "" }
     )]
     Log {
         /// The data directory, which holds the member's replicated log.
@@ -168,18 +176,25 @@ impl Store {
     /// # Errors
     /// Returns a [`StoreError`] if the directory is unusable. A refused log is left unchanged.
     pub fn open(dir: &Path, member: &str) -> Result<Self, StoreError> {
+        Self::open_with(dir, member, seal::credentials().as_deref())
+    }
+
+    fn open_with(dir: &Path, member: &str, credentials: Option<&Path>) -> Result<Self, StoreError> {
         create_private_dir(dir).map_err(StoreError::io(dir))?;
         let lock = lock(dir)?;
         remove_unfinished(dir)?;
         claim_directory(dir, member)?;
         let logs = log_files(dir)?;
         let incarnation = increment_incarnation(dir, !logs.is_empty())?;
-        let key = seal_key(dir, !logs.is_empty())?;
-        let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
+        let keys = SealKeys::load(dir, credentials, !logs.is_empty())?;
+        let mut recovery = read_log(dir, &keys.wal_key(), &logs)?;
+        keys.save()?;
+        recovery.recovered.recipient_key = Some(RecipientKey::new(&*keys.seal_recipient_seed()?));
         let mut files = Files::open(dir).map_err(StoreError::io(dir))?;
-        let (writer, begin) = WalWriter::start(WalKey::new(&key), *random()?, &recovery)
+        let (writer, begin) = WalWriter::start(keys.wal_key(), *random()?, &recovery)
             .map_err(|source| StoreError::Log { folder: dir.to_owned(), source })?;
         files.execute(begin).map_err(StoreError::io(dir))?;
+        keys.retire_previous()?;
         let Recovery { recovered, torn_tail, .. } = recovery;
         Ok(Self { incarnation, recovered, torn_tail, writer, files, lock })
     }
@@ -226,8 +241,8 @@ pub fn check(dir: &Path) -> Result<CheckReport, StoreError> {
         let (files, snapshot_index, entries) = (0, 0, 0);
         return Ok(CheckReport { incarnation, files, snapshot_index, entries, torn_tail: None });
     }
-    let key = seal_key(dir, true)?;
-    let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
+    let keys = SealKeys::load(dir, seal::credentials().as_deref(), true)?;
+    let recovery = read_log(dir, &keys.wal_key(), &logs)?;
     Ok(CheckReport {
         incarnation,
         files: logs.len(),
@@ -266,8 +281,9 @@ pub fn force_quorum(dir: &Path, config: &Config) -> Result<ForcedQuorum, StoreEr
         let remedy = "set `data_dir` to the data directory of the surviving member";
         return Err(StoreError::Unusable { path, what, remedy });
     }
-    let key = seal_key(dir, true)?;
-    let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
+    let keys = SealKeys::load(dir, seal::credentials().as_deref(), true)?;
+    let mut recovery = read_log(dir, &keys.wal_key(), &logs)?;
+    recovery.recovered.recipient_key = keys.recipient_seed()?.map(|seed| RecipientKey::new(&seed));
     let checkpoint = holdfast_replica::force_quorum(config, &recovery.recovered)
         .map_err(|source| StoreError::Force { folder: dir.to_owned(), source })?;
     let state = State::restore(&checkpoint.snapshot.data).map_err(|error| {
@@ -282,7 +298,7 @@ pub fn force_quorum(dir: &Path, config: &Config) -> Result<ForcedQuorum, StoreEr
     };
     let refused = |source| StoreError::Log { folder: dir.to_owned(), source };
     let (mut writer, mut steps) =
-        WalWriter::start(WalKey::new(&key), *random()?, &recovery).map_err(refused)?;
+        WalWriter::start(keys.wal_key(), *random()?, &recovery).map_err(refused)?;
     let batch = WriteBatch {
         number: 1,
         must_sync: true,
@@ -292,6 +308,7 @@ pub fn force_quorum(dir: &Path, config: &Config) -> Result<ForcedQuorum, StoreEr
     };
     steps.extend(writer.write(&batch).map_err(refused)?);
     let mut files = Files::open(dir).map_err(StoreError::io(dir))?;
+    keys.save()?;
     files.execute(steps).map_err(StoreError::io(dir))?;
     drop(lock);
     Ok(forced)
@@ -324,7 +341,7 @@ fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
         let path = entry.map_err(StoreError::io(dir))?.path();
         let name =
             path.file_name().and_then(|name| name.to_str()?.strip_suffix(files::TEMPORARY_SUFFIX));
-        let others = [INCARNATION, SEAL_KEY, MEMBER, CACHE_TAG.0];
+        let others = [INCARNATION, SEAL_KEY, RECIPIENT_KEY, MEMBER, CACHE_TAG.0];
         if name.is_some_and(|name| is_wal_file(name) || others.contains(&name)) {
             fs::remove_file(&path).map_err(StoreError::io(&path))?;
         }
@@ -406,25 +423,6 @@ fn increment_incarnation(dir: &Path, log_exists: bool) -> Result<u64, StoreError
     let incarnation = earlier.unwrap_or(0).saturating_add(1);
     write_durably(dir, INCARNATION, format!("{incarnation}\n").as_bytes())?;
     Ok(incarnation)
-}
-
-fn seal_key(dir: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreError> {
-    let path = dir.join(SEAL_KEY);
-    let bytes = match read_plain(&path, STATE_BYTES_MAX) {
-        Ok(bytes) => Zeroizing::new(bytes),
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !log_exists => {
-            let key = random()?;
-            write_durably(dir, SEAL_KEY, &*key)?;
-            return Ok(key);
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let what = "the key that decrypts the replicated log is missing";
-            return Err(StoreError::damaged(path, what));
-        }
-        Err(source) => return Err(StoreError::Io { path, source }),
-    };
-    let key = <[u8; 32]>::try_from(bytes.as_slice()).map(Zeroizing::new);
-    key.map_err(|_| StoreError::damaged(path, "the key file is corrupt (expected 32 bytes)"))
 }
 
 /// Writes a file so that a crash leaves either the old content or the new.

@@ -60,7 +60,7 @@ impl Command {
             )
             | Self::Config(Config::Check { .. } | Config::Import(_))
             | Self::Target(Target::Certificate(_))
-            | Self::Store(Store::Check { .. })
+            | Self::Store(Store::Check { .. } | Store::RotateKey { .. })
             | Self::Sessions(_)
             | Self::Init(_)
             | Self::Join(_)

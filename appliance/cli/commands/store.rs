@@ -1,4 +1,4 @@
-//! `holdfast store`: lists the replicated SA records, and checks the Raft log on disk.
+//! `holdfast store`: lists the replicated SA records, and maintains the Raft log on disk.
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
@@ -36,6 +36,13 @@ pub(super) enum StoreCommand {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
+    /// Replace the key that encrypts this member's Raft log (seal.key) at the daemon's next start.
+    #[command(after_help = examples!["holdfast store rotate-key /var/lib/holdfast"])]
+    RotateKey {
+        /// The member's data directory.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -58,14 +65,29 @@ pub(super) fn run(
         StoreCommand::List(arguments) => arguments
             .view
             .show(screen, |width| shards.each(|_, socket| list(socket, &arguments, width))),
-        StoreCommand::Check { folder } => {
-            let all = (0..SHARDS_MAX).map(|shard| (shard, data_dir_of(&folder, shard)));
-            let wanted = all.filter(|(shard, directory)| {
-                selected.map_or_else(|| *shard == 0 || directory.exists(), |it| it == *shard)
-            });
-            combine(wanted.map(|(shard, directory)| (shard, check_store(&directory))).collect())
-        }
+        StoreCommand::Check { folder } => each_directory(&folder, selected, check_store),
+        StoreCommand::RotateKey { folder } => each_directory(&folder, selected, rotate_key),
     }
+}
+
+/// Runs `command` for the data directory of the selected shard, or of every shard.
+fn each_directory(base: &Path, selected: Option<u8>, command: fn(&Path) -> Outcome) -> Outcome {
+    let all = (0..SHARDS_MAX).map(|shard| (shard, data_dir_of(base, shard)));
+    let wanted = all.filter(|(shard, directory)| {
+        selected.map_or_else(|| *shard == 0 || directory.exists(), |it| it == *shard)
+    });
+    combine(wanted.map(|(shard, directory)| (shard, command(&directory))).collect())
+}
+
+fn rotate_key(directory: &Path) -> Outcome {
+    store::as_owner(directory, || store::request_rotation(directory)).map_err(|error| {
+        Fault::failure(error, "check the path, and run the command as root; to rotate a systemd credential, see docs/security.md")
+    })?;
+    let text = format!(
+        "{}: restart the daemon now. It then encrypts the Raft log under a new key, and deletes the old key.",
+        directory.display()
+    );
+    Answer::new(text, &json!({ "folder": directory }))
 }
 
 fn list(socket: &Path, arguments: &StoreListArguments, width: Width) -> Outcome {

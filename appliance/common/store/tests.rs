@@ -1,3 +1,5 @@
+mod rotation;
+
 use super::*;
 use bytes::Bytes;
 use holdfast_cluster::{Command, State};
@@ -275,9 +277,9 @@ fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
 
 /// Returns the content of the Raft log on disk, decrypted with the key from the data directory.
 fn opened(dir: &Path) -> Vec<u8> {
-    let key = seal_key(dir, true).unwrap();
+    let key = SealKeys::load(dir, None, true).unwrap().wal_key();
     let names = log_files(dir).unwrap();
-    let recovered = read_log(dir, &WalKey::new(&key), &names).unwrap().recovered;
+    let recovered = read_log(dir, &key, &names).unwrap().recovered;
     let mut bytes: Vec<u8> =
         recovered.snapshot.map(|snapshot| snapshot.data.to_vec()).unwrap_or_default();
     recovered.entries.iter().for_each(|entry| bytes.extend_from_slice(&entry.data));

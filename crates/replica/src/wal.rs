@@ -38,14 +38,30 @@ use holdfast_crypto::aead::AeadKey;
 pub const SEGMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The member-local key that encrypts the log and the snapshots. It is zeroized on drop.
-pub struct WalKey(AeadKey);
+pub struct WalKey(AeadKey, Vec<Self>);
 
 impl WalKey {
     /// Creates the write-ahead log's encryption key from 256 bits, which must be random and must
     /// not be used for anything else.
     #[must_use]
     pub fn new(key: &[u8; 32]) -> Self {
-        Self(AeadKey::aes_256(key))
+        Self(AeadKey::aes_256(key), Vec::new())
+    }
+
+    /// Adds a key that this key replaces. [`recover()`] accepts each file under either key, so a
+    /// rotation may be interrupted anywhere, and [`WalWriter::start`] encrypts all files again.
+    #[must_use]
+    pub fn replacing(mut self, previous: &[u8; 32]) -> Self {
+        self.1.push(Self::new(previous));
+        self
+    }
+
+    /// Decodes a file with this key, or else with one of the keys that it replaces.
+    fn decode<T>(&self, decode: impl Fn(&Self) -> Result<T, WalError>) -> Result<T, WalError> {
+        self.1.iter().fold(decode(self), |result, previous| match result {
+            Err(WalError::DecryptionFailed { .. }) => decode(previous),
+            result => result,
+        })
     }
 }
 

@@ -70,7 +70,8 @@ pub fn recover(key: &WalKey, files: &[NamedBytes<'_>]) -> Result<Recovery, WalEr
     if begin.0 > 0 {
         let name = snapshot_name(begin.0);
         let bytes = snapshots.get(&begin.0).ok_or(WalError::Missing(name))?;
-        recovery.recovered.snapshot = Some(snapshot_file::decode(key, begin.0, begin.1, bytes)?);
+        recovery.recovered.snapshot =
+            Some(key.decode(|key| snapshot_file::decode(key, begin.0, begin.1, bytes))?);
     }
     Ok(recovery)
 }
@@ -98,7 +99,7 @@ fn choose_segments(
             note_torn(torn, name, 0, bytes.len());
             continue;
         }
-        let scan = scan(&name, bytes, key)?;
+        let scan = key.decode(|key| scan(&name, bytes, key))?;
         check_neighbour(&name, *number, &scan, chosen.last())?;
         if let Some(offset) = scan.broken_at {
             if !last || scan.has_later_header {

@@ -74,7 +74,7 @@ impl WalWriter {
     /// # Errors
     /// Returns [`WalError::TooLarge`] if a record does not fit the format.
     pub fn start(
-        key: WalKey,
+        mut key: WalKey,
         seed: [u8; 32],
         recovery: &Recovery,
     ) -> Result<(Self, Vec<FileOp>), WalError> {
@@ -88,6 +88,7 @@ impl WalWriter {
             kind: SegmentKind::Checkpoint,
         };
         let segment = SegmentWriter::begin(header, &mut bytes);
+        let is_new_key = !std::mem::take(&mut key.1).is_empty();
         let (key, files) = (Arc::new(key), recovery.files.clone());
         let mut writer = Self { key, entropy, segment, files };
         let snapshot = recovered.snapshot.as_ref();
@@ -95,6 +96,9 @@ impl WalWriter {
         let keep = snapshot.map(|image| snapshot_name(image.index));
         let mut ops = vec![FileOp::Create { name: segment_name(recovery.next_segment), bytes }];
         ops.extend(writer.retire_files(keep));
+        if let Some(image) = snapshot.filter(|_| is_new_key) {
+            ops.push(writer.snapshot_task(image)?.seal()?);
+        }
         Ok((writer, ops))
     }
 
