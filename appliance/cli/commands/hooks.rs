@@ -13,6 +13,7 @@ mod queue;
 mod runner;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod watch;
 
 use crate::cli::answer::{Answer, Fault, Outcome};

@@ -1,7 +1,7 @@
 //! Starts and kills the processes of hook scripts, as each script's event queue decides.
 
 use super::queue::{Lane, Queue, ownership};
-use super::{log, programs, start, watch};
+use super::{log, programs, start, trust, watch};
 use crate::cli::commands::events::object;
 use crate::common::clock;
 use crate::common::plural::counted;
@@ -112,6 +112,8 @@ struct Hook {
     queue: Queue,
     running: BTreeMap<Lane, Running>,
     is_removed: bool,
+    /// The reason why the hook may not run, which is reported before any event needs the hook.
+    refusal: Option<String>,
 }
 
 /// The runner that starts and kills the hook scripts of one directory as the daemon's events
@@ -278,6 +280,8 @@ impl Runner {
     fn review(&mut self) {
         self.read_directory();
         for (program, hook) in &mut self.hooks {
+            let refusal = trust::check(program).err().filter(|it| it.kind() != ErrorKind::NotFound);
+            hook.refusal = refusal.map(|it| it.to_string());
             let skipped = hook.queue.take_skipped();
             if skipped > 0 {
                 log(&format!(
@@ -292,6 +296,12 @@ impl Runner {
     fn problems(&self) -> Vec<Problem> {
         let problem = |(program, hook): (&PathBuf, &Hook)| {
             let name = program.file_name()?.display();
+            if let Some(refusal) = &hook.refusal {
+                return Some(Problem {
+                    what: format!("hook {name} is refused: {refusal}"),
+                    next_action: "check the hook's content, then run `chown -h root` and `chmod go-w` on that path".to_owned(),
+                });
+            }
             Some(Problem {
                 what: format!("hook {name} fails: {}", hook.queue.failure()?),
                 next_action:
@@ -304,12 +314,13 @@ impl Runner {
 
     fn address_hook(&self) -> Option<AddressHookReport> {
         let hooks = self.hooks.iter().filter(|(path, it)| moves_addresses(path) && !it.is_removed);
+        let is_refused = hooks.clone().any(|(_, hook)| hook.refusal.is_some());
         let queues: Vec<_> = hooks.map(|(_, hook)| &hook.queue).collect();
         let owned = self.role.as_deref().filter(|role| ownership(role) == Some(true));
         let moved = owned.filter(|_| queues.iter().all(|it| it.is_settled()));
         let addresses = field(&self.state, "floating_addresses").split_whitespace();
         (!queues.is_empty()).then(|| AddressHookReport {
-            is_failing: queues.iter().any(|it| it.failure().is_some()),
+            is_failing: is_refused || queues.iter().any(|it| it.failure().is_some()),
             moved_in_epoch: moved.map(|role| role.epoch),
             addresses: addresses.map(str::to_owned).collect(),
         })
@@ -340,6 +351,7 @@ fn spawn(
     lane: Lane,
     inbox: &Sender<Message>,
 ) -> io::Result<Child> {
+    trust::check(program)?;
     let role = ownership(event).map_or("", |owns| if owns { "owner" } else { "standby" });
     let mut child = Command::new(program)
         .env("HOLDFAST_EVENT", &event.event)

@@ -147,7 +147,11 @@ fn hooks_get_the_current_role_if_a_role_change_event_was_lost() {
 fn program(directory: &Path, name: &str, text: &str) {
     let path = directory.join(name);
     fs::write(&path, format!("#!/bin/sh\n{text}\n")).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    chmod(&path, 0o755);
+}
+
+fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
 #[test]
@@ -176,6 +180,7 @@ impl Rig {
     fn start(hooks: &[(&str, &str)], limit_s: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let (path, socket) = (directory.path(), directory.path().join("socket"));
+        chmod(path, 0o700);
         rustix::fs::mkfifoat(rustix::fs::CWD, path.join("pipe"), rustix::fs::Mode::RWXU).unwrap();
         for (name, text) in hooks {
             program(path, name, &format!("cd {}\n{text}", path.display()));
@@ -354,4 +359,50 @@ fn hook_script_for_a_previous_role_can_clean_up_before_it_is_killed() {
     assert_eq!(lines.recv_timeout(TIMEOUT).unwrap(), "locked");
     rig.emit(&["ownership_lost"]);
     assert_eq!(lines.recv_timeout(TIMEOUT).unwrap(), "unlocked");
+}
+
+#[test]
+fn hook_is_refused_if_others_can_replace_it_or_a_link_or_directory_on_the_way() {
+    use std::os::unix::fs::{lchown, symlink};
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name);
+    for name in ["", "hooks", "links", "real"] {
+        fs::create_dir_all(at(name)).unwrap();
+        chmod(&at(name), 0o1777);
+    }
+    program(&at("real"), "x", "");
+    symlink("../links/x", at("hooks/x")).unwrap();
+    symlink(at("real/x"), at("links/x")).unwrap();
+    let refusal = || trust::check(&at("hooks/x")).err().map(|it| it.to_string());
+    assert_eq!(refusal(), None);
+    for (name, mode) in [("hooks", 0o757), ("links", 0o775), ("real", 0o777), ("real/x", 0o1775)] {
+        chmod(&at(name), mode);
+        assert!(refusal().unwrap().contains(&format!("{name} is writable")));
+        chmod(&at(name), 0o755);
+    }
+    // Only root can give a file away.
+    if rustix::process::geteuid().is_root() {
+        for name in ["hooks", "links/x", "real", "real/x"] {
+            lchown(at(name), Some(7), None).unwrap();
+            assert!(refusal().unwrap().ends_with(&format!("{name} belongs to user ID 7")));
+            lchown(at(name), Some(0), None).unwrap();
+        }
+    }
+    symlink("loop", at("loop")).unwrap();
+    assert!(trust::check(&at("loop")).is_err());
+}
+
+#[test]
+fn writable_hook_is_reported_and_runs_only_after_its_mode_is_corrected() {
+    let script = r#"[ "$HOLDFAST_ROLE" != owner ] || stat -c %a "$0" >pipe"#;
+    let rig = Rig::start(&[("move-address", script)], 3_600);
+    let (hook, lines) = (rig.directory.path().join("move-address"), rig.read_pipe());
+    chmod(&hook, 0o777);
+    rig.emit(&["ownership_taken"]);
+    let mut reports =
+        std::iter::repeat_with(|| rig.reports.recv_timeout(TIMEOUT).unwrap()).take(20);
+    let report = reports.find(|it| it.problems.iter().any(|it| it.what.contains("is refused")));
+    assert!(report.unwrap().address_hook.unwrap().is_failing);
+    chmod(&hook, 0o755);
+    assert_eq!(lines.recv_timeout(TIMEOUT).unwrap(), "755");
 }
