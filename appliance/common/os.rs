@@ -6,7 +6,9 @@
 use holdfast_packet::MacAddr;
 use memmap2::{Mmap, MmapMut};
 use rustix::mm::{MlockAllFlags, mlockall};
-use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
+use rustix::process::{
+    DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
+};
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 use socket2::{MsgHdr, SockAddr, SockRef};
 use std::fs::File;
@@ -330,15 +332,28 @@ pub fn forbid_core_dumps() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
+/// The notice by which a daemon reports that [`lock_memory`] failed.
+pub(crate) const MEMORY_NOT_LOCKED: &str =
+    "the daemon cannot lock its memory, so keys may be written to swap";
+
 /// Locks each page of the process into RAM once it is touched. Swapping would write keys to disk,
 /// and the lease could expire while the controller waits for a page.
 ///
 /// # Errors
-/// Usually fails because the process lacks `CAP_IPC_LOCK` or cannot raise its locked-memory limit.
+/// Usually fails because the process lacks `CAP_IPC_LOCK` and cannot raise its locked-memory limit.
 pub fn lock_memory() -> io::Result<()> {
-    // Remove the limit first, or allocations would fail once it is reached.
-    setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None })?;
-    Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
+    // Under a finite limit, allocations would fail once it is reached. A limit of 0 makes the
+    // kernel refuse the lock, unless `CAP_IPC_LOCK` exempts the process from all limits.
+    let limit = getrlimit(Resource::Memlock);
+    let is_limited = setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None }).is_err();
+    if is_limited {
+        setrlimit(Resource::Memlock, Rlimit { current: Some(0), ..limit })?;
+    }
+    let locked = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
+    if is_limited {
+        setrlimit(Resource::Memlock, limit)?;
+    }
+    Ok(locked?)
 }
 
 /// A limit on the capabilities of this process's threads. A thread can change only its own, and

@@ -168,6 +168,8 @@ pub struct Parts {
     pub invitations: crate::daemon::invitations::InvitationServer,
     /// The threads that write audit records and VPN session records to the journal.
     pub records: crate::daemon::records::RecordWriters,
+    /// Whether the process's memory is protected from swapping.
+    pub is_memory_locked: bool,
     /// The handle to the thread that writes the replicated log to disk.
     pub storage: StorageThread,
     /// The packet-processing worker threads.

@@ -3,7 +3,7 @@
 use crate::common::guardian_files::{CredentialPaths, GuardianHandle};
 use crate::common::life_locks::LifeLocks;
 use crate::common::log::{self, Control};
-use crate::common::os::lock_memory;
+use crate::common::os::{MEMORY_NOT_LOCKED, lock_memory};
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::replica::replica_config;
 use crate::common::socket_access::create_private_dir;
@@ -99,9 +99,7 @@ pub(super) fn run(
 ) -> Result<(), DaemonError> {
     choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
         .map_err(DaemonError::SelfTest)?;
-    if let Err(error) = lock_memory() {
-        log::info!(%error, "cannot lock memory; keys may be written to swap, and swapping may delay heartbeats");
-    }
+    let locked = lock_memory().inspect_err(|error| log::warn!(%error, "{MEMORY_NOT_LOCKED}"));
     vacate_worker_cpus(&config.worker_cpus);
     if config.shard > 0 {
         new_shard::check_file(&config, path)?;
@@ -125,7 +123,7 @@ pub(super) fn run(
         );
     }
     let shared = StartupConfig::of(config, path, &store)?;
-    let parts = assemble(shared, store, credentials, log, start)?;
+    let parts = assemble(shared, store, credentials, log, start, locked.is_ok())?;
     Controller::new(parts).map_err(io("cannot start the controller thread"))?.run()?;
     log::info!("holdfastd stopped");
     Ok(())
@@ -224,6 +222,7 @@ fn assemble(
     credentials: Credentials,
     log: Control,
     start: Option<worker::Start>,
+    is_memory_locked: bool,
 ) -> Result<Parts, DaemonError> {
     let config = shared.config.clone();
     let incarnation = store.incarnation;
@@ -339,6 +338,7 @@ fn assemble(
         settings_seed,
         guardian,
         log,
+        is_memory_locked,
     })
 }
 

@@ -9,6 +9,7 @@ use crate::cli::settings::{as_map, fetch};
 use crate::cli::shards::configuration::differences;
 use crate::cli::shards::{Shards, configs, daemon_unit, grouped};
 use crate::common::clock;
+use crate::common::os::MEMORY_NOT_LOCKED;
 use crate::config::Config;
 use crate::config::shards::socket_of;
 use crate::config::shared::config_of;
@@ -109,11 +110,16 @@ fn of_member(socket: &Path, shard: u8) -> Vec<Finding> {
     let of =
         |problem: &Problem| finding("member", Verdict::Fault, &problem.what, &problem.next_action);
     match call(socket, request::STATUS) {
-        Ok(ResponseKind::Status(status)) if !status.problems.is_empty() => {
-            status.problems.iter().map(of).collect()
+        Ok(ResponseKind::Status(status)) => {
+            let well = status
+                .problems
+                .is_empty()
+                .then(|| passed("member", "holdfastd reports no problems"));
+            let unlocked = status.notices.iter().filter(|it| it.what == MEMORY_NOT_LOCKED);
+            let advice = unlocked.map(|it| Finding { verdict: Verdict::Advice, ..of(it) });
+            status.problems.iter().map(of).chain(well).chain(advice).collect()
         }
-        Ok(_) => vec![passed("member", "holdfastd reports no problems")],
-        Err(_) => vec![finding(
+        _ => vec![finding(
             "member",
             Verdict::Advice,
             "holdfastd is not running, or you do not have permission to use its control socket",

@@ -4,9 +4,10 @@ use super::reload::FILE_EDITS_REQUEST;
 use super::{Controller, ControllerError, SHUTDOWN_REQUEST};
 use crate::common::audit::AuditResult;
 use crate::common::clock;
+use crate::common::os::MEMORY_NOT_LOCKED;
 use crate::common::transport::Refusal;
 use crate::daemon::api::{Context, parse_capture, reply};
-use holdfast_api::{Failure, RequestKind, ResponseKind, Service};
+use holdfast_api::{Failure, Problem, RequestKind, ResponseKind, Service};
 use holdfast_member::{Input, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -99,6 +100,11 @@ impl Controller {
                     self.report_links(status);
                     status.problems.extend(self.file_problems());
                     status.problems.extend_from_slice(self.parts.disconnects.problems());
+                    status.notices.extend((!self.parts.is_memory_locked).then(|| Problem {
+                        what: MEMORY_NOT_LOCKED.to_owned(),
+                        next_action:
+                            "start it with LimitMEMLOCK=infinity or CAP_IPC_LOCK".to_owned(),
+                    }));
                 }
                 let now = clock::now();
                 self.sum_counters();
