@@ -47,6 +47,8 @@ pub(crate) struct SessionFields {
     pub(crate) session: String,
     pub(crate) identity: String,
     pub(crate) identity_proven: bool,
+    #[serde(default)]
+    pub(crate) authentication: Option<String>,
     pub(crate) connection: String,
     pub(crate) outer: String,
     pub(crate) inner: Vec<String>,
@@ -86,7 +88,8 @@ impl SessionFields {
         Self {
             session: format!("{:016x}", usage.id),
             identity: peer.identity.clone(),
-            identity_proven: !peer.is_unproven,
+            identity_proven: !peer.is_unproven && !peer.has_shared_key,
+            authentication: Some(peer.authentication.clone()).filter(|it| !it.is_empty()),
             connection: peer.connection.clone(),
             outer: peer.outer.clone(),
             inner: peer.inner.clone(),

@@ -47,6 +47,13 @@ pub struct SessionPeer {
     /// The ID of the `site` whose NAT ports the peer shares, or 0. It needs level `ROUTING`.
     #[prost(fixed64, tag = "7")]
     pub site: u64,
+    /// The peer's authentication method, or empty if it is unknown. It needs level `CONTAINMENT`.
+    #[prost(string, tag = "260")]
+    pub authentication: String,
+    /// Whether the peer's pre-shared key also admitted other identities at some time during the
+    /// session. Unlike `is_unproven`, this does not affect NAT. It needs level `CONTAINMENT`.
+    #[prost(bool, tag = "261")]
+    pub has_shared_key: bool,
 }
 
 impl SessionPeer {
@@ -371,11 +378,13 @@ impl Sessions {
             return;
         }
         let mut peer = peer.clone();
+        // Narrowing a connection afterwards does not prove who logged in.
+        peer.has_shared_key |= known.is_some_and(|known| known.peer.has_shared_key);
         if self.open_bytes > limits::OPEN_SESSIONS_BYTES {
             peer.truncate(limits::SHORT_IDENTITY_BYTES, limits::SHORT_SESSION_NETWORKS);
-            if is_known(&peer) {
-                return;
-            }
+        }
+        if is_known(&peer) {
+            return;
         }
         let mut usage = known.map(|known| known.usage.clone()).unwrap_or(SessionUsage {
             id,

@@ -143,6 +143,14 @@ impl Settings {
         self.at(places.copied())
     }
 
+    /// Returns whether a holder of the pre-shared key of `connection` can choose among identities.
+    pub(crate) fn shares_key(&self, connection: &Connection) -> bool {
+        let identity = &connection.remote_identity;
+        connection.peer_uses_psk()
+            && (matches!(identity, None | Some(Identity::Pattern(_)))
+                || self.with_a_key_of(connection).any(|it| it.remote_identity != *identity))
+    }
+
     /// Returns the connections with the same `remote_ts` as `connection`. Only hashes are compared,
     /// so the result may include others.
     pub(crate) fn with_remote_ts_of(

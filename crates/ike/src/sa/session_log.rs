@@ -75,6 +75,10 @@ pub enum SessionFact {
         identity: String,
         /// Whether the identity is only an outer EAP identity, which any user could have given.
         is_unproven: bool,
+        /// The name of the authentication method, or empty if an early release did not record it.
+        authentication: &'static str,
+        /// Whether the peer's pre-shared key admits other identities too.
+        has_shared_key: bool,
         /// The name of the configured IKE connection that the peer uses.
         connection: String,
         /// The address and UDP port from which the peer's IKE messages arrive.
@@ -119,7 +123,8 @@ impl IkeSa {
         let selectors = self.children.values().flat_map(|it| &it.parameters.selectors.remote);
         let leased = self.lease.iter().copied().map(AddressRange::only);
         let mut inner: Vec<_> = selectors.map(|it| it.addresses).chain(leased).collect();
-        if let Some(connection) = settings.connection_of(self) {
+        let connection = settings.connection_of(self);
+        if let Some(connection) = &connection {
             inner = connection.mapped_ranges(inner);
         }
         inner.sort_unstable_by_key(|range| (range.first(), range.span()));
@@ -131,6 +136,8 @@ impl IkeSa {
                 _ => self.authenticated.account_name(),
             },
             is_unproven: self.authenticated.is_name_unproven(),
+            authentication: self.authenticated.login.as_ref().map_or("", |it| it.evidence.name()),
+            has_shared_key: connection.is_some_and(|it| settings.shares_key(&it)),
             connection: self.authenticated.connection().to_owned(),
             outer: self.path.remote,
             inner,

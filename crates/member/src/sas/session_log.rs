@@ -6,7 +6,6 @@
 //!   a Child SA is about to be deleted -'
 //! ```
 
-use crate::config::MemberConfig;
 use crate::context::Context;
 use crate::limits;
 use crate::routing::rules::site_of;
@@ -38,7 +37,15 @@ pub(crate) fn to_change(ike: IkeSpi, fact: SessionFact) -> StateChange {
 
 fn to_step(fact: SessionFact) -> SessionStep {
     match fact {
-        SessionFact::Peer { identity, is_unproven, connection, outer, inner } => {
+        SessionFact::Peer {
+            identity,
+            is_unproven,
+            authentication,
+            has_shared_key,
+            connection,
+            outer,
+            inner,
+        } => {
             let (outer, inner) =
                 (outer.to_string(), inner.iter().map(|it| it.to_string()).collect());
             let mut peer = SessionPeer {
@@ -49,6 +56,8 @@ fn to_step(fact: SessionFact) -> SessionStep {
                 inner,
                 is_truncated: false,
                 site: 0,
+                authentication: authentication.to_owned(),
+                has_shared_key,
             };
             peer.truncate(SESSION_IDENTITY_BYTES_MAX, SESSION_NETWORKS_MAX);
             SessionStep::Peer(peer)
@@ -59,11 +68,16 @@ fn to_step(fact: SessionFact) -> SessionStep {
 }
 
 /// Gives the peer of a route-based connection its site, and its configured networks in place of the
-/// any-to-any selectors.
-fn with_routing(mut step: SessionStep, config: &MemberConfig) -> SessionStep {
+/// any-to-any selectors. Removes the fields that members of an earlier release would not store.
+fn as_logged(mut step: SessionStep, cx: &Context) -> SessionStep {
+    if let SessionStep::Peer(peer) = &mut step
+        && cx.level() < level::CONTAINMENT
+    {
+        (peer.authentication, peer.has_shared_key) = (String::new(), false);
+    }
     if let SessionStep::Peer(peer) = &mut step
         && let Some(connection) =
-            config.connection(&peer.connection).filter(|it| it.is_route_based())
+            cx.config.connection(&peer.connection).filter(|it| it.is_route_based())
     {
         let ranges = connection.remote_ranges().take(SESSION_NETWORKS_MAX + 1);
         peer.inner = ranges.map(|(range, _)| range.to_string()).collect();
@@ -79,7 +93,7 @@ pub(crate) fn prepare(changes: &mut Vec<StateChange>, cx: &Context, unix_s: u64)
     changes.retain_mut(|change| {
         let StateChange::Session(change) = change else { return true };
         change.unix_s = unix_s;
-        change.step = change.step.take().map(|step| with_routing(step, &cx.config));
+        change.step = change.step.take().map(|step| as_logged(step, cx));
         cx.level() >= level::SESSION_LOG
     });
 }
@@ -110,8 +124,8 @@ pub(crate) struct SessionCounter {
     next_step: Nanos,
     /// The start of the next or current pass over all Child SAs, and the last SA that it has read.
     pass: (Nanos, Option<Spi>),
-    /// The configuration revision that was in use when the last pass over all Child SAs began.
-    revision: u64,
+    /// The configuration revision and the feature level when the last pass over all Child SAs began.
+    basis: (u64, u32),
     /// Whether the pass compares each VPN session with its IKE SA, because a new configuration can
     /// map a peer to other addresses without any IKE exchange.
     compares_peers: bool,
@@ -198,7 +212,7 @@ impl SessionCounter {
             batch.push(spi);
             let logged = state.sessions().peer_of(child.ike);
             let is_news = |fact| {
-                let step = with_routing(to_step(fact), &cx.config);
+                let step = as_logged(to_step(fact), cx);
                 !matches!(step, SessionStep::Peer(it) if Some(&it) == logged)
             };
             if (logged.is_none() || self.compares_peers)
@@ -260,8 +274,9 @@ impl Sas {
     ) {
         let Some(owner) = cx.ownership.owner().filter(|_| self.are_loaded()) else { return };
         let counter = &mut self.sessions;
-        if counter.revision != revision && counter.pass.1.is_none() {
-            (counter.revision, counter.compares_peers, counter.pass.0) = (revision, true, now);
+        let basis = (revision, cx.level());
+        if counter.basis != basis && counter.pass.1.is_none() {
+            (counter.basis, counter.compares_peers, counter.pass.0) = (basis, true, now);
         }
         if counter.due(cx).is_none_or(|due| now < due) {
             return;

@@ -106,3 +106,19 @@ fn tunnel_from_before_an_upgrade_enters_the_vpn_session_log_when_the_feature_lev
     assert_eq!(records(&world, owner(&world))[0].usage.epoch, 0, "its bytes are incomplete");
     assert_invariants(&mut world);
 }
+
+#[test]
+fn open_vpn_session_gets_its_authentication_method_when_all_members_can_store_it() {
+    let mut world = connected(Setup { level_max: level::CONTAINMENT - 1, ..Setup::default() });
+    act(&mut world, |peer, now| peer.set_traffic(now, None), 0);
+    for id in [1, 2, 3].map(MemberId) {
+        world.kill(id);
+        world.edit(id, |config| config.level_max = u32::MAX);
+        world.restart(id, false).unwrap();
+        world.run_for_ms(3_000);
+    }
+    let records = records(&world, owner(&world));
+    let proofs = records.iter().map(|it| (&*it.peer.authentication, it.peer.has_shared_key));
+    assert_eq!(proofs.collect::<Vec<_>>(), [("", false), ("psk", true)]);
+    assert_invariants(&mut world);
+}

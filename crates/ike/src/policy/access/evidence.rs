@@ -72,6 +72,17 @@ pub(crate) enum Evidence {
 }
 
 impl Evidence {
+    /// Returns the name of the authentication method in the VPN session log.
+    pub(crate) const fn name(&self) -> &'static str {
+        match self {
+            Self::Key => "psk",
+            Self::Certificate(_) => "certificate",
+            Self::Password => "password",
+            Self::Server { .. } => "radius",
+            Self::Tls(_) => "eap-tls",
+        }
+    }
+
     /// Returns whether `connection` is restricted to a user name that RADIUS did not confirm for
     /// this peer. Such a peer is refused: a broader connection in its place would lift the
     /// restrictions that the operator meant for this name.
