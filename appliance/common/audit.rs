@@ -3,7 +3,11 @@
 use crate::common::{journal::Timestamp, os, socket_access};
 use serde::Serialize;
 use serde_json::Value;
+use std::fs::File;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 /// The syslog identifier of audit records in the journal.
 pub(crate) const TAG: &str = "holdfast-audit";
@@ -65,8 +69,43 @@ pub(crate) enum AuditResult {
     Unknown,
 }
 
+/// The source of consecutive numbers for audit records, which a file carries over to the next
+/// process. Without a usable file the numbers start again, because a record must never be lost.
+#[derive(Debug)]
+pub(crate) struct Numbering {
+    file: Option<File>,
+    last: u64,
+}
+
+impl Numbering {
+    /// Opens the file with the last number, and keeps other processes waiting until it is dropped.
+    pub(crate) fn open(path: &Path) -> Self {
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let file = options.open(path).ok().filter(|file| file.lock().is_ok());
+        let mut last = [0; 8];
+        let _new = file.as_ref().map(|file| file.read_exact_at(&mut last, 0));
+        Self { file, last: u64::from_le_bytes(last) }
+    }
+
+    /// Gives `record` the next number and passes it to `write`. A crash in between leaves a gap.
+    pub(crate) fn write(&mut self, mut record: AuditRecord, write: impl FnOnce(&AuditRecord)) {
+        self.last = self.last.wrapping_add(1);
+        record.number = self.last;
+        let file = self.file.as_ref();
+        let _saved = file.map(|file| file.write_all_at(&self.last.to_le_bytes(), 0));
+        write(&record);
+        record.receipt.get_or_init(|| ());
+        // Anybody can cause a denial, which therefore must not keep the log's disk busy.
+        let _synced = file.filter(|_| record.result != AuditResult::Denied).map(File::sync_data);
+    }
+}
+
+/// A cell that is set when an audit record has been written.
+pub(crate) type Receipt = Arc<OnceLock<()>>;
+
 /// One command in the audit log, with its user and its result.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct AuditRecord {
     time: Timestamp,
     pub(crate) member: Option<u64>,
@@ -77,10 +116,13 @@ pub(crate) struct AuditRecord {
     login_user: Option<String>,
     login_uid: Option<u32>,
     pid: Option<u32>,
-    action: &'static str,
+    pub(crate) action: &'static str,
     pub(crate) details: Value,
     pub(crate) result: AuditResult,
     message: String,
+    number: u64,
+    #[serde(skip)]
+    pub(crate) receipt: Receipt,
 }
 
 impl AuditRecord {
@@ -99,6 +141,8 @@ impl AuditRecord {
             details,
             result: AuditResult::Unknown,
             message: String::new(),
+            number: 0,
+            receipt: Receipt::default(),
         }
     }
 
@@ -109,8 +153,10 @@ impl AuditRecord {
 
     /// Adds the names of the audit record's users. The lookup can block.
     pub(crate) fn with_names(self, use_name_service: bool) -> Self {
-        let [user, login_user] =
-            [self.uid, self.login_uid].map(|it| socket_access::user_name(it?, use_name_service));
+        let name = |uid: Option<u32>| socket_access::user_name(uid?, use_name_service);
+        let user = name(self.uid);
+        let login_user =
+            if self.login_uid == self.uid { user.clone() } else { name(self.login_uid) };
         Self { user, login_user, ..self }
     }
 }

@@ -1,27 +1,24 @@
 //! Writes audit and session records to the systemd journal with its native protocol.
 //!
 //! Each record is one entry whose message is one line of JSON, so it also survives forwarding to a
-//! syslog server.
+//! syslog server. Readers trust only entries with `_UID=0`, so the packaged daemon, which is not root,
+//! writes through the relay `holdfast-journal@.service`.
 
 use crate::common::{clock, log};
 use serde::{Deserialize, Serialize};
 use std::fmt::Write;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::net::UnixDatagram;
 use std::thread;
 use std::time::Duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-const SOCKET: &str = "/run/systemd/journal/socket";
+pub(crate) const SOCKET: &str = "/run/systemd/journal/socket";
 
 /// The time for which one attempt to write a record waits for a busy journal, and the pause before
 /// the next attempt.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// The pause after a record that goes to the ordinary log, so that thousands of records do not
-/// overflow the queue of log lines.
-const LOG_PAUSE: Duration = Duration::from_micros(100);
 
 /// The last second of the year 9999 in Unix time. RFC 3339 has no later dates.
 const UNIX_S_MAX: u64 = 253_402_300_799;
@@ -59,7 +56,7 @@ pub(crate) const fn is_first_shard(shard: &u8) -> bool {
 
 /// Encodes a record as one line of JSON in printable ASCII. Text from a peer therefore cannot start
 /// a new journal field, or control a terminal.
-fn to_line(record: &impl Serialize) -> String {
+pub(crate) fn to_line(record: &impl Serialize) -> String {
     let mut line = String::new();
     for unit in serde_json::to_string(record).unwrap_or_default().encode_utf16() {
         match u8::try_from(unit) {
@@ -72,12 +69,18 @@ fn to_line(record: &impl Serialize) -> String {
 
 /// Makes one attempt to write a record to the journal under the syslog identifier `tag`.
 pub(crate) fn send(tag: &str, record: &impl Serialize) -> io::Result<()> {
-    // The priority is "notice", and the facility is "authpriv".
-    let line = to_line(record);
-    let entry =
-        format!("SYSLOG_IDENTIFIER={tag}\nPRIORITY=5\nSYSLOG_FACILITY=10\nMESSAGE={line}\n");
+    let line = to_line(record) + "\n";
     let socket = UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(RETRY))?;
+    if !rustix::process::geteuid().is_root() {
+        match socket.send_to(line.as_bytes(), format!("/run/{tag}.sock")) {
+            // A daemon that was started by hand has no relay, and writes under its own user ID.
+            Err(it) if matches!(it.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {}
+            sent => return sent.map(drop),
+        }
+    }
+    // The priority is "notice", and the facility is "authpriv".
+    let entry = format!("SYSLOG_IDENTIFIER={tag}\nPRIORITY=5\nSYSLOG_FACILITY=10\nMESSAGE={line}");
     socket.send_to(entry.as_bytes(), SOCKET).map(drop)
 }
 
@@ -85,11 +88,12 @@ pub(crate) fn send(tag: &str, record: &impl Serialize) -> io::Result<()> {
 /// to the journal, for example in a container, writes the record to its ordinary log instead.
 pub(crate) fn write(tag: &str, record: &impl Serialize) {
     if !log::is_journal() {
+        // `log::is_record` exempts this line from the log level, and makes it wait for the output.
         log::info!("{tag}: {}", to_line(record));
-        return thread::sleep(LOG_PAUSE);
+        return;
     }
     let Err(error) = send(tag, record) else { return };
-    log::warn!(event = "journal_blocked", %error, "cannot write {tag} records to the journal, and will keep trying; check systemd-journald");
+    log::warn!(event = "journal_blocked", %error, "cannot write {tag} records to the journal, and will keep trying; check systemd-journald and the holdfast-journal@ units");
     while send(tag, record).is_err() {
         thread::sleep(RETRY);
     }

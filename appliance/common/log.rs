@@ -8,6 +8,7 @@
 //!
 //! Each line is either written completely or dropped. Lines for the journal carry a priority prefix
 //! (sd-daemon(3)). On exit and on panic, the process waits briefly for queued lines to be written.
+//! Audit and session records are never filtered or dropped: their threads wait for the output.
 
 mod names;
 
@@ -28,7 +29,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{FilterExt, LevelFilter, filter_fn};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload::{self, Handle};
@@ -110,7 +111,9 @@ impl Log {
             LogFormat::Json => lines.json().flatten_event(true).boxed(),
         };
         tracing_subscriber::registry()
-            .with(lines.with_filter(filter))
+            .with(
+                lines.with_filter(filter.or(filter_fn(is_record).with_max_level_hint(Level::INFO))),
+            )
             .with(recorder.with_filter(LevelFilter::INFO))
             .init();
         let last_lines = queue.clone();
@@ -131,6 +134,11 @@ impl Drop for Log {
     fn drop(&mut self) {
         self.queue.wait(FLUSH_TIMEOUT);
     }
+}
+
+/// Returns whether a log line is an audit or session record.
+fn is_record(line: &Metadata<'_>) -> bool {
+    *line.level() == Level::INFO && line.module_path() == Some("holdfast::common::journal")
 }
 
 /// Formats the panic message, with a backtrace if backtraces are enabled.
@@ -187,13 +195,27 @@ impl LineQueue {
 
     /// Queues a log line, or drops the line if the queue is full. Never blocks.
     fn push(&self, level: &Level, text: &[u8]) {
+        self.push_within(LINES_MAX, level, text);
+    }
+
+    /// Queues a record and waits until it is written. Each thread thus takes one spare slot at most.
+    fn write_record(&self, text: &[u8]) {
+        self.push_within(usize::MAX, &Level::INFO, text);
+        self.wait(Duration::MAX);
+    }
+
+    fn push_within(&self, lines_max: usize, level: &Level, text: &[u8]) {
         let shared = &*self.shared;
         let priority = if self.with_priority { priority(level) } else { "" };
-        let line = [priority.as_bytes(), text].concat();
-        if shared.lines.len() >= LINES_MAX || shared.lines.push(line).is_err() {
+        if shared.lines.len() >= lines_max {
             shared.dropped.fetch_add(1, Ordering::Relaxed);
         } else {
+            // Counting first lets `wait` see every line that is ahead of the caller's line.
             shared.queued.fetch_add(1, Ordering::Release);
+            if shared.lines.push([priority.as_bytes(), text].concat()).is_err() {
+                shared.dropped.fetch_add(1, Ordering::Relaxed);
+                shared.written.fetch_add(1, Ordering::Release);
+            }
         }
         self.writer.unpark();
     }
@@ -203,7 +225,8 @@ impl LineQueue {
         let taken = self.shared.queued.load(Ordering::Acquire);
         let started = Instant::now();
         while self.shared.written.load(Ordering::Acquire) < taken && started.elapsed() < timeout {
-            thread::sleep(POLL_INTERVAL);
+            // A record can wait for hours, which must not keep a CPU busy.
+            thread::sleep((started.elapsed() / 64).clamp(POLL_INTERVAL, FLUSH_TIMEOUT));
         }
     }
 }
@@ -228,11 +251,11 @@ impl<'a> MakeWriter<'a> for LineQueue {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line { queue: self, level: Level::INFO }
+        Line { queue: self, level: Level::INFO, is_record: false }
     }
 
     fn make_writer_for(&'a self, line: &Metadata<'_>) -> Line<'a> {
-        Line { queue: self, level: *line.level() }
+        Line { queue: self, level: *line.level(), is_record: is_record(line) }
     }
 }
 
@@ -240,13 +263,17 @@ impl<'a> MakeWriter<'a> for LineQueue {
 struct Line<'a> {
     queue: &'a LineQueue,
     level: Level,
+    is_record: bool,
 }
 
 impl Write for Line<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        match self.queue.shard {
-            0 => self.queue.push(&self.level, text),
-            shard => self.queue.push(&self.level, &with_shard(text, shard)),
+        let labelled = (self.queue.shard > 0).then(|| with_shard(text, self.queue.shard));
+        let line = labelled.as_deref().unwrap_or(text);
+        if self.is_record {
+            self.queue.write_record(line);
+        } else {
+            self.queue.push(&self.level, line);
         }
         Ok(text.len())
     }
@@ -380,5 +407,24 @@ mod tests {
         let lines: String = lines.try_iter().collect();
         let prefixes: Vec<&str> = lines.lines().filter_map(|line| line.get(..3)).collect();
         assert_eq!(prefixes, ["<3>", "<4>", "<6>", "<7>"], "{lines}");
+    }
+
+    #[test]
+    fn audit_record_waits_for_a_stalled_log_instead_of_being_dropped() {
+        let ((open, opened), (written, lines)) = (channel(), channel());
+        let queue = LineQueue::new(Gate { opened, written }, false, |_| {});
+        let queued = || queue.shared.queued.load(Ordering::Acquire);
+        // The writer thread holds one line, and the others fill the queue.
+        while queued() <= LINES_MAX as u64 {
+            queue.push(&Level::INFO, b"noise");
+        }
+        thread::scope(|scope| {
+            scope.spawn(|| queue.write_record(b"record"));
+            while queued() == LINES_MAX as u64 + 1 {
+                thread::yield_now();
+            }
+            drop(open);
+        });
+        assert_eq!(lines.try_iter().last().unwrap(), "record");
     }
 }

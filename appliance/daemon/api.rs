@@ -78,6 +78,10 @@ const ACCEPT_RETRY_MS: u64 = 100;
 /// The time after which a control socket client that neither sends nor reads is disconnected.
 const IDLE_TIMEOUT_MS: u64 = 60_000;
 
+/// The time for which exported keys wait for their audit record. It is longer than a name lookup,
+/// and shorter than the CLI's timeout.
+const RECORD_TIMEOUT_MS: u64 = 4_000;
+
 /// The size from which a request is decoded on another thread, because decoding a whole
 /// configuration takes milliseconds. Only a change of the configuration is this large.
 const LARGE_REQUEST_BYTES: usize = 256 * 1024;
@@ -270,9 +274,15 @@ impl Server {
     /// Answers a control socket request like [`Self::answer`], with a response that [`frame`] has
     /// encoded.
     pub fn answer_with_frame(&mut self, now: Nanos, request: u64, frame: Vec<u8>) {
+        let receipt = self.audit.receipt(request);
         self.audit.finish(request, AuditResult::Ok, "");
-        let client = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
-        let Some((&token, &Connection { access, .. })) = client else { return };
+        let client = self.clients.iter_mut().find(|(_, it)| it.open_request() == Some(request));
+        let Some((&token, client)) = client else { return };
+        if let Some(receipt) = receipt {
+            (client.state, client.last_active) = (State::Recording(receipt, frame), now);
+            return;
+        }
+        let access = client.access;
         self.send(now, token, frame);
         // An answer that had to wait for workers or other members is not part of a step.
         if self.step.is_none() {
@@ -299,6 +309,7 @@ impl Server {
         self.end_step(now);
         self.turn = Turn::default();
         self.audit.handle_timeout(now);
+        self.release_keys(now);
         let is_silent = |client: &Connection| client.last_active.plus_ms(IDLE_TIMEOUT_MS) <= now;
         while let Some((&token, _)) = self.clients.iter().find(|(_, client)| is_silent(client)) {
             self.close(token);
@@ -307,6 +318,23 @@ impl Server {
             for listener in 0..SOCKETS {
                 self.handle_event(now, Token(self.first_token.saturating_add(listener)));
             }
+        }
+    }
+
+    /// Sends the exported keys whose audit records are written, and refuses the overdue exports.
+    fn release_keys(&mut self, now: Nanos) {
+        let ready = self.clients.iter_mut().filter_map(|(token, client)| {
+            let State::Recording(receipt, keys) = &mut client.state else { return None };
+            if receipt.get().is_some() {
+                return Some((*token, std::mem::take(keys)));
+            }
+            let message = "the keys are not exported, because the audit record cannot be written";
+            let next_action = "check systemd-journald, or the reader of the daemon's log";
+            (client.last_active.plus_ms(RECORD_TIMEOUT_MS) <= now)
+                .then(|| (*token, frame(refusal(FailureKind::Degraded, message, next_action))))
+        });
+        for (token, frame) in ready.collect::<Vec<_>>() {
+            self.send(now, token, frame);
         }
     }
 

@@ -3,7 +3,7 @@
 
 mod sessions;
 
-use crate::common::audit::{self, AuditRecord};
+use crate::common::audit::{self, AuditRecord, Numbering};
 use crate::common::journal;
 use crate::config;
 use crossbeam::channel::{Receiver, Sender, bounded};
@@ -12,6 +12,9 @@ use holdfast_packet::Nanos;
 use std::convert::Infallible;
 use std::time::Duration;
 use std::{io, thread};
+
+/// The file in the data directory with the number of the last audit record.
+const NUMBER_FILE: &str = "audit-number";
 
 /// The maximum number of audit records that wait for their thread.
 const AUDIT_RECORDS_MAX: usize = 64;
@@ -51,12 +54,14 @@ impl RecordWriters {
         let (audit, records) = bounded::<AuditRecord>(AUDIT_RECORDS_MAX);
         let (sessions, logs) = bounded(SESSION_LOGS_MAX);
         let (audit_runs, running) = bounded(0);
+        let mut numbering = Numbering::open(&data_dir.join(NUMBER_FILE));
         let sessions_run = audit_runs.clone();
         thread::Builder::new().name("holdfast-audit".into()).spawn(move || {
             for mut record in &records {
                 (record.member, record.shard) = (Some(id), shard);
                 // A slow name service must not hold up the records that wait behind this one.
-                journal::write(audit::TAG, &record.with_names(records.len() < NAME_LOOKUPS_MAX));
+                let record = record.with_names(records.len() < NAME_LOOKUPS_MAX);
+                numbering.write(record, |record| journal::write(audit::TAG, record));
             }
             drop(audit_runs);
         })?;

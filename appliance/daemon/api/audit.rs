@@ -1,9 +1,11 @@
 //! Pairs the commands on the control sockets with their results, for the audit log.
 
-use crate::common::audit::{AuditRecord, AuditResult, Caller, clipped};
+use crate::common::audit::{AuditRecord, AuditResult, Caller, Receipt, clipped};
+use crate::config::shared::shown_name;
 use holdfast_api::{Failure, Named, RequestKind, ResponseKind};
+use holdfast_cluster::Settings;
 use holdfast_packet::Nanos;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of audit records that are kept while the journal is blocked.
@@ -16,17 +18,53 @@ const DENIALS_MAX: usize = 10;
 /// The time after which a command without a result is recorded as unknown.
 const RESULT_TIMEOUT_MS: u64 = 120_000;
 
-/// The number of changed settings that the audit record of a configuration change names.
+/// The number of settings in a request that its audit record repeats.
 const NAMES_MAX: usize = 8;
 
 /// The action under which the audit log records a change of the configuration.
 pub(crate) const CONFIG_CHANGE: &str = "config_change";
 
+const KEY_EXPORT: &str = "key_export";
+
+/// The bytes of changes from which the list continues in another record. journald splits lines of
+/// more than 48 KiB.
+const CHANGES_BYTES_MAX: usize = 24 * 1024;
+
+/// The settings that a request adds, changes and removes, in parts that each fit into one record.
+#[derive(Debug, Default)]
+pub struct Changes(Vec<Map<String, Value>>);
+
+impl Changes {
+    /// Lists the edits of a prepared request. This takes too long for the controller.
+    pub(crate) fn of(request: &holdfast_member::SettingsRequest, before: &Settings) -> Self {
+        if request.is_plan {
+            return Self::default();
+        }
+        let (mut parts, mut part, mut bytes) = (Vec::new(), Map::new(), 0);
+        for (name, text) in request.edits() {
+            let kind = match (before.active().get(name), text) {
+                (_, None) => "removed",
+                (None, Some(_)) => "added",
+                (Some(_), Some(_)) => "changed",
+            };
+            if bytes >= CHANGES_BYTES_MAX {
+                parts.push(std::mem::take(&mut part));
+                bytes = 0;
+            }
+            let name = shown_name(clipped(name));
+            bytes += crate::common::journal::to_line(&(&name, kind)).len();
+            part.insert(name, kind.into());
+        }
+        parts.push(part);
+        Self(parts)
+    }
+}
+
 /// The audit records that wait for their command's result, or for the journal.
 #[derive(Debug, Default)]
 pub(crate) struct AuditTrail {
     /// The commands in progress by request ID, each with its deadline.
-    pending: BTreeMap<u64, (Nanos, AuditRecord)>,
+    pending: BTreeMap<u64, (Nanos, AuditRecord, Changes)>,
     finished: VecDeque<AuditRecord>,
     /// The end of the current second, and the number of commands that were denied in it.
     denials: (Nanos, usize),
@@ -44,7 +82,7 @@ impl AuditTrail {
 
     /// Keeps the audit record of the request `id` until its result is known.
     pub(crate) fn begin(&mut self, now: Nanos, id: u64, record: AuditRecord) {
-        self.pending.insert(id, (now.plus_ms(RESULT_TIMEOUT_MS), record));
+        self.pending.insert(id, (now.plus_ms(RESULT_TIMEOUT_MS), record, Changes::default()));
     }
 
     /// Drops the audit record of a request that has turned out to change nothing.
@@ -73,18 +111,31 @@ impl AuditTrail {
     }
 
     /// Adds details to the audit record of a request that another thread has decoded.
-    pub(crate) fn amend(&mut self, id: u64, note: &str, is_preview: bool) {
-        if let Some((_, AuditRecord { details, .. })) = self.pending.get_mut(&id) {
+    pub(crate) fn amend(&mut self, id: u64, note: &str, is_preview: bool, changes: Changes) {
+        if let Some((_, AuditRecord { details, .. }, known)) = self.pending.get_mut(&id) {
             (details["note"], details["preview"]) = (clipped(note).into(), is_preview.into());
+            *known = changes;
         }
+    }
+
+    /// Returns the receipt for which the response to the request `id` must wait, if it has keys.
+    pub(super) fn receipt(&self, id: u64) -> Option<Receipt> {
+        let (_, record, _) = self.pending.get(&id)?;
+        (record.action == KEY_EXPORT).then(|| record.receipt.clone())
     }
 
     /// Completes the audit record of the request `id`, if it has one.
     pub(crate) fn finish(&mut self, id: u64, result: AuditResult, message: &str) {
-        match self.pending.remove(&id) {
-            Some(_) if self.finished.len() >= RECORDS_MAX => self.omitted_others += 1,
-            Some((_, record)) => self.finished.push_back(record.with_result(result, message)),
-            None => {}
+        let Some((_, record, Changes(parts))) = self.pending.remove(&id) else { return };
+        let mut record = record.with_result(result, message);
+        if parts.is_empty() || result == AuditResult::Failed {
+            return self.queue(record);
+        }
+        for part in parts {
+            let mut copy = record.clone();
+            copy.details["changes"] = part.into();
+            self.queue(copy);
+            record.action = "config_change_continued";
         }
     }
 
@@ -108,6 +159,10 @@ impl AuditTrail {
                 return;
             }
         }
+        self.queue(record);
+    }
+
+    fn queue(&mut self, record: AuditRecord) {
         if self.finished.len() >= RECORDS_MAX {
             self.omitted_others += 1;
         } else {
@@ -127,7 +182,7 @@ impl AuditTrail {
             self.finished.push_back(AuditRecord::new(None, "records_omitted", details));
             (self.omitted_denials, self.omitted_others) = (0, 0);
         }
-        while let Some((&id, _)) = self.pending.iter().find(|(_, (due, _))| *due <= now) {
+        while let Some((&id, _)) = self.pending.iter().find(|(_, (due, ..))| *due <= now) {
             self.finish(id, AuditResult::Unknown, "the command had no result in time");
         }
     }
@@ -168,7 +223,7 @@ fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
         }
         RequestKind::ConfirmSettings(_) => ("config_confirm", json!({})),
         RequestKind::ReloadSettings(_) => ("config_reload", json!({})),
-        RequestKind::Settings(_) => ("key_export", json!({})),
+        RequestKind::Settings(_) => (KEY_EXPORT, json!({})),
         RequestKind::Handover(it) => ("switchover", json!({ "to": it.to })),
         RequestKind::Capture(it) => {
             let details = json!({
@@ -261,5 +316,22 @@ mod tests {
         assert_eq!([&late["action"], &late["result"]], ["switchover", "unknown"]);
         trail.abandon();
         assert_eq!(drained(&mut trail)[0]["action"], "key_export");
+    }
+
+    #[test]
+    fn audit_records_of_a_large_change_name_every_setting_and_each_fit_a_journal_line() {
+        let user = |n| (format!("user.{}{n}", "\u{e9}".repeat(100)), Some(b"a = 1"[..].into()));
+        let users = holdfast_member::RequestedSettings::Some((0..200).map(user).collect());
+        let before = Settings::default();
+        let request = holdfast_member::SettingsRequest::new(users, String::new()).prepared(&before);
+        let mut trail = AuditTrail::default();
+        trail.begin(Nanos::ZERO, 1, AuditRecord::new(None, CONFIG_CHANGE, json!({})));
+        trail.amend(1, "", false, Changes::of(&request, &before));
+        trail.finish(1, AuditResult::Ok, "");
+        let records = drained(&mut trail);
+        let names = records.iter().flat_map(|it| it["details"]["changes"].as_object().unwrap());
+        assert_eq!(names.filter(|(_, kind)| *kind == "added").count(), 200);
+        assert_eq!(records.iter().filter(|it| it["action"] == CONFIG_CHANGE).count(), 1);
+        assert!(records.iter().all(|it| crate::common::journal::to_line(it).len() < 48 * 1024));
     }
 }

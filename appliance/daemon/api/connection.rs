@@ -1,7 +1,7 @@
 //! One client of the operator's sockets: its requests and answers as bytes.
 
 use super::Access;
-use crate::common::audit::Caller;
+use crate::common::audit::{Caller, Receipt};
 use holdfast_api::{FRAME_BYTES_MAX, FrameReader};
 use holdfast_packet::Nanos;
 use mio::net::UnixStream;
@@ -37,6 +37,8 @@ pub(super) enum State {
     Receiving,
     /// The control socket client waits while the controller handles its request with this ID.
     Asking(u64),
+    /// The response has keys, and waits until its audit record is written.
+    Recording(Receipt, Vec<u8>),
     Sending {
         frame: Vec<u8>,
         sent: usize,
@@ -82,7 +84,7 @@ impl Connection {
     pub(super) fn step(&mut self, now: Nanos) -> io::Result<Progress> {
         let outcome = match self.state {
             State::Receiving => self.receive(now),
-            State::Asking(_) | State::Sending { .. } => self.send(now),
+            State::Asking(_) | State::Recording(..) | State::Sending { .. } => self.send(now),
         };
         outcome.or_else(|error| match error.kind() {
             ErrorKind::WouldBlock => Ok(Progress::Blocked),

@@ -480,3 +480,30 @@ fn a_full_control_socket_evicts_an_idle_client_and_not_a_waiting_client() {
     assert_eq!(idle.iter_mut().map(is_closed).position(|closed| closed), Some(0));
     assert_eq!(daemon.server.clients.len(), CLIENTS_MAX);
 }
+
+#[test]
+fn exported_keys_are_sent_only_after_their_audit_record_is_written() {
+    for is_written in [true, false] {
+        let mut daemon = Daemon::new();
+        let mut client = ApiClient::connect(&daemon.path(), TIMEOUT).unwrap();
+        let export = RequestKind::Settings(SettingsRequest { with_keys: true });
+        let client = thread::spawn(move || client.call(export));
+        let (id, _) = loop {
+            daemon.turn();
+            if let Some(request) = daemon.server.poll_request() {
+                break request;
+            }
+        };
+        let (server, now) = (&mut daemon.server, clock::now());
+        server.answer_with_frame(now, id, frame(ResponseKind::Settings(Box::default())));
+        server.handle_timeout(now.plus_ms(RECORD_TIMEOUT_MS - 1));
+        let record = server.audit.poll().unwrap();
+        if is_written {
+            record.receipt.set(()).unwrap();
+        }
+        server.handle_timeout(now.plus_ms(RECORD_TIMEOUT_MS));
+        let answer = client.join().unwrap();
+        assert_eq!(matches!(answer, Ok(ResponseKind::Settings(_))), is_written);
+        assert_eq!(format!("{answer:?}").contains("audit record"), !is_written);
+    }
+}

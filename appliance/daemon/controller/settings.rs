@@ -21,8 +21,8 @@ impl Controller {
         let Some((id, translated)) = self.parts.settings.translator.poll() else { return Ok(()) };
         self.has_pending_work = true;
         let answer = match translated {
-            Translated::Change(Ok(change)) => {
-                self.parts.server.audit.amend(id, &change.note, change.is_plan);
+            Translated::Change(Ok((change, summary))) => {
+                self.parts.server.audit.amend(id, &change.note, change.is_plan, summary);
                 let request = OperatorRequest::ChangeSettings(Box::new(change));
                 return self.handle(Input::Operator { id, request });
             }

@@ -9,7 +9,8 @@
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
 use crate::common::audit::Caller;
-use crate::config::shared::to_released_spelling;
+use crate::config::shared::{refuse_file_names, shown_name, to_released_spelling};
+use crate::daemon::api::audit::Changes;
 use crate::daemon::api::{Access, DigestKeys, frame, settings_request, shown_settings};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
@@ -64,9 +65,9 @@ pub enum Translated {
     /// The cluster-wide configuration or the preview of a change, as an encoded response.
     Shown(Vec<u8>),
 
-    /// The operator's configuration change with its secrets restored, or the reason why the request
-    /// is invalid.
-    Change(Result<SettingsRequest, String>),
+    /// The operator's configuration change with its secrets restored and its summary for the audit
+    /// log, or the reason why the request is invalid.
+    Change(Result<(SettingsRequest, Changes), String>),
 }
 
 /// A queued request to show or change the configuration, with its request ID and the cluster's HMAC
@@ -169,7 +170,7 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             let size = change.settings.len();
             let released = to_released_spelling(&mut change.settings);
             let params = released.and_then(|()| settings_request(change, &settings, keys));
-            (Translated::Change(params.map(|request| request.prepared(&settings))), size)
+            (Translated::Change(params.and_then(|request| prepare(request, &settings))), size)
         }
         Job::Decode(bytes, settings) => {
             match api::Request::decode(bytes.as_slice()).ok().and_then(|request| request.kind) {
@@ -184,15 +185,37 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
         }
         Job::By(caller, job) => {
             let (mut result, size) = translate(*job, keys);
-            if let Translated::Change(Ok(request)) = &mut result
+            if let Translated::Change(Ok((request, _))) = &mut result
                 && !request.is_plan
             {
                 request.author = caller.map(Caller::author).unwrap_or_default();
             }
             (result, size)
         }
-        Job::Prepare(request, settings) => (Translated::Change(Ok(request.prepared(&settings))), 0),
+        Job::Prepare(request, settings) => {
+            let request = request.prepared(&settings);
+            let changes = Changes::of(&request, &settings);
+            (Translated::Change(Ok((request, changes))), 0)
+        }
     }
+}
+
+/// Computes the edits of a client's request, and refuses those that name a file. A setting that an
+/// earlier release stored with a file name may stay as it is.
+fn prepare(
+    request: SettingsRequest,
+    settings: &Settings,
+) -> Result<(SettingsRequest, Changes), String> {
+    let request = request.prepared(settings);
+    for (name, text) in request.edits() {
+        let stored = settings.active().get(name).map(|it| it.text());
+        if let Some(text) = text.filter(|_| text != stored) {
+            refuse_file_names(text.as_bytes())
+                .map_err(|why| format!("{}: {why}", shown_name(name)))?;
+        }
+    }
+    let changes = Changes::of(&request, settings);
+    Ok((request, changes))
 }
 
 #[cfg(test)]

@@ -15,10 +15,12 @@
 //! secrets byte for byte. The content of key files (`psk_file`) is embedded. Settings have the
 //! released spelling of every option, regardless of the spelling in the file.
 
+mod file_names;
 mod own_sections;
 mod reader;
 mod spelling;
 
+pub use file_names::refuse_file_names;
 pub use reader::{Reader, changed_peers};
 pub use spelling::{set_options, shown_name, to_released_spelling};
 

@@ -10,6 +10,7 @@ use crate::limits;
 use holdfast_api::{Failure, FailureKind, SettingChange, SettingChangeKind};
 use holdfast_cluster::limits::SettingsLimits;
 use holdfast_cluster::{ChangeMetadata, SettingEdit, SettingMap, Settings, SettingsCommand, level};
+use holdfast_crypto::SecretBytes;
 use std::sync::Arc;
 
 /// An operator's configuration change, converted into edits of one specific revision.
@@ -35,6 +36,22 @@ pub(super) struct Edited {
 }
 
 impl SettingsRequest {
+    /// Returns the name and the new text of each setting that a [prepared](Self::prepared) request
+    /// edits. A removed setting has no text.
+    #[must_use]
+    pub fn edits(&self) -> Vec<(&str, Option<&SecretBytes>)> {
+        match &self.change {
+            RequestedSettings::Some(texts) => {
+                texts.iter().map(|(name, text)| (name.as_str(), text.as_ref())).collect()
+            }
+            RequestedSettings::Prepared(change) => {
+                let edits = change.edited.iter().flat_map(|it| it.edits.iter());
+                edits.map(|it| (it.name.as_str(), it.to.as_ref().map(|to| to.text()))).collect()
+            }
+            RequestedSettings::Whole(_) | RequestedSettings::BackTo(_) => Vec::new(),
+        }
+    }
+
     /// Computes in advance the edits of a configuration request that may be large, so that the
     /// controller thread does not have to. The member refuses the result if `settings` are no
     /// longer the active configuration.
