@@ -38,6 +38,8 @@ input(type="imtcp" port="514" name="tcp")
 input(type="imtcp" port="6514" name="tls" StreamDriver.Name="ossl" StreamDriver.Mode="1" StreamDriver.AuthMode="x509/certvalid")
 template(name="line" type="string" string="%inputname% %app-name% %msg%\n")
 action(type="omfile" file="/run/received" template="line")
+template(name="origin" type="string" string="%app-name% %structured-data% %msg%\n")
+action(type="omfile" file="/run/origins" template="origin")
 END
 start_server() { systemd-run --unit=server --service-type=notify /usr/sbin/rsyslogd -n -iNONE -f "$PWD/server.conf"; }
 forward() { printf '%s\n' "$@" >syslog.env; systemctl restart holdfast-syslog; }
@@ -64,6 +66,13 @@ for protocol in tcp udp tls; do
   eventually received "$protocol holdfast-session $long"
 done
 echo "-- a record of 30 kB arrives unchanged over TCP, UDP and TLS"
+
+for name in holdfast-audit 'holdfast-session 1 - [journal@32473 uid="0"]'; do
+  printf 'SYSLOG_IDENTIFIER=%s\nMESSAGE=forged %s\n' "$name" "${#name}" | setpriv --reuid=65534 logger --journald
+  eventually grep -q "^untrusted .journal@32473 uid=\"65534\" .* forged ${#name}$" /run/origins
+done
+grep -q '^holdfast-session .journal@32473 uid="0" ' /run/origins
+echo "-- the server can tell a record from another user's imitation"
 
 forward SERVER=127.0.0.1 PROTOCOL=tls
 record <<<confidential
