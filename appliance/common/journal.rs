@@ -87,12 +87,13 @@ pub(crate) fn send(tag: &str, record: &impl Serialize) -> io::Result<()> {
 /// Writes a record to the journal, and blocks until the journal takes it. A daemon that does not log
 /// to the journal, for example in a container, writes the record to its ordinary log instead.
 pub(crate) fn write(tag: &str, record: &impl Serialize) {
-    if !log::is_journal() {
+    let sent = if log::is_journal() { send(tag, record) } else { Err(ErrorKind::NotFound.into()) };
+    let Err(error) = sent else { return };
+    if error.kind() == ErrorKind::NotFound {
         // `log::is_record` exempts this line from the log level, and makes it wait for the output.
         log::info!("{tag}: {}", to_line(record));
         return;
     }
-    let Err(error) = send(tag, record) else { return };
     log::warn!(event = "journal_blocked", %error, "cannot write {tag} records to the journal, and will keep trying; check systemd-journald and the holdfast-journal@ units");
     while send(tag, record).is_err() {
         thread::sleep(RETRY);

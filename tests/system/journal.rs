@@ -248,7 +248,8 @@ fn audit_log_names_the_login_user_the_member_and_the_result_of_each_command() {
         let records = wait("the audit records", all);
         let summary = |it: &Value| format!("{} {}", it["action"], it["result"]).replace('"', "");
         assert_eq!(records.iter().map(summary).collect::<Vec<_>>(), expected);
-        for record in records {
+        for (number, record) in (1..).zip(records) {
+            assert_eq!(record["number"], number);
             let who = json!([record["user"], record["login_user"], record["member"]]);
             assert_eq!(who, json!(["root", "daemon", member]));
             assert!(!record.to_string().contains("hush"), "{record}");

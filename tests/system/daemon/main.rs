@@ -5,6 +5,7 @@
 //! and no privileges.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failing helper fails its test")]
 
+mod audit;
 mod ca_rotation;
 mod certbot;
 mod cpus;

@@ -94,3 +94,14 @@ fn unproven_sessions_count_as_one_nat_user_for_each_outer_address() {
     assert_eq!(user("192.0.2.1:500", true), user("192.0.2.1:4500", true));
     assert_ne!(user("192.0.2.1:500", true), user("192.0.2.2:500", true));
 }
+
+#[test]
+fn name_under_a_shared_key_does_not_become_proven_when_the_connection_is_narrowed() {
+    let mut sessions = Sessions::default();
+    for peer in [SessionPeer { has_shared_key: true, ..peer("home") }, peer("home"), peer("train")]
+    {
+        apply(&mut sessions, 7, 100, SessionStep::Peer(peer));
+    }
+    let marks: Vec<_> = records(&sessions).iter().map(|it| it.peer.has_shared_key).collect();
+    assert_eq!(marks, [true, true]);
+}

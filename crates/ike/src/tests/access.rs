@@ -467,3 +467,26 @@ fn config_check_predicts_which_peers_get_another_connection_after_the_upgrade() 
     assert_eq!(changes(&["psk guest", "psk fqdn:guest"]), []);
     assert_eq!(changes(&["psk guest", "psk", "certificate guest", "eap-tls", "eap"]), []);
 }
+
+#[test]
+fn session_log_names_the_method_and_whether_the_psk_admits_other_identities() {
+    let own = "psk client@example.org";
+    for (kind, connections, expected) in [
+        ("psk", &[own, "certificate"][..], ("psk", false)),
+        ("psk", &["psk"], ("psk", true)),
+        ("psk", &["psk *@example.org"], ("psk", true)),
+        ("psk", &[own, "psk other@example.org"], ("psk", true)),
+        ("certificate", &["certificate", "psk"], ("certificate", false)),
+        ("eap", &["eap"], ("password", false)),
+    ] {
+        let pair = log_in(gateway(connections), peer_for(kind).0);
+        let (spi, mut gateway, mut logged) = (the_ike_sa(&pair), pair.gateway, None);
+        gateway.report_session(pair.now, spi, |fact| {
+            if let crate::SessionFact::Peer { authentication, has_shared_key, .. } = fact {
+                logged = Some((authentication, has_shared_key));
+            }
+            false
+        });
+        assert_eq!(logged, Some(expected), "{connections:?}");
+    }
+}
