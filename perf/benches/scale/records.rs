@@ -4,9 +4,10 @@ use crate::member::COMMON;
 use crate::support::report::Row;
 use crate::{cpu_ms, result_row};
 use holdfast_cluster::{
-    Command, Epoch, IkeSpi, Incarnation, MemberId, Owner, State, StateChange, UnknownFields, limits,
+    Command, Epoch, IkeSpi, Incarnation, Keyring, MemberId, Owner, RecipientKey, State,
+    StateChange, UnknownFields, limits,
 };
-use holdfast_crypto::{AeadAlgorithm, SecretBytes};
+use holdfast_crypto::{AeadAlgorithm, Random, SecretBytes};
 use holdfast_ike::testing::{ClientConfig, Pair};
 use holdfast_ike::{Connection, Identity, IkeConfig};
 use holdfast_ipsec::{
@@ -136,6 +137,22 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     time("restore snapshot", &mut || {
         let bytes = snapshot.as_ref().expect("encoded above");
         State::restore(bytes).expect("its own snapshot").records() as f64
+    });
+    let (own, random) = (RecipientKey::new(&[1; 32]), &mut Random::from_seed(&mut [2; 32]));
+    let (ring, transition) = Keyring::first(random).expect("log keys");
+    let keys = ring.wrap([(MemberId(1), own.public_key())], random).expect("wrapped keys").into();
+    let command = Command::SetLogKeys { keys, transition };
+    let mut witness = State::restore(&state.snapshot()).expect("its own snapshot");
+    for (name, state, own) in [
+        ("apply the first log key", &mut state, Some(&own)),
+        ("apply the first log key on a witness", &mut witness, None),
+    ] {
+        time(name, &mut || state.apply_as(own, index + 3, &command).map_or(0.0, |_| 1.0));
+    }
+    time("encode snapshot with a log key", &mut || snapshot.insert(state.snapshot()).len() as f64);
+    time("restore snapshot with a log key", &mut || {
+        let bytes = snapshot.as_ref().expect("encoded above");
+        State::restore_as(Some(&own), bytes).expect("its own snapshot").records() as f64
     });
     rows.push(row("disk per SA (snapshot)", size / f64::from(sas), "bytes"));
     rows
