@@ -20,6 +20,10 @@ refused /out/threads holdfastd holdfastd 0
 all_belong_to root /etc/holdfast
 told "every thread of the daemon and the guardian has its own user, and no capability of the start"
 
+holdfast config export exported.toml
+eventually journalctl --quiet --identifier holdfast-audit _UID=0 --grep key_export
+told "the unprivileged daemon's audit records have _UID=0"
+
 # in_unit UNIT COMMAND: runs a shell command in place of the unit's program, with other directories of its own.
 in_unit() {
   echo "$2" >/run/probe.sh

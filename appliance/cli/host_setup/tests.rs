@@ -67,6 +67,19 @@ fn config(dpdk: &str) -> Config {
 }
 
 #[test]
+fn daemon_gets_the_vfio_groups_of_its_own_nics_only() {
+    let machine = Machine::new();
+    for (address, group) in [(OUTSIDE, 7), (INSIDE, 8)] {
+        let link = machine.0.path().join(card(address)).join("iommu_group");
+        fs::remove_dir_all(&link).unwrap();
+        symlink(format!("../../../kernel/iommu_groups/{group}"), link).unwrap();
+    }
+    machine.put("dev/vfio/7", "");
+    machine.put("dev/vfio/9", "");
+    assert_eq!(vfio_groups(&config(""), machine.0.path()), [machine.0.path().join("dev/vfio/7")]);
+}
+
+#[test]
 fn appliance_grants_the_iommu_exception_only_for_ports_that_need_it() {
     let needs = |change: &dyn Fn(&Machine), outside: &str| {
         let (machine, mut config) = (Machine::new(), config(""));
