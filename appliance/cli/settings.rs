@@ -74,10 +74,10 @@ pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Re
             )
         };
         let (key, value) = other.split_once('=').ok_or_else(usage)?;
-        if key.contains("psk") || key.contains("password") {
+        if key.contains("psk") || key.trim() == "ppk" || key.contains("password") {
             return Err(Fault::usage(
                 "--set does not accept keys or passwords, because other users of this machine can see the command line",
-                "put the key in a file and use --psk-file; set a BGP password in a file for `holdfast config apply`",
+                "put the key in a file and use --psk-file; set a PPK or a BGP password in a file for `holdfast config apply`",
             ));
         }
         if key.trim() == "name" {
@@ -469,7 +469,7 @@ mod tests {
             (entry["liveness_s"].as_integer(), entry.get("dpd_interval_s")),
             (Some(7), None)
         );
-        for refused in ["esn", "former_psk=hush", "previous_psk=hush"] {
+        for refused in ["esn", "ppk=hush", "former_psk=hush", "previous_psk=hush"] {
             let fault = set_others("connection", &mut entry, &[refused.to_owned()]).unwrap_err();
             assert_eq!((fault.exit, fault.message.contains("hush")), (Exit::Usage, false));
         }

@@ -218,6 +218,14 @@ fn sa_list(list: &SaRows, width: Width) -> String {
         true => ike.column(Column::Text("GROUPS"), |sa| sa.groups.join(", ")),
         false => ike,
     };
+    let post_quantum = |sa: &IkeSa| {
+        let kem = sa.proposal.split_once("ke1_").map(|(_, kem)| kem);
+        kem.into_iter().chain(sa.ppk.then_some("ppk")).collect::<Vec<_>>().join("+")
+    };
+    let ike = match list.ike_sas.iter().any(|sa| !post_quantum(sa).is_empty()) {
+        true => ike.column(Column::Text("PQ"), |sa| dash(&post_quantum(sa))),
+        false => ike,
+    };
     let children = child_table(list, width);
     let ready = list.child_sas.iter().filter(|sa| sa.takeover_ready).count();
     let summary = format!(

@@ -57,9 +57,7 @@ pub(super) fn sa_list(count: u32) -> SaList {
         state: "established".into(),
         takeover_ready: true,
         policy: "renew".into(),
-        refused: String::new(),
-        lease: Vec::new(),
-        groups: Vec::new(),
+        ..IkeSa::default()
     };
     SaList {
         ike_sas: (1..=count).map(ike_sa).collect(),

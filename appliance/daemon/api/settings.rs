@@ -14,9 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The beginnings of configuration lines that hold a secret, such as `psk = `, each with the
 /// beginning of the line that is shown instead, such as `psk_digest = `.
-const KEYS: [(&str, &str); 6] = [
+const KEYS: [(&str, &str); 7] = [
     ("psk = ", "psk_digest = "),
     ("psk_octets = ", "psk_digest = "),
+    ("ppk = ", "ppk_digest = "),
     ("key = ", "key_digest = "),
     ("password = ", "password_digest = "),
     ("bgp_password = ", "bgp_password_digest = "),

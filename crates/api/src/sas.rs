@@ -119,6 +119,14 @@ pub struct IkeSa {
     #[prost(string, repeated, tag = "92")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
+    /// The SA's algorithms, as in `ike_proposals`; empty unless the responding member is the owner.
+    #[prost(string, tag = "270")]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub proposal: String,
+    /// Whether the SA uses a post-quantum pre-shared key. Only the owner reports this.
+    #[prost(bool, tag = "271")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ppk: bool,
 }
 
 /// The description of one pair of Child SAs in a list of security associations.

@@ -217,6 +217,9 @@ const OPTIONS: &[(&str, u32)] = &[
     ("connection.forward_to_peers", ROUTING),
     ("connection.tunnel_mtu", ROUTING),
     ("connection.tcp_mss", ROUTING),
+    ("connection.ppk", CONTAINMENT),
+    ("connection.ppk_id", CONTAINMENT),
+    ("connection.ppk_required", CONTAINMENT),
 ];
 
 /// Returns an option in the setting `name` that a member at `level` could not parse, and the level
@@ -245,6 +248,9 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str
     if level < NAT && section == "target" && has_nat_delivery(text) {
         return Some(("target.delivery with nat", NAT));
     }
+    if level < CONTAINMENT && section == "connection" && has_ml_kem_1024(text) {
+        return Some(("ke1_mlkem1024 in a connection's proposals", CONTAINMENT));
+    }
     OPTIONS.iter().copied().find(|(option, needed)| {
         let within = option.split_once('.').filter(|(of, _)| *of == section);
         // An entry of a list, such as a connection, may have the same name as an option.
@@ -271,6 +277,11 @@ fn has_udp_check(text: &[u8]) -> bool {
         let kind = value.iter().skip_while(|byte| b" \"'".contains(byte)).take(4);
         kind.clone().eq(b"dns:") || kind.eq(b"udp:")
     })
+}
+
+fn has_ml_kem_1024(text: &[u8]) -> bool {
+    const WORD: &[u8] = b"ke1_mlkem1024";
+    text.windows(WORD.len()).any(|word| word == WORD)
 }
 
 fn has_nat_delivery(text: &[u8]) -> bool {
@@ -350,6 +361,15 @@ mod tests {
                 (needed(LARGE_GRANTS), needed(SERVICES)),
                 (is_new.then_some(SERVICES), None)
             );
+        }
+    }
+
+    #[test]
+    fn ppks_and_ml_kem_1024_need_their_feature_level() {
+        for text in ["ppk = 'a'", "ppk_required = false", "esp_proposals = ['a-ke1_mlkem1024']"] {
+            let needed =
+                |level| option_above(level, "connection.a", text.as_bytes()).map(|it| it.1);
+            assert_eq!((needed(ROUTING), needed(CONTAINMENT)), (Some(CONTAINMENT), None));
         }
     }
 

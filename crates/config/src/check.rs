@@ -244,6 +244,10 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     super::prefix_maps::check(&config.connections, at, problems);
     super::peers::check(config, at, problems);
     super::user_domains::check(config, at, problems);
+    // A proposed text may have digests, which differ between connections even for the same key.
+    if !places.is_proposed {
+        super::ppk::check(&config.connections, at, problems);
+    }
     super::groups::check(config, at, problems);
     super::additional_vips::check(config, places.addresses, at, problems);
     if config.connections.is_empty() {

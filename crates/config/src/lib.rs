@@ -45,6 +45,7 @@ pub mod packet_memory;
 mod peers;
 mod pool;
 mod ports;
+mod ppk;
 mod prefix;
 mod prefix_maps;
 mod problem;

@@ -45,7 +45,7 @@ fn check_value(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problem
         DeValue::String(text) => {
             // This message must not quote the string, which may be a secret.
             let is_pem = text.contains("-----BEGIN ");
-            let is_secret = ["psk", "password", "secret"].iter().any(|it| key.ends_with(it));
+            let is_secret = ["psk", "ppk", "password", "secret"].iter().any(|it| key.ends_with(it));
             if !is_pem && text.trim().chars().any(char::is_control) {
                 let what = format!("{key}: contains a line break or another control character");
                 let remedy = "if you meant a backslash, write two backslashes or put the value in single quotes";

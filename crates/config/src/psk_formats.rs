@@ -215,7 +215,7 @@ fn seems_typed(bytes: &[u8]) -> bool {
 }
 
 /// Returns the text between enclosing quotes, which may be typographic quotes.
-fn unquoted(text: &str) -> Option<&str> {
+pub(super) fn unquoted(text: &str) -> Option<&str> {
     let mut inner = text.chars();
     let (first, last) = (inner.next()?, inner.next_back()?);
     let pair = matches!(
@@ -243,7 +243,7 @@ pub(super) fn from_hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
 }
 
 /// Decodes base64 (RFC 4648 section 4), with or without padding.
-fn from_base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
+pub(super) fn from_base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     const LENIENT: GeneralPurpose =
         GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
     let mut bytes = Zeroizing::new(Vec::new());

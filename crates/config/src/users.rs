@@ -18,7 +18,8 @@ use zeroize::Zeroizing;
 
 /// The secrets in the configuration that are one line of text, as pairs of the inline option and
 /// the file option.
-pub(super) const FILES: [[&str; 2]; 3] = [PASSWORD, BGP_PASSWORD, SECRET];
+pub(super) const FILES: [[&str; 2]; 4] = [PASSWORD, BGP_PASSWORD, SECRET, PPK];
+pub(super) const PPK: [&str; 2] = ["ppk", "ppk_file"];
 pub(super) const BGP_PASSWORD: [&str; 2] = ["bgp_password", "bgp_password_file"];
 pub(super) const PASSWORD: [&str; 2] = ["password", "password_file"];
 const SECRET: [&str; 2] = ["secret", "secret_file"];

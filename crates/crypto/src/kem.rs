@@ -1,4 +1,4 @@
-//! ML-KEM-768 (FIPS 203), which IKE uses as an additional key exchange alongside a Diffie-Hellman
+//! ML-KEM (FIPS 203), which IKE and the cluster's TLS use alongside a Diffie-Hellman
 //! [`Group`](crate::Group). Recorded traffic then stays secret even if that group is broken later.
 //!
 //! ```text
@@ -9,7 +9,7 @@
 use std::fmt;
 
 use ml_kem::kem::{Decapsulate, Encapsulate, KeyExport};
-use ml_kem::{DecapsulationKey768, EncapsulationKey768, Seed};
+use ml_kem::{DecapsulationKey, EncapsulationKey, Seed};
 use rand_core::CryptoRng;
 use zeroize::{Zeroize, Zeroizing};
 
@@ -22,6 +22,24 @@ use crate::{CryptoError, SecretBytes, SharedSecret};
 pub enum Kem {
     /// ML-KEM-768.
     MlKem768 = 36,
+    /// ML-KEM-1024.
+    MlKem1024 = 37,
+}
+
+/// Evaluates `$body` with `$set` as the type of the parameter set that `$kem` names.
+macro_rules! with_parameters {
+    ($kem:expr, $set:ident, $body:expr) => {
+        match $kem {
+            Kem::MlKem768 => {
+                type $set = ml_kem::MlKem768;
+                $body
+            }
+            Kem::MlKem1024 => {
+                type $set = ml_kem::MlKem1024;
+                $body
+            }
+        }
+    };
 }
 
 /// The length in bytes of the ML-KEM private seed, from which both keys of the pair are derived.
@@ -37,8 +55,8 @@ impl Kem {
     /// Returns the key encapsulation mechanism with this transform ID, or `None` if it is not
     /// supported.
     #[must_use]
-    pub const fn from_transform_id(id: u16) -> Option<Self> {
-        if id == Self::MlKem768.transform_id() { Some(Self::MlKem768) } else { None }
+    pub fn from_transform_id(id: u16) -> Option<Self> {
+        [Self::MlKem768, Self::MlKem1024].into_iter().find(|kem| kem.transform_id() == id)
     }
 
     /// Generates a shared secret for the peer's `public` key. Returns the ciphertext to send and
@@ -50,28 +68,33 @@ impl Kem {
     pub fn encapsulate(
         self,
         public: &[u8],
-        random: &mut impl CryptoRng,
+        random: &mut dyn CryptoRng,
     ) -> Result<(Vec<u8>, SharedSecret), CryptoError> {
-        let public = public.try_into().map_err(|_| CryptoError::PublicValue)?;
-        let key = EncapsulationKey768::new(public).map_err(|_| CryptoError::PublicValue)?;
-        let (ciphertext, mut shared) = key.encapsulate_with_rng(random);
-        let secret = SecretBytes::from(&shared[..]);
-        shared.zeroize();
-        Ok((ciphertext.to_vec(), secret))
+        with_parameters!(self, Set, {
+            let public = public.try_into().map_err(|_| CryptoError::PublicValue)?;
+            let key = EncapsulationKey::<Set>::new(public).map_err(|_| CryptoError::PublicValue)?;
+            let (ciphertext, mut shared) = key.encapsulate_with_rng(random);
+            let secret = SecretBytes::from(&shared[..]);
+            shared.zeroize();
+            Ok((ciphertext.to_vec(), secret))
+        })
     }
 }
 
 /// The private value of one ML-KEM exchange, wiped when dropped. Generate a new value for each
 /// exchange.
-pub struct KemKey(Zeroizing<[u8; SEED_LEN]>);
+pub struct KemKey {
+    kem: Kem,
+    seed: Zeroizing<[u8; SEED_LEN]>,
+}
 
 impl KemKey {
     /// Generates a random ML-KEM private seed.
     #[must_use]
-    pub fn generate(random: &mut impl CryptoRng) -> Self {
+    pub fn generate(kem: Kem, random: &mut impl CryptoRng) -> Self {
         let mut seed = Zeroizing::new([0; SEED_LEN]);
         random.fill_bytes(&mut *seed);
-        Self(seed)
+        Self { kem, seed }
     }
 
     /// Restores a private value from the output of [`to_bytes`](Self::to_bytes), so that a pending
@@ -79,21 +102,21 @@ impl KemKey {
     ///
     /// # Errors
     /// Returns [`CryptoError::PrivateValue`] if the length is wrong.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, CryptoError> {
+    pub fn from_bytes(kem: Kem, bytes: &[u8]) -> Result<Self, CryptoError> {
         let seed = bytes.try_into().map_err(|_| CryptoError::PrivateValue)?;
-        Ok(Self(Zeroizing::new(seed)))
+        Ok(Self { kem, seed: Zeroizing::new(seed) })
     }
 
     /// Serializes the ML-KEM private seed, so that a pending exchange can be replicated to other
     /// nodes.
     #[must_use]
     pub fn to_bytes(&self) -> SecretBytes {
-        SecretBytes::from(&self.0[..])
+        SecretBytes::from(&self.seed[..])
     }
 
-    fn expanded(&self) -> DecapsulationKey768 {
-        let mut seed = Seed::from(*self.0);
-        let key = DecapsulationKey768::from_seed(seed);
+    fn expanded<K>(&self, from_seed: fn(Seed) -> K) -> K {
+        let mut seed = Seed::from(*self.seed);
+        let key = from_seed(seed);
         seed.zeroize();
         key
     }
@@ -101,7 +124,10 @@ impl KemKey {
     /// Returns the ML-KEM public key as encoded in a KE payload.
     #[must_use]
     pub fn public_bytes(&self) -> Vec<u8> {
-        self.expanded().encapsulation_key().to_bytes().to_vec()
+        with_parameters!(self.kem, Set, {
+            let key = self.expanded(DecapsulationKey::<Set>::from_seed);
+            key.encapsulation_key().to_bytes().to_vec()
+        })
     }
 
     /// Recovers the shared secret from a ciphertext. A ciphertext for another key yields a secret
@@ -110,11 +136,14 @@ impl KemKey {
     /// # Errors
     /// Returns [`CryptoError::PublicValue`] if the ciphertext has the wrong length.
     pub fn decapsulate(&self, ciphertext: &[u8]) -> Result<SharedSecret, CryptoError> {
-        let ciphertext = ciphertext.try_into().map_err(|_| CryptoError::PublicValue)?;
-        let mut shared = self.expanded().decapsulate(ciphertext);
-        let secret = SecretBytes::from(&shared[..]);
-        shared.zeroize();
-        Ok(secret)
+        with_parameters!(self.kem, Set, {
+            let ciphertext = ciphertext.try_into().map_err(|_| CryptoError::PublicValue)?;
+            let mut shared =
+                self.expanded(DecapsulationKey::<Set>::from_seed).decapsulate(ciphertext);
+            let secret = SecretBytes::from(&shared[..]);
+            shared.zeroize();
+            Ok(secret)
+        })
     }
 }
 
@@ -135,12 +164,17 @@ mod tests {
     /// Checks public keys and decapsulated secrets against Project Wycheproof's FIPS 203 vectors.
     #[test]
     fn ml_kem_keys_and_secrets_match_wycheproof_vectors() {
-        let set = TestSet::load(TestName::MlKem768).expect("the vectors load");
+        check_secrets(Kem::MlKem768, TestName::MlKem768);
+        check_secrets(Kem::MlKem1024, TestName::MlKem1024);
+    }
+
+    fn check_secrets(kem: Kem, name: TestName) {
+        let set = TestSet::load(name).expect("the vectors load");
         let mut tried = 0;
         for test in set.test_groups.iter().flat_map(|group| &group.tests) {
             let seed = test.seed.as_ref().expect("a seed");
             let ciphertext = test.ct.as_ref().expect("a ciphertext");
-            let secret = KemKey::from_bytes(seed).and_then(|key| {
+            let secret = KemKey::from_bytes(kem, seed).and_then(|key| {
                 let public = test.encaps_key.as_ref().expect("a public value");
                 assert_eq!(key.public_bytes(), public[..], "test {}", test.tc_id);
                 key.decapsulate(ciphertext)
@@ -160,12 +194,17 @@ mod tests {
 
     #[test]
     fn ml_kem_rejects_public_keys_with_unreduced_coefficients() {
-        let set = TestSet::load(TestName::MlKem768Encaps).expect("the vectors load");
+        check_public_keys(Kem::MlKem768, TestName::MlKem768Encaps);
+        check_public_keys(Kem::MlKem1024, TestName::MlKem1024Encaps);
+    }
+
+    fn check_public_keys(kem: Kem, name: TestName) {
+        let set = TestSet::load(name).expect("the vectors load");
         let mut random = ChaCha20Rng::from_seed([5; 32]);
         let mut refused = 0;
         for test in set.test_groups.iter().flat_map(|group| &group.tests) {
             let public = test.encaps_key.as_ref().expect("a public value");
-            let made = Kem::MlKem768.encapsulate(public, &mut random);
+            let made = kem.encapsulate(public, &mut random);
             assert_eq!(made.is_err(), test.result == TestResult::Invalid, "test {}", test.tc_id);
             refused += usize::from(made.is_err());
         }
@@ -175,18 +214,19 @@ mod tests {
     #[test]
     fn ml_kem_sides_derive_the_same_secret_with_a_restored_key() {
         let mut random = ChaCha20Rng::from_seed([6; 32]);
-        let key = KemKey::generate(&mut random);
+        let key = KemKey::generate(Kem::MlKem768, &mut random);
         let public = key.public_bytes();
         let (ciphertext, secret) =
             Kem::MlKem768.encapsulate(&public, &mut random).expect("a public value");
         assert_eq!((public.len(), ciphertext.len(), secret.len()), (1184, 1088, 32));
-        let successor = KemKey::from_bytes(key.to_bytes().as_bytes()).expect("stored");
+        let successor =
+            KemKey::from_bytes(Kem::MlKem768, key.to_bytes().as_bytes()).expect("stored");
         assert_eq!(successor.decapsulate(&ciphertext), Ok(secret.clone()));
         let mut forged = ciphertext.clone();
         forged[7] ^= 1;
         assert_ne!(key.decapsulate(&forged), Ok(secret));
         assert!(key.decapsulate(&ciphertext[1..]).is_err());
         assert!(Kem::MlKem768.encapsulate(&public[1..], &mut random).is_err());
-        assert!(KemKey::from_bytes(&[0; 63]).is_err());
+        assert!(KemKey::from_bytes(Kem::MlKem768, &[0; 63]).is_err());
     }
 }

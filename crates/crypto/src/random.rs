@@ -151,7 +151,7 @@ mod tests {
             let [mut random, mut twin] = [[9; 32]; 2].map(|mut seed| Random::from_seed(&mut seed));
             assert_eq!(draw(&mut random, before), draw(&mut twin, before));
             let private = PrivateKey::generate(Group::Curve25519, &mut random);
-            let kem = KemKey::generate(&mut random);
+            let kem = KemKey::generate(crate::Kem::MlKem768, &mut random);
             let secrets = draw(&mut twin, 96);
             assert_eq!(
                 [private.to_bytes().as_bytes(), kem.to_bytes().as_bytes()].concat(),

@@ -37,7 +37,6 @@ use crate::codec::{ExchangeType, HEADER_LEN, Header, Malformed, PayloadType, Pay
 use crate::context::{Outbox, SaContext, Settings};
 use crate::diagnostics::refused::Remark;
 use crate::exchanges::initiate::Initiator;
-use crate::exchanges::initiate_jobs::InitResults;
 use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::failover::counter_sync::SyncSupport;
@@ -98,6 +97,10 @@ pub struct IkeSaSummary {
     /// The last second, in Unix time, in which the peer's certificate path is valid. `None` if the
     /// peer has no certificate, or logged in below cluster level 17.
     pub certificate_expiry_unix_s: Option<u64>,
+    /// The algorithms of the IKE SA.
+    pub suite: crate::IkeSuite,
+    /// Whether the keys depend on a post-quantum pre-shared key.
+    pub has_ppk: bool,
 }
 
 impl Ike {
@@ -227,7 +230,7 @@ impl Ike {
         };
         let message = Message { datagram, header: &header, payloads: &outer };
         if header.exchange == ExchangeType::IkeSaInit {
-            return self.handle_init_response(now, message, InitResults::default());
+            return self.handle_init_response(now, message, None);
         }
         if let Some(mut sa) = self.sas.by_spi.remove(&own) {
             let fate = if !sa.fits(&header) {
@@ -265,7 +268,7 @@ impl Ike {
             return;
         }
         if !header.from_initiator && self.initiator.by_spi.contains_key(&own) {
-            return self.handle_auth_response(now, message);
+            return self.handle_protected_response(now, message);
         }
         if header.from_initiator && self.responder.half_open.contains(own) {
             let cx = &mut context!(self, now);

@@ -12,6 +12,7 @@ pub(crate) mod init;
 pub(crate) mod initiate;
 pub(crate) mod initiate_auth;
 pub(crate) mod initiate_jobs;
+pub(crate) mod initiate_keys;
 pub(crate) mod intermediate;
 pub(crate) mod message;
 pub(crate) mod open_child;

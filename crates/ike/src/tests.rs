@@ -27,6 +27,7 @@ mod logins;
 mod mobike;
 mod nat_rebinding;
 mod per_worker;
+mod post_quantum;
 mod reestablish;
 mod rekey_refused;
 mod renamed;

@@ -224,7 +224,7 @@ impl RecipientKey {
         let curve = hmac(self.seed.as_bytes(), &[b"X25519"]);
         let lattice = PrfAlgorithm::HmacSha512.prf(self.seed.as_bytes(), &[b"ML-KEM-768"]);
         let curve = PrivateKey::from_bytes(Group::Curve25519, curve.as_bytes()).ok()?;
-        Some((curve, KemKey::from_bytes(lattice.as_bytes()).ok()?))
+        Some((curve, KemKey::from_bytes(Kem::MlKem768, lattice.as_bytes()).ok()?))
     }
 
     /// Returns the key that the leader needs to encrypt the log keys to this member.

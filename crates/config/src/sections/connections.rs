@@ -74,6 +74,7 @@ pub(super) fn connection(
         ))
     );
     let keys = psk::keys(&s, origin, is_keyed && auth.is_some());
+    let ppk = crate::ppk::read(&s, origin);
     let local_ts = s.optional("local_ts", list(traffic_selector));
     let (pool, pool_selectors) = pool_of(&s, pools).unzip();
     let remote_ts = pool_selectors
@@ -135,6 +136,7 @@ pub(super) fn connection(
         admission,
         psk,
         other_keys,
+        ppk,
         local_ts,
         remote_ts: remote_ts?,
         pool,

@@ -60,6 +60,12 @@ impl NotifyType {
     pub(crate) const FRAGMENTATION_SUPPORTED: Self = Self(16430);
     /// The notification that lists the hash algorithms accepted in signatures (RFC 7427 section 4).
     pub(crate) const SIGNATURE_HASH_ALGORITHMS: Self = Self(16431);
+    /// The notification that announces post-quantum pre-shared keys (RFC 8784 section 3).
+    pub(crate) const USE_PPK: Self = Self(16435);
+    /// The notification with which an initiator names its PPK, and a responder confirms its use.
+    pub(crate) const PPK_IDENTITY: Self = Self(16436);
+    /// The notification with the AUTH data for a responder that lacks the initiator's PPK.
+    pub(crate) const NO_PPK_AUTH: Self = Self(16437);
     /// The notification that announces support for IKE_INTERMEDIATE exchanges (RFC 9242 section
     /// 3.1).
     pub(crate) const INTERMEDIATE_EXCHANGE_SUPPORTED: Self = Self(16438);

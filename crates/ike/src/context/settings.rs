@@ -7,6 +7,7 @@ use holdfast_eap::UserNames;
 use holdfast_packet::Nanos;
 
 use super::Shortlists;
+use crate::IkeProposal;
 use crate::persist::record::RecordFormat;
 use crate::policy::access::ConnectionIndex;
 use crate::policy::config::{Connection, IkeConfig};
@@ -88,6 +89,15 @@ impl Settings {
         let marker = if local_port == 500 { 0 } else { NON_ESP_MARKER_LEN };
         let headers = if peer.is_ipv4() { IP_AND_UDP_LEN } else { IPV6_AND_UDP_LEN };
         usize::from(self.config.fragment_size).saturating_sub(headers + marker)
+    }
+
+    /// Returns the proposals with which the gateway initiates a connection. The default ones omit
+    /// ML-KEM, because some peers reject a whole request for one unknown transform type.
+    pub(crate) fn ike_offers(&self, connection: &Connection) -> Vec<IkeProposal> {
+        let offers_hybrid = self.record_format > RecordFormat::Groups
+            && connection.ike_proposals != IkeProposal::defaults();
+        let all = connection.ike_proposals.iter().flat_map(IkeProposal::split);
+        all.filter(|it| offers_hybrid || !it.is_hybrid()).collect()
     }
 
     pub(crate) fn offers_group(&self, connection: &str, group: Group) -> bool {

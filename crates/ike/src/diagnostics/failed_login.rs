@@ -11,7 +11,7 @@ use holdfast_eap::{CertificateFault, Failure, Progress};
 
 use crate::codec::{Chain, Header, Payloads};
 use crate::context::{Context, Outbox, Settings};
-use crate::diagnostics::refused::{RefusedPeer, Remark, shortened};
+use crate::diagnostics::refused::{RefusedPeer, Remark, names_ppk, shortened};
 use crate::exchanges::eap::Stage;
 use crate::exchanges::responder::Responder;
 use crate::policy::config::Identity;
@@ -217,6 +217,11 @@ fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
         _ => Progress::Underway,
     };
     match (ending, progress) {
+        (Ending::Refused(reason @ Refusal::AuthenticationFailed, Some(request)), _)
+            if names_ppk(request) =>
+        {
+            (reason, "a valid EAP login, probably with a wrong PPK", "the PPK of the connection")
+        }
         (Ending::Refused(reason @ Refusal::AuthenticationFailed, _), _) => (
             reason,
             "credentials that were changed or removed during the login, or an AUTH payload that was not made with the EAP session key (MSK)",

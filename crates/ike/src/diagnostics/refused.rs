@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use holdfast_ipsec::{Selectors, Spi};
 use holdfast_pki::METHOD_SHARED_KEY;
 
-use crate::codec::{Payloads, Proposal, Transform, TransformType, parse_selectors};
+use crate::codec::{NotifyType, Payloads, Proposal, Transform, TransformType, parse_selectors};
 use crate::context::{Outbox, SaContext, Settings};
 use crate::policy::algorithm::ChildSuite;
 use crate::policy::config::{Connection, Identity};
@@ -109,6 +109,10 @@ impl Settings {
         let method = contents.and_then(|contents| contents.auth().ok().flatten());
         let is_keyed = method.is_some_and(|(method, _)| method == METHOD_SHARED_KEY);
         let (offered, accepted) = match (reason, method) {
+            (Refusal::AuthenticationFailed, _) if contents.is_some_and(names_ppk) => (
+                "a wrong PPK, pre-shared key or signature",
+                "the PPK and the credentials of the connection",
+            ),
             (Refusal::AuthenticationFailed, _) if is_keyed => {
                 ("a wrong pre-shared key", "the pre-shared key of the connection")
             }
@@ -238,6 +242,17 @@ impl IkeSa {
     }
 }
 
+pub(super) fn names_ppk(request: &Payloads<'_>) -> bool {
+    request.notify(NotifyType::PPK_IDENTITY).is_some()
+}
+
+/// Writes the algorithms in the syntax of `ike_proposals`.
+impl std::fmt::Display for crate::IkeSuite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&format_proposal(&self.proposal(1, Vec::new())))
+    }
+}
+
 impl Refusal {
     /// Returns a text for the operator that says what the gateway would have accepted, if the
     /// reason for the refusal alone decides that.
@@ -249,6 +264,7 @@ impl Refusal {
             Self::DeviceLimit => {
                 "this device only after another device of the same user has disconnected (see devices_per_user in the pool)"
             }
+            Self::PpkUnknown => "the PPK ID that ppk_id of the peer's connection names",
             Self::SourceForbidden => "peers at an address in allowed_sources of their connection",
             Self::CertificateMissing => {
                 "a certificate, sent together with its intermediate certificates"
@@ -358,6 +374,10 @@ pub(crate) const TRANSFORM_KEYWORDS: &[(TransformType, u16, &str)] = &[
     (TransformType::DH, 30, "ecp512bp"),
     (TransformType::DH, 31, "curve25519"),
     (TransformType::DH, 32, "curve448"),
+    (TransformType::ADDKE1, 0, "ke1_none"),
+    (TransformType::ADDKE1, 35, "ke1_mlkem512"),
+    (TransformType::ADDKE1, 36, "ke1_mlkem768"),
+    (TransformType::ADDKE1, 37, "ke1_mlkem1024"),
     (TransformType::ESN, 0, "noesn"),
     (TransformType::ESN, 1, "esn"),
 ];

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
 use holdfast_packet::udp::PORT_IKE;
@@ -9,18 +10,20 @@ use holdfast_packet::udp::PORT_IKE;
 use crate::codec::{ExchangeType, NotifyType, Payloads};
 use crate::exchanges::auth::{Authenticated, FAILED, SignedOctets, Stop};
 use crate::exchanges::initiate::{
-    Auth, INITIATION_ATTEMPTS, InitiateParams, Initiation, Initiator, Stage, after_nat_detection,
+    Auth, INITIATION_ATTEMPTS, InitiateParams, Initiation, Initiator, Stage,
 };
-use crate::exchanges::initiate_auth::AUTH_ID;
-use crate::exchanges::initiate_jobs::{AuthResponse, InitResults, Response};
+use crate::exchanges::initiate_jobs::{AuthResponse, Response};
+use crate::exchanges::initiate_keys::Keyed;
 use crate::exchanges::message::Message;
 use crate::exchanges::open_child;
 use crate::exchanges::responder::Responder;
 use crate::failover::counter_sync::{SyncState, SyncSupport};
+use crate::overload::job::Signature;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::PeerProof;
 use crate::policy::subnet_pairs::split;
 use crate::sa::encryption::DirectionKeys;
+use crate::sa::keys::IkeKeys;
 use crate::sa::{IkeSa, Phase, SaTable};
 use crate::{Datagram, Ike, IkeError, IkeSpi, Refusal};
 
@@ -153,10 +156,10 @@ impl Ike {
             ));
         }
         let old = params.replaces.and_then(|old| self.sas.by_spi.get(&old));
-        let first = connection.ike_proposals.iter().find(|proposal| proposal.can_initiate());
+        let first = self.settings.ike_offers(connection).into_iter().next();
         let first = first.ok_or(IkeError::CannotBegin(
-"all ike_proposals of the connection require ML-KEM, which is only supported when the peer initiates; add a proposal without ML-KEM",
-))?;
+            "all ike_proposals of the connection require ML-KEM, which the gateway initiates only from feature level 25",
+        ))?;
         let group = old.map(|sa| sa.suite.group).or(first.groups.first().copied());
         let group = group.ok_or(IkeError::CannotBegin(
             "the connection has no IKE proposal with a key exchange group",
@@ -173,7 +176,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         message: Message<'_>,
-        results: InitResults,
+        shared: Option<&SecretBytes>,
     ) {
         let Message { datagram, header, payloads: outer } = message;
         let spi = IkeSpi(header.spi_i);
@@ -182,43 +185,67 @@ impl Ike {
             return self.out.counters.count(Refusal::UnexpectedResponse);
         };
         let lacks_credential = self.settings.lacks_credential(now, &begun.params.connection, outer);
-        // The scan is deferred until the IKE_AUTH request is built, so that a forged response
-        // cannot trigger it cheaply.
-        let peer = begun.params.peer.ip();
-        let is_first =
-            |sas: &SaTable| is_first_contact(sas, &self.responder, &self.initiator, peer);
+        let known = self.settings.connection(&begun.params.connection);
+        let lacks_ppk = known.is_some_and(|it| it.required_ppk().is_some())
+            && outer.notify(NotifyType::USE_PPK).is_none();
+        let unusable = lacks_credential
+            .then_some(Refusal::NoCredential)
+            .or(lacks_ppk.then_some(Refusal::PpkMissing));
         let cx = &mut context!(self, now);
         if let Stage::Init(init) = &mut begun.stage
             && begun.waiting.is_none()
         {
             if header.spi_r == 0 {
                 init.retry(cx, spi, &begun.params, begun.path, outer);
-            } else if lacks_credential {
-                self.out.counters.count(Refusal::NoCredential);
-                init.refused = Some(Refusal::NoCredential);
-            } else if let Some(auth) =
-                begun.agree_init(cx, &mut self.sas, message, &results, is_first)
-            {
-                let auth = match auth {
-                    Ok(auth) => auth,
+            } else if let Some(reason) = unusable {
+                self.out.counters.count(reason);
+                init.refused = Some(reason);
+            } else if let Some(keyed) = begun.agree_init(cx.settings, message, shared) {
+                let keyed = match keyed {
+                    Ok(keyed) => keyed,
                     Err(work) => {
-                        let response = Response::Init(datagram.clone(), results);
+                        let response = Response::Init(datagram.clone());
                         return self.initiator.wait_for_job(spi, begun, response, work);
                     }
                 };
-                let port = self.settings.config.nat_traversal_port;
-                begun.path = after_nat_detection(begun.path, auth.nat, port);
-                self.out.send(begun.path, &auth.messages);
-                begun.attempt = 0;
-                begun.at = self.settings.first_retransmission(now);
-                begun.stage = Stage::Auth(Box::new(auth));
-                self.out.step.dirty.insert(spi);
+                match keyed.suite.additional {
+                    Some(kem) => begun.start_intermediate(cx, keyed, kem),
+                    None => return self.send_auth(now, begun, keyed, Vec::new()),
+                }
             } else {
                 self.out.counters.count(Refusal::BadResponse);
             }
         } else {
             // An earlier response is already being used, so this is a duplicate.
             self.out.counters.count(Refusal::UnexpectedResponse);
+        }
+        self.initiator.insert(spi, begun);
+    }
+
+    /// Sends IKE_AUTH after the last key exchange, or first queues a signature that is missing.
+    pub(super) fn send_auth(
+        &mut self,
+        now: Nanos,
+        mut begun: Initiation,
+        keyed: Keyed,
+        signatures: Vec<Signature>,
+    ) {
+        // The scan is deferred until the IKE_AUTH request is built, so that a forged response
+        // cannot trigger it cheaply.
+        let (spi, peer) = (keyed.spi, begun.params.peer.ip());
+        let is_first =
+            |sas: &SaTable| is_first_contact(sas, &self.responder, &self.initiator, peer);
+        let cx = &mut context!(self, now);
+        match begun.authenticate(cx, &mut self.sas, &keyed, &signatures, is_first) {
+            Some(Ok(auth)) => {
+                begun.advance(cx, keyed.nat, Stage::Auth(Box::new(auth)));
+                self.out.step.dirty.insert(spi);
+            }
+            Some(Err(work)) => {
+                let response = Response::Keyed(Box::new(keyed), signatures);
+                return self.initiator.wait_for_job(spi, begun, response, work);
+            }
+            None => self.out.counters.count(Refusal::NoCredential),
         }
         self.initiator.insert(spi, begun);
     }
@@ -239,11 +266,7 @@ impl Ike {
                 Some(wait_ms) => {
                     begun.at = now.plus_ms(wait_ms);
                     self.out.counters.retransmissions += 1;
-                    let messages = match &begun.stage {
-                        Stage::Init(init) => std::slice::from_ref(&init.request),
-                        Stage::Auth(auth) => auth.messages.as_slice(),
-                    };
-                    self.out.send(begun.path, messages);
+                    self.out.send(begun.path, begun.stage.request());
                     self.initiator.insert(spi, begun);
                 }
                 None if begun.given_up => begun.release(&mut self.out, &mut self.sas, spi),
@@ -256,20 +279,26 @@ impl Ike {
         }
     }
 
-    /// Decrypts and verifies the IKE_AUTH response for an IKE SA that we are initiating.
-    pub(super) fn handle_auth_response(&mut self, now: Nanos, message: Message<'_>) {
+    /// Handles the IKE_INTERMEDIATE or IKE_AUTH response for an IKE SA that we are initiating.
+    pub(super) fn handle_protected_response(&mut self, now: Nanos, message: Message<'_>) {
         let Message { datagram, header, .. } = message;
         let spi = IkeSpi(header.spi_i);
         let Some(mut begun) = self.initiator.remove(spi) else { return };
-        let request = if begun.is_rejecting() {
-            (ExchangeType::Informational, AUTH_ID + 1)
+        if let (Stage::Intermediate(state), None) = (&mut begun.stage, &begun.waiting) {
+            return match state.finish(&mut context!(self, now), message) {
+                Some(keyed) => self.send_auth(now, begun, keyed, Vec::new()),
+                None => self.initiator.insert(spi, begun),
+            };
+        }
+        let (exchange, offset) = if begun.is_rejecting() {
+            (ExchangeType::Informational, 1)
         } else {
-            (ExchangeType::IkeAuth, AUTH_ID)
+            (ExchangeType::IkeAuth, 0)
         };
-        let expected = header.response && (header.exchange, header.message_id) == request;
         let mut opened = None;
         if let Stage::Auth(auth) = &mut begun.stage
-            && expected
+            && header.response
+            && (header.exchange, header.message_id) == (exchange, auth.message_id() + offset)
             && begun.waiting.is_none()
             && auth.spi_r == header.spi_r
         {
@@ -294,7 +323,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         spi: IkeSpi,
-        begun: Initiation,
+        mut begun: Initiation,
         response: AuthResponse,
     ) {
         let contents = Payloads::parse(response.first, &response.content, 0).ok();
@@ -307,16 +336,26 @@ impl Ike {
             let wanted =
                 [begun.params.identity.as_ref(), connection.remote_id(self.settings.record_format)];
             let unix_s = self.settings.unix_s(now);
-            let (proof, key) = verify(auth, connection, wanted, &response, &contents, unix_s)?;
+            let is_confirmed = contents.notify(NotifyType::PPK_IDENTITY).is_some();
+            let ppk = connection.ppk.as_ref().filter(|_| is_confirmed);
+            let keys = auth.keys.with_ppk(auth.suite.prf, ppk);
+            let (proof, key) =
+                verify(auth, &keys, connection, wanted, &response, &contents, unix_s)?;
+            let proof = proof.with_ppk(ppk);
             let (rules, source) = (self.settings.rules(), response.datagram.remote.ip());
             match rules.unmet_by_responder(connection, &proof, source) {
                 Some(refusal) => Err(Stop::Refused((FAILED, refusal))),
-                None => Ok((rules.record(proof, None, source), key)),
+                None => Ok((rules.record(proof, None, source), key, keys)),
             }
         });
         let proof = match proof {
             None => Err(Refusal::UnknownIdentity),
-            Some(Ok(proven)) => Ok(proven),
+            Some(Ok((proof, key, keys))) => {
+                if let Stage::Auth(auth) = &mut begun.stage {
+                    auth.keys = keys;
+                }
+                Ok((proof, key))
+            }
             Some(Err(Stop::Excluded(report))) => Err(report.reason),
             Some(Err(Stop::Refused((_, refusal)))) => Err(refusal),
             Some(Err(Stop::Needs(work))) => {
@@ -484,6 +523,7 @@ fn join(all: &mut Vec<TrafficSelector>, more: &[TrafficSelector]) {
 /// section 2.15).
 fn verify(
     auth: &Auth,
+    keys: &IkeKeys,
     connection: &Connection,
     wanted: [Option<&Identity>; 2],
     response: &AuthResponse,
@@ -499,11 +539,11 @@ fn verify(
     }
     let signed = SignedOctets {
         prf: auth.suite.prf,
-        p: &auth.keys.pr,
+        p: &keys.pr,
         message: &auth.response,
         nonce: &auth.nonce_i,
         id,
-        intermediate: &[],
+        intermediate: &auth.intermediate,
     };
     let peer = PeerProof::of(contents, &identity, signed, unix_s).map_err(unproven)?;
     let mut peer = peer.ok_or(failed)?;
@@ -511,7 +551,7 @@ fn verify(
     if let Some(work) = peer.missing_work(connection) {
         return Err(Stop::Needs(Box::new(work)));
     }
-    Authenticated::verify(connection, &mut peer).map_err(|refusal| (FAILED, refusal).into())
+    Authenticated::verify(connection, &peer).map_err(|refusal| (FAILED, refusal).into())
 }
 
 fn refusal_of(contents: &Payloads<'_>) -> Refusal {

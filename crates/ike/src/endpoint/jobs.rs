@@ -1,9 +1,10 @@
 //! Handing out [jobs](crate::overload::job), and routing their results to the waiting handshakes.
 
+use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 
 use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads};
-use crate::exchanges::initiate_jobs::{InitResults, Response};
+use crate::exchanges::initiate_jobs::Response;
 use crate::exchanges::message::Message;
 use crate::overload::job::{Job, JobResult, Output};
 use crate::{Datagram, Ike, IkeSpi, Refusal};
@@ -56,8 +57,8 @@ impl Ike {
             (Output::Encapsulated(exchanged), Some((_, request))) => {
                 self.responder.finish_intermediate(&mut context!(self, now), &request, exchanged);
             }
-            (Output::Verified(trust, verdict), Some((computed, request))) => {
-                computed.verdicts.push((trust, verdict));
+            (Output::Verified(checked), Some((computed, request))) => {
+                computed.verdicts.push(checked);
                 self.answer_auth(now, request);
             }
             (Output::Signed(signature), Some((computed, request))) => {
@@ -95,16 +96,17 @@ impl Ike {
     /// job that it waited for has finished.
     fn resume_response(&mut self, now: Nanos, spi: IkeSpi, ticket: u64, output: Output) {
         match (self.initiator.take_waiting(spi, ticket), output) {
-            (Some(Response::Init(datagram, _)), Output::Agreed(Some((_, shared)))) => {
-                let results = InitResults { shared: Some(shared), signature: None };
-                self.resume_init(now, &datagram, results);
+            (Some(Response::Init(datagram)), Output::Agreed(Some((_, shared)))) => {
+                self.resume_init(now, &datagram, &shared);
             }
-            (Some(Response::Init(datagram, results)), Output::Signed(signature)) => {
-                let results = InitResults { signature: Some(signature), ..results };
-                self.resume_init(now, &datagram, results);
+            (Some(Response::Keyed(keyed, mut signatures)), Output::Signed(signature)) => {
+                signatures.push(signature);
+                if let Some(begun) = self.initiator.remove(spi) {
+                    self.send_auth(now, begun, *keyed, signatures);
+                }
             }
-            (Some(Response::Auth(mut response)), Output::Verified(trust, verdict)) => {
-                response.verdicts.push((trust, verdict));
+            (Some(Response::Auth(mut response)), Output::Verified(checked)) => {
+                response.verdicts.push(checked);
                 if let Some(begun) = self.initiator.remove(spi) {
                     self.verify_auth_response(now, spi, begun, response);
                 }
@@ -115,12 +117,12 @@ impl Ike {
         }
     }
 
-    fn resume_init(&mut self, now: Nanos, datagram: &Datagram, results: InitResults) {
+    fn resume_init(&mut self, now: Nanos, datagram: &Datagram, shared: &SecretBytes) {
         if let Ok((header, first)) = Header::parse(&datagram.payload)
             && let Ok(outer) = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN)
         {
             let message = Message { datagram, header: &header, payloads: &outer };
-            self.handle_init_response(now, message, results);
+            self.handle_init_response(now, message, Some(shared));
         }
     }
 }

@@ -40,6 +40,8 @@ impl IkeSa {
             children: self.children.keys().copied().collect(),
             sync: self.sync.support(),
             certificate_expiry_unix_s: self.authenticated.expiry_unix_s(),
+            suite: self.suite,
+            has_ppk: self.authenticated.ppk_fingerprint.is_some(),
         }
     }
 }

@@ -85,7 +85,7 @@ impl Ike {
     /// Establishes the IKE SA of an authenticated peer, and creates its first Child SA if possible.
     fn admit(&mut self, now: Nanos, message: Message<'_>, login: Accepted) -> Result<(), Stop> {
         let Message { header, payloads: contents, .. } = message;
-        let Accepted { authenticated, connection, key } = login;
+        let Accepted { authenticated, connection, key, keys } = login;
         let spi = IkeSpi(header.spi_r);
         let unix_s = self.settings.unix_s(now);
         let Some(half_open) = self.responder.half_open.get_mut(spi) else { return Ok(()) };
@@ -102,15 +102,19 @@ impl Ike {
             nat: half_open.nat,
             fragmentation: half_open.fragmentation,
             suite: half_open.suite,
-            keys: half_open.keys.clone(),
+            keys,
         };
         let proof = half_open.proof.take().filter(|(of, _)| *of == half_open.request_fingerprint);
         let mut chain = match (&half_open.eap, proof) {
             (_, Some((_, chain))) => chain,
-            (Some(rounds), None) => rounds.last_proof(half_open),
-            (None, None) => {
-                half_open.own_auth_payloads(&self.settings.config, &connection, contents, unix_s)?
-            }
+            (Some(rounds), None) => rounds.last_proof(half_open, &seed.keys),
+            (None, None) => half_open.own_auth_payloads(
+                &seed.keys,
+                &self.settings.config,
+                &connection,
+                contents,
+                unix_s,
+            )?,
         };
         let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
         let mut sa = IkeSa::establish(authenticated, seed);
@@ -137,6 +141,9 @@ impl Ike {
             return Ok(());
         }
         sa.window.expect_from(header.message_id);
+        if sa.authenticated.ppk_fingerprint.is_some() {
+            chain.notify(&Notify::new(NotifyType::PPK_IDENTITY, &[]));
+        }
         // A responder announces only capabilities that the initiator announced (RFC 6311 section
         // 5).
         sa.sync = SyncState::new(SyncSupport::announced(contents).and(connection.sync_support()));

@@ -16,6 +16,7 @@ use crate::policy::config::{Connection, Identity, IkeConfig, Unique};
 use crate::policy::credentials::OwnProof;
 use crate::sa::encryption::DirectionKeys;
 use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
+use crate::sa::keys::IkeKeys;
 use crate::sa::{IkeSa, Path, Phase};
 use crate::{EndReason, IkeSpi, Outcome, Refusal};
 
@@ -70,6 +71,8 @@ pub(crate) struct Accepted {
     /// The index of the pre-shared key that the peer used, among the keys that its connection
     /// accepts. It is 0 if the peer used none.
     pub(crate) key: usize,
+    /// The keys of the IKE SA, with the peer's PPK if it uses one.
+    pub(crate) keys: IkeKeys,
 }
 
 /// The reason why an IKE_AUTH request is not accepted, or not yet.
@@ -242,10 +245,14 @@ impl Payloads<'_> {
 
 impl HalfOpen {
     /// Returns the data that the peer's AUTH payload covers.
-    pub(crate) fn signed_by_peer<'a>(&'a self, id: &'a [u8]) -> SignedOctets<'a> {
+    pub(crate) fn signed_by_peer<'a>(
+        &'a self,
+        keys: &'a IkeKeys,
+        id: &'a [u8],
+    ) -> SignedOctets<'a> {
         SignedOctets {
             prf: self.suite.prf,
-            p: &self.keys.pi,
+            p: &keys.pi,
             message: &self.request,
             nonce: &self.nonce_r,
             id,
@@ -254,10 +261,10 @@ impl HalfOpen {
     }
 
     /// Returns the data that our AUTH payload covers.
-    pub(crate) fn signed_by_us<'a>(&'a self, id: &'a [u8]) -> SignedOctets<'a> {
+    pub(crate) fn signed_by_us<'a>(&'a self, keys: &'a IkeKeys, id: &'a [u8]) -> SignedOctets<'a> {
         SignedOctets {
             prf: self.suite.prf,
-            p: &self.keys.pr,
+            p: &keys.pr,
             message: &self.response,
             nonce: &self.nonce_i,
             id,
@@ -268,6 +275,7 @@ impl HalfOpen {
     /// Returns the IDr, CERT and AUTH payloads of our IKE_AUTH response.
     pub(crate) fn own_auth_payloads(
         &self,
+        keys: &IkeKeys,
         config: &IkeConfig,
         connection: &Connection,
         contents: &Payloads<'_>,
@@ -275,7 +283,7 @@ impl HalfOpen {
     ) -> Result<Chain, Stop> {
         let (own, mut chain) = self.own_name(config, connection, contents, unix_s)?;
         let id = own.identity.emit();
-        own.append(&self.signed_by_us(&id), self.computed.signature.as_ref(), &mut chain)?;
+        own.append(&self.signed_by_us(keys, &id), self.computed.signature.as_slice(), &mut chain)?;
         Ok(chain)
     }
 

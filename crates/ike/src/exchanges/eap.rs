@@ -30,6 +30,7 @@ use crate::policy::credentials::RemoteAuth;
 use crate::policy::eap_methods::Offers;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
+use crate::sa::keys::IkeKeys;
 use crate::sa::{Path, SaTable};
 use crate::{IkeSpi, Outcome, Refusal};
 
@@ -138,9 +139,9 @@ impl EapLogin {
 
     /// Returns a payload chain with our final AUTH payload of an EAP login, keyed with the MSK. The
     /// chain is empty until EAP has succeeded.
-    pub(crate) fn last_proof(&self, half_open: &HalfOpen) -> Chain {
+    pub(crate) fn last_proof(&self, half_open: &HalfOpen, keys: &IkeKeys) -> Chain {
         let Some(success) = self.success() else { return Chain::new() };
-        let signed = half_open.signed_by_us(&self.id_r);
+        let signed = half_open.signed_by_us(keys, &self.id_r);
         Chain::single(PayloadType::AUTH, auth_body(&signed.mac(&success.msk)))
     }
 }
@@ -238,7 +239,8 @@ impl Responder {
         let mut chain = if is_eap_only {
             half_open.own_name(config, connection, contents, unix_s)?.1
         } else {
-            half_open.own_auth_payloads(config, connection, contents, unix_s)?
+            // The peer names its PPK only in its last request (RFC 8784 section 3).
+            half_open.own_auth_payloads(&half_open.keys, config, connection, contents, unix_s)?
         };
         let id_r = chain.body(PayloadType::ID_R).unwrap_or_default().to_vec();
         let (talk, request) = Authenticator::begin(offer, &identity.plain(), identifier);

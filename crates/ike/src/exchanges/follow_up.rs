@@ -155,7 +155,7 @@ impl IkeSa {
             }
         };
         let Some(kem) = halfway.suite.additional else { return };
-        let key = KemKey::generate(cx.random);
+        let key = KemKey::generate(kem, cx.random);
         let mut chain = Chain::new();
         chain.key_exchange(kem.transform_id(), &key.public_bytes());
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link));
@@ -231,7 +231,8 @@ impl RecordReader<'_> {
         let suite = self.suite()?;
         let (nonce_i, nonce_r) = (self.bytes()?.to_vec(), self.bytes()?.to_vec());
         let shared = SecretBytes::from(self.bytes()?);
-        let key = KemKey::from_bytes(self.bytes()?).map_err(|_| Malformed::Value)?;
+        let kem = suite.additional.ok_or(Malformed::Value)?;
+        let key = KemKey::from_bytes(kem, self.bytes()?).map_err(|_| Malformed::Value)?;
         let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
         Ok(Pending::FollowUp(Box::new(FollowUp { halfway, key })))
     }

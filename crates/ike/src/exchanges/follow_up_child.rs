@@ -168,7 +168,7 @@ impl IkeSa {
         let Some((link, answer)) = link.zip(choice(contents).ok()) else {
             return self.conclude_child_rekey(cx, asked, contents, Err(Malformed::Value));
         };
-        let key = KemKey::generate(cx.random);
+        let key = KemKey::generate(kem, cx.random);
         let mut chain = Chain::new();
         chain.key_exchange(kem.transform_id(), &key.public_bytes());
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link.data));
@@ -239,7 +239,8 @@ impl RecordReader<'_> {
     pub(crate) fn child_follow_up(&mut self) -> Read<Pending> {
         let asked = self.child_rekey()?;
         let answer = (PayloadType(self.cursor.u8()?), self.bytes()?.to_vec());
-        let key = KemKey::from_bytes(self.bytes()?).map_err(|_| Malformed::Value)?;
+        let kem = asked.suite.additional.ok_or(Malformed::Value)?;
+        let key = KemKey::from_bytes(kem, self.bytes()?).map_err(|_| Malformed::Value)?;
         Ok(Pending::FollowUpChild(Box::new(ChildFollowUp { asked, answer, key })))
     }
 }

@@ -218,7 +218,9 @@ impl Responder {
         chain.push(PayloadType::NONCE, nonce_r.clone());
         let reply = Header { spi_r: spi_r.0, ..header.reply() };
         let (remote, intermediate) = (datagram.remote, suite.additional.is_some());
-        let extras = InitExtras { local, remote, fragmentation, intermediate, hashes: taken };
+        let ppk = cx.settings.announcement.has_ppk
+            && request.contents.notify(NotifyType::USE_PPK).is_some();
+        let extras = InitExtras { local, remote, fragmentation, intermediate, ppk, hashes: taken };
         extras.append(&reply, &mut chain);
         // CERTREQ follows the NAT detection payloads (section 2.23).
         if let Some(cas) = &cx.settings.announcement.request {
@@ -279,6 +281,8 @@ pub(crate) struct InitExtras {
     pub(crate) fragmentation: bool,
     /// Whether to announce IKE_INTERMEDIATE exchanges.
     pub(crate) intermediate: bool,
+    /// Whether to announce post-quantum pre-shared keys.
+    pub(crate) ppk: bool,
     /// The signature hash algorithms to announce in IKE_SA_INIT.
     pub(crate) hashes: Hashes,
 }
@@ -297,6 +301,9 @@ impl InitExtras {
         }
         if self.intermediate {
             chain.notify(&Notify::new(NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED, &[]));
+        }
+        if self.ppk {
+            chain.notify(&Notify::new(NotifyType::USE_PPK, &[]));
         }
         announce(self.hashes, chain);
     }

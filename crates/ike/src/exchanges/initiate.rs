@@ -5,6 +5,7 @@
 //! ```text
 //!   initiate_connection, reestablish, initiate
 //!     --> Init    not replicated; repeated if the peer demands a cookie or another group
+//!     --> Intermediate   not replicated; only with an additional key exchange
 //!     --> Auth    committed before the IKE_AUTH request is sent
 //!     --> IkeSa   the IKE SA that it replaces is deleted
 //!      or Auth    with AUTHENTICATION_FAILED as its request, if we do not accept the response
@@ -33,14 +34,14 @@ use crate::codec::{
 use crate::context::{Context, Outbox, Settings};
 use crate::exchanges::auth::SignedOctets;
 use crate::exchanges::init::{InitExtras, draw_nonce, plain_message};
-use crate::exchanges::initiate_jobs::{InitResults, Waiting};
-use crate::exchanges::message::Message;
-use crate::overload::job::Work;
-use crate::policy::algorithm::{IkeSuite, choose_ike};
+use crate::exchanges::initiate_jobs::Waiting;
+use crate::exchanges::initiate_keys::{Intermediate, Keyed};
+use crate::overload::job::{Signature, Work};
+use crate::policy::algorithm::{IkeProposal, IkeSuite};
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::{OwnProof, push_auth};
-use crate::sa::encryption::{DirectionKeys, IvCounter, IvSource};
-use crate::sa::keys::{IkeKeys, Nonces, skeyseed};
+use crate::sa::encryption::IvCounter;
+use crate::sa::keys::IkeKeys;
 use crate::sa::reassembly::Reassembly;
 use crate::sa::{Path, SaTable};
 use crate::{IkeSpi, Outcome, Refusal};
@@ -140,12 +141,13 @@ impl Initiation {
         self.asked_for.or(self.params.replaces)
     }
 
-    /// Returns the reason why the peer refused our IKE_SA_INIT request, if it did. Returns `None`
+    /// Returns the reason why the peer refused one of our key exchanges, if it did. Returns `None`
     /// if the attempt is to replace an established IKE SA, which must not be given up on an
     /// unauthenticated error that may be forged.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         match &self.stage {
             Stage::Init(init) => init.refused.filter(|_| self.params.replaces.is_none()),
+            Stage::Intermediate(it) => it.refused.filter(|_| self.params.replaces.is_none()),
             Stage::Auth(_) => None,
         }
     }
@@ -168,59 +170,38 @@ impl Initiation {
         }
     }
 
-    /// Processes the response to our IKE_SA_INIT request: derives the keys and builds the IKE_AUTH
-    /// request, or returns the public-key job that must run first. Returns `None` for a bad
-    /// response.
-    pub(crate) fn agree_init(
+    /// Builds the IKE_AUTH request after the last key exchange, or returns the public-key job that
+    /// must run first. Returns `None` if the gateway cannot authenticate itself.
+    pub(crate) fn authenticate(
         &self,
         cx: &mut Context<'_>,
         sas: &mut SaTable,
-        message: Message<'_>,
-        results: &InitResults,
+        keyed: &Keyed,
+        signatures: &[Signature],
         is_first_contact: impl FnOnce(&SaTable) -> bool,
     ) -> Option<Result<Auth, Box<Work>>> {
-        let Message { datagram, header, payloads: contents } = message;
-        let Stage::Init(init) = &self.stage else { return None };
-        if contents.unknown_critical.is_some() {
-            return None;
-        }
+        let Keyed { spi, spi_r, suite, nat, hashes, fragmentation, .. } = *keyed;
         let connection = cx.settings.connection(&self.params.connection)?.with_key(self.key);
-        let (hashes, unix_s) = (contents.hashes(), cx.settings.unix_s(cx.now));
+        let unix_s = cx.settings.unix_s(cx.now);
         let own =
             cx.settings.config.own_proof(&connection, None, self.path.local, hashes, unix_s)?;
-        let ke = contents.key_exchange().ok()??;
-        let chosen = contents.proposals().ok()?;
-        let (suite, number, _) = choose_ike(&connection.ike_proposals, &chosen, ke.group)?;
-        let [chosen] = chosen.as_slice() else { return None };
-        let group = init.private.group();
-        // The response must have exactly one transform of each type (section 3.3.6), and the group
-        // of our KE payload.
-        let exact = chosen.has_exactly(&suite.proposal(number, Vec::new()));
-        if !exact || suite.group != group || ke.group != group.transform_id() {
-            return None;
-        }
-        let nonce_r = contents.nonce().ok()?.to_vec();
-        let Some(shared) = &results.shared else {
-            let private = Arc::clone(&init.private);
-            return Some(Err(Box::new(Work::Agree { private, public: ke.public.to_vec() })));
+        let prove = |keys: &IkeKeys| {
+            let signed = SignedOctets {
+                prf: suite.prf,
+                p: &keys.pi,
+                message: &keyed.request,
+                nonce: &keyed.nonce_r,
+                id: &own.identity.emit(),
+                intermediate: keyed.covered.bytes(),
+            };
+            own.auth(&signed, signatures)
         };
-        let nonces = Nonces { i: &init.nonce, r: &nonce_r };
-        let seed = skeyseed(suite.prf, nonces, shared);
-        let keys = IkeKeys::derive(&suite, &seed, nonces, header.spi_i, header.spi_r).ok()?;
-        let signed = SignedOctets {
-            prf: suite.prf,
-            p: &keys.pi,
-            message: &init.request,
-            nonce: &nonce_r,
-            id: &own.identity.emit(),
-            intermediate: &[],
+        let ppk = connection.ppk.as_ref().filter(|_| keyed.uses_ppk);
+        let fallback = ppk.filter(|it| !it.is_required).map_or(Ok(None), |_| prove(&keyed.keys));
+        let (proof, fallback) = match (prove(&keyed.keys.with_ppk(suite.prf, ppk)), fallback) {
+            (Ok(proof), Ok(fallback)) => (proof?, fallback),
+            (Err(work), _) | (_, Err(work)) => return Some(Err(work)),
         };
-        let proof = match own.auth(&signed, results.signature.as_ref()) {
-            Ok(proof) => proof?,
-            Err(work) => return Some(Err(work)),
-        };
-        let local = cx.settings.config.local_end(self.path);
-        let nat = Nat::detect(contents, header.spi_i, header.spi_r, local, datagram.remote);
         let esp_path = after_nat_detection(self.path, nat, cx.settings.config.nat_traversal_port);
         let hash = cx.settings.rss_hash(esp_path, nat);
         let mut spis = SpiAllocator { settings: cx.settings, random: cx.random, sas };
@@ -235,34 +216,39 @@ impl Initiation {
             && cx.settings.config.shard.is_some()
             && connection.shard.is_none();
         let mut auth = Auth {
-            spi_r: header.spi_r,
+            spi_r,
             suite,
-            keys,
-            nonce_i: init.nonce.clone(),
-            nonce_r,
-            response: datagram.payload.clone(),
+            keys: keyed.keys.clone(),
+            nonce_i: keyed.nonce_i.clone(),
+            nonce_r: keyed.nonce_r.clone(),
+            response: keyed.response.clone(),
+            intermediate: keyed.covered.bytes().to_vec(),
             inbound,
             nat,
-            fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
+            fragmentation,
             fragments: None,
             iv_counter: IvCounter::default(),
             has_initial_contact: !is_replicated && is_first_contact(sas),
             messages: Vec::new(),
         };
-        sas.child_owners.insert(auth.inbound, IkeSpi(header.spi_i));
-        auth.messages = self.auth_request(cx, &connection, &own, &mut auth, header, &proof)?;
+        let mut chain = self.auth_request(cx, &connection, &own, &auth, &proof);
+        if let Some(ppk) = ppk {
+            ppk.announce(fallback.as_ref(), &mut chain);
+        }
+        let header = Header::request(spi.0, spi_r, ExchangeType::IkeAuth, auth.message_id());
+        auth.messages = keyed.seal(cx, self.path, &header, &chain, &mut auth.iv_counter)?;
+        sas.child_owners.insert(auth.inbound, spi);
         Some(Ok(auth))
     }
 
     fn auth_request(
         &self,
-        cx: &mut Context<'_>,
+        cx: &Context<'_>,
         connection: &Connection,
         own: &OwnProof,
-        auth: &mut Auth,
-        header: &Header,
+        auth: &Auth,
         proof: &AuthData,
-    ) -> Option<Vec<Vec<u8>>> {
+    ) -> Chain {
         let (params, path) = (&self.params, self.path);
         let mut chain = Chain::new();
         // The payloads are in the order of section 1.2 and appendix C.2.
@@ -288,12 +274,14 @@ impl Initiation {
         chain.push(PayloadType::SA, Proposal::emit_all(&connection.esp_offers(auth.inbound)));
         chain.push(PayloadType::TS_I, emit_selectors(&params.selectors.local));
         chain.push(PayloadType::TS_R, emit_selectors(&params.selectors.remote));
-        let header = Header::request(header.spi_i, header.spi_r, ExchangeType::IkeAuth, 1);
-        let limit = auth.fragmentation.then_some(
-            cx.settings.unfragmented_len(cx.settings.config.nat_traversal_port, params.peer.ip()),
-        );
-        let mut iv = IvSource { counter: &mut auth.iv_counter, random: cx.random };
-        DirectionKeys::new(&auth.suite, &auth.keys, true).seal(&header, &chain, limit, &mut iv).ok()
+        chain
+    }
+
+    /// Moves on to the next request of the handshake, and sends it.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_>, nat: Nat, stage: Stage) {
+        self.path = after_nat_detection(self.path, nat, cx.settings.config.nat_traversal_port);
+        cx.out.send(self.path, stage.request());
+        (self.stage, self.attempt, self.at) = (stage, 0, cx.settings.first_retransmission(cx.now));
     }
 
     /// Releases the inbound SPI that an attempt to initiate an IKE SA reserved, and deletes the
@@ -316,14 +304,26 @@ impl Initiation {
 #[derive(Debug)]
 pub(crate) enum Stage {
     Init(Box<Init>),
+    Intermediate(Box<Intermediate>),
     Auth(Box<Auth>),
+}
+
+impl Stage {
+    /// Returns the datagrams of the outstanding request.
+    pub(crate) fn request(&self) -> &[Vec<u8>] {
+        match self {
+            Self::Init(init) => std::slice::from_ref(&init.request),
+            Self::Intermediate(intermediate) => &intermediate.messages,
+            Self::Auth(auth) => &auth.messages,
+        }
+    }
 }
 
 /// The state of an IKE SA that we are initiating, during IKE_SA_INIT.
 #[derive(Debug)]
 pub(crate) struct Init {
-    nonce: Vec<u8>,
-    private: Arc<PrivateKey>,
+    pub(super) nonce: Vec<u8>,
+    pub(super) private: Arc<PrivateKey>,
     cookie: Option<Vec<u8>>,
     pub(crate) request: Vec<u8>,
     retries: u8,
@@ -337,11 +337,14 @@ pub(crate) struct Init {
 pub(crate) struct Auth {
     pub(crate) spi_r: u64,
     pub(crate) suite: IkeSuite,
+    /// The keys without a PPK, because only the response shows whether the peer uses one.
     pub(crate) keys: IkeKeys,
     pub(crate) nonce_i: Vec<u8>,
     pub(crate) nonce_r: Vec<u8>,
     /// The IKE_SA_INIT response, which the responder's AUTH covers.
     pub(crate) response: Vec<u8>,
+    /// The data of IKE_INTERMEDIATE that the responder's AUTH covers, or nothing.
+    pub(crate) intermediate: Vec<u8>,
     /// The inbound SPI that our IKE_AUTH request offers for the first Child SA.
     pub(crate) inbound: Spi,
     pub(crate) nat: Nat,
@@ -434,8 +437,9 @@ impl Init {
         if let Some(cookie) = &self.cookie {
             chain.notify(&Notify::new(NotifyType::COOKIE, cookie));
         }
-        let offers: Vec<_> = (1..)
-            .zip(connection.ike_proposals.iter().filter(|proposal| proposal.can_initiate()))
+        let proposals = settings.ike_offers(connection);
+        let offers: Vec<_> = (1..=u8::MAX)
+            .zip(&proposals)
             .map(|(number, proposal)| proposal.offer(number, Vec::new()))
             .collect();
         chain.push(PayloadType::SA, Proposal::emit_all(&offers));
@@ -446,7 +450,8 @@ impl Init {
             local: settings.config.local_end(path),
             remote: path.remote,
             fragmentation: true,
-            intermediate: false,
+            intermediate: proposals.iter().any(IkeProposal::is_hybrid),
+            ppk: connection.ppk.is_some(),
             hashes: settings.announcement.hashes,
         };
         extras.append(&header, &mut chain);
@@ -488,7 +493,7 @@ impl Init {
 
 /// Returns the path to use after NAT detection. With a NAT, both sides switch to port 4500
 /// (RFC 7296 section 2.23), except that the gateway uses `local_port`.
-pub(crate) fn after_nat_detection(path: Path, nat: Nat, local_port: u16) -> Path {
+fn after_nat_detection(path: Path, nat: Nat, local_port: u16) -> Path {
     if nat.any() && path.local_port == 500 {
         Path { local_port, remote: SocketAddr::new(path.remote.ip(), 4500), ..path }
     } else {

@@ -14,9 +14,6 @@ use crate::sa::keys::{ChildKeys, Nonces};
 use crate::sa::{IkeSa, IkeSaParams, Path, SaTable};
 use crate::{Datagram, EndReason, IkeSpi};
 
-/// The Message ID of IKE_AUTH, which takes one exchange.
-pub(crate) const AUTH_ID: u32 = 1;
-
 impl Initiation {
     /// Turns the attempt into the request AUTHENTICATION_FAILED, because we do not accept an IKE SA
     /// that the peer has established (RFC 7296 section 2.21.2). The request takes the place of
@@ -30,7 +27,8 @@ impl Initiation {
     ) -> Option<Self> {
         let Stage::Auth(auth) = &mut self.stage else { return None };
         let chain = Chain::of(&Notify::new(NotifyType::AUTHENTICATION_FAILED, &[]));
-        let header = Header::request(spi.0, auth.spi_r, ExchangeType::Informational, AUTH_ID + 1);
+        let header =
+            Header::request(spi.0, auth.spi_r, ExchangeType::Informational, auth.message_id() + 1);
         let mut iv = IvSource { counter: &mut auth.iv_counter, random: cx.random };
         let keys = DirectionKeys::new(&auth.suite, &auth.keys, true);
         let Ok(messages) = keys.seal(&header, &chain, None, &mut iv) else {
@@ -69,13 +67,18 @@ impl Initiation {
         sa.mark_stale(cx.random, cx.sas);
         // A peer retransmits only its last response (section 2.1), so it has received no request
         // after IKE_AUTH.
-        sa.finish_probing(AUTH_ID);
+        sa.finish_probing(auth.message_id());
         sa.start_next(cx);
         cx.sas.keep(cx.out, sa);
     }
 }
 
 impl Auth {
+    /// Returns the Message ID of IKE_AUTH, which follows the key exchanges.
+    pub(crate) const fn message_id(&self) -> u32 {
+        if self.suite.additional.is_some() { 2 } else { 1 }
+    }
+
     /// Creates the IKE SA, after the IKE_AUTH response `answer` has authenticated the peer.
     pub(crate) fn established(
         &self,
@@ -95,7 +98,7 @@ impl Auth {
         };
         let mut sa = IkeSa::establish(proof, seed);
         sa.iv_counter = self.iv_counter.clone();
-        sa.window.send_from(AUTH_ID + 1);
+        sa.window.send_from(self.message_id() + 1);
         sa
     }
 

@@ -6,29 +6,20 @@
 //! the results that it has so far. Other responses are ignored meanwhile, while the request is
 //! retransmitted as usual.
 
-use std::sync::Arc;
-
-use holdfast_crypto::SecretBytes;
-use holdfast_pki::{CertificatePath, Trust};
-
 use crate::codec::PayloadType;
 use crate::exchanges::initiate::{Initiation, Initiator};
-use crate::overload::job::{Signature, Work};
-use crate::{Datagram, IkeSpi, Refusal};
+use crate::exchanges::initiate_keys::Keyed;
+use crate::overload::job::{Checked, Signature, Work};
+use crate::{Datagram, IkeSpi};
 
 /// A response to our IKE_SA_INIT or IKE_AUTH request, with the results of the public-key operations
 /// that have run for it.
 #[derive(Debug)]
 pub(crate) enum Response {
-    Init(Datagram, InitResults),
+    Init(Datagram),
+    /// The result of the last key exchange, with our signatures so far. An optional PPK needs two.
+    Keyed(Box<Keyed>, Vec<Signature>),
     Auth(AuthResponse),
-}
-
-/// The results of the public-key jobs for one IKE_SA_INIT response.
-#[derive(Debug, Default)]
-pub(crate) struct InitResults {
-    pub(crate) shared: Option<SecretBytes>,
-    pub(crate) signature: Option<Signature>,
 }
 
 /// A decrypted IKE_AUTH response.
@@ -38,7 +29,7 @@ pub(crate) struct AuthResponse {
     pub(crate) datagram: Datagram,
     pub(crate) first: PayloadType,
     pub(crate) content: Vec<u8>,
-    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
+    pub(crate) verdicts: Vec<Checked>,
 }
 
 /// A handshake response that waits for a queued or running public-key operation.

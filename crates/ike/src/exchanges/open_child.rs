@@ -72,7 +72,7 @@ impl IkeSa {
         while let Some(mut wanted) = self.wanted_children.pop_front() {
             // A Child SA that had its own key exchange shows which group the peer wants.
             let model = self.usable_children().max_by_key(|child| child.group.is_some());
-            let suite = wanted.suite.or(connection.expected_suite(model, self.suite.group));
+            let suite = wanted.suite.or(connection.expected_suite(model, self.suite));
             match (connection.configured_part(&wanted.selectors), suite) {
                 (Some(selectors), _) if self.carries(&selectors) => {}
                 _ if wanted.is_ignored => {

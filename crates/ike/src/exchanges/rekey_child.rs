@@ -105,8 +105,7 @@ impl IkeSa {
             return self.retry_child_rekey(cx.out, old, until);
         }
         let connection = cx.settings.connection(self.authenticated.connection());
-        let Some(suite) =
-            connection.and_then(|it| it.expected_suite(Some(child), self.suite.group))
+        let Some(suite) = connection.and_then(|it| it.expected_suite(Some(child), self.suite))
         else {
             // Without a connection, there is no policy for the new SA.
             return self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));

@@ -68,6 +68,7 @@ pub(crate) enum Work {
         name: Option<Name>,
         auth: AuthData,
         signed: Vec<u8>,
+        p: SecretBytes,
     },
     /// The computation of the signature for the gateway's AUTH payload.
     Sign { credential: Arc<Credential>, hashes: Hashes, signed: Vec<u8> },
@@ -80,8 +81,17 @@ pub(crate) type Exchanged = Option<(Vec<u8>, SecretBytes)>;
 pub(crate) enum Output {
     Agreed(Exchanged),
     Encapsulated(Exchanged),
-    Verified(Arc<Trust>, Result<CertificatePath, Refusal>),
+    Verified(Checked),
     Signed(Signature),
+}
+
+/// The result of checking a peer's certificate and signature, and the inputs that it is valid for.
+#[derive(Clone, Debug)]
+pub(crate) struct Checked {
+    pub(crate) trust: Arc<Trust>,
+    /// The peer's key SK_p, which changes if its PPK is reconfigured during the login.
+    pub(crate) p: SecretBytes,
+    pub(crate) verdict: Result<CertificatePath, Refusal>,
 }
 
 /// The signature for our AUTH payload, and the inputs that it is valid for.
@@ -101,7 +111,7 @@ pub(crate) struct Computed {
     /// The plaintext of the IKE_AUTH request for which the cached certificate checks and signature
     /// were computed.
     request: Option<(PayloadType, Vec<u8>)>,
-    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
+    pub(crate) verdicts: Vec<Checked>,
     pub(crate) signature: Option<Signature>,
 }
 
@@ -151,7 +161,7 @@ impl Job {
             Work::Encapsulate { kem, public, mut random } => {
                 Output::Encapsulated(kem.encapsulate(&public, &mut random).ok())
             }
-            Work::Verify { trust, unix_s, certificates, name, auth, signed } => {
+            Work::Verify { trust, unix_s, certificates, name, auth, signed, p } => {
                 let certificates: Vec<&[u8]> = certificates.iter().map(Vec::as_slice).collect();
                 let verdict = name.ok_or(Refusal::CertificateIdentity).and_then(|name| {
                     let presented = Presented {
@@ -163,7 +173,7 @@ impl Job {
                     };
                     trust.verify_peer(unix_s, &presented).map_err(Refusal::from)
                 });
-                Output::Verified(trust, verdict)
+                Output::Verified(Checked { trust, p, verdict })
             }
             Work::Sign { credential, hashes, signed } => {
                 let auth = credential.sign(hashes, &signed).ok();

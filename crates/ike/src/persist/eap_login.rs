@@ -69,14 +69,14 @@ pub(crate) fn encode_eap_login(
         Stage::Succeeded(success) => {
             out.writer.u8(1);
             let format = match known {
-                RecordFormat::Newest => SuccessFormat::Groups,
+                RecordFormat::Groups | RecordFormat::Newest => SuccessFormat::Groups,
                 RecordFormat::Logins => SuccessFormat::Evidence,
                 RecordFormat::Accounts => SuccessFormat::Accounts,
                 _ => SuccessFormat::Basic,
             };
             let mut success = success.clone();
             let path = CertificatePath::from_bytes(&success.terms.certificate_path);
-            if let Some(mut path) = path.filter(|_| known < RecordFormat::Newest) {
+            if let Some(mut path) = path.filter(|_| known < RecordFormat::Groups) {
                 path.forget_holder();
                 success.terms.certificate_path = path.to_bytes();
             }

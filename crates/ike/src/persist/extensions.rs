@@ -31,6 +31,9 @@ const LOGIN: u16 = 6;
 /// at its login, its RADIUS groups and whether its certificate has expired. Only logins from
 /// cluster level 17 on have the field.
 const ADMISSION: u16 = 7;
+/// The tag of the optional IKE SA record field that stores the fingerprint of the PPK in its keys.
+/// Connections have PPKs only once every cluster member can read this tag.
+const PPK: u16 = 8;
 
 impl RecordWriter {
     pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
@@ -63,10 +66,14 @@ impl RecordWriter {
         {
             self.writer.u16(LOGIN);
             self.login(login);
-            if let Some(from) = login.from.filter(|_| known == RecordFormat::Newest) {
+            if let Some(from) = login.from.filter(|_| known >= RecordFormat::Groups) {
                 self.writer.u16(ADMISSION);
                 self.admission(from, login);
             }
+        }
+        if let Some(fingerprint) = &sa.authenticated.ppk_fingerprint {
+            self.writer.u16(PPK);
+            self.bytes(fingerprint.as_bytes());
         }
         self.writer.u16(0);
     }
@@ -98,6 +105,7 @@ impl RecordReader<'_> {
                     let login = sa.authenticated.login.as_mut().ok_or(Malformed::Value)?;
                     self.admission(Arc::make_mut(login))?;
                 }
+                PPK => sa.authenticated.ppk_fingerprint = Some(self.bytes()?.into()),
                 ACCOUNT => sa.account = Some(Box::new(AccountingSession::read(self)?)),
                 _ => return Err(Malformed::Value),
             }

@@ -60,6 +60,9 @@ impl RecordWriter {
         self.writer.u8(auth.fragmentation.into());
         auth.iv_counter.write(self);
         self.messages(&auth.messages);
+        if auth.suite.additional.is_some() {
+            self.bytes(&auth.intermediate);
+        }
     }
 }
 
@@ -98,9 +101,10 @@ impl RecordReader<'_> {
     }
 
     fn auth(&mut self) -> Read<Auth> {
+        let (spi_r, suite) = (self.cursor.u64()?, self.suite()?);
         Ok(Auth {
-            spi_r: self.cursor.u64()?,
-            suite: self.suite()?,
+            spi_r,
+            suite,
             keys: self.keys()?,
             nonce_i: self.bytes()?.to_vec(),
             nonce_r: self.bytes()?.to_vec(),
@@ -110,6 +114,11 @@ impl RecordReader<'_> {
             fragmentation: self.flag()?,
             iv_counter: IvCounter::read(self)?,
             messages: self.messages()?,
+            intermediate: if suite.additional.is_some() {
+                self.bytes()?.to_vec()
+            } else {
+                Vec::new()
+            },
             fragments: None,
             has_initial_contact: false,
         })

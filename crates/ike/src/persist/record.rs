@@ -94,6 +94,9 @@ pub enum RecordFormat {
     /// Every cluster member reads how the peer authenticated, but not its groups, the names and the
     /// expiry of its certificate, or the address at which it logged in.
     Logins,
+    /// Every cluster member reads groups, but not the record of an IKE SA that the gateway is
+    /// initiating with an additional key exchange.
+    Groups,
     /// Every cluster member reads all IKE SA record formats of this release.
     Newest,
 }

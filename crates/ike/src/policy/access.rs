@@ -19,6 +19,7 @@ mod expiry;
 mod fall_through;
 mod groups;
 mod login;
+mod ppk;
 mod review;
 mod rules;
 
@@ -29,5 +30,6 @@ pub use analysis::{
 };
 pub(crate) use evidence::Authenticated;
 pub use groups::{Groups, normal_group};
+pub use ppk::Ppk;
 pub use review::{AccessPolicy, Verdict};
 pub(crate) use rules::ConnectionIndex;

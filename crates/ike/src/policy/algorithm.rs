@@ -201,14 +201,24 @@ impl IkeProposal {
         named(&[(integrity, "sha1"), (prf, "prfsha1"), (group, "modp1024")])
     }
 
-    /// Returns whether the proposal allows an IKE SA without an additional key exchange, which is
-    /// the only kind that the gateway initiates.
-    pub(crate) fn can_initiate(&self) -> bool {
-        self.additional.contains(&None)
+    /// Splits the proposal into a part that requires an additional key exchange and a part that has
+    /// none, as far as it allows them. A peer without RFC 9370 skips every proposal that mentions
+    /// such an exchange, even an optional one.
+    pub(crate) fn split(&self) -> impl Iterator<Item = Self> {
+        let prefers_hybrid = self.additional.first().is_some_and(Option::is_some);
+        let parts: (Vec<_>, Vec<_>) =
+            self.additional.iter().copied().partition(|kem| kem.is_some() == prefers_hybrid);
+        let parts = [parts.0, parts.1].into_iter().filter(|part| !part.is_empty());
+        parts.map(|additional| Self { additional, ..self.clone() })
+    }
+
+    /// Returns whether the proposal requires an additional key exchange.
+    pub(crate) fn is_hybrid(&self) -> bool {
+        !self.additional.contains(&None)
     }
 
     /// Returns an offer of everything that this proposal allows, except optional additional key
-    /// exchanges. A peer that does not support those would reject the whole offer.
+    /// exchanges; see [`Self::split`].
     pub(crate) fn offer(&self, number: u8, spi: Vec<u8>) -> Proposal {
         let of = |kind, id| Transform::new(kind, id, None);
         let mut transforms: Vec<_> = self.encryption.iter().map(|e| e.transform()).collect();
@@ -217,7 +227,7 @@ impl IkeProposal {
         transforms.extend(integrity.map(|i| of(TransformType::INTEG, integrity_id(*i))));
         let groups = self.groups.iter();
         transforms.extend(groups.map(|group| of(TransformType::DH, group.transform_id())));
-        let additional = self.additional.iter().flatten().filter(|_| !self.can_initiate());
+        let additional = self.additional.iter().flatten().filter(|_| self.is_hybrid());
         transforms.extend(additional.map(|kem| of(TransformType::ADDKE1, kem.transform_id())));
         Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
     }
@@ -524,6 +534,7 @@ fn keyword(word: &str) -> Result<Keyword, ProposalError> {
         "modp3072" => K::Group(Group::Modp3072),
         "modp4096" => K::Group(Group::Modp4096),
         "ke1_mlkem768" => K::Additional(Some(Kem::MlKem768)),
+        "ke1_mlkem1024" => K::Additional(Some(Kem::MlKem1024)),
         "ke1_none" => K::Additional(None),
         "esn" | "noesn" => K::Esn,
         other => return Err(ProposalError::Unknown(other.to_owned())),

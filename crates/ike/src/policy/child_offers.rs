@@ -9,7 +9,7 @@ use holdfast_crypto::{AeadAlgorithm, Group, Kem};
 use holdfast_ipsec::Spi;
 
 use crate::codec::{Notify, NotifyType, Proposal, Transform, TransformType};
-use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal};
+use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeSuite};
 use crate::policy::config::Connection;
 use crate::sa::Child;
 
@@ -56,12 +56,12 @@ impl ChildOffers {
         all
     }
 
-    /// Adds what one configured proposal allows. An optional key exchange is offered only once the
-    /// peer has insisted on it.
+    /// Adds what one configured proposal allows. An optional key exchange is offered only if the
+    /// request expects one.
     fn add_configured(&mut self, proposal: &EspProposal, cipher: AeadAlgorithm, any: &[Group]) {
-        let ChildSuite { group, additional: insisted, .. } = self.expected;
+        let ChildSuite { group, additional: expected, .. } = self.expected;
         let is_offered = |kem: &Option<Kem>| {
-            kem.is_none() || proposal.required_kem().is_some() || *kem == insisted
+            kem.is_none() || proposal.required_kem().is_some() || expected.is_some()
         };
         for additional in proposal.additional.iter().copied().filter(is_offered) {
             if !proposal.groups.is_empty() {
@@ -77,7 +77,7 @@ impl ChildOffers {
         }
     }
 
-    /// Adds a proposal, or merges it with one that differs only in its groups. That leaves three
+    /// Adds a proposal, or merges it with one that differs only in its groups. That leaves four
     /// proposals for each cipher at most, which a proposal number can count.
     fn add(&mut self, cipher: AeadAlgorithm, groups: &[Group], additional: Option<Kem>) {
         let kind = (cipher, groups.is_empty(), additional);
@@ -159,8 +159,9 @@ impl Connection {
     pub(crate) fn expected_suite(
         &self,
         model: Option<&Child>,
-        ike_group: Group,
+        ike: IkeSuite,
     ) -> Option<ChildSuite> {
+        let ike_group = ike.group;
         let cipher = model.map(|child| child.parameters.inbound_key.algorithm());
         let cipher = cipher.filter(|cipher| self.proposals_with(*cipher).next().is_some());
         let cipher = cipher.or_else(|| self.cipher_for(model?.group?, ike_group));
@@ -170,8 +171,12 @@ impl Connection {
         let additional = additional.or(first.required_kem());
         let group = model.and_then(|child| child.group);
         let group = group.filter(|group| self.groups_for(cipher, ike_group).contains(group));
+        let group = group.or(first.groups.first().copied());
+        // A hybrid IKE SA shows that the peer knows RFC 9370, so configured PFS can be hybrid too.
+        let preferred = first.additional.first().copied().flatten();
+        let additional = additional.or(first.groups.first().and(ike.additional).and(preferred));
         // An additional key exchange requires a primary key exchange.
-        let group = group.or(first.groups.first().copied()).or(additional.map(|_| ike_group));
+        let group = group.or(additional.map(|_| ike_group));
         let esn = model.map_or(self.esn != EsnPolicy::Never, |child| child.parameters.esn);
         Some(ChildSuite { cipher, esn, group, additional })
     }

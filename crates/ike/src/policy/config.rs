@@ -15,7 +15,7 @@ use crate::codec::{Proposal, Transform, TransformType};
 use crate::exchanges::retransmit::RetransmitSchedule;
 use crate::failover::counter_sync::SyncSupport;
 use crate::persist::record::RecordFormat;
-use crate::policy::access::{Admission, Groups};
+use crate::policy::access::{Admission, Groups, Ppk};
 use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
 use crate::policy::auto_start::Start;
 use crate::policy::credentials::{LocalAuth, RemoteAuth};
@@ -48,6 +48,8 @@ pub struct Connection {
     /// Alternative pre-shared keys that a peer may use: other decodings of the configured text,
     /// such as hexadecimal or base64, and the previous key during a rotation.
     pub other_keys: Vec<OtherKey>,
+    /// The post-quantum pre-shared key, if the connection has one.
+    pub ppk: Option<Ppk>,
     /// The local traffic selectors: the networks that peers may reach.
     pub local_ts: Vec<TrafficSelector>,
     /// The remote traffic selectors: the inner addresses that peers may use.
@@ -436,6 +438,7 @@ impl Connection {
             admission: Admission::default(),
             psk,
             other_keys: Vec::new(),
+            ppk: None,
             local_ts: Vec::new(),
             remote_ts: Vec::new(),
             pool: None,

@@ -28,7 +28,7 @@ use crate::Refusal;
 use crate::codec::{Chain, ENCODING_X509, Malformed, Notify, NotifyType, PayloadType, Payloads};
 use crate::context::Settings;
 use crate::exchanges::auth::{FAILED, SignedOctets, Stop};
-use crate::overload::job::{Signature, Work};
+use crate::overload::job::{Checked, Signature, Work};
 use crate::policy::config::{Connection, Identity, IkeConfig};
 
 /// The maximum number of CAs listed in IKE_SA_INIT, which cannot be fragmented. Clients treat the
@@ -108,6 +108,8 @@ pub(crate) struct Announcement {
     pub(crate) hashes: Hashes,
     /// The body of a Certificate Request payload.
     pub(crate) request: Option<Vec<u8>>,
+    /// Whether any connection has a post-quantum pre-shared key.
+    pub(crate) has_ppk: bool,
 }
 
 impl Announcement {
@@ -122,6 +124,7 @@ impl Announcement {
             || connections.iter().any(|it| it.local_auth == LocalAuth::Certificate);
         let named = keys.iter().take(CERTREQ_CAS_MAX).flatten().copied();
         Self {
+            has_ppk: connections.iter().any(|it| it.ppk.is_some()),
             hashes: if is_used { Hashes::OURS } else { Hashes::NONE },
             request: (!keys.is_empty()).then(|| [ENCODING_X509].into_iter().chain(named).collect()),
         }
@@ -155,7 +158,7 @@ pub(crate) struct PeerProof<'a> {
     certificates: &'a [&'a [u8]],
     unix_s: u64,
     /// The cached results of verifying the peer's certificate, one for each set of trusted CAs.
-    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
+    pub(crate) verdicts: Vec<Checked>,
 }
 
 impl<'a> PeerProof<'a> {
@@ -182,23 +185,21 @@ impl<'a> PeerProof<'a> {
     /// Verifies the peer's certificate against the CAs in `trust`, and checks the peer's name and
     /// signature. Returns the verified certificate path.
     pub(crate) fn verify_certificate(
-        &mut self,
+        &self,
         trust: &Arc<Trust>,
     ) -> Result<CertificatePath, Refusal> {
-        let known = self.verdicts.iter().find(|(known, _)| Arc::ptr_eq(known, trust));
-        if let Some((_, verdict)) = known {
-            return verdict.clone();
-        }
-        let verdict = self.authenticate(trust).map_err(Refusal::from);
-        self.verdicts.push((Arc::clone(trust), verdict.clone()));
-        verdict
+        self.checked(trust).map_or_else(|| Ok(self.authenticate(trust)?), |it| it.verdict.clone())
+    }
+
+    fn checked(&self, trust: &Arc<Trust>) -> Option<&Checked> {
+        self.verdicts.iter().find(|it| Arc::ptr_eq(&it.trust, trust) && it.p == *self.signed.p)
     }
 
     /// Returns the job that verifies the peer's certificate and signature against the CAs of
     /// `connection`. Returns `None` if no certificate is involved or the result is already cached.
     pub(crate) fn missing_work(&self, connection: &Connection) -> Option<Work> {
         let RemoteAuth::Certificate(trust) = &connection.remote_auth else { return None };
-        let is_known = self.verdicts.iter().any(|(known, _)| Arc::ptr_eq(known, trust));
+        let is_known = self.checked(trust).is_some();
         (self.method != METHOD_SHARED_KEY && !is_known).then(|| Work::Verify {
             trust: Arc::clone(trust),
             unix_s: self.unix_s,
@@ -206,6 +207,7 @@ impl<'a> PeerProof<'a> {
             name: self.identity.to_name(),
             auth: AuthData { method: self.method, data: self.data.to_vec() },
             signed: self.signed.whole(),
+            p: self.signed.p.clone(),
         })
     }
 
@@ -255,12 +257,12 @@ enum AuthMethod {
 
 impl OwnProof {
     /// Appends the gateway's CERT and AUTH payloads to its IKE_AUTH response. If AUTH needs a
-    /// signature and the cached signature `made` is missing or does not fit, returns the job that
+    /// signature and none of the cached signatures `made` fits, returns the job that
     /// computes it as the error.
     pub(crate) fn append(
         &self,
         signed: &SignedOctets<'_>,
-        made: Option<&Signature>,
+        made: &[Signature],
         chain: &mut Chain,
     ) -> Result<(), Stop> {
         let auth = self.auth(signed, made).map_err(Stop::Needs)?;
@@ -270,12 +272,12 @@ impl OwnProof {
     }
 
     /// Returns the data of the gateway's AUTH payload, or `None` if signing failed. If AUTH needs a
-    /// signature and the cached signature `made` is missing or does not fit, returns the job that
+    /// signature and none of the cached signatures `made` fits, returns the job that
     /// computes it as the error.
     pub(crate) fn auth(
         &self,
         signed: &SignedOctets<'_>,
-        made: Option<&Signature>,
+        made: &[Signature],
     ) -> Result<Option<AuthData>, Box<Work>> {
         match &self.by {
             AuthMethod::Key(psk) => {
@@ -285,7 +287,7 @@ impl OwnProof {
             AuthMethod::Certificate(credential, hashes) => {
                 let (credential, hashes, signed) =
                     (Arc::clone(credential), *hashes, signed.whole());
-                match made.filter(|it| it.credential == credential && it.signed == signed) {
+                match made.iter().find(|it| it.credential == credential && it.signed == signed) {
                     Some(made) => Ok(made.auth.clone()),
                     None => Err(Box::new(Work::Sign { credential, hashes, signed })),
                 }

@@ -47,7 +47,7 @@ const OPEN_BYTES: usize = 1_024;
 const ANSWERED_BYTES: usize = 256;
 /// The extra memory, in bytes, that a half-open IKE SA is charged for its response to an additional
 /// key exchange.
-const INTERMEDIATE_BYTES: usize = 1_400;
+const INTERMEDIATE_BYTES: usize = 1_900;
 
 /// One half-open IKE SA, in which we are the responder.
 #[derive(Debug)]

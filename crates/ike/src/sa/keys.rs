@@ -3,6 +3,7 @@
 use holdfast_crypto::{AeadAlgorithm, CryptoError, PrfAlgorithm, SecretBytes};
 use holdfast_ipsec::SaKey;
 
+use crate::Ppk;
 use crate::codec::Cursor;
 use crate::persist::record::{Read, RecordReader};
 use crate::policy::algorithm::IkeSuite;
@@ -79,6 +80,14 @@ impl IkeKeys {
             pi: next(p)?,
             pr: next(p)?,
         })
+    }
+
+    /// Returns the keys with a post-quantum pre-shared key mixed into SK_d, SK_pi and SK_pr (RFC
+    /// 8784 section 3). Each has the length of the first block of `prf+`.
+    pub(crate) fn with_ppk(&self, prf: PrfAlgorithm, ppk: Option<&Ppk>) -> Self {
+        let Some(ppk) = ppk else { return self.clone() };
+        let mix = |key: &SecretBytes| prf.prf(ppk.key.as_bytes(), &[key.as_bytes(), &[1]]);
+        Self { d: mix(&self.d), pi: mix(&self.pi), pr: mix(&self.pr), ..self.clone() }
     }
 
     /// Returns the IKE SA's seven secrets in the order of their derivation, which is also their

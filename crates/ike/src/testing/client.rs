@@ -58,6 +58,8 @@ pub struct ClientConfig {
     pub asks_for: Option<Identity>,
     /// The pre-shared key with which the test client authenticates.
     pub psk: SecretBytes,
+    /// The test client's PPK. [`Client::connect`] treats it as required.
+    pub ppk: Option<crate::Ppk>,
     /// The certificate that the client authenticates with instead of the pre-shared key.
     pub credential: Option<Arc<Credential>>,
     /// The CAs that the client trusts. If set, the gateway must authenticate with a certificate.
@@ -133,6 +135,7 @@ impl ClientConfig {
             identity: Identity::Email("client@example.org".to_owned()),
             asks_for: None,
             psk,
+            ppk: None,
             credential: None,
             trust: None,
             legacy_signatures: false,
@@ -284,6 +287,7 @@ impl Client {
         }
         ike.fragment_size = config.fragment_size;
         ike.credentials.extend(config.credential.clone());
+        connection.ppk.clone_from(&config.ppk);
         ike.connections.push(connection);
         Self {
             config,
@@ -512,6 +516,7 @@ impl Client {
             remote,
             fragmentation: self.config.fragmentation,
             intermediate: self.config.ike_suites.iter().any(|suite| suite.additional.is_some()),
+            ppk: self.config.ppk.is_some(),
             hashes: match self.config.legacy_signatures {
                 true => Hashes::NONE,
                 false => self.ike.settings.announcement.hashes,
@@ -579,7 +584,7 @@ impl Client {
             request: init.request.clone(),
             response: datagram.payload.clone(),
             covered: IntAuth::default(),
-            additional: suite.additional.map(|_| KemKey::generate(&mut self.ike.random)),
+            additional: suite.additional.map(|kem| KemKey::generate(kem, &mut self.ike.random)),
             inbound: self.ike.sa_context(now).child_spis().on_any_worker(),
             nat: Nat { local: self.config.pretend_nat, remote: false },
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
@@ -642,6 +647,8 @@ impl Client {
             auth.hashes,
             self.ike.unix_s(now),
         )?;
+        let ppk = self.config.ppk.as_ref().filter(|_| self.config.eap.is_none());
+        auth.keys = auth.keys.with_ppk(auth.suite.prf, ppk);
         let signed = SignedOctets {
             prf: auth.suite.prf,
             p: &auth.keys.pi,
@@ -660,13 +667,16 @@ impl Client {
         }
         if self.config.eap.is_none() {
             own.append_certificates(&mut chain);
-            let auth = own.auth(&signed, None).unwrap_or_else(|work| match *work {
+            let auth = own.auth(&signed, &[]).unwrap_or_else(|work| match *work {
                 crate::overload::job::Work::Sign { credential, hashes, signed } => {
                     credential.sign(hashes, &signed).ok()
                 }
                 _ => None,
             });
             crate::policy::credentials::push_auth(&auth?, &mut chain);
+        }
+        if let Some(ppk) = ppk {
+            ppk.announce(None, &mut chain);
         }
         self.config.sync.append(&mut chain);
         if self.config.transport {
@@ -800,8 +810,8 @@ impl Client {
         };
         let connection = self.ike.settings.config.connections.first()?;
         let (identity, unix_s) = (Identity::parse(id).ok()?, self.ike.unix_s(now));
-        let mut peer = PeerProof::of(contents, &identity, signed, unix_s).ok()??;
-        Authenticated::verify(connection, &mut peer).ok().map(|(proof, _)| proof)
+        let peer = PeerProof::of(contents, &identity, signed, unix_s).ok()??;
+        Authenticated::verify(connection, &peer).ok().map(|(proof, _)| proof)
     }
 
     fn establish(

@@ -151,7 +151,8 @@ fn a_request_without_a_key_exchange_offers_no_group() {
     let mut connection = config().connections.remove(0);
     let ours = ["aes256gcm16", "aes256gcm16-modp2048", "aes128gcm16-ecp256"];
     connection.esp_proposals = ours.iter().map(|it| it.parse().unwrap()).collect();
-    let suite = connection.expected_suite(None, Group::Modp1024).unwrap();
+    let ike = crate::IkeSuite { group: Group::Modp1024, ..client().ike_suites[0] };
+    let suite = connection.expected_suite(None, ike).unwrap();
     for (is_rekey, group) in
         [true, false].into_iter().flat_map(|it| [(it, None), (it, Some(Group::Modp2048))])
     {

@@ -9,7 +9,7 @@ use crate::limits;
 use crate::plural::counted;
 use holdfast_api::Problem;
 use holdfast_cluster::level;
-use holdfast_crypto::{AeadAlgorithm, Group};
+use holdfast_crypto::{AeadAlgorithm, Group, Kem};
 use holdfast_ike::{Admission, Connection, RecordFormat};
 use holdfast_ipsec::AccessRule;
 use std::collections::BTreeMap;
@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 /// Returns the newest format of IKE records that all members of a cluster of this level read.
 pub(crate) const fn record_format(level: u32) -> RecordFormat {
     match level {
-        level::SERVICES.. => RecordFormat::Newest,
+        level::CONTAINMENT.. => RecordFormat::Newest,
+        level::SERVICES.. => RecordFormat::Groups,
         level::ACCESS_RULES.. => RecordFormat::Logins,
         level::RADIUS_ACCOUNTING.. => RecordFormat::Accounts,
         level::ADDRESS_POOLS.. => RecordFormat::Seventh,
@@ -37,7 +38,9 @@ fn needed_level(connection: &Connection) -> u32 {
     let is_ordered =
         |rule: &AccessRule| matches!(rule, AccessRule::DenyService(_) | AccessRule::Filter(_));
     let limits_size = connection.tunnel_mtu.or(connection.tcp_mss).is_some();
-    if connection.is_route_based() || connection.forward_to_peers || limits_size {
+    if connection.ppk.is_some() {
+        level::CONTAINMENT
+    } else if connection.is_route_based() || connection.forward_to_peers || limits_size {
         level::ROUTING
     } else if connection.source_nat.is_on() || !connection.local_maps.is_empty() {
         level::NAT
@@ -113,11 +116,16 @@ fn limited(mut connection: Connection, level: u32) -> Connection {
     if level < level::CLIENTS {
         remove_client_algorithms(&mut connection);
     }
-    if level < level::HYBRID_CHILDREN {
-        connection.esp_proposals.retain_mut(|proposal| {
-            proposal.additional.retain(Option::is_none);
-            !proposal.additional.is_empty()
-        });
+    if level < level::CONTAINMENT {
+        connection.ppk = None;
+        let keep_known = |kems: &mut Vec<Option<Kem>>, since| {
+            kems.retain(|kem| kem.is_none_or(|kem| kem == Kem::MlKem768 && level >= since));
+            !kems.is_empty()
+        };
+        connection.ike_proposals.retain_mut(|it| keep_known(&mut it.additional, level::CLIENTS));
+        connection
+            .esp_proposals
+            .retain_mut(|it| keep_known(&mut it.additional, level::HYBRID_CHILDREN));
     }
     if level < level::IPV6 {
         connection.local_ts.retain(|selector| !selector.is_v6());
@@ -128,7 +136,7 @@ fn limited(mut connection: Connection, level: u32) -> Connection {
 }
 
 /// Removes from a connection's proposals the algorithms that members below the feature level
-/// [`level::CLIENTS`] lack, such as ML-KEM, HMAC-SHA1 and some Diffie-Hellman groups.
+/// [`level::CLIENTS`] lack, such as HMAC-SHA1 and some Diffie-Hellman groups.
 fn remove_client_algorithms(connection: &mut Connection) {
     let old = [Group::Curve25519, Group::Ecp256, Group::Ecp384, Group::Modp2048];
     connection.rekey_groups.retain(|group| old.contains(group));
@@ -137,11 +145,8 @@ fn remove_client_algorithms(connection: &mut Connection) {
         proposal.groups.retain(|group| old.contains(group));
         proposal.integrity.retain(|integrity| !integrity.is_weak());
         proposal.prf.retain(|prf| !prf.is_weak());
-        proposal.additional.retain(Option::is_none);
         let has_integrity = is_aead || !proposal.integrity.is_empty();
-        let lists =
-            [proposal.groups.is_empty(), proposal.prf.is_empty(), proposal.additional.is_empty()];
-        has_integrity && !lists.contains(&true)
+        has_integrity && !proposal.groups.is_empty() && !proposal.prf.is_empty()
     });
     connection.esp_proposals.retain_mut(|proposal| {
         let names_groups = !proposal.groups.is_empty();
@@ -173,7 +178,9 @@ mod tests {
         let allowing = |rule| Connection { allow: Some([rule].into()), ..plain.clone() };
         let mut grouped = plain.clone();
         grouped.admission.groups.push("staff".to_owned());
+        let ppk = holdfast_ike::Ppk { id: vec![1], key: plain.psk.clone(), is_required: true };
         for (connection, needed) in [
+            (Connection { ppk: Some(ppk), ..plain.clone() }, level::CONTAINMENT),
             (Connection { pool: Some(Default::default()), ..plain.clone() }, level::ADDRESS_POOLS),
             (grouped, level::SERVICES),
             (Connection { routing: Some(Default::default()), ..plain.clone() }, level::ROUTING),
@@ -240,5 +247,11 @@ mod tests {
         let all = restrict_to_level(std::slice::from_ref(&connection), level::HYBRID_CHILDREN);
         assert_eq!(all[0].esp_proposals, connection.esp_proposals);
         assert_eq!(all[0].rekey_groups, Group::STRONG);
+        connection.ike_proposals = proposals(&["aes256-sha256-ecp256-ke1_mlkem1024"]);
+        connection.esp_proposals = proposals(&["aes256gcm16-ke1_mlkem1024"]);
+        for (level, count) in [(level::ROUTING, 0), (level::CONTAINMENT, 1)] {
+            let left = super::limited(connection.clone(), level);
+            assert_eq!((left.ike_proposals.len(), left.esp_proposals.len()), (count, count));
+        }
     }
 }

@@ -231,6 +231,7 @@ fn ike_sas(
             sa.identity = running.identity.to_string();
             sa.state = running.state.to_string();
             sa.lease = running.lease.iter().map(ToString::to_string).collect();
+            (sa.proposal, sa.ppk) = (running.suite.to_string(), running.has_ppk);
             sa.groups = ike.groups_of(running.spi);
             sa.refused = exchanges.refused_to(running.peer, &sa.identity).unwrap_or_default();
         }

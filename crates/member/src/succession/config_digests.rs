@@ -260,6 +260,7 @@ pub fn connection_digests(
     let connection = |it: &holdfast_ike::Connection| {
         let others = it.other_keys.iter().map(|other| &other.psk);
         let others = others.chain(it.bgp().and_then(|bgp| bgp.password.as_ref()));
+        let others = others.chain(it.ppk.as_ref().map(|ppk| &ppk.key));
         let secrets: Vec<&SecretBytes> = std::iter::once(&it.psk).chain(others).collect();
         (it.name.clone(), digest(Section::Connections, it, &secrets))
     };

@@ -92,13 +92,16 @@ impl<'a> Rules<'a> {
     }
 
     /// Returns why `connection` refuses the responder of an IKE SA that we initiated: it is in no
-    /// required group, or its address `source` is not allowed. Returns `None` if neither applies.
+    /// required group, its address `source` is not allowed, or it has not used a required PPK.
     pub(crate) fn unmet_by_responder(
         &self,
         connection: &Connection,
         proof: &Authenticated,
         source: IpAddr,
     ) -> Option<Refusal> {
+        if proof.lacks_ppk_of(connection) {
+            return Some(Refusal::PpkMissing);
+        }
         self.applicant([source; 2]).unmet(connection, proof.proven()?)
     }
 }

@@ -25,6 +25,8 @@ pub(crate) struct Authenticated {
     /// A fingerprint of the peer's pre-shared key, or of the CAs of its connection. Records of the
     /// first releases have none.
     pub(crate) key_fingerprint: Option<SecretBytes>,
+    /// A fingerprint of the post-quantum pre-shared key that the peer proved, if it used one.
+    pub(crate) ppk_fingerprint: Option<SecretBytes>,
     /// The method by which the peer authenticated and the address that it connected to. `None` if
     /// the peer logged in below cluster level 15, which did not record them.
     pub(crate) login: Option<Arc<Login>>,
@@ -131,14 +133,20 @@ impl Authenticated {
         evidence: Evidence,
     ) -> Self {
         let login = Some(Arc::new(Login { evidence, at: None, from: None, has_expired: false }));
-        Self { identity, connection: connection.name.clone(), key_fingerprint, login }
+        Self {
+            identity,
+            connection: connection.name.clone(),
+            key_fingerprint,
+            ppk_fingerprint: None,
+            login,
+        }
     }
 
     /// Verifies an AUTH payload as `connection` requires. Also returns the index of the matching
     /// pre-shared key, or 0 for a certificate.
     pub(crate) fn verify(
         connection: &Connection,
-        peer: &mut PeerProof<'_>,
+        peer: &PeerProof<'_>,
     ) -> Result<(Self, usize), Refusal> {
         let (key, key_mark, evidence) = match &connection.remote_auth {
             RemoteAuth::Psk if peer.method == METHOD_SHARED_KEY => {
@@ -161,7 +169,7 @@ impl Authenticated {
     /// Restores the proof that a peer has authenticated from the committed record of its IKE SA,
     /// without repeating [`verify`](Self::verify).
     pub(crate) const fn from_committed_record(identity: Identity, connection: String) -> Self {
-        Self { identity, connection, key_fingerprint: None, login: None }
+        Self { identity, connection, key_fingerprint: None, ppk_fingerprint: None, login: None }
     }
 
     pub(crate) const fn identity(&self) -> &Identity {

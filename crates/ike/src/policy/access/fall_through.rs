@@ -26,6 +26,8 @@ pub(super) enum Restriction {
     FeatureLevel,
     /// The connection names the user with a Windows domain, and the user's domain is unknown.
     Domain,
+    /// The peer has not used the PPK that the connection requires.
+    Ppk,
 }
 
 /// A connection that selects a peer and refuses it.
@@ -53,6 +55,11 @@ impl Objection<'_> {
                 Refusal::FeatureLevel,
                 String::new(),
                 "this peer only at a higher feature level (see `holdfast status`)".to_owned(),
+            ),
+            Restriction::Ppk => (
+                Refusal::PpkMissing,
+                "a login without the connection's PPK".to_owned(),
+                "only peers that use its PPK (see ppk_id and ppk_required)".to_owned(),
             ),
             Restriction::Domain => (
                 Refusal::NameUnproven,
@@ -100,6 +107,9 @@ impl<'a> Rules<'a> {
         let rules: &Rules<'p> = self;
         if chosen.admission.awaited_level.is_some() {
             return Some(Objection { connection: chosen, restriction: Restriction::FeatureLevel });
+        }
+        if proof.lacks_ppk_of(chosen) {
+            return Some(Objection { connection: chosen, restriction: Restriction::Ppk });
         }
         let peer @ (identity, evidence) = proof.proven()?;
         let accepts =

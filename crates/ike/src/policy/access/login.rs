@@ -12,6 +12,7 @@ use subtle::ConstantTimeEq;
 use super::admission::Applicant;
 use super::evidence::{Authenticated, Evidence};
 use super::groups::normal_group;
+use super::ppk::Ppk;
 use super::rules::{Choice, Rules};
 use crate::codec::{NotifyType, Payloads};
 use crate::context::{Outbox, Settings};
@@ -41,16 +42,20 @@ impl Responder {
         let Some(half_open) = self.half_open.get(spi) else { return Ok(None) };
         let id_body = contents.id_i().map_err(|_| SYNTAX)?;
         let identity = Identity::parse(id_body).map_err(|_| SYNTAX)?;
-        let signed = half_open.signed_by_peer(id_body);
         // A request without AUTH asks for EAP, and only gets here if no connection offers EAP.
-        let mut peer = PeerProof::of(contents, &identity, signed, unix_s)
-            .map_err(|_| SYNTAX)?
-            .ok_or((FAILED, Refusal::AuthenticationMethod))?;
-        peer.verdicts.clone_from(&half_open.computed.verdicts);
+        let auth = contents.auth().map_err(|_| SYNTAX)?;
+        let (_, data) = auth.ok_or((FAILED, Refusal::AuthenticationMethod))?;
         let rules = settings.rules();
-        let (proof, connection, key) = by_auth_payload(&rules, half_open, sender, &mut peer)?;
+        let (ppk, data) = rules.ppk_of(&identity, None, contents, data)?;
+        let keys = half_open.keys.with_ppk(half_open.suite.prf, ppk);
+        let signed = half_open.signed_by_peer(&keys, id_body);
+        let mut peer =
+            PeerProof::of(contents, &identity, signed, unix_s).ok().flatten().ok_or(SYNTAX)?;
+        peer.data = data;
+        peer.verdicts.clone_from(&half_open.computed.verdicts);
+        let (proof, connection, key) = by_auth_payload(&rules, half_open, sender, &peer, ppk)?;
         let authenticated = rules.record(proof, Some(half_open.own), half_open.remote.ip());
-        Ok(Some(Accepted { authenticated, connection: connection.with_key(key), key }))
+        Ok(Some(Accepted { authenticated, connection: connection.with_key(key), key, keys }))
     }
 
     /// Verifies that the peer's final AUTH payload was made with the EAP MSK, and selects its
@@ -68,16 +73,19 @@ impl Responder {
         let Some(rounds) = &half_open.eap else { return Ok(None) };
         let Stage::Succeeded(success) = &rounds.stage else { return Ok(None) };
         let request = Payloads::parse(rounds.first.0, &rounds.first.1, 0).map_err(|_| SYNTAX)?;
+        let rules = settings.rules();
+        let (identity, evidence) = proven_by_eap(&rules, success)?;
+        let (ppk, data) = rules.ppk_of(&identity, Some(&evidence), contents, data)?;
+        let keys = half_open.keys.with_ppk(half_open.suite.prf, ppk);
         // AUTH covers the IDi of the first request, not the EAP user name (RFC 7296 section 2.15).
-        let signed = half_open.signed_by_peer(request.id_i().map_err(|_| SYNTAX)?);
+        let signed = half_open.signed_by_peer(&keys, request.id_i().map_err(|_| SYNTAX)?);
         let is_right = bool::from(signed.mac(&success.msk).as_bytes().ct_eq(data));
         if method != METHOD_SHARED_KEY || !is_right {
             return Err((FAILED, Refusal::AuthenticationFailed).into());
         }
-        let rules = settings.rules();
-        let (proof, connection) = by_eap(&rules, half_open, sender, success)?;
+        let (proof, connection) = by_eap(&rules, half_open, sender, identity, evidence, ppk)?;
         let authenticated = rules.record(proof, Some(half_open.own), half_open.remote.ip());
-        Ok(Some(Accepted { authenticated, connection: connection.clone(), key: 0 }))
+        Ok(Some(Accepted { authenticated, connection: connection.clone(), key: 0, keys }))
     }
 
     /// Aborts the unfinished EAP logins of users whose password has changed. Even with the new
@@ -118,7 +126,8 @@ fn by_auth_payload<'a>(
     rules: &Rules<'a>,
     half_open: &HalfOpen,
     sender: SocketAddr,
-    peer: &mut PeerProof<'_>,
+    peer: &PeerProof<'_>,
+    ppk: Option<&Ppk>,
 ) -> Result<(Authenticated, &'a Connection, usize), Stop> {
     let mut refusal = Refusal::UnknownIdentity;
     let candidates = rules.candidates(None, peer.identity, None, Some(half_open.own));
@@ -136,7 +145,7 @@ fn by_auth_payload<'a>(
                 verified = Some(proof);
                 Ok(None)
             }
-            Ok(proven) => Ok(Some(proven)),
+            Ok((proof, key)) => Ok(Some((proof.with_ppk(ppk), key))),
             // This connection's CA issued the certificate, so the peer must not fall back to a
             // broader connection.
             Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown))
@@ -197,18 +206,13 @@ const fn vagueness(refusal: Refusal) -> u8 {
     }
 }
 
-/// Selects the configured connection for a peer whose EAP conversation has succeeded.
-fn by_eap<'a>(
-    rules: &Rules<'a>,
-    half_open: &HalfOpen,
-    sender: SocketAddr,
-    success: &Success,
-) -> Result<(Authenticated, &'a Connection), Stop> {
+/// Returns who the peer of a successful EAP conversation is, and who vouches for that.
+fn proven_by_eap(rules: &Rules<'_>, success: &Success) -> Result<(Identity, Evidence), Refused> {
     let name = &success.identity;
-    let (identity, evidence) = match success.proof {
+    Ok(match success.proof {
         // The user may have been removed since the password was checked.
         Proof::Password if rules.is_current() && !rules.users.contains_key(name) => {
-            return Err((FAILED, Refusal::AuthenticationFailed).into());
+            return Err((FAILED, Refusal::AuthenticationFailed));
         }
         Proof::Password => (Identity::named(name), Evidence::Password),
         Proof::Server => {
@@ -232,7 +236,18 @@ fn by_eap<'a>(
             };
             (identity, Evidence::Tls(path))
         }
-    };
+    })
+}
+
+/// Selects the configured connection for a peer whose EAP conversation has succeeded.
+fn by_eap<'a>(
+    rules: &Rules<'a>,
+    half_open: &HalfOpen,
+    sender: SocketAddr,
+    identity: Identity,
+    evidence: Evidence,
+    ppk: Option<&Ppk>,
+) -> Result<(Authenticated, &'a Connection), Stop> {
     let at = Some(half_open.own);
     let candidates = rules.candidates(None, &identity, Some(&evidence), at);
     let opens = rules.accepts_evidence(&identity, &evidence, None, at);
@@ -259,10 +274,11 @@ fn by_eap<'a>(
             Err((FAILED, Refusal::LoginInterrupted).into())
         }
         Choice::Connection(connection, ()) => {
-            let is_certificate = success.proof == Proof::Certificate;
+            let is_certificate = matches!(evidence, Evidence::Tls(_));
             let key_mark = is_certificate.then(|| connection.key_fingerprint(&identity));
             let proof =
-                Authenticated::new(identity.clone(), connection, key_mark, evidence.clone());
+                Authenticated::new(identity.clone(), connection, key_mark, evidence.clone())
+                    .with_ppk(ppk);
             check_objections(rules, &proof, &applicant, connection, half_open, sender)?;
             Ok((proof, connection))
         }

@@ -104,7 +104,8 @@ impl Rules<'_> {
             Some(login) => self.connection_by_evidence(sa, login),
             None => self.connection_without_evidence(sa),
         };
-        let connection = connection.filter(|it| it.is_served_by(self.shard));
+        let connection =
+            connection.filter(|it| it.is_served_by(self.shard) && !proof.lacks_ppk_of(it));
         let Some(connection) = connection.filter(|it| !proof.is_expired_for(it)) else {
             return Verdict::Ends;
         };

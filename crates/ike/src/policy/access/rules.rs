@@ -214,7 +214,7 @@ impl<'a> Rules<'a> {
             let login = Arc::make_mut(login);
             login.at = at;
             match self.format {
-                RecordFormat::Newest => login.from = Some(from),
+                RecordFormat::Groups | RecordFormat::Newest => login.from = Some(from),
                 _ => login.evidence.forget_groups(),
             }
         }

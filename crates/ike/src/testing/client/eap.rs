@@ -38,6 +38,10 @@ impl Client {
             Some((packet, _)) if peer.conclude(packet) => {
                 let Some(msk) = &peer.msk else { return failed };
                 let id = self.config.identity.emit();
+                if let Some(ppk) = &self.config.ppk {
+                    auth.keys = auth.keys.with_ppk(auth.suite.prf, Some(ppk));
+                    ppk.announce(None, &mut chain);
+                }
                 let ours = SignedOctets {
                     prf: auth.suite.prf,
                     p: &auth.keys.pi,
