@@ -28,6 +28,7 @@ mod ipsec_syntax;
 mod keys;
 mod options;
 mod plan;
+mod ppks;
 mod proposals;
 mod ranges;
 mod resources;
@@ -237,6 +238,7 @@ pub fn import(path: &Path, options: &ImportOptions) -> Result<Import, ImportErro
         return Err(ImportError::Empty(path.to_owned()));
     }
     for source in &mut sources {
+        ppks::resolve(source, &resources.ppks);
         // AWS's file comes from the peer, but says which side is the gateway.
         if options.from_peer && !is_aws {
             source.swap_sides();

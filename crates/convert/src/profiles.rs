@@ -153,6 +153,10 @@ fn check(client: Client, access: &ClientSettings) -> Result<(), Unusable> {
                 "omit --user-certificate, and have the user install the certificate separately",
             ))
         }
+        _ if connection.required_ppk().is_some() && client != Client::Strongswan => unusable(
+            "has no profile with a PPK, which the connection requires",
+            "set ppk_required = false in the connection, or use --for strongswan",
+        ),
         AuthMethod::Key if !client.supports_psk() => unusable(
             "does not support pre-shared keys with IKEv2",
             "give these users a connection with auth = \"eap\" or \"certificate\"",

@@ -199,11 +199,11 @@ impl Conn<'_> {
         for key in ["dpdaction", "closeaction"] {
             source.restart(key, self.get(key).unwrap_or_default());
         }
-        // The table of options has the value `insist`.
-        if let Some(value @ ("yes" | "propose" | "permit")) = self.get("ppk") {
-            source.wider.push(format!(
-                "ppk = {value}: peers connect without their post-quantum pre-shared keys (PPKs)"
-            ));
+        if let Some(value @ ("yes" | "propose" | "permit" | "insist")) = self.get("ppk") {
+            let ids =
+                self.get("ppk-ids").map(|list| list.split([',', ' ']).map(str::to_owned).collect());
+            let (option, is_required) = (format!("ppk = {value}"), value == "insist");
+            source.wanted_ppk = Some(super::ppks::Wanted { option, ids, is_required });
         }
         self.kind(source);
         source.local = self.end(source, self.sides.local);

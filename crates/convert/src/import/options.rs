@@ -109,7 +109,6 @@ const PORT: Effect = Noted(
 const REAUTHENTICATION: Effect =
     Widening(On, "Holdfast rekeys the IKE SA without making the peer authenticate again");
 const NOT_SENT: Effect = Noted(On, "Holdfast does not send this attribute to clients");
-const PPK: Effect = Noted(On, "post-quantum pre-shared keys (PPKs) are not supported");
 const IKEV1_MODE: Effect =
     Noted(On, "aggressive mode is part of IKEv1, which Holdfast does not support");
 const PRIORITY: Effect = Noted(
@@ -140,7 +139,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
         fake-strongswan ignore-peer-dns ike-frag ikepad ikev1-dpdtimeout initial-contact intermediate iptfs-drop-time \
         iptfs-fragmentation iptfs-init-delay iptfs-max-queue-size iptfs-packet-size iptfs-reorder-window modecfgpull \
         narrowing nat-ikev1-method nat-keepalive nflog nflog-group nic-offload nm-configured \
-        pfs-rekey-workaround ppk-ids redirect-to reject-simultaneous-ike-auth remote-peer-type \
+        pfs-rekey-workaround redirect-to reject-simultaneous-ike-auth remote-peer-type \
         retransmit-interval retransmit-timeout sareftrack send-esp-tfc-padding-not-supported send-no-esp-tfc \
         send-supported-auth-methods send-vendorid sendca session-resumption share-lease tcp-remoteport vti-routing \
         vti-shared x-comment xauthby xauthfail"),
@@ -180,7 +179,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Conn, StrongSwan, KIND, "sha256-96 mediation mediated-by"),
     (Place::Conn, Libreswan, KIND, "sha2-truncbug policy-label sec-label labeled-ipsec iptfs"),
     (Place::Conn, Libreswan, Unsupported(Is(&["ah", "ah+esp"]), Obstacle::Kind, "AH is not supported"), "phase2"),
-    (Place::Conn, Libreswan, Unsupported(Is(&["insist"]), Obstacle::Kind, "post-quantum pre-shared keys (PPKs) are not supported"), "ppk"),
+    (Place::Conn, Libreswan, Translated, "ppk ppk-ids"),
 
     (Place::End, Both, Translated, "subnet protoport sourceip auth id cert ca rsasigkey"),
     (Place::End, StrongSwan, Translated, "subnetwithin allowany dns auth2 sigkey"),
@@ -231,10 +230,10 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Connection, StrongSwan, ENCAPSULATION, "encap"),
     (Place::Connection, StrongSwan, PORT, "local_port remote_port"),
     (Place::Connection, StrongSwan, IKE_DSCP, "dscp"),
-    (Place::Connection, StrongSwan, PPK, "ppk_id"),
+    (Place::Connection, StrongSwan, Translated, "ppk_id ppk_required"),
     (Place::Connection, StrongSwan, REAUTHENTICATION, "reauth_time"),
     (Place::Connection, StrongSwan, Effect::RouteBased, "if_id_in if_id_out"),
-    (Place::Connection, StrongSwan, KIND, "ppk_required mediation mediated_by"),
+    (Place::Connection, StrongSwan, KIND, "mediation mediated_by"),
     (Place::Connection, StrongSwan, Unsupported(Is(&["force"]), Obstacle::Kind, "Holdfast cannot require childless IKE SAs"), "childless"),
     (Place::Connection, StrongSwan, Unsupported(On, Obstacle::VirtualAddresses, "Holdfast cannot request a virtual IP address from its peer"), "vips"),
 

@@ -130,6 +130,7 @@ impl Section {
         let is_same_gateway =
             (&self.local_ids, &self.local_addresses) == (&other.local_ids, &other.local_addresses);
         (&self.pool, &self.psk, self.methods) == (&other.pool, &other.psk, other.methods)
+            && self.options.ppk == other.options.ppk
             && self.conditions().eq(other.conditions())
             && self.options.remote_addresses == other.options.remote_addresses
             && (is_same_gateway || self.tunnels.first() == other.tunnels.first())

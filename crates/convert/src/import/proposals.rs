@@ -137,6 +137,7 @@ const KNOWN: &[(Kind, &str, &[&str])] = &[
     (Kind::Group, "modp3072", &["dh15"]),
     (Kind::Group, "modp4096", &["dh16"]),
     (Kind::Additional, "ke1_mlkem768", &[]),
+    (Kind::Additional, "ke1_mlkem1024", &[]),
     (Kind::Additional, "ke1_none", &[]),
 ];
 
@@ -413,9 +414,9 @@ mod tests {
             (Ike, "aes128-sha256-modp3072", &["aes128-sha256-modp3072"]),
             (Ike, "aes128-sha256-modp8192", &[]),
             (Ike, "aes128-sha256-x25519-ke1_mlkem768", &["aes128-sha256-curve25519-ke1_mlkem768"]),
-            (Ike, "aes128-sha256-x25519-ke1_mlkem1024", &[]),
+            (Ike, "aes128-sha256-x25519-ke1_mlkem512", &[]),
             (Esp, "aes128gcm16-x25519-ke1_mlkem768", &["aes128gcm16-curve25519-ke1_mlkem768"]),
-            (Esp, "aes128gcm16-x25519-ke1_mlkem1024", &[]),
+            (Esp, "aes128gcm16-x25519-ke1_mlkem1024", &["aes128gcm16-curve25519-ke1_mlkem1024"]),
             (Ike, "aes192-sha384-ecp384,aes256-sha512-ecp384", &["aes256-sha512-ecp384"]),
             (Esp, "aes128gcm128-x25519", &["aes128gcm16-curve25519"]),
             (Esp, "aes_gcm256-null,aes256-sha2", &["aes256gcm16", "aes256-sha256"]),

@@ -54,6 +54,8 @@ pub(super) struct Server {
 /// imported.
 #[derive(Default)]
 pub(super) struct Resources {
+    /// The post-quantum pre-shared keys, each with its ID.
+    pub(super) ppks: Vec<(String, Key)>,
     pub(super) keys: Vec<Key>,
     pub(super) users: Vec<User>,
     /// The index in `users` of each imported EAP user, by normalized user name.

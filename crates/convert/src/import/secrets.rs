@@ -48,6 +48,13 @@ impl Entry {
             None if word.text.ends_with(':') => Some(2),
             None => None,
         };
+        // The ID of a PPK is one more word.
+        if self.missing == Some(1)
+            && !word.is_quoted
+            && word.text.trim_start_matches(':').eq_ignore_ascii_case("ppks")
+        {
+            self.missing = Some(2);
+        }
         if self.words.len() < WORDS_MAX {
             self.words.push(word);
         }
@@ -58,6 +65,8 @@ impl Entry {
 enum Secret {
     Key(Key),
     Password(Key),
+    /// A post-quantum pre-shared key with its ID.
+    Ppk(String, Key),
     /// The path of a private key file that `ipsec.secrets` names.
     File(String),
 }
@@ -84,6 +93,7 @@ pub(super) fn read(
             match secret {
                 Secret::Key(key) => resources.keys.push(key),
                 Secret::Password(key) => resources.add_users(&key.owners, key.psk.as_bytes())?,
+                Secret::Ppk(id, key) => resources.ppks.push((id, key)),
                 Secret::File(file) => resources.certificates.add_key(Path::new(&file)),
             }
             Ok(())
@@ -160,24 +170,26 @@ fn entry(mut words: impl Iterator<Item = Word>) -> Result<Secret, &'static str> 
             }
             None if text.starts_with(':') && !is_quoted => {
                 let kind = text.trim_start_matches(':').to_owned();
-                return secret(&kind, words.next(), owners);
+                return secret(&kind, words, owners);
             }
             None => owners.push(IdentityMatch::of(&text)),
         }
     }
     let kind = words.next().map(|word| word.text).unwrap_or_default();
-    secret(&kind, words.next(), owners)
+    secret(&kind, words, owners)
 }
 
 fn secret(
     kind: &str,
-    secret: Option<Word>,
+    mut words: impl Iterator<Item = Word>,
     owners: Vec<IdentityMatch>,
 ) -> Result<Secret, &'static str> {
+    let ppk_id = kind.eq_ignore_ascii_case("ppks").then(|| words.next()).flatten();
+    let secret = words.next();
     let is_login = match kind.to_ascii_lowercase().as_str() {
         // strongSwan uses XAuth secrets for EAP too.
         "eap" | "xauth" => true,
-        "psk" => false,
+        "psk" | "ppks" => false,
         "rsa" | "ecdsa" | "pkcs8" | "p12" => {
             return Ok(Secret::File(secret.map(|it| it.text).unwrap_or_default()));
         }
@@ -189,7 +201,11 @@ fn secret(
     });
     psk.filter(|psk: &holdfast_crypto::SecretBytes| !psk.is_empty())
         .map(|psk| Key { owners, psk })
-        .map(|key| if is_login { Secret::Password(key) } else { Secret::Key(key) })
+        .map(|key| match ppk_id {
+            Some(id) => Secret::Ppk(id.text, key),
+            None if is_login => Secret::Password(key),
+            None => Secret::Key(key),
+        })
         .ok_or(keys::BROKEN)
 }
 

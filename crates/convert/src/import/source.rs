@@ -96,6 +96,7 @@ pub struct Reason {
 pub(super) struct Options {
     pub(super) transport: bool,
     pub(super) per_worker: bool,
+    pub(super) ppk: Option<super::ppks::Ppk>,
     pub(super) is_never_unique: bool,
     pub(super) ike: Vec<String>,
     pub(super) esp: Vec<String>,
@@ -247,6 +248,7 @@ pub(super) enum Uniqueness {
 /// A connection that was read from a strongSwan or libreswan configuration.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Source {
+    pub(super) wanted_ppk: Option<super::ppks::Wanted>,
     pub(super) name: String,
     pub(super) local: End,
     pub(super) remote: End,

@@ -4,6 +4,7 @@ use super::identity::IdentityMatch;
 use super::keys::{self, Key};
 use super::options::{Place, Setting};
 use super::plan::{ALGORITHMS, PAIRS, adds_pairs};
+use super::ppks::{Wanted, strongswan_id};
 use super::proposals::{self, Protocol};
 use super::ranges::{self, Selector};
 use super::resources::{Pool, Resources};
@@ -42,12 +43,24 @@ pub(super) fn read(
         let owners = secret.values().filter(|(key, _)| key.starts_with("id"));
         let owners: Vec<IdentityMatch> = owners.map(|(_, id)| IdentityMatch::of(id)).collect();
         // strongSwan uses XAuth secrets for EAP too.
-        let added = if is(&["ike", "eap", "xauth"]) {
+        let added = if is(&["ike", "eap", "xauth", "ppk"]) {
             match secret.get("secret").and_then(keys::of_word) {
                 None => Err(keys::BROKEN.to_owned()),
                 Some(psk) if is(&["ike"]) => {
                     resources.keys.push(Key { owners, psk });
                     Ok(())
+                }
+                Some(psk) if is(&["ppk"]) => {
+                    let ids = secret.values().filter(|(key, _)| key.starts_with("id"));
+                    let key = || Key { owners: Vec::new(), psk: psk.clone() };
+                    let ids: Vec<_> = ids.filter_map(|(_, id)| strongswan_id(id)).collect();
+                    let outcome = if ids.is_empty() {
+                        Err("the PPK has no textual ID".to_owned())
+                    } else {
+                        Ok(())
+                    };
+                    resources.ppks.extend(ids.into_iter().map(|id| (id, key())));
+                    outcome
                 }
                 Some(password) => resources.add_users(&owners, password.as_bytes()),
             }
@@ -70,7 +83,25 @@ pub(super) fn read(
             }
         }
     }
-    within(root, "connections").map(|(name, section)| connection(name, section, all)).collect()
+    let has_ppks = !resources.ppks.is_empty();
+    let read = |(name, section)| {
+        let mut source = connection(name, section, all);
+        source.wanted_ppk = wanted_ppk(section, has_ppks);
+        source
+    };
+    within(root, "connections").map(read).collect()
+}
+
+/// Returns a connection's request for a PPK. Without `ppk_id`, strongSwan accepts any that it has.
+fn wanted_ppk(section: &Section, has_ppks: bool) -> Option<Wanted> {
+    let (id, is_required) = (section.get("ppk_id"), section.get("ppk_required").is_some_and(is_on));
+    let option = match id {
+        Some(id) => format!("ppk_id = {id}"),
+        None if is_required => "ppk_required = yes".to_owned(),
+        None if has_ppks => "ppk_id is not set".to_owned(),
+        None => return None,
+    };
+    Some(Wanted { option, ids: id.map(|id| strongswan_id(id).into_iter().collect()), is_required })
 }
 
 /// Returns the CA certificate files that a `swanctl.conf` refers to explicitly, which are loaded in

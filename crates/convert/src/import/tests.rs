@@ -691,3 +691,37 @@ fn import_finds_the_certificates_of_an_ipsec_conf_in_ipsec_d() {
     assert_eq!(config.users.len(), 1);
     assert!(import.left_out.is_empty(), "{:?}", import.left_out);
 }
+
+#[test]
+fn ppks_of_strongswan_and_libreswan_are_imported_with_their_ids() {
+    let swanctl = |options: &str| {
+        let text = format!(
+            "connections {{ a {{ {options}\n local {{ auth = psk }}\n remote {{ auth = psk }}\n\
+             children {{ a {{ remote_ts = 10.1.0.0/16 }} }} }} }}\n\
+             secrets {{ ike {{ secret = key }}\n ppk1 {{ id = @One\n secret = 0x616263 }}\n\
+             ppk2 {{ id = two\n secret = other }} }}\n"
+        );
+        import_of(&[("swanctl.conf", &text)], false)
+    };
+    let libreswan = |options: &str| {
+        let text = format!(
+            "conn a\n ikev2=insist\n authby=secret\n left=%defaultroute\n leftid=@west\n right=%any\n \
+             rightid=@east\n rightsubnet=10.1.0.0/16\n auto=add\n {options}\n"
+        );
+        let secrets = "@west @east : PSK \"key\"\n@west @east : PPKS \"One\"\n \"abc\"\n\
+                       @west @north : PPKS \"two\" \"other\"\n";
+        import_of(&[("ipsec.conf", &text), ("ipsec.secrets", secrets)], false)
+    };
+    for (import, is_required) in [
+        (swanctl("ppk_id = One"), false),
+        (swanctl("ppk_id = @One\n ppk_required = yes"), true),
+        (libreswan("ppk=insist"), true),
+        (libreswan("ppk=propose\n ppk-ids=One"), false),
+    ] {
+        let expected = holdfast_ike::Ppk { id: "One".into(), key: b"abc"[..].into(), is_required };
+        assert_eq!(accepted(&import)[0].ppk, Some(expected), "{}", *import.text);
+    }
+    assert!(swanctl("").text.contains("ppk_id is not set: no single"));
+    let several = swanctl("ppk_id = *.example\n ppk_required = yes");
+    assert!(several.text.contains("cannot be used yet: ppk_id = *.example"));
+}

@@ -242,6 +242,12 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));
     add("groups", texts(&section.groups));
     add("psk", section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
+    if let Some(ppk) = &section.options.ppk {
+        // A text that begins with 0x would otherwise be decoded.
+        add("ppk", Some(format!("\"0x{}\"", *Zeroizing::new(hex::encode(ppk.key.as_bytes())))));
+        add("ppk_id", Some(quoted(&ppk.id).to_string()));
+        add("ppk_required", word(!ppk.is_required, "false"));
+    }
     add("local_ts", texts(&section.local_ts));
     add("remote_ts", texts(&section.remote_ts));
     add("pool", section.pool.as_ref().map(|pool| quoted(pool).to_string()));

@@ -44,6 +44,11 @@ fn about(access: &ClientSettings, name: &str) -> String {
         }
         RemoteAuth::Psk => {}
     }
+    if access.connection.ppk.is_some() {
+        text.push_str(
+            "Add a `ppk` section to `secrets`, with ppk_id as `id` and the PPK as `secret`.\n",
+        );
+    }
     if access.lacks_key() {
         text.push_str("Add an `ike` section to `secrets`, with the pre-shared key as `secret`.\n");
     }
@@ -72,6 +77,10 @@ pub(super) fn swanctl(access: &ClientSettings) -> Zeroizing<String> {
     whole.extend(vips.as_ref().map(|vips| ("vips", vips.as_str())));
     let (ike, esp) = (access.ike.join(", "), esp(access).join(", "));
     whole.extend((!ike.is_empty()).then_some(("proposals", ike.as_str())));
+    let ppk_id =
+        connection.ppk.as_ref().map(|ppk| swanctl::word(&String::from_utf8_lossy(&ppk.id)));
+    whole.extend(ppk_id.as_ref().map(|id| ("ppk_id", id.as_str())));
+    whole.extend(connection.required_ppk().map(|_| ("ppk_required", "yes")));
     let certificate = format!("{name}.pem");
     let auth = if connection.local_auth == LocalAuth::Psk { "psk" } else { "pubkey" };
     // The gateway narrows a request for everything to the service addresses of the moment.
