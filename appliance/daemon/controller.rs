@@ -710,6 +710,9 @@ impl Controller {
         self.commits.end(clock::now(), self.parts.member.state().applied());
         // This comes before the parsing of a new revision, which can outlast a short trial.
         self.parts.settings.prepare_rollback(self.parts.member.state().settings());
+        if self.parts.member.state().membership().level() >= holdfast_cluster::level::CONTAINMENT {
+            self.parts.transport.require_hybrid(clock::now());
+        }
         while let Some(output) = self.parts.member.poll_output() {
             match output {
                 Output::Lease(end) => self.set_lease(end),

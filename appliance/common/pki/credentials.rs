@@ -331,7 +331,7 @@ impl Credentials {
         own: Vec<CertificateDer<'static>>,
         keys: &[PrivateKeyDer<'static>],
     ) -> Result<Self, PkiError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::common::tls_key_exchange::provider();
         let own_certificates = Arc::new(OwnCertificates::new(own, keys, &cas, &provider)?);
         Self::assemble(cas, own_certificates, provider)
     }
@@ -404,6 +404,13 @@ impl Credentials {
     /// Returns whether a trusted CA has issued `certificate`.
     pub(crate) fn trusts(&self, certificate: &CertificateDer<'_>) -> bool {
         self.cas.trusted.iter().any(|ca| is_signed_by(certificate, ca))
+    }
+
+    /// Returns these credentials with the key exchanges of the releases below feature level 25.
+    #[cfg(test)]
+    pub(crate) fn classical(self) -> Self {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        Self::assemble(self.cas, self.own_certificates, provider).unwrap()
     }
 
     /// Returns the TLS configuration for incoming connections.

@@ -8,11 +8,15 @@
 
 use super::ca_key::{Pin, pin_of, public_key_of};
 use super::{Credentials, PkiError, long_lived_params};
+use crate::common::tls_key_exchange::provider;
 use crate::common::tls_signatures::signature_methods;
 use rcgen::KeyPair;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::client::{
+    ClientSessionMemoryCache, ClientSessionStore, Resumption,
+    verify_server_cert_signed_by_trust_anchor,
+};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
@@ -26,6 +30,9 @@ use x509_parser::der_parser::asn1_rs::{Any, FromDer};
 
 /// The end of the TLS server name by which a member recognizes such a client on the cluster port.
 const SERVER_NAME_SUFFIX: &str = ".join.holdfast";
+
+/// A size at which the session cache of rustls keeps the entry of one server.
+const HINT_CACHE_SESSIONS: usize = 32;
 
 /// The error for a member that does not send its CA's public key, because it has an earlier release.
 pub(crate) const EARLIER_RELEASE: Error =
@@ -49,15 +56,20 @@ pub(crate) fn connect(pin: Pin, key: &KeyPair) -> Result<ClientConnection, PkiEr
     let certificate = long_lived_params("Holdfast").self_signed(key)?.der().clone();
     let name = ServerName::try_from(server_name(&pin)).map_err(super::credentials::tls)?;
     let connect = || {
-        let provider = Arc::new(ring::default_provider());
+        let provider = provider();
         let private = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
         let own = CertifiedKey::from_der(vec![certificate], private, &provider)?;
         let verifier = PinVerifier { pin, provider: Arc::clone(&provider) };
-        let config = ClientConfig::builder_with_provider(provider)
+        let mut config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+        // A member recognizes this client by its first segment, which a hybrid key share would
+        // overflow. The first hello therefore has an X25519 share, and the member asks for the other.
+        let hints = ClientSessionMemoryCache::new(HINT_CACHE_SESSIONS);
+        hints.set_kx_hint(name.clone(), rustls::NamedGroup::X25519);
+        config.resumption = Resumption::store(Arc::new(hints));
         ClientConnection::new(Arc::new(config), name)
     };
     connect().map_err(super::credentials::tls)
@@ -72,7 +84,7 @@ pub(crate) fn accept(credentials: &Credentials) -> Result<ServerConnection, Erro
         own.cert.push(public_key.into());
         Some((name, Arc::new(own)))
     });
-    let provider = Arc::new(ring::default_provider());
+    let provider = provider();
     let verifier = AnyKey { provider: Arc::clone(&provider) };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -164,6 +176,31 @@ mod tests {
     use rcgen::PublicKeyData;
 
     #[test]
+    fn join_begins_with_a_small_hello_and_ends_with_the_hybrid_key_exchange() {
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), "test", &[1]).unwrap();
+        let [ca, own, key] =
+            ["ca.pem", "member-1.pem", "member-1.key"].map(|it| dir.path().join(it));
+        let credentials = Credentials::load(&ca, &own, &key).unwrap();
+        let client = connect(credentials.trusted_pins()[0], &KeyPair::generate().unwrap());
+        let mut ends: [rustls::Connection; 2] =
+            [client.unwrap().into(), accept(&credentials).unwrap().into()];
+        for flight in 0..5 {
+            let mut bytes = Vec::new();
+            ends[0].write_tls(&mut bytes).unwrap();
+            assert!(flight > 0 || is_hello(&bytes) && bytes.len() < 400, "{}", bytes.len());
+            ends[1].read_tls(&mut bytes.as_slice()).unwrap();
+            ends[1].process_new_packets().unwrap();
+            ends.reverse();
+        }
+        assert!(!ends.iter().any(|end| end.is_handshaking()));
+        assert_eq!(
+            ends[0].negotiated_key_exchange_group().unwrap().name(),
+            rustls::NamedGroup::X25519MLKEM768
+        );
+    }
+
+    #[test]
     fn pin_accepts_only_a_member_certificate_that_the_pinned_ca_has_signed() {
         let [home, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [home, other] = [home.path(), other.path()];
@@ -177,7 +214,7 @@ mod tests {
             let certificate = CertificateDer::from_pem_file(file).unwrap();
             let rest = [ca.key().subject_public_key_info().into()];
             let name = ServerName::try_from("a").unwrap();
-            let verifier = PinVerifier { pin, provider: Arc::new(ring::default_provider()) };
+            let verifier = PinVerifier { pin, provider: provider() };
             verifier.verify_server_cert(&certificate, &rest, &name, &[], UnixTime::now()).err()
         };
         assert_eq!(verify(home.join("member-1.pem"), ca.pin()), None);

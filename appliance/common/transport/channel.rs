@@ -2,6 +2,7 @@
 
 use super::frame::{Assembler, FrameEncoder, TooLong};
 use super::refusal::Refusal;
+use crate::common::tls_key_exchange::HYBRID;
 use holdfast_replica::MessageBytes;
 use mio::net::TcpStream;
 use rustls::Connection;
@@ -98,6 +99,11 @@ impl Channel {
 
     pub(crate) fn handshaking(&self) -> bool {
         self.tls.is_handshaking()
+    }
+
+    /// Returns whether the handshake has used the post-quantum key exchange.
+    pub(super) fn is_hybrid(&self) -> bool {
+        self.tls.negotiated_key_exchange_group().is_some_and(|group| group.name() == HYBRID)
     }
 
     /// Returns the authenticated certificate of the TLS connection's other end.

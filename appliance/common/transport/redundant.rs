@@ -114,6 +114,7 @@ impl RedundantTransport {
         match opened {
             Ok(mut second) => {
                 second.shard = first.shard;
+                second.is_hybrid_required = first.is_hybrid_required;
                 second.set_members(self.second_addresses.clone(), first.retired.clone());
                 (self.second, self.unbound) = (Some(second), None);
             }
@@ -138,6 +139,11 @@ impl RedundantTransport {
     /// first link to `server`.
     pub fn pass_joins_to(&self, server: crossbeam::channel::Sender<std::net::TcpStream>) {
         self.first.incoming.handshakes.pass_joins_to(server);
+    }
+
+    /// Calls [`Transport::require_hybrid`] for every link.
+    pub fn require_hybrid(&mut self, now: Nanos) {
+        self.all_mut().for_each(|link| link.require_hybrid(now));
     }
 
     fn all(&self) -> impl Iterator<Item = &Transport> {

@@ -138,6 +138,29 @@ fn member_messages_arrive_in_order_with_the_authenticated_sender() {
 }
 
 #[test]
+fn member_without_the_hybrid_key_exchange_gets_only_an_upgrade_notice_once_that_is_required() {
+    let dir = create_ca(&[1, 2]);
+    let (mut new, mut old) = pair(dir.path());
+    old.transport.set_credentials(credentials(dir.path(), 2).classical());
+    connect(&mut new, &mut old);
+    new.send(2, Lane::Append, b"before");
+    old.send(1, Lane::Append, b"before");
+    run_until(&mut [&mut new, &mut old], |ends| ends.iter().all(|it| it.received().len() == 1));
+
+    new.transport.require_hybrid(clock::now());
+    new.send(2, Lane::Append, b"a key");
+    old.send(1, Lane::Append, b"a vote");
+    // The second notice arrives on a new connection.
+    run_until(&mut [&mut new, &mut old], |ends| ends[1].received().len() >= 3);
+    assert!(old.received()[1..].iter().all(|it| *it == UPGRADE_NOTICE));
+    assert_eq!(new.received(), [b"before"]);
+    assert!(new.transport.refusals().count(Refusal::ClassicalKeyExchange) > 0);
+
+    old.transport.set_credentials(credentials(dir.path(), 2));
+    connect(&mut new, &mut old);
+}
+
+#[test]
 fn large_member_messages_are_accepted_directly_after_connection_setup() {
     let dir = create_ca(&[1, 2]);
     let (mut a, mut b) = pair(dir.path());

@@ -234,6 +234,8 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
         Refusal::CertificateNotValidNow.next_action()
     } else if refused(Refusal::ForeignCertificate) || refused(Refusal::OurCertificateRefused) {
         "start that member with a certificate issued by this cluster's CA"
+    } else if refused(Refusal::ClassicalKeyExchange) {
+        Refusal::ClassicalKeyExchange.next_action()
     } else {
         "start holdfastd on that member, or check its management address"
     };
@@ -256,8 +258,13 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
     }
     for id in absent {
         let what = format!("member {id} is not connected");
-        if !reply.problems.iter().any(|problem| problem.what == what) {
-            reply.problems.push(Problem { what, next_action: next_action.to_owned() });
+        match reply.problems.iter_mut().find(|problem| problem.what == what) {
+            None => reply.problems.push(Problem { what, next_action: next_action.to_owned() }),
+            // The leader's own advice does not know about refused connections.
+            Some(known) if refused(Refusal::ClassicalKeyExchange) => {
+                next_action.clone_into(&mut known.next_action)
+            }
+            Some(_) => {}
         }
     }
 }
