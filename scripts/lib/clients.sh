@@ -58,3 +58,16 @@ unpack_starter() {
 fetch_starter() {
   (cd "$1" && apt-get -q download -o APT::Sandbox::User=root "strongswan-starter=$2" "strongswan-charon=$2" </dev/null >/dev/null)
 }
+
+# unpack_strongswan_6: puts a strongSwan that has ML-KEM, with its libraries, into $TARGET/strongswan-6.
+# The strongSwan 6.0.1 of Debian 13 is built without ML-KEM.
+unpack_strongswan_6() {
+  local folder=$TARGET/strongswan-6
+  [ ! -d "$folder" ] || return 0
+  has_apt || { say "the tests of ML-KEM need a system with strongSwan 6 unpacked in $folder"; return; }
+  say "fetching strongSwan 6, to be unpacked only"
+  bootstrap_debian "$folder.partial" forky --variant=extract --aptopt='Acquire::Check-Valid-Until "false"' \
+    --include=charon-systemd,libcharon-extra-plugins,libstrongswan-extra-plugins,libstrongswan-standard-plugins ||
+    { say "strongSwan 6 cannot be downloaded, so the tests of ML-KEM will fail"; return; }
+  mv "$folder.partial" "$folder"
+}

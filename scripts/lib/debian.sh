@@ -21,18 +21,25 @@ debian_codename() {
 # daily_debian ROOT VERSION MMDEBSTRAP-OPTION...: installs a minimal Debian, unless ROOT was installed today in the same
 # way. The daily renewal brings Debian's security updates.
 daily_debian() {
-  local root=$1 codename today sources=()
+  local root=$1 codename today
   today="$(date +%F) ${*:2}"
   [ "$(cat "$root.made" 2>/dev/null)" != "$today" ] || return 0
-  install_packages mmdebstrap debian-archive-keyring
+  rm -f "$root.made"
   codename=$(debian_codename "$2")
-  rm -rf "$root" "$root.made"
+  bootstrap_debian "$root" "$codename" --variant=minbase --dpkgopt=force-unsafe-io "${@:3}"
+  printf '%s' "$today" >"$root.made"
+}
+
+# bootstrap_debian ROOT CODENAME MMDEBSTRAP-OPTION...: replaces ROOT with packages of a Debian release.
+bootstrap_debian() {
+  local root=$1 codename=$2 sources=()
+  install_packages mmdebstrap debian-archive-keyring
+  rm -rf "$root"
   mkdir -p "$root"
   # Use this machine's mirrors if it has any for Debian.
   if is_debian && grep -qs "^[^#]* $(host_codename)" "$(debian_sources 2>/dev/null)"; then
     sources=("$root.$(basename "$(debian_sources)")")
     sed "s/ $(host_codename)/ $codename/g" "$(debian_sources)" >"${sources[0]}"
   fi
-  mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io "${@:3}" "$codename" "$root" "${sources[@]}"
-  printf '%s' "$today" >"$root.made"
+  mmdebstrap --quiet "${@:3}" "$codename" "$root" "${sources[@]}"
 }

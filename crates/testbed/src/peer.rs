@@ -86,6 +86,8 @@ pub struct Daemon {
     pub settings: String,
     /// Additional strongswan.conf sections that configure charon's plugins.
     pub plugin_settings: String,
+    /// The directory with an unpacked system whose charon runs instead of the installed one.
+    pub system: Option<PathBuf>,
 }
 
 /// A running charon with its swanctl.
@@ -154,12 +156,18 @@ impl StrongSwan {
         // A previous instance's socket would make the daemon look ready.
         let _ = fs::remove_file(dir.join("vici.sock"));
         let configuration = dir.join("strongswan.conf");
+        let system = settings.system.as_ref().map(|root| root.to_string_lossy());
+        let script = "mount --bind \"$0/usr\" /usr && exec /usr/sbin/charon-systemd";
+        let command = match &system {
+            Some(root) => vec!["unshare", "--mount", "sh", "-c", script, root],
+            None => vec!["/usr/sbin/charon-systemd"],
+        };
         let daemon = Process::start(
             namespace,
             "charon-systemd",
             &dir.join("stdout"),
             &[("STRONGSWAN_CONF", configuration.as_os_str())],
-            &["/usr/sbin/charon-systemd"],
+            &command,
         )?;
         let mut swan = Self { dir: dir.to_owned(), namespace: namespace.name().to_owned(), daemon };
         swan.wait_for_socket()?;
@@ -278,7 +286,7 @@ pub(crate) fn daemon_configuration(
     daemon: &Daemon,
 ) -> String {
     let dir = dir.display();
-    let Daemon { plugins, settings, plugin_settings } = daemon;
+    let Daemon { plugins, settings, plugin_settings, .. } = daemon;
     // The first loaded plugin that supports ESP is used.
     let first = if esp == Esp::UserSpace { "kernel-libipsec" } else { "" };
     format!(
@@ -317,7 +325,8 @@ swanctl {{
     )
 }
 
-pub(crate) fn client_configuration(connection: &Connection) -> String {
+/// Returns the swanctl.conf of the testbed's client.
+pub fn client_configuration(connection: &Connection) -> String {
     let Connection { connection_settings, child_settings, pre_shared_key, .. } = connection;
     let Connection { identity, inner, gateway, .. } = connection;
     format!(

@@ -10,6 +10,7 @@ mod certificates;
 mod common;
 mod eap_tls;
 mod import;
+mod post_quantum;
 mod profiles;
 mod users;
 

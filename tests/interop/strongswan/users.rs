@@ -9,9 +9,9 @@ use std::fs;
 
 /// The client identity that the testbed's IKE connection accepts.
 const NAME: &str = "client@holdfast.example";
-const PASSWORD: &str = "wonderland";
+pub(crate) const PASSWORD: &str = "wonderland";
 
-fn settings() -> String {
+pub(crate) fn settings() -> String {
     format!(
         "auth = \"eap\"\nlocal_auth = \"psk\"\n\n[[user]]\nname = \"{NAME}\"\npassword = \"{PASSWORD}\"\n"
     )
@@ -19,7 +19,7 @@ fn settings() -> String {
 
 /// Returns a strongSwan configuration in which the gateway authenticates with a pre-shared key and
 /// the user with a password. The client's IKE identity is an IP address, as on Windows.
-fn configuration(password: &str) -> String {
+pub(crate) fn configuration(password: &str) -> String {
     format!(
         "connections {{
   home {{

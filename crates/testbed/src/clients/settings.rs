@@ -243,6 +243,7 @@ secret = \"{PASSWORD}\"
 /// `settings`.
 pub(super) fn charon_config(settings: &str, dir: &Path) -> Daemon {
     Daemon {
+        system: None,
         // gcrypt provides MD4 and DES, which OpenSSL is phasing out.
         plugins: "eap-identity eap-mschapv2 gcrypt resolve".to_owned(),
         settings: settings.to_owned(),

@@ -209,6 +209,7 @@ fn ha_plugin(side: Side) -> Daemon {
     Daemon {
         plugins: "ha".to_owned(),
         settings: String::new(),
+        system: None,
         plugin_settings: format!(
             "ha {{
       local = {local}
