@@ -31,6 +31,8 @@ holdfast cluster new /run/lab --member m1=10.99.0.1 --member m2=10.99.0.2 --memb
 cp /run/lab/m1/* /etc/holdfast/
 sed -i '/^\[inside\]/a address = "10.99.2.1"\nkernel = "hfinside"' $file
 printf '\n[targets]\nlisten = "10.99.2.1:7001"\n' >>$file
+# systemd-networkd would remove the test's addresses.
+systemctl stop systemd-networkd.{socket,service}
 ip netns add neighbor
 plug eth0 0
 plug eth1 1

@@ -160,6 +160,9 @@ fn doctor_command_reports_an_amazon_ena_nic_mapped_without_write_combining() {
     }
     assert_advice(&machine, &config, "write combining", "wc_activate=1");
     machine.drive(OUTSIDE, "igb_uio");
+    // This driver bypasses the IOMMU.
+    assert_eq!(problems(&machine, &config)[0].check, "iommu");
+    machine.put("etc/systemd/system/holdfastd.service.d/cards.conf", "");
     assert_eq!(problems(&machine, &config), []);
     let map = |kind: &str| {
         let line = format!("PAT: [mem 0x00000000fe900000-0x00000000fea00000] {kind}\n");
