@@ -93,7 +93,8 @@ chown root: $data/*
 restart
 told "root's commands follow no link in the daemon's directories, and the daemon gets the files that root left there"
 
-# The unit as the releases before that had it.
+# The units as the releases before that had them.
+rm $units/holdfast-{files,journal}*
 sed -i -E '/^(User|AmbientCapabilities|Environment=HOLDFAST_FILES)=/d; s/hand-over .*/sockets/
   s/^CapabilityBoundingSet=.*/& CAP_DAC_OVERRIDE/' $units/holdfastd.service
 printf '[Service]\nCapabilityBoundingSet=CAP_SYS_RAWIO CAP_SYS_ADMIN\n' |
@@ -109,6 +110,10 @@ in_unit holdfast-guardian 'test -w /run/holdfast/holdfast.sock.life'
 restart
 all_belong_to holdfastd $data
 /out/threads holdfastd holdfastd 1400
+exports=$(journalctl --quiet --identifier holdfast-audit _UID=0 --grep key_export | wc -l)
+holdfast config export exported-again.toml
+has_new_export() { [ "$(journalctl --quiet --identifier holdfast-audit _UID=0 --grep key_export | wc -l)" -gt "$exports" ]; }
+eventually has_new_export
 rm /etc/systemd/system/holdfastd.service.d/cards.conf
 systemctl daemon-reload
 told "the member starts after a rollback to a unit that runs as root, and after the upgrade from it"
