@@ -67,6 +67,14 @@ cp original.toml $config
 systemctl reload holdfastd
 told "a newly named key of root's is read through root's links, but not through the daemon's"
 
+cp $data/configuration-own saved
+printf '[dpdk]\ncpus = [1]\n' >>$data/configuration-own
+echo '[[connection]]' >>$config
+arguments=$(holdfast host kernel-arguments)
+[[ $arguments != *isolcpus* ]]
+cp saved $data/configuration-own
+told "the daemon's copy of a faulty file adds no option for root's commands"
+
 sed -i '/^data_dir/q' $config
 restart
 holdfast cluster renew lab/m1 2>&1 | grep 'does not name'

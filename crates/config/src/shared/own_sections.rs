@@ -11,6 +11,7 @@ use crate::{Config, ConfigError, sections, shards, text};
 use holdfast_cluster::SettingMap;
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
@@ -48,9 +49,15 @@ impl Config {
     /// Returns the errors of [`Self::load_shard`] if the own sections are invalid.
     pub fn load_own_shard(path: &Path, shard: u8) -> Result<Self, ConfigError> {
         Self::load_shard(path, shard).or_else(|error| {
-            Document::load_own(path, shard)
-                .and_then(|own| own.config_with_placeholders())
-                .ok_or(error)
+            let load =
+                |use_copy| Document::own_of(path, shard, use_copy)?.config_with_placeholders();
+            // A daemon with another user must not add options to sections that suffice for root.
+            let is_foreign = |config: &Self| {
+                let own = rustix::process::geteuid().as_raw();
+                let directories = config.member.data_dir.ancestors().take(2);
+                directories.flat_map(std::fs::metadata).any(|it| ![0, own].contains(&it.uid()))
+            };
+            load(false).filter(is_foreign).or_else(|| load(true)).ok_or(error)
         })
     }
 }
@@ -62,10 +69,16 @@ impl Document {
     /// not valid TOML.
     #[must_use]
     pub fn load_own(path: &Path, shard: u8) -> Option<Self> {
+        Self::own_of(path, shard, true)
+    }
+
+    fn own_of(path: &Path, shard: u8, use_copy: bool) -> Option<Self> {
         let bytes = files::read(path, CONFIG_BYTES_MAX).ok()?;
         let directory = path.parent().unwrap_or(Path::new(".")).to_owned();
         let lines = own_lines(&bytes);
-        let mut own = completed(&lines, &directory, shard)
+        let mut own = use_copy
+            .then(|| completed(&lines, &directory, shard))
+            .flatten()
             .or_else(|| table(&bytes))
             .or_else(|| table(&lines))?;
         for name in shared_sections() {
