@@ -1,4 +1,5 @@
-//! Checks the layer diagram in docs/develop.md: a crate may depend only on lower layers.
+//! Checks the layer diagram in docs/contributing/develop.md: a crate may depend only on lower
+//! layers.
 //!
 //! The test reads `cargo metadata`, so it sees the same dependencies as Cargo. It also fails for a
 //! crate that is missing from the table, because every new crate needs a layer.
@@ -66,7 +67,7 @@ fn workspace_crates_depend_only_on_crates_in_lower_layers() {
     for package in workspace_packages() {
         let Some(own) = layers.get(package.name.as_str()) else {
             panic!(
-                "package {} has no layer: add it to LAYERS and to docs/develop.md",
+                "package {} has no layer: add it to LAYERS and to docs/contributing/develop.md",
                 package.name
             );
         };

@@ -19,7 +19,7 @@ fn root() -> PathBuf {
 /// Returns every page of the manual below `root`, with its text.
 fn pages(root: &Path) -> Vec<(PathBuf, String)> {
     let read = |dir| fs::read_dir(root.join(dir)).expect("there is a manual");
-    let docs = ["docs", "tests/compliance"]
+    let docs = ["docs", "docs/contributing", "tests/compliance"]
         .into_iter()
         .flat_map(read)
         .map(|entry| entry.expect("a readable directory").path());
@@ -77,8 +77,8 @@ fn every_link_in_the_manual_resolves() {
     assert_links_work(&root());
 }
 
-#[test]
-fn every_link_works_in_the_installed_manual() {
+/// Returns a directory with the manual as the package installs it.
+fn installed_manual() -> tempfile::TempDir {
     let installed = tempfile::tempdir().expect("a temporary directory");
     let copied = Command::new("bash")
         .args(["-ec", r#". scripts/lib/package.sh; copy_manual "$0""#])
@@ -86,7 +86,28 @@ fn every_link_works_in_the_installed_manual() {
         .current_dir(root())
         .status();
     assert!(copied.expect("bash runs").success());
-    assert_links_work(installed.path());
+    installed
+}
+
+#[test]
+fn every_link_works_in_the_installed_manual() {
+    assert_links_work(installed_manual().path());
+}
+
+/// The pages of all releases. Their messages and generated files still refer to these names.
+const RELEASED_PAGES: &str = "access ansible appliance architecture audit authentication clients \
+    commands configure demo develop drop-reasons events failover faq formats glossary guarantees \
+    health import install internals limits metrics monitor networks operate options peers \
+    performance promises releases requirements scaling security services shards start takeover \
+    targets troubleshoot upgrade";
+
+#[test]
+fn every_page_of_an_earlier_release_exists_in_the_installed_manual() {
+    let installed = installed_manual();
+    for name in RELEASED_PAGES.split_whitespace() {
+        let page = installed.path().join(format!("docs/{name}.md"));
+        assert!(page.exists(), "add {name}.md to MOVED_PAGES in scripts/lib/package.sh");
+    }
 }
 
 #[test]
@@ -107,7 +128,7 @@ fn every_manual_page_named_in_the_source_code_exists() {
     }
     let mut count = 0;
     for rest in sources.split("docs/").skip(1) {
-        let is_part = |c: &char| c.is_ascii_lowercase() || matches!(c, '-' | '.' | '#');
+        let is_part = |c: &char| c.is_ascii_lowercase() || matches!(c, '-' | '.' | '#' | '/');
         let link: String = rest.chars().take_while(is_part).collect();
         let Some((name, place)) = link.split_once(".md") else { continue };
         let page = root().join("docs").join(format!("{name}.md"));
@@ -133,7 +154,8 @@ fn rust_sources(dir: &Path, into: &mut String) {
 
 #[test]
 fn every_guarantee_in_the_manual_names_an_existing_test() {
-    let page = fs::read_to_string(root().join("docs/guarantees.md")).expect("the page");
+    let page =
+        fs::read_to_string(root().join("docs/contributing/guarantees.md")).expect("the page");
     let mut sources = String::new();
     for dir in ["appliance", "crates", "tests"] {
         rust_sources(&root().join(dir), &mut sources);

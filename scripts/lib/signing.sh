@@ -16,7 +16,7 @@ check_key_name() {
   install_packages gpg gpg-agent gpgv
   count=$(gpg --with-colons --list-keys -- "$1" 2>/dev/null | grep -c '^pub:') || true
   [ "$count" = 1 ] ||
-    die "\"$1\" matches $count keys in ${GNUPGHOME:-$HOME/.gnupg}; give a fingerprint from \`gpg --list-secret-keys\` (see docs/releases.md)"
+    die "\"$1\" matches $count keys in ${GNUPGHOME:-$HOME/.gnupg}; give a fingerprint from \`gpg --list-secret-keys\` (see docs/contributing/releases.md)"
 }
 
 # check_key KEY: fails unless the key can make signatures that apt and appliances accept.
@@ -33,7 +33,7 @@ check_key() {
   gpgv --weak-digest=SHA1 --weak-digest=RIPEMD160 --keyring "$keyring" - /dev/null <<<"$signature" 2>/dev/null || status=$?
   rm "$keyring"
   [ "$status" = 0 ] ||
-    die "apt and appliances would refuse the key $1, probably for a SHA-1 self-signature; create a new key (see docs/releases.md)"
+    die "apt and appliances would refuse the key $1, probably for a SHA-1 self-signature; create a new key (see docs/contributing/releases.md)"
 }
 
 # fingerprints FILE: prints the fingerprints of the keys and subkeys in a keyring.

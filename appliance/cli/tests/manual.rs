@@ -21,7 +21,8 @@ pub(super) fn typed(line: &str) -> Vec<&str> {
 #[test]
 fn every_command_in_the_documentation_parses() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let listings = ["docs", "docs/contributing"].map(|it| fs::read_dir(root.join(it)).unwrap());
+    let docs = listings.into_iter().flatten().map(|entry| entry.unwrap().path());
     let pages = docs.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
     let mut count = 0;
     for page in pages.chain([root.join("README.md")]) {

@@ -1,4 +1,5 @@
-//! The state from which a successor resumes a session. `docs/formats.md` has the layout.
+//! The state from which a successor resumes a session. `docs/contributing/formats.md` has the
+//! layout.
 
 use crate::message::{self, open::Terms};
 use crate::session::connection::{Connection, MAX_QUEUE, Phase};

@@ -134,8 +134,8 @@ fn ike_sa_record_of_version_7_keeps_the_pool_address() {
     assert_eq!(child.selectors.remote, [TrafficSelector::host(address)]);
 }
 
-/// Appends the optional fields 6 and 7 of feature level 17, as `docs/formats.md` describes them, to
-/// a record of an earlier release.
+/// Appends the optional fields 6 and 7 of feature level 17, as `docs/contributing/formats.md`
+/// describes them, to a record of an earlier release.
 #[test]
 fn ike_sa_record_of_feature_level_17_keeps_user_groups_from_radius_and_from_a_certificate() {
     let radius = "03 00000003 626f62";
@@ -161,8 +161,8 @@ fn ike_sa_record_of_feature_level_17_keeps_user_groups_from_radius_and_from_a_ce
     }
 }
 
-/// Appends the optional fields 4 and 5, as `docs/formats.md` describes them, to a record of an
-/// earlier release.
+/// Appends the optional fields 4 and 5, as `docs/contributing/formats.md` describes them, to a
+/// record of an earlier release.
 #[test]
 fn ike_sa_record_keeps_its_radius_session_and_its_additional_local_address() {
     let golden = Golden(include_str!("golden/afe1ae7-v7.txt"));

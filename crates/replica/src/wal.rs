@@ -4,7 +4,7 @@
 //! syncs and deletes the files.
 //!
 //! The log consists of a snapshot file and of segments, of which the newest is appended to. A
-//! segment is a header followed by records. `docs/formats.md` has the layouts.
+//! segment is a header followed by records. `docs/contributing/formats.md` has the layouts.
 //!
 //! * Each payload is encrypted with AES-256-GCM under a key that never leaves this member. The
 //!   nonce consists of the segment's random number and the record's count, so it repeats only if

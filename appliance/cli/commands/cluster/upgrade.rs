@@ -398,7 +398,7 @@ fn verify_system(
     let _closed = writeln!(
         screen.stderr,
         "holdfast: warning: the release on {} cannot verify signatures, and checks only the \
-         file's digest; see docs/releases.md",
+         file's digest; see docs/contributing/releases.md",
         remote.login
     );
     Ok(())

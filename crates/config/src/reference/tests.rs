@@ -299,7 +299,8 @@ fn example_mistakes(text: &str) -> Vec<String> {
 #[test]
 fn examples_in_the_manual_have_valid_options_in_the_documented_spelling() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let pages = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let listings = ["docs", "docs/contributing"].map(|it| fs::read_dir(root.join(it)).unwrap());
+    let pages = listings.into_iter().flatten().map(|entry| entry.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|it| it == "md"));
     let mut mistakes = Vec::new();
     for path in pages.chain([root.join("README.md")]) {

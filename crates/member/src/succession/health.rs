@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A link that is up proves little: a switch may not forward, a VLAN may be missing, or a disk may
-//! never finish a write. `docs/health.md` lists each resource and what happens when it fails.
+//! never finish a write. `docs/failover.md` lists each resource and what happens when it fails.
 
 pub(crate) mod address_hook;
 pub(crate) mod fault;

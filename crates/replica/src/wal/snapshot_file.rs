@@ -1,5 +1,5 @@
 //! The snapshot file format. A snapshot has its own file because it is large and is replaced as a
-//! whole. `docs/formats.md` has the layout.
+//! whole. `docs/contributing/formats.md` has the layout.
 
 use super::record::{crc_holds, seal_crc, take};
 use super::{WalError, WalKey, snapshot_name};
