@@ -37,6 +37,15 @@ This page lists every option of the daemon `holdfastd` and of the agent `holdfas
 * **Required** options must be set if their section is present.
 ";
 
+const SCOPES: &str = "
+## Local and cluster-wide sections
+
+The descriptions of `[cluster]` and `[shards]` below name further exceptions.
+
+| Scope | Restart after a change | Sections |
+|---|---|---|
+";
+
 /// A program whose configuration file the option reference describes: the daemon or the backend
 /// agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,6 +143,18 @@ impl Chapter {
         }
     }
 
+    /// Returns the section's header and its exceptions, if at least half of its options have the
+    /// given [effect](Self::effect).
+    fn summary(&self, effect: (bool, bool)) -> Option<String> {
+        let others = self.rows.iter().filter(|row| self.effect(row) != effect);
+        let others: Vec<&str> = others.map(|row| row.name).collect();
+        if others.is_empty() {
+            return Some(format!("`{}`", self.header));
+        }
+        (others.len() <= self.rows.len() / 2)
+            .then(|| format!("`{}` (except `{}`)", self.header, others.join("`, `")))
+    }
+
     fn aliases_of(&self, row: &Row) -> String {
         let names = aliases::spellings(self.path(), row.name).skip(1).map(|it| format!("`{it}`"));
         let values = Alias::find(self.path(), row.name).map_or(&[][..], |alias| alias.values);
@@ -172,8 +193,23 @@ impl Chapter {
     }
 }
 
+/// Appends the table that groups the daemon's sections by scope and by the need for a restart.
+fn render_scopes(page: &mut String) {
+    let chapters = Program::Daemon.chapters();
+    page.push_str(SCOPES);
+    for (effect, cells) in [
+        ((true, false), "Cluster-wide | No"),
+        ((true, true), "Cluster-wide | Every member, one at a time"),
+        ((false, true), "Local | That member"),
+    ] {
+        let sections: Vec<String> = chapters.iter().filter_map(|it| it.summary(effect)).collect();
+        writeln!(page, "| {cells} | {} |", sections.join(", ")).unwrap();
+    }
+}
+
 fn page() -> String {
     let mut page = INTRODUCTION.to_owned();
+    render_scopes(&mut page);
     for program in Program::ALL {
         writeln!(page, "\n## Options of {}", program.name()).unwrap();
         program.chapters().iter().for_each(|chapter| chapter.render(&mut page));
