@@ -1,24 +1,33 @@
 //! The replica, which drives raft-rs (with asynchronous Ready), the lease and the state machine.
 
+mod receive;
+mod recovery;
+mod sent_snapshots;
+mod status;
+
+pub(crate) use recovery::open_store;
+pub(crate) use sent_snapshots::SentSnapshot;
+pub use status::{MemberProgress, Status};
+
 use crate::config::{
     Config, ProposeError, ReplicaError, TransferError, check_members, raft_config,
 };
 use crate::continuity::VoteResponses;
 use crate::crash_reports::Deaths;
-use crate::envelope::{Envelope, MemberInfo, MessageError, lane_of};
-use crate::lease::{Lease, Process, Promise};
+use crate::envelope::MemberInfo;
+use crate::lease::{Lease, Promise};
 use crate::log_keys::ProposedKeys;
-use crate::output::{EntryKind, LogEntry, Output, Recovered, Role};
+use crate::output::{Output, Recovered, Role};
 use crate::ready::Writes;
-use crate::store::{LogStore, configuration_to_raft};
+use crate::store::LogStore;
 use holdfast_cluster::{
     Command, Configuration, Epoch, MemberId, Mutation, Owner, RecipientKey, State, level, mutated,
 };
 use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
-use raft::eraftpb::{EntryType, Message, MessageType};
-use raft::{CAMPAIGN_TRANSFER, ProgressState, RawNode, SnapshotStatus, StateRole};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use raft::eraftpb::MessageType;
+use raft::{RawNode, SnapshotStatus, StateRole};
+use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of overdue Raft ticks processed in one call. With more, a leader that had
 /// merely stalled would step down before it could hear from its followers again.
@@ -28,10 +37,6 @@ const OVERDUE_TICKS_MAX: u64 = 2;
 /// This is long enough for every other member to try.
 const ABSTENTION_TIMEOUTS: u64 = 8;
 
-/// The time without progress after which a snapshot that is in transit, or is being stored by its
-/// receiver, counts as lost.
-const SNAPSHOT_RETRY_MS: u64 = 10_000;
-
 /// The log position of a proposal. If an entry with this index but another term is applied, the
 /// proposal was lost in a leader change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,50 +45,6 @@ pub struct ProposalId {
     pub index: u64,
     /// The Raft term in which the entry was proposed.
     pub term: u64,
-}
-
-/// A member's replication progress, as seen by the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberProgress {
-    /// The ID of the cluster member whose replication progress this is.
-    pub id: MemberId,
-    /// The index of the last entry known to be on the member's disk.
-    pub matched: u64,
-    /// Whether the member responded within the last election timeout.
-    pub active: bool,
-    /// Whether the member is a witness, which votes but never becomes the owner.
-    pub witness: bool,
-    /// Whether the member is a voter rather than a learner.
-    pub voter: bool,
-}
-
-/// A Raft snapshot that was sent to a member and is not acknowledged yet.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SentSnapshot {
-    /// The time at which the Raft snapshot was sent or delivered to the follower.
-    pub(crate) last_progress: Nanos,
-    pub(crate) delivered: bool,
-}
-
-/// A Raft replica's role, term and log positions, for display to the operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    /// This member's Raft role.
-    pub role: Role,
-    /// The current Raft term.
-    pub term: u64,
-    /// The current Raft leader, if known.
-    pub leader: Option<MemberId>,
-    /// The highest index known to be committed.
-    pub commit: u64,
-    /// The index of the last Raft log entry that was applied.
-    pub applied: u64,
-    /// The index of the last entry in the local Raft log.
-    pub last: u64,
-    /// The expiry time of this member's leader lease, if there is one.
-    pub lease_until: Option<Nanos>,
-    /// The replication progress of all members. Empty unless this member is the leader.
-    pub members: Vec<MemberProgress>,
 }
 
 /// One replica of the cluster's state. See the crate documentation for how to drive it.
@@ -240,167 +201,6 @@ impl Replica {
         replica.update_election_timeout();
         replica.drive(now);
         Ok(replica)
-    }
-
-    /// Processes a message from another member. `now` must be read after the message was received.
-    ///
-    /// # Errors
-    /// Returns [`MessageError`] if the message is rejected. The replica is then unchanged and
-    /// remains usable.
-    pub fn handle_message(
-        &mut self,
-        now: Nanos,
-        from: MemberId,
-        bytes: Vec<u8>,
-    ) -> Result<(), MessageError> {
-        if self.halted {
-            return Err(MessageError::Halted);
-        }
-        let mut envelope = self.check_message(from, Envelope::decode(bytes)?)?;
-        let process = Process { member: from, number: envelope.process };
-        if self.is_from_dead_process(now, process) {
-            return Ok(());
-        }
-        if is_from_running_cluster(&envelope.message) && self.has_always_been_alone() {
-            self.halt(ReplicaError::SecondCluster { other: from });
-            return Ok(());
-        }
-        if let Some(mut info) = envelope.member_info.take() {
-            self.handle_crash_reports(now, std::mem::take(&mut info.deaths));
-            self.update_member_info(from, info);
-            self.announce_others();
-        }
-        if self.must_ignore(now, &envelope.message) {
-            return Ok(());
-        }
-        if let Some(error) = self.lost_log(&envelope.message) {
-            self.halt(error);
-            return Ok(());
-        }
-        self.heard.insert(from, now);
-        self.handle_divergence(&envelope.message);
-        if self.halted {
-            return Ok(());
-        }
-        let leading = is_from_leader(&envelope.message);
-        let (sent, term, commit) = (envelope.sent, envelope.term, envelope.message.commit);
-        let echo = envelope.echo.map(|echo| (echo, envelope.promise_ns));
-        self.record_vote(&envelope);
-        self.note_agreement(&envelope.message);
-        self.others_forgot_until = self.others_forgot_until.max(envelope.forgotten_until);
-        if self.confirms_snapshot(from, &envelope.message) {
-            self.acknowledged(from);
-        }
-        // Every error from `step` only means that raft-rs ignored the message.
-        let _ignored = self.node.step(envelope.message);
-        if leading && self.accepted_leader(from, term) {
-            self.heard_leader(now, process, term, sent);
-            self.commit_heard = self.commit_heard.max(commit);
-        }
-        if let Some((echo, promise_ns)) = echo
-            && self.is_leader()
-            && self.term() == term
-            // Count only echoes of messages from this process, not from an earlier process.
-            && (self.quarantine_until..=now).contains(&echo)
-        {
-            let promise_ns = promise_ns.min(self.config.timing.promise_ns());
-            self.lease.echoed(term, from, echo, promise_ns);
-        }
-        self.drive(now);
-        Ok(())
-    }
-
-    fn check_message(&self, from: MemberId, envelope: Envelope) -> Result<Envelope, MessageError> {
-        let message = &envelope.message;
-        if from == self.config.id || from.0 == raft::INVALID_ID {
-            return Err(MessageError::InvalidSender(from));
-        }
-        if self.state.membership().is_retired(from) {
-            return Err(MessageError::Retired(from));
-        }
-        if envelope.from != from
-            || message.from != from.0
-            || message.to != self.config.id.0
-            || message.term != envelope.term
-            || message.term == 0
-        {
-            return Err(MessageError::Misdirected { from: message.from, to: message.to });
-        }
-        let known =
-            |entry: &raft::eraftpb::Entry| entry.get_entry_type() != EntryType::EntryConfChange;
-        if lane_of(message.get_msg_type()).is_none() || !message.entries.iter().all(known) {
-            return Err(MessageError::Kind);
-        }
-        Ok(envelope)
-    }
-
-    /// Returns whether a Raft message must be dropped before raft-rs sees it. This keeps the member
-    /// from voting while a leader's lease may depend on it, including for a short time after
-    /// startup.
-    fn must_ignore(&self, now: Nanos, message: &Message) -> bool {
-        match message.get_msg_type() {
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                let transfer = message.context == CAMPAIGN_TRANSFER;
-                // A joining member with an empty log may have made a promise before its disk was
-                // wiped.
-                if self.awaits_first_snapshot() {
-                    return true;
-                }
-                let bound = if transfer {
-                    now < self.quarantine_until
-                } else {
-                    self.promise.is_active(now)
-                };
-                let bound = bound && !mutated(Mutation::PromiseIgnored);
-                bound
-                    || self.writes.snapshot_pending()
-                    || self.diverged
-                    || self.may_have_forgotten(message)
-            }
-            // raft-rs would panic if it campaigned with a snapshot that is not on disk yet.
-            MessageType::MsgTimeoutNow => {
-                now < self.quarantine_until
-                    || self.writes.snapshot_pending()
-                    || self.diverged
-                    || self.awaits_first_snapshot()
-                    || self.may_have_forgotten(message)
-            }
-            // A joining member must start from a snapshot, not from the first entry.
-            MessageType::MsgAppend => self.awaits_first_snapshot() && message.index == 0,
-            _ => false,
-        }
-    }
-
-    /// Returns whether this member leads, or is about to found, a cluster that has never had another
-    /// member.
-    fn has_always_been_alone(&self) -> bool {
-        let raft = &self.node.raft;
-        (self.is_leader() && !raft.has_pending_conf() || raft.raft_log.last_index() == 0)
-            && self.configuration.members().len() == 1
-            && self.state.membership().retired().next().is_none()
-    }
-
-    fn lost_log(&self, message: &Message) -> Option<ReplicaError> {
-        let last = self.node.raft.raft_log.last_index();
-        let lost = message.get_msg_type() == MessageType::MsgHeartbeat
-            && message.term >= self.term()
-            && message.commit > last;
-        lost.then_some(ReplicaError::LogLost { commit: message.commit, last })
-    }
-
-    fn accepted_leader(&self, from: MemberId, term: u64) -> bool {
-        let raft = &self.node.raft;
-        raft.state == StateRole::Follower && raft.term == term && raft.leader_id == from.0
-    }
-
-    fn heard_leader(&mut self, now: Nanos, leader: Process, term: u64, sent: Nanos) {
-        let until = now.plus_ns(self.config.timing.promise_ns());
-        self.promise.give(leader, term, sent, until);
-        self.leader_heard = Some((leader.member, now));
-        // Ticks due before this message must not count against the promise just given.
-        if now >= self.quarantine_until && self.next_tick <= now {
-            self.next_tick = self.tick_after(now);
-        }
     }
 
     /// Returns the time of this member's first Raft tick after `now`.
@@ -566,63 +366,6 @@ impl Replica {
             self.node.report_snapshot(member.0, SnapshotStatus::Failure);
         }
         self.drive(now);
-    }
-
-    /// Reports whether the transport delivered a snapshot to a member.
-    ///
-    /// The member still has to decode and store a delivered snapshot, and responds only then.
-    /// raft-rs is not notified until that response, because it would otherwise try to send the
-    /// following entries with every heartbeat.
-    pub fn snapshot_delivered(&mut self, now: Nanos, member: MemberId, delivered: bool) {
-        let Some(sent) = self.snapshots_sent.get_mut(&member).filter(|_| !self.halted) else {
-            return;
-        };
-        if delivered {
-            *sent = SentSnapshot { last_progress: now, delivered };
-            return;
-        }
-        self.snapshots_sent.remove(&member);
-        self.node.report_snapshot(member.0, SnapshotStatus::Failure);
-        self.drive(now);
-    }
-
-    /// Returns whether a message shows that its sender has stored the snapshot sent to it: by an
-    /// acknowledgement or, if that was lost, by its commit index.
-    fn confirms_snapshot(&self, from: MemberId, message: &Message) -> bool {
-        let sent = self.node.raft.prs().get(from.0).map_or(0, |progress| progress.pending_snapshot);
-        match message.get_msg_type() {
-            MessageType::MsgAppendResponse => true,
-            MessageType::MsgHeartbeatResponse => sent > 0 && message.commit >= sent,
-            _ => false,
-        }
-    }
-
-    /// Marks the transfer of a delivered Raft snapshot as finished once its receiver has
-    /// acknowledged it.
-    fn acknowledged(&mut self, member: MemberId) {
-        if self.snapshots_sent.get(&member).is_some_and(|sent| sent.delivered) {
-            self.snapshots_sent.remove(&member);
-            self.node.report_snapshot(member.0, SnapshotStatus::Finish);
-        }
-    }
-
-    /// Reports snapshots that timed out as failed, because raft-rs would wait for them forever.
-    fn retry_snapshots(&mut self, now: Nanos) {
-        let raft = &self.node.raft;
-        let waiting = |id: &MemberId| {
-            raft.prs().get(id.0).is_some_and(|progress| progress.state == ProgressState::Snapshot)
-        };
-        self.snapshots_sent.retain(|id, _| waiting(id));
-        let lost: Vec<MemberId> = self
-            .snapshots_sent
-            .iter()
-            .filter(|(_, sent)| now.ms_since(sent.last_progress) >= SNAPSHOT_RETRY_MS)
-            .map(|(id, _)| *id)
-            .collect();
-        for member in lost {
-            self.snapshots_sent.remove(&member);
-            self.node.report_snapshot(member.0, SnapshotStatus::Failure);
-        }
     }
 
     /// Returns the next action that the replica asks its caller to perform. After every other call,
@@ -826,96 +569,4 @@ impl Replica {
         let heard = self.heard.get(&id);
         id == self.config.id || heard.is_some_and(|heard| self.now.since(*heard) < timeout_ns)
     }
-
-    /// Returns the Raft replica's role, term and log positions for display to the operator.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let raft = &self.node.raft;
-        let progress = |id: MemberId| {
-            raft.prs().get(id.0).map(|progress| MemberProgress {
-                id,
-                matched: progress.matched,
-                active: self.is_active(id),
-                witness: self.is_witness(id),
-                voter: self.configuration.voters.contains(&id),
-            })
-        };
-        let members = if self.is_leader() { self.configuration.members() } else { BTreeSet::new() };
-        Status {
-            role: self.role(),
-            term: self.term(),
-            leader: self.leader(),
-            commit: raft.raft_log.committed,
-            applied: self.state.applied(),
-            last: raft.raft_log.last_index(),
-            lease_until: self.lease.until(),
-            members: members.into_iter().filter_map(progress).collect(),
-        }
-    }
-}
-
-fn is_from_leader(message: &Message) -> bool {
-    matches!(
-        message.get_msg_type(),
-        MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
-    )
-}
-
-/// Returns whether the sender has a cluster's log, and counts the receiver as a member. The standby
-/// of a pair never leads, but it looks for its leader with pre-votes.
-fn is_from_running_cluster(message: &Message) -> bool {
-    is_from_leader(message)
-        || message.get_msg_type() == MessageType::MsgRequestPreVote && message.index > 0
-}
-
-pub(crate) fn open_store(
-    config: &Config,
-    recovered: &Recovered,
-) -> Result<(LogStore, State, Configuration), ReplicaError> {
-    let (mut state, mut begin) = (State::new(), 0);
-    if let Some(image) = &recovered.snapshot {
-        let index = image.index;
-        state = State::restore_as(recovered.recipient_key.as_ref(), &image.data)
-            .map_err(|error| ReplicaError::Snapshot { index, error })?;
-        if state.applied() != index {
-            return Err(ReplicaError::Log(
-                "the snapshot is not for the position in the log that it claims",
-            ));
-        }
-        begin = index;
-    }
-    let later = recovered.entries.iter().filter(|entry| entry.index > begin);
-    let entries: Vec<_> = later.cloned().collect();
-    let contiguous = (begin + 1..).zip(&entries).all(|(index, entry)| entry.index == index);
-    if !contiguous {
-        return Err(ReplicaError::Log("entries are missing"));
-    }
-    let mut hard_state = recovered.hard_state;
-    // Without a term raft-rs panics when it answers a pre-vote.
-    hard_state.term = hard_state.term.max(1);
-    hard_state.commit = hard_state.commit.max(begin).max(known_committed(&entries));
-    if hard_state.commit > begin + entries.len() as u64 {
-        return Err(ReplicaError::Log("the log ends before the last committed entry"));
-    }
-    let configuration = match state.membership().configuration() {
-        Some(recorded) => recorded.clone(),
-        None if config.join && recovered.snapshot.is_none() && entries.is_empty() => {
-            Configuration::default()
-        }
-        None => Configuration::of_voters(config.members.iter().copied()),
-    };
-    let members = configuration_to_raft(&configuration);
-    let store = LogStore::new(members, hard_state, recovered.snapshot.as_ref(), &entries);
-    Ok((store, state, configuration))
-}
-
-/// Returns the highest index that the log itself proves to be committed.
-///
-/// A leader proposes a configuration change only after it has applied the previous one, so all such
-/// entries except the last are committed. A torn write may have lost the commit index that followed
-/// them. A member that then campaigned with a configuration two changes old could win against a
-/// majority of the current voters.
-fn known_committed(entries: &[LogEntry]) -> u64 {
-    let changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Configuration);
-    changes.map(|entry| entry.index).nth(1).unwrap_or(0)
 }
