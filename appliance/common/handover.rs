@@ -114,7 +114,7 @@ pub(crate) fn data_directory(path: &Path, user: User) -> io::Result<()> {
 }
 
 /// Runs root's `work` in a directory. If that belongs to a packaged service, `work` can write
-/// only what the service can, so no link leads it astray. It can still read root's credentials.
+/// only what the service can, so no symlink can redirect it. It can still read root's credentials.
 pub(crate) fn as_owner<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let above = std::path::absolute(Path::new(".").join(path))?;
     let owners: Vec<u32> = above.ancestors().flat_map(fs::metadata).map(|it| it.uid()).collect();

@@ -115,7 +115,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
 
-    const STRANGER: User = User { uid: 54_321, gid: 54_321 };
+    const OTHER_USER: User = User { uid: 54_321, gid: 54_321 };
 
     /// Starts an opener for `holdfast.toml`, and returns a function that reads through it.
     fn start(dir: &Path, config: &str, user: User) -> impl Fn(&str) -> String {
@@ -141,7 +141,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = "[cluster]\nkey = 'keys/link'\nca = 'keys/absent'\n\
                       [[credential]]\nkey = 'b'\ncertificate_file = 'keys'\n";
-        let read = start(dir.path(), config, STRANGER);
+        let read = start(dir.path(), config, OTHER_USER);
         assert_eq!(read("holdfast.toml"), config);
         assert_eq!(read("keys/ca.key"), "keys/ca.key");
         assert!(read("keys/absent").starts_with("No such file"));
@@ -156,7 +156,8 @@ mod tests {
     #[test]
     fn opener_serves_the_credentials_of_a_damaged_configuration_file() {
         let dir = tempfile::tempdir().unwrap();
-        let read = start(dir.path(), "[[user]]\nname = [\n[cluster]\nca = 'a'\nkey = 'm", STRANGER);
+        let read =
+            start(dir.path(), "[[user]]\nname = [\n[cluster]\nca = 'a'\nkey = 'm", OTHER_USER);
         assert_eq!([read("a"), read("member-1.key")], ["a", "member-1.key"]);
     }
 
@@ -164,7 +165,7 @@ mod tests {
     fn opener_follows_no_link_that_the_service_could_have_made() {
         let dir = tempfile::tempdir().unwrap();
         let config = "[cluster]\nkey = 'keys/link'\nca = 'b'\n";
-        let user = Some(User::current()).filter(|it| it.uid != 0).unwrap_or(STRANGER);
+        let user = Some(User::current()).filter(|it| it.uid != 0).unwrap_or(OTHER_USER);
         let read = start(dir.path(), config, user);
         std::os::unix::fs::chown(dir.path().join("keys"), Some(user.uid), None).unwrap();
         assert_eq!(read("b"), "b");
