@@ -39,8 +39,7 @@ use case::Case;
 use clap::Parser;
 use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::member::Profile;
-use holdfast_testbed::tool::{clean_up_on_panic, write_file};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{ensure_cleanup, write_file};
 use measure::{Bench, Finding};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -141,8 +140,7 @@ fn main() -> ExitCode {
 
 fn perform(arguments: &Arguments) -> Result {
     let cases = Case::select(&arguments.only)?;
-    catch_signals()?;
-    clean_up_on_panic();
+    ensure_cleanup()?;
     clean_up_orphans()?;
     if arguments.nat_flows {
         return nat::run(arguments);

@@ -7,13 +7,11 @@ use holdfast_testbed::chaos::control_run::{self, ControlOptions};
 use holdfast_testbed::chaos::fault::Fault;
 use holdfast_testbed::chaos::report::Report;
 use holdfast_testbed::chaos::{ChaosOptions, run};
-use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::Check;
 use holdfast_testbed::time::Timestamp;
-use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code, write_json};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{JsonOutput, Startup, counted};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -42,9 +40,8 @@ struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(CLIENTS)))]
     shards: u8,
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
     /// Use the relaxed timing profile (longer timeouts), for busy machines.
     #[arg(long)]
     relaxed: bool,
@@ -60,27 +57,17 @@ struct Arguments {
     /// and keeps the last.
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// Remove what killed runs left behind, then exit.
-    #[arg(long)]
-    cleanup: bool,
+    #[command(flatten)]
+    startup: Startup,
 }
 
 fn main() -> ExitCode {
-    exit_code("holdfast-chaos", perform(&Arguments::parse()))
+    let arguments = Arguments::parse();
+    arguments.startup.run("holdfast-chaos", |programs| perform(&arguments, programs))
 }
 
 /// Runs the chaos test and returns whether all checks passed.
-fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
-    if arguments.cleanup {
-        clean_up_orphans()?;
-        return Ok(true);
-    }
-    catch_signals()?;
-    clean_up_on_panic();
-    let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
+fn perform(arguments: &Arguments, programs: Programs) -> Result<bool, TestbedError> {
     let profile = if arguments.relaxed { Profile::Relaxed } else { Profile::Default };
     let time = Duration::from_secs_f64(arguments.minutes.clamp(0.1, 10_000.0) * 60.0);
     if arguments.calm {
@@ -105,9 +92,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     };
     let report = run(&options, &mut |line: &str| println!("{line}"))?;
     print_findings(&report);
-    if let Some(path) = &arguments.json {
-        write_json(path, &report)?;
-    }
+    arguments.json.write(&report)?;
     Ok(report.ok)
 }
 
@@ -126,9 +111,7 @@ fn run_without_faults(
         report.longest_gap_ms
     );
     print_checks(&report.promises);
-    if let Some(path) = &arguments.json {
-        write_json(path, &report)?;
-    }
+    arguments.json.write(&report)?;
     Ok(report.ok)
 }
 

@@ -7,8 +7,7 @@ use holdfast_testbed::demo::{DemoOptions, run};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::DOWNLOAD_MIN_BYTES;
-use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_json};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{JsonOutput, ensure_cleanup, exit_code};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -23,9 +22,8 @@ use std::process::ExitCode;
 struct Arguments {
     #[command(subcommand)]
     command: Option<Task>,
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
     /// Keep the packet captures and logs in the output directory.
     #[arg(long)]
     keep: bool,
@@ -65,8 +63,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
         }
         return Ok(true);
     }
-    catch_signals()?;
-    clean_up_on_panic();
+    ensure_cleanup()?;
     let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
     let options = DemoOptions {
         programs,
@@ -80,8 +77,6 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     };
     let report = run(&options, &mut |line: &str| println!("{line}"))?;
     print!("{}", report.summary());
-    if let Some(path) = &arguments.json {
-        write_json(path, &report)?;
-    }
+    arguments.json.write(&report)?;
     Ok(report.ok)
 }

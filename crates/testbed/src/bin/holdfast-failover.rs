@@ -3,13 +3,11 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
-use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::failover::{FailoverOptions, chart, run};
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::swarm::PEERS_MAX;
-use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_file, write_json};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{JsonOutput, Startup, write_file};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -56,40 +54,29 @@ struct Arguments {
     /// Use the relaxed timing profile (longer timeouts), for busy machines.
     #[arg(long)]
     relaxed: bool,
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
     /// Write failover.csv and failover.svg to DIR.
     #[arg(long, value_name = "DIR", default_value = "perf/results")]
     output: PathBuf,
     /// Keep the packet captures and logs in DIR.
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// Remove what killed runs left behind, then exit.
-    #[arg(long)]
-    cleanup: bool,
+    #[command(flatten)]
+    startup: Startup,
 }
 
 fn main() -> ExitCode {
-    exit_code("holdfast-failover", perform(&Arguments::parse()))
+    let arguments = Arguments::parse();
+    arguments.startup.run("holdfast-failover", |programs| perform(&arguments, programs))
 }
 
 /// Runs the measurements and returns whether Holdfast recovered from every failure.
-fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
-    if arguments.cleanup {
-        clean_up_orphans()?;
-        return Ok(true);
-    }
+fn perform(arguments: &Arguments, programs: Programs) -> Result<bool, TestbedError> {
     if let Some(many) = arguments.sas.iter().find(|sas| **sas as usize > PEERS_MAX) {
         let detail = format!("the testbed supports at most {PEERS_MAX} Child SAs, not {many}");
         return Err(TestbedError::Answer { program: "--sas".to_owned(), detail });
     }
-    catch_signals()?;
-    clean_up_on_panic();
-    let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
     let library = || {
         let path = &arguments.library;
         path.canonicalize().map_err(|e| TestbedError::file("find", path, e))
@@ -113,9 +100,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     write_file(&csv, &results.csv())?;
     write_file(&svg, &chart::svg(&results))?;
     println!("{}\n{}", csv.display(), svg.display());
-    if let Some(path) = &arguments.json {
-        write_json(path, &results)?;
-    }
+    arguments.json.write(&results)?;
     let ours = results.rows.iter().filter(|row| row.system.key().starts_with("holdfast"));
     Ok(ours.into_iter().all(|row| row.measured.recovered))
 }

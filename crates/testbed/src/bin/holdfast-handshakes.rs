@@ -2,12 +2,10 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
-use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::handshakes::{Gateway, HandshakeOptions, csv, measure};
 use holdfast_testbed::member::Programs;
-use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_file, write_json};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{JsonOutput, Startup, write_file};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -25,35 +23,28 @@ struct Arguments {
     /// Measure only the gateways whose name contains WORD, such as "Holdfast" or "charon".
     #[arg(long, value_name = "WORD")]
     only: Option<String>,
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
     /// Write handshakes.csv to DIR.
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// Remove what killed runs left behind, then exit.
-    #[arg(long)]
-    cleanup: bool,
+    #[command(flatten)]
+    startup: Startup,
 }
 
 fn main() -> ExitCode {
-    exit_code("holdfast-handshakes", perform(&Arguments::parse()).map(|()| true))
+    let arguments = Arguments::parse();
+    arguments
+        .startup
+        .run("holdfast-handshakes", |programs| perform(&arguments, programs).map(|()| true))
 }
 
-fn perform(arguments: &Arguments) -> Result<(), TestbedError> {
-    if arguments.cleanup {
-        return clean_up_orphans().map(drop);
-    }
-    catch_signals()?;
-    clean_up_on_panic();
+fn perform(arguments: &Arguments, programs: Programs) -> Result<(), TestbedError> {
     let is_wanted = |gateway: &Gateway| {
         arguments.only.as_ref().is_none_or(|word| gateway.name().contains(word))
     };
     let options = HandshakeOptions {
-        programs: Programs::in_dir_or_found(arguments.programs.as_deref())?,
+        programs,
         peers: arguments.peers,
         rounds: arguments.rounds,
         gateways: Gateway::ALL.into_iter().filter(is_wanted).collect(),
@@ -70,5 +61,5 @@ fn perform(arguments: &Arguments) -> Result<(), TestbedError> {
     if let Some(dir) = &arguments.output {
         write_file(&dir.join("handshakes.csv"), &csv(&rounds))?;
     }
-    arguments.json.as_ref().map_or(Ok(()), |path| write_json(path, &rounds))
+    arguments.json.write(&rounds)
 }

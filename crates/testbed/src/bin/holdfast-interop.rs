@@ -2,14 +2,11 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
-use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::clients::profiles::{PROFILES, Profile};
 use holdfast_testbed::clients::{Options, Row, run};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::Programs;
-use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_json};
-use holdfast_testbed::wait::catch_signals;
-use std::path::PathBuf;
+use holdfast_testbed::tool::{JsonOutput, Startup};
 use std::process::ExitCode;
 
 /// Test interoperability with VPN clients in their default configuration.
@@ -20,34 +17,23 @@ use std::process::ExitCode;
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-interop", version)]
 struct Arguments {
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
     /// Run only the tests whose name starts with NAME, such as `windows` or `apple-psk`. Can be
     /// repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// Remove what killed runs left behind, then exit.
-    #[arg(long)]
-    cleanup: bool,
+    #[command(flatten)]
+    startup: Startup,
 }
 
 fn main() -> ExitCode {
-    exit_code("holdfast-interop", perform(&Arguments::parse()))
+    let arguments = Arguments::parse();
+    arguments.startup.run("holdfast-interop", |programs| perform(&arguments, programs))
 }
 
 /// Runs the interoperability tests with VPN clients and returns whether all of them passed.
-fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
-    if arguments.cleanup {
-        clean_up_orphans()?;
-        return Ok(true);
-    }
-    catch_signals()?;
-    clean_up_on_panic();
-    let programs = Programs::in_dir_or_found(arguments.programs.as_deref())?;
+fn perform(arguments: &Arguments, programs: Programs) -> Result<bool, TestbedError> {
     let matrix = run(&Options::new(programs, arguments.only.clone()), &mut print_row)?;
     let passed = matrix.rows.iter().filter(|row| row.passed).count();
     println!("\nPassed: {passed} of {}", matrix.rows.len());
@@ -57,9 +43,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
         names.any(|name| matrix.rows.iter().any(|row| row.name.starts_with(&name)))
     };
     PROFILES.iter().filter(is_reported).for_each(print_client);
-    if let Some(path) = &arguments.json {
-        write_json(path, &matrix)?;
-    }
+    arguments.json.write(&matrix)?;
     Ok(passed == matrix.rows.len())
 }
 

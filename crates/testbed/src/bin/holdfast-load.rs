@@ -6,8 +6,7 @@ use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::load::{Lab, Load, LoadDirection, Outcome};
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::Machine;
-use holdfast_testbed::tool::{clean_up_on_panic, write_json};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{JsonOutput, ensure_cleanup};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,9 +33,8 @@ struct Arguments {
     /// Fail if more than this percentage of packets is lost in a run without a failover.
     #[arg(long, default_value_t = 0.1, value_name = "PERCENT")]
     loss: f64,
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
 }
 
 #[derive(Debug, Serialize)]
@@ -58,8 +56,7 @@ fn main() -> ExitCode {
 }
 
 fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
-    catch_signals()?;
-    clean_up_on_panic();
+    ensure_cleanup()?;
     let mut lab = Lab::build(&Programs::find()?, Profile::Default)?;
     println!(
         "{:<9} {:<7} {:>10} {:>10} {:>8} {:>8} {:>12}",
@@ -80,9 +77,7 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     }
     let ok = outcomes.iter().all(|o| o.owner_killed || o.loss_percent <= arguments.loss);
     let report = Report { ok, outcomes, machine: Machine::current() };
-    if let Some(path) = &arguments.json {
-        write_json(path, &report)?;
-    }
+    arguments.json.write(&report)?;
     Ok(ok)
 }
 

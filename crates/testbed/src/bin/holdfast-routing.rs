@@ -2,12 +2,10 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::{Parser, ValueEnum, value_parser};
-use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::routing::bench::{Part, Row, endure, measure};
 use holdfast_testbed::routing::{Result, RoutingOptions};
-use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code, write_file, write_json};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{JsonOutput, Startup, counted, write_file};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -32,32 +30,25 @@ struct Arguments {
     /// Use the relaxed timing profile, for a busy machine.
     #[arg(long)]
     relaxed: bool,
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
     /// Write bgp.csv to DIR, unless --only or --relaxed is given.
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// Remove what killed runs left behind, then exit.
-    #[arg(long)]
-    cleanup: bool,
+    #[command(flatten)]
+    startup: Startup,
 }
 
 fn main() -> ExitCode {
-    exit_code("holdfast-routing", perform(&Arguments::parse()).map(|()| true))
+    let arguments = Arguments::parse();
+    arguments
+        .startup
+        .run("holdfast-routing", |programs| perform(&arguments, programs).map(|()| true))
 }
 
-fn perform(arguments: &Arguments) -> Result {
-    if arguments.cleanup {
-        return clean_up_orphans().map(drop);
-    }
-    catch_signals()?;
-    clean_up_on_panic();
+fn perform(arguments: &Arguments, programs: Programs) -> Result {
     let options = RoutingOptions {
-        programs: Programs::in_dir_or_found(arguments.programs.as_deref())?,
+        programs,
         profile: if arguments.relaxed { Profile::Relaxed } else { Profile::Default },
     };
     if arguments.endurance {
@@ -83,5 +74,5 @@ fn perform(arguments: &Arguments) -> Result {
     if let Some(dir) = arguments.output.as_ref().filter(|_| is_complete && !arguments.relaxed) {
         write_file(&dir.join("bgp.csv"), &csv)?;
     }
-    arguments.json.as_ref().map_or(Ok(()), |path| write_json(path, &rows))
+    arguments.json.write(&rows)
 }

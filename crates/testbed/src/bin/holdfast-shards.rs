@@ -2,12 +2,10 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::{Parser, ValueEnum, value_parser};
-use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::Programs;
 use holdfast_testbed::shards::bench::{BenchOptions, Part, csv, measure, table};
-use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_file, write_json};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{JsonOutput, Startup, write_file};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -24,35 +22,25 @@ struct Arguments {
     /// Limit each machine's links to this many Mbit/s.
     #[arg(long, value_name = "MBITS", default_value_t = 20, value_parser = value_parser!(u32).range(10..=1000))]
     rate: u32,
-    /// Also write the results as JSON to FILE ("-" for standard output).
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    json: JsonOutput,
     /// Write shards.csv to DIR, unless --only is given.
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
-    /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
-    /// Remove what killed runs left behind, then exit.
-    #[arg(long)]
-    cleanup: bool,
+    #[command(flatten)]
+    startup: Startup,
 }
 
 fn main() -> ExitCode {
-    exit_code("holdfast-shards", perform(&Arguments::parse()).map(|()| true))
+    let arguments = Arguments::parse();
+    arguments
+        .startup
+        .run("holdfast-shards", |programs| perform(&arguments, programs).map(|()| true))
 }
 
-fn perform(arguments: &Arguments) -> Result<(), TestbedError> {
-    if arguments.cleanup {
-        return clean_up_orphans().map(drop);
-    }
-    catch_signals()?;
-    clean_up_on_panic();
-    let options = BenchOptions {
-        programs: Programs::in_dir_or_found(arguments.programs.as_deref())?,
-        link_mbit_per_s: arguments.rate,
-        kills: arguments.kills,
-    };
+fn perform(arguments: &Arguments, programs: Programs) -> Result<(), TestbedError> {
+    let options =
+        BenchOptions { programs, link_mbit_per_s: arguments.rate, kills: arguments.kills };
     println!(
         "Three machines have links of {} Mbit/s. Each shard has one strongSwan client, whose address\n\
          is chosen so that the router's hash spreads the clients evenly. One cluster gets as many\n\
@@ -70,5 +58,5 @@ fn perform(arguments: &Arguments) -> Result<(), TestbedError> {
     if let Some(dir) = arguments.output.as_ref().filter(|_| is_complete) {
         write_file(&dir.join("shards.csv"), &csv(&rows))?;
     }
-    arguments.json.as_ref().map_or(Ok(()), |path| write_json(path, &rows))
+    arguments.json.write(&rows)
 }

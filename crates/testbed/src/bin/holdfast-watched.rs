@@ -3,12 +3,10 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
-use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::monitored::{MonitoredCluster, MonitoredOptions};
-use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code};
-use holdfast_testbed::wait::catch_signals;
+use holdfast_testbed::tool::{Startup, counted};
 use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
@@ -38,18 +36,15 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    exit_code("holdfast-watched", perform(&Arguments::parse()))
+    let arguments = Arguments::parse();
+    let startup = Startup { programs: None, cleanup: arguments.cleanup };
+    startup.run("holdfast-watched", |programs| perform(&arguments, programs))
 }
 
 /// Starts a test cluster, runs the command given on the command line, and returns whether the
 /// command succeeded.
-fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
-    if arguments.cleanup {
-        return clean_up_orphans().map(|_| true);
-    }
-    catch_signals()?;
-    clean_up_on_panic();
-    let (programs, tunnels) = (Programs::find()?, arguments.tunnels);
+fn perform(arguments: &Arguments, programs: Programs) -> Result<bool, TestbedError> {
+    let tunnels = arguments.tunnels;
     println!("Starting 3 members and {} ...", counted(tunnels, "tunnel"));
     let mut watched = MonitoredCluster::build(&MonitoredOptions {
         programs,
