@@ -4,10 +4,9 @@ use crate::case::{Case, Direction, Kind};
 use crate::clock::machine;
 use crate::measure::Finding;
 use crate::trial::Outcome;
-use holdfast_testbed::failover::chart::{STYLE, escaped};
+use holdfast_testbed::svg::{BENCHMARK_STYLE, WIDTH, document, escaped};
 use std::fmt::Write;
 
-const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 356.0;
 const LEFT: f64 = 56.0;
 const GAP: f64 = 20.0;
@@ -43,9 +42,7 @@ pub(crate) fn svg(findings: &[(Case, Finding)]) -> Option<String> {
     let title = "Throughput of a three-member cluster";
     let load = first.load;
     let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"{WIDTH}\" \
-         height=\"{HEIGHT}\" role=\"img\">\n<title>{title}</title>\n{STYLE}\n\
-         <text class=\"title\" x=\"24\" y=\"30\">{title}</text>\n\
+        "<text class=\"title\" x=\"24\" y=\"30\">{title}</text>\n\
          <text class=\"quiet\" x=\"24\" y=\"50\">One worker {}s packets of size {} for {}. A log flush takes {} ms. {}.</text>\n\
          <text class=\"quiet\" x=\"24\" y=\"66\">The dashed line is the offered load. Output above that line is packets \
          that had to wait.</text>\n\
@@ -103,7 +100,7 @@ pub(crate) fn svg(findings: &[(Case, Finding)]) -> Option<String> {
             x(AFTER_MS),
         );
     }
-    Some(out + "</svg>\n")
+    Some(document(title, HEIGHT, BENCHMARK_STYLE, &out))
 }
 
 /// Returns the chart's throughput in Mpps for each short interval around an event such as a

@@ -4,6 +4,7 @@
 use crate::fetch::DownloadLog;
 use crate::probe::ProbeLog;
 use crate::report::Kill;
+use crate::svg::{WIDTH, document};
 use crate::time::Timestamp;
 use crate::wire::Announcement;
 use std::fmt::Write;
@@ -107,7 +108,6 @@ fn bump(counts: &mut [u32], part: Option<usize>) {
     }
 }
 
-const WIDTH: f64 = 960.0;
 const LEFT: f64 = 64.0;
 const RIGHT: f64 = 24.0;
 const TOP: f64 = 92.0;
@@ -133,22 +133,16 @@ const ZOOM_SPAN_MS: u64 = 350;
 const ZOOM_BAR_MS: u64 = 5;
 const PARTS: usize = 420;
 
-const STYLE: &str = "<style>
-svg{background:#fff;color:#1c2733;font:12px system-ui,sans-serif}
-text{fill:currentColor}.quiet{opacity:.65}.title{font-size:17px;font-weight:600}
+const STYLE: &str = "
 .grid{stroke:currentColor;opacity:.14}.rate{fill:#2f7fd6;fill-opacity:.25;stroke:#2f7fd6;stroke-width:1.4}
 .good{fill:#2f9e63}.lost{fill:#d64545}rect{shape-rendering:crispEdges}.kill{stroke:#d64545;stroke-width:1.4;stroke-dasharray:4 3}
 .killtext{fill:#d64545;font-weight:600}.m1{fill:#4c78a8}.m2{fill:#e0913a}.m3{fill:#6a9f58}.m4{fill:#9467bd}
-.band{fill:#fff;font-weight:600}
-@media(prefers-color-scheme:dark){svg{background:#12181f;color:#dbe4ee}}
-</style>";
+.band{fill:#fff;font-weight:600}";
 
 /// Draws the failover demo's chart of downloads and probe replies as SVG.
 pub fn svg(chart: &ChartData<'_>, title: &str, subtitle: &str) -> String {
     let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
-         width=\"{WIDTH}\" height=\"{HEIGHT}\" role=\"img\">\n<title>{title}</title>\n{STYLE}\n\
-         <text class=\"title\" x=\"{LEFT}\" y=\"28\">{title}</text>\n\
+        "<text class=\"title\" x=\"{LEFT}\" y=\"28\">{title}</text>\n\
          <text class=\"quiet\" x=\"{LEFT}\" y=\"47\">{subtitle}</text>\n"
     );
     let (rates, top_rate) = chart.rates(PARTS);
@@ -172,8 +166,7 @@ pub fn svg(chart: &ChartData<'_>, title: &str, subtitle: &str) -> String {
     draw_ownership(&mut out, chart);
     draw_kills(&mut out, chart);
     draw_zooms(&mut out, chart);
-    out.push_str("</svg>\n");
-    out
+    document(title, HEIGHT, STYLE, &out)
 }
 
 fn x_of(chart: &ChartData<'_>, at: Timestamp) -> f64 {

@@ -97,6 +97,7 @@ pub mod reference_pages;
 pub mod report;
 pub mod routing;
 pub mod shards;
+pub mod svg;
 pub mod swarm;
 pub mod target_agent;
 pub mod testbed;

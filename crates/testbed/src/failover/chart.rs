@@ -2,10 +2,10 @@
 //! of Holdfast's failovers.
 
 use super::results::{Results, Series, System};
+use crate::svg::{BENCHMARK_STYLE, WIDTH, document, escaped};
 use crate::tool::counted;
 use std::fmt::Write;
 
-const WIDTH: f64 = 960.0;
 const LEFT: f64 = 330.0;
 const RIGHT: f64 = 28.0;
 const TOP: f64 = 96.0;
@@ -18,17 +18,6 @@ const CHARACTER: f64 = 6.2;
 /// The lower end of the failover chart's logarithmic time axis, in milliseconds.
 const FROM_MS: f64 = 1.0;
 
-/// The style sheet of the benchmarks' charts, for light and dark pages.
-pub const STYLE: &str = "<style>
-svg{background:#fff;color:#1c2733;font:12px system-ui,sans-serif}
-text{fill:currentColor}.quiet{opacity:.65}.title{font-size:17px;font-weight:600}.name{font-weight:600}
-.grid{stroke:currentColor;opacity:.14}.fine{stroke:currentColor;opacity:.06}
-.ours{fill:#2f7fd6}.planned{fill:#2f9e63}.theirs{fill:#c2603a}.dot{fill-opacity:.45}
-.median{stroke:currentColor;stroke-width:2}
-.p0{fill:#4c78a8}.p1{fill:#e0913a}.p2{fill:#6a9f58}.p3{fill:#9467bd}.p4{fill:#c2603a}
-@media(prefers-color-scheme:dark){svg{background:#12181f;color:#dbe4ee}}
-</style>";
-
 /// Draws the failover benchmark's results as an SVG chart.
 pub fn svg(results: &Results) -> String {
     let with_parts: Vec<&Series> =
@@ -38,9 +27,7 @@ pub fn svg(results: &Results) -> String {
     let machine = &results.machine;
     let title = "Outage during a failover";
     let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
-         width=\"{WIDTH}\" height=\"{height}\" role=\"img\">\n<title>{title}</title>\n{STYLE}\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"none\"/>\
+        "<rect width=\"100%\" height=\"100%\" fill=\"none\"/>\
          <text class=\"title\" x=\"24\" y=\"30\">{title}</text>\n\
          <text class=\"quiet\" x=\"24\" y=\"50\">Longest gap between replies to 1000 probes per \
          second. Each dot is one failure. One run, {} timing profile.</text>\n\
@@ -58,8 +45,7 @@ pub fn svg(results: &Results) -> String {
         draw_row(&mut out, &axis, results, series, TOP + ROW * index as f64);
     }
     draw_phases(&mut out, &with_parts, parts_top);
-    out.push_str("</svg>\n");
-    out
+    document(title, height, BENCHMARK_STYLE, &out)
 }
 
 /// The failover chart's logarithmic time axis, in milliseconds.
@@ -244,11 +230,6 @@ fn draw_phases(out: &mut String, series: &[&Series], top: f64) {
         x += 30.0 + phase.name.len() as f64 * 7.0;
     }
     out.push('\n');
-}
-
-/// Escapes text for SVG.
-pub fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;")
 }
 
 #[cfg(test)]
