@@ -82,7 +82,7 @@ impl Site {
             memory_mb: MEMORY_MB,
             vlan: workload.vlan(),
             settings: &|targets| workload.settings(targets),
-            target_options: "",
+            has_nat_targets: false,
             population: workload.population(),
         };
         let mut rig = Rig::start(arguments, plan, |_| Tape::new(workload))?;

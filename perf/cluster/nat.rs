@@ -85,7 +85,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
         memory_mb: MEMORY_MB,
         vlan: None,
         settings: &|_| connection_table() + &options,
-        target_options: "delivery = \"nat\"\n",
+        has_nat_targets: true,
         population: Population::default(),
     };
     let mut rig = Rig::start(arguments, plan, |_| Senders::default())?;

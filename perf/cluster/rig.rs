@@ -7,7 +7,7 @@ use crate::traffic::Traffic;
 use crate::{Arguments, Result};
 use holdfast_ipsec::ChildSaParameters;
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::member::{Cluster, ClusterOptions, Profile, Programs};
+use holdfast_testbed::member::{Benchmark, Cluster, ClusterOptions, Profile, Programs};
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::process::{Process, run};
 use holdfast_testbed::swarm::{Pace, Population, Swarm, connection_table};
@@ -61,8 +61,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) vlan: Option<u16>,
     /// The function that returns the connections and services, given the targets' names.
     pub(crate) settings: &'a dyn Fn(&[String]) -> String,
-    /// Further options of every target, one per line.
-    pub(crate) target_options: &'a str,
+    /// Whether the targets get their packets by NAT delivery.
+    pub(crate) has_nat_targets: bool,
     pub(crate) population: Population,
 }
 
@@ -105,8 +105,16 @@ impl<S: Source> Rig<S> {
         if cpus < 2 {
             return Err("the benchmark needs at least two CPUs".into());
         }
-        let Plan { programs, size, profile, memory_mb, vlan, settings, target_options, population } =
-            plan;
+        let Plan {
+            programs,
+            size,
+            profile,
+            memory_mb,
+            vlan,
+            settings,
+            has_nat_targets,
+            population,
+        } = plan;
         let free_mb =
             2 * fs::read_to_string("/sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages")?
                 .trim()
@@ -130,30 +138,7 @@ impl<S: Source> Rig<S> {
             connection_settings: settings(&testbed.target_names()),
         };
         let cluster = Cluster::prepare(&testbed, options)?;
-        // Busy polling and unfinished checksums are the defaults with a NIC.
-        let dpdk = format!(
-            "memory_mb = {memory_mb}\nidle = \"busy\"\n\n[tunnel]\nfinish_checksums = false"
-        );
-        let outside = vlan.map_or("[outside]".to_owned(), |id| format!("[outside]\nvlan = {id}"));
-        cluster.change_settings(|text| {
-            // The only option of targets is NAT delivery, which cannot serve an IPv6 address.
-            let is_kept = |line: &&str| {
-                target_options.is_empty()
-                    || !["service = ", "inside_ipv6 = "].iter().any(|it| line.starts_with(it))
-            };
-            let without_v6 = |line: &str| match line.split_once(", ") {
-                Some((v4, v6))
-                    if !target_options.is_empty() && v4.contains("_ts = ") && v6.contains("::") =>
-                {
-                    format!("{v4}]\n")
-                }
-                _ => line.to_owned(),
-            };
-            let text: String = text.split_inclusive('\n').filter(is_kept).map(without_v6).collect();
-            text.replace("memory_mb = 64\nidle = \"adaptive\"", &dpdk)
-                .replace("[outside]", &outside)
-                .replace("[[target]]\n", &format!("[[target]]\n{target_options}"))
-        })?;
+        cluster.configure_benchmark(&testbed, Benchmark { memory_mb, vlan, has_nat_targets })?;
         let traffic = Arc::new(Mutex::new(source(&switch)));
         let of_swarm = Arc::clone(&traffic);
         let pace = Pace { concurrency: AT_ONCE, nice: 0 };
@@ -273,7 +258,7 @@ impl Rig {
             settings: &|_| {
                 connection_table() + "esp_proposals = [\"aes128gcm16\"]\nesn = \"require\"\n"
             },
-            target_options: "",
+            has_nat_targets: false,
             population: Population::default(),
         };
         Self::start(arguments, plan, |switch| Traffic::new(Arc::clone(switch)))

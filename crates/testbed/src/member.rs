@@ -5,6 +5,7 @@ mod configuration;
 mod programs;
 mod status;
 
+pub use configuration::Benchmark;
 pub use programs::{PROGRAMS_VARIABLE, Programs};
 pub use status::Status;
 
@@ -159,7 +160,7 @@ impl Cluster {
             Self { options, delivery, dir, members: Vec::new(), witnesses, shard: None, driver };
         cluster.make_certificates(testbed.topology.members.len())?;
         for number in members {
-            let member = cluster.configure(testbed, number)?;
+            let member = cluster.configure(testbed, number, None)?;
             cluster.members.push(member);
         }
         Ok(cluster)
@@ -171,7 +172,12 @@ impl Cluster {
         finish("holdfast cluster init", command.arg(&self.dir), None).map(drop)
     }
 
-    fn configure(&self, testbed: &Testbed, number: u8) -> Result<Member, TestbedError> {
+    fn configure(
+        &self,
+        testbed: &Testbed,
+        number: u8,
+        benchmark: Option<Benchmark>,
+    ) -> Result<Member, TestbedError> {
         let dir = testbed.dir(&format!("m{number}"));
         let write = |e| TestbedError::file("prepare", &dir, e);
         fs::create_dir_all(&dir).map_err(write)?;
@@ -183,6 +189,7 @@ impl Cluster {
             certificates: &self.dir,
             devices: ["net_af_packet0,iface=outside", "net_af_packet1,iface=inside"],
             mtu: None,
+            benchmark,
         };
         let text = self.configuration(testbed, number, &host);
         fs::write(&config, text).map_err(write)?;
@@ -370,7 +377,7 @@ impl Cluster {
         let mut command = Command::new(&self.options.programs.holdfast);
         command.args(["cluster", "certificate", "--member", &place, "--dir"]).arg(&self.dir);
         finish("holdfast cluster certificate", &mut command, None)?;
-        let member = self.configure(testbed, new)?;
+        let member = self.configure(testbed, new, None)?;
         // Everything from this table on is the same on all members, and a test may have changed it.
         let split = |path: &Path| {
             let mut own =

@@ -22,9 +22,36 @@ pub(super) struct Host<'a> {
     pub(super) devices: [&'a str; 2],
     /// The MTU to configure on a member's outside and inside ports.
     pub(super) mtu: Option<u16>,
+    pub(super) benchmark: Option<Benchmark>,
+}
+
+/// The settings in which the members of a throughput benchmark differ from those of a test.
+#[derive(Debug, Clone, Copy)]
+pub struct Benchmark {
+    /// The DPDK memory of each member, in MiB.
+    pub memory_mb: u32,
+    /// The VLAN of the outside network.
+    pub vlan: Option<u16>,
+    /// Whether the targets get their packets by NAT delivery.
+    pub has_nat_targets: bool,
 }
 
 impl Cluster {
+    /// Generates every member's configuration again, for a benchmark. Call this before they start.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn configure_benchmark(
+        &self,
+        testbed: &Testbed,
+        benchmark: Benchmark,
+    ) -> Result<(), TestbedError> {
+        for number in self.numbers() {
+            self.configure(testbed, number, Some(benchmark))?;
+        }
+        Ok(())
+    }
+
     /// Returns the configuration of member `number` in a virtual machine. `devices` holds the PCI
     /// addresses of the outside and inside NICs.
     pub(crate) fn machine_configuration(
@@ -40,6 +67,7 @@ impl Cluster {
             certificates: Path::new("/etc/holdfast"),
             devices,
             mtu,
+            benchmark: None,
         };
         // On an emulated CPU, logging each delay would cause further delays.
         self.configuration(testbed, number, &host) + "\n[log]\nlevel = \"warn\"\n"
@@ -100,28 +128,41 @@ key = \"{shared}/member-{number}.key\"
         if self.witnesses.contains(&number) {
             return text;
         }
+        let dpdk = match host.benchmark {
+            // Busy polling and unfinished checksums are the defaults with a NIC.
+            Some(Benchmark { memory_mb, .. }) => format!(
+                "memory_mb = {memory_mb}\nidle = \"busy\"\n\n[tunnel]\nfinish_checksums = false"
+            ),
+            None => "memory_mb = 64\nidle = \"adaptive\"".to_owned(),
+        };
+        let vlan = host.benchmark.and_then(|it| it.vlan);
+        let vlan = vlan.map(|id| format!("vlan = {id}\n")).unwrap_or_default();
+        let has_nat_targets = host.benchmark.is_some_and(|it| it.has_nat_targets);
+        // NAT delivery cannot serve an IPv6 address.
+        let if_v6 = |text: String| if has_nat_targets { String::new() } else { text };
+        let service_v6 = if_v6(format!(
+            "service = [\"{COMMON}\", \"{SERVICE_V6}\"]\ninside_ipv6 = \"{INSIDE_V6}\"\n"
+        ));
+        let client_v6 = if_v6(format!(", \"{CLIENT_INNER_V6}/128\""));
         let _ = write!(
             text,
             "
 [addresses]
 common = \"{COMMON}\"
 inside = \"{INSIDE}\"
-service = [\"{COMMON}\", \"{SERVICE_V6}\"]
-inside_ipv6 = \"{INSIDE_V6}\"
-outside_prefix = \"198.51.100.0/24\"
+{service_v6}outside_prefix = \"198.51.100.0/24\"
 common_ipv6 = \"{COMMON_V6}\"
 outside_prefix_ipv6 = \"2001:db8:1::/64\"
 inside_prefix = \"192.0.2.0/24\"
 
 [outside]
-device = \"{outside}\"
+{vlan}device = \"{outside}\"
 {mtu}
 [inside]
 device = \"{inside}\"
 {mtu}
 [dpdk]
-memory_mb = 64
-idle = \"adaptive\"
+{dpdk}
 
 [ike]
 local_id = \"{GATEWAY_IDENTITY}\"
@@ -130,14 +171,16 @@ local_id = \"{GATEWAY_IDENTITY}\"
 name = \"bed\"
 remote_id = \"{CLIENT_IDENTITY}\"
 psk = \"{PRE_SHARED_KEY}\"
-remote_ts = [\"{CLIENT_INNER}/32\", \"{CLIENT_INNER_V6}/128\"]
+remote_ts = [\"{CLIENT_INNER}/32\"{client_v6}]
 {settings}
 "
         );
         for (target, name) in (1..).zip(testbed.target_names()) {
             let address = target_address(target);
             let _ = write!(text, "\n[[target]]\nname = \"{name}\"\naddress = \"{address}\"\n");
-            if let Some(delivery) = self.delivery {
+            if has_nat_targets {
+                text.push_str("delivery = \"nat\"\n");
+            } else if let Some(delivery) = self.delivery {
                 let _ = writeln!(text, "delivery = \"{}\"", delivery.name());
             }
         }
