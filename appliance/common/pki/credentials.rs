@@ -12,7 +12,8 @@
 
 use super::PkiError;
 use super::files::read_all;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use crate::common::tls_signatures::signature_methods;
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -22,10 +23,7 @@ use rustls::server::{
     ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
 };
 use rustls::sign::CertifiedKey;
-use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme,
-};
+use rustls::{ClientConfig, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -180,6 +178,7 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &CertificateDer<'static>) 
 struct HintingVerifier<V: ?Sized> {
     hints: Vec<DistinguishedName>,
     verifier: Arc<V>,
+    provider: Arc<CryptoProvider>,
 }
 
 impl ServerCertVerifier for HintingVerifier<WebPkiServerVerifier> {
@@ -194,27 +193,7 @@ impl ServerCertVerifier for HintingVerifier<WebPkiServerVerifier> {
         self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
-    }
+    signature_methods!();
 
     fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
         Some(&self.hints)
@@ -235,27 +214,7 @@ impl ClientCertVerifier for HintingVerifier<dyn ClientCertVerifier> {
         self.verifier.verify_client_cert(certificate, intermediates, now)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
-    }
+    signature_methods!();
 }
 
 /// The remaining validity of a certificate.
@@ -354,15 +313,22 @@ impl Credentials {
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)
             .map_err(tls)?
-            .with_client_cert_verifier(Arc::new(HintingVerifier { hints: cas.hints(), verifier }))
+            .with_client_cert_verifier(Arc::new(HintingVerifier {
+                hints: cas.hints(),
+                verifier,
+                provider: Arc::clone(&provider),
+            }))
             .with_cert_resolver(Arc::clone(&own_certificates) as Arc<dyn ResolvesServerCert>);
         // Resumption would save a millisecond per connection, but skip certificate verification.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
-        let verifier =
-            HintingVerifier { hints: cas.hints(), verifier: verifier.build().map_err(tls)? };
+        let verifier = HintingVerifier {
+            hints: cas.hints(),
+            verifier: verifier.build().map_err(tls)?,
+            provider: Arc::clone(&provider),
+        };
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)
             .map_err(tls)?
