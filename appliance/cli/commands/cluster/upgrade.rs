@@ -42,12 +42,6 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STATUS: &str = "holdfast status --json";
 const SYSTEM_STATUS: &str = "holdfast system status --json";
-/// The shell command that restarts the daemon and its running helper services after a package
-/// upgrade, so that none keeps the previous binary. `try-restart` is not used: it fails for a
-/// masked unit before systemd 254, and masking is how the crash monitor is turned off.
-const RESTART: &str = "systemctl restart holdfastd && \
-    for unit in holdfast-exporter holdfast-guardian holdfast-hooks; do \
-    if systemctl --quiet is-active $unit; then systemctl restart $unit || exit; fi; done";
 
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArguments {
@@ -106,24 +100,24 @@ fn are_all_back(status: &Value, before: &Value) -> bool {
     now.len() >= before.len() && now.iter().zip(before).all(|(now, it)| is_back(now, started(it)))
 }
 
-/// Adapts [`RESTART`] to the units of one of `count` shards.
+/// Returns the shell command that restarts the daemon of one of `count` shards and its running
+/// helper services after a package upgrade, so that none keeps the previous binary. `try-restart`
+/// is not used: it fails for a masked unit before systemd 254, and masking is how the crash monitor
+/// is turned off.
 ///
 /// A daemon gets a second attempt, because `net_af_packet` derives its fanout group from the process
 /// ID, and that group can collide with another shard's.
 fn restart_command(shard: usize, count: usize) -> String {
-    if count <= 1 {
-        return RESTART.into();
-    }
-    let daemon = "systemctl restart holdfastd";
-    let command = RESTART.replace(daemon, &format!("{{ {daemon} || {daemon}; }}"));
-    if shard == 0 {
-        return command;
-    }
-    ["holdfastd", "holdfast-guardian", "holdfast-hooks"]
-        .iter()
-        .fold(command.replace("holdfast-exporter ", ""), |text, unit| {
-            text.replace(unit, &format!("{unit}@{shard}"))
-        })
+    let (instance, exporter) = match shard {
+        0 => (String::new(), "holdfast-exporter "),
+        _ => (format!("@{shard}"), ""),
+    };
+    let once = format!("systemctl restart holdfastd{instance}");
+    let daemon = if count > 1 { format!("{{ {once} || {once}; }}") } else { once };
+    format!(
+        "{daemon} && for unit in {exporter}holdfast-guardian{instance} holdfast-hooks{instance}; do \
+         if systemctl --quiet is-active $unit; then systemctl restart $unit || exit; fi; done"
+    )
 }
 
 /// Returns `true` if an appliance has kept the newly installed system image `version`, `false` if

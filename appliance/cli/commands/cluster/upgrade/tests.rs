@@ -188,7 +188,7 @@ fn package_upgrade_checks_the_running_release_and_restarts_the_helper_services()
     let (result, log) = upgraded_with("holdfast_1.deb", &[("release", "old")]);
     let message = result.unwrap_err().message;
     assert!(message.contains("still runs release 0.1.0 (old) after installing"), "{message}");
-    assert_eq!(log.matches(RESTART).count(), 1);
+    assert_eq!(log.matches(&restart_command(0, 1)).count(), 1);
     // The same command can be repeated after it has failed halfway.
     let (result, _) = upgraded_with("holdfast_1.deb", &[("release", "old"), ("packaged", "old")]);
     assert!(result.unwrap().text.ends_with("already ran that release: 2, 3, 1."));
