@@ -16,8 +16,12 @@ mod upgrade;
 mod wal;
 mod witness;
 
+use crate::Timing;
+use crate::envelope::Envelope;
 use crate::testing::{Conditions, Network};
 use holdfast_cluster::{Command, MemberId, TargetId};
+use holdfast_packet::Nanos;
+use raft::eraftpb::Message;
 
 const ONE: MemberId = MemberId(1);
 const TWO: MemberId = MemberId(2);
@@ -40,4 +44,24 @@ fn settled(seed: u64, conditions: Conditions) -> (Network, MemberId) {
 /// Returns the IDs of all simulated cluster members except `id`.
 fn others(network: &Network, id: MemberId) -> Vec<MemberId> {
     network.members().into_iter().filter(|other| *other != id).collect()
+}
+
+/// Encodes a Raft message of member 2 in term 2.
+fn sent_by_two(sent: Nanos, message: Message) -> Vec<u8> {
+    let promise_ns = Timing::DEFAULT.promise_ns();
+    Envelope {
+        from: TWO,
+        term: 2,
+        sent,
+        echo: None,
+        registered: false,
+        promise_ns,
+        process: 0,
+        forgotten_until: 0,
+        member_info: None,
+        message,
+    }
+    .encode()
+    .unwrap()
+    .into_vec()
 }

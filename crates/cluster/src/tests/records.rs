@@ -309,15 +309,12 @@ fn transport_mode_child_sa_round_trips_and_needs_its_feature_level() {
     }
 }
 
-#[test]
-fn child_sa_with_ipv6_selectors_round_trips_and_needs_its_feature_level() {
-    let network = AddressRange::prefix_v6("fd77::".parse().unwrap(), 64);
-    let mut parameters = parameters(0x1000, true);
-    parameters.selectors.remote.push(TrafficSelector::any_of(network));
+/// Checks that a Child SA survives the log and a snapshot, and needs the feature level `needed`.
+fn assert_child_round_trips(parameters: ChildSaParameters, needed: u32) {
     let changes = vec![put_ike(IKE), put_child(IKE, parameters.clone())];
     let command = Command::Ike { owner: owner(1, 1, 2), changes };
     assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
-    assert_eq!(command.level(), level::IPV6);
+    assert_eq!(command.level(), needed);
 
     let mut state = State::new();
     state.apply(1, &Command::TakeOwnership { owner: owner(1, 1, 2) });
@@ -327,20 +324,19 @@ fn child_sa_with_ipv6_selectors_round_trips_and_needs_its_feature_level() {
 }
 
 #[test]
+fn child_sa_with_ipv6_selectors_round_trips_and_needs_its_feature_level() {
+    let network = AddressRange::prefix_v6("fd77::".parse().unwrap(), 64);
+    let mut parameters = parameters(0x1000, true);
+    parameters.selectors.remote.push(TrafficSelector::any_of(network));
+    assert_child_round_trips(parameters, level::IPV6);
+}
+
+#[test]
 fn child_sa_with_an_ipv6_peer_round_trips_and_needs_its_feature_level() {
     let mut parameters = parameters(0x1000, true);
     parameters.local = "2001:db8::100".parse().unwrap();
     parameters.remote = "2001:db8::10".parse().unwrap();
-    let changes = vec![put_ike(IKE), put_child(IKE, parameters.clone())];
-    let command = Command::Ike { owner: owner(1, 1, 2), changes };
-    assert_eq!(Command::decode(&command.encode().unwrap()), Ok(command.clone()));
-    assert_eq!(command.level(), level::IPV6_OUTSIDE);
-
-    let mut state = State::new();
-    state.apply(1, &Command::TakeOwnership { owner: owner(1, 1, 2) });
-    state.apply(2, &command);
-    let restored = State::restore(&state.snapshot()).unwrap();
-    assert_eq!(*restored.child(parameters.inbound_spi).unwrap().parameters, parameters);
+    assert_child_round_trips(parameters, level::IPV6_OUTSIDE);
 }
 
 #[test]

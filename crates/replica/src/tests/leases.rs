@@ -5,8 +5,7 @@
 //! inject faults.
 
 use super::members::change_members;
-use super::{ONE, THREE, TWO, drain, others, settled};
-use crate::envelope::Envelope;
+use super::{ONE, THREE, TWO, drain, others, sent_by_two, settled};
 use crate::testing::{Conditions, Network, Prng};
 use crate::{Config, Recovered, Replica, Role, Timing};
 use holdfast_cluster::{Incarnation, MemberId};
@@ -179,22 +178,7 @@ fn heartbeat(sent: Nanos) -> Vec<u8> {
     let mut message = Message::default();
     message.set_msg_type(MessageType::MsgHeartbeat);
     (message.from, message.to, message.term) = (TWO.0, ONE.0, 2);
-    let promise_ns = Timing::DEFAULT.promise_ns();
-    Envelope {
-        from: TWO,
-        term: 2,
-        sent,
-        echo: None,
-        registered: false,
-        promise_ns,
-        process: 0,
-        forgotten_until: 0,
-        member_info: None,
-        message,
-    }
-    .encode()
-    .unwrap()
-    .into_vec()
+    sent_by_two(sent, message)
 }
 
 #[test]

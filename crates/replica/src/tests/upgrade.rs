@@ -1,7 +1,6 @@
 //! Tests of compatibility with logs and entries written by other releases.
 
-use super::{ONE, THREE, TWO, drain};
-use crate::envelope::Envelope;
+use super::{ONE, THREE, TWO, drain, sent_by_two};
 use crate::testing::WAL_KEY;
 use crate::wal::{NamedBytes, WalKey, recover};
 use crate::{Config, MessageError, Output, Recovered, Replica, ReplicaError, Timing};
@@ -53,21 +52,8 @@ fn follower_with(data: Vec<u8>) -> (Replica, Vec<Output>) {
     message.set_msg_type(MessageType::MsgAppend);
     (message.from, message.to, message.term, message.commit) = (TWO.0, ONE.0, 2, 1);
     message.set_entries(vec![entry].into());
-    let promise_ns = Timing::DEFAULT.promise_ns();
     let sent = Nanos::from_ms(100);
-    let envelope = Envelope {
-        from: TWO,
-        term: 2,
-        sent,
-        echo: None,
-        registered: false,
-        promise_ns,
-        process: 0,
-        forgotten_until: 0,
-        member_info: None,
-        message,
-    };
-    replica.handle_message(sent, TWO, envelope.encode().unwrap().into_vec()).unwrap();
+    replica.handle_message(sent, TWO, sent_by_two(sent, message)).unwrap();
     let mut outputs = Vec::new();
     while let Some(output) = replica.poll_output() {
         if let Output::Persist(batch) = &output {

@@ -55,8 +55,7 @@ fn reach(world: &mut World) -> [bool; 3] {
 fn fail_over(world: &mut World) {
     let first = owner(world);
     world.kill(first);
-    let has_changed = |world: &World| world.owner().is_some_and(|owner| owner != first);
-    world.run_until(TIMEOUT_MS, has_changed).expect("a new owner");
+    run_until_replaced(world, first);
     world.run_for_ms(500);
     world.restart(first, false).expect("a member");
     world.run_until(TIMEOUT_MS, |world| world.revision().is_some()).expect("all members");

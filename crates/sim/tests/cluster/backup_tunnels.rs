@@ -43,8 +43,7 @@ fn way(world: &mut World) -> usize {
 fn succeed(world: &mut World) {
     let first = owner(world);
     world.kill(first);
-    let other = |world: &World| world.owner().is_some_and(|owner| owner != first);
-    world.run_until(TIMEOUT_MS, other).expect("a new owner");
+    run_until_replaced(world, first);
     world.run_for_ms(1_000);
     world.restart(first, false).expect("a member");
     world.run_for_ms(1_000);

@@ -106,17 +106,12 @@ fn failover_during_initiation_leaves_exactly_one_tunnel() {
         let first = owner(&world);
         world.run_for_us(after_us);
         world.kill(first);
-        takeover_done(&mut world, first);
+        run_until_replaced(&mut world, first);
         until_up(&mut world, RETRY_TIMEOUT_MS, None);
         world.run_for_ms(limits::DUPLICATE_IKE_SA_MS);
         println!("killed after {after_us} us");
         assert_one_tunnel(&mut world);
     }
-}
-
-fn takeover_done(world: &mut World, before: MemberId) {
-    let other = |world: &World| world.owner().is_some_and(|owner| owner != before);
-    world.run_until(TIMEOUT_MS, other).expect("a new owner");
 }
 
 #[test]
@@ -127,7 +122,7 @@ fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
     let begun = |world: &World, member| world.node(member).unwrap().member().ike_counters().begun;
     assert_eq!(begun(&world, first), 2);
     world.kill(first);
-    takeover_done(&mut world, first);
+    run_until_replaced(&mut world, first);
     world.run_for_ms(TIMEOUT_MS / 2);
     let second = owner(&world);
     assert_eq!(begun(&world, second), 0, "nothing was to be done");
@@ -278,7 +273,7 @@ fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover(
     };
     let first = owner(&world);
     world.kill(first);
-    takeover_done(&mut world, first);
+    run_until_replaced(&mut world, first);
     world.run_for_ms(TIMEOUT_MS);
     assert_eq!(counts(&world), (1, usize::from(SUBNETS)));
     for subnet in 0..SUBNETS {
@@ -321,7 +316,7 @@ fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_aft
         if established == 3 {
             let first = owner(&world);
             world.kill(first);
-            takeover_done(&mut world, first);
+            run_until_replaced(&mut world, first);
         }
     }
     let now = world.now();
@@ -362,7 +357,7 @@ fn child_sa_that_the_peer_deletes_returns_on_the_same_ike_sa_when_it_is_wanted()
         world.run_for_ms(100);
         let first = owner(&world);
         world.kill(first);
-        takeover_done(&mut world, first);
+        run_until_replaced(&mut world, first);
         world.run_for_ms(3_000);
         let member = owner(&world);
         let state = initiator_status(&mut world, member).state;

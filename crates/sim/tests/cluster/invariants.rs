@@ -121,9 +121,7 @@ fn replays_are_dropped_before_and_after_failover() {
     world.run_for_ms(100);
     let first = owner(&world);
     world.kill(first);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(&mut world, first);
     for after_ms in [0, 1, 20, 100, 1_000] {
         world.run_for_ms(after_ms);
         world.replay_everything();

@@ -131,13 +131,18 @@ fn owner(world: &World) -> MemberId {
     world.owner().expect("an owner")
 }
 
+/// Runs the simulation until a member other than `before` is the owner.
+#[track_caller]
+fn run_until_replaced(world: &mut World, before: MemberId) {
+    let is_replaced = |world: &World| world.owner().is_some_and(|owner| owner != before);
+    world.run_until(TIMEOUT_MS, is_replaced).expect("a new owner");
+}
+
 /// Runs the simulation until an owner (active node) other than `before` serves the first peer, and
 /// returns the elapsed milliseconds.
 fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
     let start = world.now();
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != before))
-        .expect("a new owner");
+    run_until_replaced(world, before);
     world
         .run_until(TIMEOUT_MS, |world| world.peers()[0].first_answer_since(start).is_some())
         .expect("an answer through the new owner");

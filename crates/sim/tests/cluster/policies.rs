@@ -16,9 +16,7 @@ fn paused_takeover(setup: Setup) -> (World, MemberId) {
     world.run_for_ms(100);
     let first = owner(&world);
     world.kill(first);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(&mut world, first);
     world.run_for_ms(5);
     (world, first)
 }
@@ -233,9 +231,7 @@ fn strict_failover_policy_does_not_rekey_and_reports_packets_dropped_as_possible
 fn stall_ms(world: &mut World) -> (u64, u64) {
     let (start, first) = (world.now(), owner(world));
     world.kill(first);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(world, first);
     let outage_ms = world.now().ms_since(start);
     world.run_for_ms(5_000);
     let silence_ms = world.peers()[0].longest_silence_ms(start, world.now());

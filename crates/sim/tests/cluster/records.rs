@@ -131,9 +131,7 @@ fn no_replicated_sa_is_lost_if_new_owners_die_while_taking_over_the_sas() {
         for round in 0..2 {
             let before = owner(&world);
             world.kill(before);
-            world
-                .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != before))
-                .expect("a new owner");
+            run_until_replaced(&mut world, before);
             // Stop somewhere between reading the records and adopting the last of them.
             world.run_for_us((seed * 137 + round * 61) % 1_500);
         }

@@ -121,9 +121,7 @@ fn idle_sa_is_rekeyed_promptly_on_its_first_packet_after_failover() {
     world.run_for_ms(100);
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     world.kill(first);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(&mut world, first);
     world.run_for_ms(50);
 
     // Send single packets, as after a retransmission timeout. Their sequence numbers are in the
@@ -297,9 +295,7 @@ fn rekey_after_failover_survives_a_second_failover() {
         world.run_for_ms(50);
         let first = owner(&world);
         world.kill(first);
-        world
-            .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-            .expect("a new owner");
+        run_until_replaced(&mut world, first);
         let start = world.now();
         world.peers_mut()[0].set_traffic(start, Some(50_000));
         world
@@ -332,9 +328,7 @@ fn many_idle_sas_are_each_rekeyed_once_and_promptly_after_failover() {
     world.run_for_ms(100);
     let first = owner(&world);
     world.kill(first);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(&mut world, first);
     world.run_for_ms(20);
     let start = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(start, Some(100_000)));

@@ -52,9 +52,7 @@ fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
     let first = owner(&world);
     assert_eq!(announced(&world, first, Nanos::ZERO).len(), 3 + 3, "joined, and once repeated");
     world.kill(first);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(&mut world, first);
     let (second, taken) = (owner(&world), world.now());
     world.run_for_ms(1);
     let notices = announced(&world, second, taken);
@@ -87,9 +85,7 @@ fn suspended_owner_sends_no_announcement_to_targets_after_resuming() {
     let mut world = joined(Setup::default());
     let first = owner(&world);
     world.freeze(first, true);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(&mut world, first);
     let thawed = world.now();
     world.freeze(first, false);
     world.run_for_ms(3_000);
@@ -106,9 +102,7 @@ fn gue_authentication_key_differs_per_backend_and_changes_after_failover() {
     let keys: Vec<_> = others.iter().rev().take(3).map(|(_, n)| n.key.clone().unwrap()).collect();
     assert!(keys[0] != keys[1] && keys[1] != keys[2], "each target has its own");
     world.kill(first);
-    world
-        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-        .expect("a new owner");
+    run_until_replaced(&mut world, first);
     let second = owner(&world);
     world.run_for_ms(1);
     let announced = announced(&world, second, Nanos::ZERO);

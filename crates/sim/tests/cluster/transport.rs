@@ -57,9 +57,7 @@ fn sas_renegotiated_after_failover_keep_transport_mode() {
         world.run_for_ms(100);
         let (first, sa) = (owner(&world), world.peers()[0].sending());
         world.kill(first);
-        world
-            .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
-            .expect("a new owner");
+        run_until_replaced(&mut world, first);
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(5_000));
         world.run_for_ms(5_000);
