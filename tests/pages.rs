@@ -141,6 +141,32 @@ fn every_manual_page_named_in_the_source_code_exists() {
     assert!(count > 10, "{count} links");
 }
 
+/// Returns the numbers that follow the word "level" or "levels" in `text`.
+fn numbered_levels(text: &str) -> Vec<u32> {
+    // A link's target would come between the word and its number.
+    let unlink = |text: String, target: &str| text.replace(&format!("]({target})"), "");
+    let text = links(text).fold(text.to_owned(), unlink).to_lowercase();
+    let words = text.split_whitespace();
+    let pairs = words.clone().zip(words.skip(1));
+    pairs
+        .filter(|(word, _)| matches!(word.trim_start_matches(['[', '(', '*']), "level" | "levels"))
+        .filter_map(|(_, next)| next.trim_matches(|c: char| c.is_ascii_punctuation()).parse().ok())
+        .collect()
+}
+
+#[test]
+fn numbered_feature_levels_appear_only_on_the_upgrade_and_format_pages() {
+    let sample = "Level 6, [feature level](upgrade.md) 15, levels\n20 to 25 and the log level. 3";
+    assert_eq!(numbered_levels(sample), [6, 15, 20]);
+    let found: Vec<_> = pages(&root())
+        .into_iter()
+        .filter(|(page, _)| !page.ends_with("upgrade.md") && !page.ends_with("formats.md"))
+        .map(|(page, text)| (page, numbered_levels(&text)))
+        .filter(|(_, levels)| !levels.is_empty())
+        .collect();
+    assert!(found.is_empty(), "link to docs/upgrade.md instead: {found:?}");
+}
+
 fn rust_sources(dir: &Path, into: &mut String) {
     for entry in fs::read_dir(dir).expect("a readable directory").flatten() {
         let path = entry.path();
