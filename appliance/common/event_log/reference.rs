@@ -74,7 +74,10 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
     (
         "Member health",
         &[
-            ("member_unhealthy", "This member has detected a local [fault](failover.md#member-health)."),
+            (
+                "member_unhealthy",
+                "This member has detected a local [fault](failover.md#member-health).",
+            ),
             ("member_recovered", "A local fault of this member has cleared."),
             (
                 "stepped_down",

@@ -1,5 +1,9 @@
 //! The paths to the other members on one link: the addresses to try, and the size of the packets
 //! that arrive.
+//!
+//! Replication pauses until a path that drops large packets is detected. If only one direction
+//! drops them, the receiving member finds out from a stalled handshake, and uses small packets
+//! until it restarts. Only the sending member then names the path.
 
 use super::path_probe::PathProbe;
 use super::{LANES, Outgoing, OutgoingState, Transport, TransportEvent};

@@ -3,6 +3,9 @@
 //! Parsing has its own thread, so that a slow server never delays a CRL that is already in the log.
 //! Only configured URLs, the URLs of their CRLs' delta CRLs, and redirects are requested, and never
 //! through a proxy.
+//!
+//! URLs are downloaded one at a time, so a server that hangs delays the others by one timeout for
+//! each of its URLs.
 
 use crate::common::clock;
 use crate::config::files::{CERTIFICATE_BYTES_MAX, read};

@@ -25,6 +25,9 @@
 //! That thread also restores the address if another program removes it, as network managers do when
 //! they restart. The kernel drops an interface's routes with its last address, so the routes are
 //! restored too.
+//!
+//! If the metric wraps at a failover while the failed owner still had its low metric, routers
+//! prefer that owner's route until BFD removes it.
 
 use crate::common::log;
 use holdfast_cluster::Epoch;

@@ -17,6 +17,9 @@
 //!
 //! `group` holds what the workers share, `lane` keeps the order, `batch` runs the cipher, `demand`
 //! decides when to share, and `nodes` connects all this to the packet path.
+//!
+//! While batches are out, a peer can exceed its inbound burst limit by about 800 packets, and
+//! adding or removing an SA briefly pauses reception on the home worker.
 
 mod batch;
 mod demand;

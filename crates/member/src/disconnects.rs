@@ -8,6 +8,9 @@
 //!
 //! The member that received a request stays responsible for it, so a request survives a change of
 //! owner. One pass over the IKE SAs serves many requests.
+//!
+//! If the owner fails between the close and its answer, the server can get the NAK for an unknown
+//! session.
 
 use crate::context::Context;
 use crate::io::Output;

@@ -1,4 +1,7 @@
 //! Keeps the NAT ports on the machine's own address apart from the ports of the kernel's sockets.
+//!
+//! A crash leaves the ports reserved. The kernel's own NAT ignores the reservation, so a
+//! masqueraded flow that gets a random port in the range fails.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

@@ -1,4 +1,7 @@
 //! Opens a shared interface, and counts its losses.
+//!
+//! Merged frames other than TCP all reach the first worker, through the interface `hf-gsoN`, so
+//! single packets of the same flow can overtake them.
 
 use crate::filter::Filter;
 use crate::host_link::HostLink;

@@ -1,6 +1,8 @@
 //! Received UPDATE messages, with the error handling of RFC 7606.
 //!
 //! An error ends the session only if it hides which prefixes the message is about.
+//!
+//! The deprecated `AS_SET` is treated as a sequence of its AS numbers.
 
 use super::open::Terms;
 use super::take_value;

@@ -123,7 +123,6 @@ impl PuntClass {
     }
 
     /// Returns the rate limits of this class of punted frames on each of `workers` workers.
-    /// `docs/limits.md` has the same table.
     fn allowance(self, workers: u32) -> Allowance {
         let ike_divisor = workers.clamp(1, IKE_DIVISOR_MAX);
         let (per_second, source_per_second, burst, source_burst, divisor) = match self {

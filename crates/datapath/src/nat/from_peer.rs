@@ -8,6 +8,9 @@
 //!
 //! Translation comes last, so that access rules, load balancing and errors to the peer see the
 //! peer's own address.
+//!
+//! If several tunnels may use one address, the tunnel that carries the replies decides whether the
+//! address is translated.
 
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;

@@ -1,4 +1,7 @@
 //! The state of one NAT mapping, and its timeouts.
+//!
+//! A mapping follows three TCP connections from one source port. With more, only the idle timeout
+//! of an established connection ends it.
 
 use holdfast_packet::{PackedFlow, ipv4, tcp};
 use std::net::{Ipv4Addr, SocketAddrV4};

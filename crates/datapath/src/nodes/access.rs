@@ -8,6 +8,8 @@
 //! Only the SA's selectors see the addresses that a peer uses. Every other table has mapped
 //! addresses. The inbound fast path takes plain packets whose whole flow is allowed, and leaves all
 //! others to the slow path.
+//!
+//! Fragments that arrive before a denied first fragment are counted as `fragment_alone`.
 
 use crate::control::access::{Mapping, SaRules};
 use crate::control::counters::Metric;

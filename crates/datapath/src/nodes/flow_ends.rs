@@ -3,6 +3,10 @@
 //! A flow is in the table of the worker that decrypts its packets, which is nearly always the worker
 //! that encrypts the replies. Other workers get a copy of the segment only if they may have the
 //! flow: when this worker does not know it, or when the peer has an SA on each worker (RFC 9611).
+//!
+//! Sequence numbers are not checked, so a connection that ignores a reset counts as closed until
+//! the peer sends again a few seconds later. Targets behind one router share its MAC address, so a
+//! reset from one of them also counts for a flow with the same ports on another.
 
 use crate::control::handoff::Kind;
 use crate::control::tables::{SaRef, TargetDelivery, TargetEntry};

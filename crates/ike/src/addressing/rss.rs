@@ -7,6 +7,9 @@
 //! equal the low bits of the outer headers' hash, packets need no hand-off between workers.
 //!
 //! A wrong prediction costs only that hand-off, because the workers always check the SPI.
+//!
+//! A new IKE SA from another address or NAT port may get another worker, which does not know the
+//! flows of the peer. The hash places them again, so those on a draining target move.
 
 use holdfast_ipsec::{Encapsulation, Spi};
 use std::net::IpAddr;

@@ -2,6 +2,9 @@
 //!
 //! A tunnel is a connection and a peer's identity. It is up while it has a Child SA, so it outlasts
 //! rekeys, reauthentication and duplicate SAs.
+//!
+//! Renaming a connection therefore interrupts its static routes until its SAs have moved to the new
+//! name. A changed `site` applies to NAT ports from a tunnel's next login.
 
 use super::Routing;
 use super::rules::Routed;

@@ -19,6 +19,10 @@
 //! half of the buffers, and slow SAs are served longest.
 //!
 //! Only the sizes of grants are chosen here, so invariant 2 does not depend on this module.
+//!
+//! An SA with a far horizon is rekeyed after a crash even if its policy has since become `strict`.
+//! A client behind a NAT is exact again after its own next rekey, and a MOBIKE client without a NAT
+//! always is, because it may move behind one.
 
 use crate::context::Context;
 use crate::limits;

@@ -14,6 +14,11 @@
 //! A renewal covers one Child SA, or one IKE SA with all its Child SAs: see [`Subject`]. Urgent
 //! renewals go first, and the last quarter of the concurrency limit is reserved for them, so that
 //! unresponsive peers cannot delay peers that are sending.
+//!
+//! If the previous owner committed a peer's rekey and did not send the response, the SA waits for
+//! the peer's retransmission. A reestablished IKE SA requests its Child SAs one by one; after
+//! another failover meanwhile, the rest return only when the peer or `start` asks for them. A peer
+//! that refuses the new IKE SA is rekeyed instead.
 
 mod queue;
 #[cfg(test)]

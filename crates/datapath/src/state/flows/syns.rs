@@ -1,4 +1,7 @@
 //! The last SYN of each flow, which tells a copy of that SYN from the SYN of another connection.
+//!
+//! After a delayed copy, the flow keeps its target, but counts as an unfinished handshake until the
+//! peer sends again. A copy that follows a FIN or reset counts as a new connection.
 
 use super::{FlowTable, REPEATED, tag_of};
 use crate::state::key::Key;

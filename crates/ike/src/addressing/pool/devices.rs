@@ -1,4 +1,7 @@
 //! Tracks the other devices of an identity that logs in, and enforces the per-user device limit.
+//!
+//! IKE allows one request at a time, so a device that ignores a rekey cannot answer a DPD check. If
+//! it sends no ESP either, another device of the same user can take its address.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -4,6 +4,9 @@
 //! has a fault only if its probes are lost while another member's simultaneous probes are answered.
 //! Members therefore exchange their best [`Streak`] of answers, and all of them probe faster while
 //! any member's result is in doubt.
+//!
+//! Moderate loss at the ports of most members is missed. Where only hosts can be probed, delay and
+//! the loss of large frames are missed too, and one lossy member can look better by chance.
 
 use super::fault::{Fault, Faults};
 use super::track::{Streak, Track};

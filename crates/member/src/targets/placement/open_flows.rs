@@ -7,6 +7,9 @@
 //! A draining target is the exception. No new flow is balanced to it, so all of its flows are on
 //! the list that the standbys get. Such a target is *fully listed* until its drain changes, and
 //! both a standby and a successor know its flows.
+//!
+//! A count may also be too high until the idle timeout. It includes the flows of a vanished peer,
+//! flows that ended around a change of owner, and entries that an SA left on another worker.
 
 use super::tally::Findings;
 use super::{List, Placements};
