@@ -4,6 +4,7 @@ from harness.failure import expect
 from harness.site import Machine
 from lab import CONFIG, OPERATE, Lab
 
+PAGE = "configure.md"
 # The exit code of `holdfast config diff` for a file that would change something.
 DIFFERS = 5
 
@@ -26,7 +27,7 @@ def reach_revision(machine: Machine, wanted: int) -> None:
 def change(lab: Lab) -> None:
     member, web1 = lab.owner(), 'name = "web1"\n'
     reach_revision(member, 7)
-    steps = lab.manual.follow(OPERATE, "Apply a change with automatic rollback (commit confirmed)")
+    steps = lab.manual.follow(PAGE, "Apply a change with automatic rollback (commit confirmed)")
     steps.run(member, "holdfast config show")
     member.edit("new.toml", web1, f"{web1}weight = 2\n")
     steps.start(member, "holdfast config diff").finish(codes=(DIFFERS,))
@@ -34,24 +35,24 @@ def change(lab: Lab) -> None:
     steps.run(member, "holdfast config confirm")
     expect(weight(member) == 2, "the change is not in force")
 
-    steps = lab.manual.follow(OPERATE, "Roll back a configuration change")
+    steps = lab.manual.follow(PAGE, "Roll back a configuration change")
     steps.run(member, "holdfast config log")
     steps.run(member, "holdfast config rollback")
     expect(weight(member) == 1, "the change is still in force")
 
     reach_revision(member, 12)
-    steps = lab.manual.follow(OPERATE, "Avoid overwriting another operator's change")
+    steps = lab.manual.follow(PAGE, "Avoid overwriting another operator's change")
     steps.run(member, "holdfast config apply")
     steps.start(member, "holdfast config apply").finish(codes=(1,))
 
-    steps = lab.manual.follow(OPERATE, "Edit the configuration file and reload")
+    steps = lab.manual.follow(PAGE, "Edit the configuration file and reload")
     member.append(CONFIG, '[[user]]\nname = "carol"\npassword = "of no value 2"')
     steps.run(member, "holdfast config check")
     steps.run(member, "holdfast config reload")
     expect("carol" in member.run("holdfast user list"), "the reload has not added the user")
 
     member.run("echo 'a key of no value, for a test' | tee branch.psk >alice.password")
-    lab.manual.follow(OPERATE, "Change a single entry").run(member, "holdfast connection add")
+    lab.manual.follow(PAGE, "Change a single entry").run(member, "holdfast connection add")
     lab.check()
 
 

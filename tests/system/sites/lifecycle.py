@@ -1,6 +1,6 @@
-"""The life of one cluster, by the procedures of docs/operate.md.
+"""The life of one cluster, by the procedures of docs/operate.md and docs/configure.md.
 
-The examples on that page name members by their IDs, and an ID is never used twice. The order of
+The examples on those pages name members by their IDs, and an ID is never used twice. The order of
 `PARTS` lets each example run as it is written. One download runs from the start until `rebuild`.
 """
 
