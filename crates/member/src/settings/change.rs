@@ -142,7 +142,7 @@ impl Edited {
 }
 
 fn too_large(excess: &str) -> Failure {
-    let next_action = "make the configuration smaller; docs/requirements.md lists the limits";
+    let next_action = "make the configuration smaller; docs/capacity.md lists the limits";
     Failure::new(FailureKind::Usage, &format!("nothing has changed: {excess}"), next_action)
 }
 

@@ -543,7 +543,7 @@ fn encoded(owner: Owner, command: SettingsCommand) -> Result<SecretBytes, Failur
         Failure::new(
             FailureKind::Usage,
             "an entry of the configuration is too large to replicate",
-            "make the configuration smaller; docs/requirements.md lists the limits",
+            "make the configuration smaller; docs/capacity.md lists the limits",
         )
     })?;
     Ok(SecretBytes::new(bytes.to_vec()))
