@@ -91,7 +91,7 @@ pub struct Arguments {
     /// The daemon's control socket (`member.socket` in its configuration).
     #[arg(long, global = true, help_heading = "Global options", value_name = "PATH", default_value = SOCKET_DEFAULT)]
     socket: PathBuf,
-    /// In a cluster with shards, use only this shard. By default, a command covers all shards.
+    /// Use only this shard (experimental). By default, a command covers all shards.
     #[arg(long, global = true, help_heading = "Global options", value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(SHARDS_MAX)))]
     shard: Option<u8>,

@@ -45,7 +45,7 @@ pub struct DaemonArguments {
     /// This member's configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Run this shard. With `[shards]`, every machine runs one daemon for each shard.
+    /// Run this shard (experimental). With `[shards]`, every machine runs one daemon for each shard.
     #[arg(long, value_name = "N", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(SHARDS_MAX)))]
     pub shard: u8,

@@ -195,7 +195,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "fail_open",
-                "Every target fails its health check, so [all targets get new flows](targets.md).",
+                "Every target fails its health check, so [all targets get new flows](services.md).",
             ),
             ("fail_open_ended", "New flows no longer go to unhealthy targets."),
             (

@@ -86,13 +86,13 @@ pub(crate) struct NewArguments {
     /// eth0, is shared with the kernel, and has the address from --inside-address or else --member.
     #[arg(long, value_name = "[MEMBER=]OUTSIDE[,INSIDE]")]
     ports: Vec<String>,
-    /// Divide the cluster into this many shards, so that several machines carry traffic. The shards
-    /// use the COUNT addresses after --common, and COUNT addresses from --inside on.
+    /// Experimental: divide the cluster into this many shards, so that several machines carry
+    /// traffic. They use the COUNT addresses after --common, and COUNT addresses from --inside on.
     #[arg(long, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(SHARDS_MAX)))]
     shards: Option<u8>,
     /// The NICs of a further shard, for all members or for one member. Repeat for shards 1, 2 and
-    /// so on. Shard 0 uses --ports.
+    /// so on. Shard 0 uses --ports. Shards are experimental.
     #[arg(long, value_name = "[MEMBER=]OUTSIDE,INSIDE", requires = "shards")]
     shard_ports: Vec<String>,
     /// A target (backend server) and its address on the inside network. Repeat for each target.
