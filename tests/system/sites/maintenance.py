@@ -4,7 +4,7 @@ from harness.clients import Download
 from harness.failure import eventually, expect
 from lab import OPERATE, SHOP, Lab
 
-DRAIN = "targets.md", "Drain a target for maintenance"
+DRAIN = "services.md", "Drain a target for maintenance"
 # The exit code of `holdfast target drain --wait` at the deadline.
 DEADLINE = 6
 

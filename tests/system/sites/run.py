@@ -27,7 +27,7 @@ SITES = {"vm": vm, "lan": lan, "cloud": cloud, "aws": aws, "lifecycle": lifecycl
 PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md"}
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
 PAGES = [*PACKAGED.values(), "configure.md", "operate.md", "routing.md", "upgrade.md"]
-FURTHER_SECTIONS = [("targets.md", "Drain a target for maintenance")]
+FURTHER_SECTIONS = [("services.md", "Drain a target for maintenance")]
 # The blocks of those pages that no site runs, by their first words, each with the reason.
 EXEMPT = {
     "holdfast sa rekey": "It lists alternatives, one of them with a made-up SPI.",
