@@ -114,7 +114,7 @@ pub use overload::job::{Job, JobResult};
 pub use persist::eap_login::{full_identity_of, identity_of, user_of};
 pub use persist::record::RecordFormat;
 pub use policy::access::{
-    AccessPolicy, Admission, Groups, Overlap, OverlapKind, Ppk, Reassignment, Verdict,
+    AccessPolicy, Admission, Groups, LoginRules, Overlap, OverlapKind, Ppk, Reassignment, Verdict,
     changed_by_level, normal_group, overlaps_of_restricted, shadowed_connections,
 };
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};

@@ -9,7 +9,7 @@ pub(crate) mod refused_peers;
 
 use crate::context::Context;
 use crate::event::MemberEvent;
-use crate::ike::compat::{record_format, restrict_to_level};
+use crate::ike::compat::{login_rules, record_format, restrict_to_level};
 use crate::ike::outbox::Outbox;
 use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
@@ -235,6 +235,7 @@ impl Member {
         if self.exchanges.level != self.cx.level() {
             self.exchanges.follow_level(&mut self.cx, &mut self.ike);
             self.ike.set_record_format(record_format(self.exchanges.level));
+            self.ike.set_login_rules(login_rules(self.exchanges.level));
             self.give_addresses_to_ike();
             // The rules of a higher level may end SAs, and that must not wait for the next
             // takeover.

@@ -9,7 +9,7 @@ use holdfast_packet::Nanos;
 use super::Shortlists;
 use crate::IkeProposal;
 use crate::persist::record::RecordFormat;
-use crate::policy::access::ConnectionIndex;
+use crate::policy::access::{ConnectionIndex, LoginRules};
 use crate::policy::config::{Connection, IkeConfig};
 use crate::policy::credentials::Announcement;
 use crate::policy::ike_suites::Suites;
@@ -39,6 +39,7 @@ pub(crate) struct Settings {
     /// The newest IKE SA record format that every cluster member can read. See
     /// [`Ike::set_record_format`](crate::Ike::set_record_format).
     pub(crate) record_format: RecordFormat,
+    pub(crate) login_rules: LoginRules,
     /// Whether a rekeyed Child SA must stay on its worker. See
     /// [`Ike::pin_children`](crate::Ike::pin_children).
     pub(crate) are_children_pinned: bool,
@@ -57,6 +58,7 @@ impl Settings {
             config,
             clock: (Nanos::ZERO, 0),
             record_format: RecordFormat::Newest,
+            login_rules: LoginRules::Current,
             are_children_pinned: false,
             local_addresses: None,
         }

@@ -129,7 +129,7 @@ impl Settings {
         let Shortlists { by_identity, broad, .. } = &self.shortlists;
         let places: BTreeSet<usize> =
             by_identity.get(identity).iter().chain(broad).copied().collect();
-        self.at(places).filter(|it| it.admits(identity, self.record_format)).collect()
+        self.at(places).filter(|it| it.admits(identity, self.login_rules)).collect()
     }
 
     /// Returns the connections that share a pre-shared key with `connection`, once for each shared

@@ -74,7 +74,7 @@ impl Ike {
             local_port: PORT_IKE,
             peer: (address, PORT_IKE).into(),
             identity: known
-                .remote_id(self.settings.record_format)
+                .remote_id(self.settings.login_rules)
                 .filter(|it| !matches!(it, Identity::Pattern(_)))
                 .cloned(),
             selectors: first.cloned().ok_or(nothing)?,
@@ -334,7 +334,7 @@ impl Ike {
         };
         let proof = self.settings.connection(&begun.params.connection).map(|connection| {
             let wanted =
-                [begun.params.identity.as_ref(), connection.remote_id(self.settings.record_format)];
+                [begun.params.identity.as_ref(), connection.remote_id(self.settings.login_rules)];
             let unix_s = self.settings.unix_s(now);
             let is_confirmed = contents.notify(NotifyType::PPK_IDENTITY).is_some();
             let ppk = connection.ppk.as_ref().filter(|_| is_confirmed);
@@ -345,7 +345,7 @@ impl Ike {
             let (rules, source) = (self.settings.rules(), response.datagram.remote.ip());
             match rules.unmet_by_responder(connection, &proof, source) {
                 Some(refusal) => Err(Stop::Refused((FAILED, refusal))),
-                None => Ok((rules.record(proof, None, source), key, keys)),
+                None => Ok((self.settings.record_login(proof, None, source), key, keys)),
             }
         });
         let proof = match proof {

@@ -184,7 +184,7 @@ impl Responder {
             return self.last_round(cx.settings, IkeSpi(header.spi_r), datagram.remote, contents);
         };
         let (users, names) = (&cx.settings.config.users, &cx.settings.user_names);
-        let has_normal_names = cx.settings.record_format >= RecordFormat::Logins;
+        let has_normal_names = cx.settings.login_rules.normalizes_user_names();
         let known = |name: &str| {
             let (spelling, password) = names.find(users, name)?;
             let user = User { name: spelling.clone(), password: password.clone() };
@@ -226,9 +226,8 @@ impl Responder {
         let [identifier, ..] = cx.random.next_u32().to_be_bytes();
         let unix_s = cx.settings.unix_s(cx.now);
         let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
-        let Settings { config, record_format, .. } = cx.settings;
-        let offers =
-            Offers::to(cx.settings.eap_connections(), half_open, &identity, *record_format);
+        let Settings { config, login_rules, .. } = cx.settings;
+        let offers = Offers::to(cx.settings.eap_connections(), half_open, &identity, *login_rules);
         let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or_else(|| half_open.refusal_without_offers(cx.settings))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3

@@ -88,8 +88,7 @@ pub enum RecordFormat {
     /// accounting state.
     Seventh,
     /// Every cluster member reads IKE SA records of versions 1 to 7 with RADIUS accounting state,
-    /// but not how the peer authenticated. Connections are selected by the rules from before
-    /// cluster level 15.
+    /// but not how the peer authenticated.
     Accounts,
     /// Every cluster member reads how the peer authenticated, but not its groups, the names and the
     /// expiry of its certificate, or the address at which it logged in.

@@ -14,8 +14,7 @@ use crate::addressing::pool::AddressPool;
 use crate::codec::{Proposal, Transform, TransformType};
 use crate::exchanges::retransmit::RetransmitSchedule;
 use crate::failover::counter_sync::SyncSupport;
-use crate::persist::record::RecordFormat;
-use crate::policy::access::{Admission, Groups, Ppk};
+use crate::policy::access::{Admission, Groups, LoginRules, Ppk};
 use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
 use crate::policy::auto_start::Start;
 use crate::policy::credentials::{LocalAuth, RemoteAuth};
@@ -377,18 +376,10 @@ impl Connection {
         self.common.is_none_or(|common| common == own)
     }
 
-    /// Returns the peer identity or pattern that the connection admits. If `format` shows that the
-    /// cluster is below feature level 15, `remote_id` is read as older releases read it, without
-    /// wildcards.
-    pub(crate) fn remote_id(&self, format: RecordFormat) -> Option<&Identity> {
-        let previous = self.previous_remote_id.as_ref().filter(|_| format < RecordFormat::Logins);
-        previous.or(self.remote_identity.as_ref())
-    }
-
     /// Returns whether a peer with this identity may use the connection, provided that it
     /// authenticates.
-    pub(crate) fn admits(&self, identity: &Identity, format: RecordFormat) -> bool {
-        self.remote_id(format).is_none_or(|wanted| wanted.matches(identity))
+    pub(crate) fn admits(&self, identity: &Identity, rules: LoginRules) -> bool {
+        self.remote_id(rules).is_none_or(|wanted| wanted.matches(identity))
     }
 
     /// Returns the groups allowed for rekeying a Child SA whose proposal names none. The IKE SA's

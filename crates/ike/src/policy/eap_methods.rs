@@ -3,7 +3,7 @@
 
 use holdfast_eap::{Offer, Routing};
 
-use crate::persist::record::RecordFormat;
+use crate::policy::access::LoginRules;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::LocalAuth;
 use crate::sa::half_open::HalfOpen;
@@ -29,26 +29,16 @@ impl<'a> Offers<'a> {
         connections: impl Iterator<Item = &'a Connection>,
         half_open: &HalfOpen,
         identity: &Identity,
-        format: RecordFormat,
+        rules: LoginRules,
     ) -> Option<Self> {
         let reachable: Vec<_> = connections.filter(|it| it.takes_eap(half_open)).collect();
         let offers = || reachable.iter().filter_map(|connection| connection.offer());
         let find = |wanted: &[Offer]| offers().find(|offer| wanted.contains(offer));
         let tls = find(&[Offer::Certificates]);
         let passwords = find(&[Offer::Passwords, Offer::PasswordsOrRelay]);
-        let not_tls = offers().find(|offer| *offer != Offer::Certificates);
-        let is_tls_only = not_tls.is_none();
-        if format < RecordFormat::Logins {
-            // Older members can only continue conversations in which the first connection decides.
-            let connection = *reachable.first()?;
-            let offer = connection.offer()?;
-            let other = match offer {
-                Offer::Relay => None,
-                Offer::Certificates => not_tls,
-                Offer::Passwords | Offer::PasswordsOrRelay => tls,
-            };
-            let routing = Routing::ByMethod;
-            return Some(Self { connection, offer, other, routing, is_tls_only });
+        let is_tls_only = offers().all(|offer| offer == Offer::Certificates);
+        if rules == LoginRules::Legacy {
+            return Self::of_first_connection(&reachable, is_tls_only);
         }
         // Passwords come before TLS, because a client that accepts any method would begin TLS
         // without a certificate.
@@ -63,7 +53,7 @@ impl<'a> Offers<'a> {
         // certificate wins, because most clients accept nothing else, and every user who has the
         // pre-shared key could pose as the gateway.
         let connection = reachable.iter().copied().min_by_key(|it| {
-            let admits = it.admits(identity, format);
+            let admits = it.admits(identity, rules);
             let is_named = admits && it.remote_identity.is_some();
             (!is_named, it.local_auth != LocalAuth::Certificate, !admits)
         })?;

@@ -11,8 +11,8 @@ use super::{certificates, client, config, connected, the_child, the_ike_sa};
 use crate::testing::certificates::{CA, CLIENT_RSA, OTHER_CA, UNIX_S, trust};
 use crate::testing::{ClientConfig, Pair};
 use crate::{
-    AccessPolicy, Connection, Identity, IkeConfig, OtherKey, Reassignment, RecordFormat, Refusal,
-    RemoteAuth, Verdict, changed_by_level, shadowed_connections,
+    AccessPolicy, Connection, Identity, IkeConfig, LoginRules, OtherKey, Reassignment,
+    RecordFormat, Refusal, RemoteAuth, Verdict, changed_by_level, shadowed_connections,
 };
 
 pub(super) const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
@@ -64,7 +64,7 @@ pub(super) fn peer_for(kind: &str) -> (ClientConfig, &'static str) {
 
 pub(super) fn log_in_at(format: RecordFormat, config: IkeConfig, client: ClientConfig) -> Pair {
     let mut scene = Scene::new(config, client, Directory::ProposesMschapv2);
-    scene.pair.gateway.set_record_format(format);
+    scene.pair.gateway.act_as_release_with(format);
     scene.log_in(10_000);
     scene.pair.run_ms(100);
     scene.pair
@@ -83,10 +83,10 @@ pub(super) fn connection_of(pair: &Pair) -> Option<String> {
 pub(super) fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let spi = the_ike_sa(pair);
     let (connections, users) = (config.connections.clone(), config.users.clone());
-    let plan = AccessPolicy::new(connections.clone(), users.clone(), RecordFormat::Newest);
+    let plan = AccessPolicy::new(connections.clone(), users.clone(), LoginRules::Current);
     let plan = plan.with_groups(config.groups.clone());
     let planned = plan.judge(spi, pair.committed.ike_sas[&spi].as_bytes(), false).unwrap();
-    pair.gateway.set_record_format(RecordFormat::Newest);
+    pair.gateway.act_as_release_with(RecordFormat::Newest);
     pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
     pair.gateway.swap_users(&mut crate::PreparedUsers::new(users));
     pair.gateway.set_groups(config.groups.clone());
@@ -185,7 +185,7 @@ fn old_cluster_picks_the_first_matching_ike_connection_and_the_upgrade_keeps_the
     let config = gateway(&["psk", "psk client@example.org"]);
     let mut pair = log_in_at(RecordFormat::Accounts, config.clone(), peer_for("psk").0);
     assert_eq!(connection_of(&pair).unwrap(), "psk");
-    pair.gateway.set_record_format(RecordFormat::Newest);
+    pair.gateway.act_as_release_with(RecordFormat::Newest);
     pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
     pair.run_ms(1_000);
     assert_eq!(verdict(&mut pair, &config), Verdict::Stays);
@@ -268,7 +268,7 @@ fn remote_id_wildcard_or_prefix_matches_no_responder_until_all_members_are_upgra
     for wildcard in ["psk %any", "psk *@example.org", "psk email:client@example.org"] {
         for (format, is_up) in [(RecordFormat::Accounts, false), (RecordFormat::Newest, true)] {
             let mut pair = Pair::new(gateway(&[wildcard]), client(), 5);
-            pair.gateway.set_record_format(format);
+            pair.gateway.act_as_release_with(format);
             pair.gateway.initiate_connection(pair.now, wildcard, super::CLIENT.into()).unwrap();
             pair.run_ms(1_000);
             assert_eq!(pair.gateway.connection_state(wildcard).has_child, is_up, "{wildcard}");

@@ -235,7 +235,7 @@ fn peer_of_a_wider_connection_gets_no_address_of_a_narrower_one_that_would_also_
         both.connections[0].remote_identity = Some(peer(1, inner(5)).identity);
         both.connections.push(for_domain("boss", inner(5)));
         let mut crowd = Crowd::new(both);
-        crowd.gateway.set_record_format(format);
+        crowd.gateway.act_as_release_with(format);
         assert_eq!(crowd.connect(peer(1, inner(5))), [], "{format:?}");
     }
 }

@@ -263,7 +263,7 @@ fn without_a_radius_connection_only_non_password_eap_methods_are_relayed() {
 fn first_eap_connection_in_the_file_decides_on_local_or_radius_login_in_an_old_cluster() {
     for (kinds, is_in) in [(["eap", "radius"], false), (["eap-tls", "radius"], true)] {
         let mut scene = Scene::new(gateway(&kinds), device(bob()), Directory::ProposesMschapv2);
-        scene.pair.gateway.set_record_format(RecordFormat::Accounts);
+        scene.pair.gateway.act_as_release_with(RecordFormat::Accounts);
         assert_eq!(scene.log_in(3_000).is_some(), is_in, "{kinds:?}");
     }
 }
@@ -467,7 +467,7 @@ fn an_evicted_or_interrupted_eap_login_is_reported_once() {
         let client =
             ClientConfig { leaves_after: Some((2, AbortMethod::Silence)), ..device(alice()) };
         let mut scene = Scene::new(config, client, Directory::IsSilent);
-        scene.pair.gateway.set_record_format(format);
+        scene.pair.gateway.act_as_release_with(format);
         scene.run_to_response(2);
         event(&mut scene);
         let named: Vec<_> = scene.rows().into_iter().filter(|(name, _)| !name.is_empty()).collect();

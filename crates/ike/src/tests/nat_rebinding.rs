@@ -76,7 +76,7 @@ fn an_ike_rekey_or_delete_from_a_new_address_also_updates_the_child_sas() {
 fn nat_rebinding_rekeys_the_child_sa_while_the_cluster_uses_the_old_record_format() {
     let mut pair = connected(46);
     let child = the_child(&pair);
-    pair.gateway.set_record_format(RecordFormat::Fourth);
+    pair.gateway.act_as_release_with(RecordFormat::Fourth);
     assert!(follow(&mut pair, elsewhere()));
     let rekey = pair.commit_without_sending();
     assert_eq!(rekey.iter().map(|datagram| datagram.remote).collect::<Vec<_>>(), [elsewhere()]);

@@ -98,7 +98,7 @@ fn optional_ml_kem_gets_its_own_proposal_if_it_is_configured_and_every_member_ca
         (configured(), RecordFormat::Groups, &[0]),
         (Pair::new(config(), client(), 3), RecordFormat::Newest, &[0, 0]),
     ] {
-        pair.gateway.set_record_format(format);
+        pair.gateway.act_as_release_with(format);
         initiate(&mut pair).unwrap();
         let request = &pair.sent[0].1.payload;
         let first = PayloadType(Header::parse(request).unwrap().1);

@@ -38,7 +38,7 @@ fn a_tunnel_survives_the_renaming_of_its_connection() {
 fn ike_sa_without_a_psk_fingerprint_follows_a_connection_rename_only_by_exact_remote_id() {
     for named in [true, false] {
         let mut pair = connected(731);
-        pair.gateway.set_record_format(RecordFormat::Fourth);
+        pair.gateway.act_as_release_with(RecordFormat::Fourth);
         pair.gateway.check_liveness(pair.now, the_ike_sa(&pair)).unwrap();
         pair.run_ms(100);
         let mut ours = renamed();

@@ -195,7 +195,7 @@ fn ike_sa_record_version_depends_on_the_cluster_format_and_on_transport_mode() {
         let mut host = host(CLIENT);
         host.transport = transport;
         let mut pair = Pair::new(allowing(&[(CLIENT, 32)]), host, 87);
-        pair.gateway.set_record_format(known);
+        pair.gateway.act_as_release_with(known);
         assert!(pair.connect());
         pair.run_ms(100);
         let record = pair.committed.ike_sas.values().next().unwrap().as_bytes();

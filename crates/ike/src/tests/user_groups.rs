@@ -259,7 +259,7 @@ fn old_record_format_omits_user_groups_so_the_session_ends_once_a_connection_nee
                 "eap-tls" => by_tls(config.clone()),
                 _ => return log_in_at(RecordFormat::Logins, config.clone(), dana()),
             };
-            scene.pair.gateway.set_record_format(RecordFormat::Logins);
+            scene.pair.gateway.act_as_release_with(RecordFormat::Logins);
             scene.run(5_000, |pair| {
                 let mut records = pair.committed.ike_sas.values().map(SecretBytes::as_bytes);
                 assert!(records.all(|it| !it.windows(4).any(|part| part == b"taff")));

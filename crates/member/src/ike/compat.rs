@@ -10,7 +10,7 @@ use crate::plural::counted;
 use holdfast_api::Problem;
 use holdfast_cluster::level;
 use holdfast_crypto::{AeadAlgorithm, Group, Kem};
-use holdfast_ike::{Admission, Connection, RecordFormat};
+use holdfast_ike::{Admission, Connection, LoginRules, RecordFormat};
 use holdfast_ipsec::AccessRule;
 use std::collections::BTreeMap;
 
@@ -25,6 +25,11 @@ pub(crate) const fn record_format(level: u32) -> RecordFormat {
         level::REDIRECTION.. => RecordFormat::Sixth,
         _ => RecordFormat::Fourth,
     }
+}
+
+/// Returns the rules for logins that all members of a cluster of this level enforce.
+pub(crate) const fn login_rules(level: u32) -> LoginRules {
+    if level < level::ACCESS_RULES { LoginRules::Legacy } else { LoginRules::Current }
 }
 
 /// Returns the connections without the features that a cluster at `level` cannot replicate.

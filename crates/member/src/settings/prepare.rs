@@ -15,7 +15,7 @@ use super::rules::{Index, Withdrawn};
 use super::shards::ShardCheck;
 use crate::config::{MemberConfig, SharedConfig};
 use crate::context::Context;
-use crate::ike::compat::{LevelNeeds, record_format, restrict_to_level};
+use crate::ike::compat::{LevelNeeds, login_rules, restrict_to_level};
 use crate::networks::shards::Pins;
 use crate::networks::tables::ConnectionTables;
 use crate::succession::config_digests::{PeerDigests, connection_digests};
@@ -193,7 +193,7 @@ impl Basis {
         let index = Index::of(&shared.connections);
         let connections = std::mem::take(&mut shared.connections);
         let users = std::mem::take(&mut shared.users);
-        let policy = AccessPolicy::new(connections, users, record_format(self.level));
+        let policy = AccessPolicy::new(connections, users, login_rules(self.level));
         let policy = policy.with_groups(Arc::clone(&shared.groups)).in_shard(self.shard);
         Preview { policy, index, withdrawn }
     }

@@ -131,7 +131,7 @@ impl<'a> Rules<'a> {
             let elsewhere =
                 elsewhere.map(|(reached, common)| Restriction::CommonAddress { reached, common });
             let source = applicant.forbidden_source(connection).map(Restriction::Source);
-            let is_misread = !rules.is_current() && connection.previous_remote_id.is_some();
+            let is_misread = connection.is_misread_by(rules.login_rules);
             let restriction = match source.or(elsewhere) {
                 Some(_) if chosen.selects_no_more_than(connection) => return None,
                 Some(restriction) => restriction,

@@ -54,7 +54,8 @@ impl Responder {
         peer.data = data;
         peer.verdicts.clone_from(&half_open.computed.verdicts);
         let (proof, connection, key) = by_auth_payload(&rules, half_open, sender, &peer, ppk)?;
-        let authenticated = rules.record(proof, Some(half_open.own), half_open.remote.ip());
+        let authenticated =
+            settings.record_login(proof, Some(half_open.own), half_open.remote.ip());
         Ok(Some(Accepted { authenticated, connection: connection.with_key(key), key, keys }))
     }
 
@@ -84,7 +85,8 @@ impl Responder {
             return Err((FAILED, Refusal::AuthenticationFailed).into());
         }
         let (proof, connection) = by_eap(&rules, half_open, sender, identity, evidence, ppk)?;
-        let authenticated = rules.record(proof, Some(half_open.own), half_open.remote.ip());
+        let authenticated =
+            settings.record_login(proof, Some(half_open.own), half_open.remote.ip());
         Ok(Some(Accepted { authenticated, connection: connection.clone(), key: 0, keys }))
     }
 
@@ -149,7 +151,7 @@ fn by_auth_payload<'a>(
             // This connection's CA issued the certificate, so the peer must not fall back to a
             // broader connection.
             Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown))
-                if rules.is_current() =>
+                if !rules.login_rules.lets_certificates_fall_through() =>
             {
                 Err((FAILED, fault).into())
             }
@@ -211,13 +213,15 @@ fn proven_by_eap(rules: &Rules<'_>, success: &Success) -> Result<(Identity, Evid
     let name = &success.identity;
     Ok(match success.proof {
         // The user may have been removed since the password was checked.
-        Proof::Password if rules.is_current() && !rules.users.contains_key(name) => {
+        Proof::Password
+            if rules.login_rules.checks_who_vouches() && !rules.users.contains_key(name) =>
+        {
             return Err((FAILED, Refusal::AuthenticationFailed));
         }
         Proof::Password => (Identity::named(name), Evidence::Password),
         Proof::Server => {
             let is_name_proven = !success.terms.is_name_unproven;
-            let identity = match rules.is_current() {
+            let identity = match rules.login_rules.normalizes_user_names() {
                 true => Identity::of_radius_user(name, rules.index.default_domain.as_deref()),
                 false => Identity::named(name),
             };
@@ -263,7 +267,7 @@ fn by_eap<'a>(
     let Ok(choice) = rules.choose(candidates, opens, |it| it.allows_suite_of(half_open));
     match choice {
         Choice::Connection(connection, ())
-            if rules.is_current() && evidence.lacks_name_for(connection) =>
+            if rules.login_rules.checks_who_vouches() && evidence.lacks_name_for(connection) =>
         {
             Err((FAILED, Refusal::NameUnproven).into())
         }

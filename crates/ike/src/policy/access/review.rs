@@ -11,12 +11,12 @@ use holdfast_packet::Nanos;
 
 use super::evidence::{Authenticated, Evidence, Login};
 use super::groups::Groups;
-use super::rules::{Choice, ConnectionIndex, Rules, admits};
+use super::rules::{Choice, ConnectionIndex, LoginRules, Rules, admits};
 use crate::context::SaContext;
 use crate::persist::record::{self, Record};
 use crate::policy::config::Connection;
 use crate::sa::{IkeSa, Phase, SaTable};
-use crate::{EndReason, IkeSpi, RecordFormat};
+use crate::{EndReason, IkeSpi};
 
 /// The effect of a new configuration on an existing IKE SA, which stays, moves or ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,21 +41,28 @@ pub struct AccessPolicy {
     users: BTreeMap<String, PasswordHash>,
     user_names: UserNames,
     groups: Arc<Groups>,
-    format: RecordFormat,
+    login_rules: LoginRules,
     shard: Option<u8>,
 }
 
 impl AccessPolicy {
-    /// Prepares a configuration for a preview of its effect on IKE SAs, in a cluster whose members
-    /// all read the record format `format`.
+    /// Prepares a configuration for a preview of its effect on IKE SAs.
     #[must_use]
     pub fn new(
         connections: Vec<Connection>,
         users: BTreeMap<String, PasswordHash>,
-        format: RecordFormat,
+        login_rules: LoginRules,
     ) -> Self {
         let (index, user_names) = (ConnectionIndex::of(&connections), UserNames::new(users.keys()));
-        Self { connections, index, users, user_names, groups: Arc::default(), format, shard: None }
+        Self {
+            connections,
+            index,
+            users,
+            user_names,
+            groups: Arc::default(),
+            login_rules,
+            shard: None,
+        }
     }
 
     /// Sets the group memberships of the configuration that is being previewed.
@@ -81,9 +88,16 @@ impl AccessPolicy {
     /// not an established SA.
     #[must_use]
     pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
-        let Self { connections, index, users, user_names, groups, format, shard } = self;
-        let rules =
-            Rules { connections, index, users, user_names, groups, format: *format, shard: *shard };
+        let Self { connections, index, users, user_names, groups, login_rules, shard } = self;
+        let rules = Rules {
+            connections,
+            index,
+            users,
+            user_names,
+            groups,
+            login_rules: *login_rules,
+            shard: *shard,
+        };
         match record::decode(Nanos::ZERO, spi, record) {
             // This peer is being disconnected anyway, so the change is not the cause.
             Ok(Record::Sa(sa)) if sa.phase == Phase::Closing => Some(Verdict::Stays),
@@ -175,31 +189,6 @@ impl Rules<'_> {
             Choice::None => present?.1,
         };
         self.objection(&sa.authenticated, &applicant, chosen, *at).is_none().then_some(chosen)
-    }
-
-    /// Returns the connection of an SA from below cluster feature level 15, whose record has only
-    /// the identity and a key fingerprint. Such an SA keeps its connection while that connection
-    /// admits the identity, even if the connection is renamed.
-    fn connection_without_evidence(&self, sa: &IkeSa) -> Option<&Connection> {
-        let Authenticated { identity, connection, key_fingerprint, .. } = &sa.authenticated;
-        // The peer logged in under the previous meaning of `remote_id`, and the upgrade ends no
-        // session.
-        let was_named = |it: &Connection| it.previous_remote_id.as_ref() == Some(identity);
-        let admits = |it: &Connection| was_named(it) || it.admits(identity, self.format);
-        let meets_conditions = |it: &Connection| {
-            it.admission.groups.is_empty() && it.admission.allows_source(sa.path.remote.ip())
-        };
-        if let Some((_, present)) = self.named(connection) {
-            let is_admitted = !self.is_current() || admits(present);
-            return (is_admitted && meets_conditions(present)).then_some(present);
-        }
-        self.connections.iter().find(|it| {
-            let is_same = match key_fingerprint {
-                Some(mark) => admits(it) && it.matches_fingerprint(identity, mark),
-                None => was_named(it) || it.remote_id(self.format) == Some(identity),
-            };
-            is_same && meets_conditions(it) && it.can_take_over(sa)
-        })
     }
 }
 

@@ -16,6 +16,15 @@ use crate::context::Settings;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
 
+/// The generation of the rules by which a peer logs in and gets its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoginRules {
+    /// The rules below cluster feature level 15: a peer gets the first match in the file.
+    Legacy,
+    /// A peer gets the most specific connection that accepts what it has proved.
+    Current,
+}
+
 /// A measure of how many peers a connection matches. The narrowest connection that accepts a peer
 /// wins. The fields are in order of significance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -174,7 +183,7 @@ pub(crate) struct Rules<'a> {
     pub(super) users: &'a BTreeMap<String, PasswordHash>,
     pub(super) user_names: &'a UserNames,
     pub(super) groups: &'a Groups,
-    pub(super) format: RecordFormat,
+    pub(super) login_rules: LoginRules,
     pub(super) shard: Option<u8>,
 }
 
@@ -186,41 +195,33 @@ impl Settings {
             users: &self.config.users,
             user_names: &self.user_names,
             groups: &self.config.groups,
-            format: self.record_format,
+            login_rules: self.login_rules,
             shard: self.config.shard,
         }
-    }
-}
-
-impl<'a> Rules<'a> {
-    /// Returns whether the cluster has reached feature level 15, from which a peer gets the most
-    /// specific matching connection. Until then, it gets the first match in the file, as in earlier
-    /// releases.
-    pub(super) fn is_current(&self) -> bool {
-        self.format >= RecordFormat::Logins
     }
 
     /// Completes the authentication details that are stored with a new IKE SA. `at` is the address
     /// that the peer connected to, if the peer initiated, and `from` is the peer's own address.
-    pub(crate) fn record(
+    pub(crate) fn record_login(
         &self,
         mut proof: Authenticated,
         at: Option<IpAddr>,
         from: IpAddr,
     ) -> Authenticated {
-        // A login under the previous rules must not be judged by the current ones later.
-        proof.login = proof.login.filter(|_| self.is_current());
+        proof.login = proof.login.filter(|_| self.login_rules.keeps_evidence());
         if let Some(login) = &mut proof.login {
             let login = Arc::make_mut(login);
             login.at = at;
-            match self.format {
+            match self.record_format {
                 RecordFormat::Groups | RecordFormat::Newest => login.from = Some(from),
                 _ => login.evidence.forget_groups(),
             }
         }
         proof
     }
+}
 
+impl<'a> Rules<'a> {
     /// Selects the most specific of the `candidates` connections that accepts the peer's
     /// authentication, as tested by `opens`. Among equally specific connections, the first that
     /// passes `suits` wins.
@@ -256,14 +257,11 @@ impl<'a> Rules<'a> {
         evidence: Option<&Evidence>,
         at: Option<IpAddr>,
     ) -> Vec<Candidate<'a>> {
-        let is_reached = |connection: &Connection| at.is_none_or(|at| connection.is_at(at));
-        if !self.is_current() {
-            let admits = |it: &&Connection| is_reached(it) && it.admits(identity, self.format);
-            let fitting = self.connections.iter().filter(admits);
-            return fitting.map(|it| (Breadth::default(), it)).collect();
-        }
-        let mut all = self.by_specificity(limit, identity, evidence);
-        all.retain(|(_, it)| is_reached(it));
+        let mut all = match self.login_rules {
+            LoginRules::Legacy => self.in_file_order(identity),
+            LoginRules::Current => self.by_specificity(limit, identity, evidence),
+        };
+        all.retain(|(_, it)| at.is_none_or(|at| it.is_at(at)));
         all
     }
 
@@ -300,7 +298,8 @@ impl<'a> Rules<'a> {
         at: IpAddr,
     ) -> bool {
         let evidence = proof.login.as_deref().map(|login| &login.evidence);
-        let Some(evidence @ Evidence::Certificate(_)) = evidence.filter(|_| self.is_current())
+        let Some(evidence @ Evidence::Certificate(_)) =
+            evidence.filter(|_| !self.login_rules.lets_certificates_fall_through())
         else {
             return false;
         };
@@ -341,7 +340,7 @@ impl<'a> Rules<'a> {
                 path.as_ref().is_none_or(|path| trust.still_trusts(path))
             }
             (Evidence::Password | Evidence::Server { .. }, RemoteAuth::Eap(offer)) => {
-                !rules.is_current() || rules.takes_user(*offer, evidence, at)
+                !rules.login_rules.checks_who_vouches() || rules.takes_user(*offer, evidence, at)
             }
             _ => false,
         }
