@@ -38,7 +38,7 @@ const LAYERS: &[(&str, u32)] = &[
     // Development only: namespaces, peers and captures for the tests of the root package.
     ("holdfast-testbed", 5),
     // Development only: clusters in virtual time.
-    ("holdfast-sim", 5),
+    ("holdfast-sim", 6),
     // Development only: fuzz targets.
     ("holdfast-fuzz", 8),
     // Development only: unifies the Cargo features of all crates.

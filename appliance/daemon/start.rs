@@ -445,6 +445,7 @@ fn member_config(
             .map_or_else(SuccessionPolicy::default, |traffic| succession(&traffic.takeover)),
         settings_generation: 0,
         file_settings: SettingMap::new(),
+        option_above: config::option_above,
     }
 }
 

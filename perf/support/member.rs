@@ -66,5 +66,6 @@ pub(crate) fn config() -> MemberConfig {
         succession: SuccessionPolicy::default(),
         settings_generation: 0,
         file_settings: SettingMap::new(),
+        option_above: |_, _, _| None,
     }
 }

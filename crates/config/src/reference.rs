@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   [header] | introduction
-//!   option | type | default | range or values | description
+//!   option [since LEVEL] | type | default | range or values | description
 //! ```
 //!
 //! A default is a TOML value in backticks, or starts with "required", or is prose. Prose may end
@@ -15,6 +15,7 @@
 mod tests;
 
 use super::aliases::{self, Alias};
+use super::levels;
 use super::shared::Document;
 use holdfast_testbed::reference_pages::cell;
 use std::fmt::Write;
@@ -86,7 +87,7 @@ impl Program {
 
     fn chapters(self) -> Vec<Chapter> {
         let data = match self {
-            Self::Daemon => include_str!("reference/holdfastd.txt"),
+            Self::Daemon => levels::DECLARATIONS,
             Self::Agent => include_str!("reference/holdfast-target.txt"),
         };
         let chapter = |paragraph: &'static str| {
@@ -102,6 +103,7 @@ impl Row {
     fn parse(line: &'static str) -> Self {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         let [name, kind, default, values, description] = cells[..] else { panic!("{line}") };
+        let name = levels::name_and_level(name).map_or(name, |(name, _)| name);
         Self { name, kind, default, values, description }
     }
 

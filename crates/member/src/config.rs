@@ -73,7 +73,13 @@ pub struct MemberConfig {
     /// revision of the replicated configuration if all members' files agree. Empty if the file has
     /// none.
     pub file_settings: SettingMap,
+    /// The configuration parser's check of a setting against a feature level.
+    pub option_above: OptionAbove,
 }
+
+/// A function that returns an option in a setting that a member at `level` could not parse, and the
+/// feature level that the option needs.
+type OptionAbove = fn(level: u32, name: &str, text: &[u8]) -> Option<(&'static str, u32)>;
 
 /// The settings that a member needs to own the cluster's addresses and forward traffic.
 #[derive(Debug, Clone)]

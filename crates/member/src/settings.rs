@@ -585,11 +585,9 @@ impl Keeper {
         let level = cx.level();
         let edits = parts.edits.iter().take_while(|_| level < level::LEVEL);
         let mut written = edits.filter_map(|edit| {
-            level::option_above(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
+            (cx.config.option_above)(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
         });
         if let Some((name, needed)) = written.next() {
-            // The replicated text keeps the released name of the section.
-            let name = name.replace("authority.", "ca.");
             return Err(Failure {
                 kind: FailureKind::Degraded.into(),
                 message: format!("{name} needs feature level {needed}, and the cluster is at feature level {level}"),

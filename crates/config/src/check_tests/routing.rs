@@ -179,8 +179,7 @@ fn bgp_passwords_are_embedded_in_the_settings_and_may_be_given_as_digests() {
 
 #[test]
 fn every_routing_option_needs_its_feature_level() {
-    let rows =
-        include_str!("../reference/holdfastd.txt").lines().filter_map(|it| it.split(' ').next());
+    let rows = levels::DECLARATIONS.lines().filter_map(|it| it.split(' ').next());
     let options = rows.skip_while(|it| *it != "routing").take_while(|it| *it != "mode");
     let mut all: Vec<_> =
         options.filter(|it| !it.ends_with("_file")).map(|it| ("connection.a", it)).collect();
@@ -188,7 +187,7 @@ fn every_routing_option_needs_its_feature_level() {
     all.extend([("bgp.asn", "asn"), ("bgp.router_id", "router_id"), ("inside_neighbor.a", "name")]);
     for (name, option) in all {
         let text = format!("{option} = 1\n");
-        let needed = |level| level::option_above(level, name, text.as_bytes()).map(|it| it.1);
+        let needed = |level| option_above(level, name, text.as_bytes()).map(|it| it.1);
         assert_eq!(
             (needed(level::NAT), needed(level::ROUTING)),
             (Some(level::ROUTING), None),

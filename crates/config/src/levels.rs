@@ -1,0 +1,250 @@
+//! Finds the cluster feature level from which every member can parse a cluster-wide setting.
+//!
+//! An option declares its level on its line in `reference/holdfastd.txt`, as in `ppk since 25`.
+//! Every entry of a list has a `name`, so the level of that option is the level of the list.
+
+use crate::aliases;
+use holdfast_cluster::level::{CONTAINMENT, NAT, SERVICES, STRICT_ACCESS};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::LazyLock;
+use toml::de::DeValue;
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
+
+/// The declarations of the daemon's options.
+pub(crate) const DECLARATIONS: &str = include_str!("reference/holdfastd.txt");
+
+/// An option that was added after the configuration became cluster-wide.
+struct LaterOption {
+    full_name: String,
+    level: u32,
+    is_in_list: bool,
+}
+
+/// The options that declare a level, by section and name.
+static LATER_OPTIONS: LazyLock<BTreeMap<&str, BTreeMap<&str, LaterOption>>> = LazyLock::new(|| {
+    let section = |paragraph: &'static str| {
+        let mut names = paragraph.lines().filter_map(|line| line.split(" |").next());
+        let header = names.next()?;
+        let (section, is_in_list) = (header.trim_matches(['[', ']']), header.starts_with("[["));
+        let options = names.filter_map(name_and_level).map(|(name, level)| {
+            (name, LaterOption { full_name: format!("{section}.{name}"), level, is_in_list })
+        });
+        Some((section, options.collect()))
+    };
+    DECLARATIONS.split("\n\n").filter_map(section).collect()
+});
+
+/// Splits the first cell of an option's declaration, if it has a level.
+pub(crate) fn name_and_level(cell: &str) -> Option<(&str, u32)> {
+    let (name, level) = cell.split_once(" since ")?;
+    Some((name, level.parse().ok()?))
+}
+
+/// Returns an option or value in the setting `name` that a member at `level` could not parse, and
+/// the level that it needs.
+#[must_use]
+pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str, u32)> {
+    let (section, rest) = name.split_once('.')?;
+    let section = aliases::documented("", section);
+    let options = LATER_OPTIONS.get(section)?;
+    let written = assignments(std::str::from_utf8(text).unwrap_or_default());
+    let mut values = written.iter().filter_map(|(key, it)| value_above(level, section, key, it));
+    values.next().or_else(|| {
+        // An entry of a list, such as a connection, may have the same name as an option.
+        let named = options.get(rest).filter(|it| !it.is_in_list);
+        let all = written.iter().filter_map(|(key, _)| options.get(*key)).chain(named);
+        let first = all.filter(|it| it.level > level).min_by_key(|it| it.level)?;
+        Some((first.full_name.as_str(), first.level))
+    })
+}
+
+/// Returns the description and level of a value that is newer than both its option and `level`.
+fn value_above(
+    level: u32,
+    section: &str,
+    option: &str,
+    value: &str,
+) -> Option<(&'static str, u32)> {
+    let since = |needed: u32, what: &'static str, is_new: fn(&str) -> bool| {
+        let value = (needed > level).then(|| DeValue::parse(value))?.ok()?;
+        let items = value.get_ref().as_array().into_iter().flat_map(|it| it.iter());
+        let mut texts = items.chain([&value]).filter_map(|it| it.get_ref().as_str());
+        texts.any(is_new).then_some((what, needed))
+    };
+    match (section, option) {
+        ("target", "check") => since(SERVICES, "target.check with dns or udp", |it| {
+            matches!(it.split_once(':'), Some(("dns" | "udp", _)))
+        }),
+        ("target", "delivery") => since(NAT, "target.delivery with nat", |it| it == "nat"),
+        ("connection", "remote_addresses") => {
+            since(SERVICES, "a DNS name in connection.remote_addresses", |it| {
+                it.parse::<IpAddr>().is_err()
+            })
+        }
+        // Older members take `EU\*` literally. In a certificate subject, a backslash is an escape.
+        ("connection", "remote_id") => {
+            since(STRICT_ACCESS, "a wildcard after a domain in connection.remote_id", |it| {
+                it.contains(r"\*") && !it.contains('=')
+            })
+        }
+        ("connection", "allow") => {
+            since(STRICT_ACCESS, "deny, established or from: in connection.allow", is_ordered_rule)
+        }
+        ("connection", "ike_proposals" | "esp_proposals") => {
+            since(CONTAINMENT, "ke1_mlkem1024 in a connection's proposals", |it| {
+                it.contains("ke1_mlkem1024")
+            })
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether an access rule uses `deny`, `established` or `from:`. A rule of one word is a
+/// network or the name of a service, even if that name is `deny`.
+fn is_ordered_rule(rule: &str) -> bool {
+    let rule = rule.to_ascii_lowercase();
+    let mut words = rule.split_whitespace();
+    let denies = words.next() == Some("deny");
+    words.any(|word| denies || word == "established" || word.starts_with("from:"))
+}
+
+/// Returns the options of a setting with their unparsed values. A full parse would copy the secrets
+/// and take longer on the thread that keeps the lease.
+fn assignments(text: &str) -> Vec<(&str, &str)> {
+    let (mut all, mut start, mut depth) = (Vec::new(), 0, 0_usize);
+    for token in Source::new(text).lex() {
+        match token.kind() {
+            TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => depth += 1,
+            TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket => {
+                depth = depth.saturating_sub(1)
+            }
+            TokenKind::Newline | TokenKind::Comment | TokenKind::Eof if depth == 0 => {
+                let pair = text.get(start..token.span().start()).and_then(|it| it.split_once('='));
+                all.extend(pair.map(|(option, value)| (option.trim(), value.trim())));
+                start = token.span().end();
+            }
+            _ => {}
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_cluster::level::{
+        ACCESS_RULES, HORIZON_KINDS, LARGE_GRANTS, ROUTING, SAFE_OPERATIONS, SHARDS,
+    };
+
+    #[test]
+    fn nat_options_need_their_feature_level() {
+        for (name, text, is_new) in [
+            ("nat.addresses", "addresses = ['192.0.2.9']\n", true),
+            ("connection.a", "name = 'a'\nsource_nat = true\n", true),
+            ("connection.a", "map_local = ['10.0.0.1 -> 10.1.0.1']\n", true),
+            ("target.a", "delivery = \"nat\"\n", true),
+            ("target.nat", "delivery = 'clear'\nname = 'nat'\n", false),
+        ] {
+            let needed = |level| option_above(level, name, text.as_bytes()).map(|it| it.1);
+            assert_eq!((needed(HORIZON_KINDS), needed(NAT)), (is_new.then_some(NAT), None));
+        }
+    }
+
+    #[test]
+    fn deny_established_and_source_ports_in_access_rules_need_their_feature_level() {
+        for (list, is_new) in [
+            (r#""web", "deny 10.0.0.0/8""#, true),
+            ("' DENY web'", true),
+            (r#""192.0.2.7 tcp established""#, true),
+            (r#""192.0.2.7 udp from:53", "web""#, true),
+            (r#""deny", "established", "192.0.2.7 tcp:22,80""#, false),
+        ] {
+            let text = format!("allow = [{list}]\nname = \"deny all\"\n");
+            let needed =
+                |level| option_above(level, "connection.a", text.as_bytes()).map(|it| it.1);
+            let expected = (is_new.then_some(STRICT_ACCESS), None);
+            assert_eq!((needed(SHARDS), needed(STRICT_ACCESS)), expected, "{list}");
+        }
+    }
+
+    #[test]
+    fn dns_and_udp_health_checks_need_the_cluster_feature_level_that_added_named_services() {
+        for (check, is_new) in
+            [("\"dns:53/a\"", true), ("'udp:514'", true), ("\"http:80/udp:\"", false)]
+        {
+            let text = format!("name = \"web1\"\ncheck = {check}\n");
+            let needed = |level| option_above(level, "target.web1", text.as_bytes()).map(|it| it.1);
+            assert_eq!(
+                (needed(LARGE_GRANTS), needed(SERVICES)),
+                (is_new.then_some(SERVICES), None)
+            );
+        }
+    }
+
+    #[test]
+    fn ppks_and_ml_kem_1024_need_their_feature_level() {
+        for text in ["ppk = 'a'", "ppk_required = false", "esp_proposals = ['a-ke1_mlkem1024']"] {
+            let needed =
+                |level| option_above(level, "connection.a", text.as_bytes()).map(|it| it.1);
+            assert_eq!((needed(ROUTING), needed(CONTAINMENT)), (Some(CONTAINMENT), None));
+        }
+    }
+
+    #[test]
+    fn dns_name_in_remote_addresses_needs_its_feature_level() {
+        let needed = |level, list: &str| {
+            let text = format!("name = \"site\"\nremote_addresses = [{list}]\nstart = \"now\"\n");
+            option_above(level, "connection.site", text.as_bytes()).map(|(_, needed)| needed)
+        };
+        assert_eq!(needed(LARGE_GRANTS, r#""203.0.113.9", "2001:db8::9""#), None);
+        assert_eq!(needed(LARGE_GRANTS, r#""203.0.113.9", "vpn.example""#), Some(SERVICES));
+        assert_eq!(needed(SERVICES, r#""vpn.example""#), None);
+    }
+
+    #[test]
+    fn devices_per_user_option_of_an_address_pool_needs_its_cluster_feature_level() {
+        let text = b"name = \"phones\"\ndevices_per_user = 2\n";
+        let needed = Some(("pool.devices_per_user", ACCESS_RULES));
+        assert_eq!(option_above(SAFE_OPERATIONS, "pool.phones", text), needed);
+        assert_eq!(option_above(ACCESS_RULES, "pool.phones", text), None);
+        assert_eq!(
+            option_above(SAFE_OPERATIONS, "pool.phones", b"name = \"reserved = 1\"\n"),
+            None
+        );
+    }
+
+    #[test]
+    fn remote_id_with_a_wildcard_after_a_domain_needs_its_feature_level() {
+        for (id, is_new) in
+            [(r"'EU\*'", true), (r#""EU\\*@a""#, true), (r"'EU\bob'", false), ("'*@a'", false)]
+        {
+            let text = format!("name = 'a'\nremote_id = {id}\n");
+            assert_eq!(
+                option_above(SHARDS, "connection.a", text.as_bytes()).is_some(),
+                is_new,
+                "{id}"
+            );
+            assert_eq!(option_above(STRICT_ACCESS, "connection.a", text.as_bytes()), None);
+        }
+    }
+
+    #[test]
+    fn option_of_a_ca_is_reported_with_the_documented_name_of_its_section() {
+        let needed = option_above(ACCESS_RULES, "authority.a", b"crl_url = 'a'\nname = 'a'\n");
+        assert_eq!(needed, Some(("ca.crl_url", SERVICES)));
+    }
+
+    #[test]
+    fn feature_level_depends_on_options_and_not_on_layout_or_on_text_in_other_values() {
+        for (text, expected) in [
+            ("allow = [\n'web',\n\"\"\"\ndeny\nweb\"\"\"] # rules\n", Some(STRICT_ACCESS)),
+            ("name='ppk'\n  source_nat=true", Some(NAT)),
+            ("name = 'ppk'\npsk = \"\"\"\nppk = ke1_mlkem1024\"\"\"\n", None),
+        ] {
+            let needed = option_above(SHARDS, "connection.ppk", text.as_bytes());
+            assert_eq!(needed.map(|it| it.1), expected, "{text}");
+        }
+    }
+}
