@@ -1,7 +1,6 @@
 //! Implements `holdfast target forget-agent`.
 
 use super::targets::changeable_target;
-use crate::limits;
 use crate::member::Member;
 use holdfast_api::{Failure, FailureKind};
 use holdfast_cluster::Command;
@@ -26,12 +25,7 @@ impl Member {
             return Err(Failure::new(FailureKind::Failed, &message, next_action));
         }
         let command = Command::SetAgent { target, installed: false };
-        let has_room = self.operations.changes.len() < limits::OPERATOR_PENDING_MAX;
-        let Some(Ok(id)) = has_room.then(|| self.cx.replica.propose(now, &command)) else {
-            return Err(Failure::temporary("the cluster cannot accept a change right now"));
-        };
         let text = format!("the cluster no longer expects an agent on target {name}");
-        self.operations.await_change(now, operator, id, text);
-        Ok(())
+        self.operations.propose_for(&mut self.cx, now, operator, &command, text)
     }
 }

@@ -130,6 +130,9 @@ impl Operations {
         if !cx.replica.is_leader() {
             return Err(cx.not_owner());
         }
+        if self.changes.len() >= crate::limits::OPERATOR_PENDING_MAX {
+            return Err(Failure::temporary("the cluster cannot accept a change right now"));
+        }
         match cx.replica.propose(now, command) {
             Ok(id) => {
                 self.await_change(now, operator, id, text);

@@ -1,7 +1,6 @@
 //! Implements `holdfast target list`, `drain` and `undrain`.
 
 use crate::context::Context;
-use crate::limits;
 use crate::member::Member;
 use crate::networks::balancing::BackendStatus;
 use crate::operator::Operations;
@@ -168,12 +167,7 @@ impl Operations {
                 "end other drains, or drain whole targets instead of draining them in each service",
             ));
         }
-        let has_room = self.changes.len() < limits::OPERATOR_PENDING_MAX;
-        let Some(Ok(id)) = has_room.then(|| cx.replica.propose(now, command)) else {
-            return Err(Failure::temporary("the cluster cannot accept a change right now"));
-        };
-        self.await_change(now, operator, id, text);
-        Ok(())
+        self.propose_for(cx, now, operator, command, text)
     }
 }
 

@@ -272,3 +272,19 @@ fn upgraded_cluster_takes_second_addresses_and_preferences_from_the_files() {
         assert_eq!(order, [3, 2, 1].map(MemberId));
     }
 }
+
+#[test]
+fn membership_change_is_refused_while_too_many_changes_are_pending() {
+    let mut world = connected(Setup::default());
+    let owner = owner(&world);
+    let removal = || OperatorRequest::change_members(None, Some(others(owner)[0]));
+    // No time passes, so none of these is committed.
+    for _ in 0..holdfast_member::limits::OPERATOR_PENDING_MAX {
+        world.ask(owner, OperatorRequest::target_set("t1", false));
+    }
+    let reply = ask(&mut world, owner, removal());
+    assert!(matches!(&reply, OperatorReply::Refused(it) if it.is_temporary()), "{reply:?}");
+    world.run_for_ms(100);
+    let reply = ask(&mut world, owner, removal());
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+}
