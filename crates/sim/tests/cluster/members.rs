@@ -288,3 +288,11 @@ fn membership_change_is_refused_while_too_many_changes_are_pending() {
     let reply = ask(&mut world, owner, removal());
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
 }
+
+#[test]
+fn single_member_refuses_a_switchover_without_an_empty_list_of_reasons() {
+    let mut world = connected(Setup { members: 1, ..Setup::default() });
+    let reply = ask(&mut world, MemberId(1), OperatorRequest::handover(None));
+    let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
+    assert_eq!(refused.message, "no other member can take over");
+}
