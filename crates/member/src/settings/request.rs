@@ -413,7 +413,11 @@ impl Keeper {
             None => waiting.done = Some(Done { operation, text: text + &waiting.remark }),
             Some(next_action) => {
                 self.forwarded.waiting.remove(&number);
-                out.refuse(operator, FailureKind::Failed, &text, &next_action);
+                // The answer does not carry the kind, which decides the exit code.
+                let failure = Failure::new(FailureKind::Failed, &text, &next_action);
+                let failure =
+                    if failure.is_temporary() { Failure::temporary(&text) } else { failure };
+                out.reply(operator, OperatorReply::Refused(failure));
             }
         }
     }

@@ -644,3 +644,17 @@ fn large_config_in_the_local_files_of_a_new_cluster_becomes_the_first_revision()
     world.run_until(TIMEOUT_MS, |world| all_use(world, 1)).expect("the first revision");
     assert_eq!(settings(&mut world, MemberId(2)).settings.active().count_prefix("user.u"), 5_000);
 }
+
+#[test]
+fn concurrent_config_change_is_refused_alike_on_the_owner_and_on_a_standby() {
+    let mut world = configured(Setup::default());
+    let (owner, standby) = (owner(&world), others(&world)[0]);
+    // The first change stays in progress, because one verdict is missing.
+    world.stall_parser(standby, true);
+    world.ask(owner, OperatorRequest::ChangeSettings(Box::new(edit("target.t1", Some("2")))));
+    let busy = Failure::temporary("another configuration change is in progress");
+    for member in [owner, standby] {
+        let reply = change(&mut world, member, edit("target.t1", Some("3")));
+        assert_eq!(reply, OperatorReply::Refused(busy.clone()), "member {member}");
+    }
+}
