@@ -251,11 +251,12 @@ impl<'a> MakeWriter<'a> for LineQueue {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line { queue: self, level: Level::INFO, is_record: false }
+        Line { queue: self, level: Level::INFO, is_record: false, has_target: false }
     }
 
     fn make_writer_for(&'a self, line: &Metadata<'_>) -> Line<'a> {
-        Line { queue: self, level: *line.level(), is_record: is_record(line) }
+        let has_target = line.fields().field("target").is_some();
+        Line { queue: self, level: *line.level(), is_record: is_record(line), has_target }
     }
 }
 
@@ -264,12 +265,16 @@ struct Line<'a> {
     queue: &'a LineQueue,
     level: Level,
     is_record: bool,
+    /// Whether the event has a field called `target`.
+    has_target: bool,
 }
 
 impl Write for Line<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        let labelled = (self.queue.shard > 0).then(|| with_shard(text, self.queue.shard));
-        let line = labelled.as_deref().unwrap_or(text);
+        let shortened = self.has_target.then(|| without_target_field(text)).flatten();
+        let line = shortened.as_ref().map_or(text, String::as_bytes);
+        let labelled = (self.queue.shard > 0).then(|| with_shard(line, self.queue.shard));
+        let line = labelled.as_deref().unwrap_or(line);
         if self.is_record {
             self.queue.write_record(line);
         } else {
@@ -281,6 +286,17 @@ impl Write for Line<'_> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Removes an event's field `target` from a JSON log line, which ends with the module's name under
+/// the same key. Hooks and `holdfast events` still get the field, and `target_name` repeats it.
+fn without_target_field(line: &[u8]) -> Option<String> {
+    let line = std::str::from_utf8(line).ok().filter(|it| it.starts_with('{'))?;
+    // This cannot match inside a string, where quotes are escaped.
+    let (before, rest) = line.split_once(r#","target":"#)?;
+    let mut values = serde_json::Deserializer::from_str(rest).into_iter::<String>();
+    values.next()?.ok()?;
+    Some([before, rest.get(values.byte_offset()..)?].concat())
 }
 
 /// Adds the field `shard` to a formatted log line. A span would not reach the other threads.
@@ -379,6 +395,23 @@ mod tests {
         let lines: Vec<String> = lines.try_iter().collect();
         let [line] = lines.as_slice() else { panic!("{lines:?}") };
         assert!(line.contains(r#""target":"holdfast::log""#), "{line}");
+    }
+
+    #[test]
+    fn json_log_line_about_a_target_has_the_key_target_once() {
+        let ((_, opened), (written, lines)) = (channel(), channel());
+        let queue = LineQueue::new(Gate { opened, written }, false, |_| {});
+        let subscriber =
+            tracing_subscriber::fmt().json().flatten_event(true).with_writer(queue.clone());
+        let name = r#"web","target":"1"#;
+        tracing::subscriber::with_default(subscriber.finish(), || {
+            info!(passes = true, target = name, target_name = name, "{name} is up");
+        });
+        queue.wait(Duration::MAX);
+        let line = lines.recv().unwrap();
+        assert_eq!(line.matches(r#""target":"#).count(), 1, "{line}");
+        let fields: serde_json::Value = serde_json::from_str(&line).unwrap();
+        assert_eq!([&fields["target"], &fields["target_name"]], ["holdfast::log", name]);
     }
 
     #[test]

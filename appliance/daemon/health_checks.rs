@@ -289,7 +289,7 @@ impl Subscriber {
             Some(service) => format!("the health check of service {service}"),
             None => "its health check".to_owned(),
         };
-        // JSON log lines also use the key `target` for the module, so `target_name` repeats it.
+        // JSON log lines use the key `target` for the module, so `target_name` repeats it.
         match verdict {
             Ok(()) => log::info!(
                 event = "check",

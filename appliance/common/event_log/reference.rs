@@ -334,7 +334,7 @@ missed, and when the floating addresses change. Its fields are `role`, `member`,
 
 In the tables, `member`, `leader`, `previous`, `from` and `to` are member IDs. `target` and `target_name` are the
 configured name of a target, and `target_id` is a hash of that name. In JSON log lines, read `target_name`, because
-the key `target` also holds the name of the module that wrote the line.
+the key `target` there holds the name of the module that wrote the line.
 ";
 
 /// The log levels and fields with which the code emits one event.
