@@ -86,6 +86,7 @@ impl Member {
             }
         }
         if !gone.is_empty() {
+            self.tables.begin_lingering(now, &gone, self.cx.replica.state());
             self.tables.remove(&gone, self.cx.replica.state(), self.cx.config.spi_mask());
             if ours {
                 self.sas.remove_once_published(gone);
@@ -151,6 +152,10 @@ impl Member {
                 cx.out.event(MemberEvent::RecordHeld { record, hold });
             }
             Effect::ChildInstalled(spi) => {
+                // Keys that a revoked member knows must end with their records.
+                let may_linger = ours && cx.replica.state().exposed_ike_sas() == 0;
+                let old = may_linger.then(|| Sas::predecessor(cx, &self.ike, spi)).flatten();
+                tables.note_predecessor(spi, old);
                 sas.on_child_installed(cx, tables, networks, now, ours, spi);
                 self.speaker.on_sa_changed(&tables.routing, now, spi);
                 let state = cx.replica.state();

@@ -431,7 +431,13 @@ impl Member {
             self.advance_sa_changes(now);
             self.advance_disconnects(now);
             if self.may_begin_exchange(now) {
-                self.sas.count_sessions(&mut self.cx, &mut self.ike, now, self.settings.used());
+                self.sas.count_sessions(
+                    &mut self.cx,
+                    &mut self.ike,
+                    &self.tables,
+                    now,
+                    self.settings.used(),
+                );
             }
             self.run_ike();
             self.exchanges.log_peer_reports(&mut self.ike, &mut self.cx.out, now);
@@ -499,11 +505,12 @@ impl Member {
             return;
         }
         let Self { cx, ike, tables, networks, succession, targets, .. } = self;
+        self.sas.remove_once_published(tables.end_lingering(now, cx.replica.state()));
         let tables = tables.publish(cx, networks, succession, targets, now, ike.unix_s(now));
         let Some(tables) = tables else { return };
         self.cx.out.push(Output::PublishTables(tables));
         self.tables.take_events().into_iter().for_each(|event| self.cx.out.event(event));
-        self.sas.remove_from_workers(&mut self.cx, now);
+        self.sas.remove_from_workers(&mut self.cx, &self.tables, now);
     }
 
     fn leader_deadline(&self) -> Option<Nanos> {

@@ -388,12 +388,19 @@ impl Sas {
     }
 
     /// Removes from the workers the SAs that their forwarding tables no longer refer to.
-    pub(crate) fn remove_from_workers(&mut self, cx: &mut Context, now: Nanos) {
+    pub(crate) fn remove_from_workers(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        now: Nanos,
+    ) {
         self.sessions.query(cx, now, self.removals.iter().copied());
         let mask = cx.config.spi_mask();
         for spi in std::mem::take(&mut self.removals) {
             cx.out.command(spi.outbound_worker(mask), WorkerCommand::RemoveOutbound(spi));
-            cx.out.command(spi.worker(mask), WorkerCommand::RemoveInbound(spi));
+            if !tables.is_lingering(spi) {
+                cx.out.command(spi.worker(mask), WorkerCommand::RemoveInbound(spi));
+            }
         }
     }
 }

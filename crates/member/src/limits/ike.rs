@@ -48,6 +48,13 @@ pub const DELETED_SPIS_MAX: usize = 4_096;
 /// The time after the deletion of a Child SA during which its last packets may still arrive.
 pub const LATE_PACKETS_MS: u64 = 2_000;
 
+/// The time for which a rekeyed Child SA still receives after its deletion. It covers reordering in
+/// the network and a worker that has to wait for its CPU.
+pub const LINGER_MS: u64 = 250;
+
+/// The maximum number of deleted Child SAs that still receive. They take room in the workers' tables.
+pub const LINGERING_SAS_MAX: usize = 1_024;
+
 /// The minimum interval between unknown-SPI notifications to one peer. The packets that trigger
 /// them are unauthenticated.
 pub const UNKNOWN_SPI_PAUSE_MS: u64 = 10_000;

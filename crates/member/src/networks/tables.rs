@@ -3,6 +3,7 @@
 mod access_review;
 mod connections;
 mod host;
+mod lingering;
 mod on_link;
 
 pub(crate) use connections::ConnectionTables;
@@ -29,6 +30,7 @@ use holdfast_datapath::{
 use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
 use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
+use lingering::Lingering;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -68,6 +70,7 @@ pub(crate) struct TablesKeeper {
     /// Child SAs created by a peer's rekey. Traffic stays on the old SA until the peer is known to
     /// have the new SA. The list is short, because the peer's next message clears an entry.
     held_back: Vec<HeldBack>,
+    lingering: Lingering,
     /// The traffic selectors of each Child SA, for finding its security policies when it is
     /// removed.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
@@ -151,6 +154,7 @@ impl TablesKeeper {
             spi_mask: config.spi_mask(),
             newest: 0,
             held_back: Vec::new(),
+            lingering: Lingering::default(),
             selectors: BTreeMap::new(),
             peers: SpiMap::default(),
             wide: BTreeSet::new(),
@@ -178,6 +182,7 @@ impl TablesKeeper {
             self.begin_reordering(state);
         }
         let affects_routes = self.routing.follow(config, state.bgp().received());
+        self.lingering.end_all();
         self.follow_rules(state, affects_routes);
         self.nat.follow(config, state);
         self.balancer.follow(config);
@@ -423,13 +428,20 @@ impl TablesKeeper {
             }
         }
         self.use_held_back(|held| gone.contains(&held.replaces));
-        gone.iter().for_each(|spi| self.forget(*spi));
+        for spi in gone {
+            if self.is_lingering(*spi) {
+                self.remove_policy(*spi);
+            } else {
+                self.forget(*spi);
+            }
+        }
         self.dirty = true;
     }
 
     fn forget(&mut self, spi: Spi) {
         self.remove_policy(spi);
         self.spread.remove(&spi);
+        self.lingering.forget(spi);
         self.wide.remove(&spi);
         self.proxied.set(spi, Vec::new());
         self.peers.set(spi, None);
@@ -555,8 +567,9 @@ impl TablesKeeper {
         let times = if self.access.has_unpublished_rules() { 0 } else { times };
         let pause_ms = limits::PUBLISH_PAUSE_MS.saturating_mul(times);
         let pause = |published: Nanos| published.plus_ms(pause_ms);
-        let changed = (self.dirty || self.nat.is_changed())
-            .then(|| self.published.map_or(Nanos::ZERO, pause));
+        let changed = (self.dirty || self.nat.is_changed()).then_some(Nanos::ZERO);
+        let earliest = self.published.map_or(Nanos::ZERO, pause);
+        let changed = changed.or(self.lingering.due()).map(|due| due.max(earliest));
         let ends = self.balancer.timers();
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }

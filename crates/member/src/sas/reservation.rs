@@ -32,6 +32,15 @@ const SMALL_RESERVE_PACKETS: u32 = 8;
 const LAST_PACKETS: u32 = 4_096;
 
 impl Sas {
+    /// Returns the Child SA that the newly recorded SA `spi` replaces, whichever side has rekeyed.
+    pub(crate) fn predecessor(cx: &Context, engine: &Ike, spi: Spi) -> Option<Spi> {
+        let state = cx.replica.state();
+        let new = state.child(spi)?;
+        let old =
+            new.replaces.or_else(|| locally_rekeyed_child(cx, engine, new.ike, &new.parameters));
+        old.filter(|old| state.child(*old).is_some())
+    }
+
     /// Raises the exact horizons of the Child SAs that `changes` replace. Otherwise the last packets
     /// on such an SA would still wait for their commit when the SA is deleted.
     pub(crate) fn raise_replaced(

@@ -8,6 +8,7 @@
 
 use crate::context::Context;
 use crate::limits;
+use crate::networks::tables::TablesKeeper;
 use crate::routing::rules::site_of;
 use crate::sas::Sas;
 use holdfast_cluster::limits::{SESSION_IDENTITY_BYTES_MAX, SESSION_NETWORKS_MAX};
@@ -164,7 +165,7 @@ impl SessionCounter {
     ) {
         let mut by_worker: BTreeMap<u32, Vec<(SaInfo, u64)>> = BTreeMap::new();
         for spi in children {
-            if let Some(id) = session_of(cx, spi).or_else(|| self.closing.remove(&spi)) {
+            if let Some(id) = session_of(cx, spi).or_else(|| self.closing.get(&spi).copied()) {
                 for worker in spi.workers(cx.config.spi_mask()) {
                     by_worker.entry(worker).or_default().push((SaInfo::of(spi), id));
                 }
@@ -269,6 +270,7 @@ impl Sas {
         &mut self,
         cx: &mut Context,
         ike: &mut Ike,
+        tables: &TablesKeeper,
         now: Nanos,
         revision: u64,
     ) {
@@ -285,7 +287,7 @@ impl Sas {
         // A stalled worker must not hold back the end records.
         counter.queries.clear();
         if self.removals.is_empty() {
-            for spi in counter.deleted.drain(..) {
+            for spi in counter.deleted.extract_if(.., |spi| !tables.is_lingering(*spi)) {
                 counter.read.remove(&spi);
                 counter.closing.remove(&spi);
             }

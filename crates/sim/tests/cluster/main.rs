@@ -34,6 +34,7 @@ mod horizons;
 mod initiating;
 mod invariants;
 mod ipv6;
+mod late_packets;
 mod latency;
 mod line_rate;
 mod listing;

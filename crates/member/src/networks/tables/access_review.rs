@@ -80,6 +80,7 @@ impl TablesKeeper {
         if change == Change::Nothing {
             return false;
         }
+        self.lingering.end_predecessor_of(spi);
         let selectors = self.access.shared_selectors(child);
         if change == Change::Mapping {
             self.note_peer(child, &selectors, state);
