@@ -69,7 +69,10 @@ fn only_connection(settings: &SettingMap) -> Result<String, Fault> {
     });
     match &names.collect::<Vec<_>>()[..] {
         [only] => Ok(only.clone()),
-        [] => Err(Fault::usage("no connection has auth = \"eap\"", "add one; see docs/clients.md")),
+        [] => Err(Fault::usage(
+            "no connection has auth = \"eap\"",
+            "add one; see docs/remote-access.md",
+        )),
         several => Err(Fault::usage(
             escape(&format!("several connections have auth = \"eap\": {}", several.join(", "))),
             "choose one with --connection",

@@ -1,5 +1,10 @@
 //! Selection of a pool address for a login. Selection may start liveness probes, but does not lease
 //! addresses or close SAs.
+//!
+//! An address that RADIUS assigns has no substitute. Otherwise the order is: the identity's fixed
+//! address, the device's present address, the requested address, the address of a silent device of
+//! the same identity, the address derived from the identity's hash, the next free address, and the
+//! address of any silent client.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
