@@ -29,7 +29,7 @@ pub(crate) enum Fate {
     Ends,
 }
 
-// docs/authentication.md, "Which connection a peer gets" and "Withdrawing access".
+// docs/access.md, "Which connection a peer gets" and "Withdrawing access".
 impl<'a> Model<'a> {
     /// Returns the connection that a peer gets at its login.
     pub(crate) fn login(self, peer: &Peer) -> Option<&'a Connection> {
@@ -229,7 +229,7 @@ fn matches(wanted: &str, name: &str) -> bool {
     }
 }
 
-// docs/peers.md, "Overlapping subnets", docs/access.md and docs/services.md.
+// docs/access.md, "Overlapping subnets" and "Access rules", and docs/services.md.
 impl<'a> Model<'a> {
     /// Returns where a new flow from a tunnel may arrive. `None` stands for a drop.
     pub(crate) fn inbound(
