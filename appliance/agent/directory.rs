@@ -140,7 +140,7 @@ fn add_new<T: Clone + PartialEq>(known: &mut Vec<T>, listed: &[T], most: usize) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::agent_protocol::members::ListedMember;
+    use crate::common::agent_protocol::ListedMember;
 
     fn endpoint(id: u64) -> Endpoint {
         (id, ([10, 0, 0, id as u8], 7001).into())

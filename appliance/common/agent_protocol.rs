@@ -23,11 +23,12 @@
 //!   controller's time.
 //! * A target's key for an epoch is sent only to that target.
 
+#[rustfmt::skip]
+mod generated;
 pub(crate) mod members;
-pub mod message;
+pub(crate) mod message;
 
-pub use members::MemberList;
-pub(crate) use message::{
-    FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, Report, StaleNotice, ToTarget,
-    VERSION_MAJOR,
-};
+pub(crate) use generated::from_target::Body as FromTargetBody;
+pub use generated::{FromTarget, MemberList};
+pub(crate) use generated::{Hello, ListedMember, Report, StaleNotice, ToTarget};
+pub(crate) use message::{MESSAGE_BYTES_MAX, VERSION_MAJOR};

@@ -3,9 +3,9 @@
 
 mod paths;
 
-use crate::common::agent_protocol::MemberList;
-use crate::common::agent_protocol::message::{
-    FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, ToTarget, VERSION_MAJOR, notice_message,
+use crate::common::agent_protocol::message::notice_message;
+use crate::common::agent_protocol::{
+    FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, MemberList, ToTarget, VERSION_MAJOR,
 };
 use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};

@@ -1,41 +1,12 @@
 //! The list of members that every member sends to the agents.
 
+use super::{ListedMember, MemberList};
 use holdfast_cluster::{MemberRecord, State};
-use prost::Message;
 use std::net::{IpAddr, SocketAddr};
 
 /// The numbers of the latest revoked members and retired CAs that fit into a list.
 pub(crate) const REVOKED_MAX: usize = 64;
 pub(crate) const RETIRED_CAS_MAX: usize = 8;
-
-/// The addresses at which the members listen for agents, according to one member's log.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct MemberList {
-    /// The epoch of the latest owner that the sender knows.
-    #[prost(uint64, tag = "1")]
-    pub(crate) epoch: u64,
-    /// The index of the last log entry that the sender has applied.
-    #[prost(uint64, tag = "2")]
-    pub(crate) applied: u64,
-    #[prost(message, repeated, tag = "3")]
-    pub(crate) members: Vec<ListedMember>,
-    /// The IDs of the revoked members that have left the cluster.
-    #[prost(uint64, repeated, tag = "4")]
-    pub(crate) revoked: Vec<u64>,
-    /// The digests of the public keys of the retired CAs.
-    #[prost(bytes = "vec", repeated, tag = "5")]
-    pub(crate) retired_cas: Vec<Vec<u8>>,
-}
-
-/// One member of a [`MemberList`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct ListedMember {
-    #[prost(uint64, tag = "1")]
-    pub(crate) id: u64,
-    /// The `IP:PORT` on each of the member's links.
-    #[prost(string, repeated, tag = "2")]
-    pub(crate) addresses: Vec<String>,
-}
 
 impl MemberList {
     /// Lists the members that `state` records as listening for agents.

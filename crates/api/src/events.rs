@@ -1,61 +1,6 @@
-//! Messages that read a cluster member's event log and change its log level.
+//! A cursor that reads a cluster member's event log page by page.
 
-use prost::Message;
-use serde::Serialize;
-
-/// A request for a page of the daemon's event log ([`Events`]).
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct EventsRequest {
-    /// Selects only events with a number above this value; 0 for all stored events.
-    #[prost(uint64, tag = "1")]
-    pub after: u64,
-    /// Selects only event log entries at or after this time, in Unix milliseconds.
-    #[prost(uint64, tag = "2")]
-    pub since_unix_ms: u64,
-}
-
-/// A page of the event log, oldest first. To follow the log, request the events after the last one
-/// on the page.
-#[derive(Clone, PartialEq, Eq, Message, Serialize)]
-pub struct Events {
-    /// The time at which the daemon started, in Unix milliseconds. Event numbers start over when
-    /// the daemon restarts.
-    #[prost(uint64, tag = "1")]
-    pub started_unix_ms: u64,
-    /// The event log entries on this page, oldest first.
-    #[prost(message, repeated, tag = "2")]
-    pub events: Vec<Event>,
-    /// Whether more event log entries follow this page.
-    #[prost(bool, tag = "3")]
-    pub more: bool,
-}
-
-/// An entry in the event log.
-#[derive(Clone, PartialEq, Eq, Message, Serialize)]
-pub struct Event {
-    /// The event's sequence number, counted from 1 since the daemon started.
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    /// The time of the logged event, in Unix milliseconds.
-    #[prost(uint64, tag = "2")]
-    pub unix_ms: u64,
-    /// The severity of the logged event: `error`, `warn` or `info`.
-    #[prost(string, tag = "3")]
-    pub level: String,
-    /// The name of the type of a logged event. These names are stable across releases.
-    #[prost(string, tag = "4")]
-    pub event: String,
-    /// A one-line description of the logged event.
-    #[prost(string, tag = "5")]
-    pub message: String,
-    /// The ownership epoch, which increases with every change of the active node, at the time of
-    /// the event; 0 if it was unknown.
-    #[prost(uint64, tag = "6")]
-    pub epoch: u64,
-    /// The logged event's structured fields, by name.
-    #[prost(btree_map = "string, string", tag = "7")]
-    pub fields: std::collections::BTreeMap<String, String>,
-}
+use crate::{Events, EventsRequest};
 
 /// A reader's position in the event log of one cluster member. It yields each event once, even
 /// across daemon restarts.
@@ -94,21 +39,10 @@ impl EventCursor {
     }
 }
 
-/// A command to change the log level temporarily. The response is [`Done`](crate::Done).
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct SetLogLevel {
-    /// A log level or a list of filters, in the syntax of the `level` option in `[log]`.
-    #[prost(string, tag = "1")]
-    pub filter: String,
-    /// The duration of the temporary log level in seconds, after which the configured level applies
-    /// again.
-    #[prost(uint32, tag = "2")]
-    pub seconds: u32,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Event;
 
     fn page(started_unix_ms: u64, numbers: std::ops::Range<u64>) -> Events {
         let events = numbers.map(|number| Event { number, ..Event::default() }).collect();

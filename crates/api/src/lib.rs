@@ -1,7 +1,8 @@
 //! The management API between the `holdfast` CLI and a cluster member.
 //!
 //! This crate contains the protobuf messages, their framing on a Unix socket, and a blocking
-//! client. Protobuf (prost) lets an older CLI understand a newer member.
+//! client. Protobuf (prost) lets an older CLI understand a newer member. The message types are
+//! generated from `proto/api.proto`.
 //!
 //! The crate does not depend on a member's internals: every type consists of numbers, names and
 //! text. Secret keys appear only in the cluster-wide configuration, and are sent only when a
@@ -43,46 +44,20 @@
 //! ```
 #![forbid(unsafe_code)]
 
-mod balancing;
-mod capture;
 mod client;
-mod cluster;
-mod crls;
-mod dials;
 mod events;
-mod explain;
-mod flows;
 mod frame;
+#[rustfmt::skip]
+mod generated;
 mod messages;
 mod names;
-mod refusals;
-mod revocation;
-mod routing;
-mod sas;
-mod services;
-mod settings;
 mod status;
-mod store;
-mod targets;
 
-pub use balancing::*;
-pub use capture::*;
 pub use client::*;
-pub use cluster::*;
-pub use crls::*;
-pub use dials::*;
 pub use events::*;
-pub use explain::*;
-pub use flows::*;
 pub use frame::*;
+pub use generated::request::Kind as RequestKind;
+pub use generated::response::Kind as ResponseKind;
+pub use generated::*;
 pub use messages::*;
 pub use names::Named;
-pub use refusals::*;
-pub use revocation::*;
-pub use routing::*;
-pub use sas::*;
-pub use services::*;
-pub use settings::*;
-pub use status::*;
-pub use store::*;
-pub use targets::*;

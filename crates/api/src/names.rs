@@ -1,11 +1,86 @@
 //! Names of enum values, for display and for JSON.
 
+use crate::{FailureKind, Health, RecordKind, RecordReadiness, Role, SaChange, SettingChangeKind};
 use serde::Serializer;
 
 /// An enumerated value with a stable `snake_case` name.
 pub trait Named: TryFrom<i32> + Copy {
     /// Returns the name of the enum value, as it appears in JSON output.
     fn name(self) -> &'static str;
+}
+
+impl Named for Role {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Standby => "standby",
+            Self::Owner => "owner",
+            Self::Candidate => "candidate",
+            Self::Unreachable => "unreachable",
+            Self::Quarantined => "quarantined",
+            Self::Witness => "witness",
+        }
+    }
+}
+
+impl Named for FailureKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::Usage => "usage",
+            Self::Degraded => "degraded",
+            Self::NotOwner => "not_owner",
+        }
+    }
+}
+
+impl Named for SaChange {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Rekey => "rekey",
+            Self::Close => "close",
+        }
+    }
+}
+
+impl Named for SettingChangeKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Changed => "changed",
+            Self::Added => "added",
+            Self::Removed => "removed",
+        }
+    }
+}
+
+impl Named for Health {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+impl Named for RecordKind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::IkeSa => "ike_sa",
+            Self::ChildSa => "child_sa",
+            Self::Relation => "relation",
+        }
+    }
+}
+
+impl Named for RecordReadiness {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Inherited => "inherited",
+            Self::Pending => "pending",
+            Self::Failed => "failed",
+        }
+    }
 }
 
 /// Serialises the number of an enumerated value as its name; "unknown" when a newer member sent

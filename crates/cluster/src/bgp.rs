@@ -5,14 +5,13 @@
 //! that members of different releases agree on them. No change visits a route that it does not
 //! name, so the end of a session with a full table is as quick as any other entry.
 
-pub(crate) mod codec;
+mod codec;
 #[cfg(test)]
 mod tests;
 
 use crate::digest::{Digest, Mixer};
 use crate::record_map::RecordMap;
-use crate::{Effect, Refusal, State, limits};
-pub use codec::{BgpPath, BgpRecord};
+use crate::{BgpPath, BgpRecord, Effect, Refusal, State, limits};
 use ipnet::IpNet;
 use prost::Message;
 use std::mem::take;

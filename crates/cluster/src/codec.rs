@@ -2,7 +2,6 @@
 
 mod parameters;
 
-use crate::bgp::codec::ChangeBgp;
 use crate::bgp::{Bgp, BgpChange};
 use crate::command::{Command, Direction, GrantItem, StateChange};
 use crate::crls::{CrlCommand, Crls};
@@ -263,7 +262,7 @@ fn body_to_wire(command: &Command) -> wire::Body {
             owner: Some(owner_to_wire(*owner)),
             step: Some(command.to_wire()),
         }),
-        Command::Bgp { owner, changes } => wire::Body::Bgp(ChangeBgp {
+        Command::Bgp { owner, changes } => wire::Body::Bgp(wire::ChangeBgp {
             owner: Some(owner_to_wire(*owner)),
             changes: changes.iter().map(BgpChange::to_wire).collect(),
         }),
@@ -357,7 +356,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
         wire::Body::SetNatPorts(wire::SetNatPorts { owner, unix_s, holdings }) => {
             Command::SetNatPorts { owner: required_owner(owner)?, unix_s, holdings }
         }
-        wire::Body::Bgp(ChangeBgp { owner, changes }) => Command::Bgp {
+        wire::Body::Bgp(wire::ChangeBgp { owner, changes }) => Command::Bgp {
             owner: required_owner(owner)?,
             changes: changes.into_iter().map(BgpChange::from_wire).collect::<Result<_, _>>()?,
         },
@@ -634,14 +633,14 @@ fn settled_from_wire(settled: wire::Settled) -> Result<Settled, CodecError> {
     Ok(Settled { outbound_next: settled.outbound_next, edge: edge_from_wire(&edge)? })
 }
 
-fn edge_to_wire(edge: &ReplaySnapshot) -> wire::ReplaySnapshot {
+fn edge_to_wire(edge: &ReplaySnapshot) -> wire::ReplayEdge {
     let right_edge = edge.right_edge;
     let run =
         |(first, last): &(u64, u64)| [right_edge.wrapping_sub(*first), last.wrapping_sub(*first)];
-    wire::ReplaySnapshot { right_edge, unseen: edge.unseen.iter().flat_map(run).collect() }
+    wire::ReplayEdge { right_edge, unseen: edge.unseen.iter().flat_map(run).collect() }
 }
 
-fn edge_from_wire(edge: &wire::ReplaySnapshot) -> Result<ReplaySnapshot, CodecError> {
+fn edge_from_wire(edge: &wire::ReplayEdge) -> Result<ReplaySnapshot, CodecError> {
     let invalid = CodecError::Invalid("the replay window");
     let (pairs, rest) = edge.unseen.as_chunks::<2>();
     let run = |[left, more]: &[u64; 2]| {

@@ -19,10 +19,10 @@ mod keys;
 
 pub(crate) use fields::{decrypt_settings, decrypt_snapshot, encrypt_snapshot};
 pub(crate) use keys::OVERHEAD;
-pub use keys::{Keyring, LogKeys, RecipientKey};
+pub use keys::{Keyring, RecipientKey};
 
 use crate::records::{ChildRecord, IkeRecord};
-use crate::{CodecError, Command, Effect, SettingsCommand, State, codec, limits};
+use crate::{CodecError, Command, Effect, LogKeys, SettingsCommand, State, codec, limits};
 use holdfast_crypto::SecretBytes;
 use prost::Message;
 use std::sync::Arc;

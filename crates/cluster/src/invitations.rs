@@ -9,7 +9,7 @@
 //! The log orders the claims, so an invitation is claimed once, also across a failover. It stores
 //! only the digest of an invitation's secret.
 
-pub(crate) mod wire;
+mod wire;
 
 use crate::{MemberId, limits};
 use std::collections::BTreeMap;

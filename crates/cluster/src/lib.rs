@@ -64,6 +64,8 @@ mod crls;
 mod digest;
 mod effect;
 mod encryption;
+#[rustfmt::skip]
+mod generated;
 mod identity;
 mod invitations;
 pub mod level;
@@ -84,13 +86,19 @@ mod tests;
 mod unknown_fields;
 mod wire;
 
-pub use bgp::{Bgp, BgpChange, BgpPath, BgpRecord, BgpRoute, BgpSession, BgpStep};
+pub use bgp::{Bgp, BgpChange, BgpRoute, BgpSession, BgpStep};
 pub use codec::CodecError;
 pub use command::{Command, Direction, GrantItem, StateChange};
 pub use configuration::Configuration;
 pub use crls::{CrlCommand, CrlOrigin, Crls, DELTA_CRL_PREFIX, StoredCrl};
 pub use effect::{Effect, Refusal};
-pub use encryption::{Keyring, LogKeys, RecipientKey};
+pub use encryption::{Keyring, RecipientKey};
+pub use generated::change_revocations::Command as RevocationCommand;
+pub use generated::session_change::Step as SessionStep;
+pub use generated::{
+    BgpPath, BgpRecord, CaHistory, LogKeys, NatHolding, PortRange, Rekeyed, Revocations, Revoked,
+    SessionChange, SessionPeer, SessionTraffic, SessionUsage,
+};
 pub use identity::{Epoch, IkeSpi, Incarnation, MemberId, Owner, TargetId};
 pub use invitations::{
     Claim, Invitation, InvitationCommand, InvitationError, InvitationStep, Invitations, InvitedRole,
@@ -99,14 +107,10 @@ pub use membership::{MemberChange, MemberCommand, MemberRecord, Membership, Proc
 #[cfg(any(test, feature = "testing"))]
 pub use mutation::set_mutation;
 pub use mutation::{Mutation, mutated, small};
-pub use nat::{BlockSet, NatHolding, NatPorts, PortRange};
+pub use nat::{BlockSet, NatPorts};
 pub use numbers::HorizonKind;
 pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership};
-pub use revocations::{CaHistory, Rekeyed, RevocationCommand, Revocations, Revoked};
-pub use sessions::{
-    Session, SessionChange, SessionLog, SessionPeer, SessionPosition, SessionStep, SessionTraffic,
-    SessionUsage, Sessions,
-};
+pub use sessions::{Session, SessionLog, SessionPosition, Sessions};
 pub use settings::{ChangeMetadata, Setting, SettingEdit, SettingMap, Settings, SettingsCommand};
 pub use settlement::{SettleItem, Settlement};
 pub use state::{Frozen, State};

@@ -10,7 +10,7 @@
 
 use crate::digest::{Digest, Mixer};
 use crate::record_map::RecordMap;
-use crate::{CodecError, Effect, Mutation, Refusal, State, limits, mutated};
+use crate::{CodecError, Effect, Mutation, NatHolding, PortRange, Refusal, State, limits, mutated};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,23 +20,6 @@ use std::sync::Arc;
 
 /// The number of port blocks of one address.
 const BLOCKS: u32 = (1 << 16) / limits::NAT_BLOCK_PORTS as u32;
-
-/// Consecutive port blocks of one NAT address. A block covers TCP ports, UDP ports and ICMP IDs.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct PortRange {
-    /// The IPv4 address, as a number.
-    #[prost(fixed32, tag = "1")]
-    pub address: u32,
-    /// The number of the first block, which is its first port divided by the size of a block.
-    #[prost(uint32, tag = "2")]
-    pub first_block: u32,
-    /// The number of blocks.
-    #[prost(uint32, tag = "3")]
-    pub blocks: u32,
-    /// Whether the ports are out of use, and only kept from other peers until late replies end.
-    #[prost(bool, tag = "4")]
-    pub is_retired: bool,
-}
 
 impl PortRange {
     /// Returns the numbers of the blocks in the range.
@@ -52,20 +35,6 @@ impl fmt::Display for PortRange {
         let (first, last) = (port(self.first_block), port(self.numbers().end).saturating_sub(1));
         write!(f, "{}:{first}-{last}", Ipv4Addr::from(self.address))
     }
-}
-
-/// All NAT ports of one holder.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct NatHolding {
-    /// The peer that has the ports; see [`crate::SessionUsage::holder`].
-    #[prost(fixed64, tag = "1")]
-    pub holder: u64,
-    /// The user against whose share the ports count; see [`crate::Session::user`].
-    #[prost(fixed64, tag = "2")]
-    pub user: u64,
-    /// The ports, in the order in which they were granted.
-    #[prost(message, repeated, tag = "3")]
-    pub ranges: Vec<PortRange>,
 }
 
 impl NatHolding {

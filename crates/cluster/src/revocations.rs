@@ -9,38 +9,11 @@
 //! afterwards, so the member knows neither that entry nor a later one.
 
 use crate::effect::{Effect, Refusal};
-use crate::{IkeSpi, MemberId, SessionStep, State, StateChange, TargetId, limits};
-use prost::{Message, Oneof};
+use crate::wire::{CaHistory, Revocations, Revoked};
+use crate::{
+    IkeSpi, MemberId, RevocationCommand, SessionStep, State, StateChange, TargetId, limits,
+};
 use std::collections::BTreeMap;
-
-/// An operator's revocation of a member or a target.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct Revoked {
-    /// The ID of the member or the target.
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    /// The name of the target, or `None` for a member.
-    #[prost(string, optional, tag = "2")]
-    pub target: Option<String>,
-    /// The time of the revocation. A target's certificates that were issued until then are barred.
-    #[prost(uint64, tag = "3")]
-    pub unix_ms: u64,
-    /// The digests of the public keys that the target was seen to use. They are barred whatever
-    /// the clock of their issuer said.
-    #[prost(bytes = "vec", repeated, tag = "4")]
-    pub keys: Vec<Vec<u8>>,
-}
-
-/// The CAs in an owner's files, oldest first.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct CaHistory {
-    /// The digests of the CAs' public keys.
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    pub pins: Vec<Vec<u8>>,
-    /// The number of CAs at the start of the list that are no longer trusted.
-    #[prost(uint32, tag = "2")]
-    pub retired: u32,
-}
 
 impl CaHistory {
     /// Adds the CAs that are new in `files`, and retires those that are older than every CA that
@@ -55,61 +28,6 @@ impl CaHistory {
         let oldest = self.pins.iter().position(|pin| trusted.contains(pin));
         self.retired = self.retired.max(oldest.unwrap_or(0) as u32);
     }
-}
-
-/// The exposed IKE SAs that have been rekeyed with all their Child SAs, or closed.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct Rekeyed {
-    /// The [`Revocations::renewal`] for which the SAs were rekeyed.
-    #[prost(uint64, tag = "1")]
-    pub renewal: u64,
-    /// The present local SPIs of the IKE SAs.
-    #[prost(fixed64, repeated, tag = "2")]
-    pub ike_sas: Vec<u64>,
-}
-
-/// A Raft log command that changes the revocations.
-#[derive(Clone, PartialEq, Eq, Oneof)]
-pub enum RevocationCommand {
-    /// Revokes a member or a target.
-    #[prost(message, tag = "1")]
-    Revoke(Revoked),
-    /// Records the CAs in the owner's files.
-    #[prost(message, tag = "2")]
-    Cas(CaHistory),
-    /// Ends the exposure of IKE SAs.
-    #[prost(message, tag = "3")]
-    Rekeyed(Rekeyed),
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct ChangeRevocations {
-    #[prost(oneof = "RevocationCommand", tags = "1, 2, 3")]
-    pub(crate) command: Option<RevocationCommand>,
-}
-
-/// Everything that the cluster has revoked, and the progress of the recovery.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct Revocations {
-    /// The index of the last entry that revoked something or changed the CAs.
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-    #[prost(message, repeated, tag = "2")]
-    revoked: Vec<Revoked>,
-    #[prost(message, optional, tag = "3")]
-    cas: Option<CaHistory>,
-    /// Whether a revoked member knows the present [`State::mark_secret`].
-    #[prost(bool, tag = "4")]
-    pub is_secret_exposed: bool,
-    /// The index of the entry that last replaced an exposed secret.
-    #[prost(uint64, tag = "5")]
-    pub renewal: u64,
-    /// Descriptions of the first sessions that have ended since then without being rekeyed.
-    #[prost(string, repeated, tag = "6")]
-    pub closed: Vec<String>,
-    /// The number of all such sessions.
-    #[prost(uint64, tag = "7")]
-    pub closed_total: u64,
 }
 
 impl Revocations {

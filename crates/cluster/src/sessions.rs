@@ -13,48 +13,17 @@
 
 use crate::digest::{Digest, Mixer, sha256_words};
 use crate::record_map::RecordMap;
-use crate::{CodecError, IkeSpi, NatHolding, NatPorts, PortRange, limits, wire};
-use prost::{Message, Oneof};
+use crate::{
+    CodecError, IkeSpi, NatHolding, NatPorts, SessionChange, SessionPeer, SessionStep,
+    SessionTraffic, SessionUsage, limits, wire,
+};
+use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The reason for the end of a VPN session whose IKE SA record was deleted without an IKE exchange,
 /// for example by a forced quorum.
 const STATE_LOST: &str = "state_lost";
-
-/// The identity and the addresses of the peer of a VPN session, as text for the operator.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct SessionPeer {
-    /// The peer's authenticated IKE identity or EAP user name.
-    #[prost(string, tag = "1")]
-    pub identity: String,
-    /// The name of the configured IKE connection that the peer uses.
-    #[prost(string, tag = "2")]
-    pub connection: String,
-    /// The address and UDP port from which the peer's IKE messages arrive.
-    #[prost(string, tag = "3")]
-    pub outer: String,
-    /// The peer's addresses and networks inside the tunnel, as the backend servers see them.
-    #[prost(string, repeated, tag = "4")]
-    pub inner: Vec<String>,
-    /// Whether the identity or the list of inner addresses was shortened to fit a size limit.
-    #[prost(bool, tag = "5")]
-    pub is_truncated: bool,
-    /// Whether the identity is only the name that the peer gave to a RADIUS server outside an EAP
-    /// tunnel, which any user could have given.
-    #[prost(bool, tag = "6")]
-    pub is_unproven: bool,
-    /// The ID of the `site` whose NAT ports the peer shares, or 0. It needs level `ROUTING`.
-    #[prost(fixed64, tag = "7")]
-    pub site: u64,
-    /// The peer's authentication method, or empty if it is unknown. It needs level `CONTAINMENT`.
-    #[prost(string, tag = "260")]
-    pub authentication: String,
-    /// Whether the peer's pre-shared key also admitted other identities at some time during the
-    /// session. Unlike `is_unproven`, this does not affect NAT. It needs level `CONTAINMENT`.
-    #[prost(bool, tag = "261")]
-    pub has_shared_key: bool,
-}
 
 impl SessionPeer {
     /// Shortens the peer's identity to `bytes`, and its inner addresses to `networks` entries.
@@ -63,91 +32,6 @@ impl SessionPeer {
         self.identity.truncate(self.identity.floor_char_boundary(bytes));
         self.inner.truncate(networks);
     }
-}
-
-/// A change to the VPN session of one IKE SA.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct SessionChange {
-    /// The local SPI of the IKE SA whose VPN session changes.
-    #[prost(fixed64, tag = "1")]
-    pub ike: u64,
-    /// The time of the change to the VPN session, in Unix seconds on the active node's clock.
-    #[prost(uint64, tag = "2")]
-    pub unix_s: u64,
-    /// The kind of the change to the VPN session.
-    #[prost(oneof = "SessionStep", tags = "3, 4, 5")]
-    pub step: Option<SessionStep>,
-}
-
-/// The kinds of changes to the VPN session of an IKE SA.
-#[derive(Clone, PartialEq, Eq, Oneof)]
-pub enum SessionStep {
-    /// Starts a VPN session with this peer, or updates the session if the IKE SA has one.
-    #[prost(message, tag = "3")]
-    Peer(SessionPeer),
-    /// Moves the VPN session to the IKE SA with this local SPI, which a rekey has created.
-    #[prost(fixed64, tag = "4")]
-    Rekeyed(u64),
-    /// Ends the VPN session for this reason.
-    #[prost(string, tag = "5")]
-    Ended(String),
-}
-
-/// The traffic of a VPN session since the active node last reported it.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct SessionTraffic {
-    /// The ID of the VPN session that carried the traffic.
-    #[prost(fixed64, tag = "1")]
-    pub id: u64,
-    /// The additional bytes of decrypted packets from the peer.
-    #[prost(uint64, tag = "2")]
-    pub bytes_in: u64,
-    /// The additional bytes of packets that were encrypted for the peer.
-    #[prost(uint64, tag = "3")]
-    pub bytes_out: u64,
-    /// Whether this is the last count of an ended VPN session, which produces its end record.
-    #[prost(bool, tag = "4")]
-    pub is_final: bool,
-}
-
-/// The times and byte counts of a VPN session. Times are in Unix seconds.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct SessionUsage {
-    /// The VPN session's ID, which is the local SPI of its first IKE SA.
-    #[prost(fixed64, tag = "1")]
-    pub id: u64,
-    /// The local SPI of the VPN session's latest IKE SA.
-    #[prost(fixed64, tag = "2")]
-    pub ike: u64,
-    /// The time at which the VPN session started.
-    #[prost(uint64, tag = "3")]
-    pub start_s: u64,
-    /// The time since which the peer has had its current addresses and connection.
-    #[prost(uint64, tag = "4")]
-    pub updated_s: u64,
-    /// The time at which the VPN session ended, or 0 while that is unknown.
-    #[prost(uint64, tag = "5")]
-    pub end_s: u64,
-    /// The reason why the VPN session ended, or `None` while it is open.
-    #[prost(string, optional, tag = "6")]
-    pub reason: Option<String>,
-    /// The bytes of decrypted packets from the peer.
-    #[prost(uint64, tag = "7")]
-    pub bytes_in: u64,
-    /// The bytes of packets that were encrypted for the peer.
-    #[prost(uint64, tag = "8")]
-    pub bytes_out: u64,
-    /// The Raft term of the active node that saw the VPN session start, or 0 if its tunnel is older
-    /// than the session log. Only that node's byte counts are complete.
-    #[prost(uint64, tag = "9")]
-    pub epoch: u64,
-    /// A digest of the identity and the inner addresses with which the VPN session started, or 0 if
-    /// the session shares its NAT ports with no other.
-    #[prost(fixed64, tag = "10")]
-    pub peer_digest: u64,
-    /// The NAT ports that the peer has had since `updated_s`.
-    #[prost(message, repeated, tag = "11")]
-    pub nat: Vec<PortRange>,
 }
 
 impl SessionUsage {

@@ -5,13 +5,14 @@ use crate::command::{Command, GrantItem, StateChange};
 use crate::crls::Crls;
 use crate::effect::{Effect, Refusal};
 use crate::encryption::Encryption;
-use crate::nat::{NatHolding, NatPorts};
+use crate::nat::NatPorts;
 use crate::record_map::RecordMap;
 use crate::records::{
     ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership, fixed_digest,
 };
 use crate::sessions::{SessionLog, Sessions};
 use crate::settlement::Settlement;
+use crate::wire::NatHolding;
 use crate::{
     IkeSpi, Membership, Mutation, Owner, Settings, TargetId, UnknownFields, limits, mutated,
 };

@@ -2,7 +2,7 @@
 
 use crate::input::Input;
 use crate::protobuf;
-use holdfast::common::agent_protocol::message::FromTarget;
+use holdfast::common::agent_protocol::FromTarget;
 use holdfast::common::joining::{self, token::Token};
 use holdfast::common::transport::{frame::Assembler, greeting::Greeting};
 use holdfast::daemon::health_checks::{dns, http::StatusParser};

@@ -123,6 +123,8 @@ mod disconnects;
 mod error;
 mod event;
 mod exposure;
+#[rustfmt::skip]
+mod generated;
 mod ike;
 mod initiating;
 mod io;

@@ -15,12 +15,13 @@ pub(crate) mod replication;
 pub(crate) mod table;
 
 use crate::context::Context;
+use crate::generated::{NatAck, NatMappings};
 use crate::member::Member;
 use granting::Granting;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::NatCursor;
 use holdfast_packet::Nanos;
-use replication::{Ack, Batch, Receiver, Sender};
+use replication::{Receiver, Sender};
 use std::net::Ipv4Addr;
 use table::NatKeeper;
 
@@ -83,13 +84,13 @@ impl Nat {
         self.serving.iter_mut().for_each(|it| it.granting.request(holder, Some(address)));
     }
 
-    pub(crate) fn on_batch(&mut self, cx: &Context, from: MemberId, batch: Batch) {
+    pub(crate) fn on_batch(&mut self, cx: &Context, from: MemberId, batch: NatMappings) {
         if self.serving.is_none() && !cx.config.is_witness() {
             self.receiver.receive(from, batch);
         }
     }
 
-    pub(crate) fn on_ack(&mut self, cx: &Context, from: MemberId, ack: Ack) {
+    pub(crate) fn on_ack(&mut self, cx: &Context, from: MemberId, ack: NatAck) {
         self.serving.iter_mut().for_each(|it| it.sender.on_ack(cx, from, ack));
     }
 

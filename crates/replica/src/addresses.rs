@@ -13,7 +13,7 @@
 //! addresses that the log lacks.
 
 use crate::Replica;
-use crate::envelope::MemberInfo;
+use crate::generated::{MemberInfo, Moved};
 use crate::output::Output;
 use holdfast_cluster::{MemberId, MemberRecord, level};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,15 +26,6 @@ pub struct LinkAddresses {
     pub first: Vec<String>,
     /// The addresses to try on the second link. The list is empty if the member has no such link.
     pub second: Vec<String>,
-}
-
-/// A member's new address, which is not in the log yet.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct Moved {
-    #[prost(uint64, tag = "1")]
-    member: u64,
-    #[prost(string, tag = "2")]
-    address: String,
 }
 
 impl MemberInfo {

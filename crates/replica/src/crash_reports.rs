@@ -18,6 +18,7 @@
 //! again.
 
 use crate::Replica;
+use crate::generated::Death;
 use crate::lease::Process;
 use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
@@ -27,17 +28,6 @@ use std::collections::BTreeMap;
 /// The maximum number of remembered process crashes: one per member, counting both old and new
 /// members during a membership change.
 const DEATHS_MAX: usize = 2 * crate::MEMBERS_MAX;
-
-/// A cluster member's daemon process that is known to have crashed.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub(crate) struct Death {
-    /// The ID of the cluster member whose daemon process crashed.
-    #[prost(uint64, tag = "1")]
-    pub(crate) member: u64,
-    /// The random number that identifies the crashed daemon process, which it chose at startup.
-    #[prost(fixed64, tag = "2")]
-    pub(crate) process: u64,
-}
 
 /// The most recently crashed daemon process of each member, remembered while its Raft messages may
 /// still be in flight.

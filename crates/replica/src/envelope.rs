@@ -13,8 +13,7 @@
 //! messages are still validated.
 
 use crate::MessageBytes;
-use crate::addresses::Moved;
-use crate::crash_reports::Death;
+use crate::generated::MemberInfo;
 use crate::output::Lane;
 use bytes::Bytes;
 use holdfast_cluster::{Incarnation, MemberId, ProcessIdentity, limits};
@@ -112,56 +111,6 @@ pub enum MessageError {
     /// The Raft replica has halted after an error, and accepts no more messages.
     #[error("replication on this member has stopped after an error")]
     Halted,
-}
-
-/// The information that a member advertises about itself alongside Raft messages. Fields are only
-/// ever added.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct MemberInfo {
-    /// The member's software version, for display.
-    #[prost(string, tag = "50")]
-    pub(crate) release: String,
-    /// The feature level that the member supports; see [`holdfast_cluster::level`].
-    #[prost(uint32, tag = "51")]
-    pub(crate) level: u32,
-    /// The address on which the member listens for other members.
-    #[prost(string, tag = "52")]
-    pub(crate) address: String,
-    /// The cluster member's boot counter, which increases at each start of its daemon.
-    #[prost(uint64, tag = "53")]
-    pub(crate) incarnation: u64,
-    /// The random number that identifies the member's process, or 0 for older releases.
-    #[prost(fixed64, tag = "54")]
-    pub(crate) process: u64,
-    /// Whether the member wants the cluster's feature level to rise only on an operator's command.
-    #[prost(bool, tag = "55")]
-    pub(crate) manual_level_raise: bool,
-    /// The crashed processes of other members that caused this member to start an election.
-    #[prost(message, repeated, tag = "56")]
-    pub(crate) deaths: Vec<Death>,
-    /// Whether the cluster member's release handles reports that another member's process has
-    /// crashed.
-    #[prost(bool, tag = "57")]
-    pub(crate) supports_crash_reports: bool,
-    /// Whether the member, as a Raft candidate, skips the terms in which a restarted member refuses
-    /// to vote because it may have voted in them before (see `terms`).
-    #[prost(bool, tag = "58")]
-    pub(crate) skips_terms: bool,
-    /// The member's address on the second link; empty without that link.
-    #[prost(string, tag = "59")]
-    pub(crate) second_address: String,
-    /// The address on which the member listens for target agents; empty if it does not listen.
-    #[prost(string, tag = "60")]
-    pub(crate) agent_address: String,
-    /// The member's priority for becoming the owner.
-    #[prost(uint32, tag = "61")]
-    pub(crate) preference: u32,
-    /// The other members that the member has heard from at an address that the log lacks.
-    #[prost(message, repeated, tag = "70")]
-    pub(crate) moved: Vec<Moved>,
-    /// The key to which the leader should encrypt the log key; empty if the member needs none.
-    #[prost(bytes = "vec", tag = "250")]
-    pub(crate) public_key: Vec<u8>,
 }
 
 impl MemberInfo {
@@ -324,6 +273,7 @@ pub(crate) fn lane_of(kind: MessageType) -> Option<Lane> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::generated::Death;
 
     fn sample() -> Envelope {
         let mut message = Message::default();

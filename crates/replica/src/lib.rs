@@ -90,6 +90,8 @@ mod divergence;
 mod election_order;
 mod envelope;
 mod force;
+#[rustfmt::skip]
+mod generated;
 pub mod lease;
 mod log_keys;
 mod members;

@@ -21,7 +21,7 @@
 //! while the running members are a majority of its voters, because a cluster without a majority
 //! cannot undo the step.
 
-use crate::envelope::MemberInfo;
+use crate::generated::MemberInfo;
 use crate::store::configuration_from_raft;
 use crate::{Replica, ReplicaError};
 use holdfast_cluster::{

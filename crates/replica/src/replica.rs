@@ -14,7 +14,7 @@ use crate::config::{
 };
 use crate::continuity::VoteResponses;
 use crate::crash_reports::Deaths;
-use crate::envelope::MemberInfo;
+use crate::generated::MemberInfo;
 use crate::lease::{Lease, Promise};
 use crate::log_keys::ProposedKeys;
 use crate::output::{Output, Recovered, Role};

@@ -21,7 +21,7 @@
 //! them does not take part.
 
 use crate::Replica;
-use crate::envelope::MemberInfo;
+use crate::generated::MemberInfo;
 use holdfast_cluster::{MemberId, Mutation, level, mutated};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, StateRole};

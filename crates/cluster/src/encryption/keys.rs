@@ -8,12 +8,12 @@
 //! The nonce is an HMAC of the secret (a synthetic IV). It needs no counter and no randomness, so
 //! neither a change of owner nor a cloned machine can repeat it for another secret.
 
+use crate::wire::{LogKeys, Recipient};
 use crate::{CodecError, MemberId};
 use holdfast_crypto::{
     AeadAlgorithm, AeadKey, Group, Kem, KemKey, NONCE_LEN, PrfAlgorithm, PrivateKey, Random,
     SecretBytes, TAG_LEN,
 };
-use prost::Message;
 use rand_core::Rng;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -148,25 +148,6 @@ fn wrapping_key(
 ) -> Option<Keyring> {
     let parts = [lattice.as_bytes(), curve.as_bytes(), exchange, public_key];
     Keyring::from_bytes(hmac(b"holdfast log key", &parts).as_bytes())
-}
-
-/// The log keys in the form that every member stores.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct LogKeys {
-    #[prost(message, repeated, tag = "1")]
-    recipients: Vec<Recipient>,
-    #[prost(bytes = "vec", tag = "2")]
-    earlier: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct Recipient {
-    #[prost(uint64, tag = "1")]
-    member: u64,
-    #[prost(bytes = "vec", tag = "2")]
-    public_key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    wrapped: Vec<u8>,
 }
 
 impl LogKeys {

@@ -3,67 +3,8 @@
 use super::{InvitationStep, InvitedRole};
 use crate::MemberId;
 use crate::codec::CodecError;
-use prost::{Message, Oneof};
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct InvitationCommand {
-    #[prost(bytes = "vec", tag = "1")]
-    digest: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    unix_s: u64,
-    #[prost(oneof = "InvitationBody", tags = "3, 4, 5")]
-    body: Option<InvitationBody>,
-}
-
-#[derive(Clone, PartialEq, Eq, Oneof)]
-enum InvitationBody {
-    #[prost(message, tag = "3")]
-    Create(Invitation),
-    #[prost(bytes = "vec", tag = "4")]
-    Claim(Vec<u8>),
-    #[prost(string, tag = "5")]
-    Certify(String),
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct Invitation {
-    #[prost(bytes = "vec", tag = "1")]
-    digest: Vec<u8>,
-    #[prost(bool, tag = "2")]
-    witness: bool,
-    #[prost(string, optional, tag = "3")]
-    target: Option<String>,
-    #[prost(uint64, optional, tag = "4")]
-    replaces: Option<u64>,
-    #[prost(uint64, tag = "5")]
-    expires_unix_s: u64,
-    #[prost(bytes = "vec", tag = "6")]
-    ca: Vec<u8>,
-    #[prost(bool, tag = "7")]
-    is_signed_by_members: bool,
-    #[prost(uint64, tag = "8")]
-    last_certified: u64,
-    #[prost(message, optional, tag = "9")]
-    claim: Option<InvitationClaim>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct InvitationClaim {
-    #[prost(bytes = "vec", tag = "1")]
-    public_key: Vec<u8>,
-    #[prost(uint64, optional, tag = "2")]
-    member: Option<u64>,
-    #[prost(string, optional, tag = "3")]
-    certificate: Option<String>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Invitations {
-    #[prost(message, repeated, tag = "1")]
-    all: Vec<Invitation>,
-    #[prost(uint64, tag = "2")]
-    last_member: u64,
-}
+use crate::wire::invitation_command::Body;
+use crate::wire::{Invitation, InvitationClaim, InvitationCommand, Invitations};
 
 impl super::Invitation {
     fn to_wire(&self, digest: &[u8]) -> Invitation {
@@ -106,18 +47,18 @@ impl super::Invitation {
 impl super::InvitationCommand {
     pub(crate) fn to_wire(&self) -> InvitationCommand {
         let body = match &self.step {
-            InvitationStep::Create(invitation) => InvitationBody::Create(invitation.to_wire(&[])),
-            InvitationStep::Claim(public_key) => InvitationBody::Claim(public_key.clone()),
-            InvitationStep::Certify(certificate) => InvitationBody::Certify(certificate.clone()),
+            InvitationStep::Create(invitation) => Body::Create(invitation.to_wire(&[])),
+            InvitationStep::Claim(public_key) => Body::Claim(public_key.clone()),
+            InvitationStep::Certify(certificate) => Body::Certify(certificate.clone()),
         };
         InvitationCommand { digest: self.digest.clone(), unix_s: self.unix_s, body: Some(body) }
     }
 
     pub(crate) fn from_wire(wire: InvitationCommand) -> Result<Self, CodecError> {
         let step = match wire.body.ok_or(CodecError::Invalid("the change of an invitation"))? {
-            InvitationBody::Create(it) => InvitationStep::Create(super::Invitation::from_wire(it)),
-            InvitationBody::Claim(public_key) => InvitationStep::Claim(public_key),
-            InvitationBody::Certify(certificate) => InvitationStep::Certify(certificate),
+            Body::Create(it) => InvitationStep::Create(super::Invitation::from_wire(it)),
+            Body::Claim(public_key) => InvitationStep::Claim(public_key),
+            Body::Certify(certificate) => InvitationStep::Certify(certificate),
         };
         Ok(Self { digest: wire.digest, unix_s: wire.unix_s, step })
     }

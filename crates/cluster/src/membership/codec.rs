@@ -2,7 +2,7 @@
 
 use super::{MemberChange, MemberCommand, MemberRecord, Membership, ProcessIdentity};
 use crate::codec::{CodecError, check_level};
-use crate::revocations::{ChangeRevocations, Revocations};
+use crate::wire::{ChangeRevocations, Revocations};
 use crate::{Configuration, Incarnation, InvitationCommand, Invitations, MemberId, wire};
 use std::collections::BTreeSet;
 

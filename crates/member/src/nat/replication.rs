@@ -11,11 +11,11 @@
 
 use super::table::NatKeeper;
 use crate::context::Context;
+use crate::generated::{NatAck, NatMappings};
 use crate::succession::messages::MemberMessage;
 use holdfast_cluster::{MemberId, Mutation, mutated};
 use holdfast_datapath::{NatBlock, NatCursor, NatRecord};
 use holdfast_packet::Nanos;
-use prost::Message;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The number of mappings at which a batch is full. Its last block may exceed this.
@@ -46,36 +46,6 @@ const KEEPALIVE_MS: u64 = 100;
 
 /// The time without an acknowledgement after which a standby gets only empty batches.
 const SILENCE_MS: u64 = 500;
-
-/// Mappings for a standby. `proto/member.proto` describes the fields.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Batch {
-    #[prost(uint64, tag = "1")]
-    epoch: u64,
-    #[prost(uint64, tag = "2")]
-    number: u64,
-    #[prost(uint64, tag = "3")]
-    index: u64,
-    #[prost(fixed64, repeated, tag = "4")]
-    cleared: Vec<u64>,
-    #[prost(bytes = "vec", tag = "5")]
-    records: Vec<u8>,
-    #[prost(fixed64, optional, tag = "6")]
-    completes: Option<u64>,
-    #[prost(bool, tag = "7")]
-    is_behind: bool,
-}
-
-/// A standby's confirmation that it has applied one batch.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Ack {
-    #[prost(uint64, tag = "1")]
-    epoch: u64,
-    #[prost(uint64, tag = "2")]
-    number: u64,
-    #[prost(fixed64, tag = "3")]
-    copy: u64,
-}
 
 /// A batch that is not acknowledged yet.
 #[derive(Debug)]
@@ -133,12 +103,12 @@ impl Standby {
     /// nothing is to be sent.
     fn fill(
         &mut self,
-        mut batch: Batch,
+        mut batch: NatMappings,
         changes: &[NatRecord],
         keeper: &NatKeeper,
         now: Nanos,
         is_last: bool,
-    ) -> Option<Batch> {
+    ) -> Option<NatMappings> {
         while let Some(lost) = self.sent.pop_front_if(|it| now.ms_since(it.at) >= SILENCE_MS) {
             self.is_silent = true;
             self.outdated.extend(lost.blocks);
@@ -234,7 +204,7 @@ impl Sender {
         let (epoch, number, index) = (owner.epoch.0, self.number, keeper.index());
         for id in members {
             let standby = self.standbys.entry(id).or_default();
-            let empty = Batch { epoch, number, index, ..Batch::default() };
+            let empty = NatMappings { epoch, number, index, ..NatMappings::default() };
             if let Some(batch) = standby.fill(empty, &changes, keeper, now, is_last) {
                 cx.out.send(id, &MemberMessage::NatMappings(batch));
             }
@@ -243,7 +213,7 @@ impl Sender {
         has_more
     }
 
-    pub(super) fn on_ack(&mut self, cx: &Context, from: MemberId, ack: Ack) {
+    pub(super) fn on_ack(&mut self, cx: &Context, from: MemberId, ack: NatAck) {
         let is_ours = cx.ownership.owner().is_some_and(|owner| owner.epoch.0 == ack.epoch);
         let Some(standby) = self.standbys.get_mut(&from).filter(|_| is_ours) else { return };
         standby.is_silent = false;
@@ -273,7 +243,7 @@ pub(super) struct Receiver {
     newest: (u64, u64),
     /// The batches that wait for the log entry with their blocks. If the owner crashes before it
     /// announces that commit, this member applies them when it takes over.
-    waiting: VecDeque<(MemberId, Batch)>,
+    waiting: VecDeque<(MemberId, NatMappings)>,
     restarts: u64,
     has_all: bool,
 }
@@ -288,7 +258,7 @@ impl Receiver {
         self.has_all
     }
 
-    pub(super) fn receive(&mut self, from: MemberId, batch: Batch) {
+    pub(super) fn receive(&mut self, from: MemberId, batch: NatMappings) {
         if (batch.epoch, batch.number) <= self.newest {
             return;
         }
@@ -326,7 +296,7 @@ impl Receiver {
                 table.apply(&record);
             }
             self.has_all |= batch.completes == Some(copy);
-            let ack = Ack { epoch: batch.epoch, number: batch.number, copy };
+            let ack = NatAck { epoch: batch.epoch, number: batch.number, copy };
             cx.out.send(from, &MemberMessage::NatAck(ack));
         }
     }

@@ -17,12 +17,13 @@
 //! The message types after `answer` are sent only to members whose status messages carry a
 //! timestamp, which shows that their release knows those types.
 
-use crate::nat::replication::{Ack, Batch};
+use crate::generated::message::Body;
+use crate::generated::{self as wire, NatAck, NatMappings};
 use crate::settings::Verdict;
 use crate::succession::config_digests::{Digests, Entries};
 use crate::succession::health::fault::{Fault, Faults};
-use crate::succession::health::report::{HealthReport, HealthWire};
-use crate::targets::placement::{ListRequest, Part, PartWire, RequestWire};
+use crate::succession::health::report::HealthReport;
+use crate::targets::placement::{ListRequest, Part};
 use holdfast_api::Failure;
 use holdfast_cluster::{Incarnation, MemberId, Revoked};
 use holdfast_crypto::SecretBytes;
@@ -30,7 +31,7 @@ use holdfast_datapath::PortMacs;
 use holdfast_eap::radius::SessionFilter;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::Lane;
-use prost::{Message as _, Oneof};
+use prost::Message as _;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -112,9 +113,9 @@ pub(crate) enum MemberMessage {
     /// One part of the owner's list of flow-to-target assignments.
     Placements(Part),
     /// NAT mappings from the owner.
-    NatMappings(Batch),
+    NatMappings(NatMappings),
     /// A standby's confirmation that it has applied a batch of NAT mappings.
-    NatAck(Ack),
+    NatAck(NatAck),
     /// An operator's configuration request, forwarded to the owner.
     SettingsOrder {
         /// The number that the sending member gave to the forwarded configuration request.
@@ -312,62 +313,62 @@ impl MemberMessage {
             Self::NatMappings(batch) => Body::NatMappings(batch.clone()),
             Self::NatAck(ack) => Body::NatAck(*ack),
             Self::Leaving => Body::Leaving(()),
-            Self::Revoke { operator, revocation } => Body::Revoke(RevokeWire {
+            Self::Revoke { operator, revocation } => Body::Revoke(wire::Revoke {
                 operator: *operator,
                 content: revocation.encode_to_vec(),
             }),
-            Self::RevokeRefused { operator, failure } => Body::RevokeRefused(RevokeWire {
+            Self::RevokeRefused { operator, failure } => Body::RevokeRefused(wire::Revoke {
                 operator: *operator,
                 content: failure.encode_to_vec(),
             }),
-            Self::Disconnect { ticket, filter } => Body::Disconnect(DisconnectWire {
+            Self::Disconnect { ticket, filter } => Body::Disconnect(wire::Disconnect {
                 ticket: *ticket,
                 attributes: filter.attributes().to_vec(),
             }),
             &Self::DisconnectAnswer { ticket, has_match } => {
-                Body::DisconnectAnswer(DisconnectAnswerWire { ticket, has_match })
+                Body::DisconnectAnswer(wire::DisconnectAnswer { ticket, has_match })
             }
-            Self::Offer { number } => Body::Offer(OfferWire { number: *number }),
+            Self::Offer { number } => Body::Offer(wire::Offer { number: *number }),
             Self::Answer { number, refusal } => {
-                Body::Answer(AnswerWire { number: *number, refusal: refusal.clone() })
+                Body::Answer(wire::Answer { number: *number, refusal: refusal.clone() })
             }
             Self::Echo { sent, digests, faults } => {
-                let digests = digests.iter().map(|(section, digest)| DigestWire {
+                let digests = digests.iter().map(|(section, digest)| wire::Digest {
                     section: *section,
                     name: String::new(),
                     digest: *digest,
                 });
-                Body::Echo(EchoWire {
+                Body::Echo(wire::Echo {
                     sent_ns: sent.0,
                     digests: digests.collect(),
                     faults: faults.0,
                 })
             }
             Self::Entries { digest, entries } => {
-                let entries = entries.iter().map(|(name, digest)| DigestWire {
+                let entries = entries.iter().map(|(name, digest)| wire::Digest {
                     section: 0,
                     name: name.clone(),
                     digest: *digest,
                 });
-                Body::Entries(EntriesWire { digest: *digest, entries: entries.collect() })
+                Body::Entries(wire::Entries { digest: *digest, entries: entries.collect() })
             }
             Self::Neighbours(reported) => {
                 let neighbours = reported.iter().map(|it| it.to_wire()).collect();
-                Body::Neighbours(NeighboursWire { neighbours })
+                Body::Neighbours(wire::Neighbours { neighbours })
             }
             Self::AskPlacements(request) => Body::AskPlacements(request.to_wire()),
             Self::Placements(part) => Body::Placements(part.to_wire()),
-            Self::SettingsOrder { number, order } => Body::SettingsOrder(SettingsOrderWire {
+            Self::SettingsOrder { number, order } => Body::SettingsRequest(wire::SettingsRequest {
                 number: *number,
-                order: order.as_bytes().to_vec(),
+                command: order.as_bytes().to_vec(),
             }),
-            Self::SettingsPart { number, place, part } => Body::SettingsPart(SettingsPartWire {
+            Self::SettingsPart { number, place, part } => Body::SettingsPart(wire::SettingsPart {
                 number: *number,
-                place: *place,
+                index: *place,
                 part: part.as_bytes().to_vec(),
             }),
             Self::SettingsAnswer { number, operation, text, next_action } => {
-                Body::SettingsAnswer(SettingsAnswerWire {
+                Body::SettingsAnswer(wire::SettingsAnswer {
                     number: *number,
                     operation: *operation,
                     text: text.clone(),
@@ -376,7 +377,7 @@ impl MemberMessage {
             }
         };
         let mut bytes = vec![FIRST_BYTE];
-        bytes.extend(MessageWire { body: Some(body) }.encode_to_vec());
+        bytes.extend(wire::Message { body: Some(body) }.encode_to_vec());
         bytes
     }
 
@@ -387,52 +388,52 @@ impl MemberMessage {
         if first != FIRST_BYTE || body.len() > BYTES_MAX {
             return None;
         }
-        Some(match MessageWire::decode(body).ok()?.body? {
+        Some(match wire::Message::decode(body).ok()?.body? {
             Body::Status(wire) => {
                 Self::Status(StatusMessage::from_wire(&wire)?, StatusExtension::from_wire(&wire))
             }
             Body::NatMappings(batch) => Self::NatMappings(batch),
             Body::NatAck(ack) => Self::NatAck(ack),
             Body::Leaving(()) => Self::Leaving,
-            Body::Revoke(RevokeWire { operator, content }) => {
+            Body::Revoke(wire::Revoke { operator, content }) => {
                 Self::Revoke { operator, revocation: Revoked::decode(&*content).ok()? }
             }
-            Body::RevokeRefused(RevokeWire { operator, content }) => {
+            Body::RevokeRefused(wire::Revoke { operator, content }) => {
                 Self::RevokeRefused { operator, failure: Failure::decode(&*content).ok()? }
             }
-            Body::Disconnect(DisconnectWire { ticket, attributes }) => {
+            Body::Disconnect(wire::Disconnect { ticket, attributes }) => {
                 Self::Disconnect { ticket, filter: SessionFilter::parse(&attributes).ok()? }
             }
-            Body::DisconnectAnswer(DisconnectAnswerWire { ticket, has_match }) => {
+            Body::DisconnectAnswer(wire::DisconnectAnswer { ticket, has_match }) => {
                 Self::DisconnectAnswer { ticket, has_match }
             }
-            Body::Offer(OfferWire { number }) => Self::Offer { number },
-            Body::Answer(AnswerWire { number, refusal }) => {
+            Body::Offer(wire::Offer { number }) => Self::Offer { number },
+            Body::Answer(wire::Answer { number, refusal }) => {
                 let fits = refusal.as_ref().is_none_or(|text| text.len() <= REASON_BYTES_MAX);
                 let refusal = if fits { refusal } else { Some("not ready".to_owned()) };
                 Self::Answer { number, refusal }
             }
-            Body::Echo(EchoWire { sent_ns, digests, faults }) => {
+            Body::Echo(wire::Echo { sent_ns, digests, faults }) => {
                 let digests = digests.into_iter().map(|it| (it.section, it.digest)).collect();
                 Self::Echo { sent: Nanos(sent_ns), digests, faults: Faults(faults) }
             }
-            Body::Entries(EntriesWire { digest, entries }) => {
+            Body::Entries(wire::Entries { digest, entries }) => {
                 let entries = entries.into_iter().map(|it| (it.name, it.digest)).collect();
                 Self::Entries { digest, entries }
             }
-            Body::Neighbours(NeighboursWire { neighbours }) => {
+            Body::Neighbours(wire::Neighbours { neighbours }) => {
                 Self::Neighbours(neighbours.iter().filter_map(Neighbour::from_wire).collect())
             }
             Body::AskPlacements(wire) => Self::AskPlacements(ListRequest::from_wire(&wire)),
             Body::Placements(wire) => Self::Placements(Part::from_wire(&wire)?),
-            Body::SettingsOrder(wire) => {
-                Self::SettingsOrder { number: wire.number, order: SecretBytes::new(wire.order) }
+            Body::SettingsRequest(wire) => {
+                Self::SettingsOrder { number: wire.number, order: SecretBytes::new(wire.command) }
             }
-            Body::SettingsPart(SettingsPartWire { number, place, part }) => {
+            Body::SettingsPart(wire::SettingsPart { number, index: place, part }) => {
                 Self::SettingsPart { number, place, part: SecretBytes::new(part) }
             }
             Body::SettingsAnswer(wire) => {
-                let SettingsAnswerWire { number, operation, text, next_action } = wire;
+                let wire::SettingsAnswer { number, operation, text, next_action } = wire;
                 Self::SettingsAnswer { number, operation, text, next_action }
             }
         })
@@ -440,8 +441,8 @@ impl MemberMessage {
 }
 
 impl StatusMessage {
-    fn to_wire(self, extension: &StatusExtension) -> StatusWire {
-        StatusWire {
+    fn to_wire(self, extension: &StatusExtension) -> wire::Status {
+        wire::Status {
             incarnation: self.incarnation.0,
             outside_mac: self.port_macs.outside.0.to_vec(),
             inside_mac: self.port_macs.inside.0.to_vec(),
@@ -465,7 +466,7 @@ impl StatusMessage {
             round_trips: extension
                 .round_trips_ns
                 .iter()
-                .map(|(id, ns)| RoundTripWire { member: id.0, ns: *ns })
+                .map(|(id, ns)| wire::RoundTrip { member: id.0, ns: *ns })
                 .collect(),
             outside_deaf: extension.deaf[0],
             inside_deaf: extension.deaf[1],
@@ -476,7 +477,7 @@ impl StatusMessage {
         }
     }
 
-    fn from_wire(wire: &StatusWire) -> Option<Self> {
+    fn from_wire(wire: &wire::Status) -> Option<Self> {
         let mac = |bytes: &[u8]| bytes.try_into().ok().map(MacAddr);
         let mut faults = Faults(wire.faults);
         faults.set(Fault::Silent(Side::Outside), wire.outside_mute);
@@ -506,31 +507,31 @@ impl StatusMessage {
 }
 
 impl Neighbour {
-    fn to_wire(self) -> NeighbourWire {
-        NeighbourWire {
+    fn to_wire(self) -> wire::Neighbour {
+        wire::Neighbour {
             inside: self.side == Side::Inside,
             address: match self.address {
                 IpAddr::V4(address) => address.octets().to_vec(),
                 IpAddr::V6(address) => address.octets().to_vec(),
             },
-            station: self.mac.map(|station| station.0.to_vec()).unwrap_or_default(),
+            mac: self.mac.map(|station| station.0.to_vec()).unwrap_or_default(),
         }
     }
 
-    fn from_wire(wire: &NeighbourWire) -> Option<Self> {
+    fn from_wire(wire: &wire::Neighbour) -> Option<Self> {
         let bytes = wire.address.as_slice();
         let v4 = || <[u8; 4]>::try_from(bytes).map(IpAddr::from);
         let v6 = || <[u8; 16]>::try_from(bytes).map(IpAddr::from);
         Some(Self {
             side: if wire.inside { Side::Inside } else { Side::Outside },
             address: v4().or_else(|_| v6()).ok()?,
-            mac: wire.station.as_slice().try_into().ok().map(MacAddr),
+            mac: wire.mac.as_slice().try_into().ok().map(MacAddr),
         })
     }
 }
 
 impl StatusExtension {
-    fn from_wire(wire: &StatusWire) -> Self {
+    fn from_wire(wire: &wire::Status) -> Self {
         Self {
             sent: wire.sent_ns.map(Nanos),
             round_trips_ns: wire
@@ -548,232 +549,6 @@ impl StatusExtension {
             unready_sas: wire.unready_sas,
         }
     }
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct MessageWire {
-    #[prost(
-        oneof = "Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 255, 256"
-    )]
-    body: Option<Body>,
-}
-
-#[derive(Clone, PartialEq, Eq, Oneof)]
-enum Body {
-    #[prost(message, tag = "1")]
-    Status(StatusWire),
-    #[prost(message, tag = "2")]
-    Offer(OfferWire),
-    #[prost(message, tag = "3")]
-    Answer(AnswerWire),
-    #[prost(message, tag = "4")]
-    Echo(EchoWire),
-    #[prost(message, tag = "5")]
-    Entries(EntriesWire),
-    #[prost(message, tag = "6")]
-    Neighbours(NeighboursWire),
-    #[prost(message, tag = "7")]
-    AskPlacements(RequestWire),
-    #[prost(message, tag = "8")]
-    Placements(PartWire),
-    #[prost(message, tag = "9")]
-    SettingsOrder(SettingsOrderWire),
-    #[prost(message, tag = "10")]
-    SettingsAnswer(SettingsAnswerWire),
-    #[prost(message, tag = "11")]
-    SettingsPart(SettingsPartWire),
-    #[prost(message, tag = "12")]
-    Leaving(()),
-    #[prost(message, tag = "13")]
-    Disconnect(DisconnectWire),
-    #[prost(message, tag = "14")]
-    DisconnectAnswer(DisconnectAnswerWire),
-    #[prost(message, tag = "15")]
-    NatMappings(Batch),
-    #[prost(message, tag = "16")]
-    NatAck(Ack),
-    #[prost(message, tag = "255")]
-    Revoke(RevokeWire),
-    #[prost(message, tag = "256")]
-    RevokeRefused(RevokeWire),
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct RevokeWire {
-    #[prost(uint64, tag = "1")]
-    operator: u64,
-    #[prost(bytes = "vec", tag = "2")]
-    content: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct DisconnectWire {
-    #[prost(uint64, tag = "1")]
-    ticket: u64,
-    #[prost(bytes = "vec", tag = "2")]
-    attributes: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct DisconnectAnswerWire {
-    #[prost(uint64, tag = "1")]
-    ticket: u64,
-    #[prost(bool, tag = "2")]
-    has_match: bool,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct SettingsOrderWire {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(bytes = "vec", tag = "2")]
-    order: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct SettingsPartWire {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(uint32, tag = "2")]
-    place: u32,
-    #[prost(bytes = "vec", tag = "3")]
-    part: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct SettingsAnswerWire {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(uint64, tag = "2")]
-    operation: u64,
-    #[prost(string, tag = "3")]
-    text: String,
-    #[prost(string, optional, tag = "4")]
-    next_action: Option<String>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct StatusWire {
-    #[prost(uint64, tag = "1")]
-    incarnation: u64,
-    #[prost(bytes = "vec", tag = "2")]
-    outside_mac: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    inside_mac: Vec<u8>,
-    #[prost(bool, tag = "4")]
-    outside_up: bool,
-    #[prost(bool, tag = "5")]
-    inside_up: bool,
-    #[prost(uint32, tag = "6")]
-    stalled_workers: u32,
-    #[prost(bool, tag = "7")]
-    warm: bool,
-    #[prost(uint64, optional, tag = "8")]
-    sent_ns: Option<u64>,
-    #[prost(message, repeated, tag = "9")]
-    round_trips: Vec<RoundTripWire>,
-    #[prost(bool, tag = "10")]
-    addresses_differ: bool,
-    #[prost(bool, tag = "11")]
-    outside_mute: bool,
-    #[prost(bool, tag = "12")]
-    inside_mute: bool,
-    #[prost(bool, tag = "13")]
-    outside_deaf: bool,
-    #[prost(bool, tag = "14")]
-    inside_deaf: bool,
-    #[prost(uint64, tag = "15")]
-    placements: u64,
-    #[prost(uint64, tag = "16")]
-    settings_read: u64,
-    #[prost(string, tag = "17")]
-    settings_problem: String,
-    #[prost(uint64, tag = "18")]
-    unready_sas: u64,
-    #[prost(uint32, tag = "19")]
-    faults: u32,
-    #[prost(bool, tag = "20")]
-    warm_despite_faults: bool,
-    #[prost(bool, tag = "21")]
-    outside_verified: bool,
-    #[prost(bool, tag = "22")]
-    inside_verified: bool,
-    #[prost(message, optional, boxed, tag = "23")]
-    health: Option<Box<HealthWire>>,
-    #[prost(bool, repeated, tag = "24")]
-    hosts_unverified: Vec<bool>,
-    #[prost(bytes = "vec", tag = "25")]
-    inside_ipv4: Vec<u8>,
-    #[prost(bytes = "vec", tag = "26")]
-    inside_ipv6: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct RoundTripWire {
-    #[prost(uint64, tag = "1")]
-    member: u64,
-    #[prost(uint64, tag = "2")]
-    ns: u64,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct EchoWire {
-    #[prost(uint64, tag = "1")]
-    sent_ns: u64,
-    #[prost(message, repeated, tag = "2")]
-    digests: Vec<DigestWire>,
-    #[prost(uint32, tag = "3")]
-    faults: u32,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct EntriesWire {
-    #[prost(fixed64, tag = "1")]
-    digest: u64,
-    #[prost(message, repeated, tag = "2")]
-    entries: Vec<DigestWire>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct NeighboursWire {
-    #[prost(message, repeated, tag = "1")]
-    neighbours: Vec<NeighbourWire>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct NeighbourWire {
-    #[prost(bool, tag = "1")]
-    inside: bool,
-    #[prost(bytes = "vec", tag = "2")]
-    address: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    station: Vec<u8>,
-}
-
-/// The digest of a whole configuration section, or of a named list entry.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct DigestWire {
-    #[prost(uint32, tag = "1")]
-    section: u32,
-    #[prost(string, tag = "2")]
-    name: String,
-    #[prost(fixed64, tag = "3")]
-    digest: u64,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct OfferWire {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct AnswerWire {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(string, optional, tag = "2")]
-    refusal: Option<String>,
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ mod tally;
 mod wire;
 
 pub use open_flows::OpenFlows;
-pub(crate) use wire::{ListRequest, Part, PartWire, RequestWire};
+pub(crate) use wire::{ListRequest, Part};
 
 use crate::context::Context;
 use crate::event::MemberEvent;

@@ -2,6 +2,7 @@
 
 use super::reach::Answers;
 use super::track::Streak;
+use crate::generated as wire;
 use crate::limits;
 use crate::targets::agents::AgentReport;
 use holdfast_cluster::{MemberId, TargetId};
@@ -56,17 +57,17 @@ impl HealthReport {
         }
     }
 
-    pub(crate) fn to_wire(&self) -> HealthWire {
-        let streaks = (0..).zip(self.answers.iter().flatten()).filter_map(|(place, streak)| {
+    pub(crate) fn to_wire(&self) -> wire::Health {
+        let streaks = (0..).zip(self.answers.iter().flatten()).filter_map(|(scope, streak)| {
             let Streak { since, latest, count } = (*streak)?;
-            Some(StreakWire { place, since_ns: since.0, latest_ns: latest.0, count })
+            Some(wire::Streak { scope, since_ns: since.0, latest_ns: latest.0, count })
         });
         let ids = |members: &Vec<MemberId>| members.iter().map(|id| id.0).collect();
         let worked = self
             .worked
             .iter()
-            .map(|(id, scopes)| WorkedWire { member: id.0, scopes: scopes.concat() });
-        HealthWire {
+            .map(|(id, scopes)| wire::Worked { member: id.0, scopes: scopes.concat() });
+        wire::Health {
             streaks: streaks.collect(),
             worked: worked.collect(),
             is_in_doubt: self.is_in_doubt,
@@ -80,21 +81,21 @@ impl HealthReport {
             lost: self
                 .lost
                 .iter()
-                .map(|(id, times)| LostWire { member: id.0, times: *times })
+                .map(|(id, times)| wire::Lost { member: id.0, times: *times })
                 .collect(),
         }
     }
 
-    pub(crate) fn from_wire(wire: &HealthWire) -> Self {
+    pub(crate) fn from_wire(wire: &wire::Health) -> Self {
         let mut answers = [[None; 3]; 2];
         for it in &wire.streaks {
-            if let Some(streak) = answers.iter_mut().flatten().nth(it.place as usize) {
+            if let Some(streak) = answers.iter_mut().flatten().nth(it.scope as usize) {
                 let (since, latest) = (Nanos(it.since_ns), Nanos(it.latest_ns));
                 *streak = Some(Streak { since, latest, count: it.count });
             }
         }
         let ids = |members: &Vec<u64>| members.iter().copied().map(MemberId).collect();
-        let worked = |it: &WorkedWire| {
+        let worked = |it: &wire::Worked| {
             let mut scopes = it.scopes.iter().copied();
             (
                 MemberId(it.member),
@@ -117,62 +118,4 @@ impl HealthReport {
             lost: wire.lost.iter().map(|it| (MemberId(it.member), it.times)).collect(),
         }
     }
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct HealthWire {
-    #[prost(message, repeated, tag = "1")]
-    streaks: Vec<StreakWire>,
-    #[prost(message, repeated, tag = "2")]
-    worked: Vec<WorkedWire>,
-    #[prost(bool, tag = "4")]
-    is_in_doubt: bool,
-    #[prost(bool, tag = "5")]
-    has_bgp: bool,
-    #[prost(bool, tag = "6")]
-    checks_pass: bool,
-    #[prost(uint64, repeated, tag = "7")]
-    lagging: Vec<u64>,
-    #[prost(message, repeated, tag = "8")]
-    lost: Vec<LostWire>,
-    #[prost(uint64, repeated, tag = "20")]
-    behind: Vec<u64>,
-    #[prost(string, optional, tag = "21")]
-    traffic_problem: Option<String>,
-    #[prost(fixed64, repeated, tag = "30")]
-    missing_agents: Vec<u64>,
-    #[prost(fixed64, repeated, tag = "31")]
-    unrecorded_agents: Vec<u64>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct StreakWire {
-    /// The index of the group of network paths that health probes test. The groups of the outside
-    /// port come first, then those of the inside port.
-    #[prost(uint32, tag = "1")]
-    place: u32,
-    #[prost(uint64, tag = "2")]
-    since_ns: u64,
-    #[prost(uint64, tag = "3")]
-    latest_ns: u64,
-    #[prost(uint32, tag = "4")]
-    count: u32,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct LostWire {
-    #[prost(uint64, tag = "1")]
-    member: u64,
-    #[prost(uint32, tag = "2")]
-    times: u32,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct WorkedWire {
-    #[prost(uint64, tag = "1")]
-    member: u64,
-    /// Whether the member's health probes were ever answered on each group of network paths, in the
-    /// order of [`StreakWire::place`].
-    #[prost(bool, repeated, tag = "2")]
-    scopes: Vec<bool>,
 }

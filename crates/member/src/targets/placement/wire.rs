@@ -1,5 +1,6 @@
 //! The wire format of flow placement lists.
 
+use crate::generated::{PlacedFlow, PlacementPart, PlacementRequest, Weight};
 use crate::limits;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6};
 use std::net::IpAddr;
@@ -36,92 +37,39 @@ pub(crate) struct Part {
     pub(crate) fully_listed: Vec<u64>,
 }
 
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct RequestWire {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(uint32, tag = "2")]
-    part: u32,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct PartWire {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(uint32, tag = "2")]
-    part: u32,
-    #[prost(bool, tag = "3")]
-    last: bool,
-    #[prost(message, repeated, tag = "4")]
-    weights: Vec<WeightWire>,
-    #[prost(message, repeated, tag = "5")]
-    elsewhere: Vec<PlacedWire>,
-    #[prost(fixed64, tag = "6")]
-    services_digest: u64,
-    #[prost(message, repeated, tag = "7")]
-    backends: Vec<WeightWire>,
-    #[prost(fixed64, repeated, tag = "8")]
-    fully_listed: Vec<u64>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct WeightWire {
-    #[prost(fixed64, tag = "1")]
-    target: u64,
-    #[prost(uint32, tag = "2")]
-    weight: u32,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-struct PlacedWire {
-    #[prost(bytes = "vec", tag = "1")]
-    source: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    destination: Vec<u8>,
-    #[prost(uint32, tag = "3")]
-    protocol: u32,
-    #[prost(uint32, tag = "4")]
-    source_port: u32,
-    #[prost(uint32, tag = "5")]
-    destination_port: u32,
-    #[prost(fixed64, tag = "6")]
-    target: u64,
-}
-
 impl ListRequest {
-    pub(crate) const fn to_wire(self) -> RequestWire {
-        RequestWire { number: self.number, part: self.part }
+    pub(crate) const fn to_wire(self) -> PlacementRequest {
+        PlacementRequest { number: self.number, part: self.part }
     }
 
-    pub(crate) const fn from_wire(wire: &RequestWire) -> Self {
+    pub(crate) const fn from_wire(wire: &PlacementRequest) -> Self {
         Self { number: wire.number, part: wire.part }
     }
 }
 
 impl Part {
-    pub(crate) fn to_wire(&self) -> PartWire {
-        let weight =
-            |(target, weight): &(u64, u32)| WeightWire { target: *target, weight: *weight };
-        PartWire {
+    pub(crate) fn to_wire(&self) -> PlacementPart {
+        let weight = |(target, weight): &(u64, u32)| Weight { target: *target, weight: *weight };
+        PlacementPart {
             number: self.number,
             part: self.part,
             last: self.last,
             weights: self.weights.iter().map(weight).collect(),
             services_digest: self.services_digest,
             backends: self.backends.iter().map(weight).collect(),
-            elsewhere: self.elsewhere.iter().map(PlacedWire::of).collect(),
+            elsewhere: self.elsewhere.iter().map(PlacedFlow::of).collect(),
             fully_listed: self.fully_listed.clone(),
         }
     }
 
     /// Decodes a part of the list of flow-to-target assignments. Returns `None` if a flow is
     /// malformed or the part exceeds the size limits.
-    pub(crate) fn from_wire(wire: &PartWire) -> Option<Self> {
+    pub(crate) fn from_wire(wire: &PlacementPart) -> Option<Self> {
         let is_bounded = wire.weights.len() <= limits::TARGETS_MAX
             && wire.fully_listed.len() <= limits::TARGETS_MAX
             && wire.backends.len() <= limits::BACKEND_WEIGHTS_PER_PART
             && wire.elsewhere.len() <= limits::PLACEMENTS_PER_PART;
-        let elsewhere = wire.elsewhere.iter().filter(|_| is_bounded).map(PlacedWire::read);
+        let elsewhere = wire.elsewhere.iter().filter(|_| is_bounded).map(PlacedFlow::read);
         let elsewhere = elsewhere.collect::<Option<Vec<_>>>()?;
         is_bounded.then(|| Self {
             number: wire.number,
@@ -136,7 +84,7 @@ impl Part {
     }
 }
 
-impl PlacedWire {
+impl PlacedFlow {
     fn of((flow, target): &(Flow, u64)) -> Self {
         let octets = |address: IpAddr| match address {
             IpAddr::V4(address) => address.octets().to_vec(),
