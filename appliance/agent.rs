@@ -179,7 +179,7 @@ impl<'a> Agent<'a> {
         let members_file = MembersFile::new(&config.state);
         let mut directory = Directory::new(&config.members, members_file.read());
         directory.set_cluster(cluster_fingerprint(&credentials));
-        let credentials = credentials.without(&directory.remembered().retired_cas)?;
+        let credentials = directory.remembered().narrow(&credentials)?;
         let mut links = Links::new(&config.name, credentials, registry, FIRST_LINK_TOKEN);
         links.set_endpoints(directory.endpoints());
         log::info!(
@@ -297,7 +297,7 @@ impl<'a> Agent<'a> {
     fn reload_certificates(&mut self) {
         let config = self.config;
         let files = Credentials::load(&config.ca, &config.certificate, &config.key);
-        match files.and_then(|it| it.without(&self.directory.remembered().retired_cas)) {
+        match files.and_then(|it| self.directory.remembered().narrow(&it)) {
             Ok(credentials) => {
                 log::info!("reloaded the certificates after SIGHUP");
                 if self.directory.set_cluster(cluster_fingerprint(&credentials)) {
@@ -314,7 +314,7 @@ impl<'a> Agent<'a> {
         }
     }
 
-    /// Stops trusting the revoked members and the retired CAs.
+    /// Stops trusting the revoked members, the retired CAs, and the keys that are not accepted.
     fn enforce_revocations(&mut self) {
         let remembered = self.directory.remembered();
         self.members_file.mark_outdated();
@@ -326,10 +326,15 @@ impl<'a> Agent<'a> {
             // The thief may have announced an epoch that no real owner reaches.
             self.owner_tracker = OwnerTracker::default();
         }
-        match self.links.credentials().without(&remembered.retired_cas) {
-            Ok(same) if !follows_revoked && same.is_same(self.links.credentials()) => {}
-            // The new connections also make the owner announce itself again.
-            Ok(credentials) => self.links.set_credentials(clock::now(), credentials),
+        match remembered.narrow(self.links.credentials()) {
+            Ok(same) if !follows_revoked && same.is_same(self.links.credentials()) => {
+                self.links.narrow(clock::now(), same)
+            }
+            Ok(credentials) => {
+                self.links.narrow(clock::now(), credentials.clone());
+                // The new connections also make the owner announce itself again.
+                self.links.set_credentials(clock::now(), credentials);
+            }
             Err(error) => log::error!(%error, "the members no longer accept this target"),
         }
     }

@@ -9,7 +9,10 @@
 
 use crate::common::agent_protocol::MemberList;
 use crate::common::agent_protocol::members::{RETIRED_CAS_MAX, REVOKED_MAX};
+use crate::common::pki::{Credentials, PkiError};
 use crate::config::MEMBERS_MAX;
+use holdfast_cluster::RestrictedCa;
+use prost::Message;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -37,7 +40,18 @@ pub(super) struct Remembered {
     pub(super) revoked: Vec<u64>,
     /// The digests of the public keys of the retired CAs.
     #[serde(default)]
-    pub(super) retired_cas: Vec<Vec<u8>>,
+    retired_cas: Vec<Vec<u8>>,
+    /// The encoded restriction of a CA, or nothing.
+    #[serde(default)]
+    restricted_ca: Vec<u8>,
+}
+
+impl Remembered {
+    /// Returns `credentials` without the retired CAs, and with the restriction.
+    pub(super) fn narrow(&self, credentials: &Credentials) -> Result<Credentials, PkiError> {
+        let ca = RestrictedCa::decode(&*self.restricted_ca).ok().filter(|ca| !ca.pin.is_empty());
+        credentials.without(&self.retired_cas)?.restricted(ca.as_ref())
+    }
 }
 
 /// The addresses of the members, as far as the agent knows them.
@@ -65,13 +79,14 @@ impl Directory {
             self.lists.clear();
             self.remembered.revoked.clear();
             self.remembered.retired_cas.clear();
+            self.remembered.restricted_ca.clear();
         }
         is_new
     }
 
     /// Takes in the revocations of a list, and returns whether any of them is new.
     pub(super) fn learn_revocations(&mut self, list: &MemberList) -> bool {
-        let Remembered { version, revoked, retired_cas, .. } = &mut self.remembered;
+        let Remembered { version, revoked, retired_cas, restricted_ca, .. } = &mut self.remembered;
         let is_new = add_new(revoked, &list.revoked, REVOKED_MAX)
             | add_new(retired_cas, &list.retired_cas, RETIRED_CAS_MAX);
         if is_new {
@@ -79,7 +94,14 @@ impl Directory {
             *version = (0, 0);
             self.lists.retain(|member, _| !revoked.contains(member));
         }
-        is_new
+        // No list lifts a restriction, which has no effect once its CA is retired.
+        let has_new_keys = !list.restricted_ca.is_empty()
+            && list.restricted_ca != *restricted_ca
+            && (list.epoch, list.applied) >= *version;
+        if has_new_keys {
+            restricted_ca.clone_from(&list.restricted_ca);
+        }
+        is_new || has_new_keys
     }
 
     /// Takes in the list of the member `from`, and returns whether the addresses have changed.
@@ -173,6 +195,17 @@ mod tests {
         assert_eq!(ids(&directory), [2]);
         directory.set_cluster(7);
         assert_eq!(ids(&directory), [1, 2]);
+    }
+
+    #[test]
+    fn restriction_of_a_ca_follows_the_newest_list_and_is_never_lifted() {
+        let mut directory = Directory::new(&[], Remembered::default());
+        for (applied, sent, kept) in [(5, "a", "a"), (4, "b", "a"), (6, "", "a"), (7, "c", "c")] {
+            let list = MemberList { restricted_ca: sent.into(), ..list((1, applied), &[2]) };
+            assert_eq!(directory.learn_revocations(&list), sent == kept);
+            directory.learn(2, &list);
+            assert_eq!(directory.remembered().restricted_ca, kept.as_bytes());
+        }
     }
 
     /// Returns the directory of a rebooted agent whose file lists only member 1, and which had

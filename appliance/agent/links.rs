@@ -137,6 +137,22 @@ impl Links {
         }
     }
 
+    /// Switches to credentials that trust less, and restarts the connections that are not known to
+    /// satisfy them.
+    pub(crate) fn narrow(&mut self, now: Nanos, credentials: Credentials) {
+        for link in self.links.values_mut() {
+            link.state = match std::mem::replace(&mut link.state, State::Waiting { until: now }) {
+                State::Up { channel, .. } | State::Connecting { previous: Some(channel), .. }
+                    if channel.certificate().is_some_and(|it| credentials.trusts(it)) =>
+                {
+                    State::Up { channel, unanswered: None }
+                }
+                _ => continue,
+            };
+        }
+        self.credentials = credentials;
+    }
+
     /// Returns the IDs of the members that are connected on any link.
     pub(crate) fn connected(&self) -> Vec<u64> {
         let up = self.links.values().filter(|link| link.is_up());

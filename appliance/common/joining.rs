@@ -71,6 +71,8 @@ pub enum Request {
     Admit(Secret, SocketAddr),
     /// Asks to add the member as a witness, even if the token is for a full member.
     AdmitWitness(Secret, SocketAddr),
+    /// Asks the restricted CA to vouch for this DER certificate. The client proves a member's key.
+    Accept(Vec<u8>),
 }
 
 /// The request to record an invitation.

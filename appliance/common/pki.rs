@@ -15,6 +15,7 @@
 //! come from the first certificate in `ca.pem`, or from a previous CA's certificate that is kept
 //! there but no longer trusted.
 
+mod accepted;
 mod ca_key;
 mod credentials;
 pub(crate) mod files;
@@ -23,6 +24,7 @@ pub(crate) mod pinned;
 mod revoked;
 mod rotation;
 
+pub(crate) use accepted::holder_key;
 pub(crate) use ca_key::{CaKey, Holder, Pin, ca_key_path, pin_of, public_key_of};
 pub(crate) use credentials::pin;
 pub use credentials::{Credentials, Expiry};

@@ -13,7 +13,7 @@ use crate::common::pki::{Credentials, belongs_to_target, is_revoked, pin};
 use crate::common::transport::{
     CloseReason, Drained, IncomingConnections, IncomingLimits, QueueLimits, Refusal,
 };
-use holdfast_cluster::{Epoch, Revocations, TargetId};
+use holdfast_cluster::{Epoch, HolderKey, Revocations, TargetId};
 use holdfast_member::{OwnerAnnouncement, TargetEvent};
 use holdfast_packet::Nanos;
 use mio::{Interest, Registry, Token};
@@ -133,7 +133,9 @@ impl AgentListener {
 
     /// Refuses the revoked certificates from now on, and closes their connections.
     pub fn set_revocations(&mut self, revocations: &Revocations, credentials: &Credentials) {
-        if revocations.retired_cas() != self.revocations.retired_cas() {
+        if revocations.retired_cas() != self.revocations.retired_cas()
+            || revocations.restricted_ca != self.revocations.restricted_ca
+        {
             self.sockets.iter_mut().for_each(|it| it.check_again(credentials));
         }
         self.revocations.clone_from(revocations);
@@ -148,10 +150,14 @@ impl AgentListener {
         self.revocations.of_target(target).is_some_and(|it| is_revoked(certificate, it))
     }
 
-    /// Returns the digests of the public keys with which the agent of `target` is connected.
-    pub fn keys_of(&self, target: TargetId) -> impl Iterator<Item = Vec<u8>> {
+    /// Returns the keys with which the agents are connected, with repetitions.
+    pub fn keys(&self) -> impl Iterator<Item = HolderKey> {
         let certificates = self.sockets.iter().flat_map(IncomingConnections::certificates);
-        certificates.filter(move |((id, _), _)| *id == target).map(|(_, it)| pin(it))
+        certificates.map(|((target, _), it)| HolderKey {
+            id: target.0,
+            is_target: true,
+            pin: pin(it),
+        })
     }
 
     /// Returns the connected targets whose certificates are from a CA that `credentials` is

@@ -466,7 +466,7 @@ impl Controller {
             self.handle(Input::CrlJobDone(result))?;
         }
         self.handle_settings_result()?;
-        self.apply_reloaded_certificates();
+        self.apply_reloaded_certificates()?;
         self.handle_invitation_tasks()?;
         self.handle_requests()
     }

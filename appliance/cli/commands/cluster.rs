@@ -1,5 +1,6 @@
 //! `holdfast cluster`: creates and upgrades a cluster, and manages its members and certificates.
 
+mod accept;
 mod certificates;
 pub(super) mod floating;
 mod invite;
@@ -133,9 +134,19 @@ pub(super) enum ClusterCommand {
     /// those sessions and the keys and passwords that you must replace. The cluster continues if
     /// you interrupt the command, and repeating the command shows the result.
     ///
+    /// If this member has ca.key, that key counts as stolen too, and the CA is restricted: it vouches
+    /// only for the members and agents that are connected now, and for those that a member invites,
+    /// renews or accepts later.
+    ///
     /// The command is refused if the members that remain connected would not be a majority.
     #[command(after_help = examples!["holdfast cluster revoke 2", "holdfast cluster revoke --target web1"])]
     Revoke(revoke::RevokeArguments),
+    /// Accept the key of a member or a target after a revocation has restricted the CA.
+    ///
+    /// This is needed for a machine that was not connected during `holdfast cluster revoke`, and for
+    /// a certificate that you issue by hand. Run this command as root on a connected full member.
+    #[command(after_help = examples!["holdfast cluster accept target-web1.pem"])]
+    Accept(accept::AcceptArguments),
     /// Cancel the membership change that is in progress.
     ///
     /// Run this command on the owner.
@@ -218,6 +229,7 @@ pub(super) fn run(
             membership::add(shards, add, request, screen)
         }
         ClusterCommand::Revoke(arguments) => revoke::run(socket, arguments, screen),
+        ClusterCommand::Accept(arguments) => accept::run(&arguments),
         ClusterCommand::Cancel => {
             request::command(socket, RequestKind::CancelMemberChange(CancelMemberChange {}))
         }

@@ -53,6 +53,7 @@ impl Command {
                 Cluster::New(_)
                 | Cluster::Init(_)
                 | Cluster::Invite(_)
+                | Cluster::Accept(_)
                 | Cluster::Certificate(_)
                 | Cluster::Upgrade(_)
                 | Cluster::Promote(_)

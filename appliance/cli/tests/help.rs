@@ -9,7 +9,7 @@ use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::Command;
 
 /// The verbs that a CLI command's one-line help text may start with.
-const VERBS: &str = "Add Apply Back Cancel Capture Change Check Close Collect Confirm Convert Create Finalize Force \
+const VERBS: &str = "Accept Add Apply Back Cancel Capture Change Check Close Collect Confirm Convert Create Finalize Force \
     Generate Initiate Inspect Install Issue List Manage Monitor Move Prepare Print Reboot Rekey Remove Renew Replace \
     Reserve Restore Resume Revoke Rotate Run Serve Set Show Stop Upgrade";
 

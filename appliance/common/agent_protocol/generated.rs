@@ -59,6 +59,9 @@ pub struct MemberList {
     /// The SHA-256 digests of the public keys of the latest retired CAs.
     #[prost(bytes = "vec", repeated, tag = "5")]
     pub retired_cas: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// An encoded `RestrictedCa` of log.proto with only the members' keys, or empty.
+    #[prost(bytes = "vec", tag = "6")]
+    pub restricted_ca: ::prost::alloc::vec::Vec<u8>,
 }
 /// One member of a `MemberList`.
 #[derive(Eq)]

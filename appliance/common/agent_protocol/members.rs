@@ -1,7 +1,8 @@
 //! The list of members that every member sends to the agents.
 
 use super::{ListedMember, MemberList};
-use holdfast_cluster::{MemberRecord, State};
+use holdfast_cluster::{MemberRecord, RestrictedCa, State};
+use prost::Message;
 use std::net::{IpAddr, SocketAddr};
 
 /// The numbers of the latest revoked members and retired CAs that fit into a list.
@@ -17,10 +18,15 @@ impl MemberList {
         });
         let revocations = state.revocations();
         let revoked = revocations.members().rev().filter(|id| state.membership().is_retired(*id));
+        let restricted = revocations.restricted_ca.as_ref().map(|ca| RestrictedCa {
+            pin: ca.pin.clone(),
+            keys: ca.member_keys().cloned().collect(),
+        });
         Self {
             epoch: state.owner().map_or(0, |owner| owner.epoch.0),
             applied: state.applied(),
             members: members.collect(),
+            restricted_ca: restricted.unwrap_or_default().encode_to_vec(),
             revoked: revoked.take(REVOKED_MAX).map(|id| id.0).collect(),
             retired_cas: revocations
                 .retired_cas()

@@ -13,6 +13,7 @@
 use super::PkiError;
 use super::files::read_all;
 use crate::common::tls_signatures::signature_methods;
+use holdfast_cluster::{HolderKey, RestrictedCa};
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -42,6 +43,8 @@ struct CaSet {
     /// The cluster's original CA certificate, from which all members derive the same seeds for
     /// hashing, such as for load balancing. It stays the same when the CA is replaced.
     origin: CertificateDer<'static>,
+    /// The CA that vouches only for the keys that the log lists.
+    restricted: Option<Arc<RestrictedCa>>,
 }
 
 impl CaSet {
@@ -57,7 +60,19 @@ impl CaSet {
             (Some(text), _) => CertificateDer::from_pem_slice(text.as_bytes())?,
             (None, Some(first)) => first.clone(),
         };
-        Ok(Self { trusted, origin })
+        Ok(Self { trusted, origin, restricted: None })
+    }
+
+    /// Refuses a certificate that has neither an accepted key nor an unrestricted CA.
+    fn check_restriction(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
+        let Some(restricted) = &self.restricted else { return Ok(()) };
+        let mut others = self.trusted.iter().filter(|ca| pin(ca) != restricted.pin);
+        if super::holder_key(certificate).is_some_and(|key| restricted.keys.contains(&key))
+            || others.any(|ca| is_signed_by(certificate, ca))
+        {
+            return Ok(());
+        }
+        Err(rustls::CertificateError::ApplicationVerificationFailure.into())
     }
 
     /// Returns the names by which the trusted CAs are advertised in the TLS handshake, so that the
@@ -173,10 +188,12 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &CertificateDer<'static>) 
             .is_ok_and(|verifier| verifier.verify_client_cert(certificate, &[], at).is_ok())
 }
 
-/// A wrapper around a standard rustls verifier that advertises our CA hints.
+/// A wrapper around a standard rustls verifier that advertises our CA hints, and enforces the
+/// restriction of a CA.
 #[derive(Debug)]
 struct HintingVerifier<V: ?Sized> {
     hints: Vec<DistinguishedName>,
+    cas: CaSet,
     verifier: Arc<V>,
     provider: Arc<CryptoProvider>,
 }
@@ -190,7 +207,9 @@ impl ServerCertVerifier for HintingVerifier<WebPkiServerVerifier> {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)
+        let verified =
+            self.verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)?;
+        self.cas.check_restriction(certificate).map(|()| verified)
     }
 
     signature_methods!();
@@ -211,7 +230,8 @@ impl ClientCertVerifier for HintingVerifier<dyn ClientCertVerifier> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.verifier.verify_client_cert(certificate, intermediates, now)
+        let verified = self.verifier.verify_client_cert(certificate, intermediates, now)?;
+        self.cas.check_restriction(certificate).map(|()| verified)
     }
 
     signature_methods!();
@@ -315,6 +335,7 @@ impl Credentials {
             .map_err(tls)?
             .with_client_cert_verifier(Arc::new(HintingVerifier {
                 hints: cas.hints(),
+                cas: cas.clone(),
                 verifier,
                 provider: Arc::clone(&provider),
             }))
@@ -326,6 +347,7 @@ impl Credentials {
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let verifier = HintingVerifier {
             hints: cas.hints(),
+            cas: cas.clone(),
             verifier: verifier.build().map_err(tls)?,
             provider: Arc::clone(&provider),
         };
@@ -360,6 +382,22 @@ impl Credentials {
         )
     }
 
+    /// Returns these credentials with the restriction of a CA, or without any.
+    pub(crate) fn restricted(&self, ca: Option<&RestrictedCa>) -> Result<Self, PkiError> {
+        let cas = CaSet { restricted: ca.cloned().map(Arc::new), ..self.cas.clone() };
+        let provider = Arc::clone(self.server.crypto_provider());
+        Self::assemble(cas, Arc::clone(&self.own_certificates), provider)
+    }
+
+    pub(crate) fn restricted_ca(&self) -> Option<&RestrictedCa> {
+        self.cas.restricted.as_deref()
+    }
+
+    /// Returns the key of our newest certificate.
+    pub(crate) fn own_key(&self) -> Option<HolderKey> {
+        super::holder_key(&self.own_certificates.0.first()?.certificate)
+    }
+
     /// Returns the cluster's first CA if it is no longer trusted, followed by the trusted CAs.
     pub(crate) fn history(&self) -> holdfast_cluster::CaHistory {
         let former = Some(&self.cas.origin).filter(|origin| !self.cas.trusted.contains(origin));
@@ -367,9 +405,10 @@ impl Credentials {
         holdfast_cluster::CaHistory { pins, retired: former.is_some().into() }
     }
 
-    /// Returns whether a trusted CA has issued `certificate`.
+    /// Returns whether a trusted CA vouches for `certificate`.
     pub(crate) fn trusts(&self, certificate: &CertificateDer<'_>) -> bool {
         self.cas.trusted.iter().any(|ca| is_signed_by(certificate, ca))
+            && self.cas.check_restriction(certificate).is_ok()
     }
 
     /// Returns these credentials with the key exchanges of the releases below feature level 25.
@@ -392,13 +431,15 @@ impl Credentials {
     }
 
     /// Returns whether two sets of credentials have the same CAs and the same certificates of their
-    /// own.
+    /// own. A restriction is ignored, because it is no reason to replace a connection.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let own = |it: &Self| -> Vec<_> {
             it.own_certificates.0.iter().map(|own| own.certificate.clone()).collect()
         };
-        self.cas == other.cas && own(self) == own(other)
+        self.cas.trusted == other.cas.trusted
+            && self.cas.origin == other.cas.origin
+            && own(self) == own(other)
     }
 
     /// Returns whether `certificate` was issued by a CA that is being replaced: a trusted CA other

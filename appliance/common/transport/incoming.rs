@@ -57,7 +57,7 @@ pub(crate) struct IncomingConnections<W> {
     /// The incoming TLS connections that still have unread data and must be read again without
     /// waiting for a poll event.
     pub(super) unread: BTreeSet<Token>,
-    /// The credentials in use, if a CA has been retired since the start.
+    /// The credentials in use, if a CA has been retired or restricted since the start.
     after_retirement: Option<Credentials>,
     /// The connections whose handshake may have trusted a CA that is now retired.
     unchecked: BTreeSet<Token>,
@@ -100,14 +100,14 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         self.after_retirement.iter_mut().for_each(|it| it.clone_from(credentials));
     }
 
-    /// Has [`Self::next_untrusted`] check all connections, because a CA was retired.
+    /// Has [`Self::next_untrusted`] check all connections, because a CA was retired or restricted.
     pub(crate) fn check_again(&mut self, credentials: &Credentials) {
         self.after_retirement = Some(credentials.clone());
         self.unchecked = self.connections.keys().copied().collect();
     }
 
-    /// Checks one connection, and returns it if its CA is retired. A check verifies a signature, so
-    /// hundreds at once would delay a heartbeat.
+    /// Checks one connection, and returns it if no CA vouches for it. A check verifies a signature,
+    /// so hundreds at once would delay a heartbeat.
     pub(crate) fn next_untrusted(&mut self) -> Option<Token> {
         let token = self.unchecked.pop_first()?;
         let certificate = self.connections.get(&token)?.channel.certificate()?;

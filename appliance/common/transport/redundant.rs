@@ -12,7 +12,7 @@
 
 use super::{Candidates, Transport, TransportEvent};
 use crate::common::log;
-use crate::common::pki::{Credentials, Expiry};
+use crate::common::pki::{Credentials, Expiry, holder_key};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Lane, MessageBytes};
 use mio::{Registry, Token};
@@ -144,6 +144,12 @@ impl RedundantTransport {
     /// Calls [`Transport::require_hybrid`] for every link.
     pub fn require_hybrid(&mut self, now: Nanos) {
         self.all_mut().for_each(|link| link.require_hybrid(now));
+    }
+
+    /// Returns the keys of this member and of the members that it has reached, with repetitions.
+    pub(crate) fn member_keys(&self) -> impl Iterator<Item = holdfast_cluster::HolderKey> {
+        let reached = self.all().flat_map(Transport::reached_certificates);
+        reached.filter_map(|it| holder_key(it)).chain(self.first.credentials.own_key())
     }
 
     fn all(&self) -> impl Iterator<Item = &Transport> {

@@ -26,6 +26,7 @@ holdfast_packet::counter_enum! {
         TooManyUnauthenticated, "too_many_strangers", "Too many incoming connections are still waiting to complete the TLS handshake and hello message.";
         WrongShard, "wrong_shard", "The remote daemon or guardian belongs to another shard, so it has the wrong port for this member.";
         RevokedTarget, "revoked_target", "A target agent connected with a certificate that `holdfast cluster revoke` has barred; it needs a new key and certificate.";
+        UnacceptedKey, "unaccepted_key", "The remote certificate is from a CA that `holdfast cluster revoke` has restricted, and its key is not accepted.";
     }
 }
 
@@ -41,6 +42,9 @@ impl Refusal {
             }
             Self::ClassicalKeyExchange => {
                 "start that member with a release that supports feature level 25"
+            }
+            Self::UnacceptedKey => {
+                "if the machine is yours, run `holdfast cluster accept` with its certificate"
             }
             _ => "",
         }
@@ -60,6 +64,7 @@ impl Refusal {
                 | Fault::NotValidYetContext { .. },
             )
             | Error::AlertReceived(Alert::CertificateExpired) => Self::CertificateNotValidNow,
+            Error::InvalidCertificate(Fault::ApplicationVerificationFailure) => Self::UnacceptedKey,
             Error::InvalidCertificate(_) => Self::ForeignCertificate,
             Error::NoCertificatesPresented => Self::NoCertificate,
             Error::AlertReceived(

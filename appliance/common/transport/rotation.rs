@@ -21,7 +21,9 @@ impl Transport {
     /// connection stays in use until its replacement is established.
     pub fn set_credentials(&mut self, credentials: Credentials) {
         self.incoming.set_credentials(&credentials);
-        self.credentials = credentials;
+        if std::mem::replace(&mut self.credentials, credentials).is_same(&self.credentials) {
+            return;
+        }
         for member in self.paths.keys().copied().collect::<Vec<_>>() {
             self.replace_lanes(member);
         }
@@ -35,11 +37,29 @@ impl Transport {
         })
     }
 
-    /// Closes the connections that were made with certificates of a CA that is now retired.
+    /// Returns the certificates of the members that this member has reached. An incoming connection
+    /// proves less, because it can come from any address.
+    pub(super) fn reached_certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        self.outgoing.values().filter_map(|outgoing| match &outgoing.state {
+            OutgoingState::Up { channel } => channel.certificate(),
+            _ => None,
+        })
+    }
+
+    /// Closes the connections whose certificates a retired or restricted CA no longer vouches for,
+    /// and restarts the handshakes that would still accept them.
     pub(super) fn close_untrusted(&mut self, now: Nanos) {
         self.incoming.check_again(&self.credentials);
         for token in self.untrusted_lanes().collect::<Vec<_>>() {
             self.close_outgoing(now, token, CloseReason::Refused(Refusal::ForeignCertificate));
+        }
+        for outgoing in self.outgoing.values_mut() {
+            if matches!(
+                outgoing.state,
+                OutgoingState::Connecting { .. } | OutgoingState::Handshaking { .. }
+            ) {
+                outgoing.state = OutgoingState::Waiting { until: now };
+            }
         }
     }
 

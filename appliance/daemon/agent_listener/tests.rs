@@ -128,6 +128,17 @@ fn notice() -> OwnerAnnouncement {
 }
 
 #[test]
+fn agent_drops_and_refuses_a_member_whose_key_the_restricted_ca_does_not_list() {
+    let mut bench = Fixture::on_both_links();
+    let pin = bench.links.credentials().trusted_pins()[0].into();
+    let ca = holdfast_cluster::RestrictedCa { pin, keys: Vec::new() };
+    let restricted = bench.links.credentials().restricted(Some(&ca)).unwrap();
+    bench.links.narrow(clock::now(), restricted);
+    bench.run_until("a refusal", |bench| bench.refused(Refusal::OurCertificateRefused) > 0);
+    assert!(bench.links.connected().is_empty());
+}
+
+#[test]
 fn active_node_announcement_reaches_the_backend_agent_and_its_replies_reach_the_member() {
     let mut bench = Fixture::new("target-web 1");
     bench.run_until("joined", |bench| bench.events.contains(&(TARGET, TargetEvent::Joined)));

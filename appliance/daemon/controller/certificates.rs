@@ -3,11 +3,12 @@
 use super::{Controller, ControllerError};
 use crate::common::clock;
 use crate::common::log;
-use crate::common::pki::{Credentials, PkiError};
+use crate::common::pki::{CaKey, Credentials, PkiError};
+use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::refusal;
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use holdfast_api::{Done, Failure, FailureKind, ResponseKind, Revoke};
-use holdfast_cluster::{Revoked, TargetId, level};
+use holdfast_cluster::{RestrictedCa, Revoked, level};
 use holdfast_member::{Input, OperatorRequest};
 use holdfast_packet::Nanos;
 use std::thread::Builder;
@@ -15,18 +16,26 @@ use std::thread::Builder;
 /// The maximum number of concurrent certificate reloads: enough for a few operators and a signal.
 const RELOADS_MAX: usize = 8;
 
+const BUSY: &str = "too many certificate reloads are in progress, or holdfastd cannot start a thread to read the certificate files";
+
 /// The maximum length of the name in a target's revocation.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The ID of the request that started a certificate reload, if any, and the result of the reload.
-type ReloadResult = (Option<u64>, Result<Credentials, PkiError>);
+/// The result of reading this member's certificate files.
+#[derive(Debug)]
+enum Read {
+    /// A reload, with the ID of the request that started it, if any.
+    Credentials(Option<u64>, Result<Credentials, PkiError>),
+    /// The search for the CA's key, which precedes the revocation of a member.
+    CaKey { id: u64, member: u64, force: bool, is_present: bool },
+}
 
 /// The state of certificate reloads, which run in separate threads so that a slow disk cannot block
 /// the controller.
 #[derive(Debug)]
 pub(super) struct CertificateReader {
-    report: Sender<ReloadResult>,
-    results: Receiver<ReloadResult>,
+    report: Sender<Read>,
+    results: Receiver<Read>,
     in_progress: usize,
     /// The reason why this member's cluster certificate files were refused when they were last
     /// read.
@@ -46,35 +55,53 @@ impl CertificateReader {
 }
 
 impl Controller {
-    /// Starts a certificate reload for the request `request_id`, or for SIGHUP if it is `None`.
-    pub(super) fn reload_certificates(&mut self, request_id: Option<u64>) {
+    /// Runs `read` on a new thread, and returns whether that was possible.
+    fn read_files(&mut self, read: impl FnOnce() -> Read + Send + 'static) -> bool {
         let reader = &mut self.certificates;
         let (report, wake) = (reader.report.clone(), self.parts.event_loop.wake());
-        let cluster = self.parts.config.cluster.clone();
         let read = move || {
-            let read = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key);
             // The send fails only if the daemon is shutting down.
-            let _ended = report.send((request_id, read));
+            let _ended = report.send(read());
             wake();
         };
         let thread = Builder::new().name("holdfast-certificates".into());
-        if reader.in_progress < RELOADS_MAX && thread.spawn(read).is_ok() {
-            reader.in_progress = reader.in_progress.saturating_add(1);
-        } else {
-            let problem = "too many certificate reloads are in progress, or holdfastd cannot start a thread to read the certificate files";
-            self.report_certificates(request_id, Err(problem.to_owned()));
+        let is_started = reader.in_progress < RELOADS_MAX && thread.spawn(read).is_ok();
+        reader.in_progress = reader.in_progress.saturating_add(is_started.into());
+        is_started
+    }
+
+    /// Starts a certificate reload for the request `request_id`, or for SIGHUP if it is `None`.
+    pub(super) fn reload_certificates(&mut self, request_id: Option<u64>) {
+        let cluster = self.parts.config.cluster.clone();
+        let load = move || Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key);
+        if !self.read_files(move || Read::Credentials(request_id, load())) {
+            self.report_certificates(request_id, Err(BUSY.to_owned()));
         }
     }
 
-    /// Applies the results of finished certificate reloads.
-    pub(super) fn apply_reloaded_certificates(&mut self) {
-        while let Ok((request_id, read)) = self.certificates.results.try_recv() {
+    /// Continues the reloads and the revocations whose files have been read.
+    pub(super) fn apply_reloaded_certificates(&mut self) -> Result<(), ControllerError> {
+        while let Ok(read) = self.certificates.results.try_recv() {
             self.certificates.in_progress = self.certificates.in_progress.saturating_sub(1);
-            let outcome =
-                read.map_err(|error| error.to_string()).and_then(|it| self.set_credentials(it));
-            self.certificates.problem = outcome.as_ref().err().cloned();
-            self.report_certificates(request_id, outcome);
+            match read {
+                Read::Credentials(request_id, read) => {
+                    let outcome = read
+                        .map_err(|error| error.to_string())
+                        .and_then(|it| self.set_credentials(it));
+                    self.certificates.problem = outcome.as_ref().err().cloned();
+                    self.report_certificates(request_id, outcome);
+                }
+                Read::CaKey { id, member, force, is_present } => {
+                    let restricted_ca = self.restriction(is_present);
+                    self.submit_revocation(
+                        id,
+                        Revoked { id: member, restricted_ca, ..Revoked::default() },
+                        force,
+                    )?;
+                }
+            }
         }
+        Ok(())
     }
 
     fn set_credentials(&mut self, credentials: Credentials) -> Result<&'static str, String> {
@@ -91,13 +118,13 @@ impl Controller {
 
     /// Uses `files` for new connections, except for what they have from a retired CA.
     fn use_files(&mut self, files: Credentials) -> Result<(), PkiError> {
-        let credentials = files.without(self.parts.member.state().revocations().retired_cas())?;
+        let revocations = self.parts.member.state().revocations();
+        let credentials = files.without(revocations.retired_cas())?;
+        let credentials = credentials.restricted(revocations.restricted_ca.as_ref())?;
         self.certificates.files = files;
-        if !credentials.is_same(self.parts.transport.credentials()) {
-            self.parts.transport.set_credentials(&credentials);
-            if let Some(agents) = &mut self.parts.agents {
-                agents.set_credentials(credentials);
-            }
+        self.parts.transport.set_credentials(&credentials);
+        if let Some(agents) = &mut self.parts.agents {
+            agents.set_credentials(credentials);
         }
         Ok(())
     }
@@ -124,10 +151,15 @@ impl Controller {
         let revocations = self.parts.member.state().revocations();
         let (version, retired) = (revocations.version, revocations.retired_cas().len());
         let before = std::mem::replace(&mut self.certificates.enforced, (version, retired));
-        if before.1 != retired {
+        let enforced = self.parts.transport.credentials().restricted_ca();
+        if before.1 != retired
+            || before.0 != version && enforced != revocations.restricted_ca.as_ref()
+        {
             self.use_files(self.certificates.files.clone())
                 .map_err(|error| ControllerError::HaltedPermanently(error.to_string()))?;
             self.parts.transport.close_untrusted(clock::now());
+        }
+        if before.1 != retired {
             log::info!(event = "certificates", "the cluster has retired its previous CA");
         }
         if let Some(agents) = self.parts.agents.as_mut().filter(|_| before.0 != version) {
@@ -140,20 +172,59 @@ impl Controller {
     /// Completes an operator's revocation, and passes it to the member.
     pub(super) fn revoke(&mut self, id: u64, request: Revoke) -> Result<(), ControllerError> {
         let Revoke { member, target, force } = request;
-        let (subject, keys) = match (member, &target) {
-            (Some(member @ 1..), None) => (member, Vec::new()),
+        let failure = match (member, &target) {
+            (Some(member @ 1..), None) => {
+                let ca = self.parts.config.cluster.ca.clone();
+                let is_present = move || CaKey::load_all(&ca).is_ok();
+                if self.read_files(move || Read::CaKey {
+                    id,
+                    member,
+                    force,
+                    is_present: is_present(),
+                }) {
+                    return Ok(());
+                }
+                Failure::temporary(BUSY)
+            }
             (None, Some(name)) if name.len() <= NAME_BYTES_MAX => {
-                let target = TargetId(crate::config::target_id(name));
-                (target.0, self.parts.agents.iter().flat_map(|it| it.keys_of(target)).collect())
+                let subject = crate::config::target_id(name);
+                let keys = self.parts.agents.iter().flat_map(AgentListener::keys);
+                let keys = keys.filter(|key| key.id == subject).map(|key| key.pin).collect();
+                let revocation = Revoked { id: subject, target, keys, ..Revoked::default() };
+                return self.submit_revocation(id, revocation, force);
             }
-            _ => {
-                let failure = Failure::invalid("the request must name one member or one target");
-                self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
-                return Ok(());
-            }
+            _ => Failure::invalid("the request must name one member or one target"),
         };
-        let revocation = Revoked { id: subject, target, unix_ms: clock::unix_ms(), keys };
+        self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
+        Ok(())
+    }
+
+    fn submit_revocation(
+        &mut self,
+        id: u64,
+        mut revocation: Revoked,
+        force: bool,
+    ) -> Result<(), ControllerError> {
+        revocation.unix_ms = clock::unix_ms();
         self.handle(Input::Operator { id, request: OperatorRequest::Revoke { revocation, force } })
+    }
+
+    /// Lists the keys in use, if the CA's key must be taken as stolen: a member that has the key
+    /// assumes that the revoked member had it too.
+    ///
+    /// While the CA is being replaced, a machine shows different keys to different members, so no
+    /// member knows them all. Shards have no invitations, through which later keys are accepted.
+    fn restriction(&self, has_ca_key: bool) -> Option<RestrictedCa> {
+        let credentials = self.parts.transport.credentials();
+        let [pin] = credentials.trusted_pins()[..] else { return None };
+        let is_stolen = has_ca_key || credentials.restricted_ca().is_some();
+        (is_stolen && self.parts.config.shard_count() == 1).then(|| {
+            let of_agents = self.parts.agents.iter().flat_map(AgentListener::keys);
+            let mut keys: Vec<_> = self.parts.transport.member_keys().chain(of_agents).collect();
+            keys.sort_by(|one, other| (one.id, &one.pin).cmp(&(other.id, &other.pin)));
+            keys.dedup();
+            RestrictedCa { pin: pin.into(), keys }
+        })
     }
 
     fn report_certificates(&mut self, request_id: Option<u64>, outcome: Result<&str, String>) {

@@ -3,17 +3,19 @@
 //! Only the owner refuses a request or changes an invitation, because the state of another member
 //! may be behind. Any member may sign for a committed claim, because a claim is final. One member
 //! with the CA's key is therefore enough.
+//!
+//! The key of a restricted CA proves nothing. A full member's accepted key invites in its place.
 
 use super::{Shared, Task, View, offer};
 use crate::common::audit::{AuditRecord, AuditResult, clipped};
 use crate::common::joining::token::{SecretDigest, digest_of, name_of};
 use crate::common::joining::{BY_HAND, Grant, INVITE_AGAIN, Invite, JoinError, Request, Response};
 use crate::common::pki::{self, CaKey, Holder, Pin, pin_of};
-use crate::config::{MEMBERS_MAX, files, now_unix_s};
+use crate::config::{MEMBERS_MAX, files, now_unix_s, target_id};
 use holdfast_api::{ChangeMembers, FailureKind, NewMember, RequestKind};
 use holdfast_cluster::{
-    Claim, Invitation, InvitationCommand, InvitationError, InvitationStep, InvitedRole, MemberId,
-    level,
+    AcceptKey, Claim, HolderKey, Invitation, InvitationCommand, InvitationError, InvitationStep,
+    InvitedRole, MemberId, level,
 };
 use holdfast_member::{OperatorReply, OperatorRequest};
 use holdfast_pki::ItemKind;
@@ -62,21 +64,28 @@ impl Session<'_> {
             Request::Invite(Invite { digest, .. })
             | Request::Poll(digest)
             | Request::Deliver(digest, _) => (true, *digest),
+            Request::Accept(_) => (false, SecretDigest::default()),
             Request::Describe(secret)
             | Request::Claim(secret)
             | Request::Admit(secret, _)
             | Request::AdmitWitness(secret, _) => (false, digest_of(secret)),
         };
         let invitations = self.view.membership.invitations();
-        let is_known = self.is_ca() || invitations.get(&digest).is_some();
+        let is_known =
+            self.may_invite() || self.sponsor().is_some() || invitations.get(&digest).is_some();
         let outcome = match request {
-            _ if is_inviter && !self.is_ca() => refuse(
+            _ if is_inviter && self.is_restricted(&pin_of(&self.public_key)) => refuse(
+                "the cluster's CA is restricted, because a revoked member had its key",
+                "run the command as root on a full member, or replace the CA",
+            ),
+            _ if is_inviter && !self.may_invite() => refuse(
                 "only the key of the cluster's CA can invite",
                 "give its directory with --dir",
             ),
             Request::Claim(_) => self.claim(&digest),
             _ if !self.view.is_owner => Err(Stop::Retry(None)),
             Request::Invite(invite) => self.invite(invite),
+            Request::Accept(certificate) => self.accept(&certificate),
             Request::Poll(_) => self.poll(&digest),
             Request::Deliver(_, certificate) => {
                 self.commit(&digest, InvitationStep::Certify(certificate)).map(|()| Response::Done)
@@ -92,7 +101,7 @@ impl Session<'_> {
                 let action = if is_inviter { "invitation" } else { "join" };
                 // The audit log limits only denials, and anyone may find a spent token. Another
                 // machine may have spent it during this request.
-                let is_entitled = self.is_ca() || self.valid(&digest).is_ok();
+                let is_entitled = self.may_invite() || self.valid(&digest).is_ok();
                 let result = if is_entitled { AuditResult::Failed } else { AuditResult::Denied };
                 self.audit(action, &digest, json!({}), result, &error.message);
                 Response::Refused(error)
@@ -102,9 +111,66 @@ impl Session<'_> {
         }
     }
 
-    /// Returns whether the client has the key of a CA that this member trusts.
-    fn is_ca(&self) -> bool {
-        self.trusted.contains(&pin_of(&self.public_key))
+    fn may_invite(&self) -> bool {
+        self.inviting_ca().is_some()
+    }
+
+    /// Returns the pin of the trusted CA in whose name the client may invite.
+    fn inviting_ca(&self) -> Option<&Pin> {
+        let is_sponsor = self.sponsor().is_some_and(|id| !self.view.membership.is_witness(id));
+        let own = pin_of(&self.public_key);
+        self.trusted
+            .iter()
+            .find(|ca| if self.is_restricted(*ca) { is_sponsor } else { **ca == own })
+    }
+
+    fn is_restricted(&self, ca: &[u8]) -> bool {
+        self.view.membership.restricted_ca().is_some_and(|it| it.pin == ca)
+    }
+
+    /// Returns the current member whose accepted key the client has.
+    fn sponsor(&self) -> Option<MemberId> {
+        let (membership, own) = (&self.view.membership, pin_of(&self.public_key));
+        let key = membership.restricted_ca()?.member_keys().find(|key| key.pin == own)?;
+        Some(MemberId(key.id)).filter(|id| membership.may_sponsor(*id))
+    }
+
+    /// Accepts the key of a certificate. A witness can only renew its own.
+    fn accept(&self, certificate: &[u8]) -> Result<Response, Stop> {
+        const ELSEWHERE: &str = "run `holdfast cluster accept` on a full member that is connected";
+        let Some(sponsor) = self.sponsor() else {
+            return refuse("this machine does not have the accepted key of a member", ELSEWHERE);
+        };
+        let Some(key) = pki::holder_key(certificate) else {
+            return refuse(
+                "the certificate is not that of a member or a target",
+                "give the machine's member-N.pem or target-NAME.pem",
+            );
+        };
+        if !self.may_invite() && (key.is_target || key.id != sponsor.0) {
+            return refuse("a witness cannot vouch for another machine", ELSEWHERE);
+        }
+        let details = json!({
+            "id": key.id, "is_target": key.is_target,
+            "public_key": hex::encode(&key.pin), "sponsor": sponsor.0, "source": self.source,
+        });
+        self.commit_key(key, sponsor.0)?;
+        let record = AuditRecord::new(None, "join", details);
+        self.shared.submit(Task::Audit(Box::new(
+            record.with_result(AuditResult::Ok, "the key was accepted"),
+        )));
+        Ok(Response::Done)
+    }
+
+    /// Adds a key to those of the restricted CA, unless it is among them.
+    fn commit_key(&self, key: HolderKey, sponsor: u64) -> Result<(), Stop> {
+        if self.view.membership.restricted_ca().is_some_and(|ca| ca.keys.contains(&key)) {
+            return Ok(());
+        }
+        if !self.view.is_owner {
+            return Err(Stop::Retry(None));
+        }
+        self.request(OperatorRequest::AcceptKey(AcceptKey { key: Some(key), sponsor })).map(drop)
     }
 
     /// Returns the cluster addresses of the members that can become the owner.
@@ -146,7 +212,8 @@ impl Session<'_> {
             role: invite.target.map_or(member, InvitedRole::Target),
             replaces: invite.replaces.map(MemberId),
             expires_unix_s: now_s.saturating_add(invite.lifetime_s.min(LIFETIME_MAX_S).into()),
-            ca: pin_of(&self.public_key).into(),
+            ca: self.inviting_ca().map(Vec::from).unwrap_or_default(),
+            sponsor: self.sponsor().map_or(0, |id| id.0),
             is_signed_by_members: invite.is_signed_by_members,
             last_certified: invite.last_certified,
             claim: None,
@@ -214,6 +281,12 @@ impl Session<'_> {
         if !self.trusted.iter().any(|pin| pin[..] == invitation.ca) {
             return refuse("the token is from a CA that has been replaced", INVITE_AGAIN);
         }
+        // The invitation may have been requested just before the revocation, and committed after it.
+        if self.is_restricted(&invitation.ca)
+            && !self.view.membership.may_sponsor(MemberId(invitation.sponsor))
+        {
+            return Err(InvitationError::NoSponsor.into());
+        }
         Ok(invitation)
     }
 
@@ -260,6 +333,14 @@ impl Session<'_> {
             committed?;
         }
         let Some(claim) = &invitation.claim else { return Err(Stop::Retry(None)) };
+        if self.is_restricted(&invitation.ca) {
+            let (id, is_target) = match &invitation.role {
+                InvitedRole::Target(name) => (target_id(name), true),
+                _ => (claim.member.map_or(0, |id| id.0), false),
+            };
+            let pin = pin_of(&claim.public_key).into();
+            self.commit_key(HolderKey { id, is_target, pin }, invitation.sponsor)?;
+        }
         let grant = self.grant(&invitation, claim).map_err(|it| Stop::Retry(Some(it)))?;
         let details = json!({
             "member": grant.member, "public_key": hex::encode(pin_of(&claim.public_key)),

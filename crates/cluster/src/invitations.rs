@@ -40,6 +40,8 @@ pub struct Invitation {
     pub is_signed_by_members: bool,
     /// The highest member ID for which the inviter knows of a certificate.
     pub last_certified: u64,
+    /// The member that has invited in the name of a restricted CA, or 0.
+    pub sponsor: u64,
     /// The machine that has used the invitation.
     pub claim: Option<Claim>,
 }
@@ -98,6 +100,12 @@ pub enum InvitationError {
     /// A field exceeds its size limit.
     #[error("a name, a key or a certificate in the invitation is too long")]
     TooLarge,
+    /// The CA is restricted, and no member vouches for the new key.
+    #[error("the cluster's CA is restricted, and no current member vouches for this machine")]
+    NoSponsor,
+    /// The limit on the keys of a restricted CA is reached.
+    #[error("the restricted CA has the maximum number of keys, and must be replaced")]
+    TooManyKeys,
 }
 
 /// The cluster's invitations, by the digest of their secret.
@@ -247,6 +255,7 @@ mod tests {
             ca: vec![7; 32],
             is_signed_by_members: true,
             last_certified: 0,
+            sponsor: 0,
             claim: None,
         })
     }

@@ -76,6 +76,7 @@ mod nat;
 pub mod numbers;
 mod record_map;
 mod records;
+mod restricted_ca;
 mod revocations;
 mod sessions;
 mod settings;
@@ -96,8 +97,8 @@ pub use encryption::{Keyring, RecipientKey};
 pub use generated::change_revocations::Command as RevocationCommand;
 pub use generated::session_change::Step as SessionStep;
 pub use generated::{
-    BgpPath, BgpRecord, CaHistory, LogKeys, NatHolding, PortRange, Rekeyed, Revocations, Revoked,
-    SessionChange, SessionPeer, SessionTraffic, SessionUsage,
+    AcceptKey, BgpPath, BgpRecord, CaHistory, HolderKey, LogKeys, NatHolding, PortRange, Rekeyed,
+    RestrictedCa, Revocations, Revoked, SessionChange, SessionPeer, SessionTraffic, SessionUsage,
 };
 pub use identity::{Epoch, IkeSpi, Incarnation, MemberId, Owner, TargetId};
 pub use invitations::{

@@ -54,6 +54,12 @@ pub const REVOKED_MAX: usize = 1_024;
 /// The number of a revoked target's latest public keys that are remembered.
 pub const REVOKED_KEYS_MAX: usize = 4;
 
+/// The maximum number of keys for which a restricted CA vouches.
+pub const ACCEPTED_KEYS_MAX: usize = 8_192;
+
+/// The maximum number of members' keys among them, which must fit into one message to an agent.
+pub const ACCEPTED_MEMBER_KEYS_MAX: usize = 32;
+
 /// The maximum number of the cluster's own CAs that the log records.
 pub const CLUSTER_CAS_MAX: usize = 256;
 

@@ -113,8 +113,11 @@ impl State {
             RevocationCommand::Cas(files) => {
                 if let Some(cas) = revocations.cas_after(files) {
                     (revocations.cas, revocations.version) = (Some(cas), index);
+                    let retired = revocations.retired_cas().to_vec();
+                    revocations.restricted_ca.take_if(|ca| retired.contains(&ca.pin));
                 }
             }
+            RevocationCommand::Accept(accept) => self.membership.accept_key(index, accept)?,
             RevocationCommand::Rekeyed(done) if done.renewal == revocations.renewal => {
                 done.ike_sas.iter().for_each(|spi| self.set_exposure(IkeSpi(*spi), 0));
             }
@@ -132,14 +135,21 @@ impl State {
         // A token may be on the stolen disk, or have been made with a key from it.
         let effect = if let Some(name) = &revocation.target {
             membership.invitations.withdraw_target(name);
+            if let Some(ca) = &mut membership.revocations.restricted_ca {
+                ca.keys.retain(|key| !key.is_target || key.id != revocation.id);
+            }
             Effect::TargetRevoked(TargetId(revocation.id))
         } else {
             membership.expel(index, MemberId(revocation.id))?;
             membership.invitations.withdraw_all();
+            // A repetition may follow the replacement of the CA, whose new key the member never had.
+            if let Some(ca) = revocation.restricted_ca.as_ref().filter(|_| is_new) {
+                membership.restrict_ca(ca);
+            }
             membership.revocations.is_secret_exposed = true;
             Effect::MembersChanged
         };
-        membership.revocations.insert(revocation.clone());
+        membership.revocations.insert(Revoked { restricted_ca: None, ..revocation.clone() });
         membership.revocations.version = index;
         Ok(vec![effect])
     }

@@ -184,8 +184,17 @@ pub(crate) fn remaining(state: &State) -> Option<String> {
 }
 
 /// Returns the progress for `holdfast cluster revoke`.
-pub(crate) fn recovery(state: &State) -> Recovery {
+pub(crate) fn recovery(cx: &Context) -> Recovery {
+    let state = cx.replica.state();
+    let ca = state.membership().restricted_ca();
+    let lacks_key = |id, is_target| ca.is_some_and(|ca| !ca.has_key_of(id, is_target));
+    let members = state.membership().records().filter(|(id, _)| lacks_key(id.0, false));
+    let members = members.map(|(id, _)| format!("member {id}"));
+    let targets = cx.config.targets().iter();
+    let targets = targets.filter(|it| state.has_agent(it.id) && lacks_key(it.id.0, true));
     Recovery {
+        restricted_ca: ca.map(|ca| hex::encode(&ca.pin)).unwrap_or_default(),
+        locked_out: members.chain(targets.map(|it| format!("target {}", it.name))).collect(),
         remaining: remaining(state).unwrap_or_default(),
         closed: state.revocations().closed.clone(),
         closed_total: state.revocations().closed_total,

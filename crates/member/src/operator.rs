@@ -32,7 +32,7 @@ use changes::Change;
 use explain::PendingExplanation;
 use flow_list::FlowPage;
 use holdfast_api::{Done, Failure, FailureKind, RequestKind, ResponseKind, StoreList};
-use holdfast_cluster::{Command, InvitationCommand, MemberCommand, MemberId};
+use holdfast_cluster::{Command, InvitationCommand, MemberCommand, MemberId, RevocationCommand};
 use holdfast_packet::Nanos;
 use sa_change::SaChangeRequest;
 use sa_list::PendingCounters;
@@ -50,6 +50,8 @@ pub enum OperatorRequest {
     ChangeSettings(Box<SettingsRequest>),
     /// A change of an invitation. The daemon's I/O layer has authenticated the requester.
     Invitation(InvitationCommand),
+    /// A new key for the restricted CA. The daemon's I/O layer has authenticated the sponsor.
+    AcceptKey(holdfast_cluster::AcceptKey),
     /// A revocation, which the daemon's I/O layer has completed with the time and the keys in use.
     Revoke {
         /// The member or the target to revoke.
@@ -118,6 +120,11 @@ impl Member {
             OperatorRequest::Revoke { revocation, force } => {
                 self.operations.revoke(&mut self.cx, now, id, revocation, force)
             }
+            OperatorRequest::AcceptKey(accept) => {
+                let command = MemberCommand::Revocation(RevocationCommand::Accept(accept));
+                let text = "the key is accepted".to_owned();
+                self.operations.propose_for(&mut self.cx, now, id, &Command::Members(command), text)
+            }
             OperatorRequest::Invitation(command) => {
                 let command = Command::Members(MemberCommand::Invitation(command));
                 let text = "the invitation is updated".to_owned();
@@ -150,9 +157,9 @@ impl Member {
             RequestKind::BgpList(request) => {
                 OperatorReply::Response(ResponseKind::BgpList(self.list_bgp(now, request)?))
             }
-            RequestKind::Recovery(_) => OperatorReply::Response(ResponseKind::Recovery(
-                crate::exposure::recovery(cx.replica.state()),
-            )),
+            RequestKind::Recovery(_) => {
+                OperatorReply::Response(ResponseKind::Recovery(crate::exposure::recovery(cx)))
+            }
             RequestKind::ResetBgp(request) => {
                 OperatorReply::Done(self.reset_sessions(now, &request)?)
             }

@@ -168,6 +168,35 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
 }
 
 #[test]
+fn cluster_from_init_revokes_a_member_and_ends_the_restriction_by_replacing_its_ca() {
+    let router = router("ca");
+    let [first, stolen, third] = [1, 2, 3].map(|zone| Machine::new(&router, zone, "eth0", 24));
+    first.run(INIT);
+    for machine in [&first, &stolen, &third] {
+        machine.run("install -D /bin/true /etc/holdfast/hooks.d/move-address");
+    }
+    router.ip_batch("route add 10.0.9.9 via 10.0.1.10\n").unwrap();
+    let invite = "holdfast cluster invite 2>/dev/null";
+    stolen.run(&first.run(&format!("{invite} --floating 10.0.9.9 --moved-by hook")));
+    first.expect("holdfast cluster revoke 2", 0, &["CA is restricted"]);
+    third.run(&first.run(invite));
+
+    first.run("mkdir authority; cp /etc/holdfast/ca.pem /etc/holdfast/ca.key authority");
+    first.run("holdfast cluster init --dir new --after authority --name vpn.example.org --member 1=10.0.1.10:7000 --member 3=10.0.3.10:7000");
+    let new = first.dir.path().join("new");
+    for machine in [&first, &third] {
+        machine.run(&format!("holdfast cluster renew {}", new.display()));
+    }
+    let until = |line| format!("timeout 30 sh -c 'until {line}; do sleep 0.2; done'");
+    for machine in [&first, &third] {
+        machine.run(&until("holdfast cluster renew --conclude"));
+        machine.run(&format!("cmp /etc/holdfast/ca.key {}/ca.key", new.display()));
+    }
+    third.run(&until("holdfast cluster revoke 2 | grep not.restricted"));
+    third.run(invite);
+}
+
+#[test]
 fn init_writes_all_or_nothing_and_doctor_names_conflicts_with_the_host() {
     let router = router("host");
     let machine = Machine::new(&router, 1, "eth0", 24);

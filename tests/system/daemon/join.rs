@@ -1,6 +1,7 @@
 //! Tests of `holdfast cluster invite` and `holdfast join`.
 
 use super::{CLI, Cluster, DAEMON, KEY};
+use holdfast::common::pki;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::PermissionsExt;
@@ -298,7 +299,7 @@ fn invitations_work_during_and_after_a_replacement_of_the_ca() {
     let (config, new) = (cluster.config(1), cluster.path("new"));
     let before = token_from(&config, &[]);
     let old = cluster.path("pki");
-    holdfast::common::pki::init_successor(&new, "test", &[1, 2], &old).unwrap();
+    pki::init_successor(&new, "test", &[1, 2], &old).unwrap();
     let renew = |member, config: &Path, how: &str| {
         let words = ["cluster", "renew", how, "--config", config.to_str().unwrap()];
         cluster
@@ -366,4 +367,60 @@ fn cluster_below_the_feature_level_of_invitations_names_the_manual_procedure() {
     }
     invite(&["--config", cluster.config(1).to_str().unwrap()])
         .fails_with("holdfast cluster certificate");
+}
+
+#[test]
+fn stolen_ca_key_is_useless_after_a_revocation_while_members_still_invite_and_renew() {
+    let cluster = single(167, "[targets]\nlisten = \"127.167.7.1:7001\"\n");
+    let (config, stolen) = (cluster.config(1), cluster.path("stolen"));
+    let [mut second, mut third, mut fourth] = [2, 3, 4].map(|it| Machine::new(&cluster, it));
+    second.join(&token_from(&config, &[]));
+    third.join(&token_from(&config, &["--witness"]));
+    fs::create_dir(&stolen).unwrap();
+    for name in ["ca.pem", "ca.key"] {
+        fs::copy(second.file(name), stolen.join(name)).unwrap();
+    }
+    pki::issue(&stolen, 3).unwrap();
+    pki::issue(&stolen, 9).unwrap();
+    pki::issue_target(&stolen, "test", "web1").unwrap();
+    let passes = |stem: &str, port: u16| {
+        let [certificate, key] = ["pem", "key"].map(|it| stolen.join(format!("{stem}.{it}")));
+        let own = pki::Credentials::load(&stolen.join("ca.pem"), &certificate, &key).unwrap();
+        let tls = rustls::ClientConnection::new(own.client(), pki::expected_name(1).unwrap());
+        let socket = std::net::TcpStream::connect(("127.167.7.1", port)).unwrap();
+        let mut stream = rustls::StreamOwned::new(tls.unwrap(), socket);
+        // A member that accepts the certificate closes the idle connection without a TLS alert.
+        !stream.read_exact(&mut [0]).unwrap_err().to_string().contains("alert")
+    };
+    let run = |member, words: &[&str]| {
+        let (code, said) = cluster.run_cli(member, &[&["cluster"], words].concat());
+        assert_eq!(code, Some(0), "{said}");
+        said
+    };
+    let directory = stolen.to_str().unwrap();
+    let invite_with_stolen_key = || invite(&["--dir", directory, "--at", &cluster.address(1)]);
+    assert!(passes("member-3", 7000));
+    let token = invite_with_stolen_key().token();
+
+    let said = run(1, &["revoke", "2"]);
+    assert!(said.contains("CA is restricted") && !said.contains("not connected"), "{said}");
+    assert!(!passes("member-3", 7000) && !passes("member-9", 7000) && !passes("target-web1", 7001));
+    assert!(run(1, &["status", "--json"]).contains("unaccepted_key"));
+    invite_with_stolen_key().fails_with("CA is restricted");
+    fourth.begin_join(&token, &[]).fails_with("does not know this token");
+
+    fourth.join(&token_from(&config, &[]));
+    let (witness, target) = (third.file("holdfast.toml"), stolen.join("target-web1.pem"));
+    let accept = |config: &Path| {
+        Running::start(
+            Command::new(CLI).args(["cluster", "accept", "--config"]).arg(config).arg(&target),
+        )
+    };
+    accept(&witness).fails_with("a witness cannot vouch");
+    accept(&fourth.file("holdfast.toml")).succeeds();
+    assert!(passes("target-web1", 7001));
+    run(3, &["renew", directory, "--config", witness.to_str().unwrap()]);
+    drop(third);
+    let _restarted = Running(daemon(&cluster, 3, &witness));
+    cluster.wait_for_owner(&[1, 3, 4]);
 }

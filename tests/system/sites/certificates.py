@@ -61,7 +61,8 @@ def replace_ca(lab: Lab) -> None:
 def revoke(lab: Lab) -> None:
     """Revokes member 2, which was lost earlier, and a target, which then joins again under its name."""
     steps = lab.manual.follow(OPERATE, "Revoke a stolen key")
-    steps.run(lab.owner(), "holdfast cluster revoke")
+    # Like member 2, member 4 has no ca.key, so the workstation can still invite afterwards.
+    steps.run(lab.members[4], "holdfast cluster revoke")
     lab.check()
     steps.run_quoted(lab.owner(), "holdfast cluster revoke --target web1")
     membership.connect_agents(lab)

@@ -116,6 +116,8 @@ fn disk_of_a_revoked_owner_cannot_join_decrypt_or_compute_tags_and_a_download_su
     let report = setup.cluster.run_cli(other, &["cluster", "revoke", &lost.to_string()]);
     let report = report.inspect_err(|_| setup.print_logs()).expect("a report");
     assert_eq!(report["recovery"]["closed_total"], 0, "{report}");
+    assert_ne!(report["recovery"]["restricted_ca"], "", "{report}");
+    assert_eq!(report["recovery"]["locked_out"], serde_json::json!([]));
     assert_eq!(report["replace"], serde_json::json!(["connection.bed: psk"]));
     open.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     open.write_all(b"HEAD / HTTP/1.0\r\n\r\n").expect("a request");

@@ -1,12 +1,13 @@
 //! `holdfast cluster init`, `certificate` and `renew`: issue and rotate the members' certificates.
 
 use super::NamedMember;
+use super::accept::Sponsor;
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::render::files_written;
 use crate::cli::request::{call, cluster_status, unexpected_response};
 use crate::cli::shards::Shards;
-use crate::common::pki::{self, CredentialFiles, PkiError};
+use crate::common::pki::{self, CredentialFiles, Credentials, PkiError};
 use crate::config::Config;
 use clap::Args;
 use holdfast_api::{RequestKind, ResponseKind, TakeCertificates};
@@ -83,6 +84,13 @@ pub(super) fn init(arguments: &InitArguments) -> Outcome {
         Fault::failure(error, next_action)
     })?;
     let mut text = files_written(&files);
+    if arguments.after.is_some() {
+        text.push_str(
+            "\nCopy ca.pem, member-N.pem and member-N.key to a directory on member N, and also ca.key\n\
+             if that member has the previous one. Then run `holdfast cluster renew DIR` there.\n",
+        );
+        return Answer::new(text, &json!({ "members": ids, "files": files }));
+    }
     text.push_str(
         "\nCopy ca.pem, member-N.pem and member-N.key to member N. Copy no other file.\n\
          Keep ca.key off the members, because anyone who has it can add members.\n",
@@ -172,6 +180,9 @@ pub(super) fn renew(shards: &Shards, arguments: &RenewArguments) -> Outcome {
         certificate: cluster.certificate.clone(),
         key: cluster.key.clone(),
     };
+    if let Some(directory) = &arguments.folder {
+        accept_new_key(&config, directory)?;
+    }
     let (outcome, next_action) = match &arguments.folder {
         Some(directory) => (
             files.begin_rotation(directory, &format!("member-{}", config.member.id)),
@@ -201,6 +212,18 @@ pub(super) fn renew(shards: &Shards, arguments: &RenewArguments) -> Outcome {
         format!("{} is not the key of the present CA; to invite from this member, replace it with the new ca.key", key.display())
     }));
     Ok(answer)
+}
+
+/// Has a new key from a restricted CA accepted, while this member still has its accepted key.
+fn accept_new_key(config: &Config, directory: &Path) -> Result<(), Fault> {
+    let Some(sponsor) = Sponsor::load(config)? else { return Ok(()) };
+    let [certificate, key] =
+        ["pem", "key"].map(|it| directory.join(format!("member-{}.{it}", config.member.id)));
+    match Credentials::load(&directory.join("ca.pem"), &certificate, &key) {
+        Ok(new) if new.trusted_pins() == [sponsor.ca] => sponsor.accept(config, &certificate),
+        // The rotation reports unusable files.
+        _ => Ok(()),
+    }
 }
 
 /// Checks that all cluster members are connected and that no member or target still uses the

@@ -1,5 +1,6 @@
 //! `holdfast cluster invite`: records an invitation, and prints its token.
 
+use super::accept::Sponsor;
 use super::floating::{self, FloatingOptions};
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
@@ -83,10 +84,13 @@ pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outco
         last_certified: last_certified(&ca),
         author: Caller::this_process().author(),
     });
+    let sponsor = config.as_ref().map(Sponsor::load).transpose()?.flatten();
     // While the CA is being replaced, the owner may not trust the newest key yet.
     let mut outcome = Err(unexpected());
     for key in &keys {
-        let mut client = Client::new(key.pin(), key.key(), members.clone());
+        let proof =
+            sponsor.as_ref().filter(|it| it.ca == key.pin()).map_or(key.key(), |it| &it.key);
+        let mut client = Client::new(key.pin(), proof, members.clone());
         outcome = outcome.or_else(|_| client.ask(&invite).map(|it| (key, client, it.response)));
     }
     let (key, mut client, Response::Invited(members)) = outcome? else {

@@ -11,12 +11,17 @@ use holdfast_api::{Recovery, RecoveryRequest, RequestKind, ResponseKind, Revoke}
 use serde_json::json;
 use std::path::Path;
 
-/// The keys that a member may have in files of which the log knows nothing.
-const KEY_FILES: &str = "\
-If the machine had these files, as every full member has after `holdfast init`:
-  ca.key: its holder can pose as any other member. Replace the cluster's CA first,
-    and then repeat this command with --force.
-  gateway-ca.key: replace that CA and the gateway's certificate, and the users' profiles.";
+const CA_RESTRICTED: &str = "\
+The cluster's CA is restricted, so a stolen ca.key can neither issue usable certificates nor invite.
+Replacing the CA ends the restriction.";
+
+const CA_UNRESTRICTED: &str = "\
+The cluster's CA is not restricted. If the machine had its ca.key, a thief can pose as any member:
+replace the CA, and then repeat this command with --force.";
+
+const GATEWAY_CA: &str = "\
+If the machine had gateway-ca.key, as every full member has after `holdfast init`, replace that CA,
+the gateway's certificate and the users' profiles.";
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArguments {
@@ -62,7 +67,16 @@ pub(super) fn run(socket: &Path, arguments: RevokeArguments, screen: &mut Screen
             list(closed)
         ),
     });
-    parts.push(KEY_FILES.to_owned());
+    if let Some(Recovery { restricted_ca, locked_out, .. }) = &recovery {
+        parts.push(
+            if restricted_ca.is_empty() { CA_UNRESTRICTED } else { CA_RESTRICTED }.to_owned(),
+        );
+        parts.extend((!locked_out.is_empty()).then(|| format!(
+            "These machines were not connected. Run `holdfast cluster accept` with the certificate of each:{}",
+            list(locked_out)
+        )));
+    }
+    parts.push(GATEWAY_CA.to_owned());
     if !secrets.is_empty() {
         parts.push(format!("Replace these keys and passwords:{}", list(&secrets)));
     }

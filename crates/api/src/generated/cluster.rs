@@ -253,4 +253,10 @@ pub struct Recovery {
     /// The number of all such sessions.
     #[prost(uint64, tag = "3")]
     pub closed_total: u64,
+    /// The hexadecimal digest of the CA that vouches only for accepted keys; empty if there is none.
+    #[prost(string, tag = "4")]
+    pub restricted_ca: ::prost::alloc::string::String,
+    /// The members and the targets with agents that have no accepted key.
+    #[prost(string, repeated, tag = "5")]
+    pub locked_out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -46,7 +46,7 @@ pub(crate) mod members {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRevocations {
     /// A Raft log command that changes the revocations.
-    #[prost(oneof = "change_revocations::Command", tags = "1, 2, 3")]
+    #[prost(oneof = "change_revocations::Command", tags = "1, 2, 3, 4")]
     pub command: ::core::option::Option<change_revocations::Command>,
 }
 /// Nested message and enum types in `ChangeRevocations`.
@@ -64,6 +64,9 @@ pub(crate) mod change_revocations {
         /// Ends the exposure of IKE SAs.
         #[prost(message, tag = "3")]
         Rekeyed(super::Rekeyed),
+        /// Adds a key to those of the restricted CA.
+        #[prost(message, tag = "4")]
+        Accept(super::AcceptKey),
     }
 }
 /// A revoked member or target.
@@ -83,6 +86,45 @@ pub struct Revoked {
     /// certificate, whatever the clock of its issuer said.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The CA to restrict, if the member had its key.
+    #[prost(message, optional, tag = "5")]
+    pub restricted_ca: ::core::option::Option<RestrictedCa>,
+}
+/// A CA whose key a revoked member had.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestrictedCa {
+    /// The digest of the CA's public key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub pin: ::prost::alloc::vec::Vec<u8>,
+    /// The only keys for which the CA's certificates are still accepted.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<HolderKey>,
+}
+/// The public key of a member or a target.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HolderKey {
+    /// The ID of the member or the target.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Whether the holder is a target.
+    #[prost(bool, tag = "2")]
+    pub is_target: bool,
+    /// The digest of the public key.
+    #[prost(bytes = "vec", tag = "3")]
+    pub pin: ::prost::alloc::vec::Vec<u8>,
+}
+/// A further key for the restricted CA.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcceptKey {
+    /// The new key.
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<HolderKey>,
+    /// The member that vouches for the key.
+    #[prost(uint64, tag = "2")]
+    pub sponsor: u64,
 }
 /// The cluster's CAs, oldest first.
 #[derive(Eq)]
@@ -131,6 +173,9 @@ pub struct Revocations {
     /// The number of all such sessions.
     #[prost(uint64, tag = "7")]
     pub closed_total: u64,
+    /// The restricted CA, until it is retired.
+    #[prost(message, optional, tag = "8")]
+    pub restricted_ca: ::core::option::Option<RestrictedCa>,
 }
 /// A change of an invitation.
 #[derive(Eq)]
@@ -189,6 +234,9 @@ pub struct Invitation {
     pub last_certified: u64,
     #[prost(message, optional, tag = "9")]
     pub claim: ::core::option::Option<InvitationClaim>,
+    /// The member that has invited in the name of a restricted CA, or 0. Since level 25.
+    #[prost(uint64, tag = "10")]
+    pub sponsor: u64,
 }
 /// The machine that has used an invitation.
 #[derive(Eq)]

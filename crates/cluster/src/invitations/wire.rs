@@ -18,6 +18,7 @@ impl super::Invitation {
             ca: self.ca.clone(),
             is_signed_by_members: self.is_signed_by_members,
             last_certified: self.last_certified,
+            sponsor: self.sponsor,
             claim: self.claim.clone().map(|claim| InvitationClaim {
                 public_key: claim.public_key,
                 member: claim.member.map(|id| id.0),
@@ -35,6 +36,7 @@ impl super::Invitation {
             ca: wire.ca,
             is_signed_by_members: wire.is_signed_by_members,
             last_certified: wire.last_certified,
+            sponsor: wire.sponsor,
             claim: wire.claim.map(|claim| super::Claim {
                 public_key: claim.public_key,
                 member: claim.member.map(MemberId),

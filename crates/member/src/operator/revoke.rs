@@ -156,6 +156,21 @@ fn propose(cx: &mut Context, now: Nanos, revocation: Revoked) -> Result<(), Fail
         check_majority_without(cx, id, None)
             .map_err(|failure| Failure { next_action: next_action.to_owned(), ..failure })?;
     }
+    if let Some(ca) = &revocation.restricted_ca {
+        // The list comes from the operator's member, which may reach fewer members than the leader.
+        let mut members =
+            cx.replica.status().members.into_iter().filter(|it| it.active).map(|it| it.id);
+        if let Some(member) = members.find(|it| !ca.has_key_of(it.0, false)) {
+            let message = format!(
+                "this member is not connected to member {member}, which would be locked out"
+            );
+            return Err(Failure::new(
+                FailureKind::Degraded,
+                &message,
+                "run the command on the owner",
+            ));
+        }
+    }
     let command =
         Command::Members(MemberCommand::Revocation(RevocationCommand::Revoke(revocation)));
     cx.replica.propose(now, &command).map(drop).map_err(|error| {

@@ -1,8 +1,8 @@
 //! `holdfast cluster revoke`: the removal, the new secrets and the rekeys.
 
 use super::*;
-use holdfast_api::{ChangeSas, SaChange};
-use holdfast_cluster::{IkeSpi, Revoked, State, level};
+use holdfast_api::{ChangeSas, RecoveryRequest, RequestKind, ResponseKind, SaChange};
+use holdfast_cluster::{HolderKey, IkeSpi, RestrictedCa, Revoked, State, level};
 use holdfast_ike::testing::RekeyRefusal;
 use holdfast_sim::world::Login;
 use std::collections::BTreeSet;
@@ -132,6 +132,55 @@ fn rekeys_after_a_revocation_continue_after_a_failover_and_on_a_member_that_was_
         assert_all_served(&mut world, at);
         assert!(state(&world, down).membership().is_retired(lost));
     }
+}
+
+#[test]
+fn revoking_a_failed_owner_with_the_vote_of_a_witness_renews_every_child_sa_of_a_peer() {
+    // The revocation comes during the rekeys that follow the failover, or after them.
+    for pause_ms in [0, 2_000] {
+        let mut world =
+            settled(Setup { witnesses: 1, workers: 4, per_worker: true, ..Setup::default() });
+        for _ in 0..2 {
+            let now = world.now();
+            world.peers_mut()[0].add_pair(now);
+            world.run_for_ms(500);
+        }
+        let lost = owner(&world);
+        let [at, witness] = standbys(&world)[..] else { panic!("three members") };
+        let stolen = state(&world, lost).clone();
+        assert_eq!((stolen.ike_sas().count(), stolen.children().len()), (1, 3));
+        world.kill(lost);
+        world.run_until(TIMEOUT_MS, |it| it.owner() == Some(at)).expect("a failover");
+        world.run_for_ms(pause_ms);
+        assert!(revoke(&mut world, witness, lost, false).is_err());
+        revoke(&mut world, at, lost, false).unwrap();
+        Known::of(&stolen).outlast(&mut world, at);
+        assert_all_served(&mut world, at);
+        world.run_until(TIMEOUT_MS, |it| state(it, at).children().len() == 3).expect("three SAs");
+        assert_ne!(state(&world, at).mark_secret(), stolen.mark_secret());
+        assert!(state(&world, witness).membership().is_retired(lost));
+    }
+}
+
+#[test]
+fn restricted_ca_may_lock_out_only_members_that_are_down_and_the_report_names_them() {
+    let mut world = settled(Setup::default());
+    let (at, others) = (owner(&world), standbys(&world));
+    let keys = [at, others[0]].map(|it| HolderKey { id: it.0, ..HolderKey::default() }).into();
+    let restricted_ca = Some(RestrictedCa { pin: vec![1], keys });
+    let revocation = Revoked { id: 9, restricted_ca, ..Revoked::default() };
+    let request = OperatorRequest::Revoke { revocation, force: true };
+    let reply = ask(&mut world, others[0], request.clone());
+    assert!(matches!(reply, OperatorReply::Refused(it) if it.message.contains("locked out")));
+    world.kill(others[1]);
+    world.run_for_ms(500);
+    ask(&mut world, others[0], request);
+    let request = OperatorRequest::Api(RequestKind::Recovery(RecoveryRequest {}));
+    let OperatorReply::Response(ResponseKind::Recovery(recovery)) = ask(&mut world, at, request)
+    else {
+        panic!("no report")
+    };
+    assert_eq!(recovery.locked_out, [format!("member {}", others[1])]);
 }
 
 #[test]
