@@ -106,7 +106,7 @@ pub(crate) type Receipt = Arc<OnceLock<()>>;
 
 /// One command in the audit log, with its user and its result.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct AuditRecord {
+pub struct AuditRecord {
     time: Timestamp,
     pub(crate) member: Option<u64>,
     #[serde(skip_serializing_if = "crate::common::journal::is_first_shard")]

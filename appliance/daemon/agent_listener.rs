@@ -1,21 +1,21 @@
 //! The member's listener for target agents: authenticates them, receives their reports and sends
 //! owner announcements and member lists.
 
+pub mod messages;
 mod paths;
 
 use crate::common::agent_protocol::message::notice_message;
-use crate::common::agent_protocol::{
-    FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, MemberList, ToTarget, VERSION_MAJOR,
-};
+use crate::common::agent_protocol::{MESSAGE_BYTES_MAX, MemberList, ToTarget};
 use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};
-use crate::common::pki::{Credentials, belongs_to_target, is_revoked, pin};
+use crate::common::pki::{Credentials, pin};
 use crate::common::transport::{
     CloseReason, Drained, IncomingConnections, IncomingLimits, QueueLimits, Refusal,
 };
-use holdfast_cluster::{Epoch, HolderKey, Revocations, TargetId};
+use holdfast_cluster::{HolderKey, Revocations, TargetId};
 use holdfast_member::{OwnerAnnouncement, TargetEvent};
 use holdfast_packet::Nanos;
+use messages::{Admission, Received};
 use mio::{Interest, Registry, Token};
 use paths::Paths;
 use prost::Message;
@@ -51,14 +51,11 @@ const TOKENS_PER_ADDRESS: usize = 1 << 38;
 /// A member's listener for the agents on targets (backend servers), with the agents' connections.
 #[derive(Debug)]
 pub struct AgentListener {
-    own: u64,
+    admission: Admission,
     first_token: usize,
-    /// The IDs of the configured targets, by name.
-    targets: BTreeMap<String, u64>,
     /// The listening socket of each link. A connection is identified by its target and its token.
     sockets: Vec<IncomingConnections<(TargetId, Token)>>,
     paths: Paths,
-    revocations: Revocations,
     /// The encoded member list with which agents are answered.
     member_list: Vec<u8>,
     events: VecDeque<(TargetId, TargetEvent)>,
@@ -101,12 +98,10 @@ impl AgentListener {
         });
         let sockets = sockets.collect::<io::Result<_>>()?;
         Ok(Self {
-            own,
+            admission: Admission { own, targets, revocations: Revocations::default() },
             first_token,
-            targets,
             sockets,
             paths: Paths::default(),
-            revocations: Revocations::default(),
             member_list: Vec::new(),
             events: VecDeque::new(),
             target_queue: FairQueue::new(SHARE_PERCENT),
@@ -119,9 +114,9 @@ impl AgentListener {
     /// Replaces the configured targets (backend servers) whose agents may connect. A removed target
     /// that is connected stays connected until it disconnects.
     pub fn set_targets(&mut self, targets: BTreeMap<String, u64>) {
-        let before = std::mem::replace(&mut self.targets, targets);
+        let before = std::mem::replace(&mut self.admission.targets, targets);
         // The member has forgotten the agent of a target that was removed and is now added again.
-        let added = self.targets.iter().filter(|(name, _)| !before.contains_key(*name));
+        let added = self.admission.targets.iter().filter(|(name, _)| !before.contains_key(*name));
         let connected = added.map(|(_, id)| TargetId(*id)).filter(|id| self.paths.has_any(*id));
         self.events.extend(connected.map(|id| (id, TargetEvent::Joined)));
     }
@@ -133,21 +128,17 @@ impl AgentListener {
 
     /// Refuses the revoked certificates from now on, and closes their connections.
     pub fn set_revocations(&mut self, revocations: &Revocations, credentials: &Credentials) {
-        if revocations.retired_cas() != self.revocations.retired_cas()
-            || revocations.restricted_ca != self.revocations.restricted_ca
+        if revocations.retired_cas() != self.admission.revocations.retired_cas()
+            || revocations.restricted_ca != self.admission.revocations.restricted_ca
         {
             self.sockets.iter_mut().for_each(|it| it.check_again(credentials));
         }
-        self.revocations.clone_from(revocations);
+        self.admission.revocations.clone_from(revocations);
         let certificates = self.sockets.iter().flat_map(IncomingConnections::certificates);
-        let barred = certificates.filter(|((target, _), it)| self.bars(*target, it));
+        let barred = certificates.filter(|((target, _), it)| self.admission.bars(*target, it));
         for token in barred.map(|((_, token), _)| token).collect::<Vec<_>>() {
             self.end(token, &CloseReason::Refused(Refusal::RevokedTarget));
         }
-    }
-
-    fn bars(&self, target: TargetId, certificate: &[u8]) -> bool {
-        self.revocations.of_target(target).is_some_and(|it| is_revoked(certificate, it))
     }
 
     /// Returns the keys with which the agents are connected, with repetitions.
@@ -169,7 +160,7 @@ impl AgentListener {
         let certificates = self.sockets.iter().flat_map(IncomingConnections::certificates);
         let previous = certificates.filter(|(_, it)| credentials.is_from_previous_ca(it));
         let previous: BTreeSet<u64> = previous.map(|((target, _), _)| target.0).collect();
-        let named = self.targets.iter().filter(move |(_, id)| previous.contains(*id));
+        let named = self.admission.targets.iter().filter(move |(_, id)| previous.contains(*id));
         named.map(|(name, _)| name.as_str())
     }
 
@@ -344,29 +335,20 @@ impl AgentListener {
     }
 
     fn handle_message(&mut self, token: Token, bytes: &[u8]) -> Result<(), CloseReason> {
-        let malformed = || CloseReason::Refused(Refusal::GreetingMalformed);
-        let message = FromTarget::decode(bytes).map_err(|_| malformed())?;
-        let Some(connection) = self.socket(token).and_then(|it| it.get_mut(token)) else {
+        let Some(socket) = self.sockets.get_mut(socket_index(self.first_token, token)) else {
             return Ok(());
         };
-        let (target, event) = match (connection.identity.map(|(id, _)| id), message.body) {
-            (None, Some(FromTargetBody::Hello(hello))) => {
-                (self.admit(token, hello).map_err(CloseReason::Refused)?, Some(TargetEvent::Joined))
+        let Some(connection) = socket.get_mut(token) else { return Ok(()) };
+        let known = connection.identity.map(|(id, _)| id);
+        let certificate = connection.channel.certificate().ok_or(Refusal::NoCertificate);
+        let received = certificate.and_then(|it| self.admission.receive(known, it, bytes));
+        let Received { target, event, path } = received.map_err(CloseReason::Refused)?;
+        if let Some(path) = path {
+            socket.identify(token, (target, token));
+            if let Some(replaced) = self.paths.add(target, token, path) {
+                self.end(replaced, &CloseReason::Lost(io::ErrorKind::ConnectionAborted.into()));
             }
-            (None, _) | (_, Some(FromTargetBody::Hello(_))) => return Err(malformed()),
-            (Some(target), Some(FromTargetBody::Acknowledged(epoch))) => {
-                (target, Some(TargetEvent::Acknowledged { epoch: Epoch(epoch) }))
-            }
-            (Some(target), Some(FromTargetBody::Stale(stale))) => {
-                let (epoch, known) = (Epoch(stale.epoch), Epoch(stale.known_epoch));
-                (target, Some(TargetEvent::Refused { epoch, known }))
-            }
-            (Some(target), Some(FromTargetBody::Report(report))) => {
-                (target, Some(TargetEvent::Report(report.into())))
-            }
-            // This is a heartbeat without a report, or a message type from a newer release.
-            (Some(target), None) => (target, None),
-        };
+        }
         self.events.extend(event.map(|event| (target, event)));
         let reads_lists = self.paths.hear(target, token);
         let is_heartbeat =
@@ -380,27 +362,6 @@ impl AgentListener {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Checks the first message of a connection, and returns the target whose agent sent it.
-    fn admit(&mut self, token: Token, hello: Hello) -> Result<TargetId, Refusal> {
-        if hello.version_major != VERSION_MAJOR {
-            return Err(Refusal::GreetingMalformed);
-        }
-        let id = self.targets.get(&hello.name).copied().filter(|_| hello.member == self.own);
-        let socket = self.socket(token).ok_or(Refusal::NoCertificate)?;
-        let certificate = socket.get_mut(token).and_then(|it| it.channel.certificate());
-        let certificate = certificate.ok_or(Refusal::NoCertificate)?.clone();
-        let is_own = belongs_to_target(&certificate, &hello.name);
-        let target = TargetId(id.filter(|_| is_own).ok_or(Refusal::WrongTarget)?);
-        if self.bars(target, &certificate) {
-            return Err(Refusal::RevokedTarget);
-        }
-        self.socket(token).ok_or(Refusal::NoCertificate)?.identify(token, (target, token));
-        if let Some(replaced) = self.paths.add(target, token, hello.path) {
-            self.end(replaced, &CloseReason::Lost(io::ErrorKind::ConnectionAborted.into()));
-        }
-        Ok(target)
     }
 
     fn end(&mut self, token: Token, end: &CloseReason) {

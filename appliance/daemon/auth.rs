@@ -1,6 +1,6 @@
 //! The threads and sockets that authenticate peers outside of the controller thread.
 
-pub(crate) mod crls;
+pub mod crls;
 pub mod eap_tls;
 pub(crate) mod public_key;
 pub(crate) mod radius;

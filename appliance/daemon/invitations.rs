@@ -15,7 +15,7 @@ mod requests;
 
 use crate::common::audit::{AuditRecord, AuditResult};
 use crate::common::deadline::DeadlineStream;
-use crate::common::joining::{JoinError, REQUEST_BYTES_MAX, Response, receive, send};
+use crate::common::joining::{JoinError, REQUEST_BYTES_MAX, Request, Response, receive, send};
 use crate::common::pki::{Credentials, pinned, public_key_of};
 use crate::common::{clock, log};
 use crate::config::{self, Config};
@@ -44,18 +44,23 @@ const FIRST_REQUEST: u64 = 1 << 62;
 
 /// The replicated facts that a request is decided on.
 #[derive(Debug)]
-pub(crate) struct View {
-    pub(crate) membership: Membership,
-    pub(crate) settings: SettingMap,
+pub struct View {
+    /// The members, the invitations and the revocations.
+    pub membership: Membership,
+    /// The cluster-wide configuration.
+    pub settings: SettingMap,
     /// Whether this member is the owner, whose state is current.
-    pub(crate) is_owner: bool,
+    pub is_owner: bool,
 }
 
 /// The work that a request needs from the controller.
 #[derive(Debug)]
-pub(crate) enum Task {
+pub enum Task {
+    /// Sends the present facts.
     View(Sender<View>),
+    /// Passes a request to the member, and sends its reply.
     Request(OperatorRequest, Sender<OperatorReply>),
+    /// Writes an audit record.
     Audit(Box<AuditRecord>),
 }
 
@@ -81,13 +86,11 @@ impl InvitationServer {
     ) -> io::Result<Self> {
         let (sockets, arrivals) = bounded(admission::OPEN_MAX);
         let (to_controller, tasks) = bounded(admission::OPEN_MAX);
-        let shared = Arc::new(Shared {
-            path: path.to_owned(),
-            cluster: config.cluster.clone(),
-            has_shards: config.shard_count() > 1,
-            to_controller,
-            wake: Box::new(wake),
-        });
+        let shared = Arc::new(Shared::new(config, path, move |task| {
+            // This fails only while the daemon exits.
+            let _exiting = to_controller.send(task);
+            wake();
+        }));
         Builder::new().name("holdfast-joins".into()).spawn(move || dispatch(&shared, &arrivals))?;
         Ok(Self { sockets, tasks, waiting: BTreeMap::new(), next_request: FIRST_REQUEST })
     }
@@ -116,15 +119,47 @@ impl InvitationServer {
 }
 
 /// The state that the threads of all requests share.
-struct Shared {
+#[expect(missing_debug_implementations, reason = "it holds a closure")]
+pub struct Shared {
     path: PathBuf,
     cluster: config::Cluster,
     has_shards: bool,
-    to_controller: Sender<Task>,
-    wake: Box<dyn Fn() + Send + Sync>,
+    to_controller: Box<dyn Fn(Task) + Send + Sync>,
 }
 
 impl Shared {
+    /// Creates the state for the member whose configuration file is at `path`.
+    pub fn new(
+        config: &Config,
+        path: &Path,
+        to_controller: impl Fn(Task) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            path: path.to_owned(),
+            cluster: config.cluster.clone(),
+            has_shards: config.shard_count() > 1,
+            to_controller: Box::new(to_controller),
+        }
+    }
+
+    /// Returns the response to the request of a client that has proved `public_key`.
+    pub fn respond(
+        &self,
+        own: &Credentials,
+        source: SocketAddr,
+        public_key: Vec<u8>,
+        request: Request,
+    ) -> impl serde::Serialize {
+        let Some(view) = self.call(Task::View) else {
+            let reason =
+                JoinError::new("the member did not answer in time", "check `holdfast status`");
+            return Response::Retry { reason: Some(reason), members: Vec::new() };
+        };
+        let mut trusted = own.trusted_pins();
+        trusted.retain(|pin| !view.membership.is_ca_retired(pin));
+        Session { shared: self, source, public_key, trusted, view }.answer(request)
+    }
+
     /// Gives the controller a task, and waits for its result.
     fn call<T>(&self, task: impl FnOnce(Sender<T>) -> Task) -> Option<T> {
         let (sender, result) = bounded(1);
@@ -133,9 +168,7 @@ impl Shared {
     }
 
     fn submit(&self, task: Task) {
-        // This fails only while the daemon exits.
-        let _exiting = self.to_controller.send(task);
-        (self.wake)();
+        (self.to_controller)(task);
     }
 
     /// Reads one request from a client and answers it.
@@ -151,18 +184,7 @@ impl Shared {
         let certificate = stream.conn.peer_certificates().and_then(<[_]>::first);
         let public_key = certificate.and_then(|it| public_key_of(it));
         let public_key = public_key.ok_or(io::ErrorKind::InvalidData)?;
-        let mut trusted = credentials.trusted_pins();
-        let response = match self.call(Task::View) {
-            Some(view) => {
-                trusted.retain(|pin| !view.membership.is_ca_retired(pin));
-                Session { shared: self, source, public_key, trusted, view }.answer(request)
-            }
-            None => {
-                let reason =
-                    JoinError::new("the member did not answer in time", "check `holdfast status`");
-                Response::Retry { reason: Some(reason), members: Vec::new() }
-            }
-        };
+        let response = self.respond(&credentials, source, public_key, request);
         stream.sock = limited();
         send(&mut stream, &response)?;
         stream.conn.send_close_notify();

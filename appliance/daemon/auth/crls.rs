@@ -89,15 +89,28 @@ impl CrlThreads {
 
 /// Downloads a CRL over HTTP or HTTPS, and returns the response body or the reason for the failure.
 fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String> {
+    download(request.url, tls_config(request), timeout, Agent::new_with_config)
+}
+
+/// Requests `url` through the HTTP client that `agent` creates, and returns the response body.
+///
+/// # Errors
+/// Returns the reason for the failure, for the operator.
+pub fn download(
+    url: &str,
+    tls: TlsConfig,
+    timeout: Duration,
+    agent: impl FnOnce(ureq::config::Config) -> Agent,
+) -> Result<Vec<u8>, String> {
     let config = Agent::config_builder()
-        .tls_config(tls_config(request))
+        .tls_config(tls)
         .proxy(None)
         .user_agent("holdfast")
         .max_redirects(REDIRECTS_MAX)
         .timeout_resolve(Some(RESOLVE_TIMEOUT))
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_global(Some(timeout));
-    let response = config.build().new_agent().get(request.url).call();
+    let response = agent(config.build()).get(url).call();
     let body = response
         .and_then(|it| it.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec());
     body.map_err(reason_of)

@@ -1,7 +1,7 @@
 //! Configuration files: our own, which also arrive through the API, and those that we import.
 
 use crate::input::Input;
-use holdfast::config::shared::{self, Document};
+use holdfast::config::shared::{self, Document, Reader};
 use holdfast::config::{AgentConfig, Config};
 use holdfast::convert::import::{self, ImportOptions};
 use holdfast_ike::testing::certificates::{CA, GATEWAY};
@@ -12,6 +12,12 @@ use tempfile::TempDir;
 
 const MEMBER: &str = include_str!("../../config/src/example.toml");
 const AGENT: &str = include_str!("../../config/src/target-example.toml");
+/// Valid files with the options that the example has only as comments.
+pub(crate) const SAMPLES: [&str; 3] = [
+    include_str!("../samples/gateway.toml"),
+    include_str!("../samples/shards.toml"),
+    include_str!("../samples/one-nic.toml"),
+];
 const FOREIGN: [&str; 5] = [
     include_str!("../../../tests/interop/strongswan/import/all.swanctl.conf"),
     include_str!("../../../tests/interop/strongswan/import/inheritance.ipsec.conf"),
@@ -37,6 +43,31 @@ pub(crate) fn configuration(bytes: &[u8]) {
     }
 }
 
+/// Reads a slightly changed file at a daemon's start, and as the next revision of the configuration.
+pub(crate) fn revisions(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
+    let sample = input.pick(&SAMPLES);
+    // The checks across sections run only if every single option is valid.
+    let text = with_edits(sample, input.pick(&[1, 1, 2, 3, 0]), &mut input);
+    let (_guard, directory) = directory(&[("holdfast.toml", &text)]);
+    let path = directory.join("holdfast.toml");
+    let _notes = Config::load_shard(&path, input.pick(&[0, 0, 1])).map(|it| it.shard_notes());
+    let _named = Document::named_files(&path);
+    let _proposed = Document::parse_proposed(&text, &directory);
+    let first = Document::parse(sample, &directory).expect("ours");
+    let (settings, mut reader) = (first.settings().clone(), Reader::new(first, None));
+    reader.config(&settings).expect("a valid sample");
+    if let Ok(next) = Document::parse(&text, &directory) {
+        let _config = reader.config(next.settings());
+        let _restarts = reader.follow(&next);
+        let _own = next.config_with_placeholders();
+        let _shared = shared::config_of(next.settings());
+        for (_, setting) in next.settings().iter() {
+            let _verdict = shared::refuse_file_names(setting.text().as_bytes());
+        }
+    }
+}
+
 /// Imports a file of strongSwan, libreswan or AWS, which a partner may have written.
 pub(crate) fn import(bytes: &[u8]) {
     let mut input = Input::new(bytes);
@@ -48,7 +79,7 @@ pub(crate) fn import(bytes: &[u8]) {
 
 /// Creates a directory with `files` and those that the examples name. It has an empty parent, because
 /// the importer also looks there.
-fn directory(files: &[(&str, &str)]) -> (TempDir, PathBuf) {
+pub(crate) fn directory(files: &[(&str, &str)]) -> (TempDir, PathBuf) {
     let guard = tempfile::tempdir().expect("a temporary directory");
     let directory = guard.path().join("etc");
     fs::create_dir(&directory).expect("writable");
@@ -64,9 +95,13 @@ fn directory(files: &[(&str, &str)]) -> (TempDir, PathBuf) {
 
 /// Edits lines and values, and enables options and sections that the example has as comments.
 fn edited(example: &str, input: &mut Input<'_>) -> String {
+    with_edits(example, input.below(12), input)
+}
+
+fn with_edits(example: &str, count: usize, input: &mut Input<'_>) -> String {
     let lines = example.lines().map(|line| line.split("  #").next().unwrap_or_default().trim_end());
     let mut lines = Vec::from_iter(lines.map(str::to_owned));
-    for _ in 0..input.below(12) {
+    for _ in 0..count {
         let at = input.below(lines.len());
         let line = lines[at].trim_start_matches("# ").to_owned();
         let (name, value) = line.split_once('=').unwrap_or((&line, ""));

@@ -1,9 +1,11 @@
 use crate::input::Input;
 use crate::traffic::{self, CLIENT, COMMON, PEER, TARGET};
 use holdfast::agent::coalesce::Writes;
+use holdfast::daemon::api::parse_capture;
+use holdfast_api::CaptureRequest;
 use holdfast_crypto::{AeadAlgorithm, AeadKey, Portable};
 use holdfast_datapath::{
-    MarkKey, Tables, Worker, WorkerCommand, WorkerLimits, WorkerParts, open_mark,
+    MarkKey, Tables, Tap, Worker, WorkerCommand, WorkerLimits, WorkerParts, open_mark,
 };
 use holdfast_ipsec::{
     ChildSaParameters, Encapsulation, InboundSa, Mode, OutboundSa, SaKey, Selectors, SequenceRange,
@@ -25,9 +27,37 @@ const SECRET: [u8; 20] = [7; 20];
 
 /// Delivers frames to both ports of an active node's datapath worker that has one SA and one
 /// backend. Checks that only ESP and the gateway's own messages leave through the outside port.
-pub(crate) fn frames(octets: &[u8]) {
-    let mut input = Input::new(octets);
-    let mut worker = owner();
+pub(crate) fn frames(bytes: &[u8]) {
+    deliver(Input::new(bytes), owner(None));
+}
+
+/// Delivers frames like [`frames`] while a capture filter, which parses them too, is active.
+pub(crate) fn capture(bytes: &[u8]) {
+    const SLOTS: usize = 64;
+    let mut input = Input::new(bytes);
+    let request = CaptureRequest {
+        side: input.pick(&["", "", "outside", "inside"]).to_owned(),
+        host: match input.pick(&["", "", "10.77.0.10", "fd77::"]) {
+            "" => String::new(),
+            address => format!("{address}/{}", input.byte()),
+        },
+        arp: input.one_in(8),
+        protocol: input.one_in(2).then(|| input.pick(&[1, 6, 17, 50, 58])),
+        port: input.one_in(2).then(|| input.pick(&[7, 500, 4_500])),
+        spi: input.one_in(4).then_some(SPI),
+        dropped: input.one_in(4),
+        snap_len: input.number() as u32,
+        ..CaptureRequest::default()
+    };
+    let Ok(params) = parse_capture(&request) else { return };
+    let (tap, reader) = holdfast_datapath::tap(params.filter, params.snap_len, SLOTS);
+    deliver(input, owner(Some(Box::new(tap))));
+    while let Some(length) = reader.next(|copy| copy.bytes().len()) {
+        assert!(length <= params.snap_len);
+    }
+}
+
+fn deliver(mut input: Input<'_>, mut worker: Worker<MemoryPort>) {
     let mut now = Nanos::from_secs(1);
     let mut sequence = 0;
     while !input.has_ended() {
@@ -146,7 +176,7 @@ fn parameters() -> ChildSaParameters {
 }
 
 /// Returns a datapath worker that holds the ownership lease and is configured with one tunnel.
-fn owner() -> Worker<MemoryPort> {
+fn owner(tap: Option<Box<Tap>>) -> Worker<MemoryPort> {
     const MTU: u16 = 1_500;
     let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC].map(|mac| MemoryPort::new(mac, MTU));
     let limits = WorkerLimits { sas: 8, flows: 64, ..WorkerLimits::default() };
@@ -161,6 +191,7 @@ fn owner() -> Worker<MemoryPort> {
     for command in [
         WorkerCommand::InstallInbound(inbound),
         WorkerCommand::InstallOutbound { id, sa: outbound },
+        WorkerCommand::Capture(tap),
     ] {
         controls.commands.push(command).expect("there is room");
     }

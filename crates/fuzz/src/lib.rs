@@ -21,36 +21,52 @@
 )]
 
 mod aead;
+mod api;
 mod bgp;
 mod certificates;
+mod crl_client;
 mod eap;
 mod eap_tls;
 mod files;
 mod frames;
 mod ike;
 mod input;
+mod listeners;
 mod member;
+mod member_messages;
 mod protobuf;
 mod radius;
 mod records;
 mod streams;
 mod traffic;
 
-/// Runs a target on one input, whose first byte selects the harness.
+/// Runs a target on one input, whose first byte selects the harness. Before you add a harness to a
+/// target, reduce the first byte of each input in its corpus modulo the present number of harnesses.
 pub fn run(target: &str, input: &[u8]) {
     let harnesses: &[fn(&[u8])] = match target {
         "aead" => &[aead::aead, aead::encrypt_then_mac],
-        "files" => &[files::configuration, files::import, certificates::containers],
+        "files" => {
+            &[files::configuration, files::import, certificates::containers, files::revisions]
+        }
         "ike" => &[ike::ike],
         "login" => &[eap::eap, eap_tls::eap_tls, radius::radius, certificates::certificates],
-        "member" => &[member::member],
-        "packets" => &[frames::frames, frames::offloads, bgp::bgp_tcp, bgp::bgp_messages],
+        "member" => &[
+            member::member,
+            api::api,
+            member_messages::member_messages,
+            listeners::joins,
+            listeners::agents,
+        ],
+        "packets" => {
+            &[frames::frames, frames::offloads, bgp::bgp_tcp, bgp::bgp_messages, frames::capture]
+        }
         "streams" => &[
             streams::health_checks,
             streams::exporter,
             streams::framing,
             streams::join,
             records::records,
+            crl_client::crl_client,
         ],
         _ => panic!("there is no fuzz target {target:?}"),
     };

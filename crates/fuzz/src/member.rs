@@ -12,21 +12,21 @@ use holdfast_sim::world::{Setup, Violation, World};
 use prost::Message;
 use std::sync::LazyLock;
 
-const OWNER: MemberId = MemberId(1);
+pub(crate) const OWNER: MemberId = MemberId(1);
 
 /// The tags of all requests of the management API.
 static REQUESTS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     (1..1_000).filter(|tag| decode(&protobuf::nested(*tag, &[])).is_some()).collect()
 });
 
-fn decode(bytes: &[u8]) -> Option<RequestKind> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<RequestKind> {
     Request::decode(bytes).ok()?.kind
 }
 
 /// Sends an owner frames on both sides, packets through a tunnel, API requests and agents' reports.
 pub(crate) fn member(bytes: &[u8]) {
     let mut input = Input::new(bytes);
-    let mut world = connected(&mut input);
+    let mut world = connected(setup(&mut input));
     while !input.has_ended() {
         match input.below(8) {
             0..=2 => world.send_from_peer(0, &traffic::packet(&mut input, [CLIENT, COMMON])),
@@ -37,11 +37,16 @@ pub(crate) fn member(bytes: &[u8]) {
                 let (to, from) = (MacAddr([2, 0, 0, link, 0, 1]), MacAddr([2, 0, 0, link, 1, 0]));
                 world.send_frame(side, traffic::frame(&mut input, to, from, ends));
             }
-            6 => ask(&mut world, &mut input),
+            6 => ask(&mut world, OWNER, request(&mut input)),
             _ => world.target_event(OWNER, TargetId(input.pick(&[1, 2])), report(&mut input)),
         }
         world.run_for_us(input.pick(&[0, 0, 200, 2_000]));
     }
+    conclude(&mut world);
+}
+
+/// Lets the members finish their work, and checks the invariants.
+pub(crate) fn conclude(world: &mut World) {
     world.run_for_ms(5);
     world.ask(OWNER, OperatorRequest::STATUS);
     // The simulator's other checks assume that only its own hosts send packets.
@@ -55,7 +60,7 @@ pub(crate) fn member(bytes: &[u8]) {
     }
 }
 
-fn connected(input: &mut Input<'_>) -> World {
+pub(crate) fn setup(input: &mut Input<'_>) -> Setup {
     let mut setup = Setup { members: 1, targets: 2, ipv6: true, ..Setup::default() };
     match input.below(8) {
         0 => setup.shared_settings = true,
@@ -67,6 +72,11 @@ fn connected(input: &mut Input<'_>) -> World {
         6 => (setup.nat, setup.phones, setup.workers) = (true, true, 2),
         _ => setup.delivery = Delivery::Marked,
     }
+    setup
+}
+
+/// Starts a simulation, and connects its first peer.
+pub(crate) fn connected(setup: Setup) -> World {
     let mut world = World::new(setup).expect("a valid setup");
     world.run_until(10_000, |world| world.owner().is_some()).expect("an owner");
     let now = world.now();
@@ -76,19 +86,24 @@ fn connected(input: &mut Input<'_>) -> World {
     world
 }
 
-/// Hands a request to the code that the daemon calls for it.
-fn ask(world: &mut World, input: &mut Input<'_>) {
+/// Returns any request of the management API, with arbitrary values.
+pub(crate) fn request(input: &mut Input<'_>) -> Option<RequestKind> {
     let tag = input.pick(&REQUESTS);
-    match decode(&protobuf::message::<Request>(input, tag)) {
+    decode(&protobuf::message::<Request>(input, tag))
+}
+
+/// Hands a request to the code that the daemon calls for it.
+pub(crate) fn ask(world: &mut World, at: MemberId, request: Option<RequestKind>) {
+    match request {
         Some(RequestKind::Capture(request)) => _ = parse_capture(&request),
         Some(RequestKind::ChangeSettings(change)) => {
             let keys = DigestKeys { cluster: None, own: [0; 32][..].into(), legacy_seed: 0 };
-            let settings = world.node(OWNER).expect("the owner").member().state().settings();
+            let settings = world.node(at).expect("a member").member().state().settings();
             if let Ok(request) = settings_request(change, settings, &keys) {
-                world.ask(OWNER, OperatorRequest::ChangeSettings(Box::new(request)));
+                world.ask(at, OperatorRequest::ChangeSettings(Box::new(request)));
             }
         }
-        Some(request) => _ = world.ask(OWNER, OperatorRequest::Api(request)),
+        Some(request) => _ = world.ask(at, OperatorRequest::Api(request)),
         None => {}
     }
 }

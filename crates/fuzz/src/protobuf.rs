@@ -28,7 +28,12 @@ pub(crate) fn nested(tag: u32, content: &[u8]) -> Vec<u8> {
 
 /// Returns an encoded `M` whose field `tag` is a message with arbitrary values.
 pub(crate) fn message<M: Message + Default>(input: &mut Input<'_>, tag: u32) -> Vec<u8> {
-    nested(tag, &fields(input, 2, &|it| M::decode(&nested(tag, it)[..]).is_ok()))
+    message_for(input, tag, |it| M::decode(it).is_ok())
+}
+
+/// Returns a message like [`message`], for a type that is known only by its decoder.
+pub(crate) fn message_for(input: &mut Input<'_>, tag: u32, decodes: fn(&[u8]) -> bool) -> Vec<u8> {
+    nested(tag, &fields(input, 2, &|it| decodes(&nested(tag, it))))
 }
 
 /// Finds each field's type by asking `decodes`, and gives it a value of that type.

@@ -156,3 +156,9 @@ pub(crate) fn disk_with_children(
         ..Recovered::default()
     }
 }
+
+/// Returns whether `body` is a protobuf message between members, whatever its values are.
+#[must_use]
+pub fn has_member_message_schema(body: &[u8]) -> bool {
+    <crate::generated::Message as prost::Message>::decode(body).is_ok_and(|it| it.body.is_some())
+}

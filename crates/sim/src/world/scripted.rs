@@ -3,8 +3,8 @@
 use super::lan::Attachment;
 use super::peer::{Peer, PeerSetup};
 use super::setup::peer_setup;
-use super::{Target, World};
-use holdfast_cluster::SettingMap;
+use super::{Event, Target, World};
+use holdfast_cluster::{MemberId, SettingMap};
 use holdfast_eap::radius::{Answer, Question};
 use holdfast_ike::IkeSpi;
 use holdfast_ike::testing::{Client, ClientConfig};
@@ -65,6 +65,14 @@ impl World {
     /// Sends an arbitrary frame from the first host on a side.
     pub fn send_frame(&mut self, side: Side, frame: Vec<u8>) {
         self.transmit(side, Attachment::Host(0), frame);
+    }
+
+    /// Returns the sender, the receiver and the bytes of each message that is on its way to a member.
+    pub fn messages_in_flight(&self) -> impl Iterator<Item = (MemberId, MemberId, &[u8])> {
+        self.queue.values().filter_map(|event| match event {
+            Event::Message { from, to, bytes, .. } => Some((*from, *to, bytes.as_slice())),
+            _ => None,
+        })
     }
 
     /// Takes the IP packets that members have sent on the inside network. They are recorded only if
