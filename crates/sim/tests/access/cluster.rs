@@ -277,6 +277,11 @@ impl Cluster {
         };
         (client.local_ts, client.remote_ts) =
             (selectors(&request.remote), selectors(&request.local));
+        client.ppk = peer.ppk.map(|it| holdfast_ike::Ppk {
+            id: it.into(),
+            key: it.as_bytes().into(),
+            is_required: true,
+        });
         client.pretend_nat = device.is_multiple_of(2);
         client.identity = peer.name.parse().unwrap();
         client.trust = key.is_empty().then(|| Arc::clone(&PKI.gateway_ca));

@@ -22,6 +22,7 @@ fn configuration(name: &str, remote: Range, has_pool: bool) -> Configuration {
         allowed_sources: Vec::new(),
         common: None,
         disconnect_at_expiry: false,
+        ppk: None,
         local_ts: None,
         remote_ts: vec![remote],
         has_pool,
@@ -45,7 +46,7 @@ fn log_in(
     remote: Range,
 ) -> Option<Vec<Range>> {
     let source = Ipv4Addr::new(198, 51, 100, 16 + device);
-    let peer = Peer { name, proof: Proof::Key(KEY), source, vip: VIPS[0] };
+    let peer = Peer { name, proof: Proof::Key(KEY), ppk: None, source, vip: VIPS[0] };
     let request = Selectors { local: vec![Range::ALL], remote: vec![remote] };
     Some(cluster.log_in(device, &peer, &request, false).unwrap()?.selectors?.remote)
 }
@@ -85,7 +86,7 @@ fn users_with_one_name_in_two_domains_have_separate_bgp_sessions() {
     let any = Selectors { local: vec![Range::ALL], remote: vec![Range::ALL] };
     for (device, name) in [(0, "EU\\jsmith"), (1, "US\\jsmith")] {
         let source = Ipv4Addr::new(198, 51, 100, 16 + device);
-        let peer = Peer { name, proof: Proof::Radius(&[]), source, vip: VIPS[0] };
+        let peer = Peer { name, proof: Proof::Radius(&[]), ppk: None, source, vip: VIPS[0] };
         cluster.log_in(device, &peer, &any, false).unwrap();
         cluster
             .offer(device, &[Route { prefix: NETWORK, as_path_len: 1, med: 0, serial: 0 }])

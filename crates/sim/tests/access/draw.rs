@@ -15,6 +15,8 @@ pub(crate) const VIPS: [Ipv4Addr; 2] =
     [Ipv4Addr::new(198, 51, 100, 100), Ipv4Addr::new(198, 51, 100, 101)];
 
 const KEYS: [&str; 2] = ["the first key of the branches", "the second key of the branches"];
+const PPKS: [&str; 2] =
+    ["the first post-quantum pre-shared key", "the second post-quantum pre-shared key"];
 const GROUPS: [&str; 3] = ["admins", "staff", "guests"];
 
 /// The people and sites that log in. The password of a local user is drawn with the configuration.
@@ -129,13 +131,19 @@ pub(crate) struct Draw {
     methods: Vec<u64>,
     /// Whether this cluster has route-based connections and traffic between tunnels.
     pub(crate) has_routing: bool,
+    has_ppks: bool,
 }
 
 impl Draw {
     pub(crate) fn new(seed: u64, has_eap: bool) -> Self {
         let has_routing = seed.is_multiple_of(3);
-        let mut draw =
-            Self { random: Prng::new(seed), serial: 0, methods: Vec::new(), has_routing };
+        let mut draw = Self {
+            random: Prng::new(seed),
+            serial: 0,
+            methods: Vec::new(),
+            has_routing,
+            has_ppks: seed.is_multiple_of(4),
+        };
         let methods = if has_eap { 5 } else { 2 };
         draw.methods = (0..=draw.below(5)).map(|_| draw.below(methods)).collect();
         draw
@@ -206,6 +214,7 @@ impl Draw {
                 allowed_sources: self.few(25, &SOURCES),
                 common: self.maybe(12, &VIPS),
                 disconnect_at_expiry: self.percent(10),
+                ppk: self.ppk(),
                 local_ts: self.local_ts(),
                 remote_ts: Vec::new(),
                 has_pool: false,
@@ -257,6 +266,10 @@ impl Draw {
             }
         };
         self.maybe(60, names)
+    }
+
+    fn ppk(&mut self) -> Option<&'static str> {
+        if self.has_ppks { self.maybe(40, &PPKS) } else { None }
     }
 
     fn local_ts(&mut self) -> Option<Vec<Range>> {
@@ -389,6 +402,7 @@ impl Draw {
                 toggle(&mut config.certificate_groups, self.one(&names));
             }
             12 => config.default_domain = self.maybe(60, &["EU", "us"]),
+            13 | 18 if self.has_ppks => config.connections[place].ppk = self.ppk(),
             13..=17 => self.edit_selection(&mut config.connections[place]),
             _ => self.edit_rights(&mut config.connections[place]),
         }
@@ -437,7 +451,11 @@ impl Draw {
         }
         // Peers can use a second common address from feature level 13.
         let vip = if model.level >= 13 { self.one(&VIPS) } else { VIPS[0] };
-        Peer { name, proof, source: self.one(&SITES).nth(device.into()), vip }
+        let source = self.one(&SITES).nth(device.into());
+        let with = |ppk| Peer { name, proof, ppk, source, vip };
+        // The model does not say which PPKs a peer may use without needing them.
+        let is_needed = |ppk: &_| model.login(&with(Some(*ppk))).is_some_and(|it| it.ppk.is_some());
+        with(PPKS.into_iter().find(is_needed).filter(|_| self.percent(70)))
     }
 
     /// Returns the selectors that a device requests: everything, or its own host in one subnet.
@@ -576,6 +594,7 @@ fn repair(config: &mut Configuration, level: u32) {
             });
         }
         connection.routing.take_if(|_| level < 24 || connection.has_pool);
+        connection.ppk.take_if(|_| level < 25);
         connection.forward_to_peers &= level >= 24;
         if let Some(routing) = &mut connection.routing {
             routing.is_bgp |= connection.remote_id.is_none_or(|id| id.contains('*'));

@@ -42,7 +42,7 @@ const CONFIGURATIONS: u64 = 1_000;
 const REPORTS_MAX: usize = 3;
 
 /// The cases that a run must have compared, each with its minimum in a thousand configurations.
-const CASES_MIN: [(&str, u64); 29] = [
+const CASES_MIN: [(&str, u64); 30] = [
     ("clusters with a late member", 2),
     ("configurations during an upgrade", 10),
     ("upgrades", 2),
@@ -52,6 +52,7 @@ const CASES_MIN: [(&str, u64); 29] = [
     ("logins with a password", 30),
     ("logins with EAP-TLS", 20),
     ("logins with RADIUS", 30),
+    ("logins with a PPK", 5),
     ("refusals of selected peers", 50),
     ("refusals of unknown peers", 20),
     ("narrowings", 100),

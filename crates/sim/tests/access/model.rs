@@ -77,7 +77,9 @@ impl<'a> Model<'a> {
         let is_general = chosen.remote_id.is_none() || is_pattern(chosen);
         let escapes =
             is_general && self.config.connections.iter().any(|it| self.lacks_domain_for(it, peer));
-        (is_allowed && is_ready(chosen) && !escapes).then_some(chosen)
+        // A PPK selects nothing, so a peer without it gets no other connection instead.
+        let has_ppk = chosen.ppk.is_none() || chosen.ppk == peer.ppk;
+        (is_allowed && is_ready(chosen) && has_ppk && !escapes).then_some(chosen)
     }
 
     /// Returns whether a connection would select the peer, but names it with a domain while the
@@ -212,6 +214,7 @@ pub(crate) fn level_of(connection: &Connection) -> u32 {
         (connection.allow.iter().flatten().any(is_strict), 20),
         (connection.source_nat || !connection.map_local.is_empty(), 23),
         (connection.routing.is_some() || connection.forward_to_peers, 24),
+        (connection.ppk.is_some(), 25),
     ];
     needs.iter().filter(|(is_used, _)| *is_used).map(|(_, level)| *level).max().unwrap_or(1)
 }

@@ -57,7 +57,7 @@ fn start(settings: SettingMap, devices: u8) -> Cluster {
 /// Logs a device in with any-to-any selectors, and returns the first address that it gets.
 fn log_in(cluster: &mut Cluster, device: u8, wants_address: bool) -> [u8; 4] {
     let (name, source) = (NAMES[usize::from(device)], Ipv4Addr::new(198, 51, 100, 16 + device));
-    let peer = Peer { name, proof: Proof::Key(KEY), source, vip: VIPS[0] };
+    let peer = Peer { name, proof: Proof::Key(KEY), ppk: None, source, vip: VIPS[0] };
     let any = Selectors { local: vec![Range::ALL], remote: vec![Range::ALL] };
     let session = cluster.log_in(device, &peer, &any, wants_address).unwrap().unwrap();
     session.selectors.unwrap().remote[0].nth(0).octets()

@@ -473,6 +473,7 @@ impl Run<'_> {
             Proof::Tls(_) => "logins with EAP-TLS",
             Proof::Radius(_) => "logins with RADIUS",
         });
+        self.counts.add_many("logins with a PPK", peer.ppk.is_some().into());
         let is_owned = |address| model.owners(mapped(connection, address)).contains(&connection);
         let mut expected = model.narrow(connection, &request);
         let lease =

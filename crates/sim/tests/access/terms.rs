@@ -92,6 +92,8 @@ pub(crate) struct Connection {
     pub(crate) allowed_sources: Vec<Range>,
     pub(crate) common: Option<Ipv4Addr>,
     pub(crate) disconnect_at_expiry: bool,
+    /// The required PPK, which is also its ID.
+    pub(crate) ppk: Option<&'static str>,
     pub(crate) local_ts: Option<Vec<Range>>,
     /// The option `remote_ts`, or the addresses of the pool.
     pub(crate) remote_ts: Vec<Range>,
@@ -195,6 +197,7 @@ pub(crate) enum Subject {
 pub(crate) struct Peer {
     pub(crate) name: &'static str,
     pub(crate) proof: Proof,
+    pub(crate) ppk: Option<&'static str>,
     pub(crate) source: Ipv4Addr,
     pub(crate) vip: Ipv4Addr,
 }
