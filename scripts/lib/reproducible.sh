@@ -1,11 +1,12 @@
 # shellcheck shell=bash
 # Builds programs that do not depend on where they are built, and compares two builds. Sourced after common.sh, never run.
 
-# build_reproducibly CARGO-ARGUMENT...: makes a release build in $TARGET/reproducible. Panic messages and build IDs
+# build_reproducibly: builds the packages' programs in $TARGET/reproducible. Panic messages and build IDs
 # would otherwise depend on this machine's directories.
 build_reproducibly() (
-  local map rust=() c=() IFS=$'\x1f'
-  export CARGO_TARGET_DIR=$TARGET/reproducible CARGO_INCREMENTAL=0
+  local map name rust=() c=() IFS=$'\x1f'
+  # The packages have no debug information, so none is generated.
+  export CARGO_TARGET_DIR=$TARGET/reproducible CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_DEBUG=false
   # The last prefix that matches applies.
   for map in "$(pwd -P)=/holdfast" "${CARGO_HOME:-$HOME/.cargo}=/cargo" "$CARGO_TARGET_DIR=/target" \
     "$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')"; do
@@ -14,7 +15,13 @@ build_reproducibly() (
   done
   export CARGO_ENCODED_RUSTFLAGS="${rust[*]}" CC_SHELL_ESCAPED_FLAGS=1
   unset IFS
-  CFLAGS=${c[*]@Q} build_told --release "$@"
+  export CFLAGS=${c[*]@Q}
+  build_told --release --bin holdfastd
+  # Thin LTO would optimize all libraries again for each program, whether it uses them or not. Only the daemon's fast
+  # path needs that. These options drop the unused code first, and add little to the libraries' own optimization.
+  for name in holdfast holdfast-target holdfast-witness; do
+    cargo rustc --locked --release --bin "$name" -- -C lto=fat -C opt-level=1
+  done
 )
 
 # compare_builds [PACKAGE-OPTION...]: packages HEAD twice, with another directory, umask, time zone and locale.
