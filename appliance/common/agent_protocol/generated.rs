@@ -51,6 +51,7 @@ pub struct MemberList {
     /// The index of the last log entry that the sender has applied.
     #[prost(uint64, tag = "2")]
     pub applied: u64,
+    /// The members of the cluster.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<ListedMember>,
     /// The IDs of the latest revoked members, to which the agent never connects again.
@@ -78,11 +79,13 @@ pub struct ListedMember {
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromTarget {
+    /// The content, which is absent in an empty message.
     #[prost(oneof = "from_target::Body", tags = "1, 2, 3, 4")]
     pub body: ::core::option::Option<from_target::Body>,
 }
 /// Nested message and enum types in `FromTarget`.
 pub(crate) mod from_target {
+    /// The content, which is absent in an empty message.
     #[derive(Eq)]
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
