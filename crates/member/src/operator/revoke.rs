@@ -57,7 +57,7 @@ impl Operations {
             return Err(Failure::temporary("too many revocations are in progress"));
         }
         if leader == cx.config.id {
-            propose(cx, now, revocation.clone())?;
+            propose(cx, now, leader, revocation.clone())?;
         } else {
             cx.out
                 .send(leader, &MemberMessage::Revoke { operator, revocation: revocation.clone() });
@@ -104,7 +104,7 @@ impl Member {
         let is_revoked = self.state().revocations().members().any(|member| member == from);
         let outcome = match is_revoked || self.cx.replica.is_witness(from) {
             true => Err(self.cx.not_owner()),
-            false => propose(&mut self.cx, now, revocation),
+            false => propose(&mut self.cx, now, from, revocation),
         };
         if let Err(failure) = outcome {
             self.cx.out.send(from, &MemberMessage::RevokeRefused { operator, failure });
@@ -143,7 +143,12 @@ fn answer(cx: &mut Context, operator: u64, revocation: &Revoked) {
     cx.out.reply(operator, OperatorReply::Done(Done { operation, text }));
 }
 
-fn propose(cx: &mut Context, now: Nanos, revocation: Revoked) -> Result<(), Failure> {
+fn propose(
+    cx: &mut Context,
+    now: Nanos,
+    from: MemberId,
+    revocation: Revoked,
+) -> Result<(), Failure> {
     let (membership, id) = (cx.replica.state().membership(), MemberId(revocation.id));
     if revocation.target.is_none() && membership.record(id).is_some() && cx.replica.is_leader() {
         if membership.change().is_some() {
@@ -158,9 +163,12 @@ fn propose(cx: &mut Context, now: Nanos, revocation: Revoked) -> Result<(), Fail
     }
     if let Some(ca) = &revocation.restricted_ca {
         // The list comes from the operator's member, which may reach fewer members than the leader.
+        // The removal may need the revoked member's vote, unless the leader cannot reach it either:
+        // a stolen copy that only sends from another address must not block its own revocation.
+        let is_needed = |member: MemberId| member != id || from != cx.config.id;
         let mut members =
             cx.replica.status().members.into_iter().filter(|it| it.active).map(|it| it.id);
-        if let Some(member) = members.find(|it| !ca.has_key_of(it.0, false)) {
+        if let Some(member) = members.find(|it| is_needed(*it) && !ca.has_key_of(it.0, false)) {
             let message = format!(
                 "this member is not connected to member {member}, which would be locked out"
             );

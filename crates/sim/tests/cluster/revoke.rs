@@ -184,6 +184,25 @@ fn restricted_ca_may_lock_out_only_members_that_are_down_and_the_report_names_th
 }
 
 #[test]
+fn member_that_the_owner_hears_but_has_not_reached_cannot_block_its_own_revocation() {
+    let mut world = settled(Setup::default());
+    let at = owner(&world);
+    let [other, stolen] = standbys(&world)[..] else { panic!("three members") };
+    let keys = [at, other].map(|it| HolderKey { id: it.0, ..HolderKey::default() }).into();
+    let restricted_ca = Some(RestrictedCa { pin: vec![1], keys });
+    let revocation = Revoked { id: stolen.0, restricted_ca, ..Revoked::default() };
+    let request = OperatorRequest::Revoke { revocation, force: false };
+    world.allow_exit(stolen);
+    let reply = ask(&mut world, other, request.clone());
+    assert!(matches!(reply, OperatorReply::Refused(it) if it.next_action.contains("on the owner")));
+    let reply = ask(&mut world, at, request);
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    world
+        .run_until(TIMEOUT_MS, |it| state(it, at).membership().is_retired(stolen))
+        .expect("the removal");
+}
+
+#[test]
 fn ike_rekey_whose_private_value_was_stolen_is_followed_by_another() {
     let mut world = settled(Setup::default());
     let (at, lost) = (owner(&world), standbys(&world)[0]);
