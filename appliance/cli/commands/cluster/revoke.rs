@@ -13,7 +13,8 @@ use std::path::Path;
 
 const CA_RESTRICTED: &str = "\
 The cluster's CA is restricted, so a stolen ca.key can neither issue usable certificates nor invite.
-Replacing the CA ends the restriction.";
+Replacing the CA ends the restriction. A replacement that has already begun is not protected: if the
+machine had the new ca.key, conclude it, replace the CA again, and repeat this command with --force.";
 
 const CA_UNRESTRICTED: &str = "\
 The cluster's CA is not restricted. If the machine had its ca.key, a thief can pose as any member:
