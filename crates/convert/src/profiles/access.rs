@@ -370,7 +370,23 @@ fn user(
     requested: Option<&str>,
 ) -> Result<(Option<String>, Option<Identity>), Unusable> {
     let requested_identity = requested.and_then(|text| text.parse::<Identity>().ok());
-    let own = connection.remote_identity.as_ref();
+    let own = match &connection.remote_identity {
+        Some(pattern @ Identity::Pattern(_)) => {
+            // With EAP, the pattern applies to the name that the login yields, which a RADIUS
+            // server or the user's certificate may supply.
+            let is_eap =
+                matches!(connection.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_));
+            if !is_eap && !requested_identity.as_ref().is_some_and(|it| pattern.matches(it)) {
+                let what = format!(
+                    "the connection accepts only identities that match {:?}",
+                    pattern.to_string()
+                );
+                return Err(Unusable::new(what, "name a matching identity with --user"));
+            }
+            None
+        }
+        exact => exact.as_ref(),
+    };
     if let (Some(requested), Some(own)) = (&requested_identity, own)
         && requested != own
     {

@@ -391,3 +391,25 @@ fn apple_profile_for_eap_tls_refers_to_the_embedded_bundle_and_has_no_password()
     assert!(refusal(Client::Apple, PEOPLE, &bundle).contains("only an Apple profile"));
     assert!(refusal(Client::Windows, TLS, &bundle).contains("only an Apple profile"));
 }
+
+#[test]
+fn profile_for_a_wildcard_remote_id_names_the_user_and_never_the_wildcard() {
+    let text = |client, connection: &str, user: Option<&str>| {
+        let options = ProfileOptions { user: user.map(str::to_owned), ..ProfileOptions::default() };
+        let connection = format!("{connection}\nremote_id = \"*@example.org\"");
+        written(client, &connection, &options).map(|profile| profile.text)
+    };
+    for connection in [PEOPLE, KEYED, CERTIFIED] {
+        let named = text(Client::Strongswan, connection, Some("ann@example.org")).unwrap();
+        assert!(named.contains("id = ann@example.org"), "{}", *named);
+    }
+    for client in Client::value_variants() {
+        assert!(!text(*client, PEOPLE, None).unwrap().contains("*@"), "{client:?}");
+    }
+    for connection in [KEYED, CERTIFIED] {
+        for user in [None, Some("ann@example.com")] {
+            let unusable = text(Client::Strongswan, connection, user).unwrap_err();
+            assert_eq!(unusable.remedy, "name a matching identity with --user");
+        }
+    }
+}
