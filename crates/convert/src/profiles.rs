@@ -205,12 +205,12 @@ fn check(client: Client, access: &ClientSettings) -> Result<(), Unusable> {
 fn remarks(client: Client, access: &ClientSettings) -> Vec<String> {
     let mut remarks = Vec::new();
     if access.gateway_uses_certificate() && access.anchors().next().is_none() {
-        remarks.push(
+        let condition = if client == Client::Android { "even if" } else { "unless" };
+        remarks.push(format!(
             "the CA of the gateway's certificate is not in the configuration, so the profile does \
-             not include it; unless it is a public CA, append its certificate to the certificate \
-             file of the [[credential]]"
-                .to_owned(),
-        );
+             not include it; {condition} it is a public CA, append its certificate to the \
+             certificate file of the [[credential]]"
+        ));
     }
     if access.method == AuthMethod::Tls && client == Client::Windows {
         remarks.push(

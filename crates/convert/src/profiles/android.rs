@@ -77,14 +77,8 @@ pub(super) fn form(access: &ClientSettings) -> Result<Zeroizing<String>, Unusabl
         AuthMethod::Password | AuthMethod::Mixed => {}
     }
     if access.gateway_uses_certificate() {
-        let is_public = access.anchors().next().is_none();
-        let ca = if is_public {
-            "(don't verify server)"
-        } else {
-            "(the CA certificate that you installed)"
-        };
-        // If no CA is selected, Android uses the system's CAs, despite the label in the form.
-        fields.push(("IPSec CA certificate", ca));
+        // A root CA that the configuration lacks may be private, so the system's CAs may not do.
+        fields.push(("IPSec CA certificate", "(the CA certificate that you installed)"));
         fields.push(("IPSec server certificate", "(received from server)"));
     }
     if access.method == AuthMethod::Password {
@@ -92,10 +86,15 @@ pub(super) fn form(access: &ClientSettings) -> Result<Zeroizing<String>, Unusabl
         fields.push(("Password", "(your password)"));
     }
     let mut text = Zeroizing::new(String::new());
-    if access.anchors().next().is_some() {
-        text.push_str(
-            "First install the CA certificate that came with this file: Settings > Security >\n\
-             Encryption & credentials > Install a certificate > VPN & app user certificate.\n\n",
+    if access.gateway_uses_certificate() {
+        let ca = match access.anchors().next() {
+            Some(_) => "the CA certificate that came with this file",
+            None => "the gateway's root CA certificate (ask your administrator)",
+        };
+        let _infallible = writeln!(
+            text,
+            "First install {ca}: Settings > Security >\n\
+             Encryption & credentials > Install a certificate > VPN & app user certificate.\n"
         );
     }
     text.push_str("Open Settings > Network & internet > VPN, tap +, and enter:\n\n");

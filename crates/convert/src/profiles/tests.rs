@@ -413,3 +413,22 @@ fn profile_for_a_wildcard_remote_id_names_the_user_and_never_the_wildcard() {
         }
     }
 }
+
+/// Returns the Android profile of a gateway whose root CA is not in the configuration.
+fn android_without_ca(shared: &str, connection: &str) -> Profile {
+    let text = format!(
+        "{shared}\n[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\n\
+         key = '''\n{GATEWAY_RSA}'''\n[[connection]]\nname = \"people\"\n{connection}\n"
+    );
+    let document = Document::parse(&text, Path::new("/")).unwrap();
+    let access = ClientSettings::new(document.settings(), "people", &ProfileOptions::default());
+    profile(Client::Android, &access.unwrap()).unwrap()
+}
+
+#[test]
+fn android_profile_verifies_the_gateway_even_if_its_ca_is_not_configured() {
+    let Profile { text, cas, .. } = android_without_ca(SHARED, PEOPLE);
+    assert_eq!(cas, "");
+    assert!(text.starts_with("First install the gateway's root CA"), "{}", *text);
+    assert!(text.contains("(the CA certificate that you installed)"), "{}", *text);
+}
