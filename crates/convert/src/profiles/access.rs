@@ -104,9 +104,11 @@ impl ClientSettings {
             plain(text.map_or("", String::as_str))?;
         }
         let method = method_of(&connection);
-        let shown = shown(settings, connection.local_auth)?;
+        let shown = shown(settings)?;
         let (server, identity) = server(&config, &connection, &shown, options.server.as_deref())?;
-        let shown = shown.into_iter().filter(|it| has_identity(it, &identity)).collect();
+        let is_certified = connection.local_auth == LocalAuth::Certificate;
+        let shown =
+            shown.into_iter().filter(|it| is_certified && has_identity(it, &identity)).collect();
         let (user, user_identity) = user(&connection, options.user.as_deref())?;
         let port = config.ike.nat_traversal_port;
         if options.with_key && connection.psk.is_empty() {
@@ -286,10 +288,7 @@ fn words(settings: &SettingMap, name: &str, key: &str) -> Vec<String> {
 }
 
 /// Returns every certificate that the gateway may present.
-fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<CertificateInfo>, Unusable> {
-    if auth == LocalAuth::Psk {
-        return Ok(Vec::new());
-    }
+fn shown(settings: &SettingMap) -> Result<Vec<CertificateInfo>, Unusable> {
     let cas = texts(settings, "authority", "certificate");
     let cas: Vec<&[u8]> = cas.iter().map(String::as_bytes).collect();
     let certificates = texts(settings, "credential", "certificate");
@@ -328,8 +327,13 @@ fn server(
         let identity =
             known.or_else(|| own.iter().copied().find(|it| **it == Identity::from(common)));
         let identity = identity.unwrap_or(&config.ike.local_id).clone();
-        let server_address = requested.map_or_else(|| common.to_string(), str::to_owned);
-        return Ok((server_address, identity));
+        // A private address is usually behind a NAT. An IKE identity need not lead to the gateway,
+        // but one that is in its certificate does, since other clients connect to it.
+        let has_public_name = connection.common.is_none()
+            && config.addresses.common.is_private()
+            && shown.iter().any(|it| has_identity(it, &identity));
+        let default = if has_public_name { plain_name(&identity) } else { common.to_string() };
+        return Ok((requested.map_or(default, str::to_owned), identity));
     }
     let is_borne = |identity: &&Identity| shown.iter().any(|it| has_identity(it, identity));
     let is_name = |identity: &&Identity| matches!(identity, Identity::Fqdn(_));

@@ -432,3 +432,14 @@ fn android_profile_verifies_the_gateway_even_if_its_ca_is_not_configured() {
     assert!(text.starts_with("First install the gateway's root CA"), "{}", *text);
     assert!(text.contains("(the CA certificate that you installed)"), "{}", *text);
 }
+
+#[test]
+fn psk_profile_names_a_gateway_behind_a_nat_as_its_certificate_does() {
+    let private = SHARED.replace("198.51.100.", "10.0.1.");
+    let named = private.replace("[\"10.0.1.100\", ", "[");
+    for (shared, server) in [(named, "vpn.example.org"), (private, "10.0.1.100")] {
+        let text = android_without_ca(&shared, KEYED).text;
+        let line = text.lines().find_map(|line| line.strip_prefix("Server address"));
+        assert_eq!(line.map(str::trim), Some(server));
+    }
+}
