@@ -80,7 +80,7 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
         import.left_out.iter().map(|what| format!("not imported: {}", escape(what))).collect();
     let has_key = |line: &str| {
         let line = line.trim_start_matches("# ");
-        ["psk = ", "password = ", "secret = "].iter().any(|key| line.starts_with(key))
+        ["psk = ", "ppk = \"", "password = ", "secret = "].iter().any(|key| line.starts_with(key))
     };
     if shows_keys && import.text.lines().any(has_key) {
         notes.push(
@@ -177,6 +177,18 @@ mod tests {
         );
         assert_eq!(value["connections"][1]["reasons"][0]["kind"], "certificates");
         assert!(value["configuration"].as_str().unwrap().contains("[[connection]]"));
+    }
+
+    #[test]
+    fn config_import_warns_of_a_ppk_in_cleartext() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("swanctl.conf");
+        let only_ppk = "connections { b { ppk_id = one\n children { b { } } } }\n\
+                        secrets { ppk { id = one\n secret = abc\n } }";
+        fs::write(&file, only_ppk).unwrap();
+        let (_, text, message) = holdfast(&[file.to_str().unwrap()]);
+        assert!(text.contains("ppk = \"0x616263\"") && !text.contains("psk = "), "{text}");
+        assert!(message.contains("contains keys in cleartext"), "{message}");
     }
 
     #[test]
