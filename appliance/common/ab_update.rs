@@ -141,7 +141,7 @@ impl SystemError {
             Self::Signature { refusal, .. } => refusal.next_action(),
             Self::NoKeyring => {
                 "install the builder's public key as /etc/holdfast/release-keys.gpg; see \
-                 docs/contributing/releases.md"
+                 docs/appliance.md"
             }
             Self::InvalidKeyring { .. } => {
                 "write the file with `gpg --export KEY`, or convert a text key with `gpg --dearmor`"

@@ -46,11 +46,11 @@ impl Refusal {
             }
             Self::UnknownKey { .. } => {
                 "if the release key has changed, install the new key as \
-                 /etc/holdfast/release-keys.gpg; see docs/contributing/releases.md"
+                 /etc/holdfast/release-keys.gpg; see docs/appliance.md"
             }
             Self::Expired(_) => {
                 "check the clock with `date`; if it is right, install the renewed key as \
-                 /etc/holdfast/release-keys.gpg; see docs/contributing/releases.md"
+                 /etc/holdfast/release-keys.gpg; see docs/appliance.md"
             }
         }
     }

@@ -392,7 +392,7 @@ fn verify_system(
     let _closed = writeln!(
         screen.stderr,
         "holdfast: warning: the release on {} cannot verify signatures, and checks only the \
-         file's digest; see docs/contributing/releases.md",
+         file's digest; see docs/appliance.md",
         remote.login
     );
     Ok(())

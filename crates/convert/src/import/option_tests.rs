@@ -720,7 +720,8 @@ fn config_import_warns_if_local_ts_covers_the_addresses_of_other_peers() {
         )
     };
     let remark = "# local_ts covers 10.3.0.0/16 (remote_ts of the connection b), but Holdfast does \
-                  not forward between tunnels by default; set forward_to_peers";
+                  not forward between tunnels by default; set forward_to_peers = true in both \
+                  connections (see docs/access.md)";
     for local in ["10.3.0.0/16", "10.0.0.0/8"] {
         expect(&hub(local), &[remark, "!# local_ts covers 10.2."]);
     }

@@ -76,7 +76,7 @@ fn between_peers(section: &Section, networks: &BTreeMap<AddressRange, String>) -
     })?;
     Some(format!(
         "local_ts covers {network} ({whose}), but Holdfast does not forward between tunnels by \
-         default; set forward_to_peers = true in both connections (see docs/routing.md)"
+         default; set forward_to_peers = true in both connections (see docs/access.md)"
     ))
 }
 
