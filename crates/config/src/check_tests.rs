@@ -192,6 +192,23 @@ fn config_check_fails_on_a_shadowed_connection_and_warns_if_an_upgrade_changes_a
 }
 
 #[test]
+fn a_radius_connection_after_one_with_source_nat_gets_no_upgrade_warning() {
+    for source_nat in [false, true] {
+        let found = findings(&format!(
+            "{}[[pool]]\nname = 'p'\naddresses = ['10.9.0.0/24']\n\
+             [[connection]]\nname = 'people'\nauth = 'eap'\npool = 'p'\nsource_nat = {source_nat}\n\
+             [[connection]]\nname = 'staff'\nauth = 'radius'\npool = 'p'\n",
+            certificates()
+        ));
+        assert_eq!(
+            found.iter().any(|it| it.contains("feature level 15")),
+            !source_nat,
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
 fn an_eap_connection_whose_key_never_authenticates_the_gateway_gets_a_warning() {
     let login = |name: &str, auth: &str, options: &str| {
         let network = "remote_ts = [\"10.7.0.0/24\"]";

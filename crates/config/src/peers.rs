@@ -135,6 +135,11 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
         problems.fault(offset, what, remedy);
     }
     for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
+        // A connection with source NAT, such as that of `holdfast init`, admits no peers below
+        // level 15, so an upgrade takes none away from it.
+        if connections.get(previous).is_some_and(|it| it.source_nat.is_on()) {
+            continue;
+        }
         let Some((name, previous, offset)) = pair(connection, previous) else { continue };
         let what = format!(
             "peers that match connection {name:?} are assigned to it only at cluster feature level 15 or higher, \
