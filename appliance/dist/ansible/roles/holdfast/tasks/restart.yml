@@ -43,11 +43,14 @@
       when: holdfast_switchover is changed
 
     # Restarting holdfast-host reserves the hugepages and binds the NICs that the new settings need.
+    # The witness package has no such unit.
     # `try-restart` is not used, because it fails for a masked unit before systemd 254.
     - name: Restart the daemon and its running services
       ansible.builtin.shell: |
         set -e
-        timeout --verbose {{ holdfast_wait_s | int }} systemctl restart holdfast-host holdfastd
+        units=holdfastd
+        if systemctl cat holdfast-host >/dev/null 2>&1; then units="holdfast-host $units"; fi
+        timeout --verbose {{ holdfast_wait_s | int }} systemctl restart $units
         for unit in holdfast-exporter holdfast-guardian holdfast-hooks; do
           if systemctl --quiet is-active $unit; then systemctl restart $unit; fi
         done
