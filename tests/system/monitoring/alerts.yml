@@ -167,6 +167,19 @@ tests:
           - { labels: '{alertname="HoldfastNoSuccessor", cluster="west"}', value: 1 }
           - { labels: '{alertname="HoldfastTargetDown", cluster="west", target="web1"}', value: 1 }
 
+  - name: a missing successor is reported for two members, but not for a single gateway
+    interval: 15s
+    input_series:
+      - { series: 'holdfast_members{job="holdfast", instance="east1", cluster="east"}', values: 1x12 }
+      - { series: 'holdfast_successors_ready{job="holdfast", instance="east1", cluster="east"}', values: 0x12 }
+      - { series: 'holdfast_members{job="holdfast", instance="west1", cluster="west"}', values: 2x12 }
+      - { series: 'holdfast_successors_ready{job="holdfast", instance="west1", cluster="west"}', values: 0x12 }
+    promql_expr_test:
+      - expr: group by (cluster) (ALERTS{alertstate="firing", alertname="HoldfastNoSuccessor"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{cluster="west"}', value: 1 }
+
   - name: a service is reported only if no member sees a healthy target
     interval: 15s
     input_series:

@@ -49,7 +49,8 @@ groups:
           summary: "No member owns shard {{ $labels.shard }}"
           action: "Run `holdfast status` on any member"
       - alert: HoldfastNoSuccessor
-        expr: max by (cluster, shard) (holdfast_successors_ready{job="holdfast"}) == 0
+        # A single gateway is not expected to have a standby.
+        expr: max by (cluster, shard) (holdfast_successors_ready{job="holdfast"} unless holdfast_members{job="holdfast"} == 1) == 0
         for: 1m
         labels: { severity: page }
         annotations:
