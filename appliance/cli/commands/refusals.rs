@@ -12,6 +12,11 @@ use std::collections::BTreeMap;
 /// The width of the labels in the list of refused peers, including their indent.
 const INDENT: usize = 14;
 
+/// A site with a mistyped identity matches only the remote access connection, which accepts any
+/// identity but another method.
+const IDENTITY_HINT: &str = "if the intended connection is not named above, its remote_id does \
+    not match this identity";
+
 pub(super) fn list(shards: &Shards, view: &ListOptions, width: Width) -> Outcome {
     let (mut list, coverage) =
         shards.rows(|socket| match call(socket, RequestKind::Refusals(RefusalsRequest {}))? {
@@ -39,6 +44,7 @@ fn refusals(list: &[Row<RefusedPeer>], width: Width) -> String {
 fn paragraph(peer: &Row<RefusedPeer>, width: Width) -> String {
     let last = rfc3339(peer.last_unix_ms).map_or_else(String::new, |at| format!(", last at {at}"));
     let mut text = format!("{}  {}{last}\n", escape(&peer.peer), counted(peer.count, "refusal"));
+    let hint = if peer.reason == "authentication_method" { IDENTITY_HINT } else { "" };
     for (title, value) in [
         ("shard", &peer.shard.map_or_else(String::new, |shard| shard.to_string())),
         ("identity", &peer.identity),
@@ -46,6 +52,7 @@ fn paragraph(peer: &Row<RefusedPeer>, width: Width) -> String {
         ("reason", &peer.reason.replace('_', " ")),
         ("offered", &peer.offered),
         ("expected", &peer.accepted),
+        ("hint", &hint.to_owned()),
     ] {
         if !value.is_empty() {
             text.push_str(&format!("  {title:<12}{}\n", wrap_indented(value, INDENT, width)));
@@ -64,4 +71,19 @@ pub(super) fn of_established(sas: &[Row<IkeSa>], width: Width) -> String {
         format!("\nRefused       {}", wrap_indented(&reason, INDENT, width))
     });
     lines.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_wrong_method_gets_the_hint_about_the_identity() {
+        let text = |reason: &str| {
+            let fields = RefusedPeer { reason: reason.to_owned(), ..RefusedPeer::default() };
+            paragraph(&Row { shard: None, fields }, Width::Any)
+        };
+        assert!(text("authentication_method").contains("remote_id"));
+        assert!(!text("no_proposal").contains("hint"));
+    }
 }
