@@ -6,10 +6,12 @@
 case " $* " in
   *" --crate-name holdfast_cluster "*" --test "* | *" --crate-name holdfast_datapath "*" --test "* | \
   *" --crate-name holdfast_ike "*" --test "* | *" --crate-name holdfast_ipsec "*" --test "* | \
+  *" --crate-name holdfast_bgp "*" --test "* | *" --crate-name holdfast_eap "*" --test "* | \
+  *" --crate-name holdfast_netdev "*" --test "* | *" --crate-name holdfast_pki "*" --test "* | \
   *" --crate-name holdfast_packet "*" --test "*) set -- "$@" -C opt-level=0 ;;
-  *" --crate-name holdfast_sim "*" --test "* | \
+  *" --crate-name holdfast_sim "*" --test "* | *" --crate-name allocations "* | \
   *" crates/sim/tests/"* | *" --crate-name graph "* | *" --crate-name peers "*) set -- "$@" -C opt-level=0 ;;
-  *" --crate-name holdfast_member "*" --test "*) set -- "$@" -C opt-level=1 ;;
+  *" --crate-name holdfast_member "*" --test "* | *" --crate-name holdfast_replica "*" --test "*) set -- "$@" -C opt-level=1 ;;
 esac
 # Calls between the codegen units of a crate are not inlined, which slows the simulator down. Only an incremental build
 # gains from having several.
