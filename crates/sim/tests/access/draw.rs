@@ -142,7 +142,7 @@ impl Draw {
             serial: 0,
             methods: Vec::new(),
             has_routing,
-            has_ppks: seed.is_multiple_of(4),
+            has_ppks: seed.is_multiple_of(7),
         };
         let methods = if has_eap { 5 } else { 2 };
         draw.methods = (0..=draw.below(5)).map(|_| draw.below(methods)).collect();
