@@ -25,8 +25,8 @@ mod tests;
 pub(crate) mod unit;
 
 pub(super) use member::configuration;
-pub(super) use remote_access::CERTIFICATE_FILE;
 pub use remote_access::RemoteAccess;
+pub(super) use remote_access::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 
 use crate::common::pki::{self, PkiError, write_private};
 use crate::config::{Config, ConfigError, Prefix, Problem};

@@ -11,7 +11,8 @@ use zeroize::Zeroizing;
 
 /// The file beside the configuration that holds the gateway's certificate chain.
 pub(in crate::cli) const CERTIFICATE_FILE: &str = "gateway.pem";
-const PRIVATE_KEY_FILE: &str = "gateway.key";
+/// The file beside the configuration that holds the key of that certificate.
+pub(in crate::cli) const PRIVATE_KEY_FILE: &str = "gateway.key";
 
 /// The choices of `holdfast init`.
 pub struct RemoteAccess {

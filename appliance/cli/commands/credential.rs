@@ -1,7 +1,7 @@
 //! `holdfast credential`: renews or replaces the gateway's certificate on all members.
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
-use crate::cli::bootstrap::CERTIFICATE_FILE;
+use crate::cli::bootstrap::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::render::escape;
 use crate::cli::settings::{ChangeOptions, entry_of, fetch, fetch_entry, put, to_toml};
@@ -24,9 +24,9 @@ const USE_A_NAME: &str = "use the name of a [[credential]] in `holdfast config s
 pub(super) enum CredentialCommand {
     /// Renew the certificate that `holdfast init` created, on all members.
     ///
-    /// Run this command as root on any full member. The name, the key and the CA stay the same, so
-    /// tunnels stay up and client profiles remain valid.
-    #[command(after_help = examples!["holdfast credential renew"])]
+    /// Run this command as root on any full member. Without --new-ca, the name, the key and the CA
+    /// stay the same, so tunnels stay up and client profiles remain valid.
+    #[command(after_help = examples!["holdfast credential renew", "holdfast credential renew --new-ca"])]
     Renew {
         /// The name of the credential.
         #[arg(default_value = "gateway")]
@@ -34,6 +34,10 @@ pub(super) enum CredentialCommand {
         /// This member's configuration file. The CA's key, gateway-ca.key, is beside it.
         #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
         config: PathBuf,
+        /// Also replace the key and the CA, for example after a theft. Tunnels stay up, but every
+        /// device needs a new profile before its next login.
+        #[arg(long)]
+        new_ca: bool,
     },
     /// Replace the certificate and private key of a credential on all members.
     ///
@@ -69,7 +73,7 @@ pub(super) struct ReplaceArguments {
 /// Runs a `holdfast credential` subcommand.
 pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
     match command {
-        CredentialCommand::Renew { name, config } => renew(socket, name, config),
+        CredentialCommand::Renew { name, config, new_ca } => renew(socket, name, config, *new_ca),
         CredentialCommand::Replace(arguments) => replace(socket, arguments),
     }
 }
@@ -129,15 +133,19 @@ pub(super) fn entry(
     Ok(toml::from_str(text).unwrap_or_default())
 }
 
-fn renew(socket: &Path, name: &str, config: &Path) -> Outcome {
+fn renew(socket: &Path, name: &str, config: &Path, new_ca: bool) -> Outcome {
     let mut entry = entry_of(&fetch_entry(socket, LIST, name)?, LIST, name)
         .map_err(|fault| Fault::usage(fault.message, USE_A_NAME))?;
     let old = entry.get("certificate").and_then(Value::as_str).unwrap_or_default();
+    if new_ca {
+        return replace_ca(socket, name, config, old);
+    }
     let key_file = config.with_file_name(gateway_ca::KEY_FILE);
     let chain = gateway_ca::renew(old, &key_file, OffsetDateTime::now_utc()).map_err(|error| {
         Fault::failure(
             escape(&format!("cannot renew the certificate: {error}")),
-            "run this command as root on a member that has gateway-ca.key, or restore that file from a backup; \
+            "run this command as root on a member that has the current gateway-ca.key, or copy that file here; \
+             if it is lost, use --new-ca; \
              install a certificate from another CA with `holdfast credential replace`",
         )
     })?;
@@ -145,14 +153,7 @@ fn renew(socket: &Path, name: &str, config: &Path) -> Outcome {
     // certificate back. It is written first, so that the daemon sees it agree with the change.
     let file = config.with_file_name(CERTIFICATE_FILE);
     if read_text(&file, CERTIFICATE_BYTES_MAX).is_ok_and(|it| gateway_ca::have_same_key(&it, old)) {
-        durable::replace(&file, &file.with_extension("new"), chain.as_bytes(), 0o600).map_err(
-            |error| {
-                Fault::failure(
-                    format_args!("cannot write {}: {error}", file.display()),
-                    "run this command as root",
-                )
-            },
-        )?;
+        write(&file, &chain)?;
     }
     entry.insert("certificate".to_owned(), chain.into());
     let mut answer = put(socket, LIST, name, entry, &ChangeOptions::default())?;
@@ -160,6 +161,68 @@ fn renew(socket: &Path, name: &str, config: &Path) -> Outcome {
     answer.text +=
         &format!("\nThe new certificate is valid for {days} days. Clients need no change.");
     Ok(answer)
+}
+
+/// Replaces the chain `old`, its key and its CA. The files are written first, so that the cluster
+/// never uses a CA whose key is not on disk. An interrupted run can be repeated, because it needs
+/// none of the previous keys.
+fn replace_ca(socket: &Path, name: &str, config: &Path, old: &str) -> Outcome {
+    let public = gateway_ca::public_name(old).ok_or_else(|| {
+        Fault::failure(
+            "the certificate in use was not created by `holdfast init`",
+            "get a new key and certificate from your CA, and run `holdfast credential replace`",
+        )
+    })?;
+    let new = gateway_ca::create(&public, OffsetDateTime::now_utc())
+        .map_err(|error| Fault::failure(error, "nothing was changed; try again"))?;
+    let [ca_file, key_file, file] = [gateway_ca::KEY_FILE, PRIVATE_KEY_FILE, CERTIFICATE_FILE]
+        .map(|it| config.with_file_name(it));
+    if let Some(ca_key) = &new.ca_key {
+        write(&ca_file, ca_key)?;
+    }
+    // The name is compared, because an interrupted run leaves a certificate for another key.
+    let has_files = read_text(&file, CERTIFICATE_BYTES_MAX)
+        .is_ok_and(|it| gateway_ca::public_name(&it).as_ref() == Some(&public));
+    let install = || -> Outcome {
+        let credential = if has_files {
+            write(&key_file, &new.key)?;
+            write(&file, &new.chain)?;
+            entry(name, &file, &key_file, None)?
+        } else {
+            [("name", name), ("certificate", new.chain.as_str()), ("key", new.key.as_str())]
+                .into_iter()
+                .map(|(option, text)| (option.to_owned(), Value::from(text)))
+                .collect()
+        };
+        put(socket, LIST, name, credential, &ChangeOptions::default())
+    };
+    let mut answer = install().map_err(|fault| Fault {
+        next_action:
+            "the previous key may still be in use; correct the problem and repeat this command"
+                .to_owned(),
+        ..fault
+    })?;
+    answer.text += &format!(
+        "\nThe gateway has a new key and a new CA. Copy {} to the other full members.\n\
+         Generate all profiles again with `holdfast client profile`, and remove the previous CA from every device.",
+        ca_file.display()
+    );
+    if !has_files {
+        answer.notes.push(
+            "warning: gateway.key on the member that ran `holdfast init` is still the previous key, and `holdfast config apply` with that member's file would bring it back"
+                .to_owned(),
+        );
+    }
+    Ok(answer)
+}
+
+fn write(file: &Path, text: &str) -> Result<(), Fault> {
+    durable::replace(file, &file.with_extension("new"), text.as_bytes(), 0o600).map_err(|error| {
+        Fault::failure(
+            format_args!("cannot write {}: {error}", file.display()),
+            "run this command as root",
+        )
+    })
 }
 
 /// Returns whether the gateway certificate in a `[[credential]]` section has an RSA key and, if it

@@ -5,7 +5,7 @@
 
 use super::{PkiError, files, public_key_of};
 use holdfast_pki::{ItemKind, Name, to_pem};
-use openssl::{pkey::PKey, rsa::Rsa};
+use openssl::{pkey::PKey, rsa::Rsa, x509::X509};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData, SanType,
@@ -21,6 +21,7 @@ use zeroize::Zeroizing;
 pub(crate) const KEY_FILE: &str = "gateway-ca.key";
 /// The lifetime of the gateway's certificate. Apple devices reject more than 825 days.
 pub(crate) const CERTIFICATE_DAYS: i64 = 820;
+const CA_NAME_PREFIX: &str = "Holdfast CA for ";
 const CA_DAYS: i64 = 30 * 365;
 /// RSA is the only type of key that all built-in clients accept with their default settings.
 const RSA_BITS: u32 = 3_072;
@@ -38,7 +39,7 @@ pub(crate) struct GatewayCredential {
 /// Creates a CA and a certificate for `public`, which is a DNS name or an IPv4 address.
 pub(crate) fn create(public: &str, now: OffsetDateTime) -> Result<GatewayCredential, PkiError> {
     let (ca_key, key) = (rsa_key()?, rsa_key()?);
-    let mut ca = parameters(&format!("Holdfast CA for {public}"), now, CA_DAYS)?;
+    let mut ca = parameters(&format!("{CA_NAME_PREFIX}{public}"), now, CA_DAYS)?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     // Windows looks for an IP address among the DNS names too.
@@ -69,6 +70,15 @@ pub(crate) fn renew(chain: &str, key_file: &Path, now: OffsetDateTime) -> Result
     let info = holdfast_pki::CertificateInfo::new(chain.as_bytes(), &[]).map_err(|_| foreign())?;
     let key = rcgen::SubjectPublicKeyInfo::from_der(&public_key_of(own).ok_or_else(foreign)?)?;
     issue(info.names(), &key, ca, &ca_key, now)
+}
+
+/// Returns the name that [`create`] was given for `chain`, or `None` if it is from another CA.
+pub(crate) fn public_name(chain: &str) -> Option<String> {
+    let own = X509::from_pem(chain.as_bytes()).ok()?;
+    let issuer = own.issuer_name().entries().next()?.data().as_slice();
+    let names = own.subject_alt_names()?;
+    let name = names.iter().find_map(|it| it.dnsname().map(str::to_owned));
+    name.filter(|_| issuer.starts_with(CA_NAME_PREFIX.as_bytes()))
 }
 
 /// Returns whether the first certificates of two PEM chains are for the same key.

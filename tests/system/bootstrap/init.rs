@@ -159,12 +159,28 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
     witness.run(&(join(&second.run(invite)) + " --witness"));
     assert!(!witness.run("ls /etc/holdfast").contains("ca.key"));
 
+    let new_ca = "holdfast credential renew --new-ca";
+    let key = || first.run("cat /etc/holdfast/gateway.key");
+    let chain = |it: &Machine| it.run("holdfast config show | grep '^certificate ='");
+    let (stolen_key, stolen_chain) = (key(), chain(&first));
+    // A directory in the place of the temporary file stops the command after the CA's key.
+    first.expect(&format!("mkdir /etc/holdfast/gateway.new; {new_ca}"), 1, &["repeat this"]);
+    first.expect(&format!("rmdir /etc/holdfast/gateway.new; {new_ca}"), 0, &["gateway-ca.key to"]);
+    let replaced = chain(&first);
+    assert!(key() != stolen_key && replaced != stolen_chain);
+    first.run("holdfast config reload");
+    assert_eq!(chain(&first), replaced);
+    first.run("holdfast credential renew; holdfast client profile people --for android");
+    second.expect("holdfast credential renew", 1, &["another CA", "current gateway-ca.key"]);
+    second.expect(new_ca, 0, &["is still the previous key"]);
+    // The renewal below would fail if this brought the first machine's files back.
+    first.run("holdfast config reload");
+
     drop(first);
     router.ip_batch("route replace 10.0.9.9 via 10.0.2.10\n").unwrap();
-    let certificate = || second.run("holdfast config show | grep '^certificate ='");
-    let before = certificate();
+    let before = chain(&second);
     second.run("timeout 30 sh -c 'until holdfast credential renew; do sleep 0.2; done'");
-    assert_ne!(certificate(), before);
+    assert_ne!(chain(&second), before);
 }
 
 #[test]

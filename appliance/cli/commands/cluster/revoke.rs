@@ -21,8 +21,8 @@ The cluster's CA is not restricted. If the machine had its ca.key, a thief can p
 replace the CA, and then repeat this command with --force.";
 
 const GATEWAY_CA: &str = "\
-If the machine had gateway-ca.key, as every full member has after `holdfast init`, replace that CA,
-the gateway's certificate and the users' profiles.";
+If the machine had gateway-ca.key, as every full member has after `holdfast init`, replace that CA
+and the gateway's key with `holdfast credential renew --new-ca`, and then the users' profiles.";
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArguments {
