@@ -50,7 +50,7 @@ groups:
           action: "Run `holdfast status` on any member"
       - alert: HoldfastNoSuccessor
         # A single gateway is not expected to have a standby.
-        expr: max by (cluster, shard) (holdfast_successors_ready{job="holdfast"} unless holdfast_members{job="holdfast"} == 1) == 0
+        expr: max by (cluster, shard) (holdfast_successors_ready{job="holdfast"} unless holdfast_members{job="holdfast"} <= 1) == 0
         for: 1m
         labels: { severity: page }
         annotations:
