@@ -18,7 +18,8 @@ use holdfast_api::{
     ChangeSas, ChangedSas, ChildSa, IkeSa, RequestKind, ResponseKind, SaChange, SaListRequest,
     Traffic,
 };
-use std::net::SocketAddr;
+use holdfast_ike::Identity;
+use holdfast_member::selects_peer;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -154,8 +155,9 @@ impl Selection {
 }
 
 fn is_peer(name: &str, sa: &IkeSa) -> bool {
-    let address = sa.peer.parse().map(|end: SocketAddr| end.ip());
-    name == sa.identity || name == sa.peer || address.is_ok_and(|it| name.parse() == Ok(it))
+    let Ok(identity) = sa.identity.parse::<Identity>();
+    // A standby may know the peer's address without its port.
+    name == sa.peer || selects_peer(name, sa.peer.parse().ok(), &sa.identity, identity.has_domain())
 }
 
 /// Runs a `holdfast sa` subcommand.

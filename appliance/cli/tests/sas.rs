@@ -63,6 +63,19 @@ fn sa_list_filters_by_spi_peer_connection_or_column_and_keeps_related_sas() {
 }
 
 #[test]
+fn sa_list_peer_filter_matches_user_names_without_their_windows_domain() {
+    let mut list = three_peers();
+    for (sa, identity) in list.ike_sas.iter_mut().zip([r"EU\Tom", r"US\tom", r"keyid:a\tom"]) {
+        sa.identity = identity.into();
+    }
+    for (name, count) in [("tom", 2), (r"eu\tom", 1), (r"keyid:a\tom", 1)] {
+        let words = ["sa", "list", "--peer", name, "--json"];
+        let json = against(ResponseKind::SaList(list.clone()), &words).0.json();
+        assert_eq!(json["ike_sas"].as_array().unwrap().len(), count, "{name}");
+    }
+}
+
+#[test]
 fn sa_list_peer_filter_works_on_a_standby_through_child_sa_addresses() {
     let mut list = three_peers();
     for sa in &mut list.ike_sas {

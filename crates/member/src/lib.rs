@@ -160,6 +160,7 @@ pub use initiating::{InitiatorState, InitiatorStatus, LOOKUP_TIMEOUT_MS, PeerAns
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;
+pub use operator::sa_change::selects_peer;
 pub use operator::status::{ClusterStatusReply, MemberReply, StatusReply, VotingStatus};
 pub use operator::targets::TargetReply;
 pub use operator::{OperatorReply, OperatorRequest};

@@ -12,7 +12,7 @@ mod explain;
 mod flow_list;
 mod revoke;
 mod route_list;
-mod sa_change;
+pub(crate) mod sa_change;
 mod sa_list;
 mod services;
 pub(crate) mod status;

@@ -16,6 +16,7 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::net::SocketAddr;
 
 /// A filter for SAs. An SA must match every field that is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -50,16 +51,27 @@ fn parse(request: ChangeSas) -> Result<(SaChange, SaSelection), &'static str> {
     Ok((change, selection))
 }
 
+/// Returns whether `name`, the value of `--peer`, selects the peer with this address and displayed
+/// identity. If the identity [`has_domain`](holdfast_ike::Identity::has_domain), case is ignored and
+/// `name` may omit the Windows domain.
+#[must_use]
+pub fn selects_peer(
+    name: &str,
+    address: Option<SocketAddr>,
+    identity: &str,
+    has_domain: bool,
+) -> bool {
+    address.is_some_and(|it| name.parse() == Ok(it.ip()) || name.parse() == Ok(it))
+        || name == identity
+        || has_domain && UserName::of(name).selects(&UserName::of(identity), None)
+}
+
 impl SaSelection {
     /// Returns the SAs to close or rekey, as `change` says, among an IKE SA and its Child SAs; none
     /// if they do not match the operator's filter.
     fn exchanges(&self, change: SaChange, sa: &IkeSaSummary) -> Vec<Subject> {
         let is_peer = |name: &String| {
-            name.parse() == Ok(sa.peer.ip())
-                || name.parse() == Ok(sa.peer)
-                || *name == sa.identity.to_string()
-                || sa.identity.has_domain()
-                    && UserName::of(name).selects(&UserName::of(&sa.identity.to_string()), None)
+            selects_peer(name, Some(sa.peer), &sa.identity.to_string(), sa.identity.has_domain())
         };
         let is_selected = sa.state == "established"
             && self.ike_spi.is_none_or(|spi| [sa.spi.0, sa.spi_i, sa.spi_r].contains(&spi))
