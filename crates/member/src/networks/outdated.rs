@@ -19,6 +19,7 @@ const SELECTORS: &[&str] = &[
     "remote_ts =",
     "pool =",
     "map_local =",
+    "map_remote =",
     "source_nat =",
     "routing =",
     "site =",

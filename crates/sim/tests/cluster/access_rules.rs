@@ -146,20 +146,42 @@ fn rekeys_and_renaming_neither_lift_access_rules_nor_interrupt_allowed_traffic()
     assert_invariants(&mut world);
 }
 
-#[test]
-fn new_active_node_blocks_a_connection_until_it_has_parsed_its_newly_added_access_rules() {
-    let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
-    let first = owner(&world);
+/// Changes one configuration entry, and fails over to a member that has not parsed the change.
+/// Returns the members whose parsers are stalled.
+fn fail_over_before_parsing(world: &mut World, name: &str, text: &str) -> Vec<MemberId> {
+    let (first, used) = (owner(world), world.revision().unwrap());
     let others: Vec<MemberId> = world.nodes().map(|(id, _)| id).filter(|id| *id != first).collect();
     let generation =
         |world: &World, id| world.node(id).unwrap().member().state().settings().generation();
-    world.ask(first, request("connection.peers", "10.77.0.0/16\nallow = default"));
-    world.run_until(TIMEOUT_MS, |world| generation(world, first) == 2).expect("the revision");
+    world.ask(first, request(name, text));
+    world.run_until(TIMEOUT_MS, |world| generation(world, first) > used).expect("the revision");
     others.iter().for_each(|id| world.stall_parser(*id, true));
     world.kill(first);
     world.run_until(TIMEOUT_MS, |it| it.owner().is_some_and(|id| id != first)).expect("an owner");
     world.run_for_ms(500);
-    assert_eq!(testing::used_revision(world.node(owner(&world)).unwrap().member()), 1);
+    assert_eq!(testing::used_revision(world.node(owner(world)).unwrap().member()), used);
+    others
+}
+
+#[test]
+fn new_active_node_blocks_a_connection_until_it_has_parsed_the_removal_of_its_mapping() {
+    let mut world = configured(Setup { start: Some(Start::Never), ..Setup::default() });
+    map(&mut world, 0, 1);
+    let mut world = connect(world);
+    let others = fail_over_before_parsing(&mut world, "connection.site0", "10.77.0.0/16");
+    let before = received(&world);
+    world.run_for_ms(50);
+    assert_eq!(received(&world), before, "packets passed with the removed mapping");
+    others.iter().for_each(|id| world.stall_parser(*id, false));
+    world.run_for_ms(100);
+    assert_eq!(is_served(&mut world, 0), [true; 2]);
+}
+
+#[test]
+fn new_active_node_blocks_a_connection_until_it_has_parsed_its_newly_added_access_rules() {
+    let mut world = connect(configured(Setup { phones: true, ..Setup::default() }));
+    let others =
+        fail_over_before_parsing(&mut world, "connection.peers", "10.77.0.0/16\nallow = default");
     assert_eq!(reach(&mut world), [false; 3]);
     others.iter().for_each(|id| world.stall_parser(*id, false));
     world.run_for_ms(100);
