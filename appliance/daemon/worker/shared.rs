@@ -77,7 +77,8 @@ pub(super) fn statistics(interface: &Interface) -> PortStatistics {
     let losses = interface.losses();
     PortStatistics {
         rx_missed: losses.missed,
-        rx_too_long: losses.no_buffer,
+        rx_no_buffer: losses.no_buffer,
+        rx_too_long: losses.too_long,
         rx_errors: losses.malformed,
         tx_errors: losses.unsent,
         ..PortStatistics::default()

@@ -44,8 +44,10 @@ pub struct Options<'a> {
 pub struct Losses<T = u64> {
     /// The frames for which a socket had no room.
     pub missed: T,
-    /// The frames for which no buffer was free or large enough.
+    /// The frames within the MTU for which no buffer was free.
     pub no_buffer: T,
+    /// The frames above the MTU for which no free buffer was large enough.
+    pub too_long: T,
     /// The merged frames that could not be split.
     pub malformed: T,
     /// The frames that the kernel refused to send.
@@ -160,11 +162,12 @@ impl Interface {
 
     /// Returns the losses since the interface was opened.
     pub fn losses(&self) -> Losses {
-        let Losses { missed, no_buffer, malformed, unsent } = &*self.losses;
+        let Losses { missed, no_buffer, too_long, malformed, unsent } = &*self.losses;
         missed.fetch_add(self.packet_sockets.iter().map(packet_ring::take_drops).sum(), Relaxed);
         Losses {
             missed: missed.load(Relaxed) + self.xdp_sockets.iter().map(xdp::drops).sum::<u64>(),
             no_buffer: no_buffer.load(Relaxed),
+            too_long: too_long.load(Relaxed),
             malformed: malformed.load(Relaxed),
             unsent: unsent.load(Relaxed),
         }

@@ -47,12 +47,16 @@ pub struct Queue {
 struct Burst<'a, B, A> {
     frames: &'a mut ArrayVec<B, BURST>,
     alloc: A,
+    mtu: u16,
     losses: &'a Losses<AtomicU64>,
 }
 
 impl<B: PacketBuf, A: FnMut(usize) -> Option<B>> Burst<'_, B, A> {
     fn push(&mut self, len: usize, fill: impl FnOnce(&mut [u8])) {
-        let Some(mut buf) = (self.alloc)(len) else { return count(&self.losses.no_buffer) };
+        let Some(mut buf) = (self.alloc)(len) else {
+            let fits = len <= ethernet::HEADER_LEN + usize::from(self.mtu);
+            return count(if fits { &self.losses.no_buffer } else { &self.losses.too_long });
+        };
         fill(buf.bytes_mut());
         self.frames.push(buf);
     }
@@ -146,9 +150,9 @@ impl Queue {
         into: &mut ArrayVec<B, BURST>,
         alloc: impl FnMut(usize) -> Option<B>,
     ) -> usize {
-        let Self { ring, xdp, from_host, tap, long, merged, turn, mac, losses, .. } = self;
+        let Self { ring, xdp, from_host, tap, long, merged, turn, mac, mtu, losses, .. } = self;
         let (before, sources) = (into.len(), xdp.len() + 3);
-        let mut burst = Burst { frames: into, alloc, losses };
+        let mut burst = Burst { frames: into, alloc, mtu: *mtu, losses };
         burst.split(merged, long);
         *turn = (*turn + 1) % sources;
         for source in (*turn..sources).chain(0..*turn) {

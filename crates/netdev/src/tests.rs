@@ -367,3 +367,21 @@ fn nat_ports_are_reserved_while_in_use_and_leave_bound_ports_to_the_kernel() {
     drop(site);
     assert_eq!(reserved(), "8080,62000\n");
 }
+
+#[test]
+fn frame_without_a_buffer_counts_as_too_long_only_above_the_mtu() {
+    let mut site = Site::new();
+    sh("for link in eth0 wire; do ip link set $link mtu 2000; done");
+    for (len, expected) in [(1_500, (1, 0)), (1_501, (1, 1))] {
+        let esp = frame::udp_packet(NEIGHBOUR, 9, OWN, 4_500, &vec![1; len - 28]);
+        for packet in [esp, datagram(OWN, 7)] {
+            rustix::io::write(&site.wire, &[vec![0; 10], site.framed(&packet)].concat()).unwrap();
+        }
+        site.marker.recv(&mut [0; 64]).unwrap();
+        for queue in &mut site.queues {
+            queue.receive(&mut ArrayVec::new(), |_| None::<HeapBuf>);
+        }
+        let losses = site.interface.losses();
+        assert_eq!((losses.no_buffer, losses.too_long), expected, "{len} bytes");
+    }
+}
