@@ -202,15 +202,17 @@ impl Firewall {
         })
     }
 
-    /// Returns whether the chain drops or accepts the packet, or `None` if it does neither.
+    /// Returns true if the chain certainly drops the packet, false if it may accept the packet, and
+    /// `None` if the calling chain or the policy decides.
     fn drops(&self, chain: &Chain, probe: &Probe<'_>, jumps_left: &mut usize) -> Option<bool> {
         let Some(left) = jumps_left.checked_sub(1) else { return Some(false) };
         *jumps_left = left;
+        let mut may_have_returned = false;
         for rule in &chain.rules {
             let applies = rule.applies(probe);
             let drops = match &rule.action {
                 _ if applies == Some(false) => continue,
-                Action::Return => return None,
+                Action::Return => None,
                 Action::Accept | Action::Redirect => Some(false),
                 Action::Drop => Some(true),
                 Action::Jump(to) | Action::Goto(to) => {
@@ -219,9 +221,14 @@ impl Firewall {
                         .and_then(|next| self.drops(next, probe, jumps_left))
                 }
             };
-            let is_final = drops.is_some() || matches!(rule.action, Action::Goto(_));
-            if drops == Some(false) || is_final && applies.is_some() {
+            let returns =
+                drops.is_none() && matches!(rule.action, Action::Return | Action::Goto(_));
+            may_have_returned |= returns;
+            if drops == Some(false) {
                 return drops;
+            }
+            if applies.is_some() && (returns || drops.is_some()) {
+                return drops.filter(|_| !may_have_returned);
             }
         }
         None
@@ -233,16 +240,24 @@ impl Firewall {
         probe: &Probe<'_>,
         ports: &RangeInclusive<u16>,
     ) -> Option<(&Chain, u16)> {
-        let port_of = |rule: &Rule| {
+        let port_of = |rule: &Rule, earlier: &[Rule]| {
             let named = rule.conditions.iter().filter(|it| it.field == Field::Port);
             let named = named.flat_map(|it| &it.values).filter_map(|it| port_range(it));
-            named.map(|it| *it.start().max(ports.start())).find(|&port| {
-                ports.contains(&port) && rule.applies(&Probe { port, ..*probe }) != Some(false)
+            let mut candidates = named.flat_map(|it| {
+                let first = *it.start().max(ports.start());
+                first..=first.max(*it.end()).min(*ports.end())
+            });
+            candidates.find(|&port| {
+                let probe = Probe { port, ..*probe };
+                let exempts =
+                    |it: &Rule| it.action == Action::Return && it.applies(&probe) == Some(true);
+                rule.applies(&probe) != Some(false) && !earlier.iter().any(exempts)
             })
         };
         self.chains.iter().filter(|it| it.hook != "output").find_map(|chain| {
-            let mut rules = chain.rules.iter().filter(|it| it.action == Action::Redirect);
-            Some((chain, rules.find_map(port_of)?))
+            let mut rules =
+                chain.rules.iter().enumerate().filter(|(_, it)| it.action == Action::Redirect);
+            Some((chain, rules.find_map(|(at, rule)| port_of(rule, &chain.rules[..at]))?))
         })
     }
 }

@@ -50,3 +50,38 @@ fn dockers_published_ports_are_found_and_its_forward_policy_is_no_conflict() {
     assert_eq!((chain.to_string().as_str(), port), ("Docker (table nat, chain DOCKER)", 62_000));
     assert!(rules.redirecting(&CLUSTER, &(63_000..=65_535)).is_none());
 }
+
+#[test]
+fn packet_that_may_return_from_a_chain_is_blocked_only_if_both_paths_drop_it() {
+    for (first, second, policy, is_blocked) in [
+        ("-m mark --mark 1 -j RETURN", "ACCEPT", "DROP", false),
+        ("-m mark --mark 1 -j RETURN", "DROP", "ACCEPT", false),
+        ("-m mark --mark 1 -j RETURN", "DROP", "DROP", true),
+        ("-m mark --mark 1 -g empty", "DROP", "ACCEPT", false),
+        ("-p tcp -j RETURN", "ACCEPT", "DROP", true),
+        ("-p udp -j RETURN", "DROP", "ACCEPT", true),
+    ] {
+        let text = format!(
+            "*filter\n:INPUT {policy} [0:0]\n:own - [0:0]\n:empty - [0:0]\n\
+             -A INPUT -j own\n-A own {first}\n-A own -j {second}\n"
+        );
+        assert_eq!(firewall(&text).dropping(&["input"], &CLUSTER).is_some(), is_blocked, "{text}");
+    }
+}
+
+#[test]
+fn port_is_not_redirected_after_a_return_rule_that_certainly_applies() {
+    for (condition, port) in [
+        ("-i eth0", None),
+        ("-i docker0", Some(62_000)),
+        ("-m mark --mark 1", Some(62_000)),
+        ("-p tcp --dport 62000", Some(62_001)),
+    ] {
+        let rules = firewall(&format!(
+            "*nat\n:DOCKER - [0:0]\n-A DOCKER {condition} -j RETURN\n\
+             -A DOCKER -p tcp --dport 62000:62009 -j DNAT --to-destination 172.17.0.3\n"
+        ));
+        let found = rules.redirecting(&CLUSTER, &(61_000..=65_535));
+        assert_eq!(found.map(|it| it.1), port, "{condition}");
+    }
+}
