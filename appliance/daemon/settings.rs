@@ -25,13 +25,13 @@ mod translator;
 
 use crate::common::log;
 use crate::common::pki::Credentials;
-use crate::config::shared::{Document, Reader, changed_peers, needs_restart, shown_name};
+use crate::config::shared::{Document, Reader, changed_peers, needs_restart, shown_name, text_of};
 use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::start::{open_store, shared_config};
 use applied_file::AppliedFile;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
-use holdfast_cluster::{SettingMap, Settings};
+use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Connection;
 use holdfast_member::{Basis, PreparedConfig, ReadingPurpose, SharedConfig, connection_digests};
@@ -122,6 +122,8 @@ pub struct Findings {
     pub version: Version,
     /// The member-specific sections of the configuration file whose edits need a restart.
     pub at_next_start: Vec<String>,
+    /// A warning if, after the `edits`, the connections with `groups` are not in the file's order.
+    pub order_warning: Option<String>,
 }
 
 /// The cluster-wide sections of a member's configuration file, as read at one moment.
@@ -453,7 +455,7 @@ fn find_file_edits(
             Removals::All => true,
             Removals::Only(names) => names.contains(name),
         });
-    let edits = applied.edits_of(file, in_force, &held).map_err(|names| {
+    let mut edits = applied.edits_of(file, in_force, &held).map_err(|names| {
         let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
         format!(
             "this member's configuration file changes settings that were also changed cluster-wide since the daemon \
@@ -461,13 +463,37 @@ fn find_file_edits(
             in_one_line(names.iter().map(String::as_str))
         )
     })?;
+    // New list entries are appended in the order of the edits.
+    edits.sort_by_cached_key(|(name, _)| file.get(name).map(Setting::rank));
+    let order_warning = in_force.and_then(|in_force| order_warning(file, in_force, &edits));
     if edits.is_empty() {
         note(applied.mark_applied(file, in_force, &held));
     }
     let version = Version { settings: file.clone(), held };
     let held = &version.held;
     let held = (!held.is_empty()).then(|| in_one_line(held.iter().map(String::as_str)));
-    Ok(Findings { edits, removals, held, version, at_next_start })
+    Ok(Findings { edits, removals, held, version, at_next_start, order_warning })
+}
+
+/// Returns a warning if, after `edits`, two connections with `groups` are not in the file's order.
+/// A reload moves no entry, because the record of the applied file has no order, so a reordered
+/// file looks the same as an outdated file.
+fn order_warning(file: &SettingMap, in_force: &SettingMap, edits: &Edits) -> Option<String> {
+    let edited: BTreeSet<_> = edits.iter().map(|(name, _)| name).collect();
+    let ranks = file.with_prefix("connection.").filter_map(|(name, of_file)| {
+        let active = in_force.get(name);
+        let after = if edited.contains(name) { of_file } else { active? };
+        let has_groups = text_of(after).lines().any(|line| line.starts_with("groups ="));
+        has_groups.then(|| (of_file.rank(), (active.map_or(u64::MAX, Setting::rank), name)))
+    });
+    let ranks: BTreeMap<_, _> = ranks.collect();
+    let mut neighbors = ranks.values().zip(ranks.values().skip(1));
+    let ((_, first), (_, second)) = neighbors.find(|(first, second)| first.0 > second.0)?;
+    Some(format!(
+        "{first} comes before {second} in the file, but after it in the cluster-wide configuration, \
+         and a user in several groups gets the first matching connection; a reload does not reorder connections, \
+         so run `holdfast config show > FILE`, reorder them in FILE, and run `holdfast config apply FILE`"
+    ))
 }
 
 fn note(outcome: io::Result<()>) {

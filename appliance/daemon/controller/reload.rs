@@ -96,6 +96,8 @@ pub(super) struct FileEdits {
     held: Option<String>,
     /// The member-specific sections of the configuration file whose edits need a restart.
     pub(super) at_next_start: Vec<String>,
+    /// A warning if the connections with `groups` are not in the configuration file's order.
+    order_warning: Option<String>,
     /// The problems found in the active cluster-wide configuration.
     faults: Vec<Problem>,
 }
@@ -204,12 +206,15 @@ impl Controller {
     }
 
     fn submit_edits(&mut self, purpose: Purpose, findings: Findings) {
-        let Findings { edits, removals, held, version, at_next_start } = findings;
+        let Findings { edits, removals, held, version, at_next_start, order_warning } = findings;
         let file = &mut self.file_edits;
         if let Some(held) = held.as_deref().filter(|_| held != file.held) {
             log::warn!(event = "configuration", "{}", held_removals(held).what);
         }
-        (file.held, file.at_next_start) = (held, at_next_start);
+        if let Some(warning) = order_warning.as_ref().filter(|_| purpose != Purpose::Review) {
+            log::warn!(event = "configuration", "{warning}");
+        }
+        (file.held, file.at_next_start, file.order_warning) = (held, at_next_start, order_warning);
         if purpose == Purpose::Reload {
             file.reloaded = Some(removals);
         }
@@ -291,6 +296,7 @@ impl Controller {
             Ok(mut done) => {
                 done.text
                     .extend(restart_needed(&file.at_next_start).map(|it| format!("; {}", it.what)));
+                done.text.extend(file.order_warning.iter().map(|it| format!("; warning: {it}")));
                 ResponseKind::Done(done)
             }
             Err(problem) => refusal(FailureKind::Failed, &problem.what, &problem.next_action),

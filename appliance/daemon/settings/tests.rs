@@ -1,5 +1,4 @@
 use super::*;
-use crate::config::shared::text_of;
 
 const FILE: &str = r#"
 member = { id = 1, data_dir = "data", socket = "run/holdfast.sock" }

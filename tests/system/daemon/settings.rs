@@ -218,6 +218,38 @@ fn a_damaged_file_is_reported_and_only_a_reload_removes(
     assert!(!status(cluster).unwrap().contains("connection.new"));
 }
 
+#[test]
+fn reload_appends_in_file_order_and_warns_if_group_connections_are_in_another_order() {
+    let cluster = Cluster::started(130);
+    let member = cluster.wait_for_owner(&[1, 2, 3]);
+    cluster.wait_for_revision(1);
+    let original = fs::read_to_string(cluster.config(member)).unwrap();
+    let reload = |groups: &[&str]| {
+        let mut text = format!("{original}\n[[user]]\nname = 'ann'\npassword = '{KEY}'\n");
+        text.extend(groups.iter().map(|name| {
+            format!(
+                "[[connection]]\nname = '{name}'\nauth = 'eap'\npsk = '{KEY}'\n\
+                 remote_ts = ['10.9.0.0/24']\ngroups = ['{name}']\n"
+            )
+        }));
+        fs::write(cluster.config(member), text).unwrap();
+        let (code, output) = cluster.run_cli(member, &["config", "reload"]);
+        assert_eq!(code, Some(0), "{output}");
+        cluster.wait_for_revision(cluster.revisions(member).unwrap().1);
+        output
+    };
+    // Each second reload finds no edits, and compares the file with the result of the first.
+    for _ in 0..2 {
+        let output = reload(&["staff", "admins"]);
+        assert!(!output.contains("comes before"), "{output}");
+    }
+    for _ in 0..2 {
+        let output = reload(&["guests", "staff", "admins"]);
+        assert!(output.contains("connection.guests comes before connection.staff"), "{output}");
+    }
+    assert!(!reload(&["staff", "admins", "guests"]).contains("comes before"));
+}
+
 fn edits_of_own_sections_wait_for_a_restart(cluster: &Cluster, member: u8) {
     let listen = format!(
         "[targets]\nlisten = \"{}1\"\n[dpdk]",
