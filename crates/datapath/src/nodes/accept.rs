@@ -36,6 +36,7 @@ use holdfast_ipsec::{
 use holdfast_packet::address_translation::{End, change_address};
 use holdfast_packet::rewrite::set_address;
 use holdfast_packet::{Flow, FlowKeyV6, IpFlow, PackedFlow, PacketBuf, Port, ethernet, ipv4, ipv6};
+use std::num::NonZeroU8;
 
 /// The way in which an SA's mode and cipher carry a plain packet of the IP version `K`.
 trait Wrapping<K>: Copy {
@@ -59,8 +60,9 @@ trait Wrapping<K>: Copy {
 struct TunnelMode<S>(S);
 
 impl<K: Inner, S: PacketLayout> Wrapping<K> for TunnelMode<S> {
-    /// The new ECN field, if the outer header may change it (RFC 6040, 4.2).
-    type Changes = Option<u8>;
+    /// The new ECN field, if the outer header may change it (RFC 6040, 4.2). It never changes to
+    /// Not-ECT, which is 0, so this type needs only one register.
+    type Changes = Option<NonZeroU8>;
 
     #[inline(always)]
     fn header_len(self) -> usize {
@@ -73,21 +75,22 @@ impl<K: Inner, S: PacketLayout> Wrapping<K> for TunnelMode<S> {
         buf: &mut B,
         _: u16,
         ecn: u8,
-    ) -> Option<(PlainPacket<K>, Option<u8>)> {
+    ) -> Option<(PlainPacket<K>, Self::Changes)> {
         let plain = K::in_tunnel(self.0, buf.bytes())?;
         if !may_change_inner_ecn(ecn) {
             return Some((plain, None));
         }
+        std::hint::cold_path();
         let inner = K::tos_and_df(buf.bytes().get(self.0.header_len()..)?).ecn();
-        Some((plain, Some(combine_ecn(inner, ecn)?).filter(|new| *new != inner)))
+        Some((plain, NonZeroU8::new(combine_ecn(inner, ecn)?).filter(|new| new.get() != inner)))
     }
 
     #[inline(always)]
-    fn unwrap<B: PacketBuf>(self, _: &InboundSa, buf: &mut B, len: usize, ecn: Option<u8>) {
+    fn unwrap<B: PacketBuf>(self, _: &InboundSa, buf: &mut B, len: usize, ecn: Self::Changes) {
         if let Ok(packet) = buf.reframe(buf.headroom() + self.0.header_len(), len) {
             K::decrement_ttl_unchecked(packet);
             if let Some(ecn) = ecn {
-                K::set_ecn(packet, ecn);
+                K::set_ecn(packet, ecn.get());
             }
         }
     }
@@ -177,6 +180,8 @@ impl<B: PacketBuf> Run<'_, B> {
                     let Some((PlainPacket { len, flow }, changes)) =
                         wrapping.parse(buf, *start, *ecn)
                     else {
+                        // Without the hints, the loop's exits compete for its registers.
+                        std::hint::cold_path();
                         break;
                     };
                     let (is_same_flow, sa) = (previous == Some(flow), batch.sa());
@@ -211,6 +216,7 @@ impl<B: PacketBuf> Run<'_, B> {
                         };
                     }
                     if batch.accept(opening, len).is_none() {
+                        std::hint::cold_path();
                         break;
                     }
                     wrapping.unwrap(batch.sa(), buf, len.into(), changes);
