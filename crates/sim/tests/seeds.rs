@@ -212,3 +212,11 @@ fn message_id_is_found_after_several_lost_synchronization_requests() {
     let outcome = run(&Plan::new(6_211_269).keep(&[0, 1, 3, 5, 7, 18]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
+
+/// Regression: a peer reconnected during a re-establishment, which the owner abandoned and the next
+/// owner did not know. Its delayed IKE_AUTH request gave the peer a tunnel that the cluster lacked.
+#[test]
+fn abandoned_ike_sa_that_the_peer_establishes_after_a_switchover_is_deleted() {
+    let outcome = run(&Plan::new(7_800_292).keep(&[2, 6, 8, 16]));
+    assert_eq!(outcome.failures, Vec::<String>::new());
+}

@@ -3,9 +3,10 @@
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::exchanges::initiate::{LATE_MS, Stage};
+use crate::exchanges::initiate::Stage;
 use crate::persist::record::{self, Record};
 use crate::sa::Task;
+use crate::sa::encryption::IvCounter;
 use crate::{Ike, IkeError, IkeSpi};
 
 impl Ike {
@@ -48,9 +49,13 @@ impl Ike {
             match record::decode(now, spi, bytes) {
                 Ok(Record::Initiation(mut begun)) => {
                     if behind && !begun.given_up {
-                        (begun.given_up, begun.at) = (true, now.plus_ms(LATE_MS));
+                        begun.abandon(now);
                     }
-                    if let Stage::Auth(auth) = &begun.stage {
+                    if let Stage::Auth(auth) = &mut begun.stage {
+                        if behind {
+                            // The IKE SA may have been established, and have used further IVs.
+                            auth.iv_counter = IvCounter::random(&mut self.random);
+                        }
                         self.sas.child_owners.insert(auth.inbound, spi);
                     }
                     self.initiator.insert(spi, *begun);

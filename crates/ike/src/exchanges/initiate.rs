@@ -51,7 +51,7 @@ use crate::{IkeSpi, Outcome, Refusal};
 pub(crate) const INITIATION_ATTEMPTS: u32 = 5;
 /// The time, in milliseconds, during which a peer may still establish an IKE SA that we abandoned.
 /// Peers discard an incomplete handshake after 30 seconds.
-pub(crate) const LATE_MS: u64 = 30_000;
+const LATE_MS: u64 = 30_000;
 /// The maximum number of times that IKE_SA_INIT is resent with a cookie or another group: once for
 /// each, plus one.
 const INIT_RETRIES_MAX: u8 = 3;
@@ -116,6 +116,12 @@ impl Initiation {
     pub(crate) fn new(params: InitiateParams, path: Path, stage: Stage, at: Nanos) -> Self {
         let (asked_for, key, attempt, given_up, waiting) = (None, 0, 0, false, None);
         Self { params, asked_for, key, path, stage, attempt, at, given_up, waiting }
+    }
+
+    /// Stops retransmitting IKE_AUTH. A delayed copy may still make the peer establish the IKE SA,
+    /// so the attempt and its record stay for [`LATE_MS`], in which any owner can delete that SA.
+    pub(crate) const fn abandon(&mut self, now: Nanos) {
+        (self.given_up, self.at) = (true, now.plus_ms(LATE_MS));
     }
 
     /// Returns whether this is an active attempt to replace the IKE SA `old`.
@@ -228,10 +234,10 @@ impl Initiation {
             fragmentation,
             fragments: None,
             iv_counter: IvCounter::default(),
-            has_initial_contact: !is_replicated && is_first_contact(sas),
             messages: Vec::new(),
         };
-        let mut chain = self.auth_request(cx, &connection, &own, &auth, &proof);
+        let is_first = !is_replicated && is_first_contact(sas);
+        let mut chain = self.auth_request(cx, &connection, &own, &auth, &proof, is_first);
         if let Some(ppk) = ppk {
             ppk.announce(fallback.as_ref(), &mut chain);
         }
@@ -248,13 +254,14 @@ impl Initiation {
         own: &OwnProof,
         auth: &Auth,
         proof: &AuthData,
+        has_initial_contact: bool,
     ) -> Chain {
         let (params, path) = (&self.params, self.path);
         let mut chain = Chain::new();
         // The payloads are in the order of section 1.2 and appendix C.2.
         chain.push(PayloadType::ID_I, own.identity.emit());
         own.append_certificates(&mut chain);
-        if auth.has_initial_contact {
+        if has_initial_contact {
             chain.notify(&Notify::new(NotifyType::INITIAL_CONTACT, &[]));
         }
         if let Some(cas) = &cx.settings.announcement.request {
@@ -351,9 +358,6 @@ pub(crate) struct Auth {
     pub(crate) fragmentation: bool,
     pub(crate) fragments: Option<Box<Reassembly>>,
     pub(crate) iv_counter: IvCounter,
-    /// Whether our IKE_AUTH request is known to carry INITIAL_CONTACT. The flag is not replicated,
-    /// so it is false after a failover.
-    pub(crate) has_initial_contact: bool,
     /// The exact bytes of our IKE_AUTH request, or of our [rejection](Initiation::reject) of its
     /// response, for retransmission.
     pub(crate) messages: Vec<Vec<u8>>,
@@ -384,17 +388,17 @@ impl Initiator {
     }
 
     /// Abandons the attempt to replace the IKE SA `old`, because its peer has reconnected by itself
-    /// or has lost access. If the attempt completed, it would tell the peer that it is the only IKE
-    /// SA, so a late success is answered with a Delete. A new owner (the active node after a
-    /// failover) does not continue the attempt.
+    /// or has lost access. Before IKE_AUTH, the peer cannot establish the IKE SA, so the attempt
+    /// just ends.
     pub(crate) fn cancel_replacement(&mut self, out: &mut Outbox, now: Nanos, old: IkeSpi) {
         let begun = self.by_spi.iter().find(|(_, begun)| begun.replaces(old));
         if let Some(spi) = begun.map(|(spi, _)| *spi)
             && let Some(mut begun) = self.remove(spi)
+            && matches!(begun.stage, Stage::Auth(_))
         {
-            (begun.given_up, begun.at) = (true, now.plus_ms(LATE_MS));
+            begun.abandon(now);
             self.insert(spi, begun);
-            out.step.deleted.insert(spi);
+            out.step.dirty.insert(spi);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::codec::{Chain, ExchangeType, Header, Malformed, Notify, NotifyType, P
 use crate::context::{SaContext, Settings};
 use crate::exchanges::auth::Authenticated;
 use crate::exchanges::initiate::{Auth, Initiation, Stage};
+use crate::exchanges::message::open_sent;
 use crate::policy::algorithm::{ChildRequest, ChildSuite, choose_child};
 use crate::policy::config::Connection;
 use crate::sa::encryption::{DirectionKeys, IvSource};
@@ -102,6 +103,16 @@ impl Auth {
         sa
     }
 
+    /// Returns whether our IKE_AUTH request, which an earlier owner may have built, carries
+    /// INITIAL_CONTACT.
+    fn has_initial_contact(&self, cx: &mut SaContext<'_>, path: Path) -> bool {
+        let keys = DirectionKeys::new(&self.suite, &self.keys, true);
+        open_sent(cx.now, cx.out, keys, path, &self.messages).is_some_and(|(first, content)| {
+            Payloads::parse(first, &content, 0)
+                .is_ok_and(|it| it.notify(NotifyType::INITIAL_CONTACT).is_some())
+        })
+    }
+
     /// Deletes a replaced IKE SA at the peer, under its old keys. If the SA is not loaded, only its
     /// record is deleted.
     pub(crate) fn delete_replaced(&self, cx: &mut SaContext<'_>, old: IkeSpi) {
@@ -111,7 +122,7 @@ impl Auth {
             return;
         };
         sa.note_end(EndReason::Replaced);
-        if sa.recovery.is_lost() && self.has_initial_contact {
+        if sa.recovery.is_lost() && self.has_initial_contact(cx, sa.path) {
             // INITIAL_CONTACT has deleted it at the peer. Otherwise its Message ID is searched for,
             // so that a Delete can be sent.
             return cx.discard(sa);

@@ -2,7 +2,7 @@
 
 use holdfast_packet::Nanos;
 
-use crate::codec::{Header, PayloadType, Payloads};
+use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads};
 use crate::context::Outbox;
 use crate::sa::Path;
 use crate::sa::encryption::DirectionKeys;
@@ -62,4 +62,22 @@ impl Message<'_> {
             None
         })
     }
+}
+
+/// Decrypts and reassembles a message that we have sent on `path` and stored for retransmission.
+/// A new owner learns from it what the record does not say.
+pub(crate) fn open_sent(
+    now: Nanos,
+    out: &mut Outbox,
+    keys: DirectionKeys<'_>,
+    path: Path,
+    messages: &[Vec<u8>],
+) -> Option<(PayloadType, Vec<u8>)> {
+    let mut fragments = None;
+    path.datagrams(messages).find_map(|datagram| {
+        let (header, first) = Header::parse(&datagram.payload).ok()?;
+        let outer = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
+        let message = Message { datagram: &datagram, header: &header, payloads: &outer };
+        message.open(now, out, keys, &mut fragments, false)
+    })
 }

@@ -19,9 +19,9 @@
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Delete, HEADER_LEN, Header, Notify, NotifyType, PayloadType, Payloads};
+use crate::codec::{Chain, Delete, Notify, NotifyType, PayloadType, Payloads};
 use crate::context::{Outbox, SaContext};
-use crate::exchanges::message::Message;
+use crate::exchanges::message::open_sent;
 use crate::exchanges::window::INFORMATIONAL;
 use crate::sa::{ChildPhase, IkeSa, Pending, StaleSpi, Task};
 
@@ -47,15 +47,8 @@ impl IkeSa {
     /// parsed from the stored response because a new owner (the active node after a failover) has
     /// no other source for it.
     fn last_answered(&self, out: &mut Outbox, now: Nanos) -> Option<Spi> {
-        let mut fragments = None;
         let (first, content) =
-            self.path.datagrams(self.window.last_response()).find_map(|datagram| {
-                let (header, first) = Header::parse(&datagram.payload).ok()?;
-                let outer =
-                    Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
-                let message = Message { datagram: &datagram, header: &header, payloads: &outer };
-                message.open(now, out, self.outbound_keys(), &mut fragments, false)
-            })?;
+            open_sent(now, out, self.outbound_keys(), self.path, self.window.last_response())?;
         let proposals = Payloads::parse(first, &content, 0).ok()?.proposals().ok()?;
         // This fails for the SPI of an IKE SA, which is longer.
         let spi = proposals.first()?.spi.as_slice().try_into().map(u32::from_be_bytes).ok()?;

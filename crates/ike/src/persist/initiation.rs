@@ -1,8 +1,12 @@
 //! Serialization of an IKE SA that we are initiating. Once our IKE_AUTH request may have been sent,
 //! a new owner (the active node after a failover) must be able to retransmit it and to process the
 //! response.
+//!
+//! An abandoned attempt is recorded without traffic selectors, which every other attempt has. That
+//! needs no new format: an earlier release completes such an attempt or closes its IKE SA.
 
 use holdfast_crypto::SecretBytes;
+use holdfast_ipsec::Selectors;
 use holdfast_packet::Nanos;
 
 use crate::IkeSpi;
@@ -25,7 +29,8 @@ pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
     let room = 4_096 + messages + auth.response.len() + 16 * selectors;
     let mut out = RecordWriter { now: Nanos::ZERO, writer: Writer::with_capacity(room) };
     out.writer.u16(VERSION).u8(KIND_INITIATION);
-    out.initiate_params(&begun.params);
+    let wanted = if begun.given_up { &Selectors::default() } else { &begun.params.selectors };
+    out.initiate_params(&begun.params, wanted);
     out.writer.u16(begun.path.local_port);
     out.endpoint(begun.path.remote);
     out.auth(auth);
@@ -37,13 +42,13 @@ pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
 }
 
 impl RecordWriter {
-    fn initiate_params(&mut self, params: &InitiateParams) {
+    fn initiate_params(&mut self, params: &InitiateParams, wanted: &Selectors) {
         self.bytes(params.connection.as_bytes());
         self.writer.u16(params.local_port);
         self.endpoint(params.peer);
         self.optional(params.identity.as_ref(), |out, identity| out.bytes(&identity.emit()));
-        self.selectors(&params.selectors.local);
-        self.selectors(&params.selectors.remote);
+        self.selectors(&wanted.local);
+        self.selectors(&wanted.remote);
         // No IKE SA has the SPI 0.
         self.writer.u64(params.replaces.map_or(0, |old| old.0));
     }
@@ -67,8 +72,8 @@ impl RecordWriter {
 }
 
 impl RecordReader<'_> {
-    /// Reads the record of an IKE SA that we are initiating. Its IKE_AUTH request is due for
-    /// retransmission immediately.
+    /// Reads the record of an IKE SA that we are initiating. Unless it is abandoned, its request is
+    /// due for retransmission immediately.
     pub(crate) fn begun(&mut self) -> Read<Initiation> {
         let mut params = self.initiate_params()?;
         let local_port = self.cursor.u16()?;
@@ -78,8 +83,13 @@ impl RecordReader<'_> {
         let path = Path { local, local_port, remote };
         params.local = local;
         // The key index is not recorded, so all keys are tried if the peer refuses this request.
-        let begun = Initiation::new(params, path, stage, self.now);
-        Ok(Initiation { given_up: begun.is_rejecting(), ..begun })
+        let mut begun = Initiation::new(params, path, stage, self.now);
+        if begun.is_rejecting() {
+            begun.given_up = true;
+        } else if begun.params.selectors.remote.is_empty() {
+            begun.abandon(self.now);
+        }
+        Ok(begun)
     }
 
     fn initiate_params(&mut self) -> Read<InitiateParams> {
@@ -120,7 +130,6 @@ impl RecordReader<'_> {
                 Vec::new()
             },
             fragments: None,
-            has_initial_contact: false,
         })
     }
 }

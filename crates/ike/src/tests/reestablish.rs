@@ -8,6 +8,9 @@ use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
 use crate::{AddressPool, IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, Refusal};
 
+const IKE_SA_INIT: u8 = 34;
+const IKE_AUTH: u8 = 35;
+
 fn outcomes(pair: &mut Pair) -> Vec<Outcome> {
     std::iter::from_fn(|| pair.gateway.poll_outcome()).collect()
 }
@@ -35,7 +38,7 @@ fn reestablishment_creates_a_new_ike_sa_and_deletes_the_old_one_at_the_peer() {
     pair.gateway.reestablish(pair.now, old).unwrap();
     pair.run_ms(3_000);
     assert!(pair.sent[sent].0, "the gateway speaks first");
-    assert_eq!(pair.sent[sent].1.payload[18], 34, "IKE_SA_INIT");
+    assert_eq!(pair.sent[sent].1.payload[18], IKE_SA_INIT);
     assert_reestablished(&mut pair, old);
     // Both sides can rekey on the new IKE SA.
     let child = the_child(&pair);
@@ -89,14 +92,15 @@ fn reestablishment_resends_the_identical_ike_auth_request_after_a_failover() {
     let sent = pair.sent.len();
     let lost = loop {
         pair.step();
-        let answered = pair.sent[sent..].iter().any(|(ours, d)| !ours && d.payload[18] == 34);
+        let answered =
+            pair.sent[sent..].iter().any(|(ours, d)| !ours && d.payload[18] == IKE_SA_INIT);
         if answered {
             let (_, answer) = pair.sent.last().unwrap().clone();
             pair.inject(&answer);
             break pair.commit_without_sending();
         }
     };
-    assert_eq!(lost[0].payload[18], 35, "IKE_AUTH");
+    assert_eq!(lost[0].payload[18], IKE_AUTH);
     pair.take_over();
     pair.gateway.reestablish(pair.now, old).unwrap();
     pair.gateway.handle_timeout(pair.now);
@@ -173,7 +177,8 @@ fn peer_deletes_an_ike_sa_that_the_gateway_rejects_even_if_the_rejection_is_lost
         let response = loop {
             pair.step();
             let mut sent = pair.sent[sent..].iter();
-            if let Some((_, response)) = sent.find(|(ours, it)| !ours && it.payload[18] == 35) {
+            if let Some((_, response)) = sent.find(|(ours, it)| !ours && it.payload[18] == IKE_AUTH)
+            {
                 break response.clone();
             }
         };
@@ -214,6 +219,73 @@ fn a_peer_that_reconnects_during_reestablishment_keeps_its_new_ike_sa() {
         assert_eq!(pair.committed.ike_sas.len(), 1, "seed {seed}");
         assert_agreement(&mut pair);
     }
+}
+
+/// Starts a reestablishment in which the gateway's request of the type `exchange` is delayed by
+/// `delay_ms`, and all that follows it is lost for 100 ms. With stale records, IKE_AUTH carries
+/// INITIAL_CONTACT.
+fn with_delayed_request(exchange: u8, delay_ms: u64, is_stale: bool) -> Pair {
+    let mut pair = connected(68);
+    let old = the_ike_sa(&pair);
+    if is_stale {
+        pair.take_over_stale();
+    }
+    pair.gateway.reestablish(pair.now, old).unwrap();
+    if exchange == IKE_AUTH {
+        pair.run_ms(Network::GOOD.latency_ms);
+    }
+    pair.network.latency_ms = delay_ms;
+    pair.run_ms(Network::GOOD.latency_ms);
+    let (is_ours, delayed) = pair.sent.last().unwrap();
+    assert_eq!((*is_ours, delayed.payload[18]), (true, exchange));
+    pair.network = Network { loss_percent: 100, ..Network::GOOD };
+    pair.run_ms(100);
+    pair.network = Network::GOOD;
+    pair
+}
+
+fn auth_requests(pair: &Pair) -> usize {
+    let is_request = |bytes: &[u8]| bytes[18] == IKE_AUTH && bytes[19] & 0x20 == 0;
+    pair.sent.iter().filter(|(is_ours, it)| *is_ours && is_request(&it.payload)).count()
+}
+
+#[test]
+fn delayed_ike_auth_of_an_abandoned_reestablishment_leaves_no_sa_that_only_the_peer_has() {
+    for (is_stale, failovers) in (0..3).flat_map(|it| [(false, it), (true, it)]) {
+        let mut pair = with_delayed_request(IKE_AUTH, 5_000, is_stale);
+        assert!(pair.connect());
+        for _ in 0..failovers {
+            pair.take_over();
+            pair.run_ms(1_000);
+        }
+        pair.run_ms(6_000);
+        println!("stale: {is_stale}, {failovers} failovers");
+        assert_agreement(&mut pair);
+        assert_eq!(auth_requests(&pair), 1, "an abandoned request is not retransmitted");
+    }
+}
+
+#[test]
+fn reestablishment_that_is_abandoned_during_ike_sa_init_sends_no_ike_auth() {
+    let mut pair = with_delayed_request(IKE_SA_INIT, 1_000, false);
+    assert!(pair.connect());
+    let child = the_child(&pair);
+    pair.run_ms(3_000);
+    assert_eq!((auth_requests(&pair), the_child(&pair)), (0, child));
+    assert_agreement(&mut pair);
+}
+
+#[test]
+fn new_owner_knows_that_initial_contact_has_deleted_the_old_ike_sa() {
+    let mut pair = with_delayed_request(IKE_AUTH, 50, true);
+    // Only the record of the new IKE SA was written since the restore.
+    let old = pair.gateway.sas().next().unwrap().spi;
+    let record = pair.committed.ike_sas.remove(&old).unwrap();
+    pair.take_over();
+    assert_eq!(pair.gateway.restore_stale(pair.now, [(old, record.as_bytes())].into_iter()), []);
+    pair.committed.ike_sas.insert(old, record);
+    pair.run_ms(1_000);
+    assert_reestablished(&mut pair, old);
 }
 
 #[test]

@@ -348,3 +348,24 @@ fn an_abandoned_ike_sa_initiation_expires_after_30_seconds() {
     pair.run_ms(2_000);
     assert_eq!(pair.committed.ike_sas.keys().copied().collect::<Vec<_>>(), [old]);
 }
+
+#[test]
+fn rejection_of_an_ike_auth_response_reuses_no_iv_after_a_stale_restore() {
+    let mut pair = connected(901);
+    pair.gateway.reestablish(pair.now, the_ike_sa(&pair)).unwrap();
+    while pair.committed.ike_sas.len() < 2 {
+        pair.step();
+    }
+    let (copy, sent) = (pair.committed.clone(), pair.sent.len());
+    pair.run_ms(100);
+    let is_response = |(gateway, it): &&(bool, Datagram)| !gateway && it.payload[18] == 35;
+    let (_, response) = pair.sent[sent..].iter().find(is_response).unwrap().clone();
+    ask(&mut pair, 1);
+    put_back(&mut pair, copy);
+    pair.gateway.settings.config.connections[0].psk = b"changed meanwhile"[..].into();
+    let sent = pair.sent.len();
+    pair.inject(&response);
+    pair.collect();
+    assert_eq!(pair.sent.len(), sent + 1, "the gateway rejects the replayed response");
+    assert_no_iv_twice(&pair);
+}
