@@ -369,7 +369,7 @@ impl Member {
     /// Sets whether this member's software upgrade may still be rolled back, which keeps the
     /// cluster at its current feature level.
     pub const fn set_release_on_trial(&mut self, is_on_trial: bool) {
-        self.cx.replica.hold_level(is_on_trial || self.cx.config.level_by_hand);
+        self.cx.replica.set_on_trial(is_on_trial);
     }
 
     /// Returns whether this member knows of a Raft leader.

@@ -95,6 +95,8 @@ pub struct Config {
     /// Whether the cluster's feature level rises only on an operator's command. Setting this on any
     /// one member is enough. An upgrade can be rolled back until the level is raised.
     pub manual_level_raise: bool,
+    /// Whether the member's release may still be rolled back automatically.
+    pub is_on_trial: bool,
     /// The thresholds at which the Raft log is compacted into a snapshot.
     pub compaction: Compaction,
     /// The time for which a leader that is being removed leaves the transfer of its leadership to
@@ -126,6 +128,7 @@ impl Config {
             term_floor: 0,
             level_max: u32::MAX,
             manual_level_raise: false,
+            is_on_trial: false,
             compaction: Compaction::default(),
             switchover_wait_ms: 0,
         }

@@ -294,6 +294,7 @@ mod tests {
                 release: "1.2".to_owned(),
                 level: 7,
                 manual_level_raise: true,
+                is_on_trial: true,
                 address: "a:1".to_owned(),
                 incarnation: 3,
                 process: 77,

@@ -49,6 +49,9 @@ pub struct MemberInfo {
     /// The key to which the leader should encrypt the log key; empty if the member needs none.
     #[prost(bytes = "vec", tag = "250")]
     pub public_key: ::prost::alloc::vec::Vec<u8>,
+    /// Whether the member's release may still be rolled back automatically.
+    #[prost(bool, tag = "251")]
+    pub is_on_trial: bool,
 }
 /// A member's new address, which is not in the log yet.
 #[derive(Eq)]

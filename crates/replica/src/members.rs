@@ -150,12 +150,24 @@ impl Replica {
         let members = self.configuration.members();
         let mut others = members.iter().filter_map(|id| self.member_infos.get(id));
         self.state.membership().configuration().is_some()
-            && (self.config.manual_level_raise || others.any(|info| info.manual_level_raise))
+            && (self.config.manual_level_raise
+                || self.config.is_on_trial
+                || others.any(|info| info.manual_level_raise))
     }
 
-    /// Starts or stops asking the leader to keep the cluster at its current feature level.
-    pub const fn hold_level(&mut self, is_held: bool) {
-        self.config.manual_level_raise = is_held;
+    /// Sets whether this member's release may still be rolled back, which keeps the cluster at its
+    /// current feature level.
+    pub const fn set_on_trial(&mut self, is_on_trial: bool) {
+        self.config.is_on_trial = is_on_trial;
+    }
+
+    /// Returns a member whose release may still be rolled back automatically.
+    #[must_use]
+    pub fn member_on_trial(&self) -> Option<MemberId> {
+        let is_on_trial =
+            |id: &MemberId| self.member_infos.get(id).is_some_and(|it| it.is_on_trial);
+        let own = self.config.is_on_trial.then_some(self.config.id);
+        own.or_else(|| self.configuration.members().into_iter().find(is_on_trial))
     }
 
     /// Returns the higher feature level that all cluster members support, if raising the cluster to

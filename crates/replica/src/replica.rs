@@ -453,7 +453,9 @@ impl Replica {
             preference: own.preference.into(),
             incarnation: self.config.incarnation.0,
             process: self.config.process,
-            manual_level_raise: self.config.manual_level_raise,
+            // Earlier releases do not know `is_on_trial`.
+            manual_level_raise: self.config.manual_level_raise || self.config.is_on_trial,
+            is_on_trial: self.config.is_on_trial,
             deaths: Vec::new(),
             moved: self.moved_members(),
             public_key: self.advertised_key().to_vec(),

@@ -101,6 +101,13 @@ impl Operations {
         operator: u64,
     ) -> Result<(), Failure> {
         if let Some(level) = cx.replica.level_held_back() {
+            if let Some(MemberId(id)) = cx.replica.member_on_trial() {
+                let message = format!(
+                    "the release of member {id} is still on trial, and the member could not rejoin after an automatic rollback"
+                );
+                let next_action = "wait for the end of the trial; `holdfast system status` on that member shows it";
+                return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+            }
             let command = Command::Members(MemberCommand::RaiseLevel(level));
             let text = format!("the cluster is now at feature level {level}");
             return self.propose_for(cx, now, operator, &command, text);

@@ -332,12 +332,12 @@ fn feature_level_does_not_rise_while_the_last_members_upgrade_is_unconfirmed() {
     for id in members {
         network.crash(id);
         network.start(id);
-        network.replica_mut(id).unwrap().hold_level(id == last);
+        network.replica_mut(id).unwrap().set_on_trial(id == last);
         network.run_for_ms(500);
     }
     let owner = network.run_until_owned();
     assert_eq!(level(&network, owner), level::MEMBERSHIP);
-    network.replica_mut(last).unwrap().hold_level(false);
+    network.replica_mut(last).unwrap().set_on_trial(false);
     network.run_for_ms(200);
     assert_eq!(level(&network, owner), level::LEVEL);
 }

@@ -121,6 +121,13 @@ impl World {
         self.edits.insert(id, edit);
     }
 
+    /// Starts or ends the trial of a member's appliance image.
+    pub fn set_release_on_trial(&mut self, id: MemberId, is_on_trial: bool) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.member.set_release_on_trial(is_on_trial);
+        }
+    }
+
     /// Answers the CRL download that a member waits for with a body or an error. Returns false if
     /// the member waits for none.
     pub fn serve_crl(&mut self, id: MemberId, response: Result<&[u8], &str>) -> bool {

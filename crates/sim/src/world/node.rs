@@ -128,7 +128,7 @@ pub struct Node {
     run_state: RunState,
     boots: u64,
     config: MemberConfig,
-    member: Member,
+    pub(super) member: Member,
     /// The member's next deadline by its own clock. It is cached after each call into the member,
     /// because every simulation step reads it and only such a call changes it.
     member_due: Option<Nanos>,

@@ -130,6 +130,16 @@ fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
         OperatorReply::ClusterStatus(status) => (status.level, status.level_held_back),
         other => panic!("{other:?}"),
     };
+    for id in [after, others(after)[0]] {
+        world.set_release_on_trial(id, true);
+        world.run_for_ms(200);
+        let OperatorReply::Refused(refused) = ask(&mut world, after, finalize.clone()) else {
+            panic!("a member that falls back to its previous release could not rejoin");
+        };
+        assert!(refused.message.contains(&format!("member {} is still on trial", id.0)));
+        world.set_release_on_trial(id, false);
+        world.run_for_ms(200);
+    }
     assert_eq!(level(&mut world), (level::CONTINUITY, Some(level::LEVEL)));
     let OperatorReply::Done(done) = ask(&mut world, after, finalize) else {
         panic!("the owner accepts the request");
