@@ -319,6 +319,11 @@ impl Ike {
             } else if let Some(begun) = self.initiator.by_spi.get(&spi)
                 && let Some(state) = record::encode_initiation(begun)
             {
+                // Earlier releases would continue an abandoned attempt.
+                if begun.given_up && self.settings.record_format <= RecordFormat::Groups {
+                    changes.push(Change::DeleteIkeSa { spi });
+                    continue;
+                }
                 let connection = begun.params.connection.clone();
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(half_open) = self.responder.half_open.get(spi)

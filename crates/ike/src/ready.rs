@@ -148,6 +148,10 @@ pub enum Outcome {
     /// IDs, so the IKE SA should be replaced. See
     /// [`Ike::restore_stale`](crate::Ike::restore_stale).
     MessageIdsLost(IkeSpi),
+    /// The peer has established an IKE SA that the gateway had abandoned and now deletes. The peer
+    /// may have silently dropped this IKE SA or its Child SAs in favor of it, so this IKE SA should
+    /// be replaced. DPD is not enough, because Libreswan drops only the Child SA.
+    MayBeDisplaced(IkeSpi),
     /// The peer answered an RFC 6311 synchronization request.
     Synchronised {
         /// The local SPI of the IKE SA whose counters were synchronized.

@@ -295,9 +295,15 @@ impl Ike {
         } else {
             (ExchangeType::IkeAuth, 0)
         };
+        // A new owner needs the replaced IKE SA to delete it at the peer, and to request its Child
+        // SAs. The next retransmission fetches the response again.
+        let lacks_old = self.sas.is_partial
+            && !begun.given_up
+            && begun.params.replaces.is_some_and(|old| !self.sas.by_spi.contains_key(&old));
         let mut opened = None;
         if let Stage::Auth(auth) = &mut begun.stage
             && header.response
+            && !lacks_old
             && (header.exchange, header.message_id) == (exchange, auth.message_id() + offset)
             && begun.waiting.is_none()
             && auth.spi_r == header.spi_r
@@ -384,8 +390,8 @@ impl Ike {
         }
     }
 
-    /// Ends an attempt whose IKE_AUTH response we do not accept. Unless that response is an error,
-    /// the peer has established the IKE SA and its Child SA, and must be told.
+    /// Ends an attempt whose IKE_AUTH response we do not accept. Unless that response is an error
+    /// without AUTH, the peer has established the IKE SA, and must be notified.
     fn fail_initiation(
         &mut self,
         now: Nanos,
@@ -399,7 +405,7 @@ impl Ike {
             self.out.counters.count(reason);
             self.out.outcomes.push_back(begun.failure_outcome(reason));
         }
-        if contents.is_some_and(|it| it.error().is_some()) {
+        if contents.is_some_and(|it| it.error().is_some() && matches!(it.auth(), Ok(None))) {
             begun.release(&mut self.out, &mut self.sas, spi);
         } else if let Some(rejecting) = begun.reject(&mut self.sa_context(now), spi, datagram) {
             self.initiator.insert(spi, rejecting);

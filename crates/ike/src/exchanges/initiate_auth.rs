@@ -3,7 +3,9 @@
 
 use holdfast_ipsec::{ChildSaParameters, Spi, TrafficSelector};
 
-use crate::codec::{Chain, ExchangeType, Header, Malformed, Notify, NotifyType, Payloads};
+use crate::codec::{
+    Chain, Delete, ExchangeType, Header, Malformed, Notify, NotifyType, PayloadType, Payloads,
+};
 use crate::context::{SaContext, Settings};
 use crate::exchanges::auth::Authenticated;
 use crate::exchanges::initiate::{Auth, Initiation, Stage};
@@ -12,8 +14,8 @@ use crate::policy::algorithm::{ChildRequest, ChildSuite, choose_child};
 use crate::policy::config::Connection;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{ChildKeys, Nonces};
-use crate::sa::{IkeSa, IkeSaParams, Path, SaTable};
-use crate::{Datagram, EndReason, IkeSpi};
+use crate::sa::{IkeSa, IkeSaParams, Path, Phase, SaTable};
+use crate::{Datagram, EndReason, IkeSpi, Outcome};
 
 impl Initiation {
     /// Turns the attempt into the request AUTHENTICATION_FAILED, because we do not accept an IKE SA
@@ -27,7 +29,9 @@ impl Initiation {
         answer: &Datagram,
     ) -> Option<Self> {
         let Stage::Auth(auth) = &mut self.stage else { return None };
-        let chain = Chain::of(&Notify::new(NotifyType::AUTHENTICATION_FAILED, &[]));
+        let mut chain = Chain::of(&Notify::new(NotifyType::AUTHENTICATION_FAILED, &[]));
+        // Libreswan acknowledges the notification alone, and keeps its SAs.
+        chain.push(PayloadType::DELETE, Delete::Ike.emit());
         let header =
             Header::request(spi.0, auth.spi_r, ExchangeType::Informational, auth.message_id() + 1);
         let mut iv = IvSource { counter: &mut auth.iv_counter, random: cx.random };
@@ -64,6 +68,16 @@ impl Initiation {
         let Stage::Auth(auth) = &self.stage else { return };
         cx.sas.child_owners.remove(&auth.inbound);
         let mut sa = auth.established(spi, proof, datagram);
+        if let Some(connection) = cx.settings.connection(&self.params.connection) {
+            // Behind a NAT, only the port distinguishes devices that share an identity.
+            let is_same_device = |other: &IkeSa| {
+                other.path.remote == sa.path.remote
+                    || !sa.nat.remote && other.path.remote.ip() == sa.path.remote.ip()
+            };
+            let others = cx.sas.sas_of_peer(sa.authenticated.identity(), connection);
+            let others = others.filter(|it| it.phase == Phase::Established && is_same_device(it));
+            cx.out.outcomes.extend(others.map(|it| Outcome::MayBeDisplaced(it.local_spi)));
+        }
         sa.start_closing();
         sa.mark_stale(cx.random, cx.sas);
         // A peer retransmits only its last response (section 2.1), so it has received no request

@@ -2,8 +2,7 @@
 //! a new owner (the active node after a failover) must be able to retransmit it and to process the
 //! response.
 //!
-//! An abandoned attempt is recorded without traffic selectors, which every other attempt has. That
-//! needs no new format: an earlier release completes such an attempt or closes its IKE SA.
+//! An abandoned attempt is recorded without traffic selectors, which every other attempt has.
 
 use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::Selectors;

@@ -94,7 +94,7 @@ pub enum RecordFormat {
     /// expiry of its certificate, or the address at which it logged in.
     Logins,
     /// Every cluster member reads groups, but not the record of an IKE SA that the gateway is
-    /// initiating with an additional key exchange.
+    /// initiating with an additional key exchange, or has abandoned.
     Groups,
     /// Every cluster member reads all IKE SA record formats of this release.
     Newest,

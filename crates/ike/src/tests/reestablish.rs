@@ -6,7 +6,9 @@ use holdfast_ipsec::{Selectors, TrafficSelector};
 
 use super::{assert_agreement, client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Network, Pair};
-use crate::{AddressPool, IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, Refusal};
+use crate::{
+    AddressPool, IkeProposal, IkeSpi, InitiateParams, OtherKey, Outcome, RecordFormat, Refusal,
+};
 
 const IKE_SA_INIT: u8 = 34;
 const IKE_AUTH: u8 = 35;
@@ -263,6 +265,62 @@ fn delayed_ike_auth_of_an_abandoned_reestablishment_leaves_no_sa_that_only_the_p
         assert_agreement(&mut pair);
         assert_eq!(auth_requests(&pair), 1, "an abandoned request is not retransmitted");
     }
+}
+
+/// strongSwan sends no Delete for the IKE SAs that INITIAL_CONTACT replaces.
+#[test]
+fn tunnel_that_a_delayed_initial_contact_has_silently_displaced_is_reestablished() {
+    let mut pair = with_delayed_request(IKE_AUTH, 5_000, true);
+    assert!(pair.connect());
+    let (displaced, child) = (pair.gateway.sas().next().unwrap().spi, the_child(&pair));
+    pair.take_over();
+    let (now, peer) = (pair.now, pair.client.ike());
+    let (_, dropped) = peer.sas.by_spi.pop_first().unwrap();
+    peer.sa_context(now).discard(dropped);
+    peer.flush(now);
+    pair.run_ms(6_000);
+    assert_eq!((the_child(&pair), pair.client.children().count()), (child, 0));
+    assert_eq!(outcomes(&mut pair), [Outcome::MayBeDisplaced(displaced)]);
+    pair.gateway.reestablish(pair.now, displaced).unwrap();
+    pair.run_ms(100);
+    let theirs = pair.client.children().next().unwrap();
+    assert!(pair.committed.children.contains_key(&theirs.outbound_spi));
+}
+
+#[test]
+fn abandoned_reestablishment_leaves_no_record_for_an_earlier_release() {
+    let mut pair = with_delayed_request(IKE_AUTH, 5_000, false);
+    pair.gateway.set_record_format(RecordFormat::Groups);
+    assert!(pair.connect());
+    assert_agreement(&mut pair);
+    pair.run_ms(6_000);
+    assert_agreement(&mut pair);
+}
+
+#[test]
+fn reestablishment_waits_until_the_new_owner_has_loaded_the_old_ike_sa() {
+    let mut pair = with_delayed_request(IKE_AUTH, 50, false);
+    let old = pair.gateway.sas().next().unwrap().spi;
+    let record = pair.committed.ike_sas.remove(&old).unwrap();
+    pair.take_over();
+    pair.committed.ike_sas.insert(old, record.clone());
+    pair.gateway.set_partial(true);
+    pair.run_ms(100);
+    assert_eq!(pair.gateway.restore(pair.now, [(old, record.as_bytes())].into_iter()), []);
+    pair.gateway.set_partial(false);
+    pair.run_ms(3_000);
+    assert_reestablished(&mut pair, old);
+}
+
+#[test]
+fn rejected_ike_sa_is_deleted_at_a_peer_that_refused_only_its_child_sa() {
+    let mut pair = with_delayed_request(IKE_AUTH, 200, false);
+    let elsewhere = TrafficSelector::host([10, 1, 1, 1].into());
+    pair.client.ike().settings.config.connections[0].local_ts = vec![elsewhere];
+    pair.gateway.settings.config.connections[0].psk = b"changed meanwhile"[..].into();
+    pair.run_ms(3_000);
+    assert!(matches!(outcomes(&mut pair)[..], [Outcome::NotReestablished { .. }]));
+    assert_agreement(&mut pair);
 }
 
 #[test]

@@ -184,7 +184,9 @@ impl Member {
                     }
                 }
                 Outcome::Session(event) => sas.accounts.on_session(cx, engine, now, *event),
-                Outcome::NoCommonGroup(ike) => {
+                Outcome::NoCommonGroup(ike)
+                | Outcome::MessageIdsLost(ike)
+                | Outcome::MayBeDisplaced(ike) => {
                     sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0))
                 }
                 Outcome::Silent(ike) => silent.push(IkeSpi(ike.0)),
@@ -200,9 +202,6 @@ impl Member {
                     if self.sas.renewals.is_stranded(spi) {
                         self.close_child(now, spi);
                     }
-                }
-                Outcome::MessageIdsLost(ike) => {
-                    sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0))
                 }
                 Outcome::Synchronised { ike, counters: true } => {
                     for spi in cx.replica.state().children_of(IkeSpi(ike.0)) {
