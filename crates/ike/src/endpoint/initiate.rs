@@ -272,7 +272,9 @@ impl Ike {
                 None if begun.given_up => begun.release(&mut self.out, &mut self.sas, spi),
                 None => {
                     let reason = begun.refusal().unwrap_or(Refusal::PeerUnresponsive);
-                    begun.give_up(&mut self.out, &mut self.sas, spi, reason);
+                    self.out.counters.count(reason);
+                    self.out.outcomes.push_back(begun.failure_outcome(reason));
+                    self.initiator.give_up(&mut self.out, now, spi, begun);
                 }
             }
             self.flush(now);

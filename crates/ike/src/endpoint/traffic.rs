@@ -6,7 +6,6 @@ use holdfast_eap::radius::Traffic;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::exchanges::initiate::Stage;
 use crate::sa::{Phase, StaleSpi, Task};
 use crate::{Ike, IkeError, IkeSpi};
 
@@ -108,14 +107,15 @@ impl Ike {
     /// IKE_AUTH, the peer has established that IKE SA and its response was lost. The request is
     /// then retransmitted, so that the IKE SA can be deleted. The caller limits the rate.
     pub fn retransmit_abandoned_auth(&mut self, now: Nanos, spi: Spi) {
-        let owner = self.sas.child_owners.get(&spi);
-        let begun = owner.and_then(|owner| self.initiator.by_spi.get(owner));
-        if let Some(begun) = begun.filter(|begun| begun.given_up)
-            && let Stage::Auth(auth) = &begun.stage
-        {
-            self.out.send(begun.path, &auth.messages);
-            self.flush(now);
+        let Some(&owner) = self.sas.child_owners.get(&spi) else { return };
+        let Some(mut begun) = self.initiator.remove(owner) else { return };
+        if begun.given_up {
+            self.out.send(begun.path, begun.stage.request());
+            // Only these keys can delete the IKE SA, so they are kept while the peer uses it.
+            if begun.is_rejecting() { begun.attempt = 0 } else { begun.abandon(now) }
         }
+        self.initiator.insert(owner, begun);
+        self.flush(now);
     }
 
     /// Notifies the peer of an IKE SA that `spi` is unknown, as soon as no request is outstanding.

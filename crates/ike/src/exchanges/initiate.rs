@@ -299,13 +299,6 @@ impl Initiation {
             out.step.deleted.insert(spi);
         }
     }
-
-    /// Ends an attempt to initiate an IKE SA and reports the reason to the caller.
-    pub(crate) fn give_up(self, out: &mut Outbox, sas: &mut SaTable, spi: IkeSpi, reason: Refusal) {
-        out.counters.count(reason);
-        self.release(out, sas, spi);
-        out.outcomes.push_back(self.failure_outcome(reason));
-    }
 }
 
 #[derive(Debug)]
@@ -388,14 +381,26 @@ impl Initiator {
     }
 
     /// Abandons the attempt to replace the IKE SA `old`, because its peer has reconnected by itself
-    /// or has lost access. Before IKE_AUTH, the peer cannot establish the IKE SA, so the attempt
-    /// just ends.
+    /// or has lost access.
     pub(crate) fn cancel_replacement(&mut self, out: &mut Outbox, now: Nanos, old: IkeSpi) {
         let begun = self.by_spi.iter().find(|(_, begun)| begun.replaces(old));
         if let Some(spi) = begun.map(|(spi, _)| *spi)
-            && let Some(mut begun) = self.remove(spi)
-            && matches!(begun.stage, Stage::Auth(_))
+            && let Some(begun) = self.remove(spi)
         {
+            self.give_up(out, now, spi, begun);
+        }
+    }
+
+    /// [Abandons](Initiation::abandon) an attempt that was taken out of the table. Before IKE_AUTH,
+    /// the peer cannot establish the IKE SA, so the attempt just ends.
+    pub(crate) fn give_up(
+        &mut self,
+        out: &mut Outbox,
+        now: Nanos,
+        spi: IkeSpi,
+        mut begun: Initiation,
+    ) {
+        if matches!(begun.stage, Stage::Auth(_)) {
             begun.abandon(now);
             self.insert(spi, begun);
             out.step.dirty.insert(spi);

@@ -143,14 +143,16 @@ impl IkeSa {
     }
 
     /// Handles a request for a closed IKE SA. If it is a retransmission of the last request, the
-    /// response is sent again.
+    /// response is sent again, unless it would make the peer establish this IKE SA.
     pub(crate) fn handle_request_after_close(
         &mut self,
         out: &mut Outbox,
         now: Nanos,
         message: Message<'_>,
     ) {
-        if message.header.message_id.checked_add(1) != Some(self.window.expected_request()) {
+        if message.header.message_id.checked_add(1) != Some(self.window.expected_request())
+            || message.header.exchange == ExchangeType::IkeAuth
+        {
             return out.counters.count(Refusal::UnknownSpi);
         }
         if message.open(now, out, self.inbound_keys(), &mut None, true).is_some() {

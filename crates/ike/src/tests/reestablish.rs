@@ -324,6 +324,33 @@ fn rejected_ike_sa_is_deleted_at_a_peer_that_refused_only_its_child_sa() {
 }
 
 #[test]
+fn ike_sa_whose_ike_auth_timed_out_can_be_deleted_as_long_as_the_peer_sends_esp() {
+    let mut pair = with_delayed_request(IKE_AUTH, 50, false);
+    let theirs: Vec<_> = pair.client.children().map(|it| it.outbound_spi).collect();
+    assert_eq!(theirs.len(), 2);
+    for second in 0..=80 {
+        pair.network.loss_percent = if second < 80 { 100 } else { 0 };
+        theirs.iter().for_each(|spi| pair.gateway.retransmit_abandoned_auth(pair.now, *spi));
+        pair.run_ms(1_000);
+    }
+    assert!(matches!(outcomes(&mut pair)[0], Outcome::NotReestablished { .. }));
+    the_child(&pair);
+    assert_agreement(&mut pair);
+}
+
+/// INITIAL_CONTACT does not delete an IKE SA whose IKE_AUTH response the peer still waits for.
+#[test]
+fn ike_auth_response_is_not_retransmitted_for_an_ike_sa_that_was_replaced() {
+    let mut pair = with_delayed_request(IKE_AUTH, 50, true);
+    pair.run_ms(3_000);
+    assert!(matches!(outcomes(&mut pair)[..], [Outcome::Reestablished { .. }]));
+    let mut sent = pair.sent.iter();
+    let (_, login) = sent.find(|(is_ours, it)| !is_ours && it.payload[18] == IKE_AUTH).unwrap();
+    pair.inject(&login.clone());
+    assert_eq!(pair.commit_without_sending(), []);
+}
+
+#[test]
 fn reestablishment_that_is_abandoned_during_ike_sa_init_sends_no_ike_auth() {
     let mut pair = with_delayed_request(IKE_SA_INIT, 1_000, false);
     assert!(pair.connect());
