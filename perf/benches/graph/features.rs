@@ -213,6 +213,8 @@ fn worker<P: Port + 'static>(
     [outside, inside]: [P; 2],
     load: &Load,
 ) -> (Box<dyn FnMut(Nanos)>, Controls) {
+    // The cache of access verdicts grows with the flow table, and has the daemon's size from here on.
+    let load = &Load { flows: load.flows.max(1 << 14), ..*load };
     let (parts, controls) = setup::parts(outside, inside, load, Box::new(Engine));
     let mut worker = Worker::new(parts);
     (Box::new(move |now| _ = worker.poll(now)), controls)

@@ -29,6 +29,7 @@ use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{
     AccessRule, AddressRange, AllowList, DropReason, InboundSa, LocalMaps, Opened, Spi,
+    TrafficSelector,
 };
 use holdfast_packet::address_translation::{End, change_address};
 use holdfast_packet::rewrite::set_address;
@@ -80,7 +81,7 @@ pub(crate) enum Passing {
 /// path reads no TCP flags, so it takes no flow whose verdict depends on them.
 #[cold]
 #[inline(never)]
-pub(crate) fn passing<K: Key>(
+pub(crate) fn passing<K: Inner>(
     tables: &Tables,
     sa: &InboundSa,
     flow: K,
@@ -90,13 +91,23 @@ pub(crate) fn passing<K: Key>(
     if rules.options.is_link(destination) || rules.bypasses_mapping(source) {
         return None;
     }
+    let mut selects_all_sources = true;
     let (flow, allowed) = if !rules.is_mapped() {
         (unmapped, if is_routed { Allowed::Routed } else { Allowed::Unchanged })
     } else {
         if rules.local.hides(destination) || rules.local.is_shared(destination) {
             return None;
         }
+        // The selectors of a site lie behind two pointers, so the verdict includes their check.
+        if !sa.selects(&K::Unpacked::of_packed(&flow)) {
+            return None;
+        }
         let shift = shift_of::<K>(&rules, source)?;
+        let sources = TrafficSelector {
+            protocol: flow.protocol(),
+            ..TrafficSelector::any_of(K::range(shift.ends()))
+        };
+        selects_all_sources = sa.selectors().remote.iter().any(|it| it.covers(&sources));
         let flow = flow.with_source(shift.apply(flow.addresses().0)?);
         let inside = with_inside_destination(rules.local, flow);
         let maps_destination = inside.is_some();
@@ -105,6 +116,7 @@ pub(crate) fn passing<K: Key>(
     let at_most = match rules.scope {
         Some(scope) if scope.width(&flow).is_none() => return None,
         Some(scope) if scope.has_remote_ports() => Passing::Flow,
+        _ if !selects_all_sources => Passing::Flow,
         _ if tables.access.checks_selectors() && !is_only_source(sa, &unmapped) => Passing::Flow,
         _ => Passing::Destination,
     };

@@ -92,7 +92,7 @@ pub(crate) fn check_site(
     if is_allowed { Ok(()) } else { Err(DropReason::SelectorMismatch) }
 }
 
-/// Makes the checks of [`is_own_flow`] for an SA with mapped prefixes, and returns the flow with its
+/// Checks that no other peer owns the source of a flow on a mapped SA, and returns the flow with its
 /// source translated by `shift`, and its destination by `map_local` if `maps_destination` is set.
 #[inline(never)]
 pub(crate) fn own_mapped_flow<K: Inner>(
@@ -108,12 +108,11 @@ pub(crate) fn own_mapped_flow<K: Inner>(
         mapped = with_inside_destination(&tables.access.mapping(sa.spi())?.local, mapped)?;
     }
     let around = K::range(shift.reversed().ends());
-    let is_own = sa.selects(&K::Unpacked::of_packed(flow))
-        && if is_routed {
-            tables.routes.is_at_site_of(sa.spi(), mapped.into_flow().addresses().0)
-        } else {
-            sa.networks().is_none() || !belongs_to_other_peer(tables, sa.spi(), &mapped, &around)
-        };
+    let is_own = if is_routed {
+        tables.routes.is_at_site_of(sa.spi(), mapped.into_flow().addresses().0)
+    } else {
+        sa.networks().is_none() || !belongs_to_other_peer(tables, sa.spi(), &mapped, &around)
+    };
     is_own.then_some(mapped)
 }
 

@@ -7,6 +7,7 @@
 use crate::control::access::{NO_SHARD, shard_of};
 use crate::control::tables::Tables;
 use crate::nodes::access::{Passing, passing};
+use crate::nodes::inner::Inner;
 use crate::state::key::Key;
 use crate::state::shift::Shift;
 use holdfast_ipsec::{InboundSa, Spi};
@@ -25,7 +26,7 @@ pub(crate) enum Allowed<A> {
     Unchanged,
     /// The SA is route-based, so the route to each source has to lead to the SA's site.
     Routed,
-    /// The SA has mapped prefixes.
+    /// The SA has mapped prefixes, and the flow matches its selectors.
     Mapped {
         /// The translation of exactly the SA's remote range that holds the flow's source.
         shift: Shift<A>,
@@ -83,7 +84,10 @@ impl<K: Key> AllowedCache<K> {
         tables: &Tables,
         sa: &InboundSa,
         flow: &K,
-    ) -> Option<Allowed<K::Bits>> {
+    ) -> Option<Allowed<K::Bits>>
+    where
+        K: Inner,
+    {
         let (source, destination) = flow.addresses();
         let (holder, group) = if tables.access.shares_verdicts(sa) {
             (sa.connection().get(), NO_SHARD)

@@ -97,6 +97,29 @@ fn prefix_nat_tells_apart_peers_with_the_same_subnet_before_and_after_a_mapping_
 }
 
 #[test]
+fn cached_verdict_of_a_mapped_sa_passes_no_packet_outside_its_selectors() {
+    let only = |port, selector| TrafficSelector { protocol: 17, ports: (port, port), ..selector };
+    for limits_source_port in [false, true] {
+        let mut sa = partner(0);
+        sa.selectors.local = vec![only(80, TrafficSelector::host(COMMON))];
+        let half = TrafficSelector::prefix(HOST, 25);
+        sa.selectors.remote = vec![if limits_source_port { only(4000, half) } else { half }];
+        let (mut bench, mut peer) = (Bench::with_sas(&sa), Peer::new(&sa));
+        publish(&mut bench, &[(&sa, map_to(0))], None);
+        let mut passes = |source, from, destination, to| {
+            let packet = frame::udp_packet(source, from, destination, to, b"?");
+            !bench.inbound(&[peer.seal(&packet)]).is_empty()
+        };
+        assert!((0..3).all(|_| passes(HOST, 4000, COMMON, 80)));
+        assert_eq!(passes(HOST, 4001, COMMON, 80), !limits_source_port);
+        assert!(!passes(Ipv4Addr::new(192, 168, 1, 128), 4000, COMMON, 80));
+        assert!(!passes(HOST, 4000, COMMON, 81) && !passes(HOST, 4000, mapped(9), 80));
+        let dropped = 3 + u64::from(limits_source_port);
+        assert_eq!(bench.drops(), [(DropReason::SelectorMismatch, dropped)].into());
+    }
+}
+
+#[test]
 fn prefix_nat_still_applies_after_the_rate_limits_of_its_sa_are_replaced() {
     let (mut bench, [sa, _], [mut peer, _]) = two_partners();
     assert_round_trip(&mut bench, &mut peer, mapped(0));
