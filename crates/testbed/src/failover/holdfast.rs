@@ -110,7 +110,9 @@ impl Holdfast {
         })?;
         let has_idle_peers = options.bundles.is_none();
         let preload = options.bundles.iter().map(|it| format!("LD_PRELOAD={}", it.display()));
-        let launcher: Vec<String> = ["env".to_owned()].into_iter().chain(preload).collect();
+        // The daemon's systemd unit sets this too.
+        let launcher = ["env", "GLIBC_TUNABLES=glibc.malloc.hugetlb=1"].map(str::to_owned);
+        let launcher: Vec<String> = launcher.into_iter().chain(preload).collect();
         let options = ClusterOptions {
             programs: options.programs.clone(),
             profile,
