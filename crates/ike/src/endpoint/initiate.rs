@@ -148,8 +148,9 @@ impl Ike {
                 "there are no traffic selectors for its first Child SA",
             ));
         }
-        if self.initiator.by_spi.len() >= INITIATIONS_MAX
-            || self.sas.by_spi.len() >= self.settings.config.ike_sas_max
+        if self.sas.by_spi.len() >= self.settings.config.ike_sas_max
+            || self.initiator.by_spi.len() >= INITIATIONS_MAX
+                && !self.initiator.evict_abandoned(&mut self.out, &mut self.sas)
         {
             return Err(IkeError::CannotBegin(
                 "the gateway has reached its limit on IKE SAs, or on IKE SAs that it initiates at the same time",

@@ -105,15 +105,11 @@ impl Ike {
 
     /// Handles ESP for an inbound SPI that no worker knows. If the SPI was offered in an abandoned
     /// IKE_AUTH, the peer has established that IKE SA and its response was lost. The request is
-    /// then retransmitted, so that the IKE SA can be deleted. The caller limits the rate.
+    /// then retransmitted with exponential backoff, so that the IKE SA can be deleted.
     pub fn retransmit_abandoned_auth(&mut self, now: Nanos, spi: Spi) {
         let Some(&owner) = self.sas.child_owners.get(&spi) else { return };
         let Some(mut begun) = self.initiator.remove(owner) else { return };
-        if begun.given_up {
-            self.out.send(begun.path, begun.stage.request());
-            // Only these keys can delete the IKE SA, so they are kept while the peer uses it.
-            if begun.is_rejecting() { begun.attempt = 0 } else { begun.abandon(now) }
-        }
+        begun.retransmit_abandoned(&mut self.out, now);
         self.initiator.insert(owner, begun);
         self.flush(now);
     }

@@ -52,6 +52,8 @@ pub(crate) const INITIATION_ATTEMPTS: u32 = 5;
 /// The time, in milliseconds, during which a peer may still establish an IKE SA that we abandoned.
 /// Peers discard an incomplete handshake after 30 seconds.
 const LATE_MS: u64 = 30_000;
+/// The shortest and the longest wait between retransmissions of an abandoned request.
+const BACKOFF_MS: (u64, u64) = (250, 4_000);
 /// The maximum number of times that IKE_SA_INIT is resent with a cookie or another group: once for
 /// each, plus one.
 const INIT_RETRIES_MAX: u8 = 3;
@@ -107,6 +109,9 @@ pub(crate) struct Initiation {
     /// Whether our attempt to initiate the IKE SA was abandoned. If the peer establishes the IKE SA
     /// anyway, it is sent a Delete.
     pub(crate) given_up: bool,
+    /// The earliest time at which the peer's ESP may cause another retransmission of an abandoned
+    /// request, and the wait that ends then, in milliseconds.
+    backoff: (Nanos, u64),
     pub(crate) waiting: Option<Box<Waiting>>,
 }
 
@@ -115,13 +120,41 @@ impl Initiation {
     /// request is next transmitted at `at`.
     pub(crate) fn new(params: InitiateParams, path: Path, stage: Stage, at: Nanos) -> Self {
         let (asked_for, key, attempt, given_up, waiting) = (None, 0, 0, false, None);
-        Self { params, asked_for, key, path, stage, attempt, at, given_up, waiting }
+        Self {
+            params,
+            asked_for,
+            key,
+            path,
+            stage,
+            attempt,
+            at,
+            given_up,
+            backoff: (Nanos::ZERO, 0),
+            waiting,
+        }
     }
 
     /// Stops retransmitting IKE_AUTH. A delayed copy may still make the peer establish the IKE SA,
     /// so the attempt and its record stay for [`LATE_MS`], in which any owner can delete that SA.
     pub(crate) const fn abandon(&mut self, now: Nanos) {
         (self.given_up, self.at) = (true, now.plus_ms(LATE_MS));
+    }
+
+    /// Retransmits the request of an abandoned attempt whose Child SA the peer uses. Only the
+    /// attempt's keys can delete that SA, so they are kept for as long as this is called.
+    pub(crate) fn retransmit_abandoned(&mut self, out: &mut Outbox, now: Nanos) {
+        let (earliest, waited_ms) = self.backoff;
+        if !self.given_up || now < earliest {
+            return;
+        }
+        let wait_ms = waited_ms.saturating_mul(2).clamp(BACKOFF_MS.0, BACKOFF_MS.1);
+        self.backoff = (now.plus_ms(wait_ms), wait_ms);
+        out.send(self.path, self.stage.request());
+        if self.is_rejecting() {
+            self.attempt = self.attempt.min(INITIATION_ATTEMPTS - 1);
+        } else {
+            self.abandon(now);
+        }
     }
 
     /// Returns whether this is an active attempt to replace the IKE SA `old`.
@@ -405,6 +438,13 @@ impl Initiator {
             self.insert(spi, begun);
             out.step.dirty.insert(spi);
         }
+    }
+
+    /// Forgets the abandoned attempt that would expire first, and returns whether there was one.
+    pub(crate) fn evict_abandoned(&mut self, out: &mut Outbox, sas: &mut SaTable) -> bool {
+        let abandoned = self.by_spi.iter().filter(|(_, begun)| begun.given_up);
+        let Some((&spi, _)) = abandoned.min_by_key(|(_, begun)| begun.at) else { return false };
+        self.remove(spi).inspect(|begun| begun.release(out, sas, spi)).is_some()
     }
 
     /// Sends IKE_SA_INIT for a new IKE SA, which will authenticate with the connection's pre-shared

@@ -328,13 +328,28 @@ fn ike_sa_whose_ike_auth_timed_out_can_be_deleted_as_long_as_the_peer_sends_esp(
     let mut pair = with_delayed_request(IKE_AUTH, 50, false);
     let theirs: Vec<_> = pair.client.children().map(|it| it.outbound_spi).collect();
     assert_eq!(theirs.len(), 2);
-    for second in 0..=80 {
+    for second in 0..85 {
         pair.network.loss_percent = if second < 80 { 100 } else { 0 };
         theirs.iter().for_each(|spi| pair.gateway.retransmit_abandoned_auth(pair.now, *spi));
         pair.run_ms(1_000);
     }
     assert!(matches!(outcomes(&mut pair)[0], Outcome::NotReestablished { .. }));
+    assert!(auth_requests(&pair) < 25, "the retransmissions back off");
     the_child(&pair);
+    assert_agreement(&mut pair);
+}
+
+#[test]
+fn abandoned_initiation_makes_room_for_a_new_one() {
+    let mut pair = with_delayed_request(IKE_AUTH, 5_000, false);
+    assert!(pair.connect());
+    let params = pair.gateway.initiator.by_spi.values().next().unwrap().params.clone();
+    let started = (1..2_000).take_while(|old| {
+        let params = InitiateParams { replaces: Some(IkeSpi(*old)), ..params.clone() };
+        pair.gateway.initiate(pair.now, params).is_ok()
+    });
+    assert_eq!(started.count(), 1_024);
+    pair.commit_without_sending();
     assert_agreement(&mut pair);
 }
 
