@@ -82,7 +82,6 @@ use reload::FileEdits;
 use resources::ResourceWatch;
 use services::ServiceReports;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 use stopwatch::Stopwatch;
 use timer::Timer;
@@ -808,14 +807,14 @@ impl Controller {
     fn flush_backlog(&mut self) -> Result<(), ControllerError> {
         let (parts, rollback) = (&mut self.parts, &self.rollback);
         parts.tables.catch_up();
-        let mut published = None;
+        let mut has_published = false;
         let give = |pending| match pending {
             PendingCommand::Command(worker, command) => parts
                 .workers
                 .send(worker, command)
                 .map_err(|command| PendingCommand::Command(worker, command)),
             PendingCommand::Tables(tables) => {
-                published = Some(Arc::clone(&tables));
+                has_published = true;
                 parts.tables.publish(tables);
                 Ok(())
             }
@@ -828,8 +827,8 @@ impl Controller {
             }
         };
         self.backlog.flush(|worker| parts.workers.queued_commands(worker), give);
-        if let Some(tables) = published {
-            parts.workers.follow(&tables);
+        if has_published {
+            parts.workers.follow(&parts.tables.newest());
         }
         parts.workers.unsent_frames = self.backlog.dropped_frames;
         if self.backlog.has_overflowed() { Err(ControllerError::Backlog) } else { Ok(()) }

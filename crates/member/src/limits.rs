@@ -34,6 +34,10 @@ pub const PUBLISH_POLICIES: u64 = 16_384;
 /// single change is published immediately.
 pub const PUBLISH_PAUSE_MS: u64 = 2;
 
+/// The largest multiple of [`PUBLISH_PAUSE_MS`] after an update that added several Child SAs. Each
+/// update costs as much as a rekey, so a wave of rekeys ends sooner with fewer updates.
+pub const PUBLISH_WAVE_PAUSES_MAX: u64 = 8;
+
 /// The number of outputs of the member's state machine that the daemon may leave unfetched before
 /// frames from the workers are dropped unread.
 pub const OUTPUTS_MAX: usize = 65_536;

@@ -601,7 +601,7 @@ impl TablesPublisher {
     }
 
     /// Sends `tables` to every worker, and frees the earlier versions that no worker reads any
-    /// more.
+    /// more. If the caller keeps a reference to `tables`, they are copied, which is slow.
     pub fn publish(&mut self, mut tables: Arc<Tables>) {
         let versions = Versions::after(&self.newest(), &tables);
         Arc::make_mut(&mut tables).versions = versions;
@@ -635,7 +635,9 @@ impl TablesPublisher {
         self.held.len()
     }
 
-    fn newest(&self) -> Arc<Tables> {
+    /// Returns the lookup tables that were published last.
+    #[must_use]
+    pub fn newest(&self) -> Arc<Tables> {
         self.held.last().map_or_else(|| Arc::new(Tables::empty()), Arc::clone)
     }
 }

@@ -100,6 +100,11 @@ pub(crate) struct TablesKeeper {
     /// Whether a Child SA has come into use since the forwarding tables were last published to the
     /// workers.
     has_unpublished_sas: bool,
+    /// The number of Child SAs that were added since the last publication.
+    added_sas: u64,
+    /// The minimum number of pauses before the next publication, which grows in a wave of new SAs.
+    /// It is 0 if packets may be lost until that publication.
+    wave_pauses: u64,
     published: Option<Nanos>,
 }
 
@@ -171,6 +176,8 @@ impl TablesKeeper {
             generation: 0,
             dirty: true,
             has_unpublished_sas: false,
+            added_sas: 0,
+            wave_pauses: 0,
             published: None,
         }
     }
@@ -332,9 +339,11 @@ impl TablesKeeper {
         let selectors = self.access.shared_selectors(child);
         // The peer's first packets on a mapped SA need its mapped selectors, and those on a
         // route-based SA need its site.
-        self.has_unpublished_sas |=
-            self.access.is_mapped(spi) || self.routing.tunnel_of(spi).is_some();
+        if self.access.is_mapped(spi) || self.routing.tunnel_of(spi).is_some() {
+            (self.has_unpublished_sas, self.wave_pauses) = (true, 0);
+        }
         self.dirty |= self.has_unpublished_sas || self.access.has_unpublished_rules();
+        self.added_sas = self.added_sas.saturating_add(1);
         let age = age_of(child);
         self.note_peer(child, &selectors, state);
         let connection = connection_of(child, state);
@@ -409,6 +418,7 @@ impl TablesKeeper {
     /// Starts sending on the Child SA that replaces the Child SA `old`, which can no longer send.
     pub(crate) fn release(&mut self, old: Spi) {
         self.use_held_back(|held| held.replaces == old);
+        self.wave_pauses = 0;
     }
 
     fn use_held_back(&mut self, which: impl Fn(&HeldBack) -> bool) {
@@ -563,6 +573,7 @@ impl TablesKeeper {
     pub(crate) fn due(&self) -> Option<Nanos> {
         let policies = u64::try_from(self.policies.len()).unwrap_or(u64::MAX);
         let times = 1u64.saturating_add(policies / limits::PUBLISH_POLICIES);
+        let times = times.max(self.wave_pauses);
         // New rules do not wait, so that no SA is installed before the rules of its connection.
         let times = if self.access.has_unpublished_rules() { 0 } else { times };
         let pause_ms = limits::PUBLISH_PAUSE_MS.saturating_mul(times);
@@ -588,6 +599,7 @@ impl TablesKeeper {
         let (config, state) = (&cx.config, cx.replica.state());
         let traffic = config.traffic.as_ref()?;
         (self.dirty, self.has_unpublished_sas) = (false, false);
+        self.wave_pauses = std::mem::take(&mut self.added_sas).min(limits::PUBLISH_WAVE_PAUSES_MAX);
         let access = self.access.publish(self.routing.is_settled());
         // Without rules, the next tables take the workers back to their fastest path.
         let next = self.access.table();

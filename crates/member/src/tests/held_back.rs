@@ -110,3 +110,23 @@ fn newest_sa_wins_among_equal_selectors_after_restoring_a_snapshot() {
     let used = member.tables.policy(&Flow::V4(answer)).unwrap();
     assert_eq!(used.spi.get(), 5_000);
 }
+
+#[test]
+fn tables_are_published_less_often_in_a_wave_of_rekeys_unless_an_sa_cannot_send() {
+    let (mut fixture, member) = (Fixture::new(), member_with([child(0)]));
+    let old = fixture.child.parameters.inbound_spi;
+    let pause_ms = |tables: &mut TablesKeeper| {
+        let Member { cx, networks, succession, targets, .. } = &member;
+        tables.publish(cx, networks, succession, targets, Nanos::ZERO, 0).unwrap();
+        tables.mark_changed();
+        tables.due().unwrap().ms()
+    };
+    assert_eq!(pause_ms(&mut fixture.tables), 2);
+    for spi in 0x7000..0x700a {
+        fixture.add(spi, Some(old));
+    }
+    assert_eq!(pause_ms(&mut fixture.tables), 16);
+    fixture.tables.release(old);
+    assert_eq!(fixture.tables.due(), Some(Nanos::from_ms(2)));
+    assert_eq!(pause_ms(&mut fixture.tables), 2);
+}
