@@ -254,7 +254,14 @@ impl Ike {
                 self.out.counters.count(Refusal::RequestRateLimit);
                 Fate::Keep
             };
-            return self.sa_context(now).settle(sa, fate);
+            let deferred = sa.recovery.take_deferred();
+            self.sa_context(now).settle(sa, fate);
+            if let Some(request) = deferred {
+                // The request is checked again, as if the peer had retransmitted it.
+                self.flush(now);
+                self.dispatch(now, &request);
+            }
+            return;
         }
         if let Some(mut sa) = self.sas.closed.remove(&own) {
             if sa.fits(&header) && !header.response {

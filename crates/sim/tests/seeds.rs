@@ -220,3 +220,10 @@ fn abandoned_ike_sa_that_the_peer_establishes_after_a_switchover_is_deleted() {
     let outcome = run(&Plan::new(7_800_292).keep(&[2, 6, 8, 16]));
     assert_eq!(outcome.failures, Vec::<String>::new());
 }
+
+/// Regression: the cluster restarted between a peer's retransmissions, and dropped each of them to
+/// search for the peer's Message ID first.
+#[test]
+fn request_is_answered_although_the_cluster_restarts_before_each_retransmission() {
+    assert_eq!(run(&Plan::new(7_900_122)).failures, Vec::<String>::new());
+}

@@ -89,8 +89,9 @@ impl IkeSa {
             return None;
         }
         if self.recovery.is_lost() {
-            // Respond only once we can send requests too. The peer either retransmits, or closes an
-            // IKE SA that no longer works.
+            // Respond only once we can send requests too, so that the peer closes an IKE SA that no
+            // longer works.
+            self.recovery.defer(datagram);
             self.follow_peer(cx, message.path());
             self.probe_soon(cx.out, cx.now);
             return None;

@@ -37,13 +37,13 @@ use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
 use rand_core::Rng;
 
-use crate::Outcome;
 use crate::codec::{Chain, ExchangeType};
 use crate::context::{Outbox, SaContext};
 use crate::exchanges::message::Message;
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::encryption::{IvCounter, IvSource};
 use crate::sa::{IkeSa, Outstanding, Path, Pending, SaTable};
+use crate::{Datagram, Outcome};
 
 /// Whether the Message ID that the peer expects next is known, lost in a stale restore, or
 /// recovered.
@@ -79,6 +79,9 @@ pub(crate) struct Recovery {
     /// An IKE request that may have been sent before a restore from a stale record. The search for
     /// the peer's expected Message ID repeats it as its first probe.
     first_probe: Vec<Vec<u8>>,
+    /// The peer's last request during the search. It is answered when the search ends, because the
+    /// peer's next retransmission may be many seconds away.
+    deferred: Option<Box<Datagram>>,
 }
 
 impl Recovery {
@@ -131,8 +134,18 @@ impl Recovery {
     /// that the search has not used.
     pub(crate) fn end_search(&mut self) -> u32 {
         let unused = self.searched.map_or(0, |last| last.saturating_add(1));
-        *self = Self::new(self.state);
+        *self = Self { deferred: self.deferred.take(), ..Self::new(self.state) };
         unused
+    }
+
+    /// Keeps an authentic request until the search ends.
+    pub(crate) fn defer(&mut self, request: &Datagram) {
+        self.deferred = (request.payload.len() <= DEFERRED_LEN_MAX).then(|| request.clone().into());
+    }
+
+    /// Returns the deferred request if the search has ended.
+    pub(crate) fn take_deferred(&mut self) -> Option<Box<Datagram>> {
+        if self.is_lost() { None } else { self.deferred.take() }
     }
 
     /// Writes the progress of the search for the peer's expected Message ID to the IKE SA's record.
@@ -169,6 +182,10 @@ const PASSED_OVER: u32 = 1;
 /// The interval between two rounds of the search for the peer's expected Message ID, in
 /// milliseconds. The interval is longer than any terrestrial round trip.
 const ROUND_MS: u64 = 500;
+
+/// The length of the longest request that is kept during the search. The peer has to retransmit a
+/// longer or a fragmented request.
+const DEFERRED_LEN_MAX: usize = 1_500;
 
 /// The PRF label for deriving the IVs of the requests that search for the peer's expected Message
 /// ID. The label separates that use of SK_d from all others.

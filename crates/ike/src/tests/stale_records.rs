@@ -164,12 +164,12 @@ fn peers_requests_with_higher_message_ids_are_answered_after_recovery_from_a_sta
     pair.client.ike().check_liveness(pair.now, theirs).unwrap();
     pair.run_ms(10_000);
     assert_eq!(pair.client.ike().sas().count(), 1, "it was answered");
-    assert_eq!(pair.client.ike().counters().retransmissions, 1, "when it asked again");
+    assert_eq!(pair.client.ike().counters().retransmissions, 0, "the request waits for the search");
     // The next owner answers the peer too.
     pair.take_over();
     pair.client.ike().check_liveness(pair.now, theirs).unwrap();
     pair.run_ms(400);
-    assert_eq!(pair.client.ike().counters().retransmissions, 1);
+    assert_eq!(pair.client.ike().counters().retransmissions, 0);
 }
 
 #[test]
@@ -368,4 +368,17 @@ fn rejection_of_an_ike_auth_response_reuses_no_iv_after_a_stale_restore() {
     pair.collect();
     assert_eq!(pair.sent.len(), sent + 1, "the gateway rejects the replayed response");
     assert_no_iv_twice(&pair);
+}
+
+#[test]
+fn request_that_starts_the_message_id_search_is_answered_without_a_retransmission() {
+    let mut pair = connected(902);
+    let old = the_child(&pair);
+    pair.take_over_stale();
+    let theirs = pair.client.children().next().unwrap().inbound_spi;
+    pair.client.ike().rekey_child(pair.now, theirs).unwrap();
+    pair.run_ms(2_000);
+    assert_ne!(the_child(&pair), old);
+    assert_eq!(pair.client.ike().counters().retransmissions, 0);
+    super::assert_agreement(&mut pair);
 }
