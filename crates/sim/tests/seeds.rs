@@ -227,3 +227,11 @@ fn abandoned_ike_sa_that_the_peer_establishes_after_a_switchover_is_deleted() {
 fn request_is_answered_although_the_cluster_restarts_before_each_retransmission() {
     assert_eq!(run(&Plan::new(7_900_122)).failures, Vec::<String>::new());
 }
+
+/// Regression: several failovers filled a BGP speaker's send queue, and its next route refresh
+/// request reset the session.
+#[test]
+fn route_refresh_behind_a_backlog_does_not_reset_the_bgp_session() {
+    let plan = Plan::new(8_001_547).keep(&[10, 11, 12, 13, 16, 18, 21, 22, 24, 25, 26, 28, 29]);
+    assert_eq!(holdfast_sim::run_bgp(&plan, false).failures, Vec::<String>::new());
+}

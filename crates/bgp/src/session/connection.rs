@@ -7,9 +7,9 @@ use holdfast_packet::Nanos;
 
 /// The length up to which UPDATEs fill the send queue. Every record contains the queue.
 pub(crate) const UPDATE_LIMIT: usize = 7 * 1024;
-/// The same limit for KEEPALIVE and ROUTE-REFRESH messages.
-pub(crate) const CONTROL_LIMIT: usize = UPDATE_LIMIT + 512;
-/// The longest send queue, which also has room for the messages that are sent only once.
+/// The same limit for KEEPALIVE messages.
+const KEEPALIVE_LIMIT: usize = UPDATE_LIMIT + 512;
+/// The longest send queue, which also has room for the messages that it holds at most once.
 pub(crate) const MAX_QUEUE: usize = 8 * 1024;
 const HANDSHAKE_TIMEOUT_S: u64 = 6;
 const OPEN_TIMEOUT_S: u64 = 30;
@@ -78,7 +78,7 @@ impl Connection {
     }
 
     pub(crate) fn send_keepalive(&mut self, now: Nanos) {
-        self.send(&message::keepalive(), CONTROL_LIMIT);
+        self.send(&message::keepalive(), KEEPALIVE_LIMIT);
         // The jitter separates the sessions that a failover has synchronized (RFC 4271, 10).
         let per_mille = 250 + u64::from(self.tcp.end() % 83);
         self.keepalive_at = match self.hold_time_s {

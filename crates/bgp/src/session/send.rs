@@ -1,7 +1,7 @@
 //! The messages that the host asks for.
 
 use super::Session;
-use super::connection::{CONTROL_LIMIT, Connection, MAX_QUEUE, Phase, UPDATE_LIMIT};
+use super::connection::{Connection, MAX_QUEUE, Phase, UPDATE_LIMIT};
 use crate::message::announce::{MAX_PREFIXES, announcement, withdrawal};
 use crate::message::{self, open::Terms};
 use crate::{Cease, Family, Path};
@@ -59,9 +59,15 @@ impl Session {
     /// Makes the neighbour send its routes again: by route refresh if possible, or else by a reset.
     pub fn request_refresh(&mut self, now: Nanos) {
         let Some((connection, terms)) = self.established() else { return };
-        let requests: Vec<u8> = terms.families.iter().flat_map(message::refresh).collect();
-        if !terms.has_refresh || !connection.send(&requests, CONTROL_LIMIT) {
-            self.reset(now, Cease::ConfigurationChanged);
+        if !terms.has_refresh {
+            return self.reset(now, Cease::ConfigurationChanged);
+        }
+        // The first segment of an answer acknowledges the request, so the whole answer to a request
+        // that is still queued is yet to arrive. One request per family always fits.
+        for request in terms.families.iter().map(message::refresh) {
+            if !connection.tcp.queue.windows(request.len()).any(|queued| queued == request) {
+                connection.send(&request, MAX_QUEUE);
+            }
         }
     }
 

@@ -155,6 +155,27 @@ fn route_refresh_brings_the_routes_of_both_families_again() {
 }
 
 #[test]
+fn route_refresh_requests_during_an_outage_do_not_reset_a_session_with_a_full_queue() {
+    let mut pair = Pair::established();
+    for round in 0..3 {
+        pair.announce(0, round * 300..(round + 1) * 300);
+        for _ in 0..50 {
+            pair.routers[0].session.retransmit(pair.now);
+            pair.run_with(10, |_, _| false);
+        }
+        // After the first round, only the packets from the neighbour are lost.
+        for _ in 0..50 {
+            pair.routers[0].tables.received.clear();
+            pair.routers[0].session.request_refresh(pair.now);
+            pair.routers[0].session.retransmit(pair.now);
+            pair.run_with(10, |to, _| to == 1 && round > 0);
+        }
+        pair.run(10_000);
+        pair.assert_undisturbed();
+    }
+}
+
+#[test]
 fn only_settings_that_contradict_the_session_reset_it() {
     let resets = |edit: fn(&mut Config)| {
         let mut pair = Pair::established();
