@@ -577,7 +577,7 @@ fn bgp_route_to_the_cluster_vip_follows_the_active_node() {
         let routes = router.run(&["ip", "route", "show", &COMMON.to_string()]).unwrap_or_default();
         routes.contains(&format!("via 10.1.{member}.2"))
     };
-    let wait_for_frr = |what: &str, condition: &dyn Fn() -> bool| {
+    let wait_for_frr = |what: &str, condition: &mut dyn FnMut() -> bool| {
         let met = wait_until(what, TIMEOUT, || Ok(condition().then_some(())));
         let describe = |frr: &Frr| println!("{}", frr.describe());
         met.inspect_err(|_| daemons.iter().for_each(describe)).expect("in time");
@@ -589,7 +589,8 @@ fn bgp_route_to_the_cluster_vip_follows_the_active_node() {
     let host = setup.testbed.topology.member(first).expect("a member");
     let monitor = Process::start(host, "ip", &notifications, &[], &["ip", "monitor", "address"]);
     let monitor = monitor.expect("the monitor starts");
-    wait_for_frr("a route to the owner", &|| leads_to(first));
+    // A busy machine can cause a failover while the routing daemons start.
+    wait_for_frr("a route to the owner", &mut || leads_to(setup.owner().0));
     setup.connect_all().expect("the tunnel comes up");
     setup.wait_for("a repeated address notification", |_| {
         monitor.log_tail(10).contains(&format!("inet 10.1.{first}.2/24"))
@@ -600,10 +601,12 @@ fn bgp_route_to_the_cluster_vip_follows_the_active_node() {
         let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
         // Ask the members' daemons, because the router takes a moment to notice that a member was
         // killed.
-        wait_for_frr("every member's BGP session", &|| daemons[1..].iter().all(Frr::is_settled));
+        wait_for_frr("every member's BGP session", &mut || {
+            daemons[1..].iter().all(Frr::is_settled)
+        });
         let at = setup.cluster.kill(before).expect("the member is killed");
         let next = setup.wait_for_new_owner(before);
-        wait_for_frr("a route to the next owner", &|| leads_to(next));
+        wait_for_frr("a route to the next owner", &mut || leads_to(next));
         println!(
             "{next} after {before}: its route stands {:.0} ms after the kill",
             Timestamp::now().ms_since(at)
