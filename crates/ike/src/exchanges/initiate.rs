@@ -441,9 +441,11 @@ impl Initiator {
     }
 
     /// Forgets the abandoned attempt that would expire first, and returns whether there was one.
+    /// Attempts whose SA the peer is known to have go last, because only they can delete that SA.
     pub(crate) fn evict_abandoned(&mut self, out: &mut Outbox, sas: &mut SaTable) -> bool {
         let abandoned = self.by_spi.iter().filter(|(_, begun)| begun.given_up);
-        let Some((&spi, _)) = abandoned.min_by_key(|(_, begun)| begun.at) else { return false };
+        let first = abandoned.min_by_key(|(_, it)| (it.is_rejecting() || it.backoff.1 > 0, it.at));
+        let Some((&spi, _)) = first else { return false };
         self.remove(spi).inspect(|begun| begun.release(out, sas, spi)).is_some()
     }
 

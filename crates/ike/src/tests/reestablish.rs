@@ -353,6 +353,22 @@ fn abandoned_initiation_makes_room_for_a_new_one() {
     assert_agreement(&mut pair);
 }
 
+#[test]
+fn abandoned_initiation_whose_sa_the_peer_uses_is_evicted_last() {
+    let mut pair = with_delayed_request(IKE_AUTH, 50, false);
+    let theirs: Vec<_> = pair.client.children().map(|it| it.outbound_spi).collect();
+    let (&used, begun) = pair.gateway.initiator.by_spi.iter().next().unwrap();
+    let params = InitiateParams { replaces: Some(IkeSpi(1)), ..begun.params.clone() };
+    pair.gateway.initiator.by_spi.get_mut(&used).unwrap().abandon(pair.now);
+    theirs.iter().for_each(|spi| pair.gateway.retransmit_abandoned_auth(pair.now, *spi));
+    pair.gateway.initiate(pair.now, params).unwrap();
+    let ike = &mut pair.gateway;
+    let (_, unused) = ike.initiator.by_spi.iter_mut().find(|(spi, _)| **spi != used).unwrap();
+    unused.abandon(pair.now.plus_ms(1_000));
+    assert!(ike.initiator.evict_abandoned(&mut ike.out, &mut ike.sas));
+    assert_eq!(ike.initiator.by_spi.keys().collect::<Vec<_>>(), [&used]);
+}
+
 /// INITIAL_CONTACT does not delete an IKE SA whose IKE_AUTH response the peer still waits for.
 #[test]
 fn ike_auth_response_is_not_retransmitted_for_an_ike_sa_that_was_replaced() {
