@@ -260,6 +260,11 @@ impl Ike {
                 // The request is checked again, as if the peer had retransmitted it.
                 self.flush(now);
                 self.dispatch(now, &request);
+                // Our queued requests must go out even if the peer's request was dropped.
+                if let Some(mut sa) = self.sas.by_spi.remove(&own) {
+                    sa.start_next(&mut self.sa_context(now));
+                    self.sas.put_back(sa);
+                }
             }
             return;
         }

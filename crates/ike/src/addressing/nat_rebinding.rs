@@ -87,6 +87,7 @@ impl IkeSa {
             self.previous_path = Some(Box::new(PreviousPath { path: self.path, left_at: now }));
         }
         self.path = path;
+        self.recovery.drop_deferred();
         let (own, remote) = (settings.config.local_end(path).ip(), path.remote.ip());
         let encapsulation = path.encapsulation(self.nat, settings.config.nat_traversal_port);
         for (spi, child) in &mut self.children {

@@ -91,9 +91,7 @@ impl IkeSa {
         if self.recovery.is_lost() {
             // Respond only once we can send requests too, so that the peer closes an IKE SA that no
             // longer works.
-            self.recovery.defer(datagram);
-            self.follow_peer(cx, message.path());
-            self.probe_soon(cx.out, cx.now);
+            self.defer_request(cx, message);
             return None;
         }
         self.follow_peer(cx, message.path());
@@ -293,7 +291,8 @@ impl IkeSa {
             return Fate::Discard;
         }
         let fate = self.process_response(cx, outstanding.pending, &contents);
-        if fate == Fate::Keep {
+        // Our next request could collide with a deferred request, so that one is answered first.
+        if fate == Fate::Keep && !self.recovery.has_request_to_answer() {
             self.start_next(cx);
         }
         fate

@@ -43,7 +43,7 @@ use crate::exchanges::message::Message;
 use crate::persist::record::{Read, RecordReader, RecordWriter};
 use crate::sa::encryption::{IvCounter, IvSource};
 use crate::sa::{IkeSa, Outstanding, Path, Pending, SaTable};
-use crate::{Datagram, Outcome};
+use crate::{Datagram, Outcome, Refusal};
 
 /// Whether the Message ID that the peer expects next is known, lost in a stale restore, or
 /// recovered.
@@ -82,6 +82,8 @@ pub(crate) struct Recovery {
     /// The peer's last request during the search. It is answered when the search ends, because the
     /// peer's next retransmission may be many seconds away.
     deferred: Option<Box<Datagram>>,
+    /// The highest Message ID among the peer's requests during the search.
+    highest_request: u32,
 }
 
 impl Recovery {
@@ -138,9 +140,14 @@ impl Recovery {
         unused
     }
 
-    /// Keeps an authentic request until the search ends.
-    pub(crate) fn defer(&mut self, request: &Datagram) {
-        self.deferred = (request.payload.len() <= DEFERRED_LEN_MAX).then(|| request.clone().into());
+    /// Returns whether the search has ended and the deferred request is yet to be answered.
+    pub(crate) fn has_request_to_answer(&self) -> bool {
+        !self.is_lost() && self.deferred.is_some()
+    }
+
+    /// Drops the deferred request after the peer has moved, because it would move the SA back.
+    pub(crate) fn drop_deferred(&mut self) {
+        self.deferred = None;
     }
 
     /// Returns the deferred request if the search has ended.
@@ -234,9 +241,22 @@ impl IkeSa {
         self.outstanding = Some(Box::new(search));
     }
 
+    /// Keeps an authentic request until the search ends, unless the peer has sent a later one.
+    pub(crate) fn defer_request(&mut self, cx: &mut SaContext<'_>, request: Message<'_>) {
+        let Message { datagram, header, .. } = request;
+        if header.message_id < self.recovery.highest_request {
+            return cx.out.counters.count(Refusal::MessageId);
+        }
+        self.follow_peer(cx, request.path());
+        self.recovery.highest_request = header.message_id;
+        self.recovery.deferred =
+            (datagram.payload.len() <= DEFERRED_LEN_MAX).then(|| datagram.clone().into());
+        self.probe_soon(cx.out, cx.now);
+    }
+
     /// Starts the search for the Message ID that the peer expects, or moves its next round forward,
     /// after the peer has shown that it is reachable.
-    pub(crate) fn probe_soon(&mut self, out: &mut Outbox, now: Nanos) {
+    fn probe_soon(&mut self, out: &mut Outbox, now: Nanos) {
         let soon = now.plus_ms(ROUND_MS);
         match &mut self.outstanding {
             Some(outstanding) => outstanding.deadline = outstanding.deadline.min(soon),

@@ -1,6 +1,7 @@
 //! Tests for restoring from records that may be stale, so that the peer's Message IDs are ahead.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use super::{client, config, connected, the_child, the_ike_sa};
 use crate::testing::{Committed, Network, Pair};
@@ -381,4 +382,50 @@ fn request_that_starts_the_message_id_search_is_answered_without_a_retransmissio
     assert_ne!(the_child(&pair), old);
     assert_eq!(pair.client.ike().counters().retransmissions, 0);
     super::assert_agreement(&mut pair);
+}
+
+#[test]
+fn deferred_request_does_not_move_the_sa_back_to_an_expired_nat_mapping() {
+    let mut pair = Pair::new(config(), client(), 903);
+    pair.translate([203, 0, 113, 7]);
+    assert!(pair.connect());
+    pair.take_over_stale();
+    let theirs = pair.client.ike().sas().next().unwrap().spi;
+    pair.client.ike().check_liveness(pair.now, theirs).unwrap();
+    pair.run_ms(15);
+    let moved = IpAddr::from([203, 0, 113, 8]);
+    pair.translate(moved);
+    pair.run_ms(100);
+    assert_eq!(pair.committed.children[&the_child(&pair)].1.remote, moved);
+}
+
+#[test]
+fn deferred_request_is_answered_before_our_own_rekey_can_collide_with_it() {
+    let mut pair = connected(904);
+    let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
+    pair.take_over_stale();
+    pair.gateway.rekey_child(pair.now, child).unwrap();
+    let theirs = pair.client.ike().sas().next().unwrap().spi;
+    pair.client.ike().rekey_ike(pair.now, theirs).unwrap();
+    pair.run_ms(300);
+    assert_ne!(the_ike_sa(&pair), ike);
+    assert_ne!(the_child(&pair), child);
+    super::assert_agreement(&mut pair);
+}
+
+#[test]
+fn replayed_request_does_not_displace_the_deferred_one() {
+    let mut pair = connected(905);
+    let copy = pair.committed.clone();
+    let theirs = pair.client.ike().sas().next().unwrap().spi;
+    pair.client.ike().check_liveness(pair.now, theirs).unwrap();
+    pair.run_ms(50);
+    let (_, old) = pair.sent.iter().rfind(|(gateway, _)| !gateway).unwrap();
+    let replay = pair.as_seen_by_gateway(old.clone());
+    put_back(&mut pair, copy);
+    pair.client.ike().check_liveness(pair.now, theirs).unwrap();
+    pair.run_ms(15);
+    pair.inject(&replay);
+    pair.run_ms(5_000);
+    assert_eq!(pair.client.ike().counters().retransmissions, 0);
 }
