@@ -255,6 +255,19 @@ impl Run<'_> {
         ids.into_iter().for_each(|id| self.restart(id, false));
     }
 
+    /// Forces a quorum, as the manual says, if all members but one have exited for good after their
+    /// disks were rolled back. Returns whether it did.
+    pub(crate) fn recover_lost_majority(&mut self) -> bool {
+        let left: Vec<MemberId> = self.world.nodes().map(|(id, _)| id).collect();
+        let ([survivor], 3.., true) =
+            (&left[..], self.plan.setup.members, self.plan.loses_history())
+        else {
+            return false;
+        };
+        self.world.kill(*survivor);
+        self.world.force_quorum(*survivor).is_ok()
+    }
+
     /// Restarts a member with a changed configuration file. A suspended member is restarted too,
     /// because it would resume with the old file.
     fn restart_with_config(&mut self, id: MemberId, edit: fn(&mut MemberConfig)) {

@@ -112,7 +112,8 @@
 //!   not simulated. A paused machine's clock stops, and the checks tolerate its stale lease only
 //!   until that lease ends.
 //! * Disks are rolled back, singly or all at once. A member whose disk is rolled back alone may
-//!   exit, because the leader knows what the member had acknowledged.
+//!   exit, because the leader knows what the member had acknowledged. If only one member is left,
+//!   the operator forces a quorum.
 #![forbid(unsafe_code)]
 
 pub use holdfast_cluster::Mutation;

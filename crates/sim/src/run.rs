@@ -336,7 +336,11 @@ impl<'a> Run<'a> {
             world.peers().iter().all(|peer| peer.is_connected() && peer.was_answered_since(healed))
         };
         let done = |world: &World| served(world) && !world.has_pending_ike_request();
-        if self.world.run_until(LIVENESS_MS, done).is_none() {
+        let mut recovered = self.world.run_until(LIVENESS_MS, done);
+        if recovered.is_none() && self.recover_lost_majority() {
+            recovered = self.world.run_until(LIVENESS_MS, done);
+        }
+        if recovered.is_none() {
             let missing =
                 if served(&self.world) { "no answer to a peer's IKE" } else { "no traffic" };
             self.failures.push(format!("{missing} {LIVENESS_MS} ms after healing"));
