@@ -20,14 +20,19 @@
 //! configurations, see [`lease`](crate::lease)).
 //!
 //! 1. *F has been running since it stored `e`.* Then F had `e` when it voted, because a disk is not
-//!    restored under a running process. F votes only for logs that are at least as recent as its
-//!    own, so L has `e`.
+//!    restored under a running process. L has F's last entry (see below), so L has `e`.
 //! 2. *F has restarted since.* Then its log has the entry `s` that registers its current process.
 //!    An owner O, whose ownership claim was already applied, wrote `s` after that process started.
 //!    If O wrote `s` in term T0, then `e` precedes `s` in O's log, and so in F's log. If O wrote
 //!    `s` in a later term, either O was elected by registered members and has `e` by this same
 //!    proof, or O's claim, which precedes `s`, retired the keys to which `e` applies. In both cases
 //!    L's log contains the same entries.
+//!
+//! Raft's rule that F votes only for a log that is at least as recent is not enough here. A leader
+//! that lacks `e` may fail before it claims ownership, and its first entry makes a log look recent
+//! and can overwrite `e`. F's vote therefore counts only if L has F's last entry and none of F's
+//! entries were overwritten. Entries from a term before the last applied claim are exempt, because
+//! that owner either had `e` or retired its keys.
 //!
 //! With an even number of voters, half is enough, because any half also intersects every majority.
 //!
@@ -61,13 +66,23 @@ pub enum Continuity {
     Undecided,
 }
 
+/// What a response to a vote request proves about the candidate's log.
+#[derive(Clone, Copy, Debug)]
+enum Vote {
+    /// The vote was refused, or the voter may have lost entries.
+    Unreliable,
+    /// The candidate has every entry of the voter.
+    Covered,
+    /// The candidate lacks the voter's last entry, which has this term.
+    Lacks(u64),
+}
+
 /// The responses to this member's most recent vote request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VoteResponses {
     term: u64,
-    /// For each member that answered the vote request, whether it voted for this member and the
-    /// Raft log has recorded its current run of the daemon.
-    registered: BTreeMap<MemberId, bool>,
+    /// The response of each member that answered the vote request.
+    votes: BTreeMap<MemberId, Vote>,
     /// The time of the first check in this Raft term of whether the leader's log is complete.
     asked: Option<Nanos>,
 }
@@ -92,15 +107,49 @@ impl Replica {
         self.state.membership().process(self.config.id) == Some(self.process_identity())
     }
 
+    /// Returns whether this member still has every entry that it has stored and that may matter.
+    pub(crate) fn has_intact_log(&self) -> bool {
+        self.is_registered() && self.overwritten_term.is_none_or(|term| self.precedes_claim(term))
+    }
+
+    fn precedes_claim(&self, term: u64) -> bool {
+        self.state.owner().is_some_and(|owner| term < owner.epoch.0)
+    }
+
+    /// Returns the index and the term of the last log entry.
+    pub(crate) fn last_entry(&self) -> (u64, u64) {
+        let log = &self.node.raft.raft_log;
+        (log.last_index(), log.last_term())
+    }
+
+    /// Returns whether the log, or the snapshot before it, is known to have this entry.
+    fn has_entry(&self, (index, term): (u64, u64)) -> bool {
+        let log = &self.node.raft.raft_log;
+        index == 0 || log.match_term(index.max(log.first_index().saturating_sub(1)), term)
+    }
+
+    /// Notes whether a leader's message has removed the entry that was the `last` one before it.
+    pub(crate) fn note_overwrite(&mut self, last: (u64, u64)) {
+        if !self.has_entry(last) {
+            self.overwritten_term = self.overwritten_term.max(Some(last.1));
+        }
+    }
+
     pub(crate) fn record_vote(&mut self, envelope: &Envelope) {
         let message = &envelope.message;
         if message.get_msg_type() == MessageType::MsgRequestVoteResponse
             && message.term == self.term()
         {
+            // An earlier release does not report its last entry, so its index is 0.
+            let vote = if message.reject || !envelope.registered {
+                Vote::Unreliable
+            } else if self.has_entry((message.index, message.log_term)) {
+                Vote::Covered
+            } else {
+                Vote::Lacks(message.log_term)
+            };
             self.vote_responses.enter(message.term);
-            self.vote_responses
-                .registered
-                .insert(envelope.from, envelope.registered && !message.reject);
+            self.vote_responses.votes.insert(envelope.from, vote);
         }
     }
 
@@ -124,11 +173,15 @@ impl Replica {
                 _ => Continuity::Complete,
             };
         }
-        let registered = self.is_registered();
-        self.vote_responses.registered.insert(own, registered);
-        let answers = &self.vote_responses.registered;
-        let registered =
-            |id: MemberId| answers.get(&id).filter(|registered| **registered).map(drop);
+        let vote = if self.has_intact_log() { Vote::Covered } else { Vote::Unreliable };
+        self.vote_responses.votes.insert(own, vote);
+        let answers = &self.vote_responses.votes;
+        let registered = |id: MemberId| match *answers.get(&id)? {
+            Vote::Unreliable => None,
+            Vote::Covered => Some(()),
+            // A predecessor's claim may have been applied only since the election.
+            Vote::Lacks(term) => self.precedes_claim(term).then_some(()),
+        };
         let voters = &self.configuration.voters;
         let unregistered_processes = voters.iter().filter(|id| registered(**id).is_none()).count();
         // With an even number of voters half is enough, because the rest alone cannot commit.

@@ -7,9 +7,12 @@
 //! its vote:
 //!
 //! ```text
-//!   append conflicts with a committed entry --> diverged: requests a snapshot, does not vote
+//!   append conflicts with a committed entry --> diverged: requests a snapshot
 //!                          snapshot arrives --> log and state are replaced, normal operation
 //! ```
+//!
+//! The others may have no majority without this member. It therefore still votes, and the leader
+//! sends a snapshot without committing anything first.
 
 use crate::config::raft_config;
 use crate::output::{HardState, SnapshotImage};
@@ -19,24 +22,36 @@ use raft::RawNode;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 impl Replica {
+    /// Returns whether this member waits for a snapshot because it has committed entries that a
+    /// leader lacked. raft-rs withdraws the request if the member becomes a candidate.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.node.raft.pending_request_snapshot != raft::INVALID_INDEX
+    }
+
     /// Detects that a Raft leader's append message conflicts with locally committed entries, and
     /// recovers when the leader's snapshot arrives.
-    pub(crate) fn handle_divergence(&mut self, message: &Message) {
+    pub(crate) fn handle_divergence(&mut self, message: &mut Message) {
         if message.term < self.term() {
             return;
         }
         match message.get_msg_type() {
             MessageType::MsgAppend => {
-                if let Some(index) = self.first_conflict(message) {
-                    self.diverged = true;
+                let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
+                let mut places = std::iter::once((message.index, message.log_term)).chain(entries);
+                if let Some((index, _)) = places.find(|(index, term)| self.conflicts(*index, *term))
+                {
                     // From now on, every append is answered with this snapshot request. An older
                     // snapshot would end before the entries that this member has acknowledged, and
                     // the leader continues after those entries.
                     self.node.raft.pending_request_snapshot = index;
                 }
             }
-            MessageType::MsgSnapshot if self.diverged => {
-                if let Err(error) = self.discard_history(message.get_snapshot()) {
+            MessageType::MsgAppendResponse if self.is_leader() => self.limit_request(message),
+            MessageType::MsgSnapshot => {
+                let metadata = message.get_snapshot().get_metadata();
+                if (self.has_diverged() || self.conflicts(metadata.index, metadata.term))
+                    && let Err(error) = self.discard_history(message.get_snapshot())
+                {
                     self.halt(error);
                 }
             }
@@ -44,18 +59,28 @@ impl Replica {
         }
     }
 
-    /// Returns the first index at which the leader's Raft log entry conflicts with a locally
-    /// committed entry.
-    fn first_conflict(&self, message: &Message) -> Option<u64> {
+    /// Lowers a diverged follower's snapshot request to this leader's commit index, and forgets the
+    /// later entries that the follower has acknowledged, because it will discard them.
+    fn limit_request(&mut self, response: &mut Message) {
+        let committed = self.node.raft.raft_log.committed.max(1);
+        if response.request_snapshot != raft::INVALID_INDEX
+            && let Some(progress) = self.node.raft.mut_prs().get_mut(response.from)
+        {
+            progress.matched = progress.matched.min(committed);
+            // Heartbeats in flight may tell the follower to commit up to `matched`.
+            response.request_snapshot =
+                response.request_snapshot.clamp(progress.matched, committed);
+        }
+    }
+
+    /// Returns whether a leader's entry conflicts with a locally committed entry.
+    fn conflicts(&self, index: u64, term: u64) -> bool {
         let log = &self.node.raft.raft_log;
-        let differs = |index: u64, term: u64| {
-            // Terms start at 1; 0 stands for an entry that is no longer in the log.
-            let known = log.term(index).unwrap_or(0);
-            index <= log.committed && known != 0 && known != term
-        };
-        let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
-        let mut places = std::iter::once((message.index, message.log_term)).chain(entries);
-        places.find(|(index, term)| *index > 0 && differs(*index, *term)).map(|(index, _)| index)
+        let oldest = log.first_index().saturating_sub(1);
+        let known = log.term(index.max(oldest)).unwrap_or(0);
+        // Terms never decrease along a log, so a compacted entry had at most the oldest known term.
+        let differs = if index < oldest { term > known } else { term != known };
+        index <= log.committed && known != 0 && differs
     }
 
     /// Discards this member's diverged Raft log and continues from the leader's snapshot.
@@ -74,7 +99,7 @@ impl Replica {
             .map_err(|error| ReplicaError::Raft(error.to_string()))?;
         self.configuration = configuration_from_raft(metadata.get_conf_state());
         self.reset_to_snapshot(image, hard_state);
-        (self.diverged, self.was_registered) = (false, false);
+        self.was_registered = false;
         Ok(())
     }
 }

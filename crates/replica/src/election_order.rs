@@ -102,13 +102,13 @@ impl Replica {
     }
 
     /// Returns whether this member may start a Raft election now, without waiting for its election
-    /// timer. Elections that the timer starts have the same conditions.
+    /// timer.
     pub(crate) fn may_campaign(&self, now: Nanos) -> bool {
         now >= self.quarantine_until
             && self.node.raft.promotable()
             && !self.is_sole_voter()
             && !self.writes.snapshot_pending()
-            && !self.diverged
+            && !self.has_diverged()
             && !self.awaits_first_snapshot()
     }
 

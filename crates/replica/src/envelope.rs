@@ -142,7 +142,7 @@ pub(crate) struct Envelope {
     /// leader. The leader computes its lease from this echoed time.
     pub(crate) echo: Option<Nanos>,
     /// In a vote response, whether the Raft log has recorded the sender's current run of the
-    /// daemon.
+    /// daemon, and the sender has discarded no entry that may matter.
     pub(crate) registered: bool,
     /// The time for which a follower promises not to vote for another leader, in nanoseconds.
     pub(crate) promise_ns: u64,

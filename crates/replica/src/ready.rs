@@ -291,7 +291,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn send(&mut self, now: Nanos, message: Message) {
+    pub(crate) fn send(&mut self, now: Nanos, mut message: Message) {
         let kind = message.get_msg_type();
         let Some(lane) = lane_of(kind) else { return };
         let to = MemberId(message.to);
@@ -304,6 +304,10 @@ impl Replica {
             MessageType::MsgSnapshot => {
                 self.snapshots_sent
                     .insert(to, SentSnapshot { last_progress: now, delivered: false });
+            }
+            // raft-rs does not use these fields of a vote; see `continuity`.
+            MessageType::MsgRequestVoteResponse => {
+                (message.index, message.log_term) = self.last_entry();
             }
             _ => {}
         }
@@ -323,7 +327,7 @@ impl Replica {
             term: message.term,
             sent: now,
             echo: self.promise.echo(to, message.term).filter(|_| answers),
-            registered: kind == MessageType::MsgRequestVoteResponse && self.is_registered(),
+            registered: kind == MessageType::MsgRequestVoteResponse && self.has_intact_log(),
             promise_ns: self.config.timing.promise_ns(),
             process: self.config.process,
             forgotten_until: if kind == MessageType::MsgRequestPreVoteResponse {

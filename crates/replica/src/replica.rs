@@ -90,9 +90,9 @@ pub struct Replica {
     pub(crate) healthy: bool,
     /// Whether an election of this member has timed out since it last knew a leader.
     pub(crate) election_timed_out: bool,
-    /// Whether this member has committed entries that its leader lacks; see
-    /// [`crate::divergence`].
-    pub(crate) diverged: bool,
+    /// The highest term of an entry that a leader has made this process discard; see
+    /// [`crate::continuity`].
+    pub(crate) overwritten_term: Option<u64>,
     /// Whether the Raft log recorded this daemon process as the one running this member, when that
     /// was last checked.
     pub(crate) was_registered: bool,
@@ -170,7 +170,7 @@ impl Replica {
             first_led: None,
             healthy: true,
             election_timed_out: false,
-            diverged: false,
+            overwritten_term: None,
             was_registered: false,
             displaced: 0,
             vote_responses: VoteResponses::default(),

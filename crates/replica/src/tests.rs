@@ -2,6 +2,7 @@
 
 mod connections;
 mod crash_reports;
+mod divergence;
 mod duplicates;
 mod election_order;
 mod failover;

@@ -235,3 +235,17 @@ fn route_refresh_behind_a_backlog_does_not_reset_the_bgp_session() {
     let plan = Plan::new(8_001_547).keep(&[10, 11, 12, 13, 16, 18, 21, 22, 24, 25, 26, 28, 29]);
     assert_eq!(holdfast_sim::run_bgp(&plan, false).failures, Vec::<String>::new());
 }
+
+/// Regression: both followers had diverged and waited for a snapshot of entries that the leader
+/// could not commit without them.
+#[test]
+fn cluster_recovers_when_every_follower_has_diverged() {
+    let plan = Plan::new(8_100_932).keep(&[0, 1, 6, 8, 9, 12]);
+    assert_eq!(run(&plan).failures, Vec::<String>::new());
+}
+
+#[test]
+fn forced_quorum_restores_service_after_two_restored_members_have_halted() {
+    let plan = Plan::new(8_100_207).keep(&[10, 18, 19, 24]);
+    assert_eq!(run(&plan).failures, Vec::<String>::new());
+}

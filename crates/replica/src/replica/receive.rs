@@ -46,7 +46,8 @@ impl Replica {
             return Ok(());
         }
         self.heard.insert(from, now);
-        self.handle_divergence(&envelope.message);
+        let last = self.last_entry();
+        self.handle_divergence(&mut envelope.message);
         if self.halted {
             return Ok(());
         }
@@ -61,6 +62,7 @@ impl Replica {
         }
         // Every error from `step` only means that raft-rs ignored the message.
         let _ignored = self.node.step(envelope.message);
+        self.note_overwrite(last);
         if leading && self.accepted_leader(from, term) {
             self.heard_leader(now, process, term, sent);
             self.commit_heard = self.commit_heard.max(commit);
@@ -120,16 +122,13 @@ impl Replica {
                     self.promise.is_active(now)
                 };
                 let bound = bound && !mutated(Mutation::PromiseIgnored);
-                bound
-                    || self.writes.snapshot_pending()
-                    || self.diverged
-                    || self.may_have_forgotten(message)
+                bound || self.writes.snapshot_pending() || self.may_have_forgotten(message)
             }
             // raft-rs would panic if it campaigned with a snapshot that is not on disk yet.
             MessageType::MsgTimeoutNow => {
                 now < self.quarantine_until
                     || self.writes.snapshot_pending()
-                    || self.diverged
+                    || self.has_diverged()
                     || self.awaits_first_snapshot()
                     || self.may_have_forgotten(message)
             }
