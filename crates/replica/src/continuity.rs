@@ -66,7 +66,7 @@ pub enum Continuity {
     Undecided,
 }
 
-/// What a response to a vote request proves about the candidate's log.
+/// The evidence about the candidate's log in a response to a vote request.
 #[derive(Clone, Copy, Debug)]
 enum Vote {
     /// The vote was refused, or the voter may have lost entries.

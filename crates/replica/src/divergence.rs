@@ -28,8 +28,8 @@ impl Replica {
         self.node.raft.pending_request_snapshot != raft::INVALID_INDEX
     }
 
-    /// Detects that a Raft leader's append message conflicts with locally committed entries, and
-    /// recovers when the leader's snapshot arrives.
+    /// Detects that a Raft leader's append or snapshot conflicts with locally committed entries,
+    /// and recovers from the snapshot. On the leader, adjusts a follower's snapshot request.
     pub(crate) fn handle_divergence(&mut self, message: &mut Message) {
         if message.term < self.term() {
             return;
@@ -42,7 +42,7 @@ impl Replica {
                 {
                     // From now on, every append is answered with this snapshot request. An older
                     // snapshot would end before the entries that this member has acknowledged, and
-                    // the leader continues after those entries.
+                    // a leader of an earlier release continues after those entries.
                     self.node.raft.pending_request_snapshot = index;
                 }
             }
@@ -67,7 +67,7 @@ impl Replica {
             && let Some(progress) = self.node.raft.mut_prs().get_mut(response.from)
         {
             progress.matched = progress.matched.min(committed);
-            // Heartbeats in flight may tell the follower to commit up to `matched`.
+            // Heartbeats in flight may make the follower commit up to `matched`.
             response.request_snapshot =
                 response.request_snapshot.clamp(progress.matched, committed);
         }
