@@ -1,7 +1,8 @@
 //! The cluster benchmark: the zero-loss rate of three real members against a bare worker's, and the
 //! packets lost at a start from idle, a rekey, a switchover and a kill. `perf/README.md` describes
 //! the method. With `--mixed`, the same rig runs the benchmark in [`mixed`], and with
-//! `--nat-flows` the benchmark in [`nat`].
+//! `--nat-flows` the benchmark in [`nat`]. `--against` selects [`compare`], and `--followers`
+//! selects [`followers`].
 //!
 //! ```text
 //!   swarm ==IKE over the testbed's network==> holdfastd x 3 <==Raft==>     bare worker
@@ -16,7 +17,9 @@ mod chart;
 #[path = "../support/clock.rs"]
 #[allow(dead_code, reason = "each benchmark uses its part of what they share")]
 mod clock;
+mod compare;
 mod esp;
+mod followers;
 mod measure;
 mod mix;
 mod mixed;
@@ -41,6 +44,7 @@ use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::member::Profile;
 use holdfast_testbed::tool::{ensure_cleanup, write_file};
 use measure::{Bench, Finding};
+use rig::Variant;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -70,7 +74,7 @@ struct Arguments {
     /// Repeat each search this many times.
     #[arg(long, default_value_t = ROUNDS, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
-    /// Run this many trials of each start from idle, rekey and switchover.
+    /// Run this many trials of each start from idle, rekey, switchover and fault of the followers.
     #[arg(long, default_value_t = TRIALS, value_parser = clap::value_parser!(u8).range(1..))]
     trials: u8,
     /// Kill the owner this many times under load, and as many times while it is idle.
@@ -95,9 +99,16 @@ struct Arguments {
     /// With --mixed, time this many slices of each kind of traffic.
     #[arg(long, requires = "mixed", default_value_t = mixed::SLICES, value_parser = clap::value_parser!(u8).range(1..))]
     slices: u8,
-    /// With --mixed, also measure the holdfastd and holdfast programs in DIR, in turns.
-    #[arg(long, requires = "mixed", value_name = "DIR")]
+    /// Compare the rates with those of the holdfastd and holdfast programs in DIR, in turns.
+    #[arg(long, conflicts_with = "nat_flows", value_name = "DIR")]
     against: Option<PathBuf>,
+    /// With --against, also measure this build with a line of TOML added to every connection.
+    #[arg(long, requires = "against", value_name = "LINE")]
+    connection_option: Option<String>,
+    /// Measure the loss with these faults of the followers instead, at 100000 packets a second or
+    /// as many as --mpps says.
+    #[arg(long, value_name = "FAULTS", value_delimiter = ',', conflicts_with_all = ["only", "rounds", "kills", "mixed", "nat_flows", "json", "results"])]
+    followers: Vec<followers::Fault>,
     /// Print every trial.
     #[arg(long)]
     verbose: bool,
@@ -119,6 +130,28 @@ struct Arguments {
     /// Preload FILE, which is built from perf/cluster/switch.c.
     #[arg(long, value_name = "FILE")]
     library: PathBuf,
+}
+
+impl Arguments {
+    fn own_variant(&self) -> Variant<'_> {
+        Variant { name: "holdfast", programs: self.programs.as_deref(), connection_option: "" }
+    }
+
+    /// Returns the variants to measure. The earlier build, if there is one, comes last.
+    fn variants(&self) -> impl Iterator<Item = Variant<'_>> {
+        let own = self.own_variant();
+        let changed = self.connection_option.as_deref().map(|connection_option| Variant {
+            name: "holdfast with the option",
+            connection_option,
+            ..own
+        });
+        let earlier = self.against.as_deref().map(|dir| Variant {
+            name: "earlier build",
+            programs: Some(dir),
+            ..own
+        });
+        [own].into_iter().chain(changed).chain(earlier)
+    }
 }
 
 fn positive(text: &str) -> std::result::Result<f64, &'static str> {
@@ -148,6 +181,12 @@ fn perform(arguments: &Arguments) -> Result {
     if arguments.mixed {
         return mixed::run(arguments);
     }
+    if !arguments.followers.is_empty() {
+        return followers::run(arguments);
+    }
+    if arguments.against.is_some() {
+        return compare::run(arguments, &cases);
+    }
     let (many, few): (Vec<Case>, _) =
         cases.into_iter().partition(|case| case.load.has_many_tunnels());
     let mut findings = Vec::new();
@@ -170,7 +209,7 @@ fn measure_all(
     if cases.is_empty() {
         return Ok(());
     }
-    let mut bench = Bench::new(arguments, profile)?;
+    let mut bench = Bench::new(arguments, arguments.own_variant(), profile)?;
     let measured = cases.into_iter().try_for_each(|case| {
         let finding = bench.measure(case).map_err(|error| format!("{case}: {error}"))?;
         println!("{}", results::line(case, &finding));

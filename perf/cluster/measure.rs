@@ -2,7 +2,7 @@
 
 use crate::case::{Case, Kind, Load};
 use crate::report::spread;
-use crate::rig::{EVENT_NAP_NS, Rig};
+use crate::rig::{EVENT_NAP_NS, Rig, Variant};
 use crate::switch::Setting;
 use crate::trial::{Outcome, System, Trial};
 use crate::{Arguments, Result};
@@ -18,7 +18,7 @@ pub(crate) const FAILOVER_LOAD: f64 = 0.5;
 const IDLE_PPS: f64 = 1_000.0;
 /// The time for which a standalone worker runs at full load to measure its peak packet rate. The
 /// search for the highest rate without packet loss starts from that rate.
-const SATURATION_NS: u64 = 150_000_000;
+pub(crate) const SATURATION_NS: u64 = 150_000_000;
 /// The factor by which the search for the highest loss-free packet rate starts above the worker's
 /// measured peak rate, because the speed of the machine varies.
 const HEADROOM: f64 = 1.05;
@@ -88,9 +88,13 @@ pub(crate) struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    pub(crate) fn new(arguments: &'a Arguments, profile: Profile) -> Result<Self> {
+    pub(crate) fn new(
+        arguments: &'a Arguments,
+        variant: Variant<'_>,
+        profile: Profile,
+    ) -> Result<Self> {
         Ok(Self {
-            rig: Rig::with_templates(arguments, profile)?,
+            rig: Rig::with_templates(arguments, variant, profile, &[])?,
             arguments,
             rates: Vec::new(),
             finding: Finding::default(),
@@ -124,7 +128,8 @@ impl<'a> Bench<'a> {
 
     fn compare_rates(&mut self, case: Case) -> Result {
         for _ in 0..self.arguments.rounds {
-            let rates = self.search(case.load, [System::Cluster, System::Bare])?;
+            let peak = self.saturation()?;
+            let rates = self.search(case.load, peak, [System::Cluster, System::Bare])?;
             self.rates.push(((case.load, case.commit_us), rates[0]));
             self.finding.rates.push(rates);
         }
@@ -140,7 +145,8 @@ impl<'a> Bench<'a> {
         let key = (case.load, case.commit_us);
         if self.rates.iter().all(|(other, _)| *other != key) {
             for _ in 0..self.arguments.rounds {
-                let [rate] = self.search(case.load, [System::Cluster])?;
+                let peak = self.saturation()?;
+                let [rate] = self.search(case.load, peak, [System::Cluster])?;
                 self.rates.push((key, rate));
             }
             // The trials of the search are not those of the event.
@@ -156,11 +162,16 @@ impl<'a> Bench<'a> {
 
     /// Returns each system's highest packet rate without loss. The systems are measured
     /// alternately, at a rate that drops after each run with loss. This is quicker than a
-    /// bisection, because a run ends at its first lost packet.
-    fn search<const N: usize>(&mut self, load: Load, systems: [System; N]) -> Result<[f64; N]> {
+    /// bisection, because a run ends at its first lost packet. The first rate is just above `peak`.
+    pub(crate) fn search<const N: usize>(
+        &mut self,
+        load: Load,
+        peak: f64,
+        systems: [System; N],
+    ) -> Result<[f64; N]> {
         let seconds = self.arguments.seconds
             * if load.has_many_tunnels() { MANY_TUNNELS_FACTOR } else { 1.0 };
-        let mut start = HEADROOM * self.saturation()?;
+        let mut start = HEADROOM * peak;
         let mut attempts = 1..=ATTEMPTS;
         loop {
             let mut stairs = systems.map(|system| Staircase::new(system, start));

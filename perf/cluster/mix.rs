@@ -122,7 +122,7 @@ impl Workload {
             Self::Plain(Cipher::ChaCha) => |index| Cipher::ChaCha.peer(index),
         };
         let addresses = if self == Self::Mix { vec![SWARM_V6.into()] } else { Vec::new() };
-        Population { addresses, peer, is_active: false }
+        Population { addresses, peer, ..Population::default() }
     }
 
     /// Returns the members' connections and services, for the `targets` with these names.

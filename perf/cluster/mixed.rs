@@ -4,7 +4,7 @@
 use crate::clock::{self, Tsc};
 use crate::mix::{Cipher, Workload};
 use crate::report::{self, Row};
-use crate::rig::{Plan, Rig};
+use crate::rig::{LONG_NAP_NS, Plan, Rig, Variant};
 use crate::switch::Setting;
 use crate::tape::Tape;
 use crate::trial::{System, Trial};
@@ -13,7 +13,6 @@ use holdfast_testbed::member::Profile;
 use holdfast_testbed::topology::Size;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub(crate) const TUNNELS: u32 = 10_000;
@@ -33,8 +32,6 @@ const CHURN_MAX: usize = 30;
 const REKEY_STRIDE: usize = 1_000_003;
 const CHURN_LIMIT: Duration = Duration::from_secs(30);
 const COMMIT_NS: u64 = 2_000_000;
-/// The sleep of idle workers. Up to eleven of them share the CPUs of the controllers.
-const NAP_NS: u64 = 4_000_000;
 /// The number of attempts at a slice that loses packets. Only a slice without loss counts.
 const ATTEMPTS: u32 = 4;
 const MIX_RATIO_MAX: f64 = 1.25;
@@ -56,6 +53,8 @@ const LINES: [Line; 5] = [
 struct Cycles {
     worker: f64,
     with_source: f64,
+    /// The cycles with the source and with the time in which the worker did not have its CPU.
+    wall_clock: f64,
 }
 
 /// A running cluster with one workload.
@@ -72,9 +71,10 @@ struct Site {
 }
 
 impl Site {
-    fn start(arguments: &Arguments, programs: Option<&Path>, workload: Workload) -> Result<Self> {
+    fn start(arguments: &Arguments, variant: Variant<'_>, workload: Workload) -> Result<Self> {
         let plan = Plan {
-            programs,
+            variant,
+            witnesses: &[],
             // The plain fast path is the same in a cluster of one, which starts much sooner.
             size: Size { members: if workload == Workload::Mix { 3 } else { 1 }, targets: TARGETS },
             // All controllers share their CPUs, so they delay each other.
@@ -91,7 +91,7 @@ impl Site {
         rig.settle()?;
         for (setting, value) in [
             (Setting::SyncNs, COMMIT_NS),
-            (Setting::NapNs, NAP_NS),
+            (Setting::NapNs, LONG_NAP_NS),
             (Setting::TapeFrames, FRAMES as u64),
             (Setting::TapeWarmUp, WARM_UP_FRAMES),
         ] {
@@ -152,6 +152,7 @@ impl Site {
         Ok(Some(Cycles {
             worker: per_packet(counts.timed_cycles - counts.source_cycles),
             with_source: per_packet(counts.timed_cycles),
+            wall_clock: per_packet(counts.wall_cycles),
         }))
     }
 }
@@ -165,10 +166,11 @@ struct Build {
 }
 
 impl Build {
-    fn start(arguments: &Arguments, name: &'static str, programs: Option<&Path>) -> Result<Self> {
+    fn start(arguments: &Arguments, variant: Variant<'_>) -> Result<Self> {
+        let name = variant.name;
         let start = |(workload, _): &Line| {
             println!("Connecting {} peers: {name}, {workload:?}", arguments.tunnels);
-            Site::start(arguments, programs, *workload)
+            Site::start(arguments, variant, *workload)
         };
         let sites = LINES[1..].iter().map(start).collect::<Result<_>>()?;
         Ok(Self { name, sites, slices: Default::default() })
@@ -183,6 +185,11 @@ impl Build {
     /// Returns the worker's cycles per packet in each round, for each of the [`LINES`].
     fn cycles(&self) -> [Vec<f64>; LINES.len()] {
         self.slices.each_ref().map(|slices| slices.iter().map(|it| it.worker).collect())
+    }
+
+    /// Returns the mix's cycles per packet by the wall clock in each round.
+    fn wall_clock(&self) -> Vec<f64> {
+        self.slices[0].iter().map(|it| it.wall_clock).collect()
     }
 
     /// Returns the results as rows and as Markdown.
@@ -217,6 +224,7 @@ impl Build {
             row("mix with the traffic source", &with_source),
             compared("mix without rekeys and logins", quiet),
             compared("weighted mean of the plain ciphers", &mean),
+            row("mix by the wall clock", &self.wall_clock()),
         ];
         for (cipher, cycles) in Cipher::ALL.iter().zip(plain) {
             rows.push(Row { aead: Some(cipher.name()), ..row("plain", cycles) });
@@ -256,10 +264,8 @@ impl Build {
 
 /// Runs the benchmark and writes its results.
 pub(crate) fn run(arguments: &Arguments) -> Result {
-    let mut builds = vec![Build::start(arguments, "holdfast", arguments.programs.as_deref())?];
-    if let Some(earlier) = &arguments.against {
-        builds.push(Build::start(arguments, "earlier build", Some(earlier))?);
-    }
+    let builds = arguments.variants().map(|variant| Build::start(arguments, variant));
+    let mut builds = builds.collect::<Result<Vec<_>>>()?;
     let measured = measure(arguments, &mut builds);
     if let Some(directory) = &arguments.output {
         for (number, site) in builds.iter().flat_map(|build| &build.sites).enumerate() {
@@ -273,12 +279,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
     for (build, (_, text)) in builds.iter().zip(&results) {
         println!("\n## {}\n\n{text}", build.name);
     }
-    if let [ours, earlier] = &builds[..] {
-        println!("Rate against the earlier build, as {}:\n", report::PAIRED);
+    let (earlier, others) = builds.split_last().ok_or("there is no build to measure")?;
+    for ours in others {
+        println!("\nRate of {} against the {}, as {}:\n", ours.name, earlier.name, report::PAIRED);
+        let print = |name: &str, ours: &[f64], earlier: &[f64]| {
+            let row = Row { ratio: Some(report::paired(ours, earlier)), ..Row::default() };
+            println!("* {name}: {}", row.speed_ratio());
+        };
         for ((line, ours), earlier) in LINES.iter().zip(ours.cycles()).zip(earlier.cycles()) {
-            let row = Row { ratio: Some(report::paired(&ours, &earlier)), ..Row::default() };
-            println!("* {}: {}", name_of(*line), row.speed_ratio());
+            print(&name_of(*line), &ours, &earlier);
         }
+        print("mix by the wall clock", &ours.wall_clock(), &earlier.wall_clock());
     }
     let all: Vec<Row> = results.iter().flat_map(|(rows, _)| rows.clone()).collect();
     report::write_json("mixed", &all);

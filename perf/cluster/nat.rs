@@ -79,7 +79,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
     let addresses: Vec<String> = nat_addresses().map(|address| address.to_string()).collect();
     let options = format!("\n[nat]\naddresses = {addresses:?}\n");
     let plan = Plan {
-        programs: arguments.programs.as_deref(),
+        variant: arguments.own_variant(),
+        witnesses: &[],
         size: Size { members: 3, targets: 1 },
         profile: Profile::Default,
         memory_mb: MEMORY_MB,

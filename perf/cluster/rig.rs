@@ -39,6 +39,8 @@ const INBOUND_WARM_UP_NS: u64 = 100_000_000;
 /// measured.
 pub(crate) const NAP_NS: u64 = 1_000_000;
 pub(crate) const EVENT_NAP_NS: u64 = 300_000;
+/// The sleep of idle workers if those of several clusters share the CPUs of the controllers.
+pub(crate) const LONG_NAP_NS: u64 = 4_000_000;
 
 /// The origin of a rig's traffic, which knows the peers' keys and the expected output.
 pub(crate) trait Source: Send + 'static {
@@ -50,10 +52,20 @@ pub(crate) trait Source: Send + 'static {
     fn check(&self, samples: &[Vec<u8>]) -> Result;
 }
 
-/// The description of a rig's cluster and peers.
-pub(crate) struct Plan<'a> {
+/// A build of Holdfast with its configuration, which is one side of a comparison.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Variant<'a> {
+    pub(crate) name: &'static str,
     /// The directory of the members' programs, if it is not this program's directory.
     pub(crate) programs: Option<&'a Path>,
+    /// A line of TOML for each of the peers' connections, which may be empty.
+    pub(crate) connection_option: &'a str,
+}
+
+/// The description of a rig's cluster and peers.
+pub(crate) struct Plan<'a> {
+    pub(crate) variant: Variant<'a>,
+    pub(crate) witnesses: &'static [u8],
     pub(crate) size: Size,
     pub(crate) profile: Profile,
     pub(crate) memory_mb: u32,
@@ -92,7 +104,8 @@ pub(crate) struct Rig<S = Traffic> {
     memory_mb: u32,
     cpus: usize,
     bare_namespace: Namespace,
-    testbed: Testbed,
+    witnesses: &'static [u8],
+    pub(crate) testbed: Testbed,
 }
 
 impl<S: Source> Rig<S> {
@@ -106,7 +119,8 @@ impl<S: Source> Rig<S> {
             return Err("the benchmark needs at least two CPUs".into());
         }
         let Plan {
-            programs,
+            variant: Variant { programs, connection_option, .. },
+            witnesses,
             size,
             profile,
             memory_mb,
@@ -135,9 +149,10 @@ impl<S: Source> Rig<S> {
         let options = ClusterOptions {
             programs: Programs::in_dir_or_found(programs)?,
             profile,
-            connection_settings: settings(&testbed.target_names()),
+            connection_settings: settings(&testbed.target_names())
+                .replace("[[connection]]", &format!("[[connection]]\n{connection_option}")),
         };
-        let cluster = Cluster::prepare(&testbed, options)?;
+        let cluster = Cluster::prepare_with(&testbed, options, witnesses, None)?;
         cluster.configure_benchmark(&testbed, Benchmark { memory_mb, vlan, has_nat_targets })?;
         let traffic = Arc::new(Mutex::new(source(&switch)));
         let of_swarm = Arc::clone(&traffic);
@@ -157,6 +172,7 @@ impl<S: Source> Rig<S> {
             memory_mb,
             cpus,
             bare_namespace: bare_namespace(&testbed)?,
+            witnesses,
             testbed,
         };
         rig.cluster.numbers().into_iter().try_for_each(|member| rig.start_member(member))?;
@@ -191,8 +207,12 @@ impl<S: Source> Rig<S> {
             let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
             Ok(self.cluster.status(owner)?.has_only_ready_sas(tunnels).then_some(owner))
         })?;
-        self.cluster.numbers().into_iter().try_for_each(|member| self.wait_until_mapped(member))?;
+        self.members_with_workers().try_for_each(|member| self.wait_until_mapped(member))?;
         Ok(owner)
+    }
+
+    fn members_with_workers(&self) -> impl Iterator<Item = u8> {
+        self.cluster.running().into_iter().filter(|member| !self.witnesses.contains(member))
     }
 
     fn wait_until_mapped(&self, member: u8) -> Result {
@@ -220,7 +240,7 @@ impl<S: Source> Rig<S> {
     /// Returns the packets that each running member has dropped, by reason.
     pub(crate) fn drops(&self) -> Result<BTreeMap<(u8, String), u64>> {
         let mut drops = BTreeMap::new();
-        for member in self.cluster.running() {
+        for member in self.members_with_workers() {
             let answer = self.cluster.run_cli(member, &["drop-reasons"])?;
             for reason in
                 answer["reasons"].as_array().ok_or("holdfast drop-reasons lists no reasons")?
@@ -248,9 +268,15 @@ impl<S: Source> Rig<S> {
 
 impl Rig {
     /// Starts three members for the traffic of templates.
-    pub(crate) fn with_templates(arguments: &Arguments, profile: Profile) -> Result<Self> {
+    pub(crate) fn with_templates(
+        arguments: &Arguments,
+        variant: Variant<'_>,
+        profile: Profile,
+        witnesses: &'static [u8],
+    ) -> Result<Self> {
         let plan = Plan {
-            programs: arguments.programs.as_deref(),
+            variant,
+            witnesses,
             size: Size { members: 3, targets: 1 },
             profile,
             memory_mb: arguments.memory_mb,
@@ -262,6 +288,13 @@ impl Rig {
             population: Population::default(),
         };
         Self::start(arguments, plan, |switch| Traffic::new(Arc::clone(switch)))
+    }
+
+    /// Keeps the idle workers off the last CPU while another cluster has its turn, or ends that.
+    pub(crate) fn set_parked(&self, is_parked: bool) -> Result {
+        // `switch.c` does so whenever there is a tape.
+        self.switch.set(Setting::TapeFrames, is_parked.into())?;
+        self.switch.set(Setting::NapNs, if is_parked { LONG_NAP_NS } else { NAP_NS })
     }
 
     /// Prepares a benchmark case: negotiates the missing tunnels, writes the traffic generator's

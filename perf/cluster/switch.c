@@ -97,7 +97,7 @@ static struct shared {
         AT(256) uint64_t sent;
         uint64_t received, missed, unreachable, misnumbered, longest_gap_ns, stalls, stalled_ns, longest_poll_ns;
         uint64_t slowest_sync_ns, samples, start_ns, last_tx_ns, page_faults, first_miss_ns, moved_ns;
-        uint64_t encrypted, timed_frames, timed_cycles, source_cycles;
+        uint64_t encrypted, timed_frames, timed_cycles, source_cycles, wall_cycles;
         uint64_t last_esp, successor, forward_head, forward_tail;
         uint32_t turn;
         /* These outlast trials. */
@@ -453,6 +453,7 @@ static void time_tape(bool has_ended)
                 worker.tape.phase = TIMED;
                 shared->timed_frames = frames - worker.tape.first_frame;
                 shared->timed_cycles = cycles * share;
+                shared->wall_cycles = cycles;
                 shared->source_cycles = worker.tape.source_cycles * share;
         }
 }

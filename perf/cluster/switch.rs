@@ -95,6 +95,8 @@ pub(crate) struct Counts {
     pub(crate) timed_frames: u64,
     pub(crate) timed_cycles: u64,
     pub(crate) source_cycles: u64,
+    /// The `timed_cycles`, plus the cycles in which the worker did not have its CPU.
+    pub(crate) wall_cycles: u64,
 }
 
 impl Counts {
@@ -148,7 +150,7 @@ impl Switch {
     }
 
     pub(crate) fn counts(&self) -> Result<Counts> {
-        let words: [u64; 20] = self.read_words(COUNTS)?;
+        let words: [u64; 21] = self.read_words(COUNTS)?;
         Ok(Counts {
             sent: words[0],
             received: words[1],
@@ -169,6 +171,7 @@ impl Switch {
             timed_frames: words[17],
             timed_cycles: words[18],
             source_cycles: words[19],
+            wall_cycles: words[20],
         })
     }
 

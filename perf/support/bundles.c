@@ -6,15 +6,23 @@
  *
  * A bundle is a UDP datagram to PORT_BUNDLES. For each packet, it holds the last byte of the peer's outer address, the
  * packet's length in one byte, and the packet. Bundles cross the real network, so they follow ARP, and they are lost with a
- * killed member. All other frames, including IKE, pass unchanged. crates/testbed/src/swarm.rs is the other end. */
+ * killed member. All other frames, including IKE, pass unchanged. crates/testbed/src/swarm.rs is the other end.
+ *
+ * All members record the pings that they deliver in the file HOLDFAST_DELIVERIES, so a second delivery is counted even if the
+ * reply to the first died with its member. HOLDFAST_FLUSH_MS makes every disk flush that much slower. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <netinet/in.h>
 #include <rte_ethdev.h>
 #include <rte_icmp.h>
 #include <rte_ip.h>
 #include <rte_udp.h>
 #include <stdbool.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <unistd.h>
 
 enum {
         PORT_ESP = 4500,
@@ -26,6 +34,8 @@ enum {
         ICMP_ECHO_REPLY = 0,
         QUEUE_FRAMES = 4096,
         BURST = 32,
+        PEERS = 1 << 18,
+        REMEMBERED_PINGS = 64,
 };
 
 /* The peers' outer addresses are in a /28, and their inner addresses in a /14. */
@@ -39,6 +49,11 @@ static struct queue {
         uint64_t head, tail;
         struct rte_mbuf *frames[QUEUE_FRAMES];
 } queues[2];
+
+static struct {
+        uint64_t twice;
+        uint16_t sequences[PEERS][REMEMBERED_PINGS];
+} *deliveries;
 
 static void push(struct queue *queue, struct rte_mbuf *packet)
 {
@@ -172,6 +187,11 @@ static uint16_t reply(struct rte_mbuf **packets, uint16_t count)
                 struct rte_ipv4_hdr *ip = ip_of(packets[i]);
                 struct rte_icmp_hdr *icmp = (struct rte_icmp_hdr *)(ip + 1);
                 rte_be32_t peer = ip->src_addr;
+                uint16_t sequence = ntohs(icmp->icmp_seq_nb);
+                uint16_t *last = &deliveries->sequences[ntohl(peer) % PEERS][sequence % REMEMBERED_PINGS];
+                if (*last == sequence)
+                        deliveries->twice++;
+                *last = sequence;
                 ether->dst_addr = request.src_addr;
                 ether->src_addr = request.dst_addr;
                 ip->src_addr = ip->dst_addr;
@@ -203,7 +223,31 @@ static uint16_t transmit(unsigned port, void *ring, struct rte_mbuf **packets, u
         return done;
 }
 
+__attribute__((constructor)) static void map_deliveries(void)
+{
+        int file = open(getenv("HOLDFAST_DELIVERIES") ?: "", O_RDWR | O_CREAT, 0600);
+        if (file < 0 || ftruncate(file, sizeof *deliveries) ||
+            (deliveries = mmap(NULL, sizeof *deliveries, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0)) == MAP_FAILED) {
+                perror("bundles.so: cannot map the file that HOLDFAST_DELIVERIES names");
+                _exit(2);
+        }
+        close(file);
+        /* Page faults must not slow a new owner. */
+        madvise(deliveries, sizeof *deliveries, MADV_POPULATE_WRITE);
+}
+
+static int sync_slowly(long call, int file)
+{
+        int delay_ms = atoi(getenv("HOLDFAST_FLUSH_MS") ?: "0");
+        if (delay_ms)
+                usleep(delay_ms * 1000);
+        return syscall(call, file);
+}
+
 /* The functions that this library replaces. */
+
+int fdatasync(int file) { return sync_slowly(SYS_fdatasync, file); }
+int fsync(int file) { return sync_slowly(SYS_fsync, file); }
 
 static uint16_t receive_0(void *ring, struct rte_mbuf **packets, uint16_t room) { return receive(0, ring, packets, room); }
 static uint16_t receive_1(void *ring, struct rte_mbuf **packets, uint16_t room) { return receive(1, ring, packets, room); }

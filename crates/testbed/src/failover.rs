@@ -10,8 +10,8 @@
 //! ```
 //!
 //! An outage is the longest gap between replies to UDP echo probes, which are sent once per
-//! millisecond through one busy tunnel. Every other tunnel carries five packets per second, and has
-//! an outage of its own; see [`crate::swarm::activity`].
+//! millisecond through one busy tunnel. Every other tunnel carries up to five packets per second,
+//! and has an outage of its own; see [`crate::swarm::activity`].
 
 mod baseline;
 pub mod chart;
@@ -49,6 +49,10 @@ const QUIET: Duration = Duration::from_secs(5);
 const MANY_SAS: u32 = 10_000;
 /// The minimum number of failover rounds when the rounds are reduced because there are many SAs.
 const ROUNDS_MIN: usize = 5;
+/// The time for which round trips are measured in each cluster.
+const ROUND_TRIP_TIME: Duration = Duration::from_secs(2);
+/// The time that a slow disk adds to each flush, in milliseconds.
+const SLOW_FLUSH_MS: u32 = 25;
 
 /// Options for the failover benchmark.
 #[derive(Debug, Clone)]
@@ -69,6 +73,12 @@ pub struct FailoverOptions {
     /// The library that is built from `perf/support/bundles.c`. Without it, only the tunnel of the
     /// probes carries traffic.
     pub bundles: Option<PathBuf>,
+    /// The number of packets that each emulated peer sends at once.
+    pub burst: u8,
+    /// Whether the emulated peers refuse the gateway's rekeys.
+    pub refuses_rekeys: bool,
+    /// The time after a failure at which the tunnels that are still silent count as not recovered.
+    pub tunnels_timeout: Duration,
     /// Whether the benchmark follows each kill of the owner with a second kill, during which every
     /// member runs a guardian (crash monitor).
     pub guardians: bool,
@@ -104,6 +114,41 @@ pub fn run(
     Ok(results)
 }
 
+/// Reports the round-trip time through the busy tunnel with one and with three members, each with a
+/// fast and a slow disk. Each cluster is followed by one of the `earlier` build, if there is one.
+///
+/// # Errors
+/// Fails if the testbed fails, Holdfast does not start, or no probe has a reply.
+pub fn round_trips(
+    options: &FailoverOptions,
+    earlier: Option<&FailoverOptions>,
+    progress: &mut dyn Progress,
+) -> Result<(), TestbedError> {
+    progress.report_line(
+        "Round trip in ms  members  flush     SAs  replies      p50      p90      p99",
+    );
+    for (members, flush_ms) in [(1, 0), (1, SLOW_FLUSH_MS), (3, 0), (3, SLOW_FLUSH_MS)] {
+        for (name, options) in [("holdfast", Some(options)), ("earlier build", earlier)] {
+            let Some(options) = options else { continue };
+            let mut holdfast = Holdfast::start(options, options.profile, members, flush_ms)?;
+            for &sas in &options.sas {
+                holdfast.grow_to(sas)?;
+                let silent = || TestbedError::Answer {
+                    program: name.to_owned(),
+                    detail: format!("no probe had a reply\n{}", holdfast.log_tail()),
+                };
+                let stats::Summary { count, p50_ms, p90_ms, p99_ms, .. } =
+                    holdfast.round_trips(ROUND_TRIP_TIME)?.ok_or_else(silent)?;
+                progress.report_line(&format!(
+                    "{name:17} {members:7} {flush_ms:+6} {sas:7} {count:8} \
+                     {p50_ms:8.3} {p90_ms:8.3} {p99_ms:8.3}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// A function that runs a sequence of failover measurements on a Holdfast cluster.
 type Scenario = fn(
     &FailoverOptions,
@@ -125,7 +170,7 @@ fn with_cluster(
         "Starting 3 members ({} timing profile), 1 target and a strongSwan client that sends 1000 probes/s ...",
         profile.name()
     ));
-    let mut holdfast = Holdfast::start(options, profile)?;
+    let mut holdfast = Holdfast::start(options, profile, 3, 0)?;
     let measured = what(options, &mut holdfast, results, progress);
     if measured.is_err() {
         progress.report_line(&format!(
@@ -174,7 +219,11 @@ fn perform(
     ));
     for &sas in &options.sas {
         match perform_with(options, holdfast, &mut baselines, sas, results, progress) {
-            Ok(()) => {}
+            Ok(true) => {}
+            Ok(false) => {
+                results.skipped.push(format!("all after the failed recovery with {sas} SAs"));
+                break;
+            }
             // Keep the measurements made so far.
             Err(error) if sas >= MANY_SAS && !matches!(error, TestbedError::Interrupted) => {
                 progress.report_line(&format!("Cannot measure with {sas} Child SAs: {error}"));
@@ -189,6 +238,7 @@ fn perform(
     Ok(())
 }
 
+/// Measures with `sas` Child SAs. Returns false after a kill from which the cluster did not recover.
 fn perform_with(
     options: &FailoverOptions,
     holdfast: &mut Holdfast,
@@ -196,7 +246,7 @@ fn perform_with(
     sas: u32,
     results: &mut Results,
     progress: &mut dyn Progress,
-) -> Result<(), TestbedError> {
+) -> Result<bool, TestbedError> {
     holdfast.grow_to(sas)?;
     let size = counted(sas, "SA");
     if let Some(quiet) = holdfast.quiet_tunnels()? {
@@ -208,6 +258,9 @@ fn perform_with(
     for round in 0..reduced(options.kills) {
         let measured = holdfast.kill_owner(false, options.kill_command.as_deref())?;
         progress.report_line(&format!("{size:>10}  kill {:>3}: {measured}", round + 1));
+        if !measured.recovered {
+            return Ok(false);
+        }
         if options.guardians {
             let measured = holdfast.kill_owner(true, options.kill_command.as_deref())?;
             progress.report_line(&format!("             with guardians: {measured}"));
@@ -222,7 +275,7 @@ fn perform_with(
                 .report_line(&format!("            refused: {}", first_line(&refusal.to_string())));
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn first_line(text: &str) -> &str {

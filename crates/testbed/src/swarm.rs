@@ -17,10 +17,10 @@ use crate::topology::{COMMON, COMMON_V6, Topology};
 use crate::wait::{check_interrupt, wait_until};
 use activity::Activity;
 use holdfast_crypto::SecretBytes;
-use holdfast_ike::testing::{Client, ClientConfig};
+use holdfast_ike::testing::{Client, ClientConfig, RekeyRefusal};
 use holdfast_ike::{Change, Datagram, EspProposal, Identity};
 use holdfast_ipsec::{ChildSaParameters, TrafficSelector};
-use holdfast_packet::{Nanos, PacketBuf};
+use holdfast_packet::Nanos;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
@@ -69,6 +69,8 @@ const BUNDLE_PAUSE: Duration = Duration::from_millis(1);
 /// The timeout after which an emulated peer restarts its IKE negotiation. Half-open SAs are lost
 /// when the active node dies.
 const NEGOTIATION_TIMEOUT_MS: u64 = 5_000;
+/// The error notification with which Windows refuses a rekey from behind a NAT.
+const REFUSAL: RekeyRefusal = RekeyRefusal::Refuses(12_345);
 /// The time without a newly established SA after which the swarm of emulated peers fails.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -145,13 +147,15 @@ pub struct Population {
     pub addresses: Vec<IpAddr>,
     /// The function that describes the peer with a given index.
     pub peer: fn(usize) -> Peer,
-    /// Whether every peer sends traffic from its usual inner address; see [`activity`].
+    /// Whether every peer can send traffic from its usual inner address; see [`activity`].
     pub is_active: bool,
+    /// Whether the peers refuse every rekey that the gateway initiates.
+    pub refuses_rekeys: bool,
 }
 
 impl Default for Population {
     fn default() -> Self {
-        Self { addresses: Vec::new(), peer: Peer::usual, is_active: false }
+        Self { addresses: Vec::new(), peer: Peer::usual, is_active: false, refuses_rekeys: false }
     }
 }
 
@@ -347,6 +351,8 @@ struct Peers {
     rekeying: BTreeSet<usize>,
     sockets: Vec<(SocketAddr, UdpSocket)>,
     start: Instant,
+    /// The time at which active peers last sent their packets.
+    bundled: Instant,
 }
 
 impl Peers {
@@ -384,12 +390,13 @@ impl Peers {
             rekeying: BTreeSet::new(),
             sockets,
             start: Instant::now(),
+            bundled: Instant::now(),
         })
     }
 
     fn serve(mut self) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let (mut left, mut received, mut bundled) = (0, false, Instant::now());
+        let (mut left, mut received) = (0, false);
         while !shared.stop.load(Ordering::Relaxed) {
             let is_busy = received && !self.population.is_active;
             received = self.receive(if is_busy { Timespec::default() } else { POLL_TIMEOUT })?;
@@ -405,12 +412,7 @@ impl Peers {
             }
             let established = self.clients.len() - self.in_progress;
             shared.established.store(established, Ordering::Relaxed);
-            if self.population.is_active && bundled.elapsed() >= BUNDLE_PAUSE {
-                bundled = Instant::now();
-                self.send_traffic(bundled);
-                let cpu = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
-                shared.cpu_ns.store(cpu.unwrap_or_default().as_nanos() as u64, Ordering::Relaxed);
-            }
+            self.send_traffic();
         }
         Ok(())
     }
@@ -426,19 +428,25 @@ impl Peers {
     }
 
     /// Sends the ESP packets that are due.
-    fn send_traffic(&self, now: Instant) {
+    fn send_traffic(&mut self) {
+        if !self.population.is_active || self.bundled.elapsed() < BUNDLE_PAUSE {
+            return;
+        }
+        self.bundled = Instant::now();
+        let cpu = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
+        self.shared.cpu_ns.store(cpu.unwrap_or_default().as_nanos() as u64, Ordering::Relaxed);
         let (mut activity, mut bundle) = (lock(&self.shared.activity), Vec::new());
         let to = (COMMON, PORT_BUNDLES).into();
-        while let Some((index, packet)) = activity.poll_packet(now) {
-            let Some(IpAddr::V4(outer)) = self.outer.get(index) else { continue };
-            let header = [outer.octets()[3], packet.bytes().len() as u8];
-            if bundle.len() + header.len() + packet.bytes().len() > BUNDLE_BYTES_MAX {
+        activity.send_due(self.bundled, |index, packet| {
+            let Some(IpAddr::V4(outer)) = self.outer.get(index) else { return };
+            let header = [outer.octets()[3], packet.len() as u8];
+            if bundle.len() + header.len() + packet.len() > BUNDLE_BYTES_MAX {
                 self.send(BUNDLES, to, &bundle);
                 bundle.clear();
             }
             bundle.extend_from_slice(&header);
-            bundle.extend_from_slice(packet.bytes());
-        }
+            bundle.extend_from_slice(packet);
+        });
         if !bundle.is_empty() {
             self.send(BUNDLES, to, &bundle);
         }
@@ -486,7 +494,11 @@ impl Peers {
         let index = self.clients.len();
         let peer = (self.population.peer)(index);
         self.outer.push(peer.outer);
-        self.clients.push(client(index, peer));
+        let mut client = client(index, peer);
+        if self.population.refuses_rekeys {
+            client.refuse_rekeys(REFUSAL);
+        }
+        self.clients.push(client);
         self.established.push(false);
         self.timeout_of.push(None);
         self.in_progress += 1;
@@ -523,7 +535,12 @@ impl Peers {
                     Err(e) => return Err(e),
                 };
                 let datagram = buffer.get(..length).unwrap_or_default();
-                self.handle_datagram(local.port(), from, datagram);
+                let port = local.port();
+                self.handle_datagram(port, from, datagram);
+                // A wave of rekeys keeps this loop busy, and must not pause the traffic.
+                if port != PORT_BUNDLES {
+                    self.send_traffic();
+                }
             }
         }
         Ok(!ready.is_empty())
@@ -536,6 +553,9 @@ impl Peers {
             _ => Some(datagram),
         };
         let Some(message) = message else { return };
+        if self.population.is_active {
+            lock(&self.shared.activity).receive_ike(message);
+        }
         let Some(&index) = spi_of(message).and_then(|spi| self.by_spi.get(&spi)) else { return };
         let now = self.now();
         if let Some(client) = self.clients.get_mut(index) {
@@ -642,7 +662,7 @@ impl Peers {
     fn send_with(&mut self, index: usize, sa: &ChildSaParameters) {
         (self.observer)(index, sa);
         if self.population.is_active {
-            lock(&self.shared.activity).send_with(index, sa, Instant::now());
+            lock(&self.shared.activity).send_with(index, sa);
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile};
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::{ProbeLog, Prober};
+use crate::swarm::activity::{Pattern, SentPacket};
 use crate::swarm::{Pace, Peer, Population, Swarm, connection_table};
 use crate::testbed::{Captures, Testbed, TestbedOptions};
 use crate::time::{Timestamp, rounded};
@@ -17,6 +18,7 @@ use crate::wait::{sleep_for, wait_until};
 use crate::wire::OutsideAnalysis;
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -33,8 +35,8 @@ const BEFORE_MS: u64 = 50;
 /// The pause between creating idle SAs and the next failure. SAs created within 13 s before a
 /// failover count as active and are rekeyed immediately.
 const SETTLED: Duration = Duration::from_secs(15);
-/// The time after a failure at which the tunnels that are still silent count as not recovered.
-const TUNNELS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The file in which `perf/support/bundles.c` counts the pings that were delivered twice.
+const DELIVERIES: &str = "deliveries";
 /// The number of outer addresses of the emulated peers. Members limit the IKE messages from each
 /// address, so a single address would throttle the rekeys after a failover.
 const ADDRESSES: usize = 16;
@@ -68,6 +70,15 @@ enum Kind {
     Handover,
 }
 
+/// The time and the counters at the start of a measurement of the active tunnels.
+#[derive(Debug, Clone, Copy)]
+struct Watch {
+    since: Instant,
+    at: Timestamp,
+    peers_cpu: Duration,
+    delivered_twice: u64,
+}
+
 /// The failover benchmark's Holdfast setup: the cluster, its client, the prober, the packet
 /// captures, and the emulated peers.
 #[derive(Debug)]
@@ -83,6 +94,8 @@ pub(crate) struct Holdfast {
     failures: Vec<InjectedFailure>,
     sas: u32,
     has_idle_peers: bool,
+    burst: u8,
+    tunnels_timeout: Duration,
     /// The command that starts a member's daemon.
     launcher: Vec<String>,
 }
@@ -102,9 +115,15 @@ fn outer_address(index: usize) -> IpAddr {
 }
 
 impl Holdfast {
-    pub(crate) fn start(options: &FailoverOptions, profile: Profile) -> Result<Self, TestbedError> {
+    /// Starts a cluster of `members` whose disk flushes take `flush_ms` longer than the disk needs.
+    pub(crate) fn start(
+        options: &FailoverOptions,
+        profile: Profile,
+        members: u8,
+        flush_ms: u32,
+    ) -> Result<Self, TestbedError> {
         let testbed = Testbed::build(&TestbedOptions {
-            size: Size { members: 3, targets: 1 },
+            size: Size { members, targets: 1 },
             large_file_bytes: 1 << 10,
             limit_bytes_per_s: 1 << 20,
         })?;
@@ -112,7 +131,12 @@ impl Holdfast {
         let preload = options.bundles.iter().map(|it| format!("LD_PRELOAD={}", it.display()));
         // The daemon's systemd unit sets this too.
         let launcher = ["env", "GLIBC_TUNABLES=glibc.malloc.hugetlb=1"].map(str::to_owned);
-        let launcher: Vec<String> = launcher.into_iter().chain(preload).collect();
+        let variables = [
+            format!("HOLDFAST_DELIVERIES={}", testbed.memory_path(DELIVERIES).display()),
+            format!("HOLDFAST_FLUSH_MS={flush_ms}"),
+        ];
+        let launcher: Vec<String> = launcher.into_iter().chain(preload).chain(variables).collect();
+        let FailoverOptions { burst, refuses_rekeys, tunnels_timeout, .. } = *options;
         let options = ClusterOptions {
             programs: options.programs.clone(),
             profile,
@@ -134,6 +158,7 @@ impl Holdfast {
             addresses: (0..ADDRESSES).map(outer_address).collect(),
             peer: |index| Peer { outer: outer_address(index), ..Peer::usual(index) },
             is_active: !has_idle_peers,
+            refuses_rekeys,
         };
         let pace = if has_idle_peers { Pace::default() } else { ACTIVE_PACE };
         let swarm = Swarm::join_observed(&testbed.topology, pace, population, |_, _| {})?;
@@ -148,18 +173,31 @@ impl Holdfast {
             failures: Vec::new(),
             sas: 1,
             has_idle_peers,
+            burst,
+            tunnels_timeout,
             launcher,
         };
-        holdfast.cluster.wait_until_ready(SETTLE_TIMEOUT)?;
+        holdfast.wait_until_warm()?;
         Ok(holdfast)
+    }
+
+    /// Waits until the standbys, if there are any, are ready for a failover.
+    fn wait_until_warm(&mut self) -> Result<(), TestbedError> {
+        if self.cluster.numbers().len() > 1 {
+            self.cluster.wait_until_warm(SETTLE_TIMEOUT)?;
+        }
+        Ok(())
     }
 
     /// Raises the number of Child SA pairs to `sas`, including the pair of the probing client.
     pub(crate) fn grow_to(&mut self, sas: u32) -> Result<(), TestbedError> {
         let more = sas > self.sas;
+        // Traffic would slow the logins down.
+        self.swarm.activity().stop();
         self.swarm.grow_to(sas.saturating_sub(1) as usize)?;
         self.sas = sas;
-        self.cluster.wait_until_warm(SETTLE_TIMEOUT)?;
+        self.wait_until_warm()?;
+        self.swarm.activity().start(Pattern::new(sas, self.burst));
         if more && self.has_idle_peers { sleep_for(SETTLED) } else { Ok(()) }
     }
 
@@ -177,54 +215,85 @@ impl Holdfast {
                 let is_ready = self.cluster.status(owner)?.has_only_ready_sas(self.sas.into());
                 Ok((is_ready || self.has_idle_peers).then_some(owner))
             })?;
-        self.outages_of_tunnels(self.watch_tunnels())?;
+        // The retries after the previous failure have left holes in the peers' schedule.
+        self.swarm.activity().start(Pattern::new(self.sas, self.burst));
+        self.outages_of_tunnels(self.watch_tunnels()?)?;
         let phase = Duration::from_millis(self.failures.len() as u64 % PHASES);
         sleep_for(QUIET + phase)?;
         Ok(owner)
     }
 
-    /// Begins to measure the outage of each active tunnel. Returns the time and the peers' CPU time.
-    fn watch_tunnels(&self) -> (Instant, Duration) {
+    /// Begins to measure the outage of each active tunnel.
+    fn watch_tunnels(&self) -> Result<Watch, TestbedError> {
         self.swarm.activity().restart_measurement();
-        (Instant::now(), self.swarm.cpu_time())
+        Ok(Watch {
+            since: Instant::now(),
+            at: Timestamp::now(),
+            peers_cpu: self.swarm.cpu_time(),
+            delivered_twice: self.delivered_twice()?,
+        })
+    }
+
+    /// Returns the number of pings that the members have delivered a second time.
+    fn delivered_twice(&self) -> Result<u64, TestbedError> {
+        let (path, mut count) = (self.testbed.memory_path(DELIVERIES), [0; 8]);
+        if !self.has_idle_peers {
+            let read = fs::File::open(&path).and_then(|mut file| file.read_exact(&mut count));
+            read.map_err(|e| TestbedError::file("read", &path, e))?;
+        }
+        Ok(u64::from_ne_bytes(count))
     }
 
     /// Waits until every active tunnel has carried traffic since [`Self::watch_tunnels`], and returns
     /// their outages. Returns `None` if no emulated peer sends traffic.
-    fn outages_of_tunnels(
-        &self,
-        (since, cpu_before): (Instant, Duration),
-    ) -> Result<Option<TunnelOutages>, TestbedError> {
-        let silent = wait_until("the active tunnels", 2 * TUNNELS_TIMEOUT, || {
-            let silent = self.swarm.activity().silent();
-            Ok((silent == 0 || since.elapsed() > TUNNELS_TIMEOUT).then_some(silent))
+    fn outages_of_tunnels(&self, watch: Watch) -> Result<Option<TunnelOutages>, TestbedError> {
+        let silent = wait_until("the active tunnels", Duration::MAX, || {
+            let activity = self.swarm.activity();
+            let is_over = activity.silent() == 0 && !activity.is_replaying();
+            Ok((is_over || watch.since.elapsed() > self.tunnels_timeout)
+                .then_some(activity.silent()))
         })?;
-        let outages_ms = self.swarm.activity().outages_ms(Instant::now());
-        let cpu = (self.swarm.cpu_time() - cpu_before).div_duration_f64(since.elapsed());
+        let (activity, now, end) = (self.swarm.activity(), Instant::now(), Timestamp::now());
+        let (outages_ms, losses) = (activity.outages_ms(now), activity.losses(now));
+        let (probes, ike_exchanges) = (activity.probes(), activity.ike_exchanges());
+        drop(activity);
+        let cpu = (self.swarm.cpu_time() - watch.peers_cpu).div_duration_f64(now - watch.since);
+        let lost = Summary::of(losses.iter().map(|lost| *lost as f64)).unwrap_or_default();
+        let delivered_twice = self.delivered_twice()? - watch.delivered_twice;
         Ok(Summary::of(outages_ms).map(|Summary { p50_ms, p99_ms, max_ms, .. }| TunnelOutages {
             p50_ms,
             p99_ms,
             max_ms,
             not_recovered: silent,
             peers_cpu: rounded(cpu),
+            lost: losses.iter().sum(),
+            lost_p99: lost.p99_ms as usize,
+            probe_gap_ms: rounded(probes.without_service(watch.at.minus_ms(BEFORE_MS), end).0),
+            ike_exchanges,
+            replayed: 0,
+            delivered_twice,
         }))
     }
 
     /// Returns the outages that the active tunnels see without any failure.
     pub(crate) fn quiet_tunnels(&mut self) -> Result<Option<TunnelOutages>, TestbedError> {
         self.settle()?;
-        self.outages_of_tunnels(self.watch_tunnels())
+        self.outages_of_tunnels(self.watch_tunnels()?)
     }
 
     /// Waits until all traffic flows again after the failure at `at`, and returns the outages.
+    /// Replays the `captured` packets as soon as the busy tunnel works.
     fn recover(
         &self,
         at: Timestamp,
-        watch: (Instant, Duration),
+        watch: Watch,
+        captured: Vec<SentPacket>,
     ) -> Result<(Measurement, Timestamp), TestbedError> {
         let measured = recover(self.prober()?, at)?;
+        let replayed = captured.len();
+        self.swarm.activity().replay(captured);
         let end = self.end_window(at)?;
-        let tunnels = self.outages_of_tunnels(watch)?;
+        let tunnels = self.outages_of_tunnels(watch)?.map(|it| TunnelOutages { replayed, ..it });
         let recovered = measured.recovered && tunnels.is_none_or(|it| it.not_recovered == 0);
         Ok((Measurement { tunnels, recovered, ..measured }, end))
     }
@@ -238,6 +307,18 @@ impl Holdfast {
         Ok(rounded(log.outage(from, Timestamp::now()).outage_ms))
     }
 
+    /// Returns the round-trip times of the busy tunnel's probes during `time`, if any has a reply.
+    pub(crate) fn round_trips(&self, time: Duration) -> Result<Option<Summary>, TestbedError> {
+        sleep_for(QUIET)?;
+        let from = Timestamp::now();
+        sleep_for(time)?;
+        let log = self.prober()?.log();
+        Ok(Summary::of(log.answers.iter().filter_map(|(number, at)| {
+            let sent = log.sent.get(*number as usize).filter(|sent| **sent >= from)?;
+            Some(at.ms_since(*sent))
+        })))
+    }
+
     /// Kills the owner, waits for recovery, restarts the killed member and returns the outages.
     /// If `guarded` is set, every member has a guardian; otherwise no member does.
     /// `by` is a shell command to use instead of SIGKILL.
@@ -248,12 +329,13 @@ impl Holdfast {
     ) -> Result<Measurement, TestbedError> {
         self.cluster.set_guardians(&self.testbed, guarded, SETTLE_TIMEOUT)?;
         let owner = self.settle()?;
-        let watch = self.watch_tunnels();
+        let watch = self.watch_tunnels()?;
         let at = match by {
             None => self.cluster.kill(owner)?,
             Some(command) => self.cluster.kill_with(owner, command)?,
         };
-        let (measured, end) = self.recover(at, watch)?;
+        let captured = self.swarm.activity().capture();
+        let (measured, end) = self.recover(at, watch, captured)?;
         self.cluster.reap(owner)?;
         let kind = if guarded { Kind::GuardedKill } else { Kind::Kill };
         self.failures.push(InjectedFailure { kind, sas: self.sas, measured, end });
@@ -270,14 +352,14 @@ impl Holdfast {
         let numbers = self.cluster.numbers();
         let place = numbers.iter().position(|number| *number == owner).unwrap_or(0);
         let next = numbers.get((place + 1) % numbers.len()).copied().unwrap_or(owner);
-        let (watch, at) = (self.watch_tunnels(), Timestamp::now());
+        let (watch, at) = (self.watch_tunnels()?, Timestamp::now());
         let refused = self.cluster.run_cli(owner, &["handover", "--to", &next.to_string()]).err();
         if refused.is_none() {
             wait_until("the handover", SETTLE_TIMEOUT, || {
                 Ok((self.cluster.status(next)?.owner() == Some(next)).then_some(()))
             })?;
         }
-        let (measured, end) = self.recover(at, watch)?;
+        let (measured, end) = self.recover(at, watch, Vec::new())?;
         self.failures.push(InjectedFailure { kind: Kind::Handover, sas: self.sas, measured, end });
         Ok((measured, refused))
     }

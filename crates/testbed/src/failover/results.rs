@@ -117,11 +117,23 @@ pub struct TunnelOutages {
     pub not_recovered: usize,
     /// The share of one CPU that the emulated peers used during the measurement.
     pub peers_cpu: f64,
+    /// The number of packets that all tunnels together lost.
+    pub lost: usize,
+    /// The 99th percentile of the number of packets that a tunnel lost.
+    pub lost_p99: usize,
+    /// The longest time without service for probes through idle tunnels, in milliseconds.
+    pub probe_gap_ms: f64,
+    /// The number of IKE exchanges that the gateway started with the emulated peers.
+    pub ike_exchanges: usize,
+    /// The number of packets that were captured before a kill and sent again after it.
+    pub replayed: usize,
+    /// The number of packets that reached the inside network a second time.
+    pub delivered_twice: u64,
 }
 
 impl TunnelOutages {
-    /// Combines several failures: the medians of the percentiles and of the CPU share, and the worst
-    /// outage of all.
+    /// Combines several failures: the medians of the times and of the CPU share, the sums of the
+    /// counts, and the worst `max_ms` and `lost_p99`.
     fn over(failures: &[Self]) -> Option<Self> {
         let summary = |of: fn(&Self) -> f64| Summary::of(failures.iter().map(of));
         Some(Self {
@@ -130,17 +142,29 @@ impl TunnelOutages {
             max_ms: summary(|it| it.max_ms)?.max_ms,
             not_recovered: failures.iter().map(|it| it.not_recovered).sum(),
             peers_cpu: summary(|it| it.peers_cpu)?.p50_ms,
+            lost_p99: failures.iter().map(|it| it.lost_p99).max()?,
+            probe_gap_ms: summary(|it| it.probe_gap_ms)?.p50_ms,
+            lost: failures.iter().map(|it| it.lost).sum(),
+            ike_exchanges: failures.iter().map(|it| it.ike_exchanges).sum(),
+            replayed: failures.iter().map(|it| it.replayed).sum(),
+            delivered_twice: failures.iter().map(|it| it.delivered_twice).sum(),
         })
     }
 }
 
 impl fmt::Display for TunnelOutages {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { p50_ms, p99_ms, max_ms, not_recovered, peers_cpu } = *self;
+        let Self { p50_ms, p99_ms, max_ms, not_recovered, peers_cpu, probe_gap_ms, .. } = *self;
+        let Self { lost, lost_p99, ike_exchanges, replayed, delivered_twice, .. } = *self;
         write!(f, "all tunnels: p50 {p50_ms:.0}, p99 {p99_ms:.0}, max {max_ms:.0} ms")?;
         if not_recovered > 0 {
             write!(f, ", {not_recovered} DID NOT RECOVER")?;
         }
+        write!(
+            f,
+            "; lost {lost}, p99 {lost_p99} per tunnel; probe gap {probe_gap_ms:.0} ms; \
+             IKE exchanges {ike_exchanges}; replayed {replayed}, delivered twice {delivered_twice}"
+        )?;
         write!(f, " (the peers used {:.0}% of a CPU)", peers_cpu * 100.0)
     }
 }
@@ -170,7 +194,7 @@ pub struct Series {
     pub outage: Summary,
     /// The number of UDP echo probes that were lost in all measured failovers together.
     pub probes_lost: u64,
-    /// The number of measured failovers in which no UDP echo probe was lost.
+    /// The number of measured failovers in which no tunnel lost a packet.
     pub without_loss: usize,
     /// The number of measured failovers after which service did not recover.
     pub not_recovered: usize,
@@ -249,12 +273,35 @@ impl Results {
             p99_ratio: tunnels.zip(single).map(|(all, one)| rounded(all.p99_ms / one.p50_ms)),
             outage: Summary::of(measured.iter().map(|m| m.outage_ms))?,
             probes_lost: measured.iter().map(|m| m.probes_lost).sum(),
-            without_loss: measured.iter().filter(|m| m.probes_lost == 0).count(),
+            without_loss: measured
+                .iter()
+                .filter(|m| m.probes_lost == 0 && m.tunnels.is_none_or(|it| it.lost == 0))
+                .count(),
             not_recovered: measured.iter().filter(|m| !m.recovered).count(),
             parts: names.into_iter().enumerate().filter_map(phase).collect(),
             system,
             sas,
         })
+    }
+
+    fn find(&self, system: &System, sas: u32) -> Option<&Series> {
+        self.series.iter().find(|series| series.system == *system && series.sas == sas)
+    }
+
+    /// Formats the ratios of these outages to the outages of an `earlier` build.
+    pub fn ratios_to(&self, earlier: &Self) -> String {
+        let mut out = String::from("Median outage against the earlier build\n");
+        for ours in &self.series {
+            let Some(theirs) = earlier.find(&ours.system, ours.sas) else { continue };
+            let (size, title) = (counted(ours.sas, "SA"), ours.system.title());
+            let busy = ours.outage.p50_ms / theirs.outage.p50_ms;
+            let _ = write!(out, "{size:>11} ({title}): busy tunnel {busy:.2}");
+            if let Some((ours, theirs)) = ours.tunnels.zip(theirs.tunnels) {
+                let _ = write!(out, ", p99 of all tunnels {:.2}", ours.p99_ms / theirs.p99_ms);
+            }
+            out.push('\n');
+        }
+        out
     }
 
     /// Formats the failover statistics of each system as a table for the terminal.
@@ -277,7 +324,7 @@ impl Results {
             );
         }
         if self.series.iter().any(|series| series.tunnels.is_some()) {
-            out.push_str("\nOutage at 5 packets/s in every tunnel, less the packet interval\n");
+            out.push_str("\nOutage of the emulated peers' tunnels, less the packet interval\n");
         }
         for series in &self.series {
             let Some(tunnels) = series.tunnels else { continue };
@@ -286,6 +333,15 @@ impl Results {
                 format!("; p99 is {ratio:.1} times the outage of a single busy tunnel")
             });
             let _ = writeln!(out, "{size:>11} ({title}): {tunnels}{}", ratio.unwrap_or_default());
+            if let Some(single) = self.find(&series.system, 1) {
+                let [busy, probes] = [series.outage.p50_ms, tunnels.probe_gap_ms]
+                    .map(|ms| ms / single.outage.p50_ms);
+                let _ = writeln!(
+                    out,
+                    "{:11} against a single tunnel: busy tunnel {busy:.2}, probe gap {probes:.2}",
+                    ""
+                );
+            }
         }
         out.push_str("\nPhases of a failover in ms (p50 / p99)\n");
         for series in self.series.iter().filter(|series| !series.parts.is_empty()) {
@@ -313,7 +369,8 @@ impl Results {
         let names = Phases::default().named().map(|(name, _)| name.replace(' ', "_") + "_ms");
         let mut out = format!(
             "system,sas,round,outage_ms,probes_lost,longest_send_gap_ms,recovered,{},\
-             tunnels_p50_ms,tunnels_p99_ms,tunnels_max_ms,peers_cpu\n",
+             tunnels_p50_ms,tunnels_p99_ms,tunnels_max_ms,peers_cpu,probe_gap_ms,\
+             tunnels_lost,tunnels_lost_p99,ike_exchanges,replayed,delivered_twice\n",
             names.join(",")
         );
         for row in &self.rows {
@@ -332,7 +389,20 @@ impl Results {
             let phases =
                 m.parts.map(|phases| phases.named().map(|(_, ms)| rounded(ms).to_string()));
             let phases = phases.unwrap_or_default();
-            let tunnels = m.tunnels.map(|it| [it.p50_ms, it.p99_ms, it.max_ms, it.peers_cpu]);
+            let tunnels = m.tunnels.map(|it| {
+                [
+                    it.p50_ms,
+                    it.p99_ms,
+                    it.max_ms,
+                    it.peers_cpu,
+                    it.probe_gap_ms,
+                    it.lost as f64,
+                    it.lost_p99 as f64,
+                    it.ike_exchanges as f64,
+                    it.replayed as f64,
+                    it.delivered_twice as f64,
+                ]
+            });
             let tunnels = tunnels.map(|all| all.map(|it| it.to_string())).unwrap_or_default();
             let _ = writeln!(out, ",{},{}", phases.join(","), tunnels.join(","));
         }
@@ -378,8 +448,8 @@ mod tests {
         let csv = results().csv();
         let columns = |line: &str| line.split(',').count();
         assert_eq!(csv.lines().count(), 5);
-        assert!(csv.lines().all(|line| columns(line) == 16), "{csv}");
-        assert!(csv.contains("\nholdfast_kill,2,3,60,3,0,true,50,0,0,0,0,,,,\n"), "{csv}");
+        assert!(csv.lines().all(|line| columns(line) == 22), "{csv}");
+        assert!(csv.contains("\nholdfast_kill,2,3,60,3,0,true,50,0,0,0,0,,,,,,,,,,\n"), "{csv}");
     }
 
     #[test]

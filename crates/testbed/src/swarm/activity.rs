@@ -2,17 +2,19 @@
 //!
 //! Each peer pings the service address through its tunnel, and `perf/support/bundles.c` replies.
 //! Peers with an even index send steadily. The others behave like TCP senders, which back off until
-//! they get a reply.
+//! they get a reply. With a [`Pattern`] that has longer pauses, all peers do so.
 
-use super::inner;
+use super::{inner, spi_of};
+use crate::probe::{PROBE_INTERVAL, ProbeLog};
+use crate::time::Timestamp;
 use crate::topology::COMMON;
 use holdfast_ipsec::{ChildSaParameters, InboundSa, OutboundSa, SequenceRange, Spi};
 use holdfast_packet::{HeapBuf, PacketBuf, frame, icmp};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// The time between two packets of a tunnel. It is also Linux's shortest retransmission timeout.
+/// The usual time between two packets of a tunnel, and Linux's shortest retransmission timeout.
 pub const INTERVAL: Duration = Duration::from_millis(200);
 /// The longest retransmission timeout of Linux's TCP.
 const BACKOFF_MAX: Duration = Duration::from_secs(120);
@@ -20,80 +22,164 @@ const BACKOFF_MAX: Duration = Duration::from_secs(120);
 /// have been on its way when the failure happened.
 const RECOVERED_REPLIES: u32 = 3;
 const LAST_NUMBER: u64 = u32::MAX as u64;
+/// The number of recent ESP packets that are kept for a replay.
+const CAPTURED: usize = 4_096;
+/// The number of replayed packets that are sent together, so that a replay overflows no queue.
+const REPLAY_BURST: usize = 16;
+/// The highest total packet rate. The peers and three members can sustain it on two CPUs.
+const PPS_MAX: u32 = 50_000;
 
-/// The sending schedule of one tunnel, and the gaps between its replies.
+/// The traffic of each tunnel while it loses nothing: a burst of packets after every pause.
 #[derive(Debug, Clone, Copy)]
+pub struct Pattern {
+    burst: u8,
+    pause: Duration,
+}
+
+impl Pattern {
+    /// Returns a pattern with five packets per second in each of the `tunnels`, or with fewer if the
+    /// total would exceed 50000. The length of a `burst` does not change the mean rate.
+    pub fn new(tunnels: u32, burst: u8) -> Self {
+        let interval = INTERVAL.max(Duration::from_secs(tunnels.into()) / PPS_MAX);
+        Self { burst, pause: interval * burst.into() }
+    }
+}
+
+/// An echo request that has no reply yet.
+#[derive(Debug, Clone, Copy)]
+struct Ping {
+    sequence: u16,
+    sent: Instant,
+    /// The ping's number in [`Activity::probes`], if it was sampled.
+    probe: Option<u32>,
+}
+
+/// The sending schedule of one tunnel, its losses, and the gaps between its replies.
+#[derive(Debug, Clone)]
 struct Flow {
+    pattern: Pattern,
     backs_off: bool,
     sent: Instant,
     due: Instant,
     /// The time that the flow will wait for a reply to its next packet.
     timeout: Duration,
+    is_waiting: bool,
     answered: Instant,
-    /// The longest gap and the number of replies since the measurement began.
+    unanswered: Vec<Ping>,
+    /// The number of pings that were still unanswered when they were replayed.
+    abandoned: usize,
+    /// The longest gap and the number of answered bursts since the measurement began.
     longest_gap: Duration,
     replies: u32,
 }
 
 impl Flow {
-    const fn new(backs_off: bool, start: Instant) -> Self {
+    const fn new(pattern: Pattern, backs_off: bool, start: Instant) -> Self {
         Self {
+            pattern,
             backs_off,
             sent: start,
             due: start,
             timeout: INTERVAL,
+            is_waiting: false,
             answered: start,
+            unanswered: Vec::new(),
+            abandoned: 0,
             longest_gap: Duration::ZERO,
             replies: 0,
         }
     }
 
-    fn send(&mut self, now: Instant) {
-        // The schedule does not drift with small delays, and does not catch up after long ones.
-        self.sent = if now - self.due < INTERVAL { self.due } else { now };
+    /// Advances the schedule. Returns the number of packets to send: a burst, or one retransmission.
+    fn send(&mut self, now: Instant) -> u8 {
+        // The schedule does not drift with delays, and does not catch up after long ones.
+        self.sent = self.due + INTERVAL * (now - self.due).div_duration_f64(INTERVAL) as u32;
         self.due = self.sent + self.timeout;
         if self.backs_off {
             self.timeout = (2 * self.timeout).min(BACKOFF_MAX);
         }
+        if std::mem::replace(&mut self.is_waiting, true) { 1 } else { self.pattern.burst }
     }
 
     fn receive(&mut self, now: Instant) {
         self.longest_gap = self.longest_gap.max(now - self.answered);
-        (self.answered, self.replies) = (now, self.replies + 1);
-        self.timeout = INTERVAL;
-        self.due = self.due.min(self.sent + INTERVAL);
+        self.replies += u32::from(std::mem::take(&mut self.is_waiting));
+        (self.answered, self.timeout) = (now, INTERVAL);
+        self.due = self.sent + self.pattern.pause;
     }
 
-    /// Returns the longest gap between replies, including one that has not ended, less the interval.
-    fn outage(&self, now: Instant) -> Duration {
-        self.longest_gap.max(now - self.answered).saturating_sub(INTERVAL)
+    fn take_ping(&mut self, sequence: u16) -> Option<Ping> {
+        let at = self.unanswered.iter().position(|ping| ping.sequence == sequence)?;
+        Some(self.unanswered.swap_remove(at))
     }
+
+    /// Returns the number of lost pings. A ping that is younger than [`INTERVAL`] is not lost yet.
+    fn lost(&self, now: Instant) -> usize {
+        self.abandoned + self.unanswered.iter().filter(|it| now - it.sent >= INTERVAL).count()
+    }
+
+    /// Returns the longest gap between replies, including one that has not ended, less the pause.
+    fn outage(&self, now: Instant) -> Duration {
+        self.longest_gap.max(now - self.answered).saturating_sub(self.pattern.pause)
+    }
+}
+
+/// An ESP packet that a peer has sent, with the sequence number of the ping in it.
+#[derive(Debug)]
+pub struct SentPacket {
+    peer: usize,
+    sequence: u16,
+    esp: Vec<u8>,
 }
 
 /// The ESP traffic of all emulated peers.
 #[derive(Debug, Default)]
 pub struct Activity {
-    tunnels: BTreeMap<usize, (Flow, OutboundSa)>,
+    /// Each peer's outbound SA, and the sequence number of its last ping.
+    outbound: BTreeMap<usize, (OutboundSa, u16)>,
+    flows: Vec<Flow>,
     /// The inbound SAs by SPI and peer. Each peer chooses its own SPIs, so two may choose the same.
     inbound: BTreeMap<(u32, usize), InboundSa>,
     /// The SPI of the inbound SA that each peer has deleted last.
     retired: BTreeMap<usize, Spi>,
     /// The times at which peers send. An entry is void unless its flow is still due at that time.
     schedule: BinaryHeap<Reverse<(Instant, usize)>>,
+    /// The number of flows that have carried traffic in this measurement.
+    recovered: usize,
+    /// A sample of the pings that end a tunnel's pause, at most one for each millisecond.
+    probes: ProbeLog,
+    probed: Option<Instant>,
+    /// The initiator SPIs and message IDs of the gateway's IKE requests in this measurement.
+    requests: BTreeSet<(u64, u32)>,
+    recent: VecDeque<SentPacket>,
+    replays: Vec<SentPacket>,
 }
 
 impl Activity {
-    /// Makes `peer` send with `sa` from now on. The first SA of a peer starts its traffic.
-    pub(super) fn send_with(&mut self, peer: usize, sa: &ChildSaParameters, now: Instant) {
+    /// Makes `peer` send with `sa` from now on.
+    pub(super) fn send_with(&mut self, peer: usize, sa: &ChildSaParameters) {
         let sa = OutboundSa::new(sa, SequenceRange::new(1, LAST_NUMBER));
-        if let Some((_, current)) = self.tunnels.get_mut(&peer) {
-            *current = sa;
-            return;
+        let sequence = self.outbound.get(&peer).map_or(0, |(_, sequence)| *sequence);
+        self.outbound.insert(peer, (sa, sequence));
+    }
+
+    /// Starts the traffic of all peers. No peer may still be connecting.
+    pub fn start(&mut self, pattern: Pattern) {
+        self.stop();
+        let now = Instant::now();
+        for peer in 0..self.outbound.len() {
+            // Multiples of the golden ratio spread the peers evenly over the pause, in mixed order.
+            let start = now + pattern.pause.mul_f64((peer as f64 * 0.618_033_988_75).fract());
+            self.flows.push(Flow::new(pattern, peer % 2 == 1 || pattern.pause > INTERVAL, start));
+            self.schedule.push(Reverse((start, peer)));
         }
-        // Peers connect in batches. Multiples of the golden ratio spread them over the interval.
-        let start = now + INTERVAL.mul_f64((peer as f64 * 0.618_033_988_75).fract());
-        self.tunnels.insert(peer, (Flow::new(peer % 2 == 1, start), sa));
-        self.schedule.push(Reverse((start, peer)));
+    }
+
+    /// Stops the traffic of all peers.
+    pub fn stop(&mut self) {
+        self.flows.clear();
+        self.schedule.clear();
+        self.recovered = 0;
     }
 
     pub(super) fn add_inbound(&mut self, peer: usize, sa: &ChildSaParameters) {
@@ -108,21 +194,68 @@ impl Activity {
         }
     }
 
-    /// Returns the next ESP packet that is due, with the index of its peer.
-    pub(super) fn poll_packet(&mut self, now: Instant) -> Option<(usize, HeapBuf)> {
-        loop {
-            let Reverse((due, peer)) = *self.schedule.peek().filter(|next| next.0.0 <= now)?;
-            self.schedule.pop();
-            let current = self.tunnels.get_mut(&peer).filter(|(flow, _)| flow.due == due);
-            let Some((flow, sa)) = current else { continue };
-            flow.send(now);
-            self.schedule.push(Reverse((flow.due, peer)));
-            let request = icmp::Repr::EchoRequest { identifier: 1, sequence: 1, data: &[] };
-            let mut packet =
-                HeapBuf::from_frame(&frame::icmp_packet(inner(peer), COMMON, &request));
-            if sa.seal(&mut packet).is_ok() {
-                return Some((peer, packet));
+    /// Calls `send` with each ESP packet that is due, and with the index of its peer.
+    pub(super) fn send_due(&mut self, now: Instant, mut send: impl FnMut(usize, &[u8])) {
+        for packet in std::iter::from_fn(|| self.replays.pop()).take(REPLAY_BURST) {
+            // The reply to a replay must not hide the loss of the original.
+            if let Some(flow) = self.flows.get_mut(packet.peer) {
+                flow.abandoned += usize::from(flow.take_ping(packet.sequence).is_some());
             }
+            send(packet.peer, &packet.esp);
+        }
+        while let Some(&Reverse((due, peer))) = self.schedule.peek().filter(|it| it.0.0 <= now) {
+            self.schedule.pop();
+            let Some(flow) = self.flows.get_mut(peer).filter(|it| it.due == due) else { continue };
+            let Some((sa, last)) = self.outbound.get_mut(&peer) else { continue };
+            let mut probe = None;
+            if !flow.is_waiting && self.probed.is_none_or(|at| now - at >= PROBE_INTERVAL) {
+                (probe, self.probed) = (Some(self.probes.sent.len() as u32), Some(now));
+                self.probes.sent.push(Timestamp::now());
+            }
+            for _ in 0..flow.send(now) {
+                *last = last.wrapping_add(1);
+                let sequence = *last;
+                flow.unanswered.push(Ping { sequence, sent: now, probe: probe.take() });
+                let request = icmp::Repr::EchoRequest { identifier: 1, sequence, data: &[] };
+                let mut packet =
+                    HeapBuf::from_frame(&frame::icmp_packet(inner(peer), COMMON, &request));
+                if sa.seal(&mut packet).is_ok() {
+                    send(peer, packet.bytes());
+                    self.recent.truncate(CAPTURED - 1);
+                    self.recent.push_front(SentPacket {
+                        peer,
+                        sequence,
+                        esp: packet.bytes().to_vec(),
+                    });
+                }
+            }
+            self.schedule.push(Reverse((flow.due, peer)));
+        }
+    }
+
+    /// Returns the packets that the peers have sent most recently, oldest first.
+    pub fn capture(&mut self) -> Vec<SentPacket> {
+        self.recent.drain(..).rev().collect()
+    }
+
+    /// Starts to send captured packets again, newest first.
+    pub fn replay(&mut self, packets: Vec<SentPacket>) {
+        self.replays = packets;
+    }
+
+    /// Returns whether captured packets still wait to be sent again.
+    pub const fn is_replaying(&self) -> bool {
+        !self.replays.is_empty()
+    }
+
+    /// Counts an IKE message from the gateway if it is a request and is not a retransmission.
+    pub(super) fn receive_ike(&mut self, message: &[u8]) {
+        // The flags and the message ID follow each other in the header (RFC 7296, 3.1).
+        const RESPONSE: u8 = 0x20;
+        if let (Some(spi), Some(&[flags, a, b, c, d])) = (spi_of(message), message.get(19..24))
+            && flags & RESPONSE == 0
+        {
+            self.requests.insert((spi, u32::from_be_bytes([a, b, c, d])));
         }
     }
 
@@ -130,19 +263,22 @@ impl Activity {
     pub(super) fn receive(&mut self, esp: &[u8], now: Instant) {
         let Some(spi) = esp.first_chunk().copied().map(u32::from_be_bytes) else { return };
         let mut candidates = self.inbound.range_mut((spi, 0)..=(spi, usize::MAX));
-        let peer = candidates.find_map(|((_, peer), sa)| {
+        let reply = candidates.find_map(|((_, peer), sa)| {
             let mut packet = HeapBuf::from_frame(esp);
             let inner = sa.open(packet.bytes_mut()).ok()?.inner;
             let inner = holdfast_packet::ipv4::View::parse(packet.bytes().get(inner)?).ok()?;
-            matches!(icmp::Repr::parse(inner.payload()), Ok(icmp::Repr::EchoReply { .. }))
-                .then_some(*peer)
+            match icmp::Repr::parse(inner.payload()) {
+                Ok(icmp::Repr::EchoReply { sequence, .. }) => Some((*peer, sequence)),
+                _ => None,
+            }
         });
-        let Some((peer, (flow, _))) = peer.and_then(|it| Some((it, self.tunnels.get_mut(&it)?)))
-        else {
-            return;
-        };
-        let due = flow.due;
+        let Some((peer, sequence)) = reply else { return };
+        let Some(flow) = self.flows.get_mut(peer) else { return };
+        let Some(ping) = flow.take_ping(sequence) else { return };
+        self.probes.answers.extend(ping.probe.map(|number| (number, Timestamp::now())));
+        let (due, was_silent) = (flow.due, flow.replies < RECOVERED_REPLIES);
         flow.receive(now);
+        self.recovered += usize::from(was_silent && flow.replies == RECOVERED_REPLIES);
         if flow.due != due {
             self.schedule.push(Reverse((flow.due, peer)));
         }
@@ -150,19 +286,38 @@ impl Activity {
 
     /// Forgets the gaps that have ended, and begins a new measurement.
     pub fn restart_measurement(&mut self) {
-        for (flow, _) in self.tunnels.values_mut() {
-            (flow.longest_gap, flow.replies) = (Duration::ZERO, 0);
+        let now = Instant::now();
+        for flow in &mut self.flows {
+            (flow.longest_gap, flow.replies, flow.abandoned) = (Duration::ZERO, 0, 0);
+            flow.unanswered.retain(|ping| now - ping.sent < INTERVAL);
         }
+        self.recovered = 0;
+        self.requests.clear();
+    }
+
+    /// Returns the number of IKE exchanges that the gateway has started in this measurement.
+    pub fn ike_exchanges(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Returns the log of sampled pings, each of which went through a tunnel that was idle until then.
+    pub fn probes(&self) -> ProbeLog {
+        self.probes.clone()
+    }
+
+    /// Returns the number of packets that each tunnel has lost in this measurement.
+    pub fn losses(&self, now: Instant) -> Vec<usize> {
+        self.flows.iter().map(|flow| flow.lost(now)).collect()
     }
 
     /// Returns the number of tunnels that have not yet carried traffic in this measurement.
     pub fn silent(&self) -> usize {
-        self.tunnels.values().filter(|(flow, _)| flow.replies < RECOVERED_REPLIES).count()
+        self.flows.len() - self.recovered
     }
 
     /// Returns the outage of each tunnel in this measurement, in milliseconds.
     pub fn outages_ms(&self, now: Instant) -> Vec<f64> {
-        self.tunnels.values().map(|(flow, _)| flow.outage(now).as_secs_f64() * 1e3).collect()
+        self.flows.iter().map(|flow| flow.outage(now).as_secs_f64() * 1e3).collect()
     }
 }
 
@@ -174,7 +329,7 @@ mod tests {
     /// Returns the outage of a flow whose packets are lost between two times, in milliseconds.
     fn outage_ms(backs_off: bool, lost_ms: Range<u128>) -> u128 {
         let start = Instant::now();
-        let mut flow = Flow::new(backs_off, start);
+        let mut flow = Flow::new(Pattern::new(1, 1), backs_off, start);
         while flow.due - start < Duration::from_secs(10) {
             let now = flow.due;
             flow.send(now);
@@ -198,9 +353,20 @@ mod tests {
     }
 
     #[test]
+    fn bursty_tunnel_retransmits_one_packet_and_pauses_after_the_reply() {
+        let start = Instant::now();
+        let mut flow = Flow::new(Pattern::new(100_000, 8), true, start);
+        assert_eq!((flow.send(start), flow.send(start + INTERVAL)), (8, 1));
+        flow.receive(start + INTERVAL);
+        assert_eq!(flow.due - flow.answered, Duration::from_secs(16));
+        assert_eq!(flow.send(flow.due), 8);
+    }
+
+    #[test]
     fn outage_of_a_tunnel_that_has_not_recovered_lasts_until_now() {
         let start = Instant::now();
-        let outage = Flow::new(true, start).outage(start + Duration::from_secs(3));
+        let outage =
+            Flow::new(Pattern::new(1, 1), true, start).outage(start + Duration::from_secs(3));
         assert_eq!(outage.as_millis(), 2_800);
     }
 }
