@@ -5,7 +5,9 @@
 //!            '-- from a new host --> thread, adds its route ---'
 //! ```
 //!
-//! The machine gets no packet before the reply has a route into the tunnel.
+//! The machine gets no packet before the reply has a route into the tunnel. The workers have checked
+//! that a packet's source belongs to the peer that sent it, except for an ICMP error, which they judge
+//! by its quote. An error needs no reply, so it never adds a route.
 
 mod routes;
 mod rules;
@@ -13,9 +15,10 @@ mod rules;
 pub(crate) use routes::HOST_LIFETIME;
 pub use routes::{PEER_METRICS, Peers, remove_peer_routes};
 
-use crate::queue::{LONG_BYTES, count};
+use crate::queue::{LONG_BYTES, count, disguise_error};
 use crate::{Losses, device, sockets};
 use holdfast_packet::virtio::HEADER_LEN;
+use holdfast_packet::{icmp, ipv4};
 use routes::Routes;
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, Shutdown};
@@ -137,10 +140,32 @@ fn admit(socket: &UnixDatagram, port: &HostPort, routes: &Mutex<Routes>) {
     while let Ok(len @ HEADER_LEN..) =
         rustix::io::retry_on_intr(|| rustix::io::read(socket, &mut buffer[..]))
     {
-        let learn = |host| routes.lock().is_ok_and(|mut it| it.learn(host));
-        let is_routed = source_of(&buffer[HEADER_LEN..len]).is_some_and(learn);
-        if !is_routed || rustix::io::write(&port.tun, &buffer[..len]).is_err() {
+        let packet = &mut buffer[HEADER_LEN..len];
+        let is_admitted = routes.lock().is_ok_and(|mut it| prepare(packet, &mut it));
+        if !is_admitted || rustix::io::write(&port.tun, &buffer[..len]).is_err() {
             count(&port.losses.unsent);
         }
     }
+}
+
+/// Adds the route that the reply to a packet needs, and returns whether the machine may get the packet.
+fn prepare(packet: &mut [u8], routes: &mut Routes) -> bool {
+    let Some(source) = source_of(packet) else { return false };
+    if !may_be_icmp_error(packet) {
+        return routes.learn(source);
+    }
+    if !routes.leads_to_tunnel(source) {
+        // Time Exceeded keeps its source, because traceroute would otherwise show a wrong hop.
+        _ = disguise_error(packet, &[icmp::TYPE_UNREACHABLE]);
+    }
+    !routes.is_excluded(source)
+}
+
+/// Returns whether a packet is an ICMP error, or could be a later fragment of an error.
+fn may_be_icmp_error(packet: &[u8]) -> bool {
+    ipv4::View::parse(packet).is_ok_and(|it| {
+        it.protocol() == ipv4::PROTOCOL_ICMP
+            && (it.fragment_offset() != 0
+                || it.payload().first().is_none_or(|it| icmp::is_error(*it)))
+    })
 }

@@ -197,7 +197,11 @@ impl Queue {
             let len = rest.iter().take_while(|it| host_of(it).is_some() == host.is_some()).count();
             let frames = &mut rest[..len];
             if host.is_some() {
-                frames.iter_mut().for_each(|frame| _ = disguise_error(frame.bytes_mut()));
+                let too_big = [icmp::TYPE_UNREACHABLE, icmp::CODE_FRAGMENTATION_NEEDED];
+                let packets = frames
+                    .iter_mut()
+                    .filter_map(|it| it.bytes_mut().get_mut(ethernet::HEADER_LEN..));
+                packets.for_each(|packet| _ = disguise_error(packet, &too_big));
             }
             let frames: ArrayVec<&[u8], BURST> = frames.iter().map(PacketBuf::bytes).collect();
             match self.write(&frames, host, may_join) {
@@ -302,16 +306,13 @@ fn read_host<'a>(tun: &OwnedFd, mac: MacAddr, long: &'a mut [u8]) -> Option<&'a 
     long.get(..if is_v4 { len + ethernet::HEADER_LEN } else { 0 })
 }
 
-/// Makes a path MTU report for the machine come from the destination of the quoted packet. The kernel
-/// discards packets from its own address, and from addresses that it routes elsewhere.
-fn disguise_error(frame: &mut [u8]) -> Option<()> {
-    let packet = frame.get_mut(ethernet::HEADER_LEN..)?;
+/// Makes an ICMP error for the machine come from the destination of the quoted packet, if its type and
+/// code start with `kind`. The kernel discards packets from its own address, and from addresses that
+/// it routes elsewhere.
+pub(crate) fn disguise_error(packet: &mut [u8], kind: &[u8]) -> Option<()> {
     let view = ipv4::View::parse(packet).ok()?;
     let is_plain = view.header_len() == ipv4::HEADER_LEN && !view.is_fragment();
-    if !is_plain
-        || view.protocol() != ipv4::PROTOCOL_ICMP
-        || !view.payload().starts_with(&[icmp::TYPE_UNREACHABLE, icmp::CODE_FRAGMENTATION_NEEDED])
-    {
+    if !is_plain || view.protocol() != ipv4::PROTOCOL_ICMP || !view.payload().starts_with(kind) {
         return None;
     }
     let quoted: [u8; 4] = *view.payload().get(icmp::HEADER_LEN + 16..)?.first_chunk()?;

@@ -57,6 +57,7 @@ fn claims() -> Claims {
         cluster_ports: vec![7_000],
         peers: Peers {
             networks: Network::covering([10, 77, 0, 0].into(), 0xffff).collect(),
+            configured: Network::covering([0; 4].into(), u32::MAX.into()).collect(),
             is_owner: true,
             ..Peers::default()
         },

@@ -94,6 +94,7 @@ impl Facts {
         });
         claims.peers = Peers {
             networks: networks.remote.iter().filter(is_remote).flat_map(prefixes).collect(),
+            configured: networks.remote.iter().flat_map(prefixes).collect(),
             excluded: machines.iter().chain(&self.routers).copied().chain(floating).collect(),
             is_owner,
             owner,
@@ -226,7 +227,7 @@ mod tests {
         let host = HostTable { networks, machines: vec![member], ..HostTable::default() };
         let mut facts = Facts { own: Some(own), insides: vec![inside], host, ..Facts::default() };
         let Claims { networks, peers, .. } = facts.claims(&Side::ALL, false);
-        assert_eq!(networks.len(), 5);
+        assert_eq!((networks.len(), peers.configured.len()), (5, 4));
         assert!(Network::covering(network(1).first(), 255).eq(peers.networks));
         assert_eq!(
             (peers.excluded, peers.owner.map(IpAddr::V4)),

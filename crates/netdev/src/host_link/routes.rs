@@ -39,12 +39,25 @@ const LISTENERS_MAX: usize = 256;
 pub struct Peers {
     /// The IPv4 networks that lie wholly behind tunnels.
     pub networks: BTreeSet<Network>,
+    /// The pools and remote networks of all connections. No other host gets or keeps a route.
+    pub configured: BTreeSet<Network>,
     /// The addresses that are never a peer's, such as those of the routers and the members.
     pub excluded: Vec<IpAddr>,
     /// Whether this member carries the tunnels.
     pub is_owner: bool,
     /// The owner's address, if another member can be the owner and is on the same segment.
     pub owner: Option<Ipv4Addr>,
+}
+
+impl Peers {
+    /// Returns whether `host` can be the address of a peer.
+    fn may_have(&self, host: Ipv4Addr) -> bool {
+        covers(&self.configured, host) && !self.excluded.contains(&host.into())
+    }
+}
+
+fn covers(networks: &BTreeSet<Network>, host: Ipv4Addr) -> bool {
+    Network::from(IpAddr::V4(host)).supernets().any(|it| networks.contains(&it))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,11 +115,20 @@ impl Routes {
             .flat_map(move |table| self.to_tunnel(table, IpAddr::V4(host).into()))
     }
 
+    /// Returns whether no packet from a tunnel may have the source `host`.
+    pub(super) fn is_excluded(&self, host: Ipv4Addr) -> bool {
+        host == self.own || self.peers.as_ref().is_none_or(|it| it.excluded.contains(&host.into()))
+    }
+
+    /// Returns whether `host` or its network has a route into a tunnel.
+    pub(super) fn leads_to_tunnel(&self, host: Ipv4Addr) -> bool {
+        self.hosts.contains_key(&host)
+            || self.peers.as_ref().is_some_and(|it| covers(&it.networks, host))
+    }
+
     /// Routes the replies to a host into its tunnel, and returns whether that has succeeded.
     pub(super) fn learn(&mut self, host: Ipv4Addr) -> bool {
-        if host == self.own
-            || self.peers.as_ref().is_none_or(|it| it.excluded.contains(&host.into()))
-        {
+        if host == self.own || self.peers.as_ref().is_none_or(|it| !it.may_have(host)) {
             return false;
         }
         if !self.hosts.contains_key(&host) {
@@ -133,14 +155,14 @@ impl Routes {
         self.to_host(host).for_each(|it| _ = it.set(false));
     }
 
-    /// Forgets the hosts that have been silent for too long and have no socket.
+    /// Forgets the hosts that no connection contains, and the hosts that have been silent for too
+    /// long and have no socket.
     pub(crate) fn expire(&mut self, now: Instant, sockets: &[Socket]) {
         let connected: BTreeSet<_> = sockets.iter().map(|it| it.remote).collect();
-        let excluded = self.peers.as_ref().map_or(&[][..], |it| &it.excluded);
         let mut expired = Vec::new();
         for (&address, host) in &mut self.hosts {
             host.has_socket = connected.contains(&address);
-            if excluded.contains(&address.into()) {
+            if self.peers.as_ref().is_some_and(|it| !it.may_have(address)) {
                 expired.push(address);
             } else if host.has_socket {
                 host.seen = now;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::host_link::HOST_LIFETIME;
+use holdfast_packet::icmp;
 use std::net::TcpListener;
 use std::time::Instant;
 
@@ -95,6 +96,41 @@ fn packets_for_peers_never_reach_the_router_from_a_standby_or_after_a_stop() {
         expect(ROUTER);
         assert_eq!(sh("ip rule").lines().count(), 3);
     }
+}
+
+#[test]
+fn icmp_error_reaches_its_socket_and_adds_no_route_to_its_source() {
+    let mut site = site();
+    let client = listen(4_000);
+    client.connect((PEER, 9)).unwrap();
+    let packet = &frame::udp_packet(OWN, 4_000, PEER, 9, b"hello");
+    let expired = frame::icmp_packet(FAR, OWN, &icmp::Repr::TimeExceeded { packet });
+    site.send(&expired);
+    let mut later_fragment =
+        frame::ipv4_packet(&ipv4::Repr::new(FAR, OWN, ipv4::PROTOCOL_ICMP, 0), &[0; 8]);
+    later_fragment[6..8].copy_from_slice(&[0, 1]);
+    later_fragment[10..12].fill(0);
+    let sum =
+        holdfast_packet::checksum::Sum::new().with(&later_fragment[..ipv4::HEADER_LEN]).finish();
+    later_fragment[10..12].copy_from_slice(&sum.to_be_bytes());
+    site.send(&later_fragment);
+    let port_unreachable = icmp::Repr::Unreachable { code: 3, packet };
+    site.send(&frame::icmp_packet(FAR, OWN, &port_unreachable));
+    assert_eq!(client.recv(&mut [0; 8]).unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
+    expect_route("198.51.100.7", ROUTER);
+}
+
+#[test]
+fn host_outside_all_connections_loses_its_route_despite_a_socket_and_gets_no_new_one() {
+    let mut site = site();
+    site.visit(FAR);
+    let open = listen(0);
+    open.connect((FAR, 9)).unwrap();
+    site.set_peers(Peers { configured: claims().peers.networks, ..claims().peers });
+    expect_route("198.51.100.7", ROUTER);
+    site.send(&frame::udp_packet(FAR, 9, OWN, 53, b"late"));
+    site.visit(PEER);
+    expect_route("198.51.100.7", ROUTER);
 }
 
 #[test]
