@@ -231,11 +231,16 @@ const fn last_address(network: &TrafficSelector) -> IpAddr {
     }
 }
 
+/// The span of a /8. A wider remote network stands for "anywhere", not for a site.
+const SITE_SPAN_MAX: u128 = (1 << 24) - 1;
+
 /// The options of an IKE connection that decide how its packets are routed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConnectionOptions {
     /// Whether routes, instead of the negotiated selectors, say which addresses a peer has.
     pub is_routed: bool,
+    /// Whether the routes come from BGP, so that the remote ranges are only a filter.
+    pub learns_routes: bool,
     /// Whether the connection uses transport mode, so that its remote ranges are outer addresses.
     pub is_transport: bool,
     /// Whether packets from the connection's peers may go straight into other tunnels.
@@ -281,10 +286,13 @@ pub struct RuleBook {
     has_rules: bool,
     /// The narrowest remote ranges of all connections, or nothing if no ranges nest.
     narrowest: RangeWidths,
-    /// The remote ranges of all tunnels, or nothing if no connection forwards to peers.
+    /// The remote ranges of all tunnels.
     remote: RangeWidths,
     /// The parts of `remote` that are local networks of the same connection.
     enclosed: RangeWidths,
+    /// The parts of `remote` that are neither BGP filters nor wider than a site.
+    sites: RangeWidths,
+    forwards_to_peers: bool,
     mixes_routing: bool,
 }
 
@@ -379,11 +387,14 @@ impl RuleBook {
         };
         let routed = RangeWidths::new(runs(true));
         self.mixes_routing = runs(false).any(|(range, _)| routed.overlaps(&range));
-        if all.clone().any(|it| it.options.forwards_to_peers) {
-            let tunnels = all.filter(|it| !it.options.is_transport).map(|it| &it.selectors);
-            self.remote = RangeWidths::new(tunnels.clone().flat_map(|it| it.remote_runs()));
-            self.enclosed = RangeWidths::new(tunnels.flat_map(|it| it.enclosed_local_runs()));
-        }
+        self.forwards_to_peers = all.clone().any(|it| it.options.forwards_to_peers);
+        let tunnels = all.filter(|it| !it.options.is_transport);
+        let selectors = tunnels.clone().map(|it| &it.selectors);
+        self.remote = RangeWidths::new(selectors.clone().flat_map(|it| it.remote_runs()));
+        self.enclosed = RangeWidths::new(selectors.flat_map(|it| it.enclosed_local_runs()));
+        let fixed = tunnels.filter(|it| !it.options.learns_routes);
+        let fixed = fixed.flat_map(|it| it.selectors.remote_runs());
+        self.sites = RangeWidths::new(fixed.filter(|(_, width)| *width <= SITE_SPAN_MAX));
         self
     }
 
@@ -395,16 +406,22 @@ impl RuleBook {
 
     /// Returns whether any connection's packets may go straight into other tunnels.
     #[must_use]
-    pub fn forwards_to_peers(&self) -> bool {
-        !self.remote.is_empty()
+    pub const fn forwards_to_peers(&self) -> bool {
+        self.forwards_to_peers
     }
 
-    /// Returns the width of the remote range by which `address` lies behind a tunnel, if any
-    /// connection forwards to peers. A connection's wide remote range does not include its own
-    /// narrower local networks.
+    /// Returns the width of the remote range by which `address` lies behind a tunnel. A connection's
+    /// wide remote range does not include its own narrower local networks.
     #[must_use]
     pub fn peer_width(&self, address: IpAddr) -> Option<u128> {
         self.remote.at(address).filter(|width| self.enclosed.at(address) != Some(*width))
+    }
+
+    /// Returns whether `address` is in a pool or remote range that lies wholly behind tunnels. A BGP
+    /// filter or a range that is wider than a /8 may also contain other hosts.
+    #[must_use]
+    pub fn is_in_site(&self, address: Ipv4Addr) -> bool {
+        self.sites.at(address.into()).is_some()
     }
 
     /// Returns whether any connection loses addresses to a narrower one.

@@ -44,6 +44,8 @@ pub struct Explanation {
     pub via: Option<Ipv4Addr>,
     /// The SA on which the flow is forwarded to another peer, instead of to the inside network.
     pub onward: Option<SaRef>,
+    /// Whether source NAT leaves the flow alone, because its destination belongs to a peer.
+    pub is_nat_exempt: bool,
     /// The largest packet that reaches the target or inside next hop unfragmented, or the reason
     /// why packets from the peer are dropped.
     pub to_target: Result<usize, DropReason>,
@@ -66,6 +68,7 @@ impl Explanation {
         target: None,
         via: None,
         onward: None,
+        is_nat_exempt: false,
         to_target: Err(DropReason::NotOwner),
         to_peer: Err(DropReason::NotOwner),
     };
@@ -115,6 +118,10 @@ impl<P: Port> Nodes<P> {
             service: target.map(|backend| backend.service).or_else(|| tables.service_of(flow)),
             target: target.map(|backend| backend.id),
             onward: onward.and_then(Result::ok),
+            is_nat_exempt: match (sa.and_then(|sa| tables.nat.peer(sa.spi)), flow) {
+                (Some(peer), Flow::V4(flow)) => tables.is_nat_exempt(&peer, *flow),
+                _ => false,
+            },
             via: if is_served || onward.is_some() {
                 None
             } else {

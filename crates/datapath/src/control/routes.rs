@@ -113,9 +113,13 @@ impl Tables {
         Ok((hop, self.inside_routes.neighbours.get(&hop.into()).copied()))
     }
 
-    /// Returns whether `address` lies behind a tunnel, whether that is up or not. The answer is always
-    /// no unless a connection forwards to peers.
+    /// Returns whether `address` lies behind a tunnel and any connection forwards to peers.
     pub(crate) fn is_peer_address(&self, address: IpAddr) -> bool {
+        self.access.book().forwards_to_peers() && self.is_behind_tunnel(address)
+    }
+
+    /// Returns whether `address` lies behind a tunnel, whether that is up or not.
+    pub(crate) fn is_behind_tunnel(&self, address: IpAddr) -> bool {
         let Some(width) = self.access.book().peer_width(address) else { return false };
         let is_inside = self
             .inside_routes

@@ -13,7 +13,7 @@
 //! address is translated.
 
 use crate::control::counters::Metric;
-use crate::control::tables::Tables;
+use crate::control::tables::{SaRef, Tables};
 use crate::nat::address::{Address, Mapped, prefetch_all};
 use crate::nat::mapping::{Key, Protocol, Purpose};
 use crate::nat::ports::Waiter;
@@ -29,7 +29,7 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::ethernet::{HEADER_LEN, TYPE_IPV4};
 use holdfast_packet::napt::{self, End, Plain};
-use holdfast_packet::{BURST, Flow, PackedFlow, PacketBuf, Port, Side, ipv4, tcp};
+use holdfast_packet::{BURST, Flow, FlowKey, PackedFlow, PacketBuf, Port, Side, ipv4, tcp};
 use std::iter::once;
 use std::net::Ipv4Addr;
 
@@ -69,6 +69,25 @@ impl Tables {
         sa.map(|sa| sa.spi)
     }
 
+    /// Returns the peer of the SA `spi` if its flow gets source NAT.
+    #[inline(always)]
+    fn translated_peer(&self, spi: Spi, connection: PackedFlow) -> Option<NatPeer> {
+        self.nat.peer(spi).filter(|it| it.source_nat && !self.is_nat_exempt(it, connection.key()))
+    }
+
+    /// Returns whether a flow keeps its source because it is for another peer. The inside router may
+    /// send the packets back, and the NAT address would then pass selectors that exclude the sender.
+    #[inline]
+    pub(crate) fn is_nat_exempt(&self, peer: &NatPeer, flow: FlowKey) -> bool {
+        let enters_tunnel = |src| {
+            self.policy(&Flow::V4(FlowKey { src, ..flow })).is_some_and(|sa| sa != SaRef::MEMBER)
+        };
+        // A range such as 0.0.0.0/0 must not take source NAT from the hosts that no tunnel leads to.
+        self.is_behind_tunnel(flow.dst.into())
+            && (self.access.book().is_in_site(flow.dst)
+                || peer.address.into_iter().chain(peer.previous).any(enters_tunnel))
+    }
+
     #[inline(always)]
     fn plan(&self, ForwardingKey { connection, has_flow }: ForwardingKey<PackedFlow>) -> Plan<'_> {
         if has_flow {
@@ -84,7 +103,7 @@ impl Tables {
 
     #[inline(always)]
     fn plan_for_peer(&self, spi: Spi, connection: PackedFlow) -> Plan<'_> {
-        let Some(peer) = self.nat.peer(spi).filter(|it| it.source_nat) else { return Plan::Route };
+        let Some(peer) = self.translated_peer(spi, connection) else { return Plan::Route };
         let address = peer.address.and_then(|address| self.nat.address(address));
         let (Some(key), Some(address)) =
             (Key::of(peer.holder, connection, Purpose::Source), address)
@@ -235,7 +254,7 @@ impl<P: Port> Nodes<P> {
             self.wait_or_drop(context, Spi::MAX, Waiter::FromPeer(passed), DropReason::NoPolicy);
             return 0;
         };
-        let peer = tables.nat.peer(spi).filter(|it| it.source_nat);
+        let peer = tables.translated_peer(spi, connection);
         let is_hairpin = connection.protocol() != ipv4::PROTOCOL_ICMP
             && tables.nat.has_port(flow.key().dst, connection.key().dst_port);
         let link = if is_hairpin {

@@ -154,6 +154,30 @@ fn hub_applies_mapped_prefixes_but_no_source_nat() {
 }
 
 #[test]
+fn source_nat_does_not_lead_into_another_tunnel_through_the_inside_router() {
+    for (remote, learns_routes, is_site) in
+        [("10.1.0.0/16", false, true), ("10.1.0.0/16", true, false), ("0.0.0.0/0", false, false)]
+    {
+        let mut branch = Tunnel::routed(0, 0, remote);
+        branch.configured.local = networks("192.0.2.0/24");
+        branch.options.learns_routes = learns_routes;
+        let mut sites = Sites::new(1, [branch, Tunnel::policy(1, "10.9.0.1/32")]);
+        sites.route("10.1.0.0/24", &[(0, 0)]);
+        let peer = NatPeer { holder: 1, address: Some(INSIDE), previous: None, source_nat: true };
+        sites.tables.nat.set_peer(sites.tunnels[1].sa.inbound_spi, Some(peer));
+        sites.tables.nat.add_block(NatBlock { address: INSIDE, first_port: 1_024 }, 1);
+        // The second packet to the branch finds a mapping for its source. `SECOND` has no route.
+        for (to, is_exempt) in [(FIRST, true), (ROUTER, false), (FIRST, true), (SECOND, is_site)] {
+            let packet = datagram(USER, to);
+            let (seen, _) = source(&single(sites.peer_sends(1, &packet)));
+            assert_eq!(seen, if is_exempt { end(USER).0 } else { INSIDE }, "{remote} {to}");
+            let explained = explain(&mut sites.workers[0], FlowKey::parse(&packet).unwrap());
+            assert_eq!(explained.is_nat_exempt, is_exempt);
+        }
+    }
+}
+
+#[test]
 fn forwarded_packet_waits_while_a_new_owner_loads_the_other_tunnel() {
     let (mut sites, packet) = (hub(1), datagram(FIRST, SECOND));
     sites.workers[0].command(WorkerCommand::RemoveOutbound(sites.sa(1).spi));

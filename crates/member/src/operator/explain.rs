@@ -280,7 +280,7 @@ impl Member {
             record.and_then(|it| config.connection(connection_of(it, self.cx.replica.state())));
         let (source, destination) = flow.addresses();
         let source_nat = connection
-            .filter(|_| explanation.via.is_some())
+            .filter(|_| explanation.via.is_some() && !explanation.is_nat_exempt)
             .and_then(|it| Translation::of_source(it, source, config.addresses()?.nat_addresses()));
         let onward = explanation.onward.and_then(|sa| {
             let child =

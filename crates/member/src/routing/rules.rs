@@ -217,6 +217,7 @@ pub(crate) fn options_of(connection: &Connection) -> ConnectionOptions {
     let links = links.flat_map(|it| [Some(range_of(it.local)), it.peer.map(AddressRange::only)]);
     ConnectionOptions {
         is_routed: connection.is_route_based(),
+        learns_routes: connection.bgp().is_some(),
         is_transport: connection.transport,
         forwards_to_peers: connection.forward_to_peers,
         tunnel_mtu: connection.tunnel_mtu,

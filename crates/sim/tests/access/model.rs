@@ -277,7 +277,9 @@ impl<'a> Model<'a> {
                     self.outbound(tunnels, Packet { remote: local, local: remote, ..packet });
                 onward.into_iter().map(|it| it.filter(is_elsewhere)).collect()
             }
-            it if it.source_nat && self.is_routed(local) => inside(NAT_ADDRESS),
+            it if it.source_nat && self.is_routed(local) && !self.is_nat_exempt(tunnels, local) => {
+                inside(NAT_ADDRESS)
+            }
             _ => inside(remote),
         };
         carriers.into_iter().flat_map(arrivals).collect()

@@ -1,7 +1,7 @@
 //! The model's rules for route-based tunnels and for traffic between tunnels (docs/routing.md).
 
 use super::{Model, cut_at_maps, least, narrowest, shown, unmapped, within};
-use crate::terms::{Connection, INSIDE_NETWORK, Range, Route, Tunnel};
+use crate::terms::{Connection, INSIDE_NETWORK, NAT_ADDRESS, Range, Route, Tunnel};
 use std::net::Ipv4Addr;
 
 impl Model<'_> {
@@ -81,6 +81,18 @@ impl Model<'_> {
         }
         let routes = self.routes_to(tunnel, address).into_iter();
         routes.map(|it| (it.prefix.size(), *metric, it.as_path_len, it.med)).min()
+    }
+
+    /// Returns whether packets for an address keep their source despite `source_nat`. They do if the
+    /// address is a site's, or if a router that sent them back would lead them into a tunnel.
+    pub(super) fn is_nat_exempt(self, tunnels: &[Tunnel], address: Ipv4Addr) -> bool {
+        let is_site = |it: &Connection| {
+            !it.has_bgp()
+                && narrowest(it, &it.remote_ts, address).is_some_and(|size| size <= 1 << 24)
+        };
+        self.is_behind_a_tunnel(address)
+            && (self.config.connections.iter().any(is_site)
+                || !self.carriers(tunnels, address, NAT_ADDRESS).is_empty())
     }
 
     /// Returns whether `forward_to_peers` applies to packets for an address.
