@@ -31,6 +31,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("holdfast-dpdk-wrap", 2),
     ("holdfast-ike", 2),
     ("holdfast-replica", 3),
+    ("holdfast-marks", 3),
     ("holdfast-member", 4),
     ("holdfast-config", 5),
     ("holdfast-convert", 6),

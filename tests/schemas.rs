@@ -63,7 +63,8 @@ const JSON_OPTIONS: &[(&str, &str)] = &[
         MemberInfo.certificate_days MemberInfo.certificate_expiring MemberInfo.unready_sas
         MemberInfo.guardian_connected MemberInfo.guardian_problem MemberInfo.successor
         MemberInfo.stop_obstacle Dial.more_missing_subnets FlowList.flows_total Status.routing
-        Status.shard Target.drain_deadline_s Target.open_flows Target.open_flows_complete",
+        Status.shard Status.replay_wait_us Target.drain_deadline_s Target.open_flows
+        Target.open_flows_complete",
     ),
     (
         r#"skip_serializing_if = "Vec::is_empty""#,

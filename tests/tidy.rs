@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// The sans-I/O ("pure") crates, which get time, randomness and I/O as arguments.
 const PURE: &[&str] = &[
     "api", "bgp", "cluster", "crypto", "datapath", "eap", "ike", "ipsec", "maglev", "member",
-    "packet", "pki", "replica",
+    "marks", "packet", "pki", "replica",
 ];
 
 /// Identifiers for I/O, clocks and the like that a sans-I/O ("pure") crate must not use outside its
@@ -174,7 +174,8 @@ fn controller_thread_uses_no_blocking_calls() {
 const INVARIANTS: &[(&str, &str)] = &[
     ("Output::Lease(", "ownership"),
     ("WorkerCommand::Grant", "sas"),
-    ("WorkerCommand::Horizon", "sas"),
+    ("WorkerCommand::Resume", "sas"),
+    ("WorkerCommand::Exempt", "sas"),
     ("frames::of_ike(", "ike"),
     ("outbox.release(", "ike"),
 ];
@@ -215,6 +216,8 @@ const CORE: &[&str] = &["config", "replica", "propose_retry", "out", "cx", "ike"
 const COMPONENTS: &[(&str, &str, &str)] = &[
     ("ownership", "Ownership", "ownership"),
     ("sas", "Sas", "sas"),
+    ("marks", "Marks", "marks"),
+    ("restart", "Restart", "restart"),
     ("exchanges", "Exchanges", "ike"),
     ("initiator", "Initiator", "initiating"),
     ("succession", "Succession", "succession"),

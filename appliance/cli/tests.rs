@@ -279,6 +279,15 @@ fn status_counts_all_child_sas_even_if_only_some_are_listed() {
 }
 
 #[test]
+fn status_shows_the_wait_for_a_majority_and_the_exempt_sas() {
+    let status = Status { child_sas_exempt: 2, replay_wait_us: Some(250), ..samples::status() };
+    let words =
+        status_of(&status, &["status"]).out.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(words.contains("packets wait 0.3 ms"), "{words}");
+    assert!(words.contains("2 with replay_sync = false"), "{words}");
+}
+
+#[test]
 fn status_reports_a_cluster_vip_that_no_node_holds() {
     let cluster = Some(holdfast_api::ClusterStatus { owner: None, ..samples::cluster() });
     let failed = Status { cluster, health: Health::Failed.into(), ..samples::status() };
@@ -463,6 +472,7 @@ fn cli_json_flag_works_before_and_after_the_command_and_gives_stable_field_names
         [
             "aead",
             "child_sas",
+            "child_sas_exempt",
             "child_sas_ready",
             "child_sas_total",
             "cluster",

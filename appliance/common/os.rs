@@ -14,9 +14,9 @@ use socket2::{MsgHdr, SockAddr, SockRef};
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The controller's real-time priority: above normal threads, and below the kernel's real-time
 /// threads.
@@ -44,6 +44,27 @@ pub(crate) fn peer_credentials(socket: &impl AsRawFd) -> io::Result<(u32, u32)> 
     }
 }
 
+/// Takes the named descriptors that the service manager has passed to this process
+/// (sd_listen_fds(3)). Only the first call returns any.
+pub(crate) fn take_passed_descriptors() -> Vec<(String, OwnedFd)> {
+    const FIRST: i32 = 3;
+    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    let is_meant = variable("LISTEN_PID").parse() == Ok(std::process::id());
+    if !is_meant || IS_TAKEN.swap(true, Ordering::Relaxed) {
+        return Vec::new();
+    }
+    let own = |(name, fd): (&str, i32)| {
+        // SAFETY: the call accesses no memory, and fails if the descriptor is not open.
+        let is_open = unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) } == 0;
+        // SAFETY: the descriptor has been open since before this program started, so no other code
+        // owns it, and this line runs only once for it.
+        is_open.then(|| (name.to_owned(), unsafe { OwnedFd::from_raw_fd(fd) }))
+    };
+    let count = variable("LISTEN_FDS").parse().unwrap_or(0);
+    variable("LISTEN_FDNAMES").split(':').zip(FIRST..).take(count).filter_map(own).collect()
+}
+
 /// Counters in a memory-mapped file that other processes can read.
 #[derive(Debug)]
 pub struct MappedCounters(MmapMut);
@@ -54,8 +75,8 @@ impl MappedCounters {
     /// # Errors
     /// Returns the error of `mmap`.
     pub fn map(file: &File) -> io::Result<Self> {
-        // SAFETY: the file was created for this purpose, has its final length, and every access
-        // through this mapping after its header was written is an atomic one.
+        // SAFETY: the file was created for this purpose, no word beyond its current length is
+        // accessed, and every access through this mapping is an atomic one.
         unsafe { MmapMut::map_mut(file) }.map(Self)
     }
 

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! The sockets are non-blocking and driven by the controller's `mio::Poll`. The transport does not
-//! parse or retransmit messages; Raft does.
+//! parse or retransmit messages; Raft does. A fourth lane, for the replay marks, is connected in the
+//! same way and then lent to another thread; see `marks_lane`.
 //!
 //! Guarantees:
 //! * The `from` of a message is authenticated by its connection's certificate.
@@ -30,6 +31,7 @@ pub mod frame;
 pub mod greeting;
 mod handshakes;
 mod incoming;
+mod marks_lane;
 mod path_probe;
 mod paths;
 mod redundant;
@@ -38,6 +40,7 @@ mod rotation;
 
 pub(crate) use channel::{Channel, CloseReason, Drained, QueueLimits};
 pub(crate) use incoming::{IncomingConnections, IncomingLimits};
+pub(crate) use marks_lane::LentChannel;
 pub use paths::Candidates;
 pub(crate) use paths::{Segments, start_connecting};
 pub use redundant::{LinkFault, RedundantTransport};
@@ -48,10 +51,12 @@ use crate::common::pki::{Credentials, Expiry, belongs_to, expected_name};
 use greeting::{GREETING_BYTES, Greeting, Purpose};
 use holdfast_packet::Nanos;
 use holdfast_replica::{Lane, MessageBytes};
+use marks_lane::Loan;
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use paths::Path;
 use rustls::ClientConnection;
+use rustls::pki_types::CertificateDer;
 use socket2::SockRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -68,8 +73,8 @@ const OUTGOING_TOKENS: usize = 128;
 
 /// The limits for incoming connections from other cluster members, which are only read from.
 const INCOMING_LIMITS: IncomingLimits = IncomingLimits {
-    // Three lanes and the guardians of seven members, twice.
-    unidentified: 56,
+    // Four lanes and the guardians of seven members, twice.
+    unidentified: 70,
     greeting_timeout_ms: GREETING_TIMEOUT_MS,
     queue: QueueLimits { messages: 0, bytes: 0 },
     message_bytes: GREETING_BYTES,
@@ -163,6 +168,11 @@ pub struct Transport {
     unsent: BTreeSet<Token>,
     /// The incoming connections from other members, by member and class of messages (lane).
     incoming: IncomingConnections<(u64, Purpose)>,
+    has_marks_lane: bool,
+    /// The incoming connections of the marks lane, at most one from each member.
+    incoming_loans: BTreeMap<Token, Loan>,
+    /// The new connections of the marks lane.
+    untaken: VecDeque<LentChannel>,
     events: VecDeque<TransportEvent>,
     /// The number of messages to other members that were dropped because their connection was down
     /// or its queue was full.
@@ -173,7 +183,7 @@ pub struct Transport {
 #[derive(Debug)]
 struct Outgoing {
     member: u64,
-    lane: Lane,
+    purpose: Purpose,
     /// The address of the connection, or of the next attempt.
     address: SocketAddr,
     state: OutgoingState,
@@ -187,16 +197,34 @@ struct Outgoing {
 }
 
 impl Outgoing {
-    const fn new(member: u64, lane: Lane, address: SocketAddr, replaces: Option<Token>) -> Self {
+    const fn new(
+        member: u64,
+        purpose: Purpose,
+        address: SocketAddr,
+        replaces: Option<Token>,
+    ) -> Self {
         let state = OutgoingState::Waiting { until: Nanos::ZERO };
         Self {
             member,
-            lane,
+            purpose,
             address,
             state,
             backoff_ms: RECONNECT_DELAY_MS.0,
             snapshots: 0,
             replaces,
+        }
+    }
+
+    const fn is_established(&self) -> bool {
+        matches!(self.state, OutgoingState::Up { .. } | OutgoingState::Lent(_))
+    }
+
+    /// Returns the other end's certificate, if the connection is established.
+    fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        match &self.state {
+            OutgoingState::Up { channel } => channel.certificate(),
+            OutgoingState::Lent(loan) => Some(&loan.certificate),
+            _ => None,
         }
     }
 
@@ -224,6 +252,8 @@ enum OutgoingState {
     Up {
         channel: Box<Channel>,
     },
+    /// An established connection of the marks lane.
+    Lent(Loan),
     /// A connection that was replaced, and stays open briefly before it is closed.
     Replaced {
         channel: Box<Channel>,
@@ -231,7 +261,11 @@ enum OutgoingState {
     },
 }
 
-const fn queue_limits(lane: Lane) -> QueueLimits {
+const fn queue_limits(purpose: Purpose) -> QueueLimits {
+    let Purpose::Lane(lane) = purpose else {
+        // The replicator keeps a few dozen updates or one whole table in flight, besides its probes.
+        return QueueLimits { messages: 1_024, bytes: 2 * holdfast_marks::MESSAGE_BYTES_MAX };
+    };
     match lane {
         // A heartbeat is useless once 64 newer heartbeats are queued.
         Lane::Heartbeat => QueueLimits { messages: 64, bytes: 1024 * 1024 },
@@ -287,6 +321,9 @@ impl Transport {
             outgoing: BTreeMap::new(),
             unsent: BTreeSet::new(),
             incoming,
+            has_marks_lane: false,
+            incoming_loans: BTreeMap::new(),
+            untaken: VecDeque::new(),
             events: VecDeque::new(),
             dropped_messages: 0,
         };
@@ -344,10 +381,11 @@ impl Transport {
         self.incoming.refusals()
     }
 
-    /// Returns whether all connections (lanes) to `member` are established.
+    /// Returns whether all of Raft's connections (lanes) to `member` are established.
     #[must_use]
     pub fn connected(&self, member: u64) -> bool {
-        let serves = |outgoing: &&Outgoing| outgoing.member == member && outgoing.is_current();
+        let serves =
+            |it: &&Outgoing| it.member == member && it.purpose != Purpose::Marks && it.is_current();
         let mut lanes = self.outgoing.values().filter(serves).peekable();
         lanes.peek().is_some() && lanes.all(|lane| matches!(lane.state, OutgoingState::Up { .. }))
     }
@@ -381,7 +419,8 @@ impl Transport {
 
     /// Returns the current connection to a member for one class of messages (`lane`).
     fn current_connection(&mut self, to: u64, lane: Lane) -> Option<(Token, &mut Outgoing)> {
-        let serves = |d: &Outgoing| d.member == to && d.lane == lane && d.is_current();
+        let serves =
+            |d: &Outgoing| d.member == to && d.purpose == Purpose::Lane(lane) && d.is_current();
         let found = self.outgoing.iter_mut().find(|(_, outgoing)| serves(outgoing));
         found.map(|(token, outgoing)| (*token, outgoing))
     }
@@ -422,6 +461,7 @@ impl Transport {
 
     /// Handles a readiness event of one of the sockets between members.
     pub fn handle_event(&mut self, now: Nanos, token: Token) {
+        self.check_loan(now, token);
         if token.0 == self.first_token {
             while self.incoming.accept_one(now) {}
         } else if self.outgoing.contains_key(&token) {
@@ -456,7 +496,7 @@ impl Transport {
             OutgoingState::Waiting { until } | OutgoingState::Replaced { until, .. } => Some(until),
             OutgoingState::Connecting { deadline, .. }
             | OutgoingState::Handshaking { deadline, .. } => Some(deadline),
-            OutgoingState::Up { .. } => None,
+            OutgoingState::Up { .. } | OutgoingState::Lent(_) => None,
         });
         let probes = self.paths.values().filter_map(Path::poll_timeout);
         outgoing.chain(probes).chain(self.incoming.poll_timeout()).min()
@@ -517,7 +557,7 @@ impl Transport {
             Ok(Box::new(Channel::new(
                 stream,
                 tls.into(),
-                queue_limits(outgoing.lane),
+                queue_limits(outgoing.purpose),
                 greeting::REMOVED.len(),
             )))
         };
@@ -547,8 +587,12 @@ impl Transport {
                         if let Some(path) = self.paths.get_mut(&outgoing.member) {
                             path.probe_now(now, outgoing.address);
                         }
-                        let greeting =
-                            Greeting::of_lane(self.own, outgoing.member, self.shard, outgoing.lane);
+                        let greeting = Greeting {
+                            from: self.own,
+                            to: outgoing.member,
+                            shard: self.shard,
+                            purpose: outgoing.purpose,
+                        };
                         channel.enqueue(greeting.encode());
                         let deadline = now.plus_ms(GREETING_TIMEOUT_MS);
                         OutgoingState::Handshaking { channel, deadline }
@@ -574,8 +618,11 @@ impl Transport {
             self.events.push_back(TransportEvent::Removed);
         }
         let is_established = outcome.is_ok() && !channel.handshaking();
+        if is_established && outgoing.purpose == Purpose::Marks {
+            return self.lend_outgoing(now, token);
+        }
         if is_established && self.is_hybrid_required && !channel.is_hybrid() {
-            if outgoing.lane == Lane::Heartbeat {
+            if outgoing.purpose == Purpose::Lane(Lane::Heartbeat) {
                 channel.enqueue(UPGRADE_NOTICE.to_vec());
                 // The next connection repeats the notice.
                 let _sent = channel.flush();
@@ -613,7 +660,7 @@ impl Transport {
             let dropped = channel.take_dropped();
             self.dropped_messages = self.dropped_messages.saturating_add(dropped);
             let completed = channel.take_completed();
-            if outgoing.lane == Lane::Snapshot {
+            if outgoing.purpose == Purpose::Lane(Lane::Snapshot) {
                 let to = outgoing.member;
                 outgoing.snapshots = outgoing.snapshots.saturating_sub(completed + dropped);
                 for (count, delivered) in [(completed, true), (dropped, false)] {
@@ -633,7 +680,7 @@ impl Transport {
     fn close_outgoing(&mut self, now: Nanos, token: Token, end: CloseReason) {
         let Some(outgoing) = self.outgoing.get_mut(&token) else { return };
         let member = outgoing.member;
-        let was_up = matches!(outgoing.state, OutgoingState::Up { .. });
+        let (was_up, purpose) = (outgoing.is_established(), outgoing.purpose);
         for _ in 0..std::mem::replace(&mut outgoing.snapshots, 0) {
             self.events.push_back(TransportEvent::SnapshotSent { to: member, delivered: false });
         }
@@ -665,14 +712,14 @@ impl Transport {
                 }
             }
             CloseReason::Lost(error) if was_up => {
-                log::info!(member, lane = ?outgoing.lane, %error, "lost a cluster connection to member {member}; \
+                log::info!(member, lane = %purpose, %error, "lost a cluster connection to member {member}; \
                     reconnecting");
             }
             CloseReason::Lost(error) => {
                 log::trace!(member, %error, "cannot connect to member {member}");
             }
         }
-        if was_up {
+        if was_up && purpose != Purpose::Marks {
             self.events.push_back(TransportEvent::Down(member));
         }
     }
@@ -711,7 +758,7 @@ impl Transport {
                 self.events.extend(died);
                 return Ok(());
             }
-            None => {}
+            Some((_, Purpose::Marks)) | None => {}
         }
         let greeting = Greeting::decode(&bytes).ok_or(Refusal::GreetingMalformed)?;
         let certificate = connection.channel.certificate().ok_or(Refusal::NoCertificate)?.clone();
@@ -737,6 +784,10 @@ impl Transport {
                 );
             }
             return Err(Refusal::RetiredMember);
+        }
+        if greeting.purpose == Purpose::Marks {
+            self.lend_incoming(now, token, greeting.from);
+            return Ok(());
         }
         let identity = (greeting.from, greeting.purpose);
         let Purpose::Lane(lane) = greeting.purpose else {

@@ -36,8 +36,12 @@ impl RollbackDetector {
     }
 
     /// Starts a thread that follows the kernel log and calls `then` when it reports a rollback or
-    /// clone.
-    pub(crate) fn listen(&self, then: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    /// clone. `passed` gets the sequence number of every other record.
+    pub(crate) fn listen(
+        &self,
+        passed: impl Fn(u64) + Send + 'static,
+        then: impl FnOnce() + Send + 'static,
+    ) -> io::Result<()> {
         let mut log = files::open(KERNEL_LOG.as_ref())?;
         log.seek(SeekFrom::End(0))?;
         let reported = Arc::clone(&self.0);
@@ -45,7 +49,7 @@ impl RollbackDetector {
             // This thread ends the lease, so it needs the controller's priority. The controller
             // logs it if that priority is refused.
             let _refused = set_realtime_priority(CONTROLLER_PRIORITY);
-            if wait_for_rollback(log).is_ok() {
+            if wait_for_rollback(log, passed).is_ok() {
                 reported.store(true, Ordering::Release);
                 then();
             }
@@ -64,6 +68,8 @@ pub(crate) struct KernelLog {
     file: File,
     /// The sequence number of the next kernel log record to read. Earlier records are ignored.
     next: u64,
+    /// Whether records were overwritten before the log was opened, which the kernel does not report.
+    pub(crate) has_gap: bool,
 }
 
 impl KernelLog {
@@ -74,7 +80,7 @@ impl KernelLog {
         if first.is_none() {
             file.seek(SeekFrom::End(0))?;
         }
-        Ok(Self { file, next: first.unwrap_or(0) })
+        Ok(Self { file, next: first.unwrap_or(0), has_gap: false })
     }
 
     /// Returns the sequence number that the kernel will give its next log record.
@@ -82,6 +88,11 @@ impl KernelLog {
         let mut log = Self::open(Some(0))?;
         log.reports_rollback()?;
         Ok(log.next)
+    }
+
+    /// Returns the sequence number of the first record that was not read yet.
+    pub(crate) const fn position(&self) -> u64 {
+        self.next
     }
 
     /// Reads all new kernel log records, and returns whether one of them says that the machine was
@@ -105,10 +116,8 @@ impl KernelLog {
                     continue;
                 }
             };
-            let number = record.split(|byte| *byte == b',').nth(1);
-            let number =
-                number.and_then(|number| std::str::from_utf8(number).ok()?.parse::<u64>().ok());
-            if let Some(number) = number.filter(|number| *number >= self.next) {
+            if let Some(number) = number_of(record).filter(|number| *number >= self.next) {
+                self.has_gap |= self.next > 0 && number > self.next;
                 self.next = number.saturating_add(1);
                 if is_rollback_record(record) {
                     outcome = Ok(true);
@@ -123,18 +132,18 @@ impl KernelLog {
     pub(crate) fn mock(first: u64) -> (Self, std::os::unix::net::UnixDatagram) {
         let (log, kernel) = std::os::unix::net::UnixDatagram::pair().unwrap();
         log.set_nonblocking(true).unwrap();
-        (Self { file: std::os::fd::OwnedFd::from(log).into(), next: first }, kernel)
+        (Self { file: std::os::fd::OwnedFd::from(log).into(), next: first, has_gap: false }, kernel)
     }
 }
 
 /// Blocks until the kernel log reports that this virtual machine was rolled back or cloned.
-fn wait_for_rollback(mut log: impl Read) -> io::Result<()> {
+fn wait_for_rollback(mut log: impl Read, passed: impl Fn(u64)) -> io::Result<()> {
     let mut record = [0; RECORD_LEN_MAX];
     loop {
         match log.read(&mut record) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Ok(len) if is_rollback_record(record.get(..len).unwrap_or_default()) => return Ok(()),
-            Ok(_) => {}
+            Ok(len) => record.get(..len).and_then(number_of).into_iter().for_each(&passed),
             // The read was interrupted, records were overwritten, or a record is too long.
             Err(error)
                 if matches!(
@@ -144,6 +153,10 @@ fn wait_for_rollback(mut log: impl Read) -> io::Result<()> {
             Err(error) => return Err(error),
         }
     }
+}
+
+fn number_of(record: &[u8]) -> Option<u64> {
+    std::str::from_utf8(record.split(|byte| *byte == b',').nth(1)?).ok()?.parse().ok()
 }
 
 /// Returns whether a kernel log record is the RNG reseed message that follows a VM rollback or
@@ -182,8 +195,10 @@ mod tests {
     fn vm_rollback_message_is_detected_among_other_and_lost_kernel_log_records() {
         let lost = || Err(ErrorKind::BrokenPipe.into());
         let records = vec![Ok("6,1,0,-;Linux version 6.1.0\n"), lost(), Ok(ROLLBACK_RECORD)];
-        assert!(wait_for_rollback(Records(records)).is_ok());
-        assert!(wait_for_rollback(Records(vec![Ok("6,1,0,-;random: crng init done\n")])).is_err());
+        assert!(wait_for_rollback(Records(records), |number| assert_eq!(number, 1)).is_ok());
+        assert!(
+            wait_for_rollback(Records(vec![Ok("6,1,0,-;random: crng init done\n")]), drop).is_err()
+        );
     }
 
     #[test]

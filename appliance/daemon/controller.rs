@@ -35,7 +35,6 @@ mod services;
 mod settings;
 mod stopwatch;
 mod target_names;
-mod timer;
 mod virtual_mac;
 
 use crate::common::ab_update::TrialWatch;
@@ -60,7 +59,9 @@ use crate::daemon::health_checks::Checker;
 use crate::daemon::platform::privileges;
 use crate::daemon::platform::sd_notify::{READY_ANYWAY_MS, ServiceManager};
 use crate::daemon::resolver::Resolver;
+use crate::daemon::restart::KeptMemory;
 use crate::daemon::settings::{SettingsReader, Task};
+use crate::daemon::timer::Timer;
 use crate::daemon::worker::WorkerSet;
 use backlog::{Backlog, PendingCommand};
 use capture::Capture;
@@ -84,7 +85,6 @@ use services::ServiceReports;
 use std::io;
 use std::time::Duration;
 use stopwatch::Stopwatch;
-use timer::Timer;
 use virtual_mac::VirtualMacWatch;
 
 const WAKE: Token = Token(0);
@@ -148,6 +148,8 @@ pub struct Parts {
     pub member: Member,
     /// The connections to the other members.
     pub transport: RedundantTransport,
+    /// The thread that replicates the replay marks.
+    pub marks: crate::daemon::marks::MarksThread,
     /// The listener for target agents, if one is configured.
     pub agents: Option<AgentListener>,
     /// The RADIUS client.
@@ -192,6 +194,8 @@ pub struct Parts {
     pub settings_seed: u64,
     /// The state shared with the guardian (crash monitor), or `None` if it could not be set up.
     pub guardian: Option<GuardianHandle>,
+    /// The memory for the daemon's next process, if a service manager keeps it.
+    pub kept_memory: Option<KeptMemory>,
     /// The handle for changing the daemon's log level and for collecting its logged events.
     pub log: Control,
 }
@@ -305,15 +309,22 @@ impl Controller {
         }
         let (lease, wake) = (self.parts.lease.clone(), self.parts.event_loop.wake());
         let locks = self.parts.guardian.as_ref().map(GuardianHandle::locks);
+        let invalidate = self.parts.kept_memory.as_ref().map(KeptMemory::invalidator);
         let end_lease = move || {
+            invalidate.into_iter().for_each(|invalidate| invalidate());
             if let Some(locks) = locks {
                 locks.invalidate();
             }
             lease.set(Nanos::ZERO);
             wake();
         };
-        if let Err(error) = self.rollback.listen(end_lease) {
+        let follower = self.parts.kept_memory.as_ref().map(KeptMemory::log_follower);
+        let passed = move |number| follower.iter().for_each(|follow| follow(number));
+        if let Err(error) = self.rollback.listen(passed, end_lease) {
             log::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
+        }
+        if self.parts.kept_memory.as_mut().is_some_and(KeptMemory::missed_rollback) {
+            return Err(ControllerError::VmRolledBack);
         }
         if let Err(error) = privileges::drop_after_start(&self.parts.config) {
             log::error!(%error, "cannot drop the capabilities that only the start of holdfastd needs");
@@ -456,6 +467,11 @@ impl Controller {
     fn handle_inputs(&mut self) -> Result<(), ControllerError> {
         self.handle_storage_reports()?;
         self.handle_member_messages()?;
+        while let Some((term, report)) =
+            self.parts.marks.poll_report().map_err(ControllerError::Marks)?
+        {
+            self.handle(Input::Marks(term, report))?;
+        }
         self.handle_worker_events()?;
         self.handle_target_events()?;
         self.handle_radius_answers()?;
@@ -709,14 +725,15 @@ impl Controller {
         self.commits.end(clock::now(), self.parts.member.state().applied());
         // This comes before the parsing of a new revision, which can outlast a short trial.
         self.parts.settings.prepare_rollback(self.parts.member.state().settings());
-        if self.parts.member.state().membership().level() >= holdfast_cluster::level::CONTAINMENT {
-            self.parts.transport.require_hybrid(clock::now());
-        }
+        self.update_lanes()?;
         while let Some(output) = self.parts.member.poll_output() {
             match output {
                 Output::Lease(end) => self.set_lease(end),
                 Output::SendMember { to, lane, bytes } => {
                     self.parts.transport.send(clock::now(), to.0, lane, bytes);
+                }
+                Output::Marks(order) => {
+                    self.parts.marks.order(order).map_err(ControllerError::Marks)?
                 }
                 Output::Persist(batch) => {
                     let now = clock::now();

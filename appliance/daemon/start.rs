@@ -17,13 +17,17 @@ use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::controller::{Controller, ControllerError, EventLoop, Parts};
 use crate::daemon::health_checks::Checker;
 use crate::daemon::invitations::InvitationServer;
+use crate::daemon::marks::{MarksPoll, MarksThread};
 use crate::daemon::platform::host_monitor::HostMonitor;
 use crate::daemon::resolver::Resolver;
+use crate::daemon::restart::KeptMemory;
 use crate::daemon::settings::{SettingsReader, StartupState, new_shard};
 use crate::daemon::worker::{self, StartError, WorkerOptions, WorkerSet};
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::{CryptoError, Level};
-use holdfast_datapath::{LeaseCell, MemberAddresses, Prefix, TablesPublisher};
+use holdfast_datapath::{
+    LeaseCell, MarkCells, MemberAddresses, Prefix, SAS_PER_WORKER, TablesPublisher,
+};
 use holdfast_ike::IkeConfig;
 use holdfast_member::{
     Addresses, Member, MemberConfig, MemberError, ReadingPurpose, Shards, SharedConfig,
@@ -232,7 +236,18 @@ fn assemble(
     let seed = fresh_seed()?;
     let mut guardian = create_guardian_handle(&config, Member::process_of(&seed));
     let locks = guardian.as_ref().map(GuardianHandle::locks);
-    let workers = start_workers(start, &config, &event_loop, &lease, locks, &mut tables)?;
+    let kept_memory = KeptMemory::open(&config);
+    let cells = kept_memory.as_ref().map_or_else(|| mark_cells(&config), |it| it.cells.clone());
+    let marks_poll = MarksPoll::new().map_err(io("cannot create the event loop"))?;
+    let workers = start_workers(
+        start,
+        &config,
+        &event_loop,
+        (&cells, &marks_poll),
+        &lease,
+        locks,
+        &mut tables,
+    )?;
     if let Some(guardian) = &mut guardian {
         guardian.expect_threads(workers.count());
     }
@@ -252,6 +267,11 @@ fn assemble(
     // Passing the seed by value may have left copies on the stack.
     member.mix_entropy(&*fresh_seed()?);
     member.offload_jobs();
+    kept_memory.iter().for_each(|it| member.keep_across_restarts(it.of_member.clone()));
+    let replicator = member.offload_marks(cells);
+    let marks =
+        MarksThread::start(marks_poll, replicator, workers.gate_signals(), event_loop.wake())
+            .map_err(io("cannot start the thread for inbound sequence numbers"))?;
     if let Some(traffic) = &config.traffic {
         member.set_cas(Arc::clone(&traffic.cas));
     }
@@ -317,6 +337,7 @@ fn assemble(
         event_loop,
         member,
         transport,
+        marks,
         agents,
         radius,
         disconnects,
@@ -337,6 +358,7 @@ fn assemble(
         settings,
         settings_seed,
         guardian,
+        kept_memory,
         log,
         is_memory_locked,
     })
@@ -367,10 +389,17 @@ fn statistics(config: &Config, workers: &WorkerSet) -> Result<stats::Writer, Dae
         .map_err(io(format!("cannot create the statistics file {}", path.display())))
 }
 
+/// Creates the cells for each worker's replay marks.
+fn mark_cells(config: &Config) -> Vec<Arc<MarkCells>> {
+    let workers = config.traffic.as_ref().map_or(0, |traffic| traffic.outside.queues);
+    (0..workers).map(|_| Arc::new(MarkCells::new(SAS_PER_WORKER))).collect()
+}
+
 fn start_workers(
     start: Option<worker::Start>,
     config: &Config,
     event_loop: &EventLoop,
+    (cells, marks_poll): (&[Arc<MarkCells>], &MarksPoll),
     lease: &LeaseCell,
     locks: Option<&'static LifeLocks>,
     tables: &mut TablesPublisher,
@@ -389,6 +418,8 @@ fn start_workers(
         locks,
         timing: config.cluster.timing.election_timing(),
         wake: Arc::new(event_loop.wake()),
+        marks: cells.to_vec(),
+        wake_marks: marks_poll.wake(),
     };
     start(&options, tables)
 }

@@ -46,13 +46,14 @@ use crate::common::port_losses::{PORT_LOSSES_LEN, port_losses};
 pub use crate::config::packet_memory::TooLittleMemory;
 pub use idle::IdlePolicy;
 pub use steering::MovingAddresses;
+pub use thread::GateSignals;
 
 use crate::common::life_locks::LifeLocks;
 use crate::config;
 use builder::{ControllerRings, InsideQueue, WorkerBuilder};
 use holdfast_datapath::{
-    Counters, DropReason, Handoff, LeaseCell, Metric, PortMacs, PuntClass, Tables, TablesPublisher,
-    WorkerCommand, WorkerEvent,
+    Counters, DropReason, Handoff, LeaseCell, MarkCells, Metric, PortMacs, PuntClass, Tables,
+    TablesPublisher, WorkerCommand, WorkerEvent,
 };
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
 use holdfast_ike::EspSteering;
@@ -93,6 +94,10 @@ pub struct WorkerOptions {
     /// The callback that wakes the controller. A worker thread calls it for the first event after
     /// the controller last found none. It must return quickly.
     pub wake: Arc<dyn Fn() + Send + Sync>,
+    /// The cells for each worker's replay marks. There must be one for each queue of a port.
+    pub marks: Vec<Arc<MarkCells>>,
+    /// The callback that wakes the thread for the replay marks; see [`GateSignals`].
+    pub wake_marks: Arc<dyn Fn() + Send + Sync>,
 }
 
 /// An error in the configuration or the system that prevents the workers from starting.
@@ -244,16 +249,18 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     let is_plain =
         vlans == [None; 2] && ![&plan.outside, &plan.inside].into_iter().any(config::Port::is_bond);
     let mut cipher_groups = cipher_groups::of_workers(&plan.dpdk.cpus, queues.len());
-    for (number, (queues, handoff)) in
-        (0..count).zip(queues.into_iter().zip(Handoff::<Mbuf>::mesh_with_budget(count, handoff)))
+    for ((number, marks), (queues, handoff)) in (0..count)
+        .zip(&plan.marks)
+        .zip(queues.into_iter().zip(Handoff::<Mbuf>::mesh_with_budget(count, handoff)))
     {
-        let wake_signals = Arc::new(WakeSignals::new(&plan.wake));
+        let wake_signals = Arc::new(WakeSignals::new(&plan.wake, &plan.wake_marks));
         let builder = WorkerBuilder {
             local: local_queues.next().zip(mac),
             handoff,
             cipher_group: cipher_groups.remove(&(number as usize)),
             tables: tables.reader(),
             lease: plan.lease.clone(),
+            marks: Arc::clone(marks),
             flows: plan.dpdk.flows,
             held,
         };
@@ -321,6 +328,12 @@ impl WorkerSet {
     /// Wakes all worker threads, so that they notice a new ownership lease immediately.
     pub fn wake(&self) {
         self.threads.iter().for_each(WorkerThread::wake);
+    }
+
+    /// Returns each worker's signals for the thread for the replay marks.
+    pub fn gate_signals(&self) -> Vec<GateSignals> {
+        let workers = self.threads.iter().zip(&self.workers);
+        workers.map(|(thread, controls)| thread.gate_signals(&controls.wake_signals)).collect()
     }
 
     /// Sends a command to a worker and wakes the worker.

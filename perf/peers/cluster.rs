@@ -25,7 +25,7 @@ const START: Nanos = Nanos::from_secs(30);
 /// The simulated time for each group of peers to connect. At this rate 100,000 peers connect within
 /// seconds, as they would after a network outage.
 const GROUP_US: u64 = 2_000;
-/// The simulated time to wait until the standbys have prepared all SAs, the log is compacted, and
+/// The simulated time to wait until the standbys have installed all SAs, the log is compacted, and
 /// no peer can still retransmit its IKE_SA_INIT request.
 const SETTLED_MS: u64 = 35_000;
 

@@ -19,7 +19,8 @@ use holdfast::common::clock;
 use holdfast::config;
 use holdfast::daemon::worker::{self, WorkerError, WorkerOptions, WorkerSet};
 use holdfast_datapath::{
-    LeaseCell, Metric, Prefix, PuntClass, Tables, TablesPublisher, WorkerCommand,
+    LeaseCell, MarkCells, Metric, Prefix, PuntClass, SAS_PER_WORKER, Tables, TablesPublisher,
+    WorkerCommand,
 };
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Timing;
@@ -68,6 +69,8 @@ fn two_data_plane_workers_run_on_the_queues_of_the_same_dpdk_ports() {
             dpdk: dpdk(memory_mb),
             lease: LeaseCell::new(),
             locks: None,
+            marks: mark_cells(queues),
+            wake_marks: Arc::new(|| {}),
             timing: Timing::RELAXED,
             wake: Arc::new(|| {}),
         };
@@ -86,8 +89,8 @@ fn two_data_plane_workers_run_on_the_queues_of_the_same_dpdk_ports() {
             thread::yield_now();
         }
         assert!((0..2).all(|worker| !set.is_stuck(worker, clock::now())));
-        let unknown = set.send(7, WorkerCommand::Clear);
-        assert!(matches!(unknown, Err(WorkerCommand::Clear)), "there is no worker 7");
+        let unknown = set.send(7, WorkerCommand::StandBy);
+        assert!(matches!(unknown, Err(WorkerCommand::StandBy)), "there is no worker 7");
         drop(set);
     });
 }
@@ -104,6 +107,8 @@ fn sleeping_idle_worker_is_not_reported_as_stuck() {
             dpdk: dpdk(64),
             lease: LeaseCell::new(),
             locks: None,
+            marks: mark_cells(1),
+            wake_marks: Arc::new(|| {}),
             timing: Timing::FAST,
             wake: Arc::new(|| {}),
         };
@@ -131,6 +136,8 @@ fn two_af_xdp_ports_have_enough_buffers_to_start() {
             dpdk: dpdk(64),
             lease: LeaseCell::new(),
             locks: None,
+            marks: mark_cells(1),
+            wake_marks: Arc::new(|| {}),
             timing: Timing::RELAXED,
             wake: Arc::new(|| {}),
         };
@@ -157,6 +164,8 @@ fn assert_replies_only_with_lease() {
         dpdk: dpdk(64),
         lease: lease.clone(),
         locks: None,
+        marks: mark_cells(1),
+        wake_marks: Arc::new(|| {}),
         timing: Timing::RELAXED,
         wake: Arc::new(move || {
             let _ = wake.send(());
@@ -275,6 +284,10 @@ fn tables(set: &WorkerSet) -> Tables {
         outside_prefix: Prefix { address: [198, 51, 100, 0].into(), length: 24 },
         ..Tables::empty()
     }
+}
+
+fn mark_cells(workers: u16) -> Vec<Arc<MarkCells>> {
+    (0..workers).map(|_| Arc::new(MarkCells::new(SAS_PER_WORKER))).collect()
 }
 
 fn dpdk(memory_mb: u32) -> config::Dpdk {

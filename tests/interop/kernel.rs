@@ -108,8 +108,7 @@ fn download_in_transport_mode_survives_a_crash_of_the_active_node() {
         let sas = host.control("--list-sas").expect("swanctl lists");
         assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");
         assert!(sas.contains("INSTALLED, TRANSPORT"), "{sas}");
-        let common = transport_spis(&host).iter().filter(|spi| spis.contains(spi)).count();
-        println!("{common} of {} SAs go on", spis.len());
+        assert_eq!(transport_spis(&host), spis, "the crash needs no rekey");
         let owner = setup.cluster.wait_for_owner(TIMEOUT).expect("a member is the owner");
         let list = setup.cluster.run_cli(owner, &["sa", "list"]).expect("the owner lists");
         assert_eq!(list.pointer("/child_sas/0/mode"), Some(&"transport".into()), "{list}");

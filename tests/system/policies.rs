@@ -88,21 +88,83 @@ fn reestablish_failover_policy_negotiates_a_new_ike_sa_and_the_download_continue
 }
 
 #[test]
-fn rfc_6311_message_id_sync_works_with_strongswan_after_a_failover() {
+fn rfc_6311_is_negotiated_with_strongswan_but_a_failover_needs_no_sync() {
     let mut setup = TestSetup::connected(&Connection::default(), "policy = \"sync\"")
         .expect("the tunnel comes up");
     setup.expect_traffic();
     assert!(client_log(&setup).contains("N(MSG_ID_SYN_SUP)"), "both assert it");
-    kill_the_owner_and_wait_for(&mut setup, "parsed INFORMATIONAL request 0 [ N(MSG_ID_SYN) ]");
-    let answered = wait_until("an answer", TIMEOUT, || {
-        let words = "generating INFORMATIONAL response 0 [ N(MSG_ID_SYN) ]";
-        Ok(client_log(&setup).contains(words).then_some(()))
-    });
-    answered.expect("strongSwan answers it");
-    setup.expect_traffic();
-    // Both sides continue with the synchronized Message IDs.
+    let owner = crash_and_rejoin(&mut setup);
+    // The new owner has the Message IDs from the log.
+    let old = setup.running_sas(owner);
     setup.client.rekey_child().expect("a rekey starts");
+    setup.wait_for("the rekey", |setup| setup.running_sas(owner).is_disjoint(&old));
     setup.expect_traffic();
+    assert!(!client_log(&setup).contains("N(MSG_ID_SYN)"), "nothing is synchronized");
     let sas = setup.client.list().expect("swanctl lists");
     assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");
+}
+
+/// Returns the number of CREATE_CHILD_SA messages that the client has sent or received.
+fn rekey_messages(setup: &TestSetup) -> usize {
+    client_log(setup).matches(" CREATE_CHILD_SA ").count()
+}
+
+/// Crashes the owner, checks the traffic, and returns the new owner once the cluster is whole again.
+fn crash_and_rejoin(setup: &mut TestSetup) -> u8 {
+    let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+    setup.fail_over_from(before);
+    setup.expect_traffic();
+    setup.power_on(before);
+    setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready")
+}
+
+#[test]
+fn every_continuing_policy_keeps_the_sas_through_a_crash_without_a_rekey() {
+    for policy in ["rekey", "sync", "strict"] {
+        let mut setup =
+            TestSetup::connected(&Connection::default(), &format!("policy = {policy:?}"))
+                .expect("the tunnel comes up");
+        setup.expect_traffic();
+        let (first, _) = setup.owner();
+        let sas = setup.running_sas(first);
+        let second = crash_and_rejoin(&mut setup);
+        assert_eq!((setup.running_sas(second), rekey_messages(&setup)), (sas, 0), "{policy}");
+        let status = setup.cluster.status(second).expect("a status").0;
+        assert!(status["replay_wait_us"].as_u64() > Some(0), "{status}");
+    }
+}
+
+#[test]
+fn exempt_connection_is_rekeyed_after_a_crash_but_not_at_a_switchover_or_a_change() {
+    let wait_for_exempt = |setup: &TestSetup, owner, count: u64| {
+        setup.wait_for("the number of exempt SAs", |setup| {
+            let status = setup.cluster.status(owner).expect("a status").0;
+            status["child_sas_exempt"] == count && status["child_sas_total"] == 1
+        });
+        setup.expect_traffic();
+    };
+    let set = |setup: &TestSetup, owner, option| {
+        let command = ["connection", "add", "bed", "--set", option];
+        setup.cluster.run_cli(owner, &command).expect("the option changes");
+    };
+    let mut setup = TestSetup::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let first = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+    let sas = setup.running_sas(first);
+    set(&setup, first, "replay_sync=false");
+    wait_for_exempt(&setup, first, 1);
+
+    setup.ask_to_hand_over(first, first % 3 + 1);
+    let second = setup.wait_for_new_owner(first);
+    wait_for_exempt(&setup, second, 1);
+    assert_eq!((&setup.running_sas(second), rekey_messages(&setup)), (&sas, 0));
+
+    let third = crash_and_rejoin(&mut setup);
+    wait_for_exempt(&setup, third, 1);
+    let rekeyed = (setup.running_sas(third), rekey_messages(&setup));
+    assert!(rekeyed.0.is_disjoint(&sas) && rekeyed.1 > 0, "{rekeyed:?}");
+
+    set(&setup, third, "replay_sync=true");
+    wait_for_exempt(&setup, third, 0);
+    let fourth = crash_and_rejoin(&mut setup);
+    assert_eq!((setup.running_sas(fourth), rekey_messages(&setup)), rekeyed);
 }

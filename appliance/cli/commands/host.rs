@@ -97,7 +97,8 @@ pub(super) fn run(command: HostCommand, shard: Option<u8>) -> Outcome {
             Answer::new(String::new(), &json!({ "done": true }))
         }
         HostCommand::RemoveRoutes => {
-            holdfast_netdev::remove_peer_routes().map_err(|error| {
+            let removed = holdfast_netdev::remove_peer_routes();
+            removed.and_then(|()| holdfast_netdev::remove_port_guards()).map_err(|error| {
                 Fault::failure(
                     format_args!("cannot remove the routes: {error}"),
                     "run this command as root",

@@ -33,8 +33,8 @@ pub(super) enum SaCommand {
     ///
     /// With --wide, MISSING counts packets from the peer that were lost or late, REPLAYED counts
     /// anti-replay drops, and BAD ICV counts failed integrity checks. OUT SEQ LIMIT is the end of
-    /// the reserved outbound sequence numbers. Inbound sequence numbers must be above IN SEQ FLOOR
-    /// and at most IN SEQ LIMIT.
+    /// the reserved outbound sequence numbers. Inbound sequence numbers must be above IN SEQ FLOOR.
+    /// IN SEQ MARK is the highest one so far, or during an upgrade the upper limit.
     #[command(after_help = examples![
         "holdfast sa list --connection road",
         "holdfast sa list --sort -bytes_in --limit 10",
@@ -283,7 +283,7 @@ fn child_table(list: &SaRows, width: Width) -> String {
         .column(Column::WideNumber("OTHER DROPS"), |sa| count(sa, |traffic| traffic.refused.into()))
         .column(Column::WideNumber("OUT SEQ LIMIT"), |sa| sa.outbound_granted_end)
         .column(Column::WideNumber("IN SEQ FLOOR"), |sa| sa.inbound_floor)
-        .column(Column::WideNumber("IN SEQ LIMIT"), |sa| sa.inbound_horizon)
+        .column(Column::WideNumber("IN SEQ MARK"), |sa| sa.inbound_horizon)
         .column(Column::WideText("POLICY"), |sa| dash(shown_value("policy", &sa.policy)))
         .column(Column::Text("SEQUENCE"), |sa| dash(&sa.continuity))
         .column(Column::Key("READY"), |sa| yes_no(sa.takeover_ready))

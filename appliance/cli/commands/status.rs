@@ -90,7 +90,7 @@ pub(super) fn screen(status: &Status, width: Width) -> String {
         if taken > 0 {
             sheet.field("Upgrade", &upgrade, UPGRADE_LINES);
         }
-        sheet.field("Replication", &replication(cluster), LOG_LINES);
+        sheet.field("Replication", &replication(cluster, status.replay_wait_us), LOG_LINES);
     }
     sheet.security_associations(status);
     sheet.targets(status);
@@ -156,6 +156,10 @@ impl StatusScreen {
                 "{summary}; {} must be rekeyed before a shard can be added",
                 counted(old, "old SA")
             ),
+        };
+        let summary = match status.child_sas_exempt {
+            0 => summary,
+            exempt => format!("{summary}; {exempt} with replay_sync = false"),
         };
         self.field("SAs", &summary, if not_ready.is_empty() { SA_LINES } else { 1 });
         let Some(first) = not_ready.first() else { return };
@@ -310,13 +314,19 @@ fn upgrade(cluster: &ClusterStatus) -> String {
     format!("run `holdfast cluster finalize` to enable feature level {level}: {news}")
 }
 
-fn replication(cluster: &ClusterStatus) -> String {
+fn replication(cluster: &ClusterStatus, wait_us: Option<u64>) -> String {
     let (committed, applied) = (cluster.commit_index, cluster.applied_index);
     let behind = match committed.saturating_sub(applied) {
         0 => String::new(),
         entries => format!(", {entries} pending"),
     };
-    format!("{applied} of {committed} committed log entries applied{behind}")
+    match wait_us {
+        Some(us @ 1..) => format!(
+            "{applied} log entries applied{behind}; packets wait {:.1} ms",
+            us.div_ceil(100) as f64 / 10.0
+        ),
+        _ => format!("{applied} of {committed} committed log entries applied{behind}"),
+    }
 }
 
 fn ports(status: &Status) -> String {

@@ -57,7 +57,7 @@ fn config(dpdk: &str) -> Config {
         .replace("psk_file = \"road.psk\"", "psk = \"of no value\"")
         .replace("net_af_packet0,iface=out0", OUTSIDE)
         .replace("net_af_packet1,iface=in0", INSIDE)
-        .replace("memory_mb = 64", "memory_mb = 512")
+        .replace("# memory_mb = 64", "memory_mb = 512")
         .replace("rx_descriptors = 512", "")
         .replace("tx_descriptors = 512", "")
         .replace("cpus = []", dpdk);

@@ -308,6 +308,8 @@ pub(in crate::cli) fn status() -> Status {
         aead: "vaes512".into(),
         child_sas_total: 0,
         child_sas_ready: 0,
+        child_sas_exempt: 0,
+        replay_wait_us: None,
     }
 }
 

@@ -125,7 +125,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ("sa_removed", "A Child SA was removed."),
             (
                 "sa_renewing",
-                "A Child SA is being rekeyed after a failover. `urgent` is true if the peer is sending sequence numbers that the previous owner may already have accepted.",
+                "A Child SA is being rekeyed after a failover, for example because its connection has `replay_sync = false`. `urgent` is true if the peer is sending sequence numbers that the previous owner may already have accepted.",
             ),
             (
                 "sas_ordered",

@@ -64,7 +64,7 @@ fn config_check_reports_file_and_memory_problems_that_a_start_would_hit() {
         ("member-1.key", "member-2.key", "member-2.key"),
         ("member-1.", "member-2.", "issued for another member"),
         ("pki/ca.pem", "other/ca.pem", "verification against the CA in"),
-        ("memory_mb = 64", "rx_descriptors = 32768", "dpdk.memory_mb is 64"),
+        ("memory_mb = 64", "memory_mb = 64\nrx_descriptors = 32768", "dpdk.memory_mb is 64"),
         ("name = \"web1\"", &large, "the cluster cannot replicate this configuration"),
     ] {
         assert_found(&check_after(&directory, from, to).0, "fault", words);

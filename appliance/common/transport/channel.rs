@@ -51,6 +51,18 @@ pub(crate) struct QueueLimits {
     pub(crate) bytes: usize,
 }
 
+/// A reader that notes whether the socket had fewer bytes than were asked for.
+struct SocketReader<'a> {
+    stream: &'a TcpStream,
+    was_short: bool,
+}
+
+impl Read for SocketReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.read(buffer).inspect(|read| self.was_short = *read < buffer.len())
+    }
+}
+
 /// A TLS connection over a TCP stream.
 #[derive(Debug)]
 pub(crate) struct Channel {
@@ -204,9 +216,22 @@ impl Channel {
 
     /// Reads from the TLS connection like [`Channel::read`], but stops once `budget` bytes have
     /// been read.
-    pub(crate) fn read_some(&mut self, mut budget: usize) -> Result<Drained, CloseReason> {
+    pub(crate) fn read_some(&mut self, budget: usize) -> Result<Drained, CloseReason> {
+        self.read_until(budget, false)
+    }
+
+    /// Reads like [`Channel::read`], but saves the last system call by stopping at a short read. It
+    /// may miss the end of the stream, which the caller must take from the poll event.
+    pub(crate) fn read_arrived(&mut self) -> Result<Drained, CloseReason> {
+        self.read_until(READ_BUDGET_BYTES, true)
+    }
+
+    fn read_until(&mut self, mut budget: usize, stops_early: bool) -> Result<Drained, CloseReason> {
         while budget > 0 {
-            match self.tls.read_tls(&mut self.stream) {
+            let mut reader = SocketReader { stream: &self.stream, was_short: false };
+            let outcome = self.tls.read_tls(&mut reader);
+            let is_last = stops_early && reader.was_short;
+            match outcome {
                 Ok(0) => return Err(CloseReason::Lost(ErrorKind::UnexpectedEof.into())),
                 Ok(read) => budget = budget.saturating_sub(read),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Drained::Wholly),
@@ -224,6 +249,9 @@ impl Channel {
             self.read_plaintext(state.plaintext_bytes_to_read())?;
             if state.peer_has_closed() {
                 return Err(CloseReason::Lost(ErrorKind::UnexpectedEof.into()));
+            }
+            if is_last {
+                return Ok(Drained::Wholly);
             }
         }
         Ok(Drained::Partly)

@@ -1,6 +1,7 @@
 //! The first message of a connection, which names the sender, the receiver and the purpose.
 
 use holdfast_replica::Lane;
+use std::fmt;
 
 const MAGIC: [u8; 4] = *b"HFT1";
 /// The length of the greeting that opens a connection between members: magic, sender, receiver and
@@ -19,6 +20,17 @@ pub(super) enum Purpose {
     Lane(Lane),
     /// The connection carries the crash reports of a member's guardian (crash monitor).
     Guardian,
+    /// The connection carries replay marks.
+    Marks,
+}
+
+impl fmt::Display for Purpose {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lane(lane) => write!(f, "{lane:?}"),
+            other => write!(f, "{other:?}"),
+        }
+    }
 }
 
 /// The first message on a connection between members, which names the sender, the receiver and the
@@ -32,10 +44,6 @@ pub struct Greeting {
 }
 
 impl Greeting {
-    pub(super) const fn of_lane(from: u64, to: u64, shard: u8, lane: Lane) -> Self {
-        Self { from, to, shard, purpose: Purpose::Lane(lane) }
-    }
-
     /// Returns the greeting in its wire format.
     pub fn encode(self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
@@ -46,6 +54,7 @@ impl Greeting {
             Purpose::Lane(Lane::Append) => 1,
             Purpose::Lane(Lane::Snapshot) => 2,
             Purpose::Guardian => 3,
+            Purpose::Marks => 4,
         };
         bytes.push(self.shard << PURPOSE_BITS | purpose);
         bytes
@@ -63,6 +72,7 @@ impl Greeting {
             1 => Purpose::Lane(Lane::Append),
             2 => Purpose::Lane(Lane::Snapshot),
             3 => Purpose::Guardian,
+            4 => Purpose::Marks,
             _ => return None,
         };
         let (from, to) = (u64::from_be_bytes(*from), u64::from_be_bytes(*to));

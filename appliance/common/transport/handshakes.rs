@@ -34,9 +34,9 @@ use std::time::Duration;
 const LISTENER: Token = Token(0);
 
 /// The number of TLS handshakes from one member's address that are protected from eviction when the
-/// handshake table is full. A member opens three connections and its crash monitor one, and each
+/// handshake table is full. A member opens four connections and its crash monitor one, and each
 /// may be replaced once.
-const MEMBER_HANDSHAKES: usize = 8;
+const MEMBER_HANDSHAKES: usize = 10;
 
 /// The share of the handshake thread's time for TLS handshakes from addresses that are not
 /// members'.
@@ -448,9 +448,9 @@ mod tests {
         let mut acceptor = acceptor();
         let sources = [1, 1, 1, 1, 2].into_iter().chain([3; 100]);
         let mut clients: Vec<_> = sources.map(|host| arrive(&mut acceptor, host)).collect();
-        assert_eq!(hosts(&acceptor), [&[1, 1, 1, 1, 2][..], &[3; 51]].concat());
+        assert_eq!(hosts(&acceptor), [&[1, 1, 1, 1, 2][..], &[3; 65]].concat());
         clients.extend((100..200).map(|host| arrive(&mut acceptor, host)));
-        assert_eq!(hosts(&acceptor), [1; 4].into_iter().chain(148..200).collect::<Vec<_>>());
+        assert_eq!(hosts(&acceptor), [1; 4].into_iter().chain(134..200).collect::<Vec<_>>());
     }
 
     #[test]

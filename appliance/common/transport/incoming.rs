@@ -114,6 +114,15 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         (!self.after_retirement.as_ref()?.trusts(certificate)).then_some(token)
     }
 
+    /// Removes a connection for use elsewhere, or closes it if no CA vouches for it any more.
+    pub(super) fn take_trusted(&mut self, token: Token) -> Option<IncomingConnection<W>> {
+        self.unread.remove(&token);
+        let connection = self.connections.remove(&token)?;
+        let certificate = connection.channel.certificate()?;
+        let judge = self.after_retirement.as_ref().filter(|_| self.unchecked.remove(&token));
+        judge.is_none_or(|credentials| credentials.trusts(certificate)).then_some(connection)
+    }
+
     /// Returns the counters of the connections that a TLS listener has refused, by reason.
     pub(crate) fn refusals(&self) -> &RefusalCounters {
         self.handshakes.refusals()

@@ -5,6 +5,7 @@
 //! drops them, the receiving member finds out from a stalled handshake, and uses small packets
 //! until it restarts. Only the sending member then names the path.
 
+use super::greeting::Purpose;
 use super::path_probe::PathProbe;
 use super::{LANES, Outgoing, OutgoingState, Transport, TransportEvent};
 use crate::common::log;
@@ -157,6 +158,7 @@ impl Transport {
             .handshakes
             .set_members(members.values().flatten().map(|it| it.ip()).collect());
         self.incoming.retain(|(from, _)| !retired.contains(&from));
+        self.incoming_loans.retain(|_, loan| !retired.contains(&loan.member));
         self.retired = retired;
         let has_moved = |outgoing: &Outgoing| {
             let Some(new) = members.get(&outgoing.member) else { return true };
@@ -177,7 +179,7 @@ impl Transport {
                 path.candidates = candidates;
                 continue;
             }
-            for lane in LANES {
+            for lane in LANES.map(Purpose::Lane) {
                 let Some((token, best)) = self.free_token().zip(candidates.first()) else { return };
                 self.outgoing.insert(token, Outgoing::new(member, lane, *best, None));
             }
@@ -189,6 +191,7 @@ impl Transport {
                 probing: Probing::Off,
             };
             self.paths.insert(member, path);
+            self.add_marks_lane(member);
         }
     }
 
@@ -196,7 +199,7 @@ impl Transport {
     pub(super) fn address_of(&self, member: u64) -> Option<SocketAddr> {
         let is_in_use = |it: &&Outgoing| {
             it.member == member
-                && it.lane == Lane::Heartbeat
+                && it.purpose == Purpose::Lane(Lane::Heartbeat)
                 && matches!(it.state, OutgoingState::Up { .. })
         };
         let in_use = self.outgoing.values().find(is_in_use).map(|it| it.address);

@@ -10,7 +10,7 @@
 //! about 25 ms. Raft tolerates duplicates, as it must on any network. A member without a second
 //! link, or of an earlier release, is reached over the first link only.
 
-use super::{Candidates, Transport, TransportEvent};
+use super::{Candidates, LentChannel, Transport, TransportEvent};
 use crate::common::log;
 use crate::common::pki::{Credentials, Expiry, holder_key};
 use holdfast_packet::Nanos;
@@ -115,6 +115,7 @@ impl RedundantTransport {
             Ok(mut second) => {
                 second.shard = first.shard;
                 second.is_hybrid_required = first.is_hybrid_required;
+                second.has_marks_lane = first.has_marks_lane;
                 second.set_members(self.second_addresses.clone(), first.retired.clone());
                 (self.second, self.unbound) = (Some(second), None);
             }
@@ -144,6 +145,23 @@ impl RedundantTransport {
     /// Calls [`Transport::require_hybrid`] for every link.
     pub fn require_hybrid(&mut self, now: Nanos) {
         self.all_mut().for_each(|link| link.require_hybrid(now));
+    }
+
+    /// Connects the lane for the replay marks on every link. All members must support it.
+    pub(crate) fn open_marks_lane(&mut self) {
+        self.all_mut().for_each(Transport::open_marks_lane);
+    }
+
+    /// Takes a new connection of the marks lane.
+    pub(crate) fn poll_lent(&mut self) -> Option<LentChannel> {
+        let mut links = self.all_mut().zip(1..);
+        links.find_map(|(it, link)| Some(it.untaken.pop_front()?.on_link(link)))
+    }
+
+    /// Returns each member and link with which only the marks lane is down.
+    pub(crate) fn failed_marks_lanes(&self) -> impl Iterator<Item = (u64, u32)> {
+        let links = self.all().zip(1..);
+        links.flat_map(|(it, link)| it.members_without_marks_lane().map(move |id| (id, link)))
     }
 
     /// Returns the keys of this member and of the members that it has reached, with repetitions.

@@ -27,6 +27,7 @@ holdfast_packet::counter_enum! {
         WrongShard, "wrong_shard", "The remote daemon or guardian belongs to another shard, so it has the wrong port for this member.";
         RevokedTarget, "revoked_target", "A target agent connected with a certificate that `holdfast cluster revoke` has barred; it needs a new key and certificate.";
         UnacceptedKey, "unaccepted_key", "The remote certificate is from a CA that `holdfast cluster revoke` has restricted, and its key is not accepted.";
+        MessageMalformed, "message_malformed", "The remote member sent a malformed message about inbound sequence numbers.";
     }
 }
 

@@ -32,24 +32,21 @@ impl Transport {
     /// Returns the outgoing connections whose other end has no certificate from a trusted CA.
     pub(super) fn untrusted_lanes(&self) -> impl Iterator<Item = Token> {
         self.outgoing.iter().filter_map(|(token, outgoing)| {
-            let OutgoingState::Up { channel } = &outgoing.state else { return None };
-            (!self.credentials.trusts(channel.certificate()?)).then_some(*token)
+            (!self.credentials.trusts(outgoing.certificate()?)).then_some(*token)
         })
     }
 
     /// Returns the certificates of the members that this member has reached. An incoming connection
     /// proves less, because it can come from any address.
     pub(super) fn reached_certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
-        self.outgoing.values().filter_map(|outgoing| match &outgoing.state {
-            OutgoingState::Up { channel } => channel.certificate(),
-            _ => None,
-        })
+        self.outgoing.values().filter_map(Outgoing::certificate)
     }
 
     /// Closes the connections whose certificates a retired or restricted CA no longer vouches for,
     /// and restarts the handshakes that would still accept them.
     pub(super) fn close_untrusted(&mut self, now: Nanos) {
         self.incoming.check_again(&self.credentials);
+        self.incoming_loans.retain(|_, loan| self.credentials.trusts(&loan.certificate));
         for token in self.untrusted_lanes().collect::<Vec<_>>() {
             self.close_outgoing(now, token, CloseReason::Refused(Refusal::ForeignCertificate));
         }
@@ -65,7 +62,9 @@ impl Transport {
 
     /// Returns the members whose certificate is from the CA that is being replaced.
     pub fn members_with_previous_ca(&self) -> impl Iterator<Item = u64> {
-        let certificates = self.incoming.certificates();
+        let lent =
+            self.incoming_loans.values().map(|it| ((it.member, Purpose::Marks), &it.certificate));
+        let certificates = self.incoming.certificates().chain(lent);
         // Ignore guardians, which switch to their member's new certificate later.
         let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
         let previous = of_lanes.filter(|(_, it)| self.credentials.is_from_previous_ca(it));
@@ -77,12 +76,10 @@ impl Transport {
     pub(super) fn replace_lanes(&mut self, member: u64) {
         let replaced: BTreeSet<Token> = self.outgoing.values().filter_map(|d| d.replaces).collect();
         let established = self.outgoing.iter().filter(|(token, outgoing)| {
-            outgoing.member == member
-                && matches!(outgoing.state, OutgoingState::Up { .. })
-                && !replaced.contains(token)
+            outgoing.member == member && outgoing.is_established() && !replaced.contains(token)
         });
-        let replacements =
-            established.map(|(token, it)| Outgoing::new(member, it.lane, it.address, Some(*token)));
+        let replacements = established
+            .map(|(token, it)| Outgoing::new(member, it.purpose, it.address, Some(*token)));
         for replacement in replacements.collect::<Vec<_>>() {
             let Some(token) = self.free_token() else { return };
             self.outgoing.insert(token, replacement);
@@ -117,10 +114,7 @@ impl Transport {
         certificate: &CertificateDer<'_>,
     ) -> bool {
         let of_member = self.outgoing.values().filter(|outgoing| outgoing.member == member);
-        let mut shown = of_member.filter_map(|outgoing| match &outgoing.state {
-            OutgoingState::Up { channel } => channel.certificate(),
-            _ => None,
-        });
+        let mut shown = of_member.filter_map(Outgoing::certificate);
         shown.any(|shown| shown != certificate)
     }
 }

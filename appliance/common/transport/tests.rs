@@ -1,3 +1,5 @@
+mod marks_lane;
+
 use super::*;
 use crate::common::{clock, pki};
 use mio::{Events, Poll};

@@ -197,6 +197,8 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         child_sas: reply.child_sas,
         child_sas_total: reply.child_sas_total as u64,
         child_sas_ready: reply.child_sas_ready as u64,
+        child_sas_exempt: reply.child_sas_exempt as u64,
+        replay_wait_us: reply.replay_wait_us,
         targets: reply.targets.into_iter().map(target).collect(),
         drops: drops(context),
         now_unix_ms: clock::unix_ms(),

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The maximum number of commands that may wait for the worker threads, not counting frames to
-/// transmit. Even a failover of all SAs needs only three commands per SA pair, so a longer queue
+/// transmit. Even installing all SAs needs only a few commands per SA pair, so a longer queue
 /// means that a worker is broken.
 const WAITING_MAX: usize = 1 << 20;
 

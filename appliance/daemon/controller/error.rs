@@ -15,6 +15,11 @@ pub enum ControllerError {
     /// cause.
     #[error("this member cannot continue: {0}")]
     HaltedPermanently(String),
+    /// The thread for the replay marks has ended or is stuck.
+    #[error(
+        "the thread that replicates inbound sequence numbers has failed: {0}; holdfastd must restart"
+    )]
+    Marks(io::Error),
     /// A NIC was reset or removed.
     #[error(
         "a NIC was reset or removed, for example by the hypervisor; holdfastd must restart to use the NIC again"

@@ -237,6 +237,10 @@ fn log(event: &MemberEvent) {
         MemberEvent::SteppedDown { fault } => {
             log::warn!(event = "stepped_down", %fault, "{event}");
         }
+        MemberEvent::MarksStalled => {
+            let fault = "no majority confirms its inbound sequence numbers";
+            log::warn!(event = "stepped_down", fault, "{event}");
+        }
         MemberEvent::HandoverStarted { to, .. } => {
             log::info!(event = "handover_started", to = to.0, "{event}");
         }

@@ -1,13 +1,13 @@
 //! The controller's care for the management links: it passes the members' addresses to the
 //! transport, and reports what is missing or faulty.
 
-use super::Controller;
+use super::{Controller, ControllerError};
 use crate::common::listening::AddressWatch;
-use crate::common::log;
 use crate::common::transport::{Candidates, LinkFault};
+use crate::common::{clock, log};
 use crate::config::Config;
 use holdfast_api::Problem;
-use holdfast_cluster::MemberId;
+use holdfast_cluster::{MemberId, level};
 use holdfast_member::StatusReply;
 use holdfast_packet::Nanos;
 use holdfast_replica::LinkAddresses;
@@ -16,12 +16,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The interval between two looks for missing addresses and members.
 const CHECK_INTERVAL_MS: u64 = 1_000;
 
+/// The number of checks in a row at which a marks lane must be down to count as a problem.
+const MARKS_LANE_CHECKS: u32 = 3;
+
 /// The things that a running member may still wait for.
 #[derive(Debug)]
 pub(super) struct Waits {
     addresses: Vec<AddressWatch>,
     /// The members that were not connected at the last check.
     absent: Vec<u64>,
+    /// For each member and link, the number of checks in a row at which only the marks lane was down.
+    failed_marks_lanes: BTreeMap<(u64, u32), u32>,
     next_check: Nanos,
 }
 
@@ -35,7 +40,12 @@ impl Waits {
         ];
         let watches = addresses.into_iter().filter_map(|(it, at)| Some(AddressWatch::new(it, at?)));
         let next_check = now.plus_ms(CHECK_INTERVAL_MS);
-        Self { addresses: watches.collect(), absent: Vec::new(), next_check }
+        Self {
+            addresses: watches.collect(),
+            absent: Vec::new(),
+            failed_marks_lanes: BTreeMap::new(),
+            next_check,
+        }
     }
 
     fn missing_addresses(&self) -> impl Iterator<Item = String> {
@@ -54,6 +64,22 @@ impl Controller {
         self.update_guardian();
     }
 
+    /// Applies the cluster's feature level to the transport, and passes new connections of the marks
+    /// lane to their thread.
+    pub(super) fn update_lanes(&mut self) -> Result<(), ControllerError> {
+        let level = self.parts.member.state().membership().level();
+        if level >= level::CONTAINMENT {
+            self.parts.transport.require_hybrid(clock::now());
+        }
+        if level >= level::MARKS {
+            self.parts.transport.open_marks_lane();
+        }
+        while let Some(channel) = self.parts.transport.poll_lent() {
+            self.parts.marks.use_channel(channel).map_err(ControllerError::Marks)?;
+        }
+        Ok(())
+    }
+
     /// Looks for what is missing, and tells the log and the service manager.
     pub(super) fn check_waits(&mut self, now: Nanos) {
         let (waits, transport) = (&mut self.waits, &self.parts.transport);
@@ -62,6 +88,9 @@ impl Controller {
         }
         waits.next_check = now.plus_ms(CHECK_INTERVAL_MS);
         waits.addresses.iter_mut().for_each(AddressWatch::check);
+        let count = |lane| waits.failed_marks_lanes.get(&lane).map_or(1, |it| it.saturating_add(1));
+        waits.failed_marks_lanes =
+            transport.failed_marks_lanes().map(|it| (it, count(it))).collect();
         let connected = transport.connected_members();
         let mut absent = transport.current_addresses();
         absent.retain(|member, _| !connected.contains(member));
@@ -88,6 +117,10 @@ impl Controller {
         let missing = self.waits.missing_addresses();
         let missing = missing.map(|what| Problem { what, next_action: next_action.to_owned() });
         status.problems.splice(..0, missing);
+        let is_lasting =
+            |lane: &_| self.waits.failed_marks_lanes.get(lane) >= Some(&MARKS_LANE_CHECKS);
+        let lanes = self.parts.transport.failed_marks_lanes().filter(is_lasting);
+        status.problems.extend(lanes.map(describe_marks_lane));
         for fault in self.parts.transport.faults() {
             match fault {
                 // Members get their second addresses one at a time, and each step waits for OK.
@@ -111,6 +144,19 @@ fn candidates(
     };
     let of = |member, all| link(all).iter().filter_map(|address| parse(member, address)).collect();
     others.iter().map(|(member, all)| (member.0, of(*member, all))).collect()
+}
+
+fn describe_marks_lane((member, link): (u64, u32)) -> Problem {
+    Problem {
+        what: format!(
+            "the connection for inbound sequence numbers with member {member} is down on the \
+             {}management link",
+            if link == 1 { "" } else { "second " }
+        ),
+        next_action: "look for refused connections in the logs of both members, and check that no \
+            firewall limits the connections between them"
+            .to_owned(),
+    }
 }
 
 fn describe(fault: &LinkFault) -> Problem {

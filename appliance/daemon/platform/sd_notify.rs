@@ -95,7 +95,7 @@ impl ServiceManager {
 }
 
 /// Connects to a Unix socket by its path, or by its abstract name if `name` begins with `@`.
-fn connect(name: &str) -> Option<UnixDatagram> {
+pub(super) fn connect(name: &str) -> Option<UnixDatagram> {
     let address = match name.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name),
         None => SocketAddr::from_pathname(name),

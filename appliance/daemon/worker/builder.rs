@@ -5,9 +5,9 @@ use super::shared::AnyQueue;
 use super::thread::Polled;
 use holdfast_crypto::Engine;
 use holdfast_datapath::{
-    COMMAND_RING, CipherGroup, Counters, EVENT_RING, EventReceiver, Handoff, LeaseCell, PollResult,
-    RingSender, TablesReader, TrunkPort, Worker, WorkerCommand, WorkerLimits, WorkerParts,
-    event_rings, ring,
+    COMMAND_RING, CipherGroup, Counters, EVENT_RING, EventReceiver, Handoff, LeaseCell, MarkCells,
+    PollResult, RingSender, TablesReader, TrunkPort, Worker, WorkerCommand, WorkerLimits,
+    WorkerParts, event_rings, ring,
 };
 use holdfast_dpdk_wrap::{Mbuf, QueuePair};
 use holdfast_packet::{MacAddr, Nanos, Port, VlanId};
@@ -31,10 +31,11 @@ pub(super) struct WorkerBuilder {
     pub(super) cipher_group: Option<CipherGroup<Mbuf>>,
     pub(super) tables: TablesReader,
     pub(super) lease: LeaseCell,
+    pub(super) marks: Arc<MarkCells>,
     /// The capacity of the worker's flow table.
     pub(super) flows: usize,
     /// The number of packet buffers that the worker may use to queue packets while it waits for a
-    /// Raft commit or a failover.
+    /// majority or a failover.
     pub(super) held: usize,
 }
 
@@ -115,6 +116,7 @@ impl WorkerBuilder {
             commands,
             events,
             lease: self.lease,
+            marks: self.marks,
             clock: crate::common::clock::now,
             tables: self.tables,
             counters: Arc::clone(&counters),

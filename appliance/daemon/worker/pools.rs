@@ -5,7 +5,7 @@ use super::affinity::on_all_nodes;
 use crate::common::log;
 use crate::common::topology;
 use crate::config;
-use crate::config::packet_memory::{Allocation, Demand, Layout, Pages};
+use crate::config::packet_memory::{Allocation, Demand, Layout, MAJORITY_WAIT_MS, Pages};
 use holdfast_crypto::Level;
 use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, EalConfig, HugepageTurn, Hugepages, Mempool, MempoolOptions,
@@ -101,12 +101,12 @@ impl Pools {
     pub(super) fn holding_buffers(&self, demand: &Demand<'_>, commit_ms: u32) -> usize {
         let Layout { halvings, pool, .. } = self.layout;
         let held = demand.held(halvings, pool.buffers, self.packets.in_use());
-        let ([from_idle, switchover], ideal_mb) = (demand.covered_pps(held), demand.ideal_mb());
+        let ([waiting, switchover], ideal_mb) = (demand.covered_pps(held), demand.ideal_mb());
         log::info!(
             memory_mb = self.memory_mb,
             hugepages = self.eal.has_hugepages(),
             "each worker has {held} holding buffers; with commits of {commit_ms} ms, they cover {switchover} packets \
-             per second during a switchover and {from_idle} for a tunnel that starts from idle"
+             per second during a switchover and {waiting} for a tunnel that waits {MAJORITY_WAIT_MS} ms for a majority"
         );
         if let Some(peak) = demand.peak_pps().filter(|_| held < demand.held_wanted()) {
             log::warn!(

@@ -8,6 +8,7 @@ use super::{WorkerError, WorkerOptions, steering};
 use crate::common::log;
 use crate::config::packet_memory::MTU_STANDARD;
 use crate::config::{self, Driver};
+use crate::daemon::platform::descriptor_store;
 use holdfast_dpdk_wrap::{Mbuf, Mempool, PortStatistics, QueuePair};
 use holdfast_netdev::{Interface, Options, Queue};
 use holdfast_packet::{ArrayVec, BURST, MacAddr, Port, Side};
@@ -35,7 +36,7 @@ pub(super) fn open(
     };
     let own = port.address.ok_or_else(|| failed(io::ErrorKind::AddrNotAvailable.into()))?;
     let filters = steering::filters_for(plan, sides, MacAddr::ZERO);
-    let (mut interface, mut queues, keeper) = Interface::open(Options {
+    let (mut interface, mut queues, mut keeper) = Interface::open(Options {
         name,
         own,
         workers: port.queues,
@@ -45,6 +46,9 @@ pub(super) fn open(
         reaches_host: sides.contains(&Side::Inside),
     })
     .map_err(failed)?;
+    if descriptor_store::exists() && sides.contains(&Side::Inside) {
+        keeper.guard_ports(&interface).map_err(failed)?;
+    }
     let obstacle = match port.driver {
         _ if !sides.contains(&Side::Outside) => Some("the inside port receives no ESP".to_owned()),
         Driver::AfPacket => Some("outside.driver selects it".to_owned()),

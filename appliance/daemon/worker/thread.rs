@@ -86,11 +86,37 @@ pub(super) struct WakeSignal {
 pub(super) struct WakeSignals {
     pub(super) events: WakeSignal,
     pub(super) punts: WakeSignal,
+    /// The signal to the thread for the replay marks.
+    marks: WakeSignal,
 }
 
 impl WakeSignals {
-    pub(super) fn new(wake: &Arc<dyn Fn() + Send + Sync>) -> Self {
-        Self { events: WakeSignal::new(Arc::clone(wake)), punts: WakeSignal::new(Arc::clone(wake)) }
+    pub(super) fn new(
+        wake: &Arc<dyn Fn() + Send + Sync>,
+        wake_marks: &Arc<dyn Fn() + Send + Sync>,
+    ) -> Self {
+        let [events, punts, marks] = [wake, wake, wake_marks].map(Arc::clone).map(WakeSignal::new);
+        Self { events, punts, marks }
+    }
+}
+
+/// The signals between one worker and the thread for the replay marks.
+#[derive(Debug)]
+pub struct GateSignals {
+    shared: Arc<Shared>,
+    signals: Arc<WakeSignals>,
+}
+
+impl GateSignals {
+    /// Sets whether the worker's next waiting packet wakes the thread. After arming, the thread must
+    /// look for packets once more.
+    pub fn set_armed(&self, is_armed: bool) {
+        self.signals.marks.raised.swap(!is_armed, Ordering::AcqRel);
+    }
+
+    /// Ends the worker's sleep, because some of its packets were released.
+    pub fn wake(&self) {
+        self.shared.sleep.interrupt();
     }
 }
 
@@ -139,6 +165,10 @@ impl WorkerThread {
             Ok(Err(error)) => Err(error),
             Err(_) => Err(WorkerError::Died { worker }),
         }
+    }
+
+    pub(super) fn gate_signals(&self, signals: &Arc<WakeSignals>) -> GateSignals {
+        GateSignals { shared: Arc::clone(&self.shared), signals: Arc::clone(signals) }
     }
 
     /// Wakes the worker if it is sleeping.
@@ -240,6 +270,9 @@ fn run(
     while !stop.load(Ordering::Relaxed) {
         let now = recent.take().unwrap_or_else(clock::now);
         let result = worker.poll(now);
+        if result.marks_pushed {
+            signals.marks.raise();
+        }
         if result.events_pushed {
             signals.events.raise();
         }
@@ -330,16 +363,22 @@ mod tests {
                 packets: 0,
                 events_pushed: polls == 7,
                 punts_pushed: polls > 9,
+                marks_pushed: polls > 20,
                 is_active: true,
             }
         };
         let before = clock::now();
-        run(&mut poll, IdlePolicy::Adaptive { sleep_us: 1 }, &shared, &WakeSignals::new(&wake));
+        run(
+            &mut poll,
+            IdlePolicy::Adaptive { sleep_us: 1 },
+            &shared,
+            &WakeSignals::new(&wake, &wake),
+        );
         let wakes_at = Nanos(shared.wakes_at.load(Ordering::Relaxed));
         assert!(
             before < wakes_at && wakes_at <= clock::now(),
             "the last sleep was announced and has ended"
         );
-        assert_eq!((polls, wakes.load(Ordering::Relaxed)), (500, 2), "each bell rings once");
+        assert_eq!((polls, wakes.load(Ordering::Relaxed)), (500, 3), "each bell rings once");
     }
 }

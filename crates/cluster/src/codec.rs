@@ -320,6 +320,11 @@ fn body_to_wire(command: &Command) -> wire::Body {
         Command::SetAgent { target, installed } => {
             wire::Body::SetAgent(wire::SetAgent { target: target.0, installed: *installed })
         }
+        Command::Exempt { owner, starts, ends } => {
+            let [starts, ends] =
+                [starts, ends].map(|all| all.iter().map(|spi| spi.get()).collect());
+            wire::Body::Exempt(wire::Exempt { owner: Some(owner_to_wire(*owner)), starts, ends })
+        }
         Command::DrainUntil { target, unix_s } => {
             wire::Body::DrainUntil(wire::DrainUntil { target: target.0, unix_s: *unix_s })
         }
@@ -387,6 +392,11 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
         wire::Body::SetAgent(set) => {
             Command::SetAgent { target: TargetId(set.target), installed: set.installed }
         }
+        wire::Body::Exempt(exempt) => Command::Exempt {
+            owner: required_owner(exempt.owner)?,
+            starts: exempt.starts.into_iter().map(spi_from_wire).collect::<Result<_, _>>()?,
+            ends: exempt.ends.into_iter().map(spi_from_wire).collect::<Result<_, _>>()?,
+        },
         wire::Body::DrainUntil(drain) => {
             Command::DrainUntil { target: TargetId(drain.target), unix_s: drain.unix_s }
         }
@@ -690,6 +700,7 @@ fn child_to_wire(record: &ChildRecord) -> WithUnknownFields<wire::ChildSa> {
         outbound_reserve: record.outbound_reserve,
         floor: record.floor,
         horizon: record.horizon,
+        is_exempt: record.is_exempt,
         horizon_kind: record.horizon_kind as u32,
         edge: (*edge != ReplaySnapshot::at(record.floor)).then(|| edge_to_wire(edge)),
         settled: settled.map(|settled| settled_to_wire(settled.outbound_next, &settled.edge)),
@@ -730,6 +741,7 @@ fn child_from_wire(
         outbound_reserve: child.outbound_reserve,
         floor: child.floor,
         horizon: child.horizon,
+        is_exempt: child.is_exempt,
         horizon_kind: horizon_kind_from_wire(child.horizon_kind)?,
         edge,
         settled,

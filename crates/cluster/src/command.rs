@@ -76,6 +76,16 @@ pub enum Command {
         /// succeeds or fails independently.
         grants: Vec<GrantItem>,
     },
+    /// Starts and ends exemptions. An exempt Child SA accepts packets before a majority has their
+    /// sequence numbers, and therefore never receives again under a later owner.
+    Exempt {
+        /// The owner (active node) that uses the exemptions.
+        owner: Owner,
+        /// The Child SAs that may stop waiting once this entry is committed.
+        starts: Vec<Spi>,
+        /// The Child SAs that wait again, and whose earlier sequence numbers a majority has.
+        ends: Vec<Spi>,
+    },
     /// Sets the secret from which the keys for authenticated GUE delivery to targets are derived.
     /// It replaces a secret only while [`crate::State::is_renewal_due`].
     SetMarkSecret {
@@ -336,6 +346,7 @@ impl Command {
             Self::TakeOwnershipAndRetireKeys { .. } | Self::Members(MemberCommand::Started(_)) => {
                 level::CONTINUITY
             }
+            Self::Exempt { .. } | Self::Members(MemberCommand::UseMarks(_)) => level::MARKS,
             Self::Bgp { .. } => level::ROUTING,
             Self::SetLogKeys { .. } => level::CONTAINMENT,
             Self::SetNatPorts { .. } => level::NAT,
@@ -373,6 +384,7 @@ impl Command {
             | Self::AdoptRecords { owner, .. }
             | Self::Hold { owner, .. }
             | Self::Grant { owner, .. }
+            | Self::Exempt { owner, .. }
             | Self::SetMarkSecret { owner, .. }
             | Self::Settings { owner, .. }
             | Self::Crl { owner, .. }

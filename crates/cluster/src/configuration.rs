@@ -79,6 +79,14 @@ impl Configuration {
             Some(incoming)
         }
     }
+
+    /// Returns whether the members that `counts` selects share a member with every majority.
+    pub fn meets_every_majority(&self, counts: impl Fn(MemberId) -> bool) -> bool {
+        // With an even number of voters half is enough, because the rest alone are not a majority.
+        [&self.voters, &self.outgoing]
+            .into_iter()
+            .all(|voters| voters.iter().filter(|id| !counts(**id)).count() <= voters.len() / 2)
+    }
 }
 
 #[cfg(test)]
@@ -103,6 +111,15 @@ mod tests {
         assert_eq!(joint.reached(only(&[1, 2, 3])), None, "one of the new voters is no majority");
         assert_eq!(joint.reached(only(&[1, 3, 5])), Some(1), "the weaker half decides");
         assert_eq!(joint.members(), ids(&[1, 2, 3, 4, 5]));
+    }
+
+    #[test]
+    fn owner_of_a_pair_meets_every_majority_while_the_vote_moves() {
+        for (voters, outgoing) in [(ids(&[1, 2]), ids(&[1])), (ids(&[1]), ids(&[1, 2]))] {
+            let joint = Configuration { voters, outgoing, ..Configuration::default() };
+            assert!(joint.meets_every_majority(|id| id == MemberId(1)));
+            assert!(!joint.meets_every_majority(|id| id == MemberId(2)));
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = CONTAINMENT;
+pub const LEVEL: u32 = MARKS;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -49,6 +49,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (NAT, "source NAT, map_local, one network for both sides, addresses that a hook moves"),
         (ROUTING, "route-based tunnels, BGP, traffic between tunnels, an MTU for each connection"),
         (CONTAINMENT, "`cluster revoke`, witnesses without keys, post-quantum replication, PPKs"),
+        (MARKS, "failovers and restarts without rekeys, replay_sync"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -160,3 +161,7 @@ pub const ROUTING: u32 = 24;
 /// The cluster feature level that introduces revoked certificates, secrets that witnesses cannot
 /// read, ML-KEM between members, ML-KEM-1024 and post-quantum pre-shared keys.
 pub const CONTAINMENT: u32 = 25;
+
+/// The cluster feature level from which members replicate inbound sequence numbers in memory, and a
+/// leader ends a joint configuration explicitly. See [`crate::MemberCommand::UseMarks`].
+pub const MARKS: u32 = 26;

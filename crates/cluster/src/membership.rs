@@ -88,6 +88,7 @@ pub struct Membership {
     pub(crate) retired: BTreeSet<MemberId>,
     pub(crate) change: Option<MemberChange>,
     pub(crate) processes: BTreeMap<MemberId, ProcessIdentity>,
+    pub(crate) uses_marks: bool,
     pub(crate) invitations: Invitations,
     pub(crate) revocations: crate::Revocations,
 }
@@ -145,6 +146,12 @@ impl Membership {
     #[must_use]
     pub fn process(&self, member: MemberId) -> Option<ProcessIdentity> {
         self.processes.get(&member).copied()
+    }
+
+    /// Returns whether a new owner starts at the marks in memory instead of the horizons in the log.
+    #[must_use]
+    pub const fn uses_marks(&self) -> bool {
+        self.uses_marks
     }
 
     /// Returns the change of the cluster's membership that is in progress, if any.
@@ -368,6 +375,9 @@ pub enum MemberCommand {
     /// Records in the Raft log the members' newly started daemon processes from which the active
     /// node has heard.
     Started(Vec<(MemberId, ProcessIdentity)>),
+    /// Replaces the inbound horizons by marks for all later owners. Only the listed processes, which
+    /// have a copy of the marks, stay registered.
+    UseMarks(Vec<(MemberId, ProcessIdentity)>),
     /// Replaces a member's addresses and preference with those that the member advertises.
     Update(MemberId, MemberRecord),
     /// Completes the addition of the second member of a cluster, which stays a learner.
@@ -385,7 +395,7 @@ impl MemberCommand {
             Self::Update(..) | Self::Joined(_) | Self::Invitation(_) | Self::Revocation(_) => true,
             Self::Record(members) => members.iter().any(|(_, it)| it.needs_self_knowledge()),
             Self::Begin { add, .. } => add.iter().any(|(_, it)| it.needs_self_knowledge()),
-            Self::RaiseLevel(_) | Self::Cancel | Self::Started(_) => false,
+            Self::RaiseLevel(_) | Self::Cancel | Self::Started(_) | Self::UseMarks(_) => false,
         }
     }
 }
@@ -415,6 +425,11 @@ impl State {
                 Ok(Vec::new())
             }
             MemberCommand::Started(starts) => Ok(membership.register_processes(starts)),
+            MemberCommand::UseMarks(holders) => {
+                membership.processes.retain(|id, process| holders.contains(&(*id, *process)));
+                membership.uses_marks = true;
+                Ok(Vec::new())
+            }
             MemberCommand::Update(member, record) => membership.update(*member, record),
             MemberCommand::Joined(member) => membership.finish_join(*member),
             MemberCommand::Revocation(command) => self.change_revocations(index, command),

@@ -60,8 +60,6 @@ pub enum Mutation {
     /// A bug injected in simulations: IKE is given more work regardless of how many of its changes
     /// are waiting to be committed.
     QueueUnbounded,
-    /// A bug injected in simulations: a member starts a switchover before its workers have all SAs.
-    OfferedWhileFilling,
     /// A bug injected in simulations: the leader's lease lasts five milliseconds longer than its
     /// followers' promises not to vote allow.
     LeaseStretched,
@@ -161,13 +159,47 @@ pub enum Mutation {
     /// A bug injected in simulations: the segments of a BGP session are sent before the log entry
     /// that covers them is committed.
     BgpSentBeforeCommit,
+    /// An inbound packet is released when its mark is sent, not when a majority has it.
+    ReleasedOnSending,
+    /// A new leader starts at its own marks without reading those of the other members.
+    OnlyOwnMarksRead,
+    /// A member acknowledges the marks of a term that it has promised to refuse.
+    MarksOfOlderTerm,
+    /// A new leader counts the marks of a process that is not registered.
+    UnregisteredRead,
+    /// An owner counts the acknowledgements of a process that is not registered.
+    UnregisteredAcknowledges,
+    /// A process is registered before it has a copy of the marks.
+    RegisteredWithoutMarks,
+    /// An owner treats a process as registered as soon as that process has the marks.
+    RegisteredWithoutCommit,
+    /// A member applies changes of marks although it has missed earlier ones.
+    MarksGapIgnored,
+    /// A joint configuration ends before the new majority has the marks.
+    JointLeftAtOnce,
+    /// A Child SA stops waiting for its marks before its exemption is committed.
+    ExemptBeforeCommit,
+    /// The end of an exemption is proposed before all workers wait again.
+    ExemptionEndedUnconfirmed,
+    /// The end of an exemption is proposed before a majority has a later batch of marks.
+    ExemptionEndedUnflushed,
+    /// A new owner receives with a Child SA that was exempt.
+    ExemptSaResumed,
+    /// A new owner starts one number below each mark.
+    MarkOneShort,
+    /// A restarted member keeps its keys although its log lacks an entry that it had applied.
+    RestartLogUnchecked,
+    /// A restarted member uses its previous marks although another process has served since.
+    RestartIgnoresLaterOwner,
+    /// A restarted member keeps its keys without its previous marks.
+    RestartWithoutMarks,
 }
 
 impl Mutation {
-    /// The deliberate bugs that the simulator's seeds detect. The reference model of access detects
-    /// the others.
+    /// The deliberate bugs that the simulator's seeds detect. Directed tests and the reference model
+    /// of access detect the others.
     #[cfg(any(test, feature = "testing"))]
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 52] = [
         Self::LeaseIgnored,
         Self::PromiseIgnored,
         Self::QuarantineSkipped,
@@ -187,12 +219,10 @@ impl Mutation {
         Self::LeaseUnheeded,
         Self::SealSkipped,
         Self::QueueUnbounded,
-        Self::OfferedWhileFilling,
         Self::LeaseStretched,
         Self::OldVotersUncounted,
         Self::RangeOneBack,
         Self::FloorOneShort,
-        Self::SettledOneBack,
         Self::EdgeOneBack,
         Self::IkeIvBehind,
         Self::IkeAnswerForgotten,
@@ -219,6 +249,9 @@ impl Mutation {
         Self::NatPortsForgotten,
         Self::NatChangesUnsent,
         Self::BgpSentBeforeCommit,
+        Self::ReleasedOnSending,
+        Self::ExemptSaResumed,
+        Self::MarkOneShort,
     ];
 }
 

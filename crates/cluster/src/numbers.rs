@@ -7,11 +7,9 @@
 //! mark never decreases during the lifetime of the keys, so no number is granted twice and no
 //! AES-GCM nonce repeats (RFC 4106 section 3.1: the IV is derived from the sequence number).
 //!
-//! Inbound, the *horizon* is the highest sequence number that may be accepted. A takeover turns the
-//! old horizon into the *floor*. The predecessor may have accepted any number at or below the
-//! floor, so these numbers are rejected, and no packet is accepted by two owners. The owner chooses
-//! how far ahead the horizon lies (see `member::sas::steps`). A distant horizon keeps a fast peer
-//! from waiting for a commit, and a close horizon leaves fewer numbers for a successor to reject.
+//! Inbound numbers are replicated in memory (see the `marks` crate). Only below
+//! [`crate::level::MARKS`] does the log have a *horizon*, the highest number that may be accepted. A
+//! takeover then turns the old horizon into the *floor*, up to which all numbers are rejected.
 //!
 //! The exact numbers that an owner used are known only if it stopped on purpose; see
 //! [`crate::settlement`].

@@ -115,10 +115,12 @@ pub struct ChildRecord {
     /// The highest inbound sequence number that is always rejected, because an earlier owner may
     /// have accepted it.
     pub floor: u64,
-    /// The highest inbound sequence number that the current owner may accept.
+    /// The highest inbound sequence number that the owner may accept until the cluster uses marks.
     pub horizon: u64,
     /// The distance that every owner keeps between the SA's traffic and its horizon.
     pub horizon_kind: numbers::HorizonKind,
+    /// Whether the owner may accept packets before their marks are replicated.
+    pub is_exempt: bool,
     /// The anti-replay window with which the active node starts. It records exactly which sequence
     /// numbers above the always-rejected bound (`floor`) earlier owners accepted.
     pub edge: ReplaySnapshot,
@@ -179,6 +181,7 @@ impl Digest<Spi> for ChildRecord {
             numbers::HorizonKind::Ordinary => numbers,
             kind => numbers.word(kind as u64),
         };
+        let numbers = if self.is_exempt { numbers.word(u64::MAX) } else { numbers };
         let mixer = mix_edge(numbers, &self.edge);
         let mixer = match self.settled.as_deref() {
             None => mixer,
@@ -220,6 +223,7 @@ impl ChildRecord {
             floor: 0,
             horizon: numbers::begin_horizon(0, numbers::HorizonKind::Ordinary, esn),
             horizon_kind: numbers::HorizonKind::Ordinary,
+            is_exempt: false,
             edge: ReplaySnapshot::at(0),
             inbound_bytes: 0,
             outbound_bytes: 0,
@@ -240,27 +244,40 @@ impl ChildRecord {
 
     /// Gives a new active node ESP sequence numbers that no previously active node can have used or
     /// accepted.
-    pub(crate) fn take_over(&mut self) {
+    pub(crate) fn take_over(&mut self, uses_marks: bool) {
+        let was_exempt = std::mem::take(&mut self.is_exempt);
         if self.has_retired_keys() {
             return;
         }
         let esn = self.parameters.esn;
+        // A fast SA needs numbers for the packets of the switchover as well as for the next commit.
+        let first = numbers::begin_outbound(0, self.outbound_reserve, esn);
+        let is_fast = uses_marks
+            && self.outbound_reserve == numbers::OUTBOUND_RESERVE_PACKETS
+            && self.outbound().len() > 2 * first;
+        let reserve = self.outbound_reserve << u32::from(is_fast);
         if !mutated(Mutation::RangeReused) {
             self.outbound_start = self.outbound_high;
         }
-        self.outbound_high =
-            numbers::begin_outbound(self.outbound_high, self.outbound_reserve, esn);
-        if !mutated(Mutation::FloorNotMoved) {
-            self.floor = self.horizon;
-        }
+        self.outbound_high = numbers::begin_outbound(self.outbound_high, reserve, esn);
         if mutated(Mutation::RangeOneBack) {
             self.outbound_start = self.outbound_start.saturating_sub(1).max(1);
+        }
+        self.settled = None;
+        if was_exempt && !mutated(Mutation::ExemptSaResumed) {
+            (self.floor, self.horizon) = (numbers::last_number(esn), numbers::last_number(esn));
+            self.edge = ReplaySnapshot::at(self.floor);
+        }
+        if uses_marks {
+            return;
+        }
+        if !mutated(Mutation::FloorNotMoved) {
+            self.floor = self.horizon;
         }
         if mutated(Mutation::FloorOneShort) {
             self.floor = self.floor.saturating_sub(1);
         }
         self.edge = ReplaySnapshot::at(self.floor);
-        self.settled = None;
         self.horizon = numbers::begin_horizon(self.horizon, self.horizon_kind, esn);
     }
 
@@ -269,6 +286,7 @@ impl ChildRecord {
     pub(crate) fn retire_keys(&mut self) {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
         (self.outbound_start, self.outbound_high) = (end, end);
+        self.is_exempt = false;
         self.floor = self.horizon;
         self.edge = ReplaySnapshot::at(self.floor);
         self.settled = None;
@@ -282,6 +300,13 @@ impl ChildRecord {
         let end = numbers::last_number(self.parameters.esn).saturating_add(1);
         // A usable SA always has some inbound numbers above its floor, unless they are exhausted.
         self.outbound_start == end && self.floor == self.horizon
+    }
+
+    /// Returns whether the Child SA can never receive again, because an earlier owner may have
+    /// accepted any sequence number.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.has_retired_keys() || self.floor == numbers::last_number(self.parameters.esn)
     }
 
     /// Adds ESP sequence numbers to those that a new Child SA starts with. No worker may have the

@@ -1,5 +1,5 @@
 //! Settlement: in a switchover, the owner records exactly which of its granted sequence numbers it
-//! used.
+//! used. Owners settle only until the cluster uses marks ([`crate::level::MARKS`]).
 //!
 //! After a crash, the successor must treat all granted numbers as used. It sends from the end of
 //! the outbound range, and rejects inbound numbers up to the old limit (horizon). An owner that

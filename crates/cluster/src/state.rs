@@ -38,6 +38,8 @@ pub struct State {
     pub(crate) exposed: usize,
     pub(crate) children: RecordMap<Spi, ChildRecord>,
     selectors: usize,
+    /// The number of exempt Child SAs.
+    exempt: usize,
     /// An index of Child SAs by IKE SA, derived from `children`. `None` sorts before every SPI and
     /// serves as the start of a range query.
     children_of: BTreeSet<(IkeSpi, Option<Spi>)>,
@@ -163,6 +165,11 @@ impl State {
             Command::Grant { owner, grants } => {
                 self.check_active_owner(*owner).and_then(|()| self.grant_all(grants))
             }
+            Command::Exempt { owner, starts, ends } => self.owned_by(*owner).map(|()| {
+                starts.iter().for_each(|spi| self.set_exempt(*spi, true));
+                ends.iter().for_each(|spi| self.set_exempt(*spi, false));
+                Vec::new()
+            }),
             Command::Settle { owner, items, last } => {
                 self.owned_by(*owner).and_then(|()| self.settle(*owner, items, *last))
             }
@@ -239,9 +246,11 @@ impl State {
             return Err(Refusal::EpochNotNewer { claimed, current });
         }
         let previous = self.owner.replace(claimed);
-        let exact = std::mem::take(&mut self.settlement) == Settlement::Complete;
+        let exact = std::mem::take(&mut self.settlement) == Settlement::Complete
+            && !self.membership.uses_marks();
         // The records keep their old owner, and count as inherited until the new owner adopts them.
-        self.owned_records = 0;
+        (self.owned_records, self.exempt) = (0, 0);
+        let uses_marks = self.membership.uses_marks();
         self.crls.abandon_incoming();
         self.nat.take_over();
         let same = previous.is_some_and(|previous| previous.member == claimed.member);
@@ -253,7 +262,7 @@ impl State {
             self.ike_sas.update_all(|ike| ike.may_be_stale = true);
         } else if !(same && mutated(Mutation::IncarnationForgotten)) {
             self.children.update_all(|child| {
-                if exact { child.resume_after_switchover() } else { child.take_over() }
+                if exact { child.resume_after_switchover() } else { child.take_over(uses_marks) }
             });
         }
         effects.push(Effect::OwnerChanged { owner: claimed, previous });
@@ -526,6 +535,7 @@ impl State {
         let parent = record.as_ref().map(|record| record.ike);
         let count = |record: &ChildRecord| count_selectors(&record.parameters);
         let added = record.as_ref().map_or(0, count);
+        self.exempt += usize::from(record.as_ref().is_some_and(|it| it.is_exempt));
         let ownership = record.as_ref().map(|record| &record.ownership);
         self.track_ownership(RecordName::Child(spi), ownership);
         let previous = match record {
@@ -535,6 +545,7 @@ impl State {
         let removed = previous.as_ref().map_or(0, count);
         self.selectors = self.selectors.saturating_add(added).saturating_sub(removed);
         if let Some(previous) = &previous {
+            self.exempt = self.exempt.saturating_sub(previous.is_exempt.into());
             self.children_of.remove(&(previous.ike, Some(spi)));
         }
         if let Some(parent) = parent {
@@ -592,6 +603,19 @@ impl State {
         let level = self.membership.level();
         let moved = self.children.update(item.spi, |child| child.grant(item, level));
         moved.unwrap_or(Err(Refusal::UnknownChildSa(item.spi)))
+    }
+
+    fn set_exempt(&mut self, spi: Spi, is_exempt: bool) {
+        let replace = |child: &mut ChildRecord| std::mem::replace(&mut child.is_exempt, is_exempt);
+        if let Some(was_exempt) = self.children.update(spi, replace) {
+            self.exempt = (self.exempt + usize::from(is_exempt)).saturating_sub(was_exempt.into());
+        }
+    }
+
+    /// Returns the number of Child SAs that are [exempt](Command::Exempt).
+    #[must_use]
+    pub const fn exempt_children(&self) -> usize {
+        self.exempt
     }
 
     fn drain(&mut self, target: TargetId, deadline: Option<u64>) -> Result<Vec<Effect>, Refusal> {

@@ -1,7 +1,5 @@
 //! Tests of the state machine through its public API, and property tests of its invariants.
 
-mod settle;
-
 use crate::*;
 use holdfast_crypto::AeadAlgorithm;
 use holdfast_crypto::SecretBytes;
@@ -15,8 +13,10 @@ use std::net::Ipv4Addr;
 
 mod encryption;
 mod large_grants;
+mod marks;
 mod records;
 mod retired_keys;
+mod settle;
 mod unknown_fields;
 
 const IKE: IkeSpi = IkeSpi(0x1111_2222_3333_4444);

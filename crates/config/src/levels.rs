@@ -135,7 +135,7 @@ fn assignments(text: &str) -> Vec<(&str, &str)> {
 mod tests {
     use super::*;
     use holdfast_cluster::level::{
-        ACCESS_RULES, HORIZON_KINDS, LARGE_GRANTS, ROUTING, SAFE_OPERATIONS, SHARDS,
+        ACCESS_RULES, HORIZON_KINDS, LARGE_GRANTS, MARKS, ROUTING, SAFE_OPERATIONS, SHARDS,
     };
 
     #[test]
@@ -190,6 +190,15 @@ mod tests {
                 |level| option_above(level, "connection.a", text.as_bytes()).map(|it| it.1);
             assert_eq!((needed(ROUTING), needed(CONTAINMENT)), (Some(CONTAINMENT), None));
         }
+    }
+
+    #[test]
+    fn replay_sync_needs_its_feature_level() {
+        let needed = |level| option_above(level, "connection.a", b"replay_sync = false");
+        assert_eq!(
+            (needed(CONTAINMENT), needed(MARKS)),
+            (Some(("connection.replay_sync", MARKS)), None)
+        );
     }
 
     #[test]

@@ -55,6 +55,13 @@ const WORKER_PPS_DEFAULT: u32 = 2_000_000;
 /// full-sized packets.
 const MEMBER_PPS_DEFAULT: u32 = 16_000_000;
 
+/// The longest wait for a majority that the holding buffers should cover. Every inbound packet waits
+/// for one round trip between the members, and longer while the other members are stalled.
+pub const MAJORITY_WAIT_MS: u64 = 100;
+/// The least automatic number of holding buffers of a worker with virtual ports. One SA gets four
+/// fifths, which cover [`MAJORITY_WAIT_MS`] at 100000 packets a second with a margin.
+const HOLDING_VIRTUAL: u64 = 14_000;
+
 /// The number of mbufs that a worker has in the bursts that it is processing, and in its mempool
 /// cache, which DPDK overfills by half.
 const IN_PROCESSING: u64 = 4 * BURST as u64 + MempoolOptions::THREAD_CACHE_DEFAULT as u64 / 2 * 3;
@@ -123,7 +130,7 @@ pub struct Layout {
     pub long: MempoolOptions,
     /// The number of mbufs in the smallest pool that works with the chosen NIC ring sizes.
     pub buffers_min: u32,
-    /// The number of mbufs in which each worker can hold packets while it waits for a Raft commit.
+    /// The number of mbufs in which each worker can hold packets for a majority or a switchover.
     pub held: usize,
     /// The number of mbufs that each worker may have on their way to other workers.
     pub handoff: usize,
@@ -180,7 +187,7 @@ impl<'a> Demand<'a> {
     }
 
     /// Returns the packet rate per worker up to which there should be enough mbufs for the packets
-    /// that wait for Raft commits or a switchover. It is `None` if no rate is configured and no
+    /// that wait for a majority or a switchover. It is `None` if no rate is configured and no
     /// port is a PCI NIC.
     pub fn peak_pps(&self) -> Option<u32> {
         let default = WORKER_PPS_DEFAULT.min(MEMBER_PPS_DEFAULT / self.workers as u32);
@@ -190,8 +197,8 @@ impl<'a> Demand<'a> {
     /// Returns the number of mbufs that a worker needs to hold waiting packets at
     /// [`Self::peak_pps`].
     pub fn held_wanted(&self) -> usize {
-        let [_, switchover_ms] = self.holding_times_ms();
-        let packets = (u64::from(self.peak_pps().unwrap_or(0)) * switchover_ms).div_ceil(1_000);
+        let packets =
+            (u64::from(self.peak_pps().unwrap_or(0)) * self.switchover_ms()).div_ceil(1_000);
         // The frames of a switchover get four fifths of the buffers.
         (5 * packets as usize).div_ceil(4)
     }
@@ -202,19 +209,20 @@ impl<'a> Demand<'a> {
         self.held_wanted() as u64 * self.workers > self.holding_max(true)
     }
 
-    /// Returns the highest packet rates at which `held` mbufs can queue all packets that wait for
-    /// Raft commits: for a tunnel that starts from idle, and for a worker during a switchover.
+    /// Returns the highest packet rates that `held` mbufs cover: of one SA whose packets wait
+    /// [`MAJORITY_WAIT_MS`], and of a worker during a switchover.
     pub fn covered_pps(&self, held: usize) -> [u64; 2] {
-        let [idle_ms, switchover_ms] = self.holding_times_ms();
-        let half = held.max(HELD_PACKETS_MIN) / 2;
-        [half as u64 * 1_000 / idle_ms, (held - held / 5).max(half) as u64 * 1_000 / switchover_ms]
+        let share = held - held / 5;
+        let in_switchover = share.max(HELD_PACKETS_MIN / 2);
+        [
+            share as u64 * 1_000 / MAJORITY_WAIT_MS,
+            in_switchover as u64 * 1_000 / self.switchover_ms(),
+        ]
     }
 
-    /// Returns the milliseconds for which packets are queued while they wait for Raft commits: when
-    /// a tunnel starts from idle, and during a switchover.
-    fn holding_times_ms(&self) -> [u64; 2] {
-        let commit_ms = u64::from(self.dpdk.commit_time_ms);
-        [commit_ms + 5, 6 * commit_ms + 10]
+    /// Returns the time for which a switchover holds packets.
+    fn switchover_ms(&self) -> u64 {
+        6 * u64::from(self.dpdk.commit_time_ms) + 10
     }
 
     /// Returns the MiB of hugepages that provide full-sized NIC rings and the wanted number of
@@ -229,6 +237,9 @@ impl<'a> Demand<'a> {
     /// machine whose file system root is `root`.
     pub fn wanted_mb(&self, root: &Path) -> u32 {
         self.dpdk.memory_mb.unwrap_or_else(|| {
+            if self.peak_pps().is_none() {
+                return self.hugepages_min_mb();
+            }
             // A rate that the operator has asked for justifies more of the RAM than a default does.
             let fraction = if self.dpdk.peak_pps_per_worker.is_some() { 2 } else { 8 };
             let fraction = fraction * u32::from(self.dpdk.shard_count);
@@ -300,7 +311,7 @@ impl<'a> Demand<'a> {
         Layout { halvings, pool, long, buffers_min, held, handoff }
     }
 
-    /// Returns the number of mbufs in which each worker can queue packets during a Raft commit,
+    /// Returns the number of mbufs in which each worker can hold waiting packets,
     /// given a pool of `buffers` of which the started ports have `taken` some. The result is at
     /// least `MARGIN_MIN`, even in a small pool; a higher minimum could leave a receive ring
     /// without buffers.
@@ -374,7 +385,11 @@ impl<'a> Demand<'a> {
     fn small_pages_mb(&self) -> u32 {
         self.dpdk.memory_mb.unwrap_or_else(|| {
             let with_holding = |_| self.in_use(HALVINGS_MAX) + self.holding_wanted(false);
-            let buffers = self.dpdk.peak_pps_per_worker.map_or(0, with_holding);
+            let mut buffers = self.dpdk.peak_pps_per_worker.map_or(0, with_holding);
+            if self.nics().is_empty() && !self.has_af_xdp() {
+                let holding = (HOLDING_VIRTUAL * self.workers).min(HOLDING_MODEST);
+                buffers = buffers.max(self.in_use(HALVINGS_MAX) + holding);
+            }
             let bytes = self.pools_bytes(buffers.max(self.buffers_min()), HALVINGS_MAX, false);
             mebibytes(bytes.div_ceil(3) * 4).max(MEMORY_MB_DEFAULT)
         })

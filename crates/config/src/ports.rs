@@ -161,10 +161,14 @@ impl Default for Dpdk {
 pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
     let devices = || ports.into_iter().flatten().filter_map(|it| it.device.parse::<Device>().ok());
     if !devices().any(|device| device.nics().next().is_some()) {
-        // `net_af_xdp` has a ring size of its own.
+        // `net_af_xdp` has a ring size of its own, and locks the memory once for each queue.
         let has_af_xdp = devices().any(|device| device.is_af_xdp());
         let default = Dpdk::default();
-        return Dpdk { rx_descriptors: default.rx_descriptors.filter(|_| !has_af_xdp), ..default };
+        return Dpdk {
+            rx_descriptors: default.rx_descriptors.filter(|_| !has_af_xdp),
+            memory_mb: default.memory_mb.filter(|_| has_af_xdp),
+            ..default
+        };
     }
     let (memory_mb, rx_descriptors, tx_descriptors) = (None, None, None);
     Dpdk { idle: Idle::Busy, memory_mb, rx_descriptors, tx_descriptors, ..Dpdk::default() }
@@ -204,7 +208,7 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Offsets) -> D
         ..default
     };
     s.finish();
-    // A configured packet rate determines the memory size, even with virtual ports.
+    // A configured packet rate determines the memory size, even with AF_XDP.
     if dpdk.peak_pps_per_worker.is_none() {
         dpdk.memory_mb = dpdk.memory_mb.or(default.memory_mb);
     }

@@ -249,7 +249,7 @@ fn dpdk_memory_and_ring_sizes_are_automatic_or_fixed_depending_on_device_and_pac
         let dpdk = Config::parse(&text, Path::new("/")).unwrap().expect_traffic().dpdk.clone();
         (dpdk.memory_mb, dpdk.rx_descriptors, dpdk.tx_descriptors)
     };
-    assert_eq!(sizes("net_null0", ""), (Some(64), Some(512), Some(512)));
+    assert_eq!(sizes("net_null0", ""), (None, Some(512), Some(512)));
     assert_eq!(sizes("net_null0", "peak_pps_per_worker = 100000"), (None, Some(512), Some(512)));
     assert_eq!(sizes("net_af_xdp0,iface=out0", ""), (Some(64), None, Some(512)));
     assert_eq!(sizes("41:00.0", ""), (None, None, None));
@@ -334,7 +334,7 @@ fn an_unknown_option_is_refused_with_its_position_and_a_suggestion() {
             "did you mean \"outside_gateway\"?",
         ),
         ("hold_down_s =", "holddown_s =", "[takeover]", "did you mean \"hold_down_s\"?"),
-        ("memory_mb =", "memory =", "[dpdk]", "did you mean \"memory_mb\"?"),
+        ("# memory_mb =", "memory =", "[dpdk]", "did you mean \"memory_mb\"?"),
         ("local_id =", "localid =", "[ike]", "did you mean \"local_id\"?"),
         ("remote_ts =", "remote_tss =", "[[connection]]", "did you mean \"remote_ts\"?"),
         ("weight = 1", "wieght = 1", "[[target]]", "did you mean \"weight\"?"),

@@ -19,7 +19,7 @@
 //!   Copies contain no keys.
 //! * Packets stay in order.
 //! * A packet that is handed off is captured by the receiving worker, and a held packet is captured
-//!   when it is processed. A packet above its horizon is held decrypted, so it is copied on arrival
+//!   when it is processed. A packet at the gate is held decrypted, so it is copied on arrival
 //!   and reported once its outcome is known.
 //! * If ports are translated, cleartext has changed by the time it is handed off. The first worker
 //!   then captures it, and the receiving worker does so again only if it drops the packet.
@@ -350,7 +350,7 @@ impl<P: Port> Nodes<P> {
     fn record(&mut self, copy: Box<Captured>, outcome: Outcome) {
         let Some((tap, _)) = self.io.tap() else { return };
         match outcome {
-            Outcome::AboveHorizon => self.above_horizon.watch_newest(copy),
+            Outcome::AtGate => self.gate.watch_newest(copy),
             Outcome::Deferred | Outcome::HandedOff => tap.spares.push(copy),
             Outcome::Dropped(reason) => tap.settle(copy, Some(reason)),
             Outcome::Passed => tap.settle(copy, None),
@@ -362,7 +362,7 @@ impl<P: Port> Nodes<P> {
         let mut before = self.io.set_tap(tap);
         if let Some(before) = &mut before {
             // The copies of held packets are slots of the previous tap.
-            self.above_horizon.take_copies().for_each(|copy| before.give_up(copy));
+            self.gate.take_copies().for_each(|copy| before.give_up(copy));
         }
         before
     }
@@ -376,18 +376,17 @@ enum Outcome {
     HandedOff,
     /// The packet was queued unmodified for later processing.
     Deferred,
-    /// The packet is held until the cluster commits a higher inbound sequence number limit
-    /// (horizon).
-    AboveHorizon,
+    /// The packet is held until a majority has its sequence number.
+    AtGate,
 }
 
 /// A snapshot of the worker's counters before a captured packet is processed. The change of the
 /// counters reveals what happened to the packet.
 struct CounterSnapshot {
     drops: [u64; DropReason::COUNT],
-    later: u64,
+    held: u64,
     handed_off: u64,
-    above_horizon: u64,
+    at_gate: u64,
 }
 
 impl CounterSnapshot {
@@ -398,18 +397,18 @@ impl CounterSnapshot {
         }
         Self {
             drops,
-            later: later(counters),
+            held: counters.metric(Metric::Held),
             handed_off: counters.metric(Metric::HandedOff),
-            above_horizon: counters.metric(Metric::Ahead),
+            at_gate: counters.metric(Metric::Ahead),
         }
     }
 
     fn outcome(&self, counters: &Counters) -> Outcome {
-        if later(counters) != self.later {
+        if counters.metric(Metric::Held) != self.held {
             return Outcome::Deferred;
         }
-        if counters.metric(Metric::Ahead) != self.above_horizon {
-            return Outcome::AboveHorizon;
+        if counters.metric(Metric::Ahead) != self.at_gate {
+            return Outcome::AtGate;
         }
         // A drop comes first, because the ICMP error about a dropped packet may be handed off.
         let is_handed_off = counters.metric(Metric::HandedOff) != self.handed_off;
@@ -421,10 +420,4 @@ impl CounterSnapshot {
             .next()
             .unwrap_or(if is_handed_off { Outcome::HandedOff } else { Outcome::Passed })
     }
-}
-
-/// Returns the number of packets that this worker held unmodified for later processing.
-fn later(counters: &Counters) -> u64 {
-    let metrics = [Metric::Held, Metric::Awaiting];
-    metrics.iter().fold(0, |sum, metric| sum.wrapping_add(counters.metric(*metric)))
 }

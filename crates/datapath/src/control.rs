@@ -16,6 +16,7 @@ pub(crate) mod host;
 pub(crate) mod ike_spis;
 pub(crate) mod lease;
 pub(crate) mod mapped_ports;
+pub(crate) mod mark_cells;
 pub(crate) mod member_addresses;
 pub(crate) mod mutation;
 pub(crate) mod punts;

@@ -27,17 +27,14 @@
 //!   or encrypt. The lease is checked again just before a burst is sent, in case the thread was
 //!   paused.
 //! * During a handover (switchover), frames are forwarded to the new owner (active node), or held
-//!   for it, unchanged. A new owner serves each SA as soon as the SA is installed. It holds the
-//!   frames of missing SAs and requests those SAs.
-//! * Outbound sequence numbers come only from granted ranges, and inbound sequence numbers are
-//!   accepted only up to the committed horizon. `holdfast-ipsec` enforces both limits; this crate
-//!   requests more in time.
+//!   for it, unchanged.
+//! * Outbound sequence numbers come only from granted ranges, and the worker requests more in time.
+//! * An inbound packet has no effect until its [`MarkCells`] release it, unless its SA is exempt.
 //! * A poll takes bounded time: it handles one burst from each port (a few more while a backlog is
 //!   released), a few bursts from other workers, and at most [`COMMANDS_PER_POLL`] commands.
 //! * A poll does not lock, log or wait. It allocates only the copy of a punted frame, within the
-//!   limits of its [`PuntClass`], and the report for a handover, after packet processing has
-//!   stopped. It frees nothing: commands carry the memory for their replies, and all memory returns
-//!   to the controller in [`WorkerEvent`]s.
+//!   limits of its [`PuntClass`]. It frees nothing: commands carry the memory for their replies, and
+//!   all memory returns to the controller in [`WorkerEvent`]s.
 //! * Every dropped packet is counted under exactly one `DropReason`.
 //! * Outer fragments are reassembled before further processing, within tight resource limits.
 //! * Inner fragments go to the same target as the first fragment of their datagram, which carries
@@ -99,7 +96,9 @@ pub use control::address_set::AddressSet;
 pub use control::affinity::{Affinity, Identities, PeerIdentity};
 #[cfg(any(test, feature = "testing"))]
 pub use control::aggregation::set_frame_packets;
-pub use control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerCommand, WorkerEvent};
+pub use control::command::{
+    Allowance, Refused, Resumed, Retired, SaInfo, WorkerCommand, WorkerEvent,
+};
 pub use control::counters::{COUNTERS_LEN, Counters, CountersView, Metric};
 pub use control::events::{EventReceiver, EventSender, event_rings};
 pub use control::explain::Explanation;
@@ -108,6 +107,7 @@ pub use control::host::{ConnectionNetworks, HostTable};
 pub use control::ike_spis::IkeSpis;
 pub use control::lease::{LeaseCell, LeaseState};
 pub use control::mapped_ports::MappedPort;
+pub use control::mark_cells::MarkCells;
 pub use control::member_addresses::MemberAddresses;
 pub use control::mutation::Mutation;
 #[cfg(any(test, feature = "testing"))]

@@ -7,9 +7,9 @@
 //!   any worker of the group, the home worker too:     take, run the cipher, return
 //! ```
 //!
-//! Everything that the invariants depend on stays with the SA's *home* worker: the sequence numbers,
-//! the anti-replay window, the horizon, the lease check and the order of the packets. A *helper*
-//! sees only buffers and keys.
+//! Everything that the invariants depend on stays with the SA's *home* worker: the sequence
+//! numbers, the anti-replay window, the gate, the lease check and the order of the packets. A
+//! *helper* sees only buffers and keys.
 //!
 //! Batches are taken, not assigned, so a helper that sleeps or has its own traffic delays nothing.
 //! Only a helper that stops in the middle of a batch does, and the home worker then gives that batch

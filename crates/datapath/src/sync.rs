@@ -1,6 +1,6 @@
-//! The primitives through which workers hand off packets and share cipher work. `tests/loom`
-//! compiles the same code with its own version of this module.
+//! The primitives through which workers hand off packets, share cipher work and publish marks.
+//! `tests/loom` compiles the same code with its own version of this module.
 
 pub(crate) use crossbeam::atomic::AtomicCell;
 pub(crate) use rtrb::{Consumer, Producer, RingBuffer};
-pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, fence};
+pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, fence};

@@ -6,6 +6,7 @@ use crate::control::events::{EventSender, EventSink};
 use crate::control::handoff::Handoff;
 use crate::control::handover::{Handover, HandoverState};
 use crate::control::lease::{LeaseCell, LeaseState};
+use crate::control::mark_cells::MarkCells;
 use crate::control::mutation::{Mutation, mutated};
 use crate::control::ring::RingReceiver;
 use crate::control::tables::{RateLimit, Tables, TablesReader};
@@ -14,7 +15,7 @@ use crate::nodes::backlog::Backlog;
 use crate::nodes::flow_review::FlowReview;
 use crate::nodes::fragmentation::SetAside;
 use crate::nodes::fragments::FragmentTable;
-use crate::nodes::horizon_queue::HorizonQueue;
+use crate::nodes::gate::Gate;
 use crate::nodes::icmp_errors::ReportsLeft;
 use crate::nodes::inner::Connections;
 use crate::nodes::io::{Guard, Io};
@@ -63,8 +64,7 @@ pub struct WorkerLimits {
     /// The size of the flow table, rounded up to a power of two.
     pub flows: usize,
     /// The number of packet buffers in which the worker may hold packets during a change of owner,
-    /// or until a higher sequence number limit is committed. One peer gets at most half of them, or
-    /// half of [`HELD_PACKETS_MIN`] if that is more.
+    /// or until their sequence numbers are replicated. One SA gets at most four fifths of them.
     pub held: usize,
 }
 
@@ -86,6 +86,8 @@ pub struct WorkerParts<P: Port> {
     pub events: EventSender,
     /// The ownership lease, which is valid while this member is the owner (active node).
     pub lease: LeaseCell,
+    /// The cells for the replay marks of the worker's SAs. No other worker may use them.
+    pub marks: Arc<MarkCells>,
     /// The clock against which the ownership lease is checked just before a burst is sent.
     pub clock: fn() -> Nanos,
     /// The configuration and lookup tables shared by all workers.
@@ -114,17 +116,17 @@ impl<P: Port> fmt::Debug for WorkerParts<P> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PollResult {
     /// The amount of work done in a worker's poll; 0 means idle. Counts commands and packets from
-    /// the ports and from other workers. Adds one while a switchover is reporting sequence numbers
-    /// or processing queued frames, and one while the targets of existing flows are being
-    /// rechecked.
+    /// the ports, the gate and other workers, and adds one for each unfinished longer task.
     pub packets: usize,
     /// Whether the controller should check its event ring.
     pub events_pushed: bool,
     /// Whether the worker passed frames (such as IKE or ARP) to the controller, which should then
     /// check its punt rings.
     pub punts_pushed: bool,
+    /// Whether new packets wait for the replication of their marks; see [`MarkCells`].
+    pub marks_pushed: bool,
     /// Whether the worker must be ready for traffic, because the ownership lease is valid or a
-    /// change of owner is in progress: a switchover, or a new owner loading its SAs.
+    /// switchover is in progress.
     pub is_active: bool,
 }
 
@@ -177,11 +179,8 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) io: Io<P>,
     pub(crate) events: EventSink,
     pub(crate) sad: Sad,
-    /// Decrypted packets that are held until the cluster raises their SA's sequence number limit
-    /// (horizon).
-    pub(crate) above_horizon: HorizonQueue<P::Buf>,
-    /// The compact storage for short packets that are held for a sequence number commit or a change
-    /// of owner.
+    pub(crate) gate: Gate<P::Buf>,
+    /// The compact storage for short packets that are held for a change of owner.
     pub(crate) parking: Parking<P::Buf>,
     pub(crate) backlog: Backlog,
     /// The number of buffers in which the worker may hold packets that have to wait; see
@@ -230,12 +229,8 @@ impl<P: Port> Worker<P> {
             nodes: Nodes {
                 io: Io::new(parts.outside, parts.inside, parts.counters, guard),
                 events: EventSink::new(parts.events),
-                sad: Sad::new(parts.limits.sas, spi_mask.count_ones()),
-                above_horizon: HorizonQueue::new(
-                    parts.limits.held,
-                    parts.limits.sas,
-                    spi_mask.count_ones(),
-                ),
+                sad: Sad::new(parts.limits.sas, spi_mask.count_ones(), Arc::clone(&parts.marks)),
+                gate: Gate::new(parts.limits.held, parts.marks),
                 backlog: Backlog::default(),
                 parking: Parking::new(parts.limits.held),
                 holding_budget,
@@ -286,7 +281,7 @@ impl<P: Port> Worker<P> {
     /// Writes to the memory in which the worker holds waiting packets, so that a burst that has to
     /// wait causes no page faults.
     pub fn prefault_holding_memory(&mut self) {
-        self.nodes.above_horizon.prefault();
+        self.nodes.gate.prefault();
         self.nodes.parking.prefault();
         self.nodes.handover.held.prefault();
     }
@@ -303,7 +298,7 @@ impl<P: Port> Worker<P> {
         self.nodes.begin(now);
         let is_commanded = has_new_tables
             || !self.commands.is_empty()
-            || self.nodes.sad.is_clearing()
+            || self.nodes.sad.is_resuming()
             || self.nodes.flow_review.is_running()
             || self.nodes.postponed.is_some();
         let mut packets =
@@ -313,7 +308,7 @@ impl<P: Port> Worker<P> {
         if nodes.sharing.is_active {
             nodes.advance_batches(&context);
         }
-        packets += nodes.process_above_horizon(&context);
+        packets += nodes.poll_gate(&context);
         nodes.apply_handover_state(&mut context);
         nodes.expire_reassembly(&context);
         if nodes.has_waiting {
@@ -336,7 +331,8 @@ impl<P: Port> Worker<P> {
             nodes.events.rest();
         }
         let (events_pushed, punts_pushed) = (nodes.events.pushed(), nodes.events.punted());
-        PollResult { packets, events_pushed, punts_pushed, is_active }
+        let marks_pushed = std::mem::take(&mut nodes.gate.has_queued);
+        PollResult { packets, events_pushed, punts_pushed, marks_pushed, is_active }
     }
 
     /// Executes the controller's commands and rechecks the targets of existing flows, so that the
@@ -363,6 +359,10 @@ impl<P: Port> Worker<P> {
         }
         if nodes.flow_review.is_due(tables.current().services.map.digest()) {
             nodes.review_flows(&context_at(now, lease, tables.current(), counters));
+        }
+        if nodes.sad.is_resuming() && nodes.events.can_answer() {
+            nodes.sad.sweep().into_iter().for_each(|list| nodes.events.retire(list));
+            taken += 1;
         }
         taken + usize::from(nodes.flow_review.is_running())
     }
@@ -407,7 +407,8 @@ impl<P: Port> Worker<P> {
         !self.commands.is_empty()
             || !self.nodes.handoff.is_empty()
             || self.nodes.handover.is_busy()
-            || self.nodes.above_horizon.is_releasing()
+            || self.nodes.gate.has_work(self.nodes.sad.term())
+            || self.nodes.sad.is_resuming()
             || self.nodes.flow_review.is_running()
             || self.nodes.io.is_retrying()
             || self.nodes.sharing.has_batches()
@@ -497,23 +498,13 @@ impl<P: Port> Nodes<P> {
     ) -> usize {
         let mut taken = 0;
         while taken < most && self.events.can_answer() {
-            if self.sad.is_clearing() {
-                match self.sad.clear_step() {
-                    Some(retired) => self.events.retire(retired),
-                    None => {
-                        self.v4.flows.clear();
-                        self.v6.flows.clear();
-                    }
-                }
-            } else {
-                let Some(command) = self.postponed.take().or_else(|| commands.pop()) else { break };
-                if self.must_postpone(&command) {
-                    self.postponed = Some(command);
-                    break;
-                }
-                let (_, announce_lease) = self.handover.effective_lease(effective_lease().lease);
-                self.execute_command(&Context { announce_lease, ..effective_lease() }, command);
+            let Some(command) = self.postponed.take().or_else(|| commands.pop()) else { break };
+            if self.must_postpone(&command) {
+                self.postponed = Some(command);
+                break;
             }
+            let (_, announce_lease) = self.handover.effective_lease(effective_lease().lease);
+            self.execute_command(&Context { announce_lease, ..effective_lease() }, command);
             taken += 1;
         }
         taken
@@ -527,31 +518,23 @@ impl<P: Port> Nodes<P> {
     fn execute_command(&mut self, context: &Context<'_>, command: WorkerCommand) {
         let retired = match command {
             WorkerCommand::InstallInbound(sa) => {
-                self.handover.note_installed();
-                self.discard_above_horizon(context, sa.spi());
                 self.v4.allowed.forget(sa.spi());
                 self.v6.allowed.forget(sa.spi());
-                self.sad.install_inbound(sa)
+                self.sad.install_inbound(sa, self.gate.tail())
             }
-            WorkerCommand::InstallOutbound { id, sa } => {
-                self.handover.note_installed();
-                self.sad.install_outbound(id, sa)
-            }
-            WorkerCommand::RemoveInbound(spi) => {
-                self.handover.restart_report();
-                self.discard_above_horizon(context, spi);
-                self.sad.remove_inbound(spi)
-            }
-            WorkerCommand::RemoveOutbound(id) => {
-                self.handover.restart_report();
-                self.sad.remove_outbound(id)
-            }
+            WorkerCommand::InstallOutbound { id, sa } => self.sad.install_outbound(id, sa),
+            WorkerCommand::RemoveInbound(spi) => self.sad.remove_inbound(spi),
+            WorkerCommand::RemoveOutbound(id) => self.sad.remove_outbound(id),
             WorkerCommand::Grant { id, range } => {
                 self.sad.grant(id, range);
                 None
             }
-            WorkerCommand::Horizon { spi, horizon } => {
-                self.raise_horizon(spi, horizon);
+            WorkerCommand::Allow(spi, allowance) => {
+                self.sad.inbound_by_spi(spi).into_iter().for_each(|it| it.allow(allowance));
+                None
+            }
+            WorkerCommand::Exempt(spi, is_exempt) => {
+                self.set_exempt(spi, is_exempt);
                 None
             }
             WorkerCommand::Redirect { id, local, remote, encapsulation } => {
@@ -559,10 +542,16 @@ impl<P: Port> Nodes<P> {
                 None
             }
             WorkerCommand::Limit { id, limiters } => Some(self.sad.limit(id, limiters)),
-            WorkerCommand::Clear => {
+            WorkerCommand::StandBy => {
                 self.handover.cancel_report();
-                self.sad.begin_clear();
-                None
+                self.gate.discard_all();
+                self.v4.flows.clear();
+                self.v6.flows.clear();
+                self.sad.stand_by()
+            }
+            WorkerCommand::Resume { term, sas } => {
+                self.gate.discard_all();
+                self.sad.resume(term, sas, self.gate.tail())
             }
             WorkerCommand::Transmit { side, frame } => {
                 self.inject(context, side, &frame);
@@ -591,14 +580,6 @@ impl<P: Port> Nodes<P> {
             }
             WorkerCommand::Confirm(number) => {
                 self.events.answer(WorkerEvent::Confirmed(number));
-                None
-            }
-            WorkerCommand::Fill { keep_ms } => {
-                self.handover.fill(keep_ms);
-                None
-            }
-            WorkerCommand::NoSuchSa(id) => {
-                self.no_such_sa(context, id);
                 None
             }
             WorkerCommand::Serve => {

@@ -1,8 +1,8 @@
 //! Tests that a worker neither allocates nor frees memory while it polls.
 //!
 //! A million polls run under a counting allocator, with IPv4 and IPv6 packets in both directions,
-//! drops, ICMP errors, new flows, sequence range grants and raised horizons. Shorter runs cover the
-//! rare paths.
+//! drops, ICMP errors, new flows, sequence range grants and allowances. Shorter runs cover the rare
+//! paths.
 
 #![allow(clippy::expect_used, reason = "a test reports by panicking")]
 
@@ -10,9 +10,9 @@ use allocation_counter::measure;
 use crossbeam::queue::ArrayQueue;
 use holdfast_crypto::{AeadAlgorithm, Engine};
 use holdfast_datapath::{
-    AccessTable, AddressesV6, CaptureFilter, CipherGroup, Controls, Handoff, Mapping, Metric,
-    NatBlock, NatPeer, SaException, SaInfo, Tables, TargetDelivery, Worker, WorkerCommand,
-    WorkerLimits, WorkerParts, tap,
+    AccessTable, AddressesV6, Allowance, CaptureFilter, CipherGroup, Controls, Handoff, Mapping,
+    Metric, NatBlock, NatPeer, Resumed, SaException, SaInfo, Tables, TargetDelivery, Worker,
+    WorkerCommand, WorkerLimits, WorkerParts, tap,
 };
 use holdfast_ipsec::{
     AccessRule, AddressRange, ChildSaParameters, ConnectionId, DropReason, Encapsulation,
@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 const POLLS: u64 = 1_000_000;
 /// The number of polls after which the test gives its SA pair more outbound sequence numbers and a
-/// higher inbound sequence number limit.
+/// new inbound allowance.
 const STEP: u64 = 1_000;
 /// The number of polls between packets from the peer whose TTL expires. Each such packet uses one
 /// extra sequence number in both directions.
@@ -139,9 +139,10 @@ fn sharing_cipher_work_allocates_and_frees_nothing() {
 }
 
 #[test]
-fn holding_esp_above_the_committed_sequence_limit_allocates_and_frees_no_heap_memory() {
+fn waiting_at_the_gate_and_exemptions_allocate_and_free_nothing() {
     let mut bench = Bench::new(Handoff::mesh(1).remove(0));
-    bench.order(WorkerCommand::InstallInbound(Box::new(InboundSa::new(&parameters(SPI), 0, 0))));
+    bench.install();
+    bench.controls.marks.close(0);
     let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"hello");
     let mut memory = Memory::default();
     for n in 1..=RARE_PATH_POLLS {
@@ -150,15 +151,43 @@ fn holding_esp_above_the_committed_sequence_limit_allocates_and_frees_no_heap_me
             bench.worker.port_mut(Side::Outside).deliver(arriving);
         }
         if n.is_multiple_of(10) {
-            bench.order(WorkerCommand::Horizon { spi: spi(SPI), horizon: 2 * n - 5 });
+            bench.controls.marks.release(bench.controls.marks.queued() - 3);
         }
+        bench.order(WorkerCommand::Exempt(spi(SPI), n % 100 == 55));
         memory.watch(|| bench.poll(n));
         bench.listen();
     }
     assert_eq!(memory, Memory::default(), "in {RARE_PATH_POLLS} polls");
     let counters = bench.worker.counters();
-    assert_eq!(counters.metric(Metric::Ahead), 2 * RARE_PATH_POLLS);
+    assert_eq!(counters.metric(Metric::Ahead), 2 * (RARE_PATH_POLLS - RARE_PATH_POLLS / 100));
     assert_eq!(counters.metric(Metric::Opened), 2 * RARE_PATH_POLLS - 5);
+}
+
+#[test]
+fn takeovers_allocate_and_free_nothing() {
+    let mut bench = Bench::new(Handoff::mesh(1).remove(0));
+    bench.install();
+    let mut memory = Memory::default();
+    for n in 1..=RARE_PATH_POLLS {
+        let sas = Arc::new(vec![Resumed {
+            id: spi(SPI),
+            floor: 0,
+            mark: 2 * n - 2,
+            allowance: Allowance { last: 2 * n, report_at: 2 * n },
+            reports_use: true,
+            outbound: SequenceRange::new(2 * n, 2 * n + 2),
+        }]);
+        // The first takeover ends before its sweep.
+        bench.order(WorkerCommand::Resume { term: 0, sas: Arc::default() });
+        bench.order(WorkerCommand::StandBy);
+        bench.order(WorkerCommand::Resume { term: 0, sas });
+        bench.provide(n);
+        memory.watch(|| bench.poll(n));
+        bench.listen();
+    }
+    assert_eq!(memory, Memory::default(), "in {RARE_PATH_POLLS} polls");
+    let counts = [Metric::Opened, Metric::Sealed].map(|it| bench.worker.counters().metric(it));
+    assert_eq!(counts, [2 * RARE_PATH_POLLS; 2]);
 }
 
 #[test]
@@ -344,7 +373,10 @@ impl Bench {
             // Each poll uses two sequence numbers in each direction.
             let range = SequenceRange::new(2 * n + STEP, 2 * n + 4 * STEP);
             self.order(WorkerCommand::Grant { id: spi, range });
-            self.order(WorkerCommand::Horizon { spi, horizon: 2 * n + 4 * STEP });
+            self.order(WorkerCommand::Allow(
+                spi,
+                Allowance { last: 2 * n + 4 * STEP, report_at: 2 * n + STEP },
+            ));
         }
     }
 

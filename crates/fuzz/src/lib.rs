@@ -32,6 +32,7 @@ mod frames;
 mod ike;
 mod input;
 mod listeners;
+mod marks;
 mod member;
 mod member_messages;
 mod protobuf;
@@ -67,6 +68,7 @@ pub fn run(target: &str, input: &[u8]) {
             streams::join,
             records::records,
             crl_client::crl_client,
+            marks::marks,
         ],
         _ => panic!("there is no fuzz target {target:?}"),
     };

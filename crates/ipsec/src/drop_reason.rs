@@ -45,8 +45,8 @@ holdfast_packet::counter_enum! {
         UnknownSpi, "unknown_spi", "The SPI of the ESP packet does not belong to any inbound SA.";
         Replayed, "replayed", "The ESP packet is a replay: its sequence number has already been accepted.";
         TooOld, "too_old", "The ESP packet's sequence number is older than the anti-replay window.";
-        Ambiguous, "ambiguous", "The ESP packet is authentic but could be a replay of a packet that the previous owner accepted before a failover; rekeying the Child SA ends these drops.";
-        HorizonExceeded, "horizon_exceeded", "The ESP packet is authentic, but its sequence number is above the limit (the horizon) that the cluster has replicated so far for replay protection.";
+        Ambiguous, "ambiguous", "The ESP packet is authentic, but a previous owner may have accepted it, so its Child SA waits for a rekey, as after a crash with `replay_sync = false`.";
+        HorizonExceeded, "horizon_exceeded", "The ESP packet is authentic, but the holding buffers were full, no majority confirmed its sequence number within a second, or it exceeds the volume lifetime of its SA.";
         IcvMismatch, "icv_mismatch", "The ESP packet failed its integrity check (wrong ICV).";
         BadPadding, "bad_padding", "The ESP padding is longer than the packet or is not the sequence 1, 2, 3 and so on.";
         NextHeader, "next_header", "The ESP packet belongs to a tunnel mode SA, but its Next Header field does not announce an IP packet that the SA can carry.";

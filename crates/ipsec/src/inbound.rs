@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   sequence   0 ........... floor .............. right edge ......... horizon ...........
-//!              a previous owner   | tracked by the          | new      | possibly authentic,
-//!              may have accepted  | replay window           |          | but not committed
+//!              a previous owner   | tracked by the          | new      | beyond the SA's
+//!              may have accepted  | replay window           |          | volume lifetime
 //!   result     Ambiguous, TooOld  | Replayed, TooOld, OK    | OK       | HorizonExceeded
 //! ```
 
@@ -14,13 +14,14 @@ use std::ops::Range;
 use holdfast_crypto::{AeadBurst, AeadKey, Engine};
 use holdfast_packet::{Flow, FlowKey, IpFlow, Nanos};
 
+use crate::SaId;
 use crate::access::{ConnectionId, RejectionBudget};
 use crate::esp::{Aad, NEXT_HEADER_NONE, SPI_AND_SEQUENCE_LEN, TRAILER_LEN};
 use crate::parameters::SALT_LEN;
 use crate::selector::{PairOfPrefixes, PairOfSelectors};
 use crate::{
     ChildSaParameters, Cipher, CipherKind, DropReason, Encapsulation, EtmLayout, Limiter, Limits,
-    Mode, PacketLayout, Replay, ReplaySnapshot, ReplayWindow, Selectors, Spi, Width,
+    Mode, PacketLayout, Replay, ReplayWindow, Selectors, Spi, Width,
 };
 pub use fast_path::{FastPathBatch, PlainPacket};
 
@@ -59,16 +60,15 @@ pub struct InboundSa {
     /// The fast-path form of the IPv6 selectors, in its own cache line.
     pair_v6: PairOfPrefixes,
     // These three are read only after the decryption.
-    above_horizon: u64,
+    /// The highest sequence number that was authenticated without being accepted at once.
+    authenticated: u64,
     connection: ConnectionId,
     /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
     /// other peers.
     networks: Option<Box<Selectors>>,
     // Rarely used fields.
     floor: u64,
-    /// The number of accepted packets that the peer sent before this SA was installed on this
-    /// member, that is, with sequence numbers up to `initial_edge`.
-    late_packets: u64,
+    id: SaId,
     /// The inbound SA's traffic selectors. Empty for a tunnel to remote networks, whose selectors
     /// are in `networks` instead.
     selectors: Selectors,
@@ -82,7 +82,7 @@ pub struct InboundSa {
 const _: () = assert!(std::mem::offset_of!(InboundSa, width) < 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, packets) == 64);
 const _: () = assert!(std::mem::offset_of!(InboundSa, pair_v6) == 128);
-const _: () = assert!(std::mem::offset_of!(InboundSa, above_horizon) == 192);
+const _: () = assert!(std::mem::offset_of!(InboundSa, authenticated) == 192);
 
 /// The IP versions for which an SA has its traffic selectors in the compact form that the fast path
 /// matches.
@@ -100,21 +100,9 @@ impl InboundSa {
     /// Creates the inbound SA of a Child SA.
     ///
     /// `floor` is the highest sequence number that a previous owner may have accepted (0 for a new
-    /// SA). `horizon` is the highest sequence number that the cluster has committed as acceptable.
+    /// SA). `horizon` is the highest sequence number that the SA's volume lifetime allows.
     #[must_use]
     pub fn new(parameters: &ChildSaParameters, floor: u64, horizon: u64) -> Self {
-        Self::resume(parameters, floor, &ReplaySnapshot::at(floor), horizon)
-    }
-
-    /// Creates an inbound SA that continues with the previous owner's final replay window, `edge`.
-    /// For `floor` and `horizon`, see [`new`](Self::new).
-    #[must_use]
-    pub fn resume(
-        parameters: &ChildSaParameters,
-        floor: u64,
-        edge: &ReplaySnapshot,
-        horizon: u64,
-    ) -> Self {
         let (key, salt) = parameters.inbound_key.expand();
         let selectors = parameters.selectors.clone();
         let shares = !parameters.mode.is_transport() && selectors.has_remote_networks();
@@ -134,15 +122,15 @@ impl InboundSa {
             rejections: RejectionBudget::default(),
             spi: parameters.inbound_spi,
             salt,
-            initial_edge: floor.max(edge.right_edge),
-            horizon: horizon.max(floor).max(edge.right_edge),
-            window: ReplayWindow::resume(parameters.window_packets, edge),
+            initial_edge: floor,
+            horizon: horizon.max(floor),
+            window: ReplayWindow::with_edge(parameters.window_packets, floor),
             width: Width::from_esn(parameters.esn),
             packets: 0,
             bytes: 0,
-            above_horizon: 0,
+            authenticated: 0,
             floor,
-            late_packets: 0,
+            id: SaId::of(parameters),
             pair,
             pair_v6: pair_v6.unwrap_or_default(),
             mode: parameters.mode,
@@ -230,13 +218,15 @@ impl InboundSa {
         (self.remote, self.encapsulation) = (remote, encapsulation);
     }
 
-    /// Resets the SA to a new replay window and new bounds (`floor` and `horizon`) for acceptable
-    /// sequence numbers. Clears the counters and keeps the key.
-    pub fn restart(&mut self, floor: u64, edge: &ReplaySnapshot, horizon: u64) {
-        (self.floor, self.initial_edge) = (floor, floor.max(edge.right_edge));
-        self.horizon = horizon.max(floor).max(edge.right_edge);
-        self.window.restart(edge);
-        (self.packets, self.bytes, self.above_horizon, self.late_packets) = (0, 0, 0, 0);
+    /// Resets the SA to a replay window that is full up to `mark`, and to new bounds (`floor` and
+    /// `horizon`) for acceptable sequence numbers. Clears the counters and keeps the key.
+    pub fn restart(&mut self, floor: u64, mark: u64, horizon: u64) {
+        (self.floor, self.initial_edge) = (floor, floor.max(mark));
+        self.horizon = horizon.max(floor).max(mark);
+        self.window.set_edge(mark);
+        // A replay from below the floor is authentic, and must not lower the SA's mark.
+        self.authenticated = mark;
+        (self.packets, self.bytes) = (0, 0);
     }
 
     /// Runs the checks that are possible before decryption. Does not change the SA, because the
@@ -370,17 +360,22 @@ impl InboundSa {
         Ok((opening, authentic))
     }
 
-    /// Raises the highest acceptable sequence number (the horizon) to a value that the cluster has
-    /// committed. The horizon never decreases.
-    pub fn extend_horizon(&mut self, horizon: u64) {
-        self.horizon = self.horizon.max(horizon);
+    /// Sets the highest sequence number that the SA accepts.
+    pub fn set_horizon(&mut self, horizon: u64) {
+        self.horizon = horizon.max(self.initial_edge);
     }
 
-    /// Records the sequence number of an authentic packet that was queued or dropped because it
-    /// exceeds the highest number that the cluster has committed as acceptable, for
-    /// [`highest_authenticated`](Self::highest_authenticated).
-    pub fn record_above_horizon(&mut self, sequence: u64) {
-        self.above_horizon = self.above_horizon.max(sequence);
+    /// Returns the identifier under which the SA's highest sequence number is replicated.
+    #[must_use]
+    pub const fn id(&self) -> SaId {
+        self.id
+    }
+
+    /// Notes an authentic packet that is not accepted yet, and returns the highest number so noted.
+    #[inline]
+    pub fn note_authenticated(&mut self, sequence: u64) -> u64 {
+        self.authenticated = self.authenticated.max(sequence);
+        self.authenticated
     }
 
     /// Returns the highest accepted sequence number. If no packet has been accepted, returns the
@@ -388,12 +383,6 @@ impl InboundSa {
     #[must_use]
     pub const fn right_edge(&self) -> u64 {
         self.window.right_edge()
-    }
-
-    /// Exports the replay window, so that the next owner can continue with it.
-    #[must_use]
-    pub fn replay_edge(&self) -> ReplaySnapshot {
-        self.window.export()
     }
 
     /// Returns the inbound SA's horizon: the highest ESP sequence number that it may accept.
@@ -408,15 +397,15 @@ impl InboundSa {
         self.floor
     }
 
-    /// Returns the highest sequence number of any authentic packet, even one that was queued or
-    /// dropped for exceeding the limit that the cluster has committed. Without any authentic
-    /// packet, returns the highest number that a previous owner may have accepted.
+    /// Returns the highest sequence number of any authentic packet, even one that was dropped or
+    /// still waits. Without any authentic packet, returns the highest number that a previous owner
+    /// may have accepted.
     ///
-    /// If a peer's sequence numbers jump ahead, its packets pass again once the limit has been
+    /// If a peer's sequence numbers jump ahead, its packets pass again once the horizon has been
     /// raised to this value.
     #[must_use]
     pub const fn highest_authenticated(&self) -> u64 {
-        if self.above_horizon > self.right_edge() { self.above_horizon } else { self.right_edge() }
+        if self.authenticated > self.right_edge() { self.authenticated } else { self.right_edge() }
     }
 
     /// Prefetches the fields that [`prepare`](Self::prepare) and [`finish`](Self::finish) read. A
@@ -425,7 +414,7 @@ impl InboundSa {
     #[inline]
     pub fn prefetch(&self) {
         holdfast_crypto::prefetch(self, 2);
-        holdfast_crypto::prefetch(&self.above_horizon, 1);
+        holdfast_crypto::prefetch(&self.authenticated, 1);
     }
 
     /// Prefetches the replay window. Call this after [`prefetch`](Self::prefetch) has loaded the SA
@@ -495,7 +484,7 @@ impl InboundSa {
     #[must_use]
     pub const fn missing(&self) -> u64 {
         let sent = self.right_edge().saturating_sub(self.initial_edge);
-        sent.saturating_sub(self.packets.saturating_sub(self.late_packets))
+        sent.saturating_sub(self.packets)
     }
 
     /// Returns the total length of the delivered inner packets, in bytes.
@@ -511,9 +500,9 @@ impl InboundSa {
             Width::Bits32 => Ok(u64::from(low)),
             // Choose the number nearest to the right edge, instead of applying RFC 4303 appendix
             // A2.2 with the actual window size. To the right of the window, both methods agree for
-            // jumps of up to 2^31, which is more than any horizon allows. To the left, this method
-            // distinguishes an old packet from a forged one. Also, after a failover the real number
-            // may be more than one window below the edge.
+            // jumps of up to 2^31. To the left, this method distinguishes an old packet from a
+            // forged one. Also, after a failover the real number may be more than one window below
+            // the edge.
             Width::Esn => self.window.infer_nearest(low).ok_or(DropReason::TooOld),
         }
     }
@@ -533,7 +522,7 @@ impl InboundSa {
             return Err(DropReason::IcvMismatch);
         }
         if opening.sequence() > self.horizon {
-            self.record_above_horizon(opening.sequence());
+            self.note_authenticated(opening.sequence());
             return Err(DropReason::HorizonExceeded);
         }
         if opening.sequence() <= self.floor {
@@ -541,7 +530,6 @@ impl InboundSa {
         }
         self.window.accept(opening.sequence()).map_err(refusal)?;
         self.packets += 1;
-        self.late_packets += u64::from(opening.sequence() <= self.initial_edge);
         Ok(())
     }
 

@@ -31,9 +31,9 @@
 //! In transport mode ([`Mode`]), the packet's IP header stays in front of the ESP header, and only
 //! the payload goes through these steps.
 //!
-//! Two limits provide replay protection across a failover. The *horizon* is the highest inbound
-//! sequence number that the cluster has committed as acceptable. The *floor* is the highest
-//! sequence number that a previous owner (active node) may have accepted.
+//! An inbound SA has two limits. The *horizon* is the highest inbound sequence number that its
+//! volume lifetime allows. The *floor* is the highest sequence number that a previous owner (active
+//! node) may have accepted.
 //!
 //! Guarantees:
 //! * [`OutboundSa`] uses each sequence number, and therefore each IV, at most once, and only from a
@@ -104,7 +104,7 @@ pub use selector::{
 };
 pub use sequence::{SequenceRange, Width};
 pub use spd::Spd;
-pub use spi::Spi;
+pub use spi::{SaId, Spi};
 
 #[cfg(test)]
 mod testing;

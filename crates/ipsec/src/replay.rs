@@ -66,7 +66,7 @@ impl ReplayWindow {
 
     /// Marks every sequence number up to and including `edge` as seen, and all higher numbers as
     /// unseen.
-    fn set_edge(&mut self, edge: u64) {
+    pub(crate) fn set_edge(&mut self, edge: u64) {
         self.right_edge = edge;
         self.blocks.fill(u64::MAX);
         // Higher numbers in the same block as the edge must be marked as unseen.

@@ -59,6 +59,29 @@ impl Spi {
     }
 }
 
+/// The identifier of an inbound SA that, unlike its SPI, a later SA does not reuse. The upper half
+/// is the SPI, so both sort alike. The lower half is derived from the key, and does not reveal it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SaId(pub u64);
+
+impl SaId {
+    /// Returns the identifier of a Child SA's inbound SA.
+    #[must_use]
+    pub fn of(parameters: &crate::ChildSaParameters) -> Self {
+        let key = parameters.inbound_key.key_and_salt();
+        let tag = holdfast_crypto::PrfAlgorithm::HmacSha256
+            .prf(b"holdfast SA identifier", &[key.as_bytes()]);
+        let tag = tag.as_bytes().first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
+        Self(u64::from(parameters.inbound_spi.get()) << 32 | u64::from(tag))
+    }
+
+    /// Returns the SA's SPI.
+    #[must_use]
+    pub fn spi(self) -> Option<Spi> {
+        Spi::new((self.0 >> 32) as u32).ok()
+    }
+}
+
 impl TryFrom<u32> for Spi {
     type Error = IpsecError;
 

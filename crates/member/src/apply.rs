@@ -7,7 +7,7 @@ use crate::member::Member;
 use crate::networks::access::connection_of;
 use crate::routing::TunnelId;
 use crate::sas::Sas;
-use holdfast_cluster::{Command, Effect, RecordName, Refusal};
+use holdfast_cluster::{Command, Direction, Effect, RecordName, Refusal};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use holdfast_replica::{Output as ReplicaOutput, ProposalId, Role};
@@ -21,9 +21,11 @@ impl Member {
             }
             ReplicaOutput::Persist(batch) => self.cx.out.push(Output::Persist(batch)),
             ReplicaOutput::Applied { index, term, command, effects } => {
+                self.cx.restart.note_applied(ProposalId { index, term });
                 self.on_applied(now, ProposalId { index, term }, &command, effects);
             }
             ReplicaOutput::StateReplaced { .. } => {
+                self.cx.restart.forget();
                 self.relinquish(now, LossCause::Superseded);
                 self.cx.ownership.note_owner(now);
                 self.reload_records(now);
@@ -98,7 +100,7 @@ impl Member {
                 Command::Bgp { .. } => self.speaker.applied(refused),
                 _ => {}
             }
-            self.sas.applied(now, id);
+            self.sas.applied(id);
         }
         if let Command::Settings { command, .. } = command {
             self.settings.on_step(&mut self.cx, command, refusal);
@@ -124,7 +126,7 @@ impl Member {
                 sas.note_record(now, RecordName::Ike(spi), None);
                 if ours {
                     for child in changed {
-                        Sas::update_limits(cx, tables, child);
+                        sas.on_connection_changed(cx, tables, child);
                     }
                     self.settings.check_login(cx, &self.ike, spi);
                     self.disconnects.check_recorded(&self.ike, holdfast_ike::IkeSpi(spi.0));
@@ -138,7 +140,7 @@ impl Member {
             }
             Effect::ChildMoved { spi, .. } => {
                 if tables.review_access(spi, cx.replica.state()) && ours {
-                    Sas::update_limits(cx, tables, spi);
+                    sas.on_connection_changed(cx, tables, spi);
                 }
                 sas.note_record(now, RecordName::Child(spi), None);
             }
@@ -163,16 +165,14 @@ impl Member {
                     self.initiator.on_child_installed(now, connection_of(child, state));
                 }
             }
-            Effect::ChildRedirected(spi) => sas.on_child_redirected(cx, networks, now, ours, spi),
+            Effect::ChildRedirected(spi) => sas.on_child_redirected(cx, networks, now, spi),
             Effect::ChildRemoved(spi) => {
                 gone.insert(spi);
                 self.speaker.on_sa_changed(&tables.routing, now, spi);
                 sas.on_child_removed(cx, now, spi);
             }
             Effect::Granted { spi, range } => sas.on_granted(cx, now, ours, spi, range),
-            Effect::HorizonMoved { spi, horizon } => {
-                sas.on_horizon_moved(cx, now, ours, spi, horizon)
-            }
+            Effect::HorizonMoved { spi, .. } => sas.note_answered_grant(spi, Direction::Inbound),
             Effect::Settled(settlement) if ours => {
                 let step = self.succession.on_settled(&mut self.cx, now, settlement);
                 self.abort_handover_on(now, step);
@@ -205,7 +205,7 @@ impl Member {
             Effect::MembersChanged => on_members_changed(cx),
             Effect::Refused(refusal) => {
                 if let Refusal::SequenceSpaceExhausted { spi, direction } = &refusal {
-                    sas.note_refused_grant(*spi, *direction);
+                    sas.note_answered_grant(*spi, *direction);
                 }
                 self.operations.count_refusal(refusal_name(&refusal));
                 cx.out.event(MemberEvent::CommandRefused(refusal));
@@ -220,7 +220,7 @@ impl Member {
         self.nat.on_state_replaced();
         self.targets.on_drains_replaced(&self.cx, now);
         if !self.cx.config.is_witness() {
-            self.sas.begin_warming(self.cx.replica.state());
+            self.sas.reinstall(&mut self.cx);
         }
         self.networks.review_next_hops_at(now);
     }

@@ -228,7 +228,6 @@ impl Member {
         self.cx.is_active_owner(now)
             && self.cx.level() >= level::ROUTING
             && !self.succession.is_settling()
-            && !self.sas.are_filling()
             && !(self.speaker.running.peerings.is_empty() && self.settings.is_catching_up(&self.cx))
     }
 

@@ -5,6 +5,7 @@ use crate::event::MemberEvent;
 use crate::io::Output;
 use crate::limits;
 use crate::ownership::Ownership;
+use crate::restart::Restart;
 use crate::succession::messages::MemberMessage;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::WorkerCommand;
@@ -21,6 +22,7 @@ pub(crate) struct Context {
     pub(crate) config: MemberConfig,
     pub(crate) replica: Replica,
     pub(crate) ownership: Ownership,
+    pub(crate) restart: Restart,
     /// The earliest time at which a rejected Raft proposal is retried.
     pub(crate) propose_retry: Nanos,
     pub(crate) out: Outputs,

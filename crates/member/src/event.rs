@@ -104,14 +104,6 @@ pub enum MemberEvent {
         /// accepted.
         urgent: bool,
     },
-    /// A peer is asked to advance its ESP sequence numbers after a failover (RFC 6311).
-    IkeSynchronising {
-        /// The SPI of the IKE SA that is being synchronized.
-        ike: IkeSpi,
-        /// The amount by which the peer is asked to advance its ESP sequence numbers after a
-        /// failover.
-        delta: u64,
-    },
     /// An IKE SA is being re-established, after a failover or a refused rekey.
     IkeReestablishing {
         /// The SPI of the IKE SA that is being re-established.
@@ -276,6 +268,8 @@ pub enum MemberEvent {
         /// The fault that keeps this member from serving, and made it step down as the Raft leader.
         fault: Fault,
     },
+    /// This member has stepped down as the Raft leader, because no majority answers its replicator.
+    MarksStalled,
     /// A switchover was started.
     HandoverStarted {
         /// The member that was chosen to take over in the switchover.

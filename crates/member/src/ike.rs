@@ -15,7 +15,6 @@ use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use crate::networks::{Networks, frames};
-use crate::sas::Sas;
 use crate::sas::adoption::records_of;
 use crate::sas::session_log;
 use holdfast_cluster::{Command, Owner, level};
@@ -219,7 +218,7 @@ impl Member {
     /// Follows a Child SA's peer to a new source address or port. If that is not possible now, the
     /// worker reports the move again.
     pub(crate) fn on_moved(&mut self, now: Nanos, spi: Spi, source: SocketAddr) {
-        // If the record may be out of date, even a packet above the horizon may be a replay.
+        // If the record may be out of date, even a packet with a new number may be a replay.
         let is_fresh = !self.state().child(spi).is_some_and(|child| child.has_retired_keys());
         if is_fresh
             && self.may_begin_exchange(now)
@@ -270,12 +269,11 @@ impl Member {
             self.sas.set_expected_owners(&mut changes, owner, self.cx.replica.state());
             self.settings.note_logins(&self.cx, &mut changes);
             let records = records_of(&changes);
-            Sas::raise_replaced(&mut self.cx, &self.ike, now, owner, &changes);
-            let changes = self.sas.with_reservations(&self.cx, &self.ike, now, changes);
+            let changes = crate::sas::reservation::with_reservations(&self.cx, &self.ike, changes);
             match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
                 Ok(id) => {
                     self.exchanges.outbox.proposed(id, steps);
-                    self.sas.proposed(now, id, records);
+                    self.sas.proposed(id, records);
                 }
                 // This includes records that some member could not read yet. The peer retries.
                 Err(ProposeError::Codec(_) | ProposeError::Level { .. }) => {

@@ -45,6 +45,8 @@ pub enum Input {
     },
     /// The Raft log write batch of this number and all before it are on stable storage.
     Persisted(u64),
+    /// A report of the replicator (see [`Member::offload_marks`](crate::Member::offload_marks)), with its term.
+    Marks(u64, holdfast_marks::Report),
     /// The disk failed: nothing after the last [`Input::Persisted`] will be stored.
     StorageFailed(String),
     /// A packet worker thread reported an event to the control plane.
@@ -165,6 +167,8 @@ pub enum Output {
     /// number. A snapshot in the batch may still need to be encoded or read; see
     /// [`holdfast_replica::SnapshotData`].
     Persist(WriteBatch),
+    /// Pass this command to the replicator; see [`Member::offload_marks`](crate::Member::offload_marks).
+    Marks(holdfast_marks::Order),
     /// Send a command to one worker. If the worker's ring is full, the I/O shell queues this
     /// command and those after it.
     Worker {

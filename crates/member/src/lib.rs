@@ -12,13 +12,13 @@
 //! This crate is internal to Holdfast and has no stable API.
 //!
 //! ```text
-//!   peers, disk ----> Replica ---Applied--> records --+--> workers: SAs, ranges, horizons
+//!   peers, disk ----> Replica ---Applied--> records --+--> workers: SAs, ranges, marks
 //!                        ^    ---Lease----> ownership +--> workers: lease, tables; ARP
 //!                        |                            |
 //!                 propose|        load on takeover    v
 //!   worker: punt --IKE--> Ike ---Ready--> Outbox --datagrams once applied--> worker: transmit
 //!                --ARP--> Neighbours ---> targets up and down, next hops
-//!   worker: RangeLow, HorizonLow --> Grants --+--propose
+//!   worker: RangeLow, Received ----> Grants --+--propose
 //!   worker: Ambiguous -> Renewals -> Ike      |
 //!   operator ---> target set, handover -------'
 //!   other members <--health, offers---> Handover, succession --> worker: stop, relay, buffer
@@ -28,7 +28,7 @@
 //! # States
 //!
 //! ```text
-//!              elected                 own TakeOwnership applied, lease valid
+//!              elected                 claim applied, marks read, lease valid
 //!   Standby -----------> Claiming --------------------------------------------> Owning
 //!      ^                     |                                                     |
 //!      '---------------------+--------------- leadership lost ---------------------'
@@ -38,7 +38,7 @@
 //!
 //! `member` ties everything together, `apply` handles committed log entries, and `workers` handles
 //! worker events. Each of the other components has one struct whose fields are private to its
-//! module: `ownership` (invariant 1), `sas` (invariant 2), `ike` and `bgp` (invariant 3),
+//! module: `ownership` (invariant 1), `sas` and `marks` (invariant 2), `ike` and `bgp` (invariant 3),
 //! `succession` (choice of owner, and switchover), `initiating`, `disconnects`, `networks`, `targets`
 //! and `operator`.
 //!
@@ -55,9 +55,9 @@
 //! * Invariant 1: a lease is published only while the replicated state names this member as the
 //!   owner and the member holds the lease of the term in which it took ownership. The lease is
 //!   withdrawn in the output that ends the ownership.
-//! * Invariant 2 ("commit before use"): workers get only outbound sequence number ranges and
-//!   inbound limits (horizons) that have been applied, each once per ownership. In a switchover,
-//!   the successor gets the unused numbers only after all of the old owner's workers have stopped.
+//! * Invariant 2 ("commit before use"): workers get only outbound sequence number ranges that have
+//!   been applied, each once per ownership. They start inbound at the marks that were read from the
+//!   other members; see [`Member::offload_marks`].
 //! * Invariant 3 ("commit before send"): an IKE datagram is sent only after the step that produced
 //!   it, and all earlier steps, have been applied under the same ownership. The same holds for the
 //!   TCP segments of a BGP session.
@@ -129,12 +129,14 @@ mod ike;
 mod initiating;
 mod io;
 pub mod limits;
+mod marks;
 mod member;
 mod nat;
 mod networks;
 mod operator;
 mod ownership;
 pub mod plural;
+mod restart;
 mod routing;
 mod sas;
 mod settings;
@@ -165,6 +167,7 @@ pub use operator::status::{ClusterStatusReply, MemberReply, StatusReply, VotingS
 pub use operator::targets::TargetReply;
 pub use operator::{OperatorReply, OperatorRequest};
 pub use ownership::watch::{ThreadState, WorkerWatchdog};
+pub use restart::{RestartCapacity, RestartMemory};
 pub use sas::renewals::Continuity;
 pub use settings::change::PreparedChange;
 pub use settings::prepare::{Basis, Lookups, PreparedConfig};

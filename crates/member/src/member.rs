@@ -12,11 +12,13 @@ use crate::ike::Exchanges;
 use crate::initiating::Initiator;
 use crate::io::{Input, Output};
 use crate::limits;
+use crate::marks::Marks;
 use crate::nat::Nat;
 use crate::networks::Networks;
 use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
 use crate::ownership::Ownership;
+use crate::restart::Restart;
 use crate::sas::Sas;
 use crate::settings::Keeper as SettingsKeeper;
 use crate::shards::OldSaRekeying;
@@ -48,6 +50,7 @@ pub struct Member {
     now: Nanos,
 
     pub(crate) sas: Sas,
+    pub(crate) marks: Marks,
     old_sas: OldSaRekeying,
     exposed_sas: ExposedSas,
     pub(crate) exchanges: Exchanges,
@@ -109,7 +112,8 @@ impl Member {
         replica_config.process = Self::process_of(&seed);
         replica_config.seed = PrfAlgorithm::HmacSha256.prf(&seed, &[b"holdfast log keys"]);
         replica_config.term_floor = config.epoch_floor;
-        let replica = Replica::new(replica_config, recovered, now)?;
+        let mut replica = Replica::new(replica_config, recovered, now)?;
+        replica.set_mark_holders(now, holdfast_replica::MarkHolders::default());
         let jitter_seed = derive_number(&seed, b"holdfast jitter");
         let mut ike = Ike::new(config.ike_config(), seed);
         ike.set_clock(now, config.epoch_floor);
@@ -119,6 +123,7 @@ impl Member {
             initiator: Initiator::new(now, &config, jitter_seed),
             disconnects: Disconnects::default(),
             sas: Sas::default(),
+            marks: Marks::new(config.id, replica.process()),
             old_sas: OldSaRekeying::default(),
             exposed_sas: ExposedSas::default(),
             networks: Networks::new(now, &config),
@@ -135,6 +140,7 @@ impl Member {
             cx: Context {
                 replica,
                 ownership: Ownership::new(jitter_seed),
+                restart: Restart::default(),
                 propose_retry: Nanos::ZERO,
                 out: Outputs::new(config.workers()),
                 config,
@@ -150,8 +156,6 @@ impl Member {
         member.reload_records(now);
         member.networks.review_next_hops(&member.cx, now);
         member.tables.reload_rest(member.cx.replica.state(), member.cx.config.spi_mask());
-        // Replayed entries are not recent activity.
-        member.sas.forget_activity();
         member.run_until_idle(now);
         Ok(member)
     }
@@ -176,6 +180,10 @@ impl Member {
             Input::MemberMessage { from, bytes } if MemberMessage::recognises(&bytes) => {
                 self.on_member_message(now, from, &bytes);
             }
+            Input::MemberMessage { from, bytes } if holdfast_marks::is_message(&bytes) => {
+                self.marks.on_message(now, from, &bytes)
+            }
+            Input::Marks(term, report) => self.on_marks(now, term, report),
             Input::MemberMessage { from, bytes } => {
                 if let Err(error) = self.cx.replica.handle_message(now, from, bytes) {
                     let reason = error.to_string();
@@ -199,7 +207,7 @@ impl Member {
             }
             Input::Worker { worker, event } => {
                 let asks_for_numbers =
-                    matches!(event, WorkerEvent::RangeLow { .. } | WorkerEvent::HorizonLow { .. });
+                    matches!(event, WorkerEvent::RangeLow { .. } | WorkerEvent::Received { .. });
                 self.on_worker(now, worker, event);
                 // These requests are by far the most frequent input. Unless one starts a rekey,
                 // they only join a batch.
@@ -271,7 +279,7 @@ impl Member {
             }
         }
         self.networks.review(&mut self.cx, &mut self.tables, now);
-        self.sas.warm_some(now, self.cx.replica.state());
+        self.sas.install_some(&mut self.cx, &self.tables, now);
         self.tables.reload_some(now, self.cx.replica.state(), self.cx.config.spi_mask());
         self.tables.advance_routes(now, self.cx.replica.state());
         if let Some(refused) = self.tables.routing.take_refusal(self.cx.replica.state()) {
@@ -306,7 +314,8 @@ impl Member {
             self.crls.due(),
             self.disconnects.due(),
             self.succession.due(&self.cx),
-            self.sas.warming_due(),
+            self.sas.installation_due(),
+            self.marks.due(),
             self.tables.reload_due(),
             self.tables.routing.due(),
             self.tables.nat.review_due(),
@@ -416,6 +425,8 @@ impl Member {
             if round > 0 && !had_output {
                 break;
             }
+            self.advance_numbers(now);
+            self.advance_marks(now);
             self.advance_ownership(now);
             self.advance_handover(now);
             // A batch is timed from one call to the next, so a call starts only one.
@@ -481,10 +492,6 @@ impl Member {
             return;
         }
         if self.succession.is_settling() {
-            // Stopped workers still deliver the packets that wait for a horizon.
-            if !self.succession.has_final_numbers() {
-                self.sas.propose_grants(&mut self.cx, now, owner);
-            }
             return;
         }
         self.targets.propose_mark_secret(&mut self.cx, now, owner);

@@ -12,6 +12,7 @@
 mod allocation;
 mod granting;
 pub(crate) mod replication;
+mod saving;
 pub(crate) mod table;
 
 use crate::context::Context;
@@ -60,7 +61,7 @@ impl Nat {
         keeper.record_activity(true);
         self.serving = Some(Serving {
             granting: Granting::new(now),
-            sender: Sender::default(),
+            sender: Sender::new(saving::Saver::begin(cx, keeper)),
             expiry: NatCursor::default(),
             next_upkeep: now.plus_ms(STEP_MS),
             next_batch: now,

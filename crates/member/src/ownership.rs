@@ -12,6 +12,8 @@ use crate::member::Member;
 use crate::ownership::failure_cause::Suspicion;
 use crate::sas::renewals::mix;
 use holdfast_cluster::{Command, MemberId, Owner};
+use holdfast_datapath::WorkerCommand;
+use holdfast_ipsec::SaId;
 use holdfast_packet::Nanos;
 use holdfast_replica::Continuity;
 
@@ -95,6 +97,11 @@ impl Ownership {
         matches!(self.stance, OwnershipState::Claiming { proposed: false, .. })
     }
 
+    /// Returns whether the claim that this member has proposed retires all keys.
+    pub(crate) const fn retires_keys(&self) -> bool {
+        self.claim_retires_keys
+    }
+
     /// Returns the time at which this member learned of the current owner.
     pub(crate) const fn since(&self) -> Option<Nanos> {
         self.since
@@ -131,6 +138,7 @@ impl Member {
         self.cx.ownership.stance =
             OwnershipState::Claiming { owner, proposed: false, applied: None };
         self.cx.propose_retry = Nanos::ZERO;
+        self.marks.begin_claim(now, owner.epoch.0);
     }
 
     /// Handles an applied change of owner, whether to this member or another.
@@ -161,8 +169,10 @@ impl Member {
             OwnershipState::Claiming { owner, applied, .. } => {
                 if let (Some(previous), Some(until)) = (applied, lease)
                     && !self.succession.is_common_foreign(&self.cx)
+                    && self.sas.finish_installing(&mut self.cx, &self.tables, now)
+                    && let Some(marks) = self.marks.take_adopted()
                 {
-                    self.take_ownership(now, owner, previous, until);
+                    self.take_ownership(now, owner, previous, until, &marks);
                 }
             }
             OwnershipState::Owning { owner, lapsed } => {
@@ -184,11 +194,20 @@ impl Member {
     ///
     /// A Raft term has at most one ownership, so each reserved range of sequence numbers goes to a
     /// worker only once.
-    fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
+    fn take_ownership(
+        &mut self,
+        now: Nanos,
+        owner: Owner,
+        previous: Option<Owner>,
+        until: Nanos,
+        marks: &[(SaId, u64)],
+    ) {
         self.cx.ownership.stance = OwnershipState::Owning { owner, lapsed: false };
         self.succession.stop_relaying();
         let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
-        self.sas.begin_takeover(&mut self.cx, &mut self.ike, &self.tables, now, seed);
+        let is_planned = self.succession.is_switchover_from(now, previous);
+        self.sas.begin_takeover(&mut self.cx, &mut self.ike, now, seed, is_planned);
+        self.sas.resume(&mut self.cx, marks, |sa| self.marks.forget(sa));
         self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
         self.tables.suspend_outdated_rules(self.settings.used(), self.cx.replica.state());
         let (weights, inherited) = self.targets.inherit_connections(&self.cx, now);
@@ -200,12 +219,14 @@ impl Member {
             inherited,
         );
         self.nat.begin_ownership(&mut self.cx, &mut self.tables.nat, now);
+        self.cx.restart.begin_ownership(owner, marks);
         self.publish(now, true);
         self.cx.ownership.publish_lease(&mut self.cx.out, until);
         // This must follow the lease, because workers without a lease would drop the frames they
         // buffered.
-        self.sas.serve_when_filled(&mut self.cx.out);
+        self.cx.out.command_all(|| WorkerCommand::Serve);
         self.networks.begin_announcing(&mut self.cx, now);
+        self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.initiator.begin_ownership(&mut self.cx, now);
         self.targets.begin_ownership(now, owner.epoch);
         let state = self.cx.replica.state();
@@ -223,7 +244,8 @@ impl Member {
         self.settings.forget_change(&mut self.cx);
         let before = std::mem::replace(&mut self.cx.ownership.stance, OwnershipState::Standby);
         self.cx.ownership.publish_lease(&mut self.cx.out, Nanos::ZERO);
-        self.sas.stop_filling(&mut self.cx.out, now);
+        self.marks.end_claim();
+        self.sas.end_claim();
         let step = self.succession.handover_role_lost(now);
         self.abort_handover_on(now, step);
         let OwnershipState::Owning { owner, .. } = before else { return };
@@ -245,7 +267,10 @@ fn propose_claim(cx: &mut Context, now: Nanos, owner: Owner) {
     if now < cx.propose_retry {
         return;
     }
-    let continuity = cx.replica.continuity(now);
+    let continuity = match cx.replica.continuity(now) {
+        Continuity::MaybeIncomplete => cx.restart.continuity(&cx.replica),
+        by_voters => by_voters,
+    };
     let begins = continuity == Continuity::MaybeIncomplete || cx.replica.state().owner().is_none();
     if begins && cx.replica.skip_terms(now, cx.config.epoch_floor) {
         return;

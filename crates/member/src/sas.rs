@@ -1,33 +1,32 @@
-//! Installs Child SAs on the workers and grants them sequence numbers.
+//! Installs Child SAs on the workers and gives them sequence numbers.
 //!
-//! This module enforces invariant 2 ("commit before use"): a worker only gets outbound ranges and
-//! inbound horizons (the highest number it may accept) that are committed, each once per ownership.
+//! This module enforces invariant 2 ("commit before use"): a worker only gets outbound ranges that
+//! are committed, each once per ownership, and starts inbound above every released packet.
 //!
 //! ```text
-//!   standby:  records --> warming
-//!   owner:    loading --> workers --> grants, volume, dpd, accounting, session_log, unknown_spi
-//!   takeover: records --> loading, adoption
+//!   every full member:  records --> installed --> workers
+//!   takeover:           records, marks --> workers; then loading, adoption
+//!   owner:              grants, exemptions, volume, dpd, accounting, session_log, unknown_spi
 //!   ambiguous, old or retired SAs --> renewals --> IKE
 //! ```
 
 pub(crate) mod accounting;
-pub(crate) mod activity;
 pub(crate) mod adoption;
-mod busy;
 pub(crate) mod dpd;
+mod exemptions;
 pub(crate) mod grants;
-pub(crate) mod horizons;
+mod horizons;
+mod installed;
 pub(crate) mod loading;
 pub(crate) mod renewal_exchanges;
 pub(crate) mod renewals;
-mod reservation;
+pub(crate) mod reservation;
 pub(crate) mod session_log;
 pub(crate) mod slices;
 pub(crate) mod steps;
 pub(crate) mod takeover;
 pub(crate) mod unknown_spi;
 pub(crate) mod volume;
-pub(crate) mod warming;
 
 use crate::context::Context;
 use crate::event::MemberEvent;
@@ -37,23 +36,24 @@ use crate::networks::Networks;
 use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
 use crate::sas::accounting::Accounts;
-use crate::sas::activity::Activity;
 use crate::sas::adoption::Adoption;
 use crate::sas::dpd::InboundCounts;
+use crate::sas::exemptions::Exemptions;
 use crate::sas::grants::Grants;
+use crate::sas::horizons::Horizons;
+use crate::sas::installed::Installed;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
 use crate::sas::session_log::SessionCounter;
 use crate::sas::steps::{Step, saturating_u32};
 use crate::sas::unknown_spi::UnknownSpis;
-use crate::sas::volume::{LifetimeState, Volumes, grant_item, sequence_number_state};
-use crate::sas::warming::Warming;
+use crate::sas::volume::{LifetimeState, Usage, Volumes, grant_item, sequence_number_state};
 use holdfast_cluster::{
-    Command, Direction, GrantItem, Hold, Mutation, Owner, RecordName, State, StateChange, mutated,
-    numbers,
+    ChildRecord, Command, Direction, GrantItem, Hold, Mutation, Owner, RecordName, State,
+    StateChange, mutated, numbers,
 };
 use holdfast_datapath::WorkerCommand;
-use holdfast_ipsec::{SequenceRange, Spi};
+use holdfast_ipsec::{SaId, SequenceRange, Spi};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 use std::collections::BTreeSet;
@@ -63,28 +63,29 @@ use std::collections::BTreeSet;
 pub(crate) struct Sas {
     loading: Loading,
     adoption: Adoption,
-    /// The SAs that a standby has prepared for a takeover.
-    warming: Warming,
+    installed: Installed,
     grants: Grants,
     volumes: Volumes,
     inbound_counts: InboundCounts,
     accounts: Accounts,
     sessions: SessionCounter,
     renewals: Renewals,
-    activity: Activity,
+    horizons: Horizons,
+    exemptions: Exemptions,
     /// The SAs to remove from the workers once forwarding tables without them are published.
     removals: BTreeSet<Spi>,
     unknown_spis: UnknownSpis,
-    /// Whether the workers are still being given Child SAs after a failover, and so buffer frames
-    /// for unknown SAs.
-    filling: bool,
+    /// Whether this ownership began with a switchover.
+    is_planned: bool,
+    /// The SAs whose peers may send numbers that an earlier owner could have accepted, until their
+    /// renewals are planned.
+    ambiguous: BTreeSet<Spi>,
 }
 
 impl Sas {
     /// Notes that a Raft log entry that this owner proposed was applied, or rejected by every
     /// replica.
-    pub(crate) fn applied(&mut self, now: Nanos, id: ProposalId) {
-        self.grants.entry_applied(now, id);
+    pub(crate) fn applied(&mut self, id: ProposalId) {
         self.adoption.applied(id);
     }
 
@@ -93,8 +94,8 @@ impl Sas {
         self.adoption.set_hold(now, record, hold);
     }
 
-    /// Notes that a grant of ESP sequence numbers was refused, so that it can be requested again.
-    pub(crate) fn note_refused_grant(&mut self, spi: Spi, direction: Direction) {
+    /// Notes that a request for ESP sequence numbers was applied or refused, so that another can follow.
+    pub(crate) fn note_answered_grant(&mut self, spi: Spi, direction: Direction) {
         self.grants.answered(spi, direction);
     }
 
@@ -121,8 +122,7 @@ impl Sas {
     }
 
     /// Notes that a Raft log entry that this active node proposed changes the SA records `records`.
-    pub(crate) fn proposed(&mut self, now: Nanos, id: ProposalId, records: Vec<RecordName>) {
-        self.grants.time_entry(now, id);
+    pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
         self.adoption.proposed(id, records);
     }
 
@@ -133,36 +133,77 @@ impl Sas {
         self.grants.postpone(now);
     }
 
-    /// Forgets which SAs were seen to be active, because that activity dates from before this
-    /// member's restart.
-    pub(crate) fn forget_activity(&mut self) {
-        self.activity = Activity::default();
+    /// Schedules all recorded Child SAs for installation on this standby's workers.
+    pub(crate) fn reinstall(&mut self, cx: &mut Context) {
+        self.installed.reload(cx);
     }
 
-    /// Schedules all replicated Child SAs to be prepared, so that this member can take over as the
-    /// active node.
-    pub(crate) fn begin_warming(&mut self, state: &State) {
-        self.warming.begin(state);
+    /// Installs the next batch of Child SAs on this standby's workers, if it is due.
+    pub(crate) fn install_some(&mut self, cx: &mut Context, tables: &TablesKeeper, now: Nanos) {
+        self.installed.step(cx, tables, now);
     }
 
-    /// Prepares the next batch of Child SAs for a failover, if it is due.
-    pub(crate) fn warm_some(&mut self, now: Nanos, state: &State) {
-        self.warming.step(now, state);
+    /// Installs the remaining Child SAs if they are few, and returns whether all are installed.
+    pub(crate) fn finish_installing(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        now: Nanos,
+    ) -> bool {
+        self.are_warm() && self.installed.step(cx, tables, now)
+    }
+
+    /// Returns whether an SA is recorded and installed.
+    pub(crate) fn has(&self, sa: SaId) -> bool {
+        self.installed.contains(sa)
+    }
+
+    pub(crate) fn note_sample(&mut self, marks: &[(SaId, u64)]) {
+        marks.iter().for_each(|(sa, mark)| self.installed.note_mark(*sa, *mark));
+    }
+
+    /// Returns, for display, the inbound number after which a successor would recently have started.
+    pub(crate) fn inbound_limit(&self, state: &State, child: &ChildRecord) -> u64 {
+        if state.membership().uses_marks() {
+            self.installed.mark(child.parameters.inbound_spi).max(child.edge.right_edge)
+        } else {
+            child.horizon
+        }
+    }
+
+    /// Applies the options of a Child SA's new connection on the owner.
+    pub(crate) fn on_connection_changed(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        spi: Spi,
+    ) {
+        self.installed.update_limits(cx, tables, spi);
+        self.exemptions.review(spi);
+    }
+
+    pub(crate) fn on_confirmed(&mut self, worker: u32, number: u64) {
+        self.exemptions.on_confirmed(worker, number);
+    }
+
+    /// Returns whether a successor could continue every SA without a rekey.
+    pub(crate) const fn have_no_exemptions(&self, state: &State) -> bool {
+        self.exemptions.have_ended(state)
     }
 
     /// Returns when the next batch of Child SAs is due to be prepared for a failover.
-    pub(crate) fn warming_due(&self) -> Option<Nanos> {
-        self.warming.due()
+    pub(crate) fn installation_due(&self) -> Option<Nanos> {
+        self.installed.due()
     }
 
-    /// Returns whether this member has prepared the Child SAs for taking over as the active node.
+    /// Returns whether this member has installed the Child SAs for taking over as the active node.
     pub(crate) fn are_warm(&self) -> bool {
-        self.warming.is_warm()
+        self.installed.left() == 0
     }
 
-    /// Returns the number of Child SAs that are not yet prepared for a takeover.
+    /// Returns the number of Child SAs that are not yet installed for a takeover.
     pub(crate) fn left_to_warm(&self) -> usize {
-        self.warming.left()
+        self.installed.left()
     }
 
     /// Schedules all IKE SAs to be reloaded from the records after the IKE engine lost them.
@@ -182,15 +223,9 @@ impl Sas {
         self.loading.left()
     }
 
-    /// Returns whether the workers buffer frames for SAs that are not loaded yet after a failover.
-    pub(crate) const fn are_filling(&self) -> bool {
-        self.filling
-    }
-
-    /// Notes that a peer sent the ESP sequence number `sequence`, which could be a replay because
-    /// the previous owner may have accepted it.
-    pub(crate) fn note_ambiguous(&mut self, spi: Spi, sequence: u64) {
-        self.renewals.ambiguous(spi, sequence);
+    /// Notes that a peer sent a number that the previous owner may have accepted.
+    pub(crate) fn note_ambiguous(&mut self, spi: Spi) {
+        self.renewals.ambiguous(spi);
     }
 
     /// Notes that a peer sent an ESP sequence number above the ambiguous zone, the range that the
@@ -226,31 +261,14 @@ impl Sas {
         }
     }
 
-    /// Handles a committed increase of an SA's inbound sequence number limit (horizon), which lets
-    /// the worker accept higher numbers.
-    pub(crate) fn on_horizon_moved(
-        &mut self,
-        cx: &mut Context,
-        now: Nanos,
-        ours: bool,
-        spi: Spi,
-        horizon: u64,
-    ) {
-        self.activity.note(now, spi, horizon);
-        self.grants.horizon_moved(now, spi, horizon);
-        if ours {
-            let worker = spi.worker(cx.config.spi_mask());
-            cx.out.command(worker, WorkerCommand::Horizon { spi, horizon });
-        }
-    }
-
     /// Forgets all local state of a Child SA whose record was deleted.
     pub(crate) fn on_child_removed(&mut self, cx: &mut Context, now: Nanos, spi: Spi) {
         self.adoption.set_hold(now, RecordName::Child(spi), None);
-        self.warming.forget(spi);
+        self.installed.on_deleted(cx, spi);
         self.unknown_spis.note(now, spi);
         self.renewals.removed(spi);
-        self.activity.forget(spi);
+        self.horizons.forget(spi);
+        self.ambiguous.remove(&spi);
         self.grants.forget(spi);
         self.volumes.forget(spi);
         self.inbound_counts.forget(spi);
@@ -307,7 +325,7 @@ impl Sas {
         wear
     }
 
-    /// Handles a new Child SA record: the owner installs the SA, and a standby prepares it.
+    /// Handles a new Child SA record: the owner installs the SA at once, and a standby soon.
     pub(crate) fn on_child_installed(
         &mut self,
         cx: &mut Context,
@@ -318,11 +336,12 @@ impl Sas {
         spi: Spi,
     ) {
         let Some(child) = cx.replica.state().child(spi).cloned() else { return };
-        self.activity.note_created(now, spi, child.horizon);
         if ours {
-            self.install(cx, tables, &child);
+            let life = cx.config.volume_lifetime(connection_of(&child, cx.replica.state()));
+            self.installed.install(cx, tables, &child, Some(life.allowance(&Usage::NOTHING)));
+            self.exemptions.review(spi);
         } else if !cx.config.is_witness() {
-            self.warming.add(spi);
+            self.installed.schedule(spi);
         }
         tables.add(&child, cx.replica.state(), cx.config.spi_mask());
         if let Some(hop) = cx.config.next_hop(child.parameters.local, child.parameters.remote) {
@@ -336,14 +355,12 @@ impl Sas {
         });
     }
 
-    /// Handles a change of a Child SA's peer address. A worker that has not loaded the SA yet after
-    /// a takeover gets the new address when it does.
+    /// Handles a change of a Child SA's peer address.
     pub(crate) fn on_child_redirected(
         &mut self,
         cx: &mut Context,
         networks: &mut Networks,
         now: Nanos,
-        ours: bool,
         spi: Spi,
     ) {
         self.adoption.set_hold(now, RecordName::Child(spi), None);
@@ -353,16 +370,13 @@ impl Sas {
         if let Some(hop) = cx.config.next_hop(local, remote) {
             networks.want_next_hop(now, hop);
         }
-        if ours {
+        if !cx.config.is_witness() {
             for worker in spi.workers(cx.config.spi_mask()) {
                 cx.out.command(
                     worker,
                     WorkerCommand::Redirect { id: spi, local, remote, encapsulation },
                 );
             }
-        } else if !cx.config.is_witness() {
-            // The SA was prepared with the old address.
-            self.warming.add(spi);
         }
     }
 
@@ -395,22 +409,32 @@ impl Sas {
         now: Nanos,
     ) {
         self.sessions.query(cx, now, self.removals.iter().copied());
-        let mask = cx.config.spi_mask();
         for spi in std::mem::take(&mut self.removals) {
-            cx.out.command(spi.outbound_worker(mask), WorkerCommand::RemoveOutbound(spi));
-            if !tables.is_lingering(spi) {
-                cx.out.command(spi.worker(mask), WorkerCommand::RemoveInbound(spi));
-            }
+            self.installed.remove(cx, spi, tables.is_lingering(spi));
         }
     }
 }
 
 impl Member {
+    /// Takes a leader's steps for horizons and exemptions.
+    pub(crate) fn advance_numbers(&mut self, now: Nanos) {
+        let Self { cx, sas, marks, succession, settings, .. } = self;
+        if succession.has_final_numbers() {
+            return;
+        }
+        sas.advance_horizons(cx, marks, now);
+        if cx.is_owner() {
+            let revision = (!succession.is_switching_over()).then_some(settings.used());
+            sas.exemptions.advance(cx, marks, now, revision);
+        }
+    }
+
     /// Returns when the owner (active node) next has work to do for its SAs.
     pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
         let Sas { loading, grants, adoption, renewals, sessions, .. } = &self.sas;
         let numbers = [
-            grants.due().filter(|_| !self.succession.has_final_numbers()),
+            grants.due().filter(|_| !self.succession.is_settling()),
+            self.sas.exemptions.due().filter(|_| !self.succession.has_final_numbers()),
             adoption.due(self.cx.propose_retry).filter(|_| !self.succession.is_settling()),
         ];
         let exchanges = [renewals.due(), sessions.due(&self.cx).filter(|_| loading.is_done())];
@@ -422,11 +446,6 @@ impl Member {
 
 #[cfg(test)]
 impl Sas {
-    /// Returns the number of SA pairs that are prepared for a failover.
-    pub(crate) fn prepared(&self) -> usize {
-        self.warming.prepared()
-    }
-
     /// Returns the number of unanswered requests for ESP sequence numbers.
     pub(crate) fn outstanding_grants(&self) -> usize {
         self.grants.outstanding()

@@ -12,7 +12,6 @@
 //! log entries, and have a low enough latency to keep a lease.
 
 pub(crate) mod config_digests;
-mod final_numbers;
 pub(crate) mod handover;
 pub(crate) mod health;
 pub(crate) mod latency;
@@ -50,6 +49,8 @@ pub(crate) struct Succession {
     others: OtherMembers,
     handover: Option<Handover>,
     acceptance: Option<Acceptance>,
+    /// The term and the time of the last switchover that this member offered or accepted.
+    offered: Option<(u64, Nanos)>,
     /// The time at which the workers started relaying frames to a successor, if they may still be
     /// doing so.
     relaying_since: Option<Nanos>,
@@ -103,6 +104,7 @@ impl Succession {
             others: OtherMembers::default(),
             handover: None,
             acceptance: None,
+            offered: None,
             relaying_since: None,
             quarantine_until: now.plus_ns(config.timing.promise_ns()),
             warm: false,
@@ -219,6 +221,21 @@ impl Succession {
     /// Returns whether the workers have been stopped for a switchover.
     pub(crate) fn is_settling(&self) -> bool {
         self.handover.as_ref().is_some_and(Handover::is_settling)
+    }
+
+    pub(crate) const fn is_switching_over(&self) -> bool {
+        self.handover.is_some()
+    }
+
+    /// Returns whether the `previous` owner has just stopped for a switchover.
+    pub(crate) fn is_switchover_from(
+        &self,
+        now: Nanos,
+        previous: Option<holdfast_cluster::Owner>,
+    ) -> bool {
+        self.offered.zip(previous).is_some_and(|((term, at), previous)| {
+            term == previous.epoch.0 && now.ms_since(at) < limits::LOAD_HOLD_MS
+        })
     }
 
     /// Returns another member's health, unless its last report is too old.

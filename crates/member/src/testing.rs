@@ -41,7 +41,7 @@ pub fn hears(member: &Member, now: Nanos, other: MemberId) -> bool {
     member.succession.fitness_of(now, other).is_some()
 }
 
-/// Returns whether a standby has prepared all SAs for a failover.
+/// Returns whether a standby has installed all SAs for a failover.
 #[must_use]
 pub fn are_sas_prepared(member: &Member) -> bool {
     member.sas.are_warm()
@@ -49,12 +49,8 @@ pub fn are_sas_prepared(member: &Member) -> bool {
 
 /// Adds the sequence number reservations that the owner proposes together with new Child SAs.
 #[must_use]
-pub fn with_reservations(
-    member: &Member,
-    now: Nanos,
-    changes: Vec<StateChange>,
-) -> Vec<StateChange> {
-    member.sas.with_reservations(&member.cx, &member.ike, now, changes)
+pub fn with_reservations(member: &Member, changes: Vec<StateChange>) -> Vec<StateChange> {
+    crate::sas::reservation::with_reservations(&member.cx, &member.ike, changes)
 }
 
 /// Returns the revision of the cluster-wide configuration that the member uses.

@@ -2,10 +2,9 @@
 
 use crate::event::MemberEvent;
 use crate::member::Member;
-use crate::sas::horizons::Received;
 use crate::sas::{accounting, dpd, session_log};
 use crate::targets::placement::is_scan_query;
-use holdfast_datapath::WorkerEvent;
+use holdfast_datapath::{Retired, WorkerEvent};
 use holdfast_packet::Nanos;
 
 impl Member {
@@ -18,13 +17,16 @@ impl Member {
                 let wear = self.sas.on_range_low(&self.cx, now, id, next, bytes, rate_pps);
                 self.enforce_lifetime(now, id, wear);
             }
-            WorkerEvent::HorizonLow { spi, right_edge, horizon, waiting, rate_pps, bytes } => {
-                let received = Received { right_edge, horizon, waiting, rate_pps, bytes };
-                let wear = self.sas.on_horizon_low(&mut self.cx, now, spi, received);
+            WorkerEvent::Received { spi, sequence, bytes } => {
+                let wear = sas.on_received(cx, now, spi, sequence, bytes);
                 self.enforce_lifetime(now, spi, wear);
             }
-            WorkerEvent::Ambiguous { spi, sequence } => sas.note_ambiguous(spi, sequence),
+            WorkerEvent::Ambiguous { spi, .. } => {
+                sas.load_now(cx, tables, now, spi);
+                sas.note_ambiguous(spi);
+            }
             WorkerEvent::InUse { spi } => {
+                sas.load_now(cx, tables, now, spi);
                 sas.note_in_use(spi);
                 tables.confirm(spi);
             }
@@ -40,7 +42,6 @@ impl Member {
             WorkerEvent::Resolve { side, address } => {
                 self.networks.resolve_neighbour(now, side, address)
             }
-            WorkerEvent::Missing { id } => sas.on_missing(cx, tables, now, worker, id),
             WorkerEvent::Flows { request_id, flows, next } => {
                 if !is_scan_query(request_id) {
                     operations.on_flows(cx, now, worker, request_id, &flows, next);
@@ -72,6 +73,9 @@ impl Member {
                     self.sas.on_unknown_spi(&mut self.cx, &mut self.ike, now, spi, source);
                 }
             }
+            WorkerEvent::Retired(Retired::Inbound(sa)) if cx.is_owner() && !sas.has(sa.id()) => {
+                self.marks.forget(sa.id())
+            }
             // Retired memory is freed by being dropped here.
             WorkerEvent::Retired(_) => {}
             WorkerEvent::Counted { request_id: dpd::QUERY_ID, sas: counts } => {
@@ -90,13 +94,15 @@ impl Member {
             WorkerEvent::Counted { request_id, sas: counts } => {
                 operations.on_counted(cx, worker, request_id, &counts)
             }
-            WorkerEvent::Stopped { number, sas: stopped, last } => {
-                if last {
-                    self.nat.flush(cx, &tables.nat, now);
-                }
-                succession.on_stopped(cx, now, worker, number, stopped, last)
+            WorkerEvent::Stopped(number) => {
+                self.nat.flush(cx, &tables.nat, now);
+                let step = succession.on_stopped(cx, sas, now, worker, number);
+                self.abort_handover_on(now, step);
             }
-            WorkerEvent::Confirmed(number) => succession.on_holding(&mut cx.out, worker, number),
+            WorkerEvent::Confirmed(number) => {
+                sas.on_confirmed(worker, number);
+                succession.on_holding(&mut cx.out, worker, number)
+            }
             WorkerEvent::Misdirected(spi) => self.steering.on_misdirected(ike, now, spi),
             WorkerEvent::Forwarded { frames } => succession.on_forwarded(worker, frames),
         }

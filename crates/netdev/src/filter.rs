@@ -149,6 +149,11 @@ impl Filter {
         })
     }
 
+    /// Creates another filter for the same frames.
+    pub(crate) fn without_rules(&self) -> io::Result<Self> {
+        Self::new(self.macs.clone(), self.tap)
+    }
+
     /// Sets a rule, or removes it if `verdict` is `None`.
     pub(crate) fn set(&self, pattern: &Pattern, verdict: Option<Verdict>) -> io::Result<()> {
         let mut key = [0; 28];
@@ -173,6 +178,14 @@ impl Filter {
         code.label("kernel").set(R0, TC_CONTINUE).exit();
         jump_if_fit_for_ring(code.label("claimed"), "drop");
         code.set(R1, self.tap.cast_signed()).set(R2, 0).call(Helper::Redirect).exit();
+        load(Hook::TrafficControl, code.label("drop").set(R0, TC_DROP).exit().finish())
+    }
+
+    /// Loads the program that drops Holdfast's frames while no daemon takes them.
+    pub(crate) fn for_guard(&self) -> io::Result<OwnedFd> {
+        let mut code = self.classifier(Hook::TrafficControl);
+        code.jump_if(VERDICT, Above, Verdict::Both as i32, "drop");
+        code.label("kernel").set(R0, TC_CONTINUE).exit();
         load(Hook::TrafficControl, code.label("drop").set(R0, TC_DROP).exit().finish())
     }
 

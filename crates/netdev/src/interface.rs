@@ -57,7 +57,7 @@ pub struct Losses<T = u64> {
 /// An open interface. Dropping it returns all traffic to the kernel.
 #[derive(Debug)]
 pub struct Interface {
-    index: u32,
+    pub(crate) index: u32,
     mac: MacAddr,
     virtual_macs: Vec<MacAddr>,
     pub(crate) filter: Arc<Filter>,

@@ -6,30 +6,78 @@ use crate::filter::{Filter, Pattern, Verdict};
 use crate::host_link::HostLink;
 use crate::host_ports::Reservation;
 use crate::netlink::Route;
+use crate::port_guard::PortGuard;
 use crate::sockets::{self, Socket};
-use crate::{Claims, cannot, netlink};
+use crate::{Claims, Interface, cannot, netlink};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+
+/// A filter with a copy of its rules.
+#[derive(Debug)]
+pub(crate) struct Rules {
+    filter: Arc<Filter>,
+    rules: BTreeMap<Pattern, Verdict>,
+}
+
+impl Rules {
+    pub(crate) const fn new(filter: Arc<Filter>) -> Self {
+        Self { filter, rules: BTreeMap::new() }
+    }
+
+    pub(crate) fn replace(&mut self, wanted: &BTreeMap<Pattern, Verdict>) -> io::Result<()> {
+        // Long patterns come first and go last, so that no claim is ever without its exceptions.
+        for (pattern, verdict) in wanted.iter().rev() {
+            if self.rules.get(pattern) != Some(verdict) {
+                self.filter.set(pattern, Some(*verdict))?;
+                self.rules.insert(*pattern, *verdict);
+            }
+        }
+        let stale: Vec<_> =
+            self.rules.keys().filter(|it| !wanted.contains_key(it)).copied().collect();
+        for pattern in stale {
+            self.filter.set(&pattern, None)?;
+            self.rules.remove(&pattern);
+        }
+        Ok(())
+    }
+}
 
 /// The owner of the kernel state that follows the [`Claims`] on one interface.
 #[derive(Debug)]
 pub struct Keeper {
     own: Ipv4Addr,
-    filter: Arc<Filter>,
     pub(crate) host: Option<HostLink>,
     pub(crate) cluster_ports: Arc<ClusterPorts>,
     reservation: Reservation,
-    rules: BTreeMap<Pattern, Verdict>,
+    rules: Rules,
+    guard: Option<PortGuard>,
     /// The inputs from which `rules` were derived, unless the last update failed.
     applied: Option<(Claims, Machine)>,
 }
 
 impl Keeper {
     pub(crate) fn new(own: Ipv4Addr, filter: Arc<Filter>, host: Option<HostLink>) -> Self {
-        let (cluster_ports, reservation, rules) = Default::default();
-        Self { own, filter, host, cluster_ports, reservation, rules, applied: None }
+        let (cluster_ports, reservation, guard) = Default::default();
+        let rules = Rules::new(filter);
+        Self { own, host, cluster_ports, reservation, rules, guard, applied: None }
+    }
+
+    /// Adds a guard that can keep the claimed ports from the kernel after this process has ended.
+    ///
+    /// # Errors
+    /// Returns the kernel's refusal.
+    pub fn guard_ports(&mut self, interface: &Interface) -> io::Result<()> {
+        let guard = PortGuard::new(&interface.filter, interface.index);
+        (self.guard, self.applied) = (Some(guard.map_err(cannot("load the port guard"))?), None);
+        Ok(())
+    }
+
+    /// Returns the guard's descriptor once claims are applied. The guard ends with its last copy.
+    pub fn port_guard(&self) -> Option<BorrowedFd<'_>> {
+        self.applied.as_ref().and(self.guard.as_ref()).map(|it| it.attachment.descriptor.as_fd())
     }
 
     /// Applies `claims`. Call this when they change, and about once a second, because the machine's
@@ -69,20 +117,8 @@ impl Keeper {
             return Ok(());
         }
         self.applied = None;
-        let wanted = claims.rules(&machine);
-        // Long patterns come first and go last, so that no claim is ever without its exceptions.
-        for (pattern, verdict) in wanted.iter().rev() {
-            if self.rules.get(pattern) != Some(verdict) {
-                self.filter.set(pattern, Some(*verdict))?;
-                self.rules.insert(*pattern, *verdict);
-            }
-        }
-        let stale: Vec<_> =
-            self.rules.keys().filter(|it| !wanted.contains_key(it)).copied().collect();
-        for pattern in stale {
-            self.filter.set(&pattern, None)?;
-            self.rules.remove(&pattern);
-        }
+        self.rules.replace(&claims.rules(&machine))?;
+        self.guard.iter_mut().try_for_each(|guard| guard.apply(claims, &machine))?;
         self.applied = Some((claims.clone(), machine));
         Ok(())
     }

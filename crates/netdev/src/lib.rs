@@ -13,7 +13,8 @@
 //!
 //! One BPF filter with one table of rules runs at all three hooks, and [`Keeper`] derives the rules
 //! from the gateway's [`Claims`] and the machine's addresses. The filter stops working when its file
-//! descriptors close, so a crash leaves the interface to the kernel.
+//! descriptors close, so a crash leaves the interface to the kernel. Only the gateway's ports can
+//! stay closed until the next start; see [`Keeper::guard_ports`].
 //!
 //! Merged frames other than TCP reach the queue from tc ingress, through a TAP device.
 //!
@@ -38,6 +39,7 @@ mod interface;
 mod keeper;
 pub mod netlink;
 mod packet_ring;
+mod port_guard;
 mod queue;
 mod sockets;
 mod sys;
@@ -48,6 +50,7 @@ pub use cluster_ports::refuse_peers;
 pub use host_link::{HOST_INTERFACE, PEER_METRICS, Peers, remove_peer_routes};
 pub use interface::{Interface, Losses, Options};
 pub use keeper::Keeper;
+pub use port_guard::remove_port_guards;
 pub use queue::Queue;
 
 use std::time::Duration;

@@ -271,6 +271,50 @@ fn tc_filter_of_older_kernels_stops_at_a_crash_and_is_removed_by_the_next_proces
 }
 
 #[test]
+fn port_guard_keeps_only_the_ports_from_the_kernel_until_its_descriptor_closes() {
+    let mut site = Site::new();
+    site.keeper.guard_ports(&site.interface).unwrap();
+    assert!(site.keeper.port_guard().is_none());
+    site.keeper.apply(&claims()).unwrap();
+    expect_division(&mut site);
+    let kept = site.keeper.port_guard().unwrap().try_clone_to_owned().unwrap();
+    drop(site);
+    // The next process has claimed nothing yet.
+    let mut site = Site::start();
+    site.keeper.apply(&Claims::default()).unwrap();
+    site.keeper.guard_ports(&site.interface).unwrap();
+    let mut reaches_kernel = |(to, port)| {
+        let frame = site.framed(&syn(NEIGHBOUR, to, port));
+        site.deliver([0; 10], &frame).1
+    };
+    assert_eq!(
+        [(OWN, 61_000), (OWN, 22), (PEER, 22)].map(&mut reaches_kernel),
+        [false, true, true]
+    );
+    drop(kept);
+    let deadline = std::time::Instant::now() + TIMEOUT;
+    while !reaches_kernel((OWN, 61_000)) {
+        assert!(std::time::Instant::now() < deadline);
+    }
+}
+
+#[test]
+fn port_guard_of_older_kernels_replaces_its_predecessor_and_can_be_removed() {
+    let mut site = Site::new();
+    let (program, index) = (site.interface.filter.for_guard().unwrap(), site.interface.index);
+    site.interface._ingress = Ingress::Link { _link: program.try_clone().unwrap() };
+    let main = Ingress::as_filter(&program, index).unwrap();
+    let mut guards = [(); 2].map(|()| ingress::Lasting::as_filter(&program, index).unwrap());
+    guards.iter_mut().for_each(|guard| guard.activate().unwrap());
+    let [previous, _current] = guards;
+    drop((main, previous));
+    assert_eq!(site.receiver_of(&datagram(OWN, 61_000)), "holdfast");
+    remove_port_guards().unwrap();
+    assert_eq!(site.receiver_of(&datagram(OWN, 61_000)), "both");
+    assert!(!sh("tc qdisc show dev eth0").contains("clsact"));
+}
+
+#[test]
 fn merged_frames_are_split_across_bursts_and_joined_again_for_sending() {
     use holdfast_packet::virtio::Segment;
     let mut site = Site::new();

@@ -123,7 +123,7 @@ impl Replica {
     }
 
     /// Returns whether the log, or the snapshot before it, is known to have this entry.
-    fn has_entry(&self, (index, term): (u64, u64)) -> bool {
+    pub fn has_entry(&self, (index, term): (u64, u64)) -> bool {
         let log = &self.node.raft.raft_log;
         index == 0 || log.match_term(index.max(log.first_index().saturating_sub(1)), term)
     }
@@ -182,11 +182,7 @@ impl Replica {
             // A predecessor's claim may have been applied only since the election.
             Vote::Lacks(term) => self.precedes_claim(term).then_some(()),
         };
-        let voters = &self.configuration.voters;
-        let unregistered_processes = voters.iter().filter(|id| registered(**id).is_none()).count();
-        // With an even number of voters half is enough, because the rest alone cannot commit.
-        let alone = unregistered_processes <= voters.len() / 2 && !self.configuration.is_joint();
-        if alone || self.configuration.reached(registered).is_some() {
+        if self.configuration.meets_every_majority(|id| registered(id).is_some()) {
             return Continuity::Complete;
         }
         let mut voters = self.configuration.voters.union(&self.configuration.outgoing);
@@ -233,6 +229,11 @@ impl Replica {
         };
         let all = self.configuration.members().into_iter();
         let heard = all.filter_map(|id| Some((id, heard(id)?)));
-        heard.filter(|(id, start)| membership.process(*id) != Some(*start)).collect()
+        heard
+            .filter(|(id, start)| {
+                membership.process(*id) != Some(*start)
+                    && (!membership.uses_marks() || self.holds_marks(*id, *start))
+            })
+            .collect()
     }
 }

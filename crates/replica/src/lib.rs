@@ -94,6 +94,7 @@ mod force;
 mod generated;
 pub mod lease;
 mod log_keys;
+mod mark_holders;
 mod members;
 mod message_bytes;
 mod output;
@@ -116,6 +117,7 @@ pub use config::{Compaction, Config, ProposeError, ReplicaError, TransferError};
 pub use continuity::Continuity;
 pub use envelope::{ENVELOPE_BYTES_MAX, MessageError};
 pub use force::force_quorum;
+pub use mark_holders::MarkHolders;
 pub use message_bytes::MessageBytes;
 pub use output::{
     Checkpoint, EntryKind, HardState, Lane, LogEntry, Output, Recovered, Role, SnapshotImage,

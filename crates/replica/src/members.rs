@@ -9,17 +9,17 @@
 //!   a member runs an unregistered process        register the process (`continuity`)
 //!   a member advertises other addresses          record them (`addresses`)
 //!   4 joins and is not a learner yet             add 4 as a learner
-//!   4 joins, is a learner and has caught up      joint: 4 votes (and 2 leaves), auto-leave
-//!   2 leaves                                     joint: 2 leaves, auto-leave
+//!   4 joins, is a learner and has caught up      joint: 4 votes (and 2 leaves)
+//!   2 leaves                                     joint: 2 leaves
 //!   the leader itself leaves                     transfer leadership; the successor continues
 //!   two members remain                           joint: only the leader votes (`pair`)
 //!   a learner has no record                      remove it (its change was cancelled)
+//!   joint, and both majorities have the marks    end the joint configuration (`mark_holders`)
 //! ```
 //!
-//! Steps are taken one at a time. Nothing is proposed while an earlier change is unapplied, the
-//! configuration is joint, or a leadership transfer is in progress. A configuration is entered only
-//! while the running members are a majority of its voters, because a cluster without a majority
-//! cannot undo the step.
+//! Steps are taken one at a time. Nothing is proposed while an earlier change is unapplied or a
+//! leadership transfer is in progress. A configuration is entered only while the running members are
+//! a majority of its voters, because a cluster without a majority cannot undo the step.
 
 use crate::generated::MemberInfo;
 use crate::store::configuration_from_raft;
@@ -100,7 +100,10 @@ impl Replica {
                 let proposed = self.node.propose(Vec::new(), data.to_vec()).is_ok();
                 self.record_membership_proposal(proposed)
             }
-            Step::Configure(change) => {
+            Step::Configure(mut change) => {
+                if change.transition == ConfChangeTransition::Implicit && self.replicates_marks() {
+                    change.set_transition(ConfChangeTransition::Explicit);
+                }
                 let proposed = self.node.propose_conf_change(Vec::new(), change).is_ok();
                 self.record_membership_proposal(proposed)
             }
@@ -123,7 +126,7 @@ impl Replica {
             && !self.cannot_own(self.config.id)
             && raft.lead_transferee.is_none()
             && !raft.has_pending_conf()
-            && !self.configuration.is_joint()
+            && !self.configuration.auto_leave
             && !waiting
     }
 
@@ -159,6 +162,12 @@ impl Replica {
     /// current feature level.
     pub const fn set_on_trial(&mut self, is_on_trial: bool) {
         self.config.is_on_trial = is_on_trial;
+    }
+
+    /// Sets the highest feature level that this member advertises. Only the simulator changes it
+    /// without a restart.
+    pub const fn set_level_max(&mut self, level_max: u32) {
+        self.config.level_max = level_max;
     }
 
     /// Returns a member whose release may still be rolled back automatically.
@@ -205,6 +214,18 @@ impl Replica {
     }
 
     fn next_step(&self) -> Step {
+        if self.configuration.is_joint() {
+            // A leader that ended its own vote would stop without a switchover.
+            let is_outgoing =
+                !self.configuration.voters.contains(&self.config.id) && !self.is_pair();
+            let successor = is_outgoing.then(|| self.best_successor()).flatten();
+            return match self.next_registration() {
+                Some(command) => Step::Propose(Command::Members(command)),
+                None if self.are_marks_flushed() || mutated(Mutation::JointLeftAtOnce) => successor
+                    .map_or_else(|| Step::Configure(ConfChangeV2::default()), Step::HandOverTo),
+                None => Step::Nothing,
+            };
+        }
         let membership = self.state.membership();
         if let Some(level) = self.pending_level().filter(|level| *level > membership.level()) {
             return Step::Propose(Command::Members(MemberCommand::RaiseLevel(level)));
@@ -215,9 +236,8 @@ impl Replica {
         if membership.configuration().is_none() {
             return Step::Propose(Command::Members(MemberCommand::Record(self.first_records())));
         }
-        let unregistered_processes = self.unregistered_processes();
-        if !unregistered_processes.is_empty() {
-            return Step::Propose(Command::Members(MemberCommand::Started(unregistered_processes)));
+        if let Some(command) = self.next_registration() {
+            return Step::Propose(Command::Members(command));
         }
         if let Some((id, record)) = self.outdated_record() {
             return Step::Propose(Command::Members(MemberCommand::Update(id, record)));
@@ -284,7 +304,11 @@ impl Replica {
             let joined = joins.filter(|_| is_ready).map(MemberCommand::Joined);
             return joined.map_or(Step::Nothing, |it| Step::Propose(Command::Members(it)));
         }
-        let can_vote = |id| self.is_active(id) && (present.contains(&id) || self.has_caught_up(id));
+        let can_vote = |id| {
+            self.is_active(id)
+                && self.can_acknowledge_marks(id)
+                && (present.contains(&id) || self.has_caught_up(id))
+        };
         match Configuration::of_voters(voters).reached(|id| can_vote(id).then_some(())) {
             Some(()) => Step::Configure(change(&steps, true)),
             None => Step::Nothing,
@@ -297,8 +321,12 @@ impl Replica {
         if let Some(successor) = self.best_successor() {
             return Step::HandOverTo(successor);
         }
-        let can_lead =
-            |id: &MemberId| !self.cannot_own(*id) && self.is_active(*id) && self.has_caught_up(*id);
+        let can_lead = |id: &MemberId| {
+            !self.cannot_own(*id)
+                && self.is_active(*id)
+                && self.has_caught_up(*id)
+                && self.can_acknowledge_marks(*id)
+        };
         let learner = self.configuration.learners.iter().copied().find(can_lead);
         learner.map_or(Step::Nothing, |id| {
             Step::Configure(change(&[(ConfChangeType::AddNode, id)], true))

@@ -65,7 +65,7 @@ impl Replica {
 
     /// Returns whether this member needs no other member's vote. It then wins an election at once,
     /// and raft-rs panics if its log is not on disk yet.
-    pub(crate) fn is_sole_voter(&self) -> bool {
+    pub fn is_sole_voter(&self) -> bool {
         let Configuration { voters, outgoing, .. } = &self.configuration;
         voters.union(outgoing).eq([&self.config.id])
     }

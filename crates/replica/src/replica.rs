@@ -101,6 +101,8 @@ pub struct Replica {
     pub(crate) displaced: u32,
     /// The responses to this member's vote request.
     pub(crate) vote_responses: VoteResponses,
+    /// The state of the marks, or `None` if the caller replicates none.
+    pub(crate) mark_holders: Option<crate::MarkHolders>,
     /// The highest Raft term in which any member that answered the pre-vote refuses to vote,
     /// because it may have voted in that term before it restarted.
     pub(crate) others_forgot_until: u64,
@@ -174,6 +176,7 @@ impl Replica {
             was_registered: false,
             displaced: 0,
             vote_responses: VoteResponses::default(),
+            mark_holders: None,
             others_forgot_until: 0,
             witness_transfer_term: 0,
             commit_heard: 0,
@@ -303,7 +306,12 @@ impl Replica {
         if self.halted || !self.is_leader() {
             return Err(TransferError::NotLeader);
         }
-        if successor == self.config.id || !self.configuration.voters.contains(&successor) {
+        let is_leaving =
+            self.state.membership().change().is_some_and(|it| it.remove == Some(successor));
+        if successor == self.config.id
+            || is_leaving
+            || !self.configuration.voters.contains(&successor)
+        {
             return Err(TransferError::NoSuchMember(successor));
         }
         if self.is_witness(successor) {

@@ -9,6 +9,7 @@ mod failover;
 mod golden;
 mod keys;
 mod leases;
+mod mark_holders;
 mod members;
 mod pair;
 mod recovery;

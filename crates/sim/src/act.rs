@@ -2,7 +2,7 @@
 
 use crate::plan::{Action, Difference, Fault};
 use crate::run::Run;
-use crate::world::{DiskHealth, Peer, RunState, Weather, World, traffic_of};
+use crate::world::{DiskHealth, MarksLink, Peer, RunState, Weather, World, traffic_of};
 use holdfast_cluster::{MemberId, MemberRecord};
 use holdfast_crypto::SecretBytes;
 use holdfast_member::{MemberConfig, OperatorRequest};
@@ -29,11 +29,13 @@ impl Run<'_> {
             | Action::StallController(id)
             | Action::Restart(id)
             | Action::PutBack(id)
+            | Action::StallMarks(id)
             | Action::Isolate(id) => Some(*id),
             Action::KillOwner
             | Action::PauseOwner
             | Action::FreezeOwner
             | Action::StallOwner
+            | Action::StallOwnerMarks
             | Action::CutOwnerTo(_)
             | Action::PartOwnerFrom(_)
             | Action::RestartOthers(_)
@@ -116,6 +118,11 @@ impl Run<'_> {
             (Action::NewFlows, _) => world.peers_mut().iter_mut().for_each(Peer::new_flows),
             (Action::FailChecks(targets), _) => world.set_checks("echo", targets, false),
             (Action::StallParser(id), _) => world.stall_parser(*id, true),
+            (Action::RaiseLevel, _) => world.raise_level(),
+            (Action::StallMarks(_) | Action::StallOwnerMarks, Some(id)) => {
+                world.stall_marks(id, true)
+            }
+            (Action::CutMarksTo(id), _) => world.set_marks_links_to(*id, MarksLink::Cut),
             (Action::TargetOff(number), _) => {
                 if let Some(target) = world.target_mut(*number) {
                     target.on = false;
@@ -172,6 +179,10 @@ impl Run<'_> {
             (Action::Disk(id, _), _) => world.set_disk(*id, DiskHealth::Good),
             (Action::FailChecks(targets), _) => world.set_checks("echo", targets, true),
             (Action::StallParser(id), _) => world.stall_parser(*id, false),
+            (Action::StallMarks(_) | Action::StallOwnerMarks, Some(id)) => {
+                world.stall_marks(id, false)
+            }
+            (Action::CutMarksTo(id), _) => world.set_marks_links_to(*id, MarksLink::Shared),
             (Action::TargetOff(number), _) => {
                 if let Some(target) = world.target_mut(*number) {
                     target.on = true;
@@ -349,6 +360,7 @@ pub(crate) fn ends(action: &Action) -> bool {
             | Action::Configure(..)
             | Action::Set(_)
             | Action::NewFlows
+            | Action::RaiseLevel
             | Action::OtherShardsFailOver
             | Action::PacketsOfOtherShards
     )

@@ -41,17 +41,21 @@ pub enum Change {
     Network(u8),
     /// A configuration change that the given member rejects.
     Unusable(MemberId),
+    /// A configuration change that sets `replay_sync` of all connections.
+    ReplaySync(bool),
 }
 
 impl Change {
     /// Builds the operator's request for this configuration change. The request's comment contains
     /// `number`, which makes each request unique.
-    fn wish(self, number: usize) -> SettingsRequest {
+    #[must_use]
+    pub fn wish(self, number: usize) -> SettingsRequest {
         let (name, text) = match self {
             Self::Weight | Self::Trial => {
                 ("target.t1".to_owned(), (1 + number % WEIGHTS).to_string())
             }
             Self::Network(length) => ("connection.peers".to_owned(), format!("10.0.0.0/{length}")),
+            Self::ReplaySync(is_on) => ("replay.sync".to_owned(), is_on.to_string()),
             Self::Unusable(member) => (refused_by(member), number.to_string()),
         };
         let change = RequestedSettings::Some(vec![(name, Some(text.as_bytes().into()))]);

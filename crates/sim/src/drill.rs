@@ -72,6 +72,7 @@ impl Drill {
         let Setup { seed, delay_us, jitter_us, sync_us, lan_us, esn, mutation, .. } = *plan;
         let setup =
             Setup { seed, delay_us, jitter_us, sync_us, lan_us, esn, mutation, ..Setup::default() };
+        let setup = Setup { level_max: plan.level_max, ..setup };
         let setup = match self {
             Self::Partial(failure) => failure.setup(setup),
             Self::HandoverWhileLoading => moments::slow_to_load(setup),
@@ -84,6 +85,8 @@ impl Drill {
                 Setup { small_numbers: true, policy: TakeoverPolicy::Strict, ..setup }
             }
             Self::Access(_) => AccessChange::setup(setup),
+            // A successor sends a request of its own only if it cannot continue an SA.
+            Self::UnansweredRequest => Setup { replay_sync: false, ..setup },
             _ => setup,
         };
         let Ok(mut world) = World::new(setup) else {

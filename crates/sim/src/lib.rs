@@ -77,7 +77,12 @@
 //! switched off (invariant 8).
 //!
 //! One seed in six also kills the owner of a client that [refuses rekeys](refusers), which must be
-//! answered again within three seconds.
+//! answered again within three seconds. One seed in eight plays its faults once more with sites that
+//! refuse rekeys, which must keep their SAs unless the cluster had to retire its keys.
+//!
+//! Three plans in ten start below the feature level of replay marks, and most of them raise the level
+//! during the faults. One plan in four sets or changes `replay_sync`. In every second plan, the
+//! replication of marks stalls or is cut while Raft still works.
 //!
 //! # The virtual outage
 //!
@@ -85,24 +90,18 @@
 //! that it sent after the kill. It is measured only in clusters with `default` timing that had no
 //! other fault from [`QUIET_MS`] before the kill until that reply. It has four parts ([`Outage`]):
 //!
-//! | Part | From | To | Determined by | Median, 99th percentile |
-//! |---|---|---|---|---|
-//! | detect | the kill | the successor is leader | the first survivor's election timeout (35 ms), minus the age of the last heartbeat (0 to 5 ms), plus two round trips and the syncs of the votes | 36, 40 ms |
-//! | agree | the successor is leader | it owns and announces the address | one commit: a sync of 0.1 to 2.1 ms on two members and a round trip of 0.1 to 1.1 ms | 3, 6 ms |
-//! | wait | the successor owns | the first answered request is sent | see below | 10, 127 ms |
-//! | serve | that request | its reply | four LAN hops | 0.3, 0.5 ms |
+//! | Part | From | To | Determined by |
+//! |---|---|---|---|
+//! | detect | the kill | the successor is leader | the first survivor's election timeout (35 ms), minus the age of the last heartbeat (0 to 5 ms), plus two round trips and the syncs of the votes |
+//! | agree | the successor is leader | it owns and announces the address | one commit: a sync of 0.1 to 2.1 ms on two members and a round trip of 0.1 to 1.1 ms |
+//! | wait | the successor owns | the first answered request is sent | see below |
+//! | serve | that request | its reply | four LAN hops and the replication of its mark |
 //!
-//! These results come from 583 kills in 3000 seeds. In one kill, detection took 147 ms, because the
-//! first candidate failed and the next candidate was not ready. For comparison, a bare cluster of
-//! three with the disks and networks of `replica`'s tests takes 33 and 38 ms from the crash to a
-//! committed owner.
+//! `holdfast-sim --seeds N` prints the percentiles of each part.
 //!
-//! The wait comes from the traffic pattern. Peers send one request every 2 to 16 ms, and their SAs
-//! are only 0.1 s old, so their sequence numbers are in the ambiguous zone, where the new owner
-//! cannot distinguish them from replays. The first such request triggers a rekey (two commits and
-//! two round trips), and the first request on the new SA is answered. This usually takes two
-//! intervals. With the `strict` policy there is no rekey, and the peer leaves the zone at one
-//! sequence number per interval. That policy causes every outage above 90 ms.
+//! The wait comes from the traffic pattern: peers send one request every 2 to 16 ms, and the first one
+//! that reaches the successor is answered. An exempt SA needs a rekey first, and so does a site's SA
+//! below the feature level of marks.
 //!
 //! # Guarantees and assumptions
 //!
@@ -126,6 +125,7 @@ mod draw;
 mod drill;
 mod lifecycle;
 pub mod line_rate;
+mod marks;
 mod nat;
 mod outage;
 mod plan;

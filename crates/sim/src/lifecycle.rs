@@ -66,7 +66,8 @@ pub(crate) fn run(plan: &Plan, tell: bool) -> Outcome {
     let members = 1 + random.below(3);
     let setup =
         Setup { seed, members, small_numbers: true, guardians, mutation, ..Setup::default() };
-    let setup = Setup { delay_us, jitter_us, sync_us, lan_us, ..setup };
+    let Setup { level_max, replay_sync, .. } = plan.setup;
+    let setup = Setup { delay_us, jitter_us, sync_us, lan_us, level_max, replay_sync, ..setup };
     let plan = Plan { setup, interval_us: REQUEST_INTERVAL_US, faults: Vec::new(), ..plan.clone() };
     let world = match World::new(plan.setup.clone()) {
         Ok(world) => world,
@@ -81,8 +82,8 @@ pub(crate) fn run(plan: &Plan, tell: bool) -> Outcome {
         story: Vec::new(),
     };
     if life.run.connect() {
-        for _ in 0..ROUNDS {
-            let result = life.round();
+        for round in 0..ROUNDS {
+            let result = life.round(round == seed as usize % ROUNDS);
             life.run.failures.extend(result.err());
             if !life.run.is_recovered() {
                 break;
@@ -98,7 +99,7 @@ pub(crate) fn run(plan: &Plan, tell: bool) -> Outcome {
 }
 
 impl Lifecycle<'_> {
-    fn round(&mut self) -> Result<(), String> {
+    fn round(&mut self, raises_level: bool) -> Result<(), String> {
         let operation = self.draw_operation();
         let mut ids: BTreeSet<MemberId> = self.members.keys().copied().collect();
         if let Operation::Change { add: Some((id, record)), .. } = &operation {
@@ -124,6 +125,9 @@ impl Lifecycle<'_> {
         self.run.play_until(at);
         self.run.run_to(at);
         self.note(&format!("{operation:?}"));
+        if raises_level {
+            self.run.world.raise_level();
+        }
         self.begin(&operation)?;
         self.run.play_until(Nanos::MAX);
         self.run.heal();

@@ -152,6 +152,14 @@ pub enum Action {
     OtherShardsFailOver,
     /// Every member receives packets that belong to the other shards.
     PacketsOfOtherShards,
+    /// All members begin to support the newest feature level, as at the end of a rolling upgrade.
+    RaiseLevel,
+    /// A member's thread for the replay marks gets no CPU time.
+    StallMarks(MemberId),
+    /// The owner's thread for the replay marks gets no CPU time.
+    StallOwnerMarks,
+    /// A member receives Raft messages, but no messages about replay marks.
+    CutMarksTo(MemberId),
 }
 
 /// A difference between one member's configuration file and the other members' files.
@@ -267,6 +275,7 @@ impl Plan {
         let mut plan = Self { seed, setup, interval_us, settings, faults, drill, has_lifecycle };
         add_services(&mut plan, start_us);
         add_shards(&mut plan, start_us);
+        crate::marks::add_marks(&mut plan, start_us);
         plan
     }
 
@@ -293,7 +302,8 @@ impl Plan {
         let Setup { delay_us, jitter_us, loss_per_mille, sync_us, small_numbers, .. } = self.setup;
         let setup = Setup { seed, members, witnesses, workers, timing, ..setup };
         let setup = Setup { delay_us, jitter_us, loss_per_mille, sync_us, small_numbers, ..setup };
-        let setup = Setup { guardians, mutation, ..setup };
+        let Setup { level_max, replay_sync, .. } = self.setup;
+        let setup = Setup { guardians, mutation, level_max, replay_sync, ..setup };
 
         let mut plan = Self { setup, ..self.clone() };
         // These faults need the plan's own configuration or peers.

@@ -1,9 +1,11 @@
-//! Checks the outage of a remote access client that refuses the cluster's rekeys.
+//! Checks that clients and sites that refuse the cluster's rekeys keep their tunnels in failovers.
 
-use crate::plan::Plan;
+use crate::plan::{Action, Plan};
+use crate::run::{LIVENESS_MS, Outcome, Run};
 use crate::world::{Login, Peer, Setup, World};
 use holdfast_ike::testing::RekeyRefusal;
 use holdfast_member::OperatorRequest;
+use holdfast_packet::Nanos;
 use holdfast_packet::testing::Prng;
 
 /// The longest time from the owner's death until such a client is answered.
@@ -75,6 +77,7 @@ impl Refuser {
             sync_us,
             lan_us,
             timing,
+            level_max: plan.setup.level_max,
             ..Setup::default()
         };
         let setup = Setup { esn, nat, policy, peer_sync, guardians, small_numbers, ..setup };
@@ -125,6 +128,59 @@ impl Refuser {
         world.run_for_ms(50);
         world.final_violations().first().map_or(Ok(outage_ms), |it| Err(it.to_string()))
     }
+}
+
+/// Returns whether a plan's faults are also played with sites that refuse rekeys.
+pub(crate) fn has_sites(plan: &Plan) -> bool {
+    plan.setup.mutation.is_none() && Prng::new(plan.seed ^ 0x7369_7465_7321_2121).chance(125)
+}
+
+/// Plays a plan's faults with sites that refuse rekeys. Unless the cluster had to retire its keys, each
+/// site must be served through its first Child SA afterwards, without any further IKE message.
+pub(crate) fn run_sites(plan: &Plan, tell: bool) -> Outcome {
+    let mut plan = plan.with_peers_of(Setup { peers: 2, esn: plan.setup.esn, ..Setup::default() });
+    (plan.setup.level_max, plan.setup.replay_sync) = (u32::MAX, true);
+    plan.faults.retain(|fault| !causes_ike(&fault.action));
+    let mut run = match World::new(plan.setup.clone()) {
+        Ok(world) => Run::new(&plan, world),
+        Err(error) => return Outcome::failed(format!("the world cannot begin: {error}")),
+    };
+    run.world.peers_mut().iter_mut().for_each(|peer| peer.refuse_rekeys(RekeyRefusal::IsSilent));
+    if run.connect() {
+        let result = keep_sas(&mut run);
+        run.failures.extend(result.err().map(str::to_owned));
+    }
+    let mut outcome = run.finish(tell);
+    outcome.failures.iter_mut().for_each(|failure| failure.insert_str(0, "refusing sites: "));
+    outcome
+}
+
+fn keep_sas(run: &mut Run<'_>) -> Result<(), &'static str> {
+    let uses_marks =
+        |world: &World| world.nodes().all(|(_, it)| it.member().state().membership().uses_marks());
+    run.world.run_until(TIMEOUT_MS, uses_marks).ok_or("the cluster does not use marks")?;
+    let sas = |world: &World| -> Vec<_> {
+        world.peers().iter().map(|peer| (peer.sending(), peer.ike_messages())).collect()
+    };
+    let before = sas(&run.world);
+    run.schedule_faults(run.plan.faults.clone());
+    run.play_until(Nanos::MAX);
+    run.heal();
+    let (healed, world) = (run.world.now(), &mut run.world);
+    let is_done = |world: &World| {
+        world.has_retired_keys() || world.peers().iter().all(|it| it.was_answered_since(healed))
+    };
+    world.run_until(LIVENESS_MS, is_done).ok_or("no traffic after healing")?;
+    world.replay_everything();
+    world.run_for_ms(20);
+    (world.has_retired_keys() || sas(world) == before).then_some(()).ok_or("a failover needed IKE")
+}
+
+const fn causes_ike(action: &Action) -> bool {
+    use Action::*;
+    matches!(action, RekeyChild(_) | RekeyIke(_) | DeleteChild(_) | DeleteIke(_) | AddChild(_))
+        || matches!(action, Impatient(..) | Replay | ClockJump(..))
+        || matches!(action, Blackout | PutBack(_) | PutAllBack)
 }
 
 fn client(world: &mut World) -> Result<&mut Peer, &'static str> {

@@ -9,7 +9,7 @@ use crate::refusers::Refuser;
 use crate::world::{
     Disk, DiskHealth, Network, Peer, RunState, ServiceCounts, Violation, Weather, World,
 };
-use holdfast_cluster::MemberId;
+use holdfast_cluster::{MemberId, level};
 use holdfast_ike::TakeoverPolicy;
 use holdfast_member::{MemberEvent, OperatorRequest};
 use holdfast_packet::{Nanos, Side};
@@ -129,6 +129,9 @@ fn run_all(plan: &Plan, tell: bool) -> Outcome {
     }
     if crate::bgp::is_drawn(plan) && outcome.failures.is_empty() {
         outcome.append(crate::bgp::run(plan, tell));
+    }
+    if crate::refusers::has_sites(plan) && outcome.failures.is_empty() {
+        outcome.append(crate::refusers::run_sites(plan, tell));
     }
     if outcome.failures.is_empty() && plan.setup.mutation.is_none() {
         outcome.failures.extend(Refuser::run_for(plan).err());
@@ -323,8 +326,9 @@ impl<'a> Run<'a> {
         }
         let healed = self.world.now();
         // Under the strict policy, a peer is answered only after its sequence numbers pass the
-        // replay horizon.
-        if self.plan.setup.policy == TakeoverPolicy::Strict {
+        // horizon of a failover below the feature level of marks.
+        let had_horizons = self.plan.setup.level_max < level::MARKS;
+        if had_horizons && self.plan.setup.policy == TakeoverPolicy::Strict {
             let peers = self.world.peers_mut().iter_mut();
             peers.for_each(|peer| peer.set_traffic(healed, Some(COUNTING_US)));
         }

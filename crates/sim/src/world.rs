@@ -46,7 +46,9 @@ mod nic;
 mod node;
 mod peer;
 mod radius;
+mod replication;
 mod scripted;
+mod service_manager;
 mod services;
 mod settings;
 mod setup;
@@ -74,6 +76,7 @@ pub use nic::{Driver, KeyUpdate, Nic, SpiRules, toeplitz};
 pub use node::{Node, RunState};
 pub use peer::Peer;
 pub use radius::INTERIM_S;
+pub use replication::MarksLink;
 pub use scripted::Shell;
 pub(crate) use services::SERVICES_TARGETS;
 pub use services::service_id;
@@ -183,6 +186,7 @@ pub struct World {
     cut: BTreeSet<(MemberId, MemberId)>,
     /// The extra delay of each slow direction of the simulated management network, in microseconds.
     slow: BTreeMap<(MemberId, MemberId), u64>,
+    marks_links: BTreeMap<(MemberId, MemberId), MarksLink>,
     weather: BTreeMap<Network, Weather>,
     /// The injected partial failures of the simulated members' ports and replication links.
     impaired: BTreeMap<(MemberId, Network), Impairment>,
@@ -200,6 +204,7 @@ pub struct World {
     /// The checker of load balancing and access rules, if the simulation has load-balancing
     /// services.
     watch: Option<Watch>,
+    has_retired_keys: bool,
     steps: u64,
     livelock: LivelockDetector,
     trace: Trace,
@@ -245,6 +250,7 @@ impl World {
             inside: Lan::default(),
             cut: BTreeSet::new(),
             slow: BTreeMap::new(),
+            marks_links: BTreeMap::new(),
             weather: BTreeMap::new(),
             impaired: BTreeMap::new(),
             recording: false,
@@ -255,6 +261,7 @@ impl World {
             nat: BTreeMap::new(),
             claims: BTreeMap::new(),
             watch: None,
+            has_retired_keys: false,
             steps: 0,
             livelock: LivelockDetector::default(),
             trace: Trace::default(),
@@ -378,6 +385,12 @@ impl World {
         self.snapshots
     }
 
+    /// Returns whether any owner has taken over a Child SA with retired keys.
+    #[must_use]
+    pub const fn has_retired_keys(&self) -> bool {
+        self.has_retired_keys
+    }
+
     /// Returns the simulation's checker of the cluster's invariants.
     #[must_use]
     pub fn checks(&self) -> &Checks {
@@ -476,11 +489,14 @@ impl World {
         match event {
             Event::Message { from, to, boots, lane, bytes } => {
                 self.trace.bytes(&bytes);
-                let delivered = !self.cut.contains(&(from, to))
+                let is_separate = matches!(self.link_of(from, to, &bytes), MarksLink::Separate(_));
+                let delivered = (is_separate || !self.cut.contains(&(from, to)))
                     && self.nodes.get(&to).is_some_and(|node| {
                         node.run_state() != RunState::Dead && node.boots() == boots
                     });
-                if delivered {
+                if delivered && holdfast_marks::is_message(&bytes) {
+                    self.deliver_marks(from, to, bytes);
+                } else if delivered {
                     self.input(to, Input::MemberMessage { from, bytes });
                 }
                 if lane == Lane::Snapshot {
@@ -571,6 +587,10 @@ impl World {
             self.bgp.follow(node.member().state());
         }
         for (at, event) in node.events().iter().skip(told) {
+            if let MemberEvent::OwnerChanged { .. } | MemberEvent::OwnershipTaken { .. } = event {
+                let mut children = node.member().state().children();
+                self.has_retired_keys |= children.any(|child| child.has_retired_keys());
+            }
             if let MemberEvent::LeaderChanged { term, leader: Some(leader) } = event
                 && *leader == id
             {
@@ -582,13 +602,7 @@ impl World {
         }
         let sync_us = self.setup.sync_us.saturating_add(node.sync_extra_us());
         self.check_shard(id, &outputs);
-        for SentMessage { to, lane, bytes, addresses } in outputs.messages {
-            if addresses.contains(&self.address(to)) {
-                self.send(id, to, lane, bytes);
-            } else if lane == Lane::Snapshot {
-                self.input(id, Input::SnapshotDelivered { to, delivered: false });
-            }
-        }
+        self.send_all(id, outputs.messages);
         for number in outputs.writes {
             self.schedule(sync_us, Event::Synced { member: id, boots, number });
         }
@@ -615,14 +629,43 @@ impl World {
         }
     }
 
+    /// Passes a message to a replicator. Most such messages do not concern the rest of the machine.
+    fn deliver_marks(&mut self, from: MemberId, to: MemberId, bytes: Vec<u8>) {
+        let Some(node) = self.nodes.get_mut(&to) else { return };
+        let mut messages = Vec::new();
+        node.marks.push(replication::Task::Message(from, bytes));
+        let concerns_others = node.run_marks(self.now, &mut messages);
+        self.send_all(to, messages);
+        if concerns_others {
+            self.run_node(to);
+        }
+    }
+
+    fn send_all(&mut self, from: MemberId, messages: Vec<SentMessage>) {
+        for SentMessage { to, lane, bytes, addresses } in messages {
+            if addresses.contains(&self.address(to)) {
+                self.send(from, to, lane, bytes);
+            } else if lane == Lane::Snapshot {
+                self.input(from, Input::SnapshotDelivered { to, delivered: false });
+            }
+        }
+    }
+
     fn send(&mut self, from: MemberId, to: MemberId, lane: Lane, bytes: Vec<u8>) {
+        let boots = self.nodes.get(&to).map_or(0, Node::boots);
+        match self.link_of(from, to, &bytes) {
+            MarksLink::Shared => {}
+            MarksLink::Cut => return,
+            MarksLink::Separate(delay_us) => {
+                return self.schedule(delay_us, Event::Message { from, to, boots, lane, bytes });
+            }
+        }
         let lost = self.random.chance(self.setup.loss_per_mille);
         if lost || self.cut.contains(&(from, to)) {
             return;
         }
         let ends = [from, to].map(Attachment::Member);
         let Some(extra_us) = self.cross(Network::Management, ends, bytes.len()) else { return };
-        let boots = self.nodes.get(&to).map_or(0, Node::boots);
         let weather = self.weather(Network::Management);
         let twice = match weather.outcome(&mut self.random) {
             PacketOutcome::Lost => return,

@@ -79,12 +79,12 @@ assert_detected! {
     // The lease.
     detects_lease_ignored: LeaseIgnored, 4 => ["TwoLeases"];
     detects_lease_stretched: LeaseStretched, 93 => ["TwoLeases"];
-    detects_lease_kept_on_transfer: LeaseKeptOnTransfer, 9 => ["TwoLeases"];
+    detects_lease_kept_on_transfer: LeaseKeptOnTransfer, 1 => ["TwoLeases"];
     detects_promise_ignored: PromiseIgnored, 5 => ["TwoLeases"];
-    detects_quarantine_skipped: QuarantineSkipped, 53 => ["TwoLeases"];
+    detects_quarantine_skipped: QuarantineSkipped, 1 => ["TwoLeases"];
     detects_death_assumed: DeathAssumed, 85 => ["TwoLeases"];
     detects_old_voters_uncounted: OldVotersUncounted, 21 => ["TwoLeases"];
-    detects_death_of_another: DeathOfAnother, 16 => ["TwoLeases"];
+    detects_death_of_another: DeathOfAnother, 53 => ["TwoLeases"];
     detects_lease_unheeded: LeaseUnheeded, 1 => ["SpokeWithoutLease"];
 
     // The log.
@@ -97,14 +97,17 @@ assert_detected! {
     // Sequence numbers of Child SAs.
     detects_incarnation_forgotten: IncarnationForgotten, 1 => ["NumberTwice", "DeliveredTwice"];
     detects_range_reused: RangeReused, 2 => ["NumberTwice"];
-    detects_range_one_back: RangeOneBack, 234 => ["NumberTwice"];
-    detects_range_not_committed: RangeNotCommitted, 12 => ["NumberTwice"];
-    detects_settled_one_back: SettledOneBack, 3 => ["NumberTwice"];
+    detects_range_one_back: RangeOneBack, 2 => ["NumberTwice"];
+    detects_range_not_committed: RangeNotCommitted, 2 => ["NumberTwice"];
     detects_grants_forgotten: GrantsForgotten, 3 => [STUCK];
-    detects_offered_while_filling: OfferedWhileFilling, 20 => ["NumberTwice", "DeliveredTwice"];
-    detects_floor_not_moved: FloorNotMoved, 2 => ["DeliveredTwice"];
-    detects_edge_one_back: EdgeOneBack, 3 => ["DeliveredTwice"];
-    detects_horizon_ignored: HorizonIgnored, 2 => ["DeliveredTwice"];
+    detects_floor_not_moved: FloorNotMoved, 10 => ["DeliveredTwice"];
+    detects_edge_one_back: EdgeOneBack, 245 => ["DeliveredTwice"];
+    detects_horizon_ignored: HorizonIgnored, 90 => ["DeliveredTwice"];
+
+    // Replay marks. `replay_marks.rs` has a directed test for each of their mutations.
+    detects_released_on_sending: ReleasedOnSending, 2 => ["DeliveredTwice"];
+    detects_exempt_sa_resumed: ExemptSaResumed, 34 => ["DeliveredTwice"];
+    detects_mark_one_short: MarkOneShort, 2 => ["DeliveredTwice"];
 
     // IKE SAs.
     detects_sent_before_commit: SentBeforeCommit, 1 => [STUCK, "ForgottenSa", "RepeatedDifferently", "IvTwice"];
@@ -112,7 +115,7 @@ assert_detected! {
     detects_ike_answer_forgotten: IkeAnswerForgotten, 8 => [STUCK];
     detects_ike_answered_behind: IkeAnsweredBehind, 3 => ["RepeatedDifferently", "IvTwice", "ForgottenSa", STUCK];
     detects_ike_answered_ahead: IkeAnsweredAhead, 1 => [STUCK];
-    detects_ike_request_forgotten: IkeRequestForgotten, 231 => [STUCK, "ForgottenSa", "RepeatedDifferently"];
+    detects_ike_request_forgotten: IkeRequestForgotten, 10 => [STUCK, "no rekey", "ForgottenSa", "RepeatedDifferently"];
     detects_ike_request_behind: IkeRequestBehind, 1 => ["RepeatedDifferently", STUCK];
 
     // BGP sessions.
@@ -121,7 +124,7 @@ assert_detected! {
     // Outgoing packets and queues.
     detects_seal_skipped: SealSkipped, 1 => ["ClearOutside"];
     detects_not_announced: NotAnnounced, 6 => [STUCK, "does not connect"];
-    detects_queue_unbounded: QueueUnbounded, 10 => ["QueueTooLong"];
+    detects_queue_unbounded: QueueUnbounded, 3 => ["QueueTooLong"];
 
     // An owner steps down if and only if it cannot serve.
     detects_silence_ignored: SilenceIgnored, 18 => ["has not given way"];
@@ -150,10 +153,10 @@ assert_detected! {
 assert_detected_as! {
     detects_nat_ports_forgotten_as_shared_port: NatPortsForgotten, 21 => "NatPortShared";
     detects_nat_changes_unsent_as_broken_flows: NatChangesUnsent, 21 => "did not survive";
-    detects_floor_one_short_as_delivered_twice: FloorOneShort, 37 => "DeliveredTwice";
+    detects_floor_one_short_as_delivered_twice: FloorOneShort, 90 => "DeliveredTwice";
     detects_selectors_ignored_as_foreign_packet: SelectorsIgnored, 2 => "ForeignPacket";
     detects_sent_before_commit_as_forgotten_sa: SentBeforeCommit, 1 => "ForgottenSa";
-    detects_sent_before_commit_as_repeated_differently: SentBeforeCommit, 130 => "RepeatedDifferently";
+    detects_sent_before_commit_as_repeated_differently: SentBeforeCommit, 7 => "RepeatedDifferently";
     detects_entry_skipped_as_states_differ: EntrySkipped, 1 => "StatesDiffer";
     detects_persisted_early_as_lost_config_change: PersistedEarly, 193 => "was said to be";
 }

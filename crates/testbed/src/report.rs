@@ -7,9 +7,6 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The number of Child SAs per client, and so the number of rekeys allowed per client after each
-/// kill.
-const CHILD_SAS: u64 = 1;
 /// The minimum number of bytes that a full run of the failover demo downloads through the tunnel.
 pub const DOWNLOAD_MIN_BYTES: u64 = 256 << 20;
 /// The number of short HTTP connections through the tunnel that must succeed in the demo.
@@ -320,9 +317,6 @@ impl Report {
             .iter()
             .filter(|kill| kill.download_bytes > 0 && kill.download_bytes < self.download.bytes);
         let mid_download = mid_download.count();
-        let renewals_max = CHILD_SAS * (1 + self.clients.len() as u64);
-        let renewed_too_often =
-            self.kills.iter().filter(|k| k.child_renewals > renewals_max).count();
         vec![
             Check::new(
                 "a standby took over after every kill",
@@ -335,11 +329,7 @@ impl Report {
                 mid_download == expected,
             ),
             Check::zero("reconnect (new IKE SA) after a kill", self.ike_negotiations_after_kill),
-            Check::new(
-                "at most one rekey per Child SA and failover",
-                format!("{} in total", self.child_renewals_after_kill),
-                renewed_too_often == 0,
-            ),
+            Check::zero("rekey after a kill", self.child_renewals_after_kill),
         ]
     }
 
@@ -499,7 +489,7 @@ mod tests {
             (|r| r.kills[0].owner_after = Some(1), "a standby took over after every kill"),
             (|r| r.kills[0].first_esp_after_ms = None, "a standby took over after every kill"),
             (|r| r.kills[0].ike_negotiations = 1, "no reconnect (new IKE SA) after a kill"),
-            (|r| r.kills[0].child_renewals = 2, "at most one rekey per Child SA and failover"),
+            (|r| r.kills[0].child_renewals = 1, "no rekey after a kill"),
             (|r| r.download.tcp_resets = 1, "no TCP reset"),
             (|r| r.duplicate_spi_iv = 1, "no ESP IV (nonce) used twice"),
             (|r| r.connections_failed = 1, "300 new TCP flows succeeded"),

@@ -21,6 +21,9 @@ pub(crate) const ROUNDS_PER_RUN: usize = 60;
 /// second.
 pub(crate) const POLL_US: u64 = 5;
 
+/// The number of holding buffers of a worker whose packets wait at the gate.
+const GATE_BUFFERS: usize = 16_384;
+
 /// The bytes captured per packet, and the number of packets that can wait for the capture reader.
 /// Both values match the daemon's.
 const SNAP_LEN: usize = 1_600;
@@ -65,6 +68,8 @@ pub(crate) struct Bench {
     burst: usize,
     pool: Vec<PooledBuf>,
     capture: Option<CaptureReader>,
+    /// The number of packets that stay at the gate, or 0 if the gate is open.
+    waiting: usize,
 }
 
 impl Bench {
@@ -75,6 +80,18 @@ impl Bench {
         load: &Load,
         aead: Box<dyn AeadBurst>,
         runs: usize,
+    ) -> Self {
+        Self::with_gate(direction, load, aead, runs, 0)
+    }
+
+    /// Creates a worker whose gate releases a packet once `waiting` packets have arrived. That number
+    /// must be a multiple of [`PACKETS_PER_ROUND`], and 0 leaves the gate open.
+    pub(crate) fn with_gate(
+        direction: Direction,
+        load: &Load,
+        aead: Box<dyn AeadBurst>,
+        runs: usize,
+        waiting: usize,
     ) -> Self {
         let warm_up = load.sas.max(load.flows).max(16_384) as usize;
         let timed = runs * ROUNDS_PER_RUN * PACKETS_PER_ROUND;
@@ -88,7 +105,11 @@ impl Bench {
         };
         let [outside, inside] =
             [OUTSIDE_MAC, INSIDE_MAC].map(|mac| LoopPort::new(mac).with_bursts_of(load.burst));
-        let (parts, controls) = setup::parts(outside, inside, load, aead);
+        let (mut parts, controls) = setup::parts(outside, inside, load, aead);
+        if waiting > 0 {
+            parts.limits.held = GATE_BUFFERS;
+            controls.marks.close(0);
+        }
         let mut bench = Self {
             worker: Worker::new(parts),
             controls,
@@ -99,6 +120,7 @@ impl Bench {
             burst: load.burst,
             pool: Vec::new(),
             capture: None,
+            waiting,
         };
         bench.install(load);
         for _ in 0..warm_up.div_ceil(PACKETS_PER_ROUND) {
@@ -174,6 +196,24 @@ impl Bench {
         self.worker.port_mut(from).ready();
     }
 
+    /// Acts as the replicator before a round, and returns the number of packets that must leave.
+    fn release(&self) -> usize {
+        if self.waiting > 0 {
+            let marks = &self.controls.marks;
+            let Some(oldest) = marks.queued().checked_sub(self.waiting as u64) else { return 0 };
+            marks.release(oldest + PACKETS_PER_ROUND as u64);
+        }
+        PACKETS_PER_ROUND
+    }
+
+    /// Releases the packets at the gate, so that a profile has the whole path of every packet.
+    pub(crate) fn finish(mut self) {
+        self.controls.marks.open();
+        while self.worker.has_work() {
+            self.worker.poll(self.now);
+        }
+    }
+
     fn time_round(&mut self) -> std::time::Duration {
         let metric = self.direction.metric();
         let to = match self.direction.from() {
@@ -181,6 +221,7 @@ impl Bench {
             Side::Outside => Side::Inside,
         };
         let before = self.worker.counters().metric(metric);
+        let expected = self.release();
         let start = Instant::now();
         for _ in 0..PACKETS_PER_ROUND / self.burst {
             self.now = self.now.plus_us(POLL_US);
@@ -189,12 +230,7 @@ impl Bench {
         let elapsed = start.elapsed();
         let done = self.worker.counters().metric(metric) - before;
         let sent = self.worker.port_mut(to).take_sent(&mut self.pool);
-        assert_eq!(
-            (done, sent),
-            (PACKETS_PER_ROUND as u64, PACKETS_PER_ROUND),
-            "lost: {:?}",
-            self.worker.counters()
-        );
+        assert_eq!((done, sent), (expected as u64, expected), "lost: {:?}", self.worker.counters());
         while self.controls.events.pop().is_some() {}
         while self.capture.as_ref().is_some_and(|reader| reader.next(|_| ()).is_some()) {}
         elapsed

@@ -4,7 +4,7 @@
 //! ```text
 //! cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
 //!     [--scale | --bursts | --capture | --ciphers | --cold | --features | --handing | --networks]
-//!     [--nat] [--routes] [--sharing] [--vpp BUILD]
+//!     [--gate] [--nat] [--routes] [--sharing] [--vpp BUILD]
 //! ```
 //!
 //! The graph is saturated: every burst is full. Buffers are filled outside the timed section, 256
@@ -21,6 +21,7 @@ mod capture;
 mod ciphers;
 mod cold;
 mod features;
+mod gate;
 mod gateway;
 mod handoff;
 mod nat;
@@ -77,6 +78,8 @@ struct Options {
     cold: bool,
     /// Measures the cost of each feature instead of the main table.
     features: bool,
+    /// Measures the cost of waiting at the gate instead of the main table.
+    gate: bool,
     /// Measures the cost of handing a packet to another worker instead of the main table.
     handing: bool,
     /// Measures source NAT instead of the main table.
@@ -104,6 +107,7 @@ impl Options {
             ciphers: false,
             cold: false,
             features: false,
+            gate: false,
             handing: false,
             nat: false,
             networks: false,
@@ -124,6 +128,7 @@ impl Options {
                 "--cold" => options.cold = true,
                 "--features" => options.features = true,
                 "--handing" => options.handing = true,
+                "--gate" => options.gate = true,
                 "--nat" => options.nat = true,
                 "--networks" => options.networks = true,
                 "--routes" => options.routes = true,
@@ -186,6 +191,9 @@ fn main() {
     }
     if options.sharing {
         return sharing::run(&options, tsc);
+    }
+    if options.gate {
+        return gate::run(&options, tsc);
     }
     if options.nat {
         return nat::run(&options, tsc);

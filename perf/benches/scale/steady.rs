@@ -1,9 +1,9 @@
 //! Measures steady-state replication for a given number of SAs under full load, in simulated time.
 //!
-//! The load is 10 million packets per second in each direction, spread evenly over all SAs. As in
-//! the datapath, a worker requests more sequence numbers when it has used half of its grant. The
-//! member batches the requests, proposes them to the log and grants them. The benchmark counts the
-//! log entries and their bytes.
+//! The load is 10 million outbound packets per second, spread evenly over all SAs. Inbound packets
+//! do not involve the log. As in the datapath, a worker requests more sequence numbers when it has
+//! used half of its grant. The member batches the requests, proposes them to the log and grants
+//! them. The benchmark counts the log entries and their bytes.
 
 use crate::member::config;
 use crate::support::report::Row;
@@ -16,6 +16,8 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
 const PACKETS_PER_SECOND: u64 = 10_000_000;
+/// The SPI bits that select one of the member's two workers.
+const SPI_MASK: u32 = 1;
 const SECONDS: u64 = 10;
 /// The simulated time between two checks of how many ESP sequence numbers each SA may still use.
 const STEP_US: u64 = 1_000;
@@ -27,10 +29,6 @@ struct Sa {
     out_end: u64,
     out_granted: u64,
     out_asked: bool,
-    in_edge: u64,
-    horizon: u64,
-    span: u64,
-    in_asked: bool,
     starved: u64,
 }
 
@@ -62,7 +60,7 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
         let packets = owed_out as u64;
         owed_out -= packets as f64;
         let asks: Vec<(u32, WorkerEvent)> =
-            known.iter_mut().flat_map(|(spi, sa)| sa.forward(*spi, packets, rate_pps)).collect();
+            known.iter_mut().filter_map(|(spi, sa)| sa.forward(*spi, packets, rate_pps)).collect();
         let begin = cpu_ms();
         for (worker, event) in asks {
             member.handle(now, Input::Worker { worker, event });
@@ -92,39 +90,21 @@ fn stagger(known: &mut BTreeMap<Spi, Sa>) {
     for (at, sa) in known.values_mut().enumerate() {
         let share = at as u64 % 97;
         sa.out_next += (sa.out_end - sa.out_next) * share / 200;
-        sa.in_edge += (sa.horizon - sa.in_edge) * share / 200;
     }
 }
 
 impl Sa {
-    fn forward(&mut self, spi: Spi, packets: u64, rate_pps: u64) -> Vec<(u32, WorkerEvent)> {
-        let mut events = Vec::new();
+    fn forward(&mut self, id: Spi, packets: u64, rate_pps: u64) -> Option<(u32, WorkerEvent)> {
         let sent = packets.min(self.out_end - self.out_next);
         self.out_next += sent;
         self.starved += packets - sent;
         let remaining = self.out_end - self.out_next;
-        if remaining <= self.out_granted / 2 && !self.out_asked {
-            self.out_asked = true;
-            events.push((
-                self.worker,
-                WorkerEvent::RangeLow { id: spi, next: 1, remaining, bytes: 0, rate_pps },
-            ));
-        }
-        self.in_edge += packets;
-        if self.horizon.saturating_sub(self.in_edge) < self.span / 2 && !self.in_asked {
-            self.in_asked = true;
-            let (right_edge, horizon) = (self.in_edge, self.horizon);
-            let event = WorkerEvent::HorizonLow {
-                spi,
-                right_edge,
-                horizon,
-                waiting: 0,
-                bytes: 0,
-                rate_pps,
-            };
-            events.push((self.worker, event));
-        }
-        events
+        let asks = remaining <= self.out_granted / 2 && !self.out_asked;
+        self.out_asked |= asks;
+        asks.then_some((
+            self.worker,
+            WorkerEvent::RangeLow { id, next: 1, remaining, bytes: 0, rate_pps },
+        ))
     }
 }
 
@@ -145,23 +125,19 @@ fn execute_outputs(output: Output, known: &mut BTreeMap<Spi, Sa>, log: &mut Log)
             log.entries += batch.entries.len() as u64;
             log.bytes += batch.entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         }
-        Output::Worker { worker, command: WorkerCommand::InstallOutbound { id, sa } } => {
-            let end = 1 + sa.remaining();
-            known.insert(
-                id,
-                Sa {
+        Output::Worker { worker, command: WorkerCommand::Resume { sas, .. } } => {
+            for resumed in sas.iter().filter(|it| it.id.outbound_worker(SPI_MASK) == worker) {
+                let out_granted = resumed.outbound.len();
+                let sa = Sa {
                     worker,
                     out_next: 1,
-                    out_end: end,
-                    out_granted: sa.remaining(),
+                    out_end: 1 + out_granted,
+                    out_granted,
                     out_asked: false,
-                    in_edge: 0,
-                    horizon: 128,
-                    span: 128,
-                    in_asked: false,
                     starved: 0,
-                },
-            );
+                };
+                known.insert(resumed.id, sa);
+            }
         }
         Output::Worker { command: WorkerCommand::Grant { id, range }, .. } => {
             log.items += 1;
@@ -169,15 +145,6 @@ fn execute_outputs(output: Output, known: &mut BTreeMap<Spi, Sa>, log: &mut Log)
                 sa.out_end += range.len();
                 sa.out_granted = sa.out_end - sa.out_next;
                 sa.out_asked = false;
-            }
-        }
-        Output::Worker { command: WorkerCommand::Horizon { spi, horizon }, .. } => {
-            log.items += 1;
-            if let Some(sa) = known.get_mut(&spi) {
-                // Make the horizon relative to the sequence number at which this failover started.
-                sa.horizon = horizon.saturating_sub(128);
-                sa.span = sa.horizon.saturating_sub(sa.in_edge);
-                sa.in_asked = false;
             }
         }
         _ => {}

@@ -31,13 +31,12 @@ struct Steps {
     busy_ms: f64,
     longest_call_ms: f64,
     leased: Option<f64>,
-    installed: u32,
-    all_installed: Option<f64>,
+    resumed: Option<f64>,
     current: Option<f64>,
 }
 
-/// Measures two failovers: to a standby that has prepared every SA for use in advance, and to a
-/// cluster member that has just started and has not yet done so.
+/// Measures two failovers: to a standby that has installed every SA in advance, and to a cluster
+/// member that has just started and has not yet done so.
 pub(crate) fn measure(sas: u32) -> Vec<Row> {
     let slow = Timing { tick_ms: WARM_TICK_MS, ..Timing::DEFAULT };
     let mut rows = measure_one("warm takeover", sas, MemberConfig { timing: slow, ..config() });
@@ -46,7 +45,7 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
 }
 
 /// A very long Raft tick interval. A member waits for some ticks after its start before it may
-/// vote, so this interval gives it the time to prepare every SA before the measured failover.
+/// vote, so this interval gives it the time to install every SA before the measured failover.
 const WARM_TICK_MS: u64 = 1_000;
 
 fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
@@ -57,7 +56,7 @@ fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
     let started_ms = cpu_ms() - begin;
     let mut steps = Steps::default();
     let mut persisted = drain(&mut member, &mut steps, sas);
-    while steps.current.is_none() || steps.all_installed.is_none() {
+    while steps.current.is_none() || steps.resumed.is_none() {
         let begin = cpu_ms();
         match persisted.take() {
             Some(number) => member.handle(now, Input::Persisted(number)),
@@ -81,7 +80,7 @@ fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
     vec![
         row("start of a member with this disk", started_ms),
         row("claim committed to announced", steps.leased.unwrap_or(f64::NAN)),
-        row("... to every Child SA at its worker", steps.all_installed.unwrap_or(f64::NAN)),
+        row("... to every Child SA at its worker", steps.resumed.unwrap_or(f64::NAN)),
         row("... to store current", steps.current.unwrap_or(f64::NAN)),
         row("longest call", steps.longest_call_ms),
     ]
@@ -97,17 +96,15 @@ fn drain(member: &mut Member, steps: &mut Steps, sas: u32) -> Option<u64> {
             Output::Lease(until) if until > Nanos::ZERO => {
                 steps.leased.get_or_insert(steps.busy_ms);
             }
-            Output::Worker { command: WorkerCommand::InstallInbound(_), .. } => {
-                steps.installed += 1;
+            Output::Worker { command: WorkerCommand::Resume { sas: resumed, .. }, .. } => {
+                assert_eq!(resumed.len(), sas as usize, "every SA continues");
+                steps.resumed.get_or_insert(steps.busy_ms);
             }
             Output::Event(MemberEvent::StoreCurrent { .. }) => {
                 steps.current.get_or_insert(steps.busy_ms);
             }
             _ => {}
         }
-    }
-    if steps.installed >= sas {
-        steps.all_installed.get_or_insert(steps.busy_ms);
     }
     persisted
 }

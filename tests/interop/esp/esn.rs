@@ -4,7 +4,7 @@
 //! Appendix A2.2 uses the window size for this, whereas Holdfast picks the number nearest to the
 //! right edge of the window. Both agree on every packet that may be accepted. Holdfast counts a
 //! packet left of the window as too old, where the RFC's method sees a forgery. They also differ
-//! for a jump of more than 2^31, which no inbound horizon (the limit on accepted numbers) allows.
+//! for a jump of more than 2^31, which Holdfast counts as too old.
 
 use crate::case::{Case, ModeAndFamily};
 use crate::scapy::Scapy;

@@ -111,10 +111,14 @@ fn child_sa_with_its_own_pfs_group_is_rekeyed_after_each_of_three_failovers() {
     let child_settings = "esp_proposals = aes256gcm16-modp2048".to_owned();
     let connection = Connection { child_settings, ..Connection::default() };
     let mut setup =
-        TestSetup::connected(&connection, "policy = \"renew\"").expect("the tunnel comes up");
+        TestSetup::connected(&connection, "replay_sync = false").expect("the tunnel comes up");
     for _ in 0..3 {
         setup.expect_traffic();
         let before = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
+        setup.wait_for("the only Child SA to be exempt", |setup| {
+            let status = setup.cluster.status(before).expect("a status").0;
+            status["child_sas_exempt"] == 1 && status["child_sas_total"] == 1
+        });
         let child = child_spis(&setup);
         setup.cluster.kill(before).expect("the owner runs");
         setup.cluster.reap(before).expect("the killed member is reaped");

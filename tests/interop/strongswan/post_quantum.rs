@@ -85,7 +85,8 @@ fn expect_sa(setup: &mut TestSetup, kem: &str, has_ppk: bool) {
     assert_eq!(setup.client.log_tail(2_000).contains("using PPK for PPK_ID"), has_ppk);
 }
 
-/// Kills the owner. Its successor rekeys the Child SA, and then each side rekeys the IKE SA.
+/// Kills the owner. Its successor continues the SAs, and rekeys the Child SA on request. Then each
+/// side rekeys the IKE SA.
 fn fail_over_and_rekey(setup: &mut TestSetup) {
     let owner = setup.cluster.wait_until_ready(TIMEOUT).expect("every member is ready");
     let (ike, child) = (ike_spis(setup), child_spis(setup));
@@ -94,6 +95,9 @@ fn fail_over_and_rekey(setup: &mut TestSetup) {
     setup.wait_for_new_owner(owner);
     setup.cluster.start(&setup.testbed, owner).expect("the member starts");
     setup.expect_traffic();
+    assert_eq!(child_spis(setup), child, "the Child SA has survived");
+    let spi = run(setup, &["sa", "list"])["child_sas"][0]["inbound_spi"].clone();
+    run(setup, &["sa", "rekey", spi.as_str().expect("an SPI")]);
     settle(setup, child_spis, &child);
     assert_eq!(ike_spis(setup), ike, "the IKE SA has survived");
     let spi = run(setup, &["sa", "list"])["ike_sas"][0]["responder_spi"].clone();

@@ -15,18 +15,20 @@ impl Fixture {
         let newest: Vec<Vec<u8>> =
             all.into_iter().rev().take(2_000).map(|message| message.packet).collect();
         let fallen = self.owner;
+        let sas = self.setup.running_sas(fallen);
         self.fail_over_during_replay(&newest[..100]);
-        let refusals = ["replayed", "too_old", "ambiguous", "unknown_spi"];
+        let refusals = ["replayed", "too_old"];
         self.send_and_expect_drops("ESP again after a takeover", newest.into_iter(), &refusals);
         let ike = self.client_capture(Kind::Ike).into_iter().map(|message| message.packet);
         self.hostile_host.send(ike.collect()).expect("packets are sent");
         drop(self.probing());
+        assert_eq!(self.setup.running_sas(self.owner), sas, "replays cause no rekey");
         fallen
     }
 
     /// Kills the owner while the ESP `packets` are replayed continuously, so that they reach the
-    /// new owner in the 100 ms before it rekeys its SAs. The new owner cannot tell whether its
-    /// predecessor accepted these authentic packets, so it drops them with the reason `ambiguous`.
+    /// new owner from its first moment. They are at or below the mark at which it starts, so it
+    /// drops them as replays.
     fn fail_over_during_replay(&mut self, packets: &[Vec<u8>]) {
         let Self { setup, hostile_host, owner, .. } = self;
         let stop = AtomicBool::new(false);
@@ -42,8 +44,9 @@ impl Fixture {
             let next = setup.cluster.kill(*owner).and_then(|_| {
                 setup.cluster.reap(*owner)?;
                 let next = setup.cluster.wait_for_owner(TIMEOUT)?;
-                wait_until("packets that are ambiguous", TIMEOUT, || {
-                    Ok((setup.dropped(next, "ambiguous") > 0).then_some(next))
+                wait_until("dropped replays", TIMEOUT, || {
+                    let replays = setup.dropped(next, "replayed") + setup.dropped(next, "too_old");
+                    Ok((replays > 0).then_some(next))
                 })
             });
             *owner = next.expect("the owner dies, is forgotten and has a successor");

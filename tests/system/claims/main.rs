@@ -14,7 +14,7 @@
 //! |---|---|---|
 //! | (a) provide information | the owner's IKE state, committed before it responds | `ike`, `cluster`, `replica` |
 //! | (b) detect the failure | the standbys' heartbeats, votes and leases | `replica`, `member::ownership::failure_cause` |
-//! | (c) restart, with the information | the new owner loads and rekeys the SAs | `member::{ownership, sas}` |
+//! | (c) restart, with the information | the new owner continues or re-establishes the SAs | `member::{ownership, sas}` |
 //! | (d) route both ways through the backup | announcements to neighbors and targets, the flow table | `member::{networks, targets}`, `datapath` |
 //! | (e) process both ways at the backup | ESP on the new owner's workers | `ipsec`, `crypto`, `datapath` |
 //!

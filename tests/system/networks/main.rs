@@ -11,6 +11,7 @@ mod agents;
 #[path = "../../support/common/mod.rs"]
 mod common;
 mod links;
+mod restart;
 mod routed;
 mod shared;
 

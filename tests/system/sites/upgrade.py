@@ -5,7 +5,8 @@ are the same programs, and `level_max` makes the previous release support only a
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 
 import membership
@@ -17,6 +18,8 @@ from lab import CONFIG, NEW, OLD, Lab
 
 PAGE = "upgrade.md"
 EARLIER_LEVEL = "level_max = 20\n"
+# The feature level from which a crash needs no rekey.
+MARKS_LEVEL = 26
 
 
 def build(site: Site, manual: Manual) -> Lab:
@@ -27,6 +30,22 @@ def build(site: Site, manual: Manual) -> Lab:
 
 def level(lab: Lab) -> int:
     return int(lab.owner().ask("cluster status")["level"])
+
+
+@contextmanager
+def same_sas(lab: Lab, may_rekey: bool = False) -> Iterator[None]:
+    """Checks that every client keeps its IKE SA and, unless `may_rekey` is set, its Child SA."""
+    before = [client.spis() for client in lab.clients]
+    yield
+    for client, old in zip(lab.clients, before, strict=True):
+        new = client.spis()
+        is_kept = new[0] == old[0] if may_rekey else new == old
+        expect(is_kept, f"the SPIs of {client.machine.name} have changed from {old} to {new}")
+
+
+def crash(lab: Lab) -> None:
+    with same_sas(lab, may_rekey=level(lab) < MARKS_LEVEL):
+        lab.drill()
 
 
 def expect_release(machine: Machine, version: str, program: str = "holdfastd") -> None:
@@ -79,25 +98,29 @@ def prepare(lab: Lab) -> None:
 
 def by_hand_and_back(lab: Lab) -> None:
     before = level(lab)
-    for member in standbys_first(lab):
-        install(lab, lab.manual.follow(PAGE, "Upgrade members by hand"), member, NEW)
-    expect(level(lab) == before, "the level has risen although it is held")
-    for member in standbys_first(lab):
-        install(lab, lab.manual.follow(PAGE, "Downgrade (roll back an upgrade)"), member, OLD)
+    with same_sas(lab):
+        for member in standbys_first(lab):
+            install(lab, lab.manual.follow(PAGE, "Upgrade members by hand"), member, NEW)
+        expect(level(lab) == before, "the level has risen although it is held")
+        for member in standbys_first(lab):
+            install(lab, lab.manual.follow(PAGE, "Downgrade (roll back an upgrade)"), member, OLD)
 
 
 def one_command(lab: Lab) -> None:
-    upgrade_with_one_command(lab)
-    lab.drill()
+    with same_sas(lab):
+        upgrade_with_one_command(lab)
+    crash(lab)
 
 
 def finalize(lab: Lab) -> None:
     steps = lab.manual.follow(PAGE, "Finalize the upgrade")
-    steps.run(lab.owner(), "holdfast cluster finalize")
     prose = lab.manual.section(PAGE, "Feature levels").prose
     supported = int(re.findall(r"This release supports level (\d+)", prose)[0])
-    eventually(lambda: expect(level(lab) == supported, f"the level is not {supported}"))
-    lab.check()
+    with same_sas(lab):
+        steps.run(lab.owner(), "holdfast cluster finalize")
+        eventually(lambda: expect(level(lab) == supported, f"the level is not {supported}"))
+        lab.check()
+    crash(lab)
 
 
 def agents(lab: Lab) -> None:

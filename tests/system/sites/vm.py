@@ -12,6 +12,9 @@ from harness.site import Site, say, shell
 
 OWN, WEB = "10.0.1.10", "10.0.1.20"
 POOL_ADDRESS = "10.213.0.1"
+DROP_IN = "/etc/systemd/system/holdfastd.service.d/backup.conf"
+# The daemon's memory, and the filter for its ports.
+STORED_DESCRIPTORS = 2
 # A server on the site's router, which stands for a provider's metadata service.
 LINK_LOCAL = "169.254.77.1"
 # The network passes only the machine's own address.
@@ -117,8 +120,58 @@ def renew(lab: OneMachine) -> None:
     lab.start_downloads()
 
 
+def child_sas(lab: OneMachine) -> set[str]:
+    spis = set(re.findall(r"^ +(?:in|out) +([0-9a-f]{8})", lab.laptop.run("swanctl --list-sas"), re.MULTILINE))
+    expect(spis, "the laptop has no Child SA")
+    return spis
+
+
+def replace_daemon(lab: OneMachine, command: str) -> None:
+    say(f"    {command}")
+    show = "systemctl show --value --property=MainPID holdfastd"
+    previous = int(lab.vm.run(show))
+    lab.vm.run(command)
+    eventually(lambda: expect(int(lab.vm.run(show)) not in (0, previous), "no new daemon runs"))
+    lab.wait_until_ok()
+
+
 def restart(lab: OneMachine) -> None:
-    """Crashes and stops the daemon. NAT mappings end with it, because no standby has them."""
+    """The SAs and the translated downloads survive a restart, a crash and an upgrade of the package."""
+    before = child_sas(lab)
+    for command in (
+        "systemctl restart holdfastd",
+        "systemctl kill --signal=KILL holdfastd",
+        "dpkg --install holdfast_*.deb; systemctl daemon-reexec; systemctl restart holdfast-host holdfastd",
+    ):
+        replace_daemon(lab, command)
+        lab.expect_service(OWN)
+        lab.exchange(OWN, SSH)
+        expect_driver(lab.vm, "af_xdp")
+        expect(child_sas(lab) == before, "the tunnel was rekeyed")
+        stored = int(lab.vm.run("systemctl show --value --property=NFileDescriptorStore holdfastd"))
+        expect(stored == STORED_DESCRIPTORS, f"systemd holds {stored} descriptors")
+
+
+def restore(lab: OneMachine) -> None:
+    """A restored data directory retires the keys, although systemd has kept the daemon's memory."""
+
+    def restart_after(command: str) -> None:
+        lab.vm.file(DROP_IN).write_text(f"[Service]\nExecStartPre=+sh -ec '{command}'\n")
+        replace_daemon(lab, "systemctl daemon-reload; systemctl restart holdfastd")
+        lab.vm.run(f"rm {DROP_IN}; systemctl daemon-reload")
+        eventually(lambda: lab.exchange(WEB, HTTP))
+
+    lab.end_downloads()
+    before = child_sas(lab)
+    restart_after("cp -a /var/lib/holdfast /var/lib/backup")
+    expect(child_sas(lab) == before, "the tunnel was rekeyed")
+    restart_after("find /var/lib/holdfast -mindepth 1 -delete; cp -a /var/lib/backup/. /var/lib/holdfast")
+    expect(child_sas(lab) - before, "the keys of the backup are still in use")
+    lab.start_downloads()
+
+
+def stop(lab: OneMachine) -> None:
+    """Stops the daemon. Its keys and NAT mappings end, because systemd frees the daemon's memory."""
 
     def expect_recovery() -> None:
         lab.expect_sessions()
@@ -129,9 +182,7 @@ def restart(lab: OneMachine) -> None:
         expect_driver(lab.vm, "af_xdp")
 
     lab.end_downloads()
-    say("    the daemon crashes")
-    lab.vm.run("systemctl kill --signal=KILL holdfastd")
-    expect_recovery()
+    before = child_sas(lab)
     say("    the daemon stops")
     lab.vm.run("systemctl stop holdfastd")
     lab.expect_sessions()
@@ -147,6 +198,7 @@ def restart(lab: OneMachine) -> None:
     expect(fix in lab.vm.run("holdfast doctor", codes=(1, 3)), "doctor does not name the drop-in")
     lab.vm.run(f"{fix}; systemctl restart holdfastd")
     expect_recovery()
+    expect(child_sas(lab) - before, "the keys from before the stop are still in use")
     lab.start_downloads()
 
 
@@ -165,5 +217,5 @@ def firewall(lab: OneMachine) -> None:
     lab.exchange(OWN, SSH)
 
 
-PARTS = [check, access, renew, restart, firewall]
+PARTS = [check, access, renew, restart, restore, stop, firewall]
 NEEDS: dict[object, list[object]] = {}

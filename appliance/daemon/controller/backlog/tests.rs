@@ -31,7 +31,7 @@ fn flush(backlog: &mut Backlog, room: usize) -> Vec<String> {
 }
 
 fn clear(backlog: &mut Backlog, worker: u32) {
-    backlog.push(PendingCommand::Command(worker, WorkerCommand::Clear));
+    backlog.push(PendingCommand::Command(worker, WorkerCommand::StandBy));
 }
 
 #[test]

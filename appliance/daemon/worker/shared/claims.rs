@@ -2,6 +2,7 @@
 //! this, because the kernel can take longer than a lease lasts.
 
 use crate::common::log;
+use crate::daemon::platform::descriptor_store::{self, PORT_GUARD};
 use holdfast_bgp::{LOCAL_PORTS, PORT};
 use holdfast_datapath::{HostTable, Tables};
 use holdfast_ipsec::AddressRange;
@@ -165,7 +166,7 @@ impl Drop for ClaimsThread {
 
 fn run(interface: &str, sides: &[Side], mut keeper: Keeper, changes: &Receiver<Change>) {
     let (mut facts, mut claims) = (None, None);
-    let (mut is_owner, mut reported) = (false, None);
+    let (mut is_owner, mut is_guard_stored, mut reported) = (false, false, None);
     loop {
         match changes.recv_timeout(REVIEW_INTERVAL) {
             Ok(first) => {
@@ -183,7 +184,14 @@ fn run(interface: &str, sides: &[Side], mut keeper: Keeper, changes: &Receiver<C
         }
         // Until the first tables arrive, the routes of the previous process must stay.
         let Some(claims) = &claims else { continue };
-        let error = keeper.apply(claims).err().map(|error| error.to_string());
+        let mut error = keeper.apply(claims).err().map(|error| error.to_string());
+        // The previous process's guard must stay until this process's filter has its rules.
+        if let Some(guard) = keeper.port_guard().filter(|_| !is_guard_stored) {
+            match descriptor_store::replace(PORT_GUARD, Some(guard)) {
+                Ok(()) => is_guard_stored = true,
+                Err(cause) => error = Some(format!("cannot pass a filter to systemd: {cause}")),
+            }
+        }
         if let Some(error) = error.as_ref().filter(|_| error != reported) {
             log::warn!(interface, "{error}; Holdfast tries again every second");
         }

@@ -7,5 +7,6 @@ s|holdfast-host\.service ||
 / host prepare /d
 /^Environment=GLIBC_TUNABLES=/d
 s|^CapabilityBoundingSet=.*|CapabilityBoundingSet=|
+/^FileDescriptorStoreMax=/d
 /^DeviceAllow=/d
 s| AF_PACKET||

@@ -180,6 +180,17 @@ pub(super) const FAMILIES: &[Family] = &[
         "Number of Child SAs that a new owner could continue immediately after a failover.",
         |it| single(it.status.child_sas_ready as f64),
     ),
+    gauge(
+        "child_sas_exempt",
+        "Number of Child SAs with `replay_sync = false`, which are rekeyed after a crash.",
+        |it| single(it.status.child_sas_exempt as f64),
+    ),
+    gauge(
+        "replay_wait",
+        "Average time that a majority takes to confirm inbound sequence numbers. Only the owner reports it.",
+        |it| it.status.replay_wait_us.map(|us| single(us as f64 / 1e6)).unwrap_or_default(),
+    )
+    .unit(SECONDS),
     gauge("port_up", "1 if the link of the outside or inside port is up, otherwise 0.", |it| {
         let ports = [("outside", it.status.outside_up), ("inside", it.status.inside_up)];
         ports.map(|(side, up)| (vec![side.to_owned()], truth(up))).into()

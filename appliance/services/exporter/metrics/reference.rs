@@ -89,6 +89,7 @@ threads.
 fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
     let mut sample = Sample::default();
     sample.status.role = Role::Owner.into();
+    sample.status.replay_wait_us = Some(1);
     sample.status.cluster = Some(ClusterStatus {
         members: vec![MemberInfo {
             round_trip_us: Some(1),

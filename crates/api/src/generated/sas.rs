@@ -124,8 +124,8 @@ pub struct ChildSa {
     /// owner (active node) or are rejected.
     #[prost(uint64, tag = "10")]
     pub inbound_floor: u64,
-    /// The upper bound of inbound sequence numbers: higher numbers are rejected until the bound is
-    /// raised.
+    /// The highest inbound sequence number that this member knows to be authenticated. Below feature
+    /// level 26, it is the upper bound in the replicated log.
     #[prost(uint64, tag = "11")]
     pub inbound_horizon: u64,
     /// Whether a standby could take over the Child SA pair immediately.

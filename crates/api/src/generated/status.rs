@@ -177,6 +177,14 @@ pub struct Status {
     /// The number of Child SAs that are ready for a failover.
     #[prost(uint64, tag = "61")]
     pub child_sas_ready: u64,
+    /// The number of Child SAs whose packets do not wait for a majority (`replay_sync = false`).
+    #[prost(uint64, tag = "260")]
+    pub child_sas_exempt: u64,
+    /// The average time for which inbound packets wait for a majority of the members, in microseconds.
+    /// It is absent except on the owner, and below feature level 26.
+    #[prost(uint64, optional, tag = "261")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replay_wait_us: ::core::option::Option<u64>,
     /// The number of times that the replicated log was written and synced to disk since the daemon
     /// started.
     #[prost(uint64, tag = "150")]

@@ -7,7 +7,7 @@ pub struct Command {
     /// Always 1. A member rejects an entry with a higher version.
     #[prost(uint32, tag = "1")]
     pub version_major: u32,
-    #[prost(oneof = "command::Body", tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213, 230, 240, 250")]
+    #[prost(oneof = "command::Body", tags = "2, 3, 4, 5, 6, 20, 40, 41, 50, 60, 80, 90, 120, 175, 180, 213, 230, 240, 250, 260")]
     pub body: ::core::option::Option<command::Body>,
 }
 /// Nested message and enum types in `Command`.
@@ -73,6 +73,9 @@ pub(crate) mod command {
         /// Sets the keys that hide secrets from witnesses. Written from feature level 25.
         #[prost(message, tag = "250")]
         SetLogKeys(super::SetLogKeys),
+        /// Level 26.
+        #[prost(message, tag = "260")]
+        Exempt(super::Exempt),
     }
 }
 /// The whole state after one log entry.

@@ -4,7 +4,7 @@
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Members {
-    #[prost(oneof = "members::Body", tags = "1, 2, 3, 4, 5, 6, 7, 20, 255")]
+    #[prost(oneof = "members::Body", tags = "1, 2, 3, 4, 5, 6, 7, 20, 255, 260")]
     pub body: ::core::option::Option<members::Body>,
 }
 /// Nested message and enum types in `Members`.
@@ -39,6 +39,9 @@ pub(crate) mod members {
         /// Level 25.
         #[prost(message, tag = "255")]
         Revocation(super::ChangeRevocations),
+        /// Level 26: replaces the inbound horizons by marks. Only these processes stay registered.
+        #[prost(message, tag = "260")]
+        UseMarks(super::ProcessIdentities),
     }
 }
 /// A change of the revoked certificates, or progress of the recovery.
@@ -348,6 +351,9 @@ pub struct Membership {
     /// Level 25.
     #[prost(message, optional, tag = "255")]
     pub revocations: ::core::option::Option<Revocations>,
+    /// Level 26: whether marks in memory have replaced the inbound horizons.
+    #[prost(bool, tag = "260")]
+    pub uses_marks: bool,
 }
 /// The Raft configuration, as member IDs.
 #[derive(Eq)]

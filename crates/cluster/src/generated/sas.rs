@@ -250,6 +250,17 @@ pub struct Grant {
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<GrantItem>,
 }
+/// Starts and ends the exemption of Child SAs, by inbound SPI, from waiting for their marks.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Exempt {
+    #[prost(message, optional, tag = "1")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(fixed32, repeated, tag = "2")]
+    pub starts: ::prost::alloc::vec::Vec<u32>,
+    #[prost(fixed32, repeated, tag = "3")]
+    pub ends: ::prost::alloc::vec::Vec<u32>,
+}
 /// A grant for one direction of one Child SA.
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -402,4 +413,7 @@ pub struct ChildSa {
     /// See `ReserveNumbers.horizon_kind`. Written from level 22 on.
     #[prost(uint32, tag = "220")]
     pub horizon_kind: u32,
+    /// Level 26: whether the owner may accept packets before their marks are replicated.
+    #[prost(bool, tag = "260")]
+    pub is_exempt: bool,
 }

@@ -26,6 +26,10 @@ impl MemberCommand {
                 let starts = starts.iter().map(|(id, start)| start_to_wire(*id, *start)).collect();
                 wire::MembersBody::Started(wire::ProcessIdentities { starts })
             }
+            Self::UseMarks(holders) => {
+                let starts = holders.iter().map(|(id, start)| start_to_wire(*id, *start)).collect();
+                wire::MembersBody::UseMarks(wire::ProcessIdentities { starts })
+            }
             Self::Update(id, record) => wire::MembersBody::Update(record_to_wire(*id, record)),
             Self::Joined(id) => wire::MembersBody::Joined(id.0),
         };
@@ -55,6 +59,9 @@ impl MemberCommand {
             wire::MembersBody::Cancel(_) => Self::Cancel,
             wire::MembersBody::Started(starts) => {
                 Self::Started(starts.starts.iter().map(start_from_wire).collect())
+            }
+            wire::MembersBody::UseMarks(holders) => {
+                Self::UseMarks(holders.starts.iter().map(start_from_wire).collect())
             }
             wire::MembersBody::Update(record) => {
                 let (id, record) = record_from_wire(record);
@@ -106,6 +113,7 @@ impl Membership {
         }
         Some(wire::Membership {
             level: self.level,
+            uses_marks: self.uses_marks,
             generation: self.generation,
             configuration: self.configuration.as_ref().map(|known| wire::Configuration {
                 voters: ids(&known.voters),
@@ -131,6 +139,7 @@ impl Membership {
         let Some(wire) = wire else { return Self::default() };
         Self {
             level: wire.level,
+            uses_marks: wire.uses_marks,
             generation: wire.generation,
             configuration: wire.configuration.map(|known| Configuration {
                 voters: set(known.voters),

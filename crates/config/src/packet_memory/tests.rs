@@ -74,8 +74,21 @@ fn buffers_for_waiting_packets_scale_with_packet_rate_and_commit_time() {
     let dpdk = Dpdk { peak_pps_per_worker: Some(4_000_000), commit_time_ms: 10, ..automatic() };
     let demand = demand(VIRTUAL, 1, &dpdk);
     assert_eq!(demand.held_wanted(), 4_000 * 70 / 4 * 5);
-    assert_eq!(demand.covered_pps(300_000), [10_000_000, 3_428_571]);
+    assert_eq!(demand.covered_pps(300_000), [2_400_000, 3_428_571]);
     assert!(with_free(&demand, u32::MAX).1.held >= demand.held_wanted());
+}
+
+#[test]
+fn automatic_memory_holds_100000_packets_a_second_of_one_sa_while_a_majority_stalls() {
+    let dpdk = automatic();
+    for (devices, free_mb, memory_mb) in
+        [(VIRTUAL, 0, 97), (VIRTUAL, 4_096, 64), (NICS, 4_096, 340)]
+    {
+        let demand = demand(devices, 1, &dpdk);
+        let (allocation, layout) = with_free(&demand, free_mb);
+        assert!(demand.covered_pps(layout.held)[0] >= 100_000, "{layout:?}");
+        assert_eq!(allocation.memory_mb, memory_mb);
+    }
 }
 
 #[test]

@@ -85,6 +85,7 @@ pub(super) fn connection(
     let source_nat = s.or("source_nat", SourceNat::Off, nat::source_nat).value;
     let transport = s.or("mode", false, word(MODES)).value;
     let per_worker = s.or("per_worker", false, flag).value;
+    let replay_sync = s.or("replay_sync", true, flag).value;
     let ike_proposals = s.or("ike_proposals", IkeProposal::defaults(), list(from_str)).value;
     let esp_proposals = s.or("esp_proposals", EspProposal::defaults(), list(from_str)).value;
     let esn = s.or("esn", EsnPolicy::Allow, word(ESNS)).value;
@@ -142,6 +143,7 @@ pub(super) fn connection(
         pool,
         transport,
         per_worker,
+        replay_sync,
         ike_proposals,
         esp_proposals,
         rekey_groups: Group::STRONG.to_vec(),

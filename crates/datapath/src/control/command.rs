@@ -5,11 +5,11 @@ use crate::control::explain::Explanation;
 use crate::control::tables::PortMacs;
 use crate::state::flows::{FLOWS_LISTED_MAX, FlowInfo};
 use holdfast_ipsec::{
-    DropReason, Encapsulation, InboundSa, Limiter, OutboundSa, ReplaySnapshot, SaCipher,
-    SequenceRange, Spi,
+    DropReason, Encapsulation, InboundSa, Limiter, OutboundSa, SaCipher, SequenceRange, Spi,
 };
 use holdfast_packet::{Flow, Nanos, Side};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 /// A command for one worker. Commands take effect in the order in which they were pushed.
 #[derive(Debug)]
@@ -35,13 +35,10 @@ pub enum WorkerCommand {
         /// The further range of sequence numbers that the outbound SA may use.
         range: SequenceRange,
     },
-    /// Accept inbound sequence numbers up to this committed limit (the horizon).
-    Horizon {
-        /// The SPI of the inbound SA whose sequence number limit is raised.
-        spi: Spi,
-        /// The new highest acceptable sequence number. A value below the current limit is ignored.
-        horizon: u64,
-    },
+    /// Limit an inbound SA to its volume lifetime. This is the reply to [`WorkerEvent::Received`].
+    Allow(Spi, Allowance),
+    /// Let an inbound SA's packets pass without waiting for a majority, or make them wait again.
+    Exempt(Spi, bool),
     /// Send an SA pair's packets to a new peer address or port. Sequence numbers continue, and the
     /// tunnel keeps its IP version.
     Redirect {
@@ -62,9 +59,15 @@ pub enum WorkerCommand {
         /// The new rate limiters of the inbound and the outbound SA; `None` for no limit.
         limiters: [Option<Box<Limiter>>; 2],
     },
-    /// Remove all SAs and flows, because this member has stopped being the owner (active node) or
-    /// is becoming the owner again.
-    Clear,
+    /// Make all SAs dormant and remove all flows, because this member is not the owner (active node).
+    StandBy,
+    /// Use the installed SAs with new sequence numbers, because this member is becoming the owner.
+    Resume {
+        /// The Raft term of the ownership.
+        term: u64,
+        /// The numbers of all workers' SAs, sorted by SPI. An SA that is not listed carries nothing.
+        sas: Arc<Vec<Resumed>>,
+    },
     /// Send this frame. Without a valid ownership lease, the worker sends only ARP and neighbour
     /// discovery queries that claim no cluster address; see [`crate::Worker`].
     Transmit {
@@ -81,13 +84,10 @@ pub enum WorkerCommand {
         /// The IP packet, which the peer receives unchanged.
         packet: Box<[u8]>,
     },
-    /// Stop decrypting and encrypting for a switchover, forward frames to another member, and
-    /// report each SA's final sequence numbers with [`WorkerEvent::Stopped`] once no packet waits
-    /// for a horizon. The worker allocates the report's lists itself, because it has no packets to
-    /// process at that point.
+    /// Stop decrypting and encrypting for a switchover, forward frames to another member, and reply
+    /// with [`WorkerEvent::Stopped`] once all decrypted packets have left.
     Suspend {
-        /// An ID that the worker echoes in its report of final sequence numbers, so that the
-        /// reports of different switchovers cannot be confused.
+        /// The number of the switchover, which the reply repeats.
         number: u64,
         /// The MAC addresses of the member to which frames are forwarded during the switchover.
         to: PortMacs,
@@ -121,17 +121,6 @@ pub enum WorkerCommand {
     /// Reply with [`WorkerEvent::Confirmed`] and this number, which shows that the worker has
     /// executed all earlier commands.
     Confirm(u64),
-    /// Process traffic for the installed SAs. Queue other frames, space permitting, until their SA
-    /// is installed, and request those SAs with [`WorkerEvent::Missing`]. This command is used
-    /// while a new owner loads its SAs; [`WorkerCommand::Serve`] follows the last SA.
-    Fill {
-        /// The longest time that a frame may stay queued while a new owner loads its SAs. After
-        /// that, the frame is dropped.
-        keep_ms: u64,
-    },
-    /// Drop the frames queued for this SPI. This is the reply to [`WorkerEvent::Missing`] if the SA
-    /// does not exist.
-    NoSuchSa(Spi),
     /// End a switchover: stop forwarding and queuing frames. If the ownership lease is valid,
     /// process the queued frames and then new ones.
     Serve,
@@ -178,7 +167,8 @@ impl WorkerCommand {
         matches!(
             self,
             Self::Grant { .. }
-                | Self::Horizon { .. }
+                | Self::Allow(..)
+                | Self::Exempt(..)
                 | Self::Transmit { .. }
                 | Self::ListFlows { .. }
                 | Self::Explain { .. }
@@ -233,25 +223,14 @@ pub enum WorkerEvent {
         /// The outbound SA's estimated rate, in packets per second.
         rate_pps: u64,
     },
-    /// An inbound SA has used more than half of the sequence numbers up to its committed limit (the
-    /// horizon), and requests a higher limit. Repeated with backoff until the limit is raised.
-    HorizonLow {
-        /// The SPI of the inbound SA that requests a higher sequence number limit.
+    /// An inbound SA has reached [`Allowance::report_at`].
+    Received {
+        /// The SPI of the inbound SA.
         spi: Spi,
-        /// The inbound SA's highest authenticated sequence number, whether or not its packet was
-        /// accepted. It exceeds the SA's committed limit (the horizon) if the peer kept sending
-        /// during an outage.
-        right_edge: u64,
-        /// The highest inbound sequence number that the worker may currently accept on the SA.
-        horizon: u64,
-        /// The number of packets that are queued until the cluster raises the SA's inbound sequence
-        /// number limit. It has no meaning unless the highest authenticated number (`right_edge`)
-        /// is above that limit (`horizon`).
-        waiting: u32,
-        /// The bytes of inner packets that the inbound SA has accepted so far.
+        /// The highest authenticated sequence number, less the number of packets that still wait.
+        sequence: u64,
+        /// The bytes of inner packets that the SA has accepted in this ownership.
         bytes: u64,
-        /// The inbound SA's estimated rate, in packets per second.
-        rate_pps: u64,
     },
     /// After a failover, an authentic packet had a sequence number that the previous owner may have
     /// accepted, so it may be a replay. The SA should be rekeyed before other SAs. Reported once
@@ -322,13 +301,6 @@ pub enum WorkerEvent {
         /// The source address of the ESP packet with the unknown SPI, which is not authenticated.
         source: IpAddr,
     },
-    /// A frame is queued for an SA that is not installed. The controller should load that SA first,
-    /// or reply that it does not exist. Usually reported once per awaited SA, but duplicates are
-    /// possible.
-    Missing {
-        /// The inbound SPI of the SA pair that queued frames wait for.
-        id: Spi,
-    },
     /// An outbound SA has exhausted its sequence number space (RFC 4303, 3.3.3). Reported once per
     /// installed SA.
     SequenceEnd {
@@ -344,17 +316,8 @@ pub enum WorkerEvent {
     },
     /// Memory that the packet worker no longer needs. The controller thread only has to free it.
     Retired(Retired),
-    /// The final sequence number state of SAs after [`WorkerCommand::Suspend`]. The report may span
-    /// several events.
-    Stopped {
-        /// The ID of the `Suspend` command that this report of final sequence numbers answers.
-        number: u64,
-        /// The final sequence number state of the SA pairs that carried packets before the worker
-        /// was suspended. A pair may be reported twice, with the same values.
-        sas: Vec<StoppedSa>,
-        /// Whether this event completes the worker's report of final sequence numbers.
-        last: bool,
-    },
+    /// The answer to [`WorkerCommand::Suspend`], with its number.
+    Stopped(u64),
     /// The answer to [`WorkerCommand::Confirm`].
     Confirmed(u64),
     /// The NIC delivered an ESP packet with this SPI, which belongs to another worker. This event is
@@ -394,15 +357,30 @@ pub enum WorkerEvent {
     },
 }
 
-/// The sequence number state of an SA pair when its worker was suspended.
+/// The part of an inbound SA's volume lifetime that a worker may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Allowance {
+    /// The highest sequence number that may be accepted.
+    pub last: u64,
+    /// The sequence number at which the worker reports [`WorkerEvent::Received`].
+    pub report_at: u64,
+}
+
+/// The sequence numbers with which a new owner continues an SA pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoppedSa {
+pub struct Resumed {
     /// The ID of the SA pair: its inbound SPI.
     pub id: Spi,
-    /// The lowest unused sequence number, or `None` if the outbound SA is not on this worker.
-    pub outbound_next: Option<u64>,
-    /// The final state of the anti-replay window, or `None` if the inbound SA is not on this worker.
-    pub edge: Option<ReplaySnapshot>,
+    /// The inbound number up to which packets are rejected as [ambiguous](WorkerEvent::Ambiguous).
+    pub floor: u64,
+    /// The inbound number up to which packets are rejected as replays.
+    pub mark: u64,
+    /// The inbound volume that the SA may still carry.
+    pub allowance: Allowance,
+    /// Whether the controller needs [`WorkerEvent::InUse`].
+    pub reports_use: bool,
+    /// The outbound numbers that are granted to this owner.
+    pub outbound: SequenceRange,
 }
 
 /// Memory that a packet worker returns to the control thread to be freed, because workers never
@@ -423,6 +401,8 @@ pub enum Retired {
     Limiters([Option<Box<Limiter>>; 2]),
     /// A key that a stalled worker kept for so long that its SA may be gone.
     Cipher(SaCipher),
+    /// The list of a [`WorkerCommand::Resume`].
+    Resumed(Arc<Vec<Resumed>>),
 }
 
 /// The traffic counters of an SA pair since it was installed on its workers.
@@ -441,8 +421,8 @@ pub struct SaInfo {
     pub inbound_refused: Refused,
     /// Right edge of the replay window.
     pub right_edge: u64,
-    /// The highest inbound sequence number that the cluster has committed as acceptable.
-    pub horizon: u64,
+    /// The highest authenticated inbound sequence number, at which a successor would start.
+    pub mark: u64,
     /// The number of packets that the outbound SA has encrypted.
     pub outbound_packets: u64,
     /// The total length in bytes of the inner packets that the outbound SA has encrypted.
@@ -461,7 +441,7 @@ impl SaInfo {
             inbound_missing: 0,
             inbound_refused: Refused { replayed: 0, forged: 0, other: 0 },
             right_edge: 0,
-            horizon: 0,
+            mark: 0,
             outbound_packets: 0,
             outbound_bytes: 0,
             outbound_remaining: 0,

@@ -84,7 +84,7 @@ impl Explanation {
 impl<P: Port> Nodes<P> {
     /// Predicts how the packets of `flow` (from a peer to the inside network) and their replies
     /// would be handled.
-    pub(crate) fn explain(&self, context: &Context<'_>, flow: &Flow) -> Explanation {
+    pub(crate) fn explain(&mut self, context: &Context<'_>, flow: &Flow) -> Explanation {
         // Apply the handover state to the lease, as the packet path does.
         let (lease, _) = self.handover.effective_lease(context.lease);
         let context = &Context { lease, ..*context };
@@ -142,7 +142,7 @@ impl<P: Port> Nodes<P> {
         context.lease.refusal().map_or(Ok(()), Err)?;
         // Without a policy, no SA's selectors would accept the packet.
         let sa = sa.ok_or(DropReason::SelectorMismatch)?;
-        let inbound = self.sad.find_inbound(sa.spi.get()).and_then(|place| self.sad.inbound(place));
+        let inbound = self.sad.peek_inbound(sa.spi);
         let sa = &inbound.ok_or(DropReason::UnknownSpi)?.sa;
         let mapping = context.tables.access.mapping(sa.spi());
         let selectors = mapping.map_or(sa.selectors(), |mapping| &*mapping.selectors);
@@ -156,7 +156,7 @@ impl<P: Port> Nodes<P> {
         self.explain_rules(context.tables, sa.spi(), flow).1?;
         if let Some(onward) = context.tables.onward_sa(flow) {
             let SaRef { spi, .. } = onward?;
-            let pair = self.sad.find_inbound(spi.get()).and_then(|place| self.sad.inbound(place));
+            let pair = self.sad.peek_inbound(spi);
             let largest = self.largest_in_tunnel_of(context.tables, pair.map(|it| &*it.sa));
             return Ok(context.tables.access.limit_mtu(spi, largest));
         }
@@ -181,7 +181,7 @@ impl<P: Port> Nodes<P> {
     }
 
     fn mtu_to_peer(
-        &self,
+        &mut self,
         context: &Context<'_>,
         flow: &Flow,
         sa: Option<SaRef>,

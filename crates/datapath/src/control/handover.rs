@@ -1,71 +1,40 @@
 //! Packet handling in a worker while the ownership moves to another member.
 //!
 //! ```text
-//!      old owner (switchover)                        new owner
-//!   Suspend  -->  Forwarding: no encryption,   Hold --> Holding: queue frames in order,
-//!                 forward frames as is,                 within size and time limits
-//!                 report where each SA                              |
-//!                 stopped                      Fill (also after     v
-//!   Serve, or timeout: drop all SAs            a crash) ---> Filling: serve the SAs that are
-//!            |                                          installed, queue other frames
-//!            v                                          and request their SAs
-//!         Serving                                                   |
-//!                                              Serve (all SAs       v
-//!                                              are loaded)   Releasing: queued frames first
-//!                                                                   |
-//!                                                                   v
-//!                                                                Serving
+//!      old owner                                     new owner
+//!   Suspend --> Forwarding: forward frames     Hold --> Holding: queue frames in order,
+//!               as they are, empty the gate,            within size and time limits
+//!               report `Stopped`                          | Serve
+//!                 | Serve, or timeout                   Releasing: queued frames first
+//!                 v                                       v
+//!               Serving                                 Serving
 //! ```
 //!
-//! All of this code is behind the branches for frames without a lease or an SA, so it adds no
-//! per-packet cost in normal operation.
+//! All of this code is behind the branch for frames without a lease, so it adds no per-packet cost
+//! in normal operation. It only avoids loss: the new owner gets its sequence numbers as after a crash.
 //!
 //! A frame is forwarded as it arrived, before decryption or encryption. Only its MAC addresses
 //! change, to go from this member's port to the other member's. A frame that comes from a member's
 //! port was already forwarded and is not forwarded again, so frames cannot loop between members.
-//!
-//! The report of final SA positions is accurate (invariant 2, "commit before use") because a worker
-//! executes one command at a time. From `Suspend` until it is told to serve, it handles packets as
-//! if it had no lease, starting in the same poll. Only the packets that already wait for a horizon
-//! are still delivered, because they are decrypted and cannot be forwarded, and the report begins
-//! after the last of them. No replay window or sequence number can therefore advance once the
-//! report has begun. A worker that is not told to serve in time removes its
-//! SAs, because the reported state may by then be in use on another member, or in SAs about to be
-//! reinstalled here.
-//!
-//! The `Filling` state preserves the invariants too. Packets are processed only under the lease,
-//! and an SA is used only after it is installed with the sequence numbers, window and horizon that
-//! its record grants. A packet whose SA is missing is queued unchanged or dropped, and never leaves
-//! in clear. The frames of an SA stay in order ([`crate::state::switchover_queue`]). Without a
-//! lease, queued frames expire unprocessed.
 
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
-use crate::control::events::EventSink;
 use crate::control::lease::LeaseState;
 use crate::control::tables::PortMacs;
-use crate::state::switchover_queue::{HeldFrames, Missing};
+use crate::state::switchover_queue::HeldFrames;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::{DropReason, Spi};
+use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, MacAddr, Nanos, PacketBuf, Port, Side, ethernet, ipv4, ipv6};
 use std::net::Ipv6Addr;
 
-/// The longest time for which a suspended worker waits for the horizons of its decrypted packets.
-/// The controller abandons the switchover after 100 ms, and one SA must not be able to cause that.
+/// The longest time for which a suspended worker waits for the packets at its gate. It is shorter
+/// than the time that the controller waits for the worker.
 const REPORT_WAIT_MS: u64 = 70;
 
 /// The number of bursts of frames, queued during a change of owner, that one poll processes. It
 /// drains the queue quickly without starving the ports.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
-
-/// The number of SAs that one poll examines for the report of final sequence numbers in a
-/// switchover. It is small because each SA's replay window is scanned.
-const STOPPED_SAS_PER_POLL: usize = 64;
-
-/// The number of missing SAs that a new owner's worker requests from the controller per poll, so
-/// that a flood of unknown SPIs cannot fill the event ring.
-const MISSING_PER_POLL: usize = 32;
 
 /// The switchover or failover state of a worker, which determines how it handles packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -77,27 +46,21 @@ pub(crate) enum HandoverState {
     Forwarding { to: PortMacs, until: Nanos },
     /// Arriving packets are queued, because this member is about to become the owner (active node).
     Holding { until: Nanos },
-    /// The new owner is loading its SAs. Packets are processed while the ownership lease is valid.
-    /// Without a lease or an SA, they are queued for up to `keep_ms`.
-    Filling { keep_ms: u64 },
     /// The frames that the worker queued during a switchover are being processed, and new packets
     /// are queued behind them.
     Releasing,
 }
 
-/// A worker's switchover state, with its queue of frames and the progress of its report of final
-/// sequence numbers.
+/// A worker's switchover state, with its queue of frames.
 #[derive(Debug)]
 pub(crate) struct Handover<B> {
     pub(crate) handover_state: HandoverState,
     pub(crate) held: HeldFrames<B>,
-    /// Whether queued frames or a part of the report remain for the next poll.
+    /// Whether queued frames or the report remain for the next poll.
     has_more_to_process: bool,
-    missing_left: usize,
-    /// The ID of the `Suspend` command and the next SA table position to report, while the report
-    /// of final sequence numbers is incomplete.
-    reporting: Option<(u64, usize)>,
-    /// The time at which the report stops waiting for packets that are above their horizon.
+    /// The number of the switchover for which [`WorkerEvent::Stopped`] is still to be reported.
+    reporting: Option<u64>,
+    /// The time at which the report stops waiting for the packets at the gate.
     report_by: Option<Nanos>,
     forwarded: u64,
 }
@@ -108,7 +71,6 @@ impl<B> Handover<B> {
             handover_state: HandoverState::Serving,
             held: HeldFrames::new(budget, buffers),
             has_more_to_process: false,
-            missing_left: 0,
             reporting: None,
             report_by: None,
             forwarded: 0,
@@ -121,84 +83,52 @@ impl<B> Handover<B> {
         self.forwarded
     }
 
-    /// Stops processing packets for a switchover, and starts forwarding frames to the next owner
-    /// and reporting the SAs' final sequence numbers.
+    /// Stops processing packets for a switchover, and starts forwarding frames to the next owner.
     pub(crate) fn suspend(&mut self, number: u64, to: PortMacs, until: Nanos) {
         self.forward(to, until);
-        (self.reporting, self.report_by) = (Some((number, 0)), None);
+        (self.reporting, self.report_by) = (Some(number), None);
         self.forwarded = 0;
     }
 
-    /// Restarts the report of final sequence numbers when an SA is removed, because other SAs may
-    /// move to table slots that were already scanned.
-    pub(crate) fn restart_report(&mut self) {
-        if let Some((_, slot)) = &mut self.reporting {
-            *slot = 0;
-        }
-    }
-
-    /// Returns whether final sequence numbers remain to be reported or queued frames to be
-    /// processed, in which case the worker must not sleep.
+    /// Returns whether the stop remains to be reported or queued frames to be processed, in which
+    /// case the worker must not sleep.
     pub(crate) fn is_busy(&self) -> bool {
         self.has_more_to_process
     }
 
-    /// Returns whether the worker may deliver the packets that wait for a horizon.
+    /// Returns whether the worker may deliver the packets that wait at the gate.
     pub(crate) fn delivers_decrypted(&self) -> bool {
         match self.handover_state {
             HandoverState::Forwarding { .. } => self.reporting.is_some(),
             HandoverState::Holding { .. } => false,
-            HandoverState::Serving | HandoverState::Filling { .. } | HandoverState::Releasing => {
-                true
-            }
+            HandoverState::Serving | HandoverState::Releasing => true,
         }
     }
 
     /// Returns whether frames queued during a change of owner wait to be processed by this worker.
     pub(crate) fn is_releasing(&self) -> bool {
-        matches!(self.handover_state, HandoverState::Filling { .. } | HandoverState::Releasing)
-            && self.held.has_arrived()
+        matches!(self.handover_state, HandoverState::Releasing) && self.held.has_arrived()
     }
 
-    /// Cancels the report of final sequence numbers, because all SAs are being removed.
+    /// Cancels the report that the worker has stopped, because the ownership has ended.
     pub(crate) fn cancel_report(&mut self) {
         self.reporting = None;
     }
 
     /// Starts forwarding frames to the member `to`, beginning with the queued frames.
     pub(crate) fn forward(&mut self, to: PortMacs, until: Nanos) {
-        self.held.release_all();
         self.handover_state = HandoverState::Forwarding { to, until };
     }
 
     /// Makes the worker queue arriving frames for a switchover, with the deadline `until`.
     pub(crate) fn hold(&mut self, until: Nanos) {
-        self.held.release_all();
-        self.held.is_planned = true;
         self.handover_state = HandoverState::Holding { until };
-    }
-
-    /// Starts processing traffic for installed SAs and queuing all other frames, while a new owner
-    /// loads its SAs.
-    pub(crate) fn fill(&mut self, keep_ms: u64) {
-        self.reporting = None;
-        self.held.release_all();
-        self.held.reset_requests();
-        self.handover_state = HandoverState::Filling { keep_ms };
-    }
-
-    /// Records that an SA was installed, so that the frames queued for missing SAs are checked
-    /// again.
-    pub(crate) fn note_installed(&mut self) {
-        self.held.note_installed();
     }
 
     /// Ends a switchover and returns the worker to normal operation, after the queued frames have
     /// been processed.
     pub(crate) fn serve(&mut self) {
         self.reporting = None;
-        self.held.release_all();
-        self.held.is_planned &= !self.held.is_empty();
         self.handover_state =
             if self.held.is_empty() { HandoverState::Serving } else { HandoverState::Releasing };
     }
@@ -209,26 +139,18 @@ impl<B> Handover<B> {
     pub(crate) fn effective_lease(&self, lease: LeaseState) -> (LeaseState, LeaseState) {
         match self.handover_state {
             HandoverState::Serving => (lease, lease),
-            HandoverState::Filling { .. }
-                if !self.held.has_arrived() && !self.held.is_stalled() =>
-            {
-                (lease, lease)
-            }
             HandoverState::Forwarding { .. } => (LeaseState::None, LeaseState::None),
-            HandoverState::Filling { .. }
-            | HandoverState::Holding { .. }
-            | HandoverState::Releasing => (LeaseState::None, lease),
+            HandoverState::Holding { .. } | HandoverState::Releasing => (LeaseState::None, lease),
         }
     }
 }
 
 impl<P: Port> Nodes<P> {
     /// Returns how many of the buffers reserved for holding packets are free, that is, neither
-    /// queued for a change of owner nor waiting for a higher sequence number limit or a NAT port.
+    /// queued for a change of owner nor waiting at the gate or for a NAT port.
     pub(crate) fn free_holding_buffers(&self) -> usize {
-        self.holding_budget.saturating_sub(
-            self.handover.held.len() + self.above_horizon.len() + self.port_queue.len(),
-        )
+        self.holding_budget
+            .saturating_sub(self.handover.held.len() + self.gate.len() + self.port_queue.len())
     }
 
     /// Advances a switchover at the start of a worker's poll: forwards, processes or expires the
@@ -243,14 +165,13 @@ impl<P: Port> Nodes<P> {
                 let by = self.handover.report_by.get_or_insert(context.now.plus_ms(REPORT_WAIT_MS));
                 let is_overdue = context.now >= *by;
                 if is_overdue {
-                    self.drop_all_above_horizon(context);
+                    self.gate.discard_all();
                 }
-                let may_report = self.above_horizon.len() == 0 && !self.sharing.has_batches();
+                let may_report = self.gate.len() == 0 && !self.sharing.has_batches();
                 if may_report {
                     self.report_stopped(context);
                 }
                 if context.now >= until {
-                    self.sad.begin_clear();
                     self.drop_held(context);
                 } else {
                     self.process_held(|nodes, side, buf| nodes.pass_frame(context, side, buf, to));
@@ -260,12 +181,6 @@ impl<P: Port> Nodes<P> {
             }
             HandoverState::Holding { until } if context.now >= until => self.drop_held(context),
             HandoverState::Holding { .. } => {}
-            HandoverState::Filling { keep_ms } => {
-                self.expire_held(context, keep_ms);
-                if leased {
-                    self.fill(context);
-                }
-            }
             HandoverState::Releasing if leased => {
                 self.release(context);
                 self.handover.serve();
@@ -275,15 +190,6 @@ impl<P: Port> Nodes<P> {
         if self.handover.held.is_empty() {
             self.parking.reset();
         }
-    }
-
-    /// Processes queued frames, starting with those whose SA has just been installed.
-    fn fill(&mut self, context: &Context<'_>) {
-        self.handover.missing_left = MISSING_PER_POLL;
-        self.handover.held.release_ready(&self.sad);
-        self.release(context);
-        let Self { handover: Handover { held, missing_left, .. }, events, .. } = self;
-        held.ask_for_rest(|id| ask(events, missing_left, id, context));
     }
 
     fn release(&mut self, context: &Context<'_>) {
@@ -298,7 +204,6 @@ impl<P: Port> Nodes<P> {
                 // Handing packets off is faster than encrypting them.
                 || self.io.is_retrying() && self.handoff.is_congested()
                 || !self.may_release(context)
-                || self.handover.held.is_stalled()
             {
                 break;
             }
@@ -308,8 +213,7 @@ impl<P: Port> Nodes<P> {
                 }
             }
         }
-        self.handover.has_more_to_process =
-            self.handover.held.has_arrived() && !self.handover.held.is_stalled();
+        self.handover.has_more_to_process = self.handover.held.has_arrived();
     }
 
     fn next_held_bursts(&mut self) -> [(Side, ArrayVec<P::Buf, BURST>); 2] {
@@ -327,12 +231,6 @@ impl<P: Port> Nodes<P> {
         self.handover.has_more_to_process = self.handover.held.has_arrived();
     }
 
-    fn expire_held(&mut self, context: &Context<'_>, keep_ms: u64) {
-        let oldest = Nanos(context.now.0.saturating_sub(keep_ms.saturating_mul(1_000_000)));
-        let late = self.handover.held.expire(oldest);
-        context.counters.drop_packets(DropReason::HoldExpired, late);
-    }
-
     /// Drops all frames queued for a change of owner and returns to normal operation.
     fn drop_held(&mut self, context: &Context<'_>) {
         let late = self.handover.held.clear();
@@ -340,14 +238,16 @@ impl<P: Port> Nodes<P> {
         self.handover.serve();
     }
 
+    /// Reports that the worker has stopped, once its last frames have left under the lease.
     fn report_stopped(&mut self, context: &Context<'_>) {
-        let Some((number, slot)) = self.handover.reporting else { return };
-        let (sas, next) = self.sad.stopped(slot, STOPPED_SAS_PER_POLL);
-        let last = next.is_none();
-        let has_report = last || !sas.is_empty();
-        let report = WorkerEvent::Stopped { number, sas, last };
-        if !has_report || self.events.raise(report, context.counters) {
-            self.handover.reporting = next.map(|slot| (number, slot));
+        if let Some(number) = self.handover.reporting
+            && self.may_release(context)
+            && self.events.raise(WorkerEvent::Stopped(number), context.counters)
+        {
+            self.handover.reporting = None;
+            // The controller now ends the lease, which must not stop the forwarded frames.
+            self.io.retry_refused(false, false);
+            self.io.begin();
         }
     }
 
@@ -376,55 +276,6 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Handles an unmodified frame whose SA is not installed: queues it while SAs are being loaded,
-    /// and drops it otherwise.
-    #[cold]
-    pub(crate) fn without_sa(
-        &mut self,
-        context: &Context<'_>,
-        side: Side,
-        buf: P::Buf,
-        missing: Missing,
-    ) {
-        if !matches!(self.handover.handover_state, HandoverState::Filling { .. }) {
-            return self.give_up(context, missing);
-        }
-        let free = self.free_holding_buffers();
-        let Self { handover: Handover { held, missing_left, .. }, events, .. } = self;
-        let id = missing.id();
-        let asked = held.was_asked(id) || ask(events, missing_left, id, context);
-        if asked {
-            held.note_asked(id);
-        }
-        if !held.may_await(free) {
-            return context.drop_packet(DropReason::HoldFull);
-        }
-        context.counters.add(Metric::Awaiting, 1);
-        held.await_sa(side, context.now, buf, missing, asked);
-    }
-
-    /// Drops the frames that wait for an SA that the controller has reported as nonexistent.
-    pub(crate) fn no_such_sa(&mut self, context: &Context<'_>, id: Spi) {
-        let (mut inbound, mut outbound) = ((0, None), 0);
-        self.handover.held.give_up(id, |missing| match missing {
-            Missing::Inbound { source, .. } => inbound = (inbound.0 + 1, Some(source)),
-            Missing::Outbound { .. } => outbound += 1,
-        });
-        context.counters.drop_packets(DropReason::NoSa, outbound);
-        let (count, source) = inbound;
-        context.counters.drop_packets(DropReason::UnknownSpi, count);
-        if let Some(source) = source {
-            self.report_unknown_spi(context, id.get(), source);
-        }
-    }
-
-    fn give_up(&mut self, context: &Context<'_>, missing: Missing) {
-        match missing {
-            Missing::Inbound { spi, source } => self.unknown_spi(context, spi.get(), source),
-            Missing::Outbound { .. } => context.drop_packet(DropReason::NoSa),
-        }
-    }
-
     pub(crate) fn pass_frame(
         &mut self,
         context: &Context<'_>,
@@ -450,14 +301,6 @@ impl<P: Port> Nodes<P> {
             None => context.drop_packet(DropReason::NoBuffer),
         }
     }
-}
-
-/// Requests a missing SA from the controller. Returns false if this poll's limit is reached or the
-/// event ring is full.
-fn ask(events: &mut EventSink, left: &mut usize, id: Spi, context: &Context<'_>) -> bool {
-    let Some(less) = left.checked_sub(1) else { return false };
-    *left = less;
-    events.raise(WorkerEvent::Missing { id }, context.counters)
 }
 
 /// Returns whether the owner would process the frame: an outside packet for a common address

@@ -5,6 +5,7 @@ use crate::control::counters::Counters;
 use crate::control::events::{EventReceiver, event_rings};
 use crate::control::handoff::Handoff;
 use crate::control::lease::LeaseCell;
+use crate::control::mark_cells::MarkCells;
 use crate::control::ring::{COMMAND_RING, EVENT_RING, RingSender, ring};
 use crate::control::tables::{
     ConnectionCount, Keeps, Prefix, SaRef, Tables, TablesPublisher, TargetDelivery, TargetEntry,
@@ -33,6 +34,8 @@ pub struct Controls {
     /// The lease until whose expiry the worker may forward traffic as the active node; initially
     /// unset.
     pub lease: LeaseCell,
+    /// The worker's replay marks. Its gate is open, as in a cluster of one.
+    pub marks: Arc<MarkCells>,
 }
 
 impl<P: Port> WorkerParts<P> {
@@ -50,12 +53,15 @@ impl<P: Port> WorkerParts<P> {
         let (events, event_receiver) = event_rings(EVENT_RING, 1);
         let mut publisher = TablesPublisher::new();
         let lease = LeaseCell::new();
+        let marks = Arc::new(MarkCells::new(limits.sas));
+        marks.open();
         let parts = Self {
             outside,
             inside,
             commands,
             events,
             lease: lease.clone(),
+            marks: Arc::clone(&marks),
             clock: || Nanos::ZERO,
             tables: publisher.reader(),
             counters: Arc::new(Counters::new()),
@@ -63,7 +69,10 @@ impl<P: Port> WorkerParts<P> {
             aead,
             limits,
         };
-        (parts, Controls { commands: command_sender, events: event_receiver, publisher, lease })
+        (
+            parts,
+            Controls { commands: command_sender, events: event_receiver, publisher, lease, marks },
+        )
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! ```text
 //!   plain packet -> access rules -> selectors, source -> replay window -> TTL, ECN, mapped source
-//!   above the horizon -> held
 //!   any other -> the same checks step by step, which also name the reason for a drop
 //! ```
 //!
@@ -154,19 +153,13 @@ impl<B: PacketBuf> Run<'_, B> {
         onward: &mut DecryptedPackets<B, K>,
     ) -> usize {
         let (Self { inbound, events, packets }, tables) = (self, context.tables);
-        // Packets that waited for their horizon have counted towards the rate already.
-        let before = inbound.sa.highest_authenticated();
-        // A single packet needs no limit.
-        let until = match packets.len() {
-            0..=1 => packets.len(),
-            all => inbound.packets_until_request(context.now).min(all),
-        };
+        let before = inbound.sa.right_edge();
         let count = inbound.sa.in_batch(
             #[inline(always)]
             |batch| {
                 // The flow of the previous packet, and the same flow after prefix NAT if its SA has any.
                 let (mut count, mut previous, mut mapped) = (0, None, None);
-                for packet in packets.get_mut(..until).unwrap_or_default() {
+                for packet in packets.iter_mut() {
                     let InboundPacket {
                         buf: Some(buf),
                         opening: Ok(opening),
@@ -241,13 +234,11 @@ impl<B: PacketBuf> Run<'_, B> {
             },
         );
         if count > 0 {
-            let risen = inbound.sa.right_edge().saturating_sub(before);
-            let new = count.min(usize::try_from(risen).unwrap_or(count));
             let source = move |newest| {
                 let accepted = packets.get(..count)?;
                 source_of_newest(accepted, onward.inner_packets(), newest, wrapping.header_len())
             };
-            inbound.note_new(new, context.now, source, events, context.counters);
+            inbound.note(context.now, before, source, events, context.counters);
         }
         count
     }
@@ -314,16 +305,14 @@ impl<P: Port> Nodes<P> {
                 if plain == rest.len() {
                     break;
                 }
-                let done =
-                    if plain > 0 { plain } else { self.hold_above_horizon(context, place, rest) };
-                if done == 0
+                if plain == 0
                     && let Some(packet) = rest.first_mut()
                 {
                     authenticated += usize::from(packet.authentic);
                     let finished = self.finish(context, place, packet, onward);
                     finished.unwrap_or_else(|reason| context.drop_packet(reason));
                 }
-                rest = std::mem::take(&mut rest).get_mut(done.max(1)..).unwrap_or_default();
+                rest = std::mem::take(&mut rest).get_mut(plain.max(1)..).unwrap_or_default();
             }
         }
         context.counters.add(Metric::Authenticated, authenticated as u64);
@@ -408,7 +397,7 @@ impl<P: Port> Nodes<P> {
         let opening = std::mem::replace(&mut packet.opening, Err(DropReason::UnknownSpi));
         let opening = opening.inspect_err(|reason| inbound.refused.count(*reason))?;
         let sequence = opening.sequence();
-        let before = inbound.sa.highest_authenticated();
+        let before = inbound.sa.right_edge();
         let outer = if inbound.sa.is_transport() {
             Some(outer_header(&mut buf, packet.start).ok_or(DropReason::NoRoom)?)
         } else {

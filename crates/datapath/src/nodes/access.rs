@@ -435,7 +435,7 @@ impl<P: Port> Nodes<P> {
         if !tables.access.is_enforced() {
             return Ok(None);
         }
-        let inbound = self.sad.find_inbound(spi.get()).and_then(|place| self.sad.inbound(place));
+        let inbound = self.sad.peek_inbound(spi);
         let sa = &inbound.ok_or(DropReason::UnknownSpi)?.sa;
         Ok(tables.access.rules_of(sa).ok_or(DropReason::AccessDenied)?.allow)
     }

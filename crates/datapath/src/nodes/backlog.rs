@@ -1,4 +1,4 @@
-//! Works off packets that waited for a horizon or for a change of owner, without losing those that
+//! Works off packets that waited at the gate or for a change of owner, without losing those that
 //! arrive meanwhile.
 //!
 //! A backlog can be tens of milliseconds of traffic. Released at full speed, it would overflow the
@@ -26,7 +26,7 @@ use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 const TRANSMIT_TIMEOUT_MS: u64 = 50;
 
 /// The time within which a worker should clear the packets that it queued for a change of owner or
-/// a higher sequence number limit. If it takes longer, the worker or a link is overloaded. The rest
+/// at the gate. If it takes longer, the worker or a link is overloaded. The rest
 /// is then sent at full speed, because a standing queue would only add delay.
 const CATCH_UP_MS: u64 = 2_000;
 
@@ -35,13 +35,16 @@ const CATCH_UP_MS: u64 = 2_000;
 /// because a worker that was descheduled takes in a whole ring at once.
 const GROWTH_PACKETS_MAX: usize = 1 << 14;
 
+/// The growth of the queue at the gate up to which refused frames are retried. A queue that grows
+/// further feeds a link that is too slow, and would delay the packets of all SAs.
+const STANDING_PACKETS_MAX: usize = 1 << 11;
+
 /// The maximum number of extra bursts that one poll receives from a port while the worker processes
 /// a backlog of queued packets, so that the receive ring does not overflow. Even at 32 frames each,
 /// they exceed what the poll takes from the backlog.
 const FURTHER_BURSTS_MAX: usize = 8;
 
-/// The progress of working off the packets that were held for a change of owner or a sequence
-/// number commit.
+/// The progress of working off the packets that were held for a change of owner or at the gate.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Backlog {
     /// The time at which the worker began to process its backlog of queued packets.
@@ -70,7 +73,7 @@ impl Backlog {
 
 impl<P: Port> Nodes<P> {
     fn has_backlog(&self) -> bool {
-        self.above_horizon.is_releasing() || self.handover.is_releasing()
+        self.gate.is_releasing() || self.handover.is_releasing()
     }
 
     /// Decides whether frames that a full transmit ring refuses are retried instead of dropped.
@@ -81,9 +84,9 @@ impl<P: Port> Nodes<P> {
         let has_rest = self.io.is_retrying() && self.io.has_unsent()
             || self.io.is_retrying_outside() && self.sharing.has_batches();
         let is_busy = context.lease == LeaseState::Valid && (self.has_backlog() || has_rest);
-        let Self { backlog, io, handover, above_horizon, .. } = self;
-        let waiting = above_horizon.len() + handover.held.len();
-        let restarts = backlog.since.is_none() || handover.held.is_stalled();
+        let Self { backlog, io, handover, gate, .. } = self;
+        let waiting = gate.len() + handover.held.len();
+        let restarts = backlog.since.is_none();
         backlog.shortest = if restarts { waiting } else { backlog.shortest.min(waiting) };
         backlog.is_falling_behind = waiting - backlog.shortest > GROWTH_PACKETS_MAX
             || backlog.is_falling_behind && waiting > BURST;
@@ -93,8 +96,9 @@ impl<P: Port> Nodes<P> {
         backlog.since = is_busy.then(|| backlog.since.unwrap_or(context.now));
         let retries = backlog.is_catching_up(context.now)
             && context.now.ms_since(backlog.sent_at) < TRANSMIT_TIMEOUT_MS
+            && (handover.is_releasing() || waiting - backlog.shortest <= STANDING_PACKETS_MAX)
             && !io.is_tapped();
-        // Packets that waited for a horizon never leave to the outside, so a full ring there must
+        // Packets that waited at the gate never leave to the outside, so a full ring there must
         // not delay them.
         let outside = handover.is_releasing() || io.is_retrying_outside() && has_rest;
         io.retry_refused(retries, outside);

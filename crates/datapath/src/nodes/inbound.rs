@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ESP -> find SA by SPI -> prefetch -> [rate limits] -> prepare (read-only replay check)
-//!       -> decrypt by kind of cipher -> [rate limits] -> `accept` -> `distribute`
+//!       -> decrypt by kind of cipher -> [rate limits] -> `gate` -> `accept` -> `distribute`
 //! ```
 //!
 //! All SAs take this one path. The nodes in brackets run only if an SA of the burst needs them.
@@ -21,13 +21,12 @@ use crate::nodes::classify::{EspAt, source_of};
 use crate::state::runs::Runs;
 use crate::state::sad::Inbound;
 use crate::state::spi_table::Place;
-use crate::state::switchover_queue::Missing;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{
-    AeadLayout, CipherKind, DropReason, EtmLayout, InboundSa, Opening, PacketLayout, Spi,
+    AeadLayout, CipherKind, DropReason, EtmLayout, InboundSa, Opening, PacketLayout,
 };
-use holdfast_packet::{BURST, PacketBuf, Port, Side};
+use holdfast_packet::{BURST, PacketBuf, Port};
 use std::net::IpAddr;
 
 /// The minimum time between two reports to the controller of ESP packets with unknown SPIs.
@@ -113,7 +112,7 @@ impl<P: Port> Nodes<P> {
         if is_limited {
             self.charge_inbound_limits(context, &places, arriving);
         }
-        self.accept_decrypted(context, &places, arriving);
+        self.enter_gate(context, &places, arriving);
     }
 
     /// Finds the inbound SA of each ESP packet of a burst.
@@ -170,21 +169,13 @@ impl<P: Port> Nodes<P> {
             self.events.note_misdirected(number, context.now, context.counters);
             return self.hand_off_esp(context, worker, buf);
         }
-        let source = source_of(buf.bytes());
-        match Spi::new(number) {
-            Ok(spi) => {
-                self.without_sa(context, Side::Outside, buf, Missing::Inbound { spi, source });
-            }
-            Err(_) => self.unknown_spi(context, number, source),
-        }
+
+        self.unknown_spi(context, number, source_of(buf.bytes()));
     }
 
     pub(crate) fn unknown_spi(&mut self, context: &Context<'_>, spi: u32, source: IpAddr) {
         context.drop_packet(DropReason::UnknownSpi);
-        self.report_unknown_spi(context, spi, source);
-    }
 
-    pub(crate) fn report_unknown_spi(&mut self, context: &Context<'_>, spi: u32, source: IpAddr) {
         if self.unknown_spi.allows(context.now, UNKNOWN_SPI_INTERVAL_MS) {
             self.events.raise(WorkerEvent::UnknownSpi { spi, source }, context.counters);
         }
@@ -192,7 +183,7 @@ impl<P: Port> Nodes<P> {
 
     /// Prefetches the SAs of a burst, and returns whether any has rate limits.
     #[inline(never)]
-    fn prefetch_inbound_sas(&self, places: &Runs<Option<Place>>) -> bool {
+    pub(crate) fn prefetch_inbound_sas(&self, places: &Runs<Option<Place>>) -> bool {
         let mut is_limited = false;
         let sas = || places.keys().filter_map(|place| self.sad.inbound(place?));
         for inbound in sas() {

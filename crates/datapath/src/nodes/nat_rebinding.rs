@@ -2,7 +2,7 @@
 //! 2.23).
 //!
 //! ```text
-//!   first packet of a rate window --> ESP in UDP, check due? --> accepted?
+//!   new packet --> ESP in UDP, check due? --> accepted?
 //!     --> highest sequence number? --> source differs from the SA's destination?
 //!     --> `NatRebinding`, at every check until the SA is redirected
 //! ```

@@ -30,7 +30,6 @@ use crate::state::policies::policies;
 use crate::state::runs::Runs;
 use crate::state::sad::Outbound;
 use crate::state::spi_table::Place;
-use crate::state::switchover_queue::Missing;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Sealing, SequenceRange, Spd};
@@ -246,9 +245,7 @@ impl<P: Port> Nodes<P> {
             for buf in packets.iter_mut().filter_map(|packet| packet.buf.take()) {
                 match sa.filter(|sa| *sa != SaRef::MEMBER) {
                     None => self.without_policy(context, buf),
-                    Some(SaRef { spi: id, .. }) => {
-                        self.without_sa(context, Side::Inside, buf, Missing::Outbound { id });
-                    }
+                    Some(_) => context.drop_packet(DropReason::NoSa),
                 }
             }
         }

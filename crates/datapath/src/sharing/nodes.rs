@@ -258,8 +258,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends or accepts the packets of a batch. Accepting checks the anti-replay window and the
-    /// horizon again, which catches a duplicate that was in two batches.
+    /// Sends or accepts the packets of a batch. Accepting checks the anti-replay window again,
+    /// which catches a duplicate that was in two batches.
     fn forward_batch(&mut self, context: &Context<'_>, batch: &mut Batch<P::Buf>) {
         if let Some(reason) = context.lease.refusal() {
             return context.counters.drop_packets(reason, batch.len() as u64);
@@ -270,7 +270,7 @@ impl<P: Port> Nodes<P> {
             if batch.is_limited {
                 self.charge_inbound_limits(context, &batch.places, &mut batch.inbound);
             }
-            self.accept_decrypted(context, &batch.places, &mut batch.inbound);
+            self.enter_gate(context, &batch.places, &mut batch.inbound);
         } else {
             self.send_sealed(context, &batch.places, &mut batch.outbound);
         }

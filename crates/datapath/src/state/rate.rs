@@ -25,31 +25,14 @@ impl RateMeter {
     /// the current one is over.
     #[inline]
     pub(crate) fn add(&mut self, packets: u32, now: Nanos) {
-        if self.window_is_over(now) {
+        if now.since(self.window_start) >= WINDOW_MS * 1_000_000 {
             self.begin_window(now);
         }
-        self.add_to_window(packets);
-    }
-
-    /// Returns whether the current time window for measuring an SA's packet rate has ended.
-    #[inline]
-    pub(crate) const fn window_is_over(&self, now: Nanos) -> bool {
-        now.since(self.window_start) >= WINDOW_MS * 1_000_000
-    }
-
-    /// Counts packets in the current time window for measuring an SA's packet rate.
-    #[inline]
-    pub(crate) const fn add_to_window(&mut self, packets: u32) {
         self.packets = self.packets.saturating_add(packets);
     }
 
-    /// Returns the start of the current time window for measuring an SA's packet rate.
-    pub(crate) const fn window_start(&self) -> Nanos {
-        self.window_start
-    }
-
     #[cold]
-    pub(crate) fn begin_window(&mut self, now: Nanos) {
+    fn begin_window(&mut self, now: Nanos) {
         let forget = now.ms_since(self.window_start) >= FORGET_MS;
         let past_pps = if forget { 0 } else { self.rate_pps };
         let current_pps = self.pps_over(now.since(self.window_start));
@@ -89,10 +72,6 @@ pub(crate) struct RequestBackoff {
     /// The current delay before a worker repeats its request for more ESP sequence numbers, or 0 if
     /// no request is outstanding.
     wait_ms: u8,
-    /// The number of an inbound SA's packets that waited for a higher sequence number limit when
-    /// its queue was last extended or checked. The SA reports the number when it requests a higher
-    /// limit. It is stored here because the SA's cache line has no other room.
-    pub(crate) waiting: u32,
 }
 
 impl RequestBackoff {
@@ -100,12 +79,6 @@ impl RequestBackoff {
     #[inline]
     pub(crate) fn is_due(&self, now: Nanos) -> bool {
         now >= self.next
-    }
-
-    /// Returns whether a worker's request for more ESP sequence numbers is outstanding and too
-    /// young to be presumed lost.
-    pub(crate) fn is_recent(&self) -> bool {
-        (1..RESEND_LIMIT_MS / 2).contains(&self.wait_ms)
     }
 
     /// Records that a worker's request for more ESP sequence numbers was sent, and schedules the
@@ -119,7 +92,7 @@ impl RequestBackoff {
     /// Records the reply to a worker's request for more ESP sequence numbers, so that the next
     /// request may be sent at once.
     pub(crate) fn answered(&mut self) {
-        *self = Self { waiting: self.waiting, ..Self::default() };
+        *self = Self::default();
     }
 }
 

@@ -2,7 +2,6 @@
 
 use holdfast_ipsec::Spi;
 use std::num::NonZeroU32;
-use std::ops::Range;
 
 /// The position of an SA in a worker's table indexed by SPI. It is stable until the value is
 /// removed, so a burst looks up each SPI only once.
@@ -12,12 +11,12 @@ pub(crate) struct Place(NonZeroU32);
 impl Place {
     /// Creates an SA table position. It stores the index plus one, so that `Option<Place>` takes
     /// four bytes.
-    const fn of(index: u32) -> Self {
+    pub(crate) const fn of(index: u32) -> Self {
         Self(NonZeroU32::MIN.saturating_add(index))
     }
 
     #[inline]
-    const fn index(self) -> usize {
+    pub(crate) const fn index(self) -> usize {
         self.0.get() as usize - 1
     }
 }
@@ -42,10 +41,8 @@ const FREE: Slot = Slot { spi: 0, place: Place(NonZeroU32::MAX) };
 pub(crate) struct SpiTable<T> {
     index: Vec<Slot>,
     values: Vec<Option<T>>,
-    /// The SPI of each entry in the SA table, stored separately so that values fill whole cache
-    /// lines.
-    spis: Vec<Option<Spi>>,
     free: Vec<Place>,
+    used: usize,
     /// The number of low SPI bits that identify the worker thread, and are therefore equal for all
     /// entries of its SA table.
     worker_bits: u32,
@@ -59,8 +56,8 @@ impl<T> SpiTable<T> {
         Self {
             index: vec![FREE; size],
             values: (0..entries).map(|_| None).collect(),
-            spis: vec![None; entries as usize],
             free: (0..entries).rev().map(Place::of).collect(),
+            used: 0,
             worker_bits,
         }
     }
@@ -120,9 +117,7 @@ impl<T> SpiTable<T> {
                 if let Some(slot) = self.index.get_mut(at) {
                     *slot = Slot { spi: spi.get(), place };
                 }
-                if let Some(owner) = self.spis.get_mut(place.index()) {
-                    *owner = Some(spi);
-                }
+                self.used = self.used.max(place.index() + 1);
                 if let Some(free) = self.values.get_mut(place.index()) {
                     *free = Some(value);
                 }
@@ -136,41 +131,19 @@ impl<T> SpiTable<T> {
         let place = self.index.get(gap)?.place;
         self.close(gap);
         self.free.push(place);
-        *self.spis.get_mut(place.index())? = None;
         self.values.get_mut(place.index())?.take()
     }
 
-    /// Removes the next SA table entry, to empty the table incrementally. Start with a cursor of 0
-    /// and call this until it returns `None`; the table is scanned only once.
-    pub(crate) fn pop_from(&mut self, cursor: &mut usize) -> Option<T> {
-        if self.free.len() == self.values.len() {
-            // Scanning an empty table would take milliseconds.
-            *cursor = self.values.len();
+    /// Returns the position from which the table has never been used.
+    pub(crate) const fn used(&self) -> usize {
+        self.used
+    }
+
+    /// Replaces the value at `place` by a function of it.
+    pub(crate) fn map(&mut self, place: Place, change: impl FnOnce(T) -> T) {
+        if let Some(value) = self.values.get_mut(place.index()) {
+            *value = value.take().map(change);
         }
-        loop {
-            match *self.spis.get(*cursor)? {
-                Some(spi) => return self.remove(spi),
-                None => *cursor += 1,
-            }
-        }
-    }
-
-    /// Returns the capacity of the SA table.
-    pub(crate) fn places(&self) -> usize {
-        self.values.len()
-    }
-
-    /// Returns the first occupied position in a range of the SA table.
-    pub(crate) fn first_in(&self, places: Range<usize>) -> Option<usize> {
-        let spis = self.spis.get(places.start..places.end.min(self.spis.len()))?;
-        spis.iter().position(Option::is_some).map(|offset| places.start + offset)
-    }
-
-    /// Returns the SPI and entry at an SA table position, if it is occupied.
-    pub(crate) fn entry(&self, place: usize) -> Option<(Spi, &T)> {
-        // Check `spis` first, because scanning all values would read megabytes.
-        let spi = (*self.spis.get(place)?)?;
-        Some((spi, self.values.get(place)?.as_ref()?))
     }
 
     /// Frees a slot of the SPI hash index and shifts the following entries back to close the gap.
@@ -247,15 +220,11 @@ mod tests {
                     0 | 1 => prop_assert_eq!(table.insert(spi(key), value), Ok(model.insert(key, value))),
                     _ => prop_assert_eq!(table.remove(spi(key)), model.remove(&key)),
                 }
-                prop_assert_eq!((0..table.places()).filter_map(|place| table.entry(place)).count(), model.len());
+                prop_assert_eq!((0..table.used() as u32).filter_map(|index| table.at(Place::of(index))).count(), model.len());
             }
             for key in 256..300 {
                 prop_assert_eq!(table.get(spi(key)), model.get(&key));
             }
-            let mut drained = Vec::new();
-            let mut cursor = 0;
-            while let Some(value) = table.pop_from(&mut cursor) { drained.push(value); }
-            prop_assert_eq!(drained.len(), model.len());
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::bench::*;
 use super::ipv6::{self as v6, OWN};
-use crate::{AccessTable, DropReason, Metric, SaException, WorkerCommand};
+use crate::{AccessTable, DropReason, Metric, SaException};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Composition, IntegrityAlgorithm};
 use holdfast_ipsec::{
     AccessRule, AddressRange, ChildSaParameters, ConnectionId, Encapsulation, RuleBook, SaKey,
@@ -140,12 +140,12 @@ fn access_rules_cover_inside_hosts_and_other_peers() {
 }
 
 #[test]
-fn esp_packets_queued_above_the_sequence_limit_get_the_access_rules_in_force_at_delivery() {
+fn packets_at_the_gate_get_the_access_rules_in_force_at_delivery() {
     let mut bench = Bench::new();
-    bench.peer.jump_to(HORIZON + 1);
+    bench.marks.close(0);
     assert_eq!(forwarded(&mut bench, &[to_port(80), to_port(81)]), 0);
     allow(&mut bench, &[udp_port(COMMON, 80)]);
-    bench.command(WorkerCommand::Horizon { spi: bench.spi(), horizon: 2 * HORIZON });
+    bench.release();
     assert_eq!(bench.inbound(&[]).len(), 1);
     assert_eq!(bench.drops(), [(DropReason::AccessDenied, 1)].into());
 }

@@ -80,18 +80,33 @@ fn overloaded_worker_processes_frames_buffered_during_switchover_before_new_ones
 }
 
 #[test]
-fn thousands_of_frames_buffered_during_switchover_are_delivered_once_their_sa_is_installed() {
-    let mut bench = Bench::with_holding_buffers(16_384);
-    let pair = parameters(0, Encapsulation::Esp);
-    bench.add_policy(&pair, 0);
+fn thousands_of_frames_buffered_during_switchover_pass_the_gate_in_order() {
+    let mut bench = Bench::with_holding_buffers(4_096);
+    bench.install(&parameters(0, Encapsulation::Esp));
+    bench.marks.close(0);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
-    bench.command(WorkerCommand::Fill { keep_ms: 1_000 });
-    for first in (0..5_000).step_by(50) {
-        deliver(&mut bench, first..first + 50);
-        bench.poll();
+    let packets: Vec<_> = (0..3_200).map(request).collect();
+    for packet in &packets {
+        let sealed = bench.peer.seal(packet);
+        bench.inbound(&[sealed]);
     }
-    bench.install(&pair);
-    assert_delivered(&mut bench, 0..5_000);
+    bench.command(WorkerCommand::Serve);
+    while bench.poll().packets > 0 {}
+    assert!(bench.sent(Side::Inside).is_empty());
+    bench.release();
+    let sent = (0..20).flat_map(|_| bench.inbound(&[])).map(|frame| packet_of(&frame));
+    assert!(sent.eq(packets.iter().map(|packet| with_ttl_decremented(packet))));
+}
+
+#[test]
+fn worker_suspended_for_switchover_while_draining_its_frame_queue_forwards_the_rest() {
+    let mut bench = new_owner();
+    bench.poll();
+    bench.command(WorkerCommand::Suspend { number: 7, to: OTHER, until: Nanos::MAX });
+    deliver(&mut bench, KEPT..KEPT + 10);
+    let passed = (0..10).flat_map(|_| bench.inbound(&[])).map(|frame| packet_of(&frame));
+    assert!(passed.eq((256..KEPT + 10).map(reply)));
+    assert_eq!(bench.metric(Metric::Sealed), 256, "nothing is sealed after the stop");
 }
 
 #[test]
@@ -116,25 +131,6 @@ fn switchover_buffers_frames_up_to_the_buffer_limit_and_drops_the_rest() {
     deliver(&mut bench, 0..1_030);
     while bench.poll().packets > 0 {}
     assert_eq!((bench.metric(Metric::Held), bench.dropped(DropReason::HoldFull)), (1_024, 6));
-}
-
-#[test]
-fn frames_for_sas_that_do_not_exist_do_not_stall_a_switchover() {
-    let mut bench = Bench::with_holding_buffers(16_384);
-    bench.install(&parameters(0, Encapsulation::Esp));
-    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
-    bench.command(WorkerCommand::Fill { keep_ms: 1_000 });
-    let unknown_sa_frames = [1, 2].map(|n| parameters(n, Encapsulation::Esp));
-    for (stray, bursts) in unknown_sa_frames.iter().zip([2, 60]) {
-        let burst = vec![Peer::new(stray).seal(&request(1)); 50];
-        (0..bursts).for_each(|_| assert!(bench.inbound(&burst).is_empty()));
-    }
-    assert!(bench.outbound(&[reply(0)]).is_empty(), "the SAs might exist");
-    bench.command(WorkerCommand::NoSuchSa(unknown_sa_frames[0].inbound_spi));
-    for _ in 0..5 {
-        bench.poll();
-    }
-    assert_eq!(bench.sent(Side::Outside).len(), 1);
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Test fixture: a worker on two in-memory ports, and the peer at the other end of its tunnel.
 
 use crate::{
-    Counters, DropReason, EventReceiver, Handoff, LeaseCell, Metric, PollResult, PortMacs, Prefix,
-    Retired, RingSender, SaInfo, SaRef, Tables, TablesPublisher, TargetDelivery, TargetEntry,
-    TargetTable, Worker, WorkerCommand, WorkerEvent, WorkerLimits, WorkerParts, event_rings, ring,
+    Counters, DropReason, EventReceiver, Handoff, LeaseCell, MarkCells, Metric, PollResult,
+    PortMacs, Prefix, Retired, RingSender, SaInfo, SaRef, Tables, TablesPublisher, TargetDelivery,
+    TargetEntry, TargetTable, Worker, WorkerCommand, WorkerEvent, WorkerLimits, WorkerParts,
+    event_rings, ring,
 };
 use holdfast_crypto::{AeadAlgorithm, AeadKey, Portable};
 use holdfast_ipsec::{
@@ -22,10 +23,6 @@ use std::sync::Arc;
 /// The number of buffers that a test worker has for packets that it must hold back for later
 /// processing.
 const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
-/// The maximum number of one peer's packets that a test worker holds back for later processing.
-pub(super) const HELD_PER_PEER_MAX: usize = HELD_PACKETS / 2;
-/// The number of frames that a test worker of a new owner can queue until their SA is installed.
-pub(super) const HELD_FRAMES_MAX: usize = HELD_PACKETS / 2;
 /// The maximum number of frames that a worker holds during a switchover.
 pub(super) const SWITCHOVER_FRAMES_MAX: usize = HELD_PACKETS - HELD_PACKETS / 5;
 
@@ -271,6 +268,8 @@ pub(super) struct Bench {
     pub(super) worker: Worker<MemoryPort>,
     pub(super) peer: Peer,
     pub(super) lease: LeaseCell,
+    /// The worker's marks. Its gate starts open, in term 0.
+    pub(super) marks: Arc<MarkCells>,
     pub(super) now: Nanos,
     pub(super) tables: Tables,
     commands: RingSender<WorkerCommand>,
@@ -331,12 +330,15 @@ impl Bench {
         let (event_sender, events) = event_rings(event_ring, 1);
         let mut publisher = TablesPublisher::new();
         let lease = LeaseCell::new();
+        let marks = Arc::new(MarkCells::new(64));
+        marks.open();
         let worker = Worker::new(WorkerParts {
             outside: MemoryPort::new(OUTSIDE_MAC, MTU),
             inside: MemoryPort::new(INSIDE_MAC, MTU),
             commands: command_receiver,
             events: event_sender,
             lease: lease.clone(),
+            marks: Arc::clone(&marks),
             clock,
             tables: publisher.reader(),
             counters: Arc::new(Counters::new()),
@@ -347,8 +349,17 @@ impl Bench {
         lease.set(Nanos::from_secs(1_000));
         let peer = Peer::new(&parameters(0, Encapsulation::Esp));
         let now = Nanos::from_secs(1);
-        let mut bench =
-            Self { worker, peer, lease, now, tables: tables(), commands, ring: events, publisher };
+        let mut bench = Self {
+            worker,
+            peer,
+            lease,
+            marks,
+            now,
+            tables: tables(),
+            commands,
+            ring: events,
+            publisher,
+        };
         bench.publish();
         bench
     }
@@ -399,6 +410,11 @@ impl Bench {
 
     pub(super) fn command(&self, command: WorkerCommand) {
         self.commands.push(command).unwrap();
+    }
+
+    /// Lets the packets pass that wait at the gate now.
+    pub(super) fn release(&self) {
+        self.marks.release(self.marks.queued());
     }
 
     pub(super) fn poll(&mut self) -> PollResult {

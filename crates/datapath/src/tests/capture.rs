@@ -203,17 +203,19 @@ fn handed_off_packet_is_captured_once_on_the_receiving_worker() {
 }
 
 #[test]
-fn packet_capture_shows_the_final_outcome_of_esp_held_above_the_committed_sequence_limit() {
+fn packet_capture_shows_the_final_outcome_of_esp_that_waited_at_the_gate() {
     let mut bench = Bench::new();
-    bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
+    bench.marks.close(0);
     let filter = CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() };
     let reader = start_capture(&mut bench, filter);
     let [first, second, third] = [1, 2, 3].map(|port| bench.peer.seal(&request(port)));
     let received = |end, frame: &Vec<u8>| (Side::Outside, false, end, frame.clone());
     bench.inbound(&[first.clone(), second.clone(), second.clone(), third.clone()]);
+    bench.marks.release(1);
+    bench.inbound(&[]);
     assert_eq!(seen(&reader), [received(None, &first)], "what becomes of the others is open");
 
-    bench.command(WorkerCommand::Horizon { spi: bench.spi(), horizon: 10 });
+    bench.release();
     assert_eq!(bench.inbound(&[]).len(), 2);
     let ends = [
         received(None, &second),
@@ -226,11 +228,11 @@ fn packet_capture_shows_the_final_outcome_of_esp_held_above_the_committed_sequen
         |bench| bench.now = bench.now.plus_ms(1_001),
         |bench| bench.command(WorkerCommand::RemoveInbound(bench.spi())),
     ];
-    bench.peer.jump_to(100);
     for end in ends {
         let early = bench.peer.seal(&request(1));
         bench.inbound(std::slice::from_ref(&early));
         end(&mut bench);
+        bench.release();
         bench.poll();
         assert_eq!(seen(&reader), [received(Some(DropReason::HorizonExceeded), &early)]);
     }
@@ -240,13 +242,12 @@ fn packet_capture_shows_the_final_outcome_of_esp_held_above_the_committed_sequen
 #[test]
 fn packet_still_waiting_when_capture_stops_is_counted_as_missed() {
     let mut bench = Bench::new();
-    bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
+    bench.marks.close(0);
     let reader = start_capture(&mut bench, CaptureFilter::default());
-    bench.peer.jump_to(2);
     let early = bench.peer.seal(&request(1));
     bench.inbound(&[early]);
     bench.command(WorkerCommand::Capture(None));
-    bench.command(WorkerCommand::Horizon { spi: bench.spi(), horizon: 10 });
+    bench.release();
     assert_eq!(bench.inbound(&[]).len(), 1);
     assert_eq!(reader.count(Side::Outside), CaptureCount { copied: 0, missed: 1 });
 }

@@ -167,7 +167,7 @@ const SCENARIOS: &[Scenario] = &[
         seal_one(bench);
     }),
     (DropReason::HorizonExceeded, |bench| {
-        bench.peer.jump_to(HORIZON + 1);
+        bench.marks.close(0);
         seal_one(bench);
         bench.poll();
         bench.now = bench.now.plus_ms(1_001);

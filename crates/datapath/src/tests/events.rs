@@ -15,8 +15,8 @@ fn install_range(bench: &mut Bench, numbers: u64) {
     bench.events();
 }
 
-fn install_horizon(bench: &mut Bench, floor: u64, horizon: u64) {
-    bench.install_inbound(&parameters(0, Encapsulation::Esp), floor, horizon);
+fn install_floor(bench: &mut Bench, floor: u64) {
+    bench.install_inbound(&parameters(0, Encapsulation::Esp), floor, HORIZON);
     bench.poll();
     bench.events();
 }
@@ -26,18 +26,6 @@ fn range_requests(events: &[WorkerEvent]) -> Vec<u64> {
         .iter()
         .filter_map(|event| match event {
             WorkerEvent::RangeLow { remaining, .. } => Some(*remaining),
-            _ => None,
-        })
-        .collect()
-}
-
-/// Returns the right edge of the replay window and the current sequence number limit from each
-/// request to raise that limit (`HorizonLow` event).
-fn horizon_requests(events: &[WorkerEvent]) -> Vec<(u64, u64)> {
-    events
-        .iter()
-        .filter_map(|event| match event {
-            WorkerEvent::HorizonLow { right_edge, horizon, .. } => Some((*right_edge, *horizon)),
             _ => None,
         })
         .collect()
@@ -88,45 +76,9 @@ fn sequence_number_exhaustion_is_reported_once_and_stops_sending() {
 }
 
 #[test]
-fn inbound_sequence_limit_is_requested_when_half_used_and_advances_when_committed() {
-    let mut bench = Bench::new();
-    install_horizon(&mut bench, 0, 100);
-    let frames: Vec<Vec<u8>> = (0..60).map(|_| bench.peer.seal(&request(1))).collect();
-    bench.inbound(&frames[..50]);
-    assert!(horizon_requests(&bench.events()).is_empty());
-    bench.inbound(&frames[50..]);
-    assert_eq!(horizon_requests(&bench.events()), [(51, 100)]);
-    bench.command(WorkerCommand::Horizon { spi: bench.spi(), horizon: 300 });
-    bench.peer.jump_to(300);
-    let last = bench.peer.seal(&request(1));
-    assert_eq!(bench.inbound(&[last]).len(), 1);
-}
-
-#[test]
-fn sequence_number_far_above_the_committed_limit_triggers_one_request_to_raise_it() {
-    let mut bench = Bench::new();
-    install_horizon(&mut bench, 100, 228);
-    bench.peer.jump_to(7_000);
-    let sealed = bench.peer.seal(&request(1));
-    assert!(bench.inbound(&[sealed]).is_empty());
-    assert_eq!(horizon_requests(&bench.events()), [(7_000, 228)]);
-}
-
-#[test]
-fn forged_sequence_number_triggers_no_request_for_a_higher_sequence_limit() {
-    let mut bench = Bench::new();
-    install_horizon(&mut bench, 0, 128);
-    bench.peer.jump_to(7_000);
-    let mut sealed = bench.peer.seal(&request(1));
-    *sealed.last_mut().unwrap() ^= 1;
-    bench.inbound(&[sealed]);
-    assert!(horizon_requests(&bench.events()).is_empty());
-}
-
-#[test]
 fn authentic_esp_that_may_be_a_replay_from_before_a_failover_is_dropped_and_reported_once() {
     let mut bench = Bench::new();
-    install_horizon(&mut bench, 50, 178);
+    install_floor(&mut bench, 50);
     bench.peer.jump_to(40);
     let frames: Vec<Vec<u8>> = (40..60).map(|_| bench.peer.seal(&request(1))).collect();
     assert_eq!(bench.inbound(&frames).len(), 9, "51 to 59");
@@ -141,43 +93,22 @@ fn authentic_esp_that_may_be_a_replay_from_before_a_failover_is_dropped_and_repo
     assert_eq!(in_use.count(), 1, "once, when the peer counts beyond the floor");
 }
 
-/// Replays `bursts_replayed` bursts, sends three new packets, and returns the packet rate that the
-/// worker reports when it requests a higher sequence number limit.
-fn rate_after_replays(bursts_replayed: u64) -> u64 {
-    let mut bench = Bench::new();
-    install_horizon(&mut bench, 50, 54);
-    bench.peer.jump_to(40);
-    let old = bench.peer.seal(&request(1));
-    for _ in 0..bursts_replayed {
-        bench.inbound(&vec![old.clone(); 60]);
-    }
-    assert_eq!(bench.dropped(DropReason::Ambiguous), 60 * bursts_replayed);
-    bench.peer.jump_to(51);
-    rate_after_three_packets(&mut bench)
-}
-
-/// Sends three packets and returns the packet rate that the worker reports when it requests a
-/// higher sequence number limit.
+/// Sends three packets and returns the packet rate that the worker reports when it requests more
+/// sequence numbers.
 fn rate_after_three_packets(bench: &mut Bench) -> u64 {
-    let fresh: Vec<Vec<u8>> = (0..3).map(|_| bench.peer.seal(&request(1))).collect();
-    assert_eq!(bench.inbound(&fresh).len(), 3);
+    assert_eq!(bench.outbound(&vec![reply(1); 3]).len(), 3);
     let rate = bench.events().iter().find_map(|event| match event {
-        WorkerEvent::HorizonLow { rate_pps, .. } => Some(*rate_pps),
+        WorkerEvent::RangeLow { rate_pps, .. } => Some(*rate_pps),
         _ => None,
     });
-    rate.expect("half of the numbers up to the horizon are used")
-}
-
-#[test]
-fn esp_replays_from_before_a_failover_do_not_affect_the_packet_rate_estimate() {
-    assert_eq!(rate_after_replays(0), rate_after_replays(10));
+    rate.expect("half of the granted numbers are used")
 }
 
 /// Returns the packet rate that a worker estimates from three packets that arrive `pause_ms` after
 /// its last poll. `had_lease` is whether the member was the owner during that poll.
 fn rate_after_pause(pause_ms: u64, had_lease: bool) -> u64 {
     let mut bench = Bench::new();
-    install_horizon(&mut bench, 0, 4);
+    install_range(&mut bench, 6);
     bench.lease.set(if had_lease { Nanos::MAX } else { Nanos::ZERO });
     bench.poll();
     bench.now = bench.now.plus_ms(pause_ms);
@@ -195,7 +126,7 @@ fn worker_sleep_on_a_standby_does_not_lower_an_sas_packet_rate_estimate() {
 #[test]
 fn packet_rate_estimate_of_an_sa_excludes_the_time_a_worker_slept_until_a_packet_woke_it() {
     let mut bench = Bench::new();
-    install_horizon(&mut bench, 0, 4);
+    install_range(&mut bench, 6);
     bench.poll();
     bench.now = bench.now.plus_ms(20);
     bench.worker.watched_until(bench.now);
@@ -205,7 +136,7 @@ fn packet_rate_estimate_of_an_sa_excludes_the_time_a_worker_slept_until_a_packet
 #[test]
 fn forged_esp_with_a_sequence_number_from_before_a_failover_is_dropped_without_an_event() {
     let mut bench = Bench::new();
-    install_horizon(&mut bench, 50, 178);
+    install_floor(&mut bench, 50);
     bench.peer.jump_to(40);
     let mut sealed = bench.peer.seal(&request(1));
     *sealed.last_mut().unwrap() ^= 1;
@@ -286,25 +217,6 @@ fn worker_with_a_full_event_ring_defers_requests_and_leaks_no_memory() {
     }
     assert!(matches!(retired.last(), Some(Retired::Outbound(_))), "{retired:?}");
     assert!(!bench.worker.has_work());
-}
-
-#[test]
-fn clear_command_removes_all_sas_and_returns_them_to_the_controller() {
-    let mut bench = Bench::new();
-    for n in 1..30 {
-        bench.install(&parameters(n, Encapsulation::Esp));
-    }
-    bench.poll();
-    bench.command(WorkerCommand::Clear);
-    bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, HORIZON);
-    let sealed = bench.peer.seal(&request(1));
-    for _ in 0..10 {
-        bench.poll();
-    }
-    assert_eq!(bench.retired().len(), 60, "30 pairs");
-    assert_eq!(bench.inbound(&[sealed]).len(), 1, "what was installed after the order stays");
-    assert!(bench.outbound(&[reply(1)]).is_empty());
-    assert_eq!(bench.dropped(DropReason::NoSa), 1);
 }
 
 #[test]

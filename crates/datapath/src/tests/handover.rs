@@ -1,9 +1,7 @@
 //! Tests of planned switchover, in which no packet may be lost and no sequence number reused.
 
 use super::bench::*;
-use crate::state::sad::{SAS_PER_WORKER, Sad};
-use crate::{DropReason, Handoff, Metric, StoppedSa, WorkerCommand, WorkerEvent};
-use holdfast_ipsec::{Encapsulation, ReplaySnapshot};
+use crate::{DropReason, Metric, WorkerCommand, WorkerEvent};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, frame};
 use std::cell::Cell;
 
@@ -11,26 +9,10 @@ fn suspend(bench: &Bench) {
     bench.command(WorkerCommand::Suspend { number: 7, to: OTHER, until: Nanos::MAX });
 }
 
-/// Polls a worker that was suspended for a switchover often enough for it to report all its SAs.
 fn poll_some(bench: &mut Bench) {
     for _ in 0..4 {
         bench.poll();
     }
-}
-
-/// Returns the SAs, with their final sequence numbers, that the worker reported in `Stopped` events
-/// for a switchover, and whether the last of these events has arrived.
-fn report(bench: &Bench) -> (Vec<StoppedSa>, bool) {
-    let mut all = Vec::new();
-    let mut ended = false;
-    for event in bench.events() {
-        if let WorkerEvent::Stopped { number, sas, last } = event {
-            assert!(number == 7 && !ended);
-            all.extend(sas);
-            ended = last;
-        }
-    }
-    (all, ended)
 }
 
 fn addresses(frame: &[u8]) -> (MacAddr, MacAddr) {
@@ -76,61 +58,15 @@ fn worker_suspended_for_switchover_sends_no_arp_for_the_cluster_vip() {
 }
 
 #[test]
-fn worker_suspended_for_switchover_reports_exact_sequence_number_and_replay_window() {
+fn worker_suspended_for_switchover_reports_once_and_uses_no_more_sequence_numbers() {
     let mut bench = Bench::new();
-    bench.outbound(&[reply(1), reply(1), reply(1)]);
-    let sealed: Vec<_> = (0..5).map(|_| bench.peer.seal(&request(1))).collect();
-    bench.inbound(&[sealed[0].clone(), sealed[4].clone()]);
     suspend(&bench);
-    poll_some(&mut bench);
-    let (stopped, ended) = report(&bench);
-    let edge = ReplaySnapshot { right_edge: 5, unseen: vec![(2, 4)] };
-    let id = bench.spi();
-    assert_eq!(stopped, [StoppedSa { id, outbound_next: Some(4), edge: Some(edge) }]);
-    assert!(ended);
+    let sealed = bench.peer.seal(&request(1));
+    bench.inbound(&[sealed]);
     bench.outbound(&[reply(1)]);
-    bench.inbound(&[sealed[1].clone()]);
-    assert!(report(&bench).0.is_empty(), "nothing moved since");
-    assert_eq!(bench.metric(Metric::Sealed), 3);
-}
-
-#[test]
-fn switchover_sequence_report_includes_sas_relocated_by_a_concurrent_removal() {
-    // An SA's slot in the table depends on its SPI. In some of these sets, a removal moves an SA to
-    // a slot that the report has already passed.
-    for first in (0..1_000).step_by(50) {
-        let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 4_096);
-        let numbers = (0..48).map(|n: u32| first + n * n * n);
-        let pairs: Vec<_> = numbers.map(|n| parameters(n, Encapsulation::Esp)).collect();
-        for pair in &pairs {
-            bench.install(pair);
-            bench.poll();
-            bench.peer = Peer::new(pair);
-            let sealed = bench.peer.seal(&request(1));
-            bench.inbound(&[sealed]);
-        }
-        assert_eq!(bench.metric(Metric::Authenticated), 48);
-        suspend(&bench);
-        bench.poll();
-        for gone in &pairs[..24] {
-            bench.command(WorkerCommand::RemoveOutbound(gone.inbound_spi));
-            bench.command(WorkerCommand::RemoveInbound(gone.inbound_spi));
-        }
-        poll_some(&mut bench);
-        let (stopped, ended) = report(&bench);
-        for pair in &pairs[24..] {
-            let reported = stopped.iter().any(|sa| sa.id == pair.inbound_spi);
-            assert!(ended && reported, "{} of those from {first} on", pair.inbound_spi);
-        }
-    }
-}
-
-#[test]
-fn switchover_sequence_report_omits_unused_sas() {
-    let mut bench = Bench::new();
-    suspend(&bench);
-    poll_some(&mut bench);
-    assert_eq!(report(&bench), (Vec::new(), true));
+    assert!(matches!(bench.events()[..], [WorkerEvent::Stopped(7)]));
+    let info = bench.info();
+    assert_eq!((info.mark, info.outbound_remaining), (0, RANGE));
 }
 
 #[test]
@@ -161,22 +97,15 @@ fn switchover_forwarding_to_the_next_owner_stops_at_its_deadline() {
 }
 
 #[test]
-fn worker_suspended_past_the_switchover_deadline_removes_all_sas_even_with_a_valid_lease() {
+fn worker_suspended_past_the_switchover_deadline_still_obeys_its_grant_and_its_gate() {
     let mut bench = Bench::new();
+    bench.marks.close(0);
     bench.outbound(&[reply(1)]);
-    let until = bench.now.plus_ms(1);
-    bench.command(WorkerCommand::Suspend { number: 7, to: OTHER, until });
+    bench.command(WorkerCommand::Suspend { number: 7, to: OTHER, until: bench.now.plus_us(20) });
     poll_some(&mut bench);
-    assert!(report(&bench).1);
-    bench.now = until;
-    assert!(bench.outbound(&[reply(1)]).is_empty(), "its number may be another's");
-    poll_some(&mut bench);
-    assert!(bench.outbound(&[reply(1)]).is_empty());
-    assert_eq!((bench.metric(Metric::Sealed), bench.dropped(DropReason::NoSa)), (1, 2));
-    let replacement = parameters(0, Encapsulation::Esp);
-    bench.install(&replacement);
-    bench.poll();
-    assert_eq!(bench.outbound(&[reply(1)]).len(), 1, "an SA of a new ownership serves");
+    assert_eq!(packet_of(&bench.outbound(&[reply(1)])[0])[24..28], [0, 0, 0, 2]);
+    let sealed = bench.peer.seal(&request(1));
+    assert_eq!((bench.inbound(&[sealed]).len(), bench.metric(Metric::Ahead)), (0, 1));
 }
 
 #[test]
@@ -283,8 +212,43 @@ fn worker_sends_nothing_if_its_lease_expires_during_a_poll() {
 }
 
 #[test]
-fn switchover_sequence_report_skips_the_empty_part_of_a_full_size_sa_table_in_few_polls() {
-    let sad = Sad::new(SAS_PER_WORKER, 0);
-    let polls = std::iter::successors(Some(0), |slot| sad.stopped(*slot, 64).1).count();
-    assert_eq!(polls, 32);
+fn held_frames_are_forwarded_when_another_member_becomes_owner() {
+    let mut bench = Bench::new();
+    bench.lease.set(Nanos::ZERO);
+    bench.command(WorkerCommand::Hold { until: bench.now.plus_ms(50) });
+    for port in 1..=10 {
+        bench.outbound(&[reply(port)]);
+    }
+    bench.command(WorkerCommand::Forward { to: OTHER, until: bench.now.plus_ms(10) });
+    bench.poll();
+    assert_eq!(bench.sent(Side::Inside).len(), 10);
+    bench.now = bench.now.plus_ms(60);
+    bench.poll();
+    assert_eq!(bench.drops().len(), 0);
+}
+
+#[test]
+fn frames_queued_during_switchover_are_dropped_if_it_ends_without_an_ownership_lease() {
+    let mut bench = Bench::new();
+    bench.lease.set(Nanos::ZERO);
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    for port in 1..=10 {
+        bench.outbound(&[reply(port)]);
+    }
+    bench.command(WorkerCommand::Serve);
+    bench.poll();
+    assert_eq!(bench.dropped(DropReason::HoldExpired), 10);
+    assert_eq!((bench.poll().packets, bench.metric(Metric::Held)), (0, 10));
+
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    bench.outbound(&[reply(1)]);
+    // The forwarding period expires in the same poll in which it begins.
+    bench.command(WorkerCommand::Forward { to: OTHER, until: bench.now });
+    for _ in 0..3 {
+        bench.poll();
+    }
+    assert_eq!(bench.dropped(DropReason::HoldExpired), 11);
+    bench.lease.set(Nanos::MAX);
+    bench.poll();
+    assert!(bench.sent(Side::Outside).is_empty(), "a later ownership finds nothing stale");
 }

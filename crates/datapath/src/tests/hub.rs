@@ -7,7 +7,7 @@ use super::ipv6::after_a_hop;
 use super::sites::*;
 use super::source_nat::{assert_fragments, error, long_udp, source, unfragmentable};
 use super::tunnel::{segment_size, syn};
-use crate::{DropReason, InsideRoutes, NatBlock, NatPeer, WorkerCommand, WorkerEvent};
+use crate::{DropReason, InsideRoutes, NatBlock, NatPeer, WorkerEvent};
 use holdfast_ipsec::PrefixMap;
 use holdfast_packet::tcp::FLAG_SYN;
 use holdfast_packet::{FlowKey, icmp, ipv4};
@@ -178,11 +178,10 @@ fn source_nat_does_not_lead_into_another_tunnel_through_the_inside_router() {
 }
 
 #[test]
-fn forwarded_packet_waits_while_a_new_owner_loads_the_other_tunnel() {
+fn forwarded_packet_waits_at_the_gate() {
     let (mut sites, packet) = (hub(1), datagram(FIRST, SECOND));
-    sites.workers[0].command(WorkerCommand::RemoveOutbound(sites.sa(1).spi));
-    sites.workers[0].command(WorkerCommand::Fill { keep_ms: 100 });
+    sites.workers[0].marks.close(0);
     assert_eq!(sites.peer_sends(0, &packet), []);
-    sites.workers[0].install(&sites.tunnels[1].sa);
+    sites.workers[0].release();
     assert_eq!(sites.run(), [on(1, &packet)]);
 }

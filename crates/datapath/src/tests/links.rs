@@ -155,3 +155,14 @@ fn only_bgp_from_a_configured_inside_neighbour_reaches_the_owners_controller() {
     bench.now = Nanos::from_secs(2_000);
     assert!(!is_punted(&mut bench, segment_v6(OWN.inside)));
 }
+
+#[test]
+fn link_packet_reaches_the_controller_only_after_its_release_from_the_gate() {
+    let mut sites = partners();
+    sites.workers[0].marks.close(0);
+    sites.peer_sends(0, &segment(1));
+    assert!(sites.workers[0].events().is_empty());
+    sites.workers[0].release();
+    sites.run();
+    assert!(matches!(sites.workers[0].other_events()[..], [WorkerEvent::Link { .. }]));
+}

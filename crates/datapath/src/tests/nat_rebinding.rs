@@ -60,12 +60,13 @@ fn late_replayed_or_forged_packets_do_not_report_nat_rebinding() {
 }
 
 #[test]
-fn nat_rebinding_is_reported_for_a_packet_that_waits_for_its_horizon() {
+fn nat_rebinding_is_reported_only_when_the_packet_leaves_the_gate() {
     let mut bench = Bench::with_encapsulation(NAT);
-    bench.install_inbound(&parameters(0, NAT), 0, 0);
-    bench.poll();
+    bench.marks.close(0);
     let sealed = [sent_from(ELSEWHERE, &bench.peer.seal(&request(1)))];
-    assert_eq!(bench.reported_peer_addresses(&sealed), [ELSEWHERE]);
+    assert_eq!(bench.reported_peer_addresses(&sealed), []);
+    bench.release();
+    assert_eq!(bench.reported_peer_addresses(&[]), [ELSEWHERE]);
     assert_eq!(bench.reported_peer_addresses(&sealed), [], "a copy is not new");
 }
 

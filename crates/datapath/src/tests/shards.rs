@@ -1,9 +1,7 @@
 //! Tests of the forwarding between shards.
 
 use super::bench::*;
-use crate::{
-    DropReason, FurtherCommon, Metric, OutsideV6, PinnedPeers, Prefix, ShardTable, WorkerCommand,
-};
+use crate::{DropReason, FurtherCommon, Metric, OutsideV6, PinnedPeers, Prefix, ShardTable};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
 use holdfast_packet::{
     MacAddr, Nanos, Side, arp, ethernet, fragment_v6, frame, icmp, ipv4, ipv6, ndp,
@@ -98,22 +96,17 @@ fn placed(bench: &mut Bench, frame: &[u8]) -> u8 {
 }
 
 #[test]
-fn esp_of_another_shard_is_forwarded_and_not_reported_even_while_sas_are_loading() {
-    for is_loading in [false, true] {
-        let mut bench = shard(0);
-        if is_loading {
-            bench.command(WorkerCommand::Fill { keep_ms: 100 });
+fn esp_of_another_shard_is_forwarded_and_not_reported() {
+    let mut bench = shard(0);
+    for sa in [Encapsulation::Esp, NAT].map(|encapsulation| sa_of(2, encapsulation)) {
+        for sa in [sa.clone(), over_ipv6(sa)] {
+            let frame = Peer::new(&sa).seal(&request(1));
+            assert_eq!(offer(&mut bench, &frame), [forwarded(2, &frame)]);
         }
-        for sa in [Encapsulation::Esp, NAT].map(|encapsulation| sa_of(2, encapsulation)) {
-            for sa in [sa.clone(), over_ipv6(sa)] {
-                let frame = Peer::new(&sa).seal(&request(1));
-                assert_eq!(offer(&mut bench, &frame), [forwarded(2, &frame)]);
-            }
-        }
-        assert_eq!(bench.metric(Metric::ShardForwarded), 4);
-        assert!(bench.drops().is_empty() && bench.events().is_empty());
-        assert_eq!(bench.inbound(&[via(mac(1), &esp_of(0))]).len(), 1);
     }
+    assert_eq!(bench.metric(Metric::ShardForwarded), 4);
+    assert!(bench.drops().is_empty() && bench.events().is_empty());
+    assert_eq!(bench.inbound(&[via(mac(1), &esp_of(0))]).len(), 1);
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn batches_that_return_after_the_lease_has_expired_are_dropped() {
 }
 
 #[test]
-fn switchover_reports_the_anti_replay_window_only_after_helpers_have_finished() {
+fn switchover_reports_the_stop_only_after_helpers_have_finished() {
     let (mut bench, helper) = offering(&plain());
     let esp = [1, 2, 3].map(|port| bench.peer.seal(&request(port)));
     bench.inbound(&esp);
@@ -132,11 +132,7 @@ fn switchover_reports_the_anti_replay_window_only_after_helpers_have_finished() 
     finish(job);
     settle(&mut bench);
     assert_eq!(bench.sent(Side::Inside).len(), 3);
-    let edge = bench.events().into_iter().find_map(|event| match event {
-        WorkerEvent::Stopped { mut sas, .. } => sas.pop()?.edge,
-        _ => None,
-    });
-    assert_eq!(edge.unwrap().right_edge, 3);
+    assert!(matches!(bench.other_events()[..], [WorkerEvent::Stopped(1)]));
 }
 
 #[test]
@@ -179,4 +175,18 @@ fn worker_gets_help_only_while_it_is_behind_with_long_packets_and_another_has_ti
     assert_eq!(helped(1_000, 8, 0), 0, "the worker keeps up");
     assert_eq!(helped(64, BURST, 0), 0, "the packets are short");
     assert_eq!(helped(1_000, BURST, BURST), 0, "the other worker is busy");
+}
+
+#[test]
+fn packet_that_a_helper_decrypts_waits_at_the_gate_if_its_exemption_ends_meanwhile() {
+    let (mut bench, helper) = offering(&plain());
+    bench.marks.close(0);
+    bench.command(WorkerCommand::Exempt(bench.spi(), true));
+    let esp = bench.peer.seal(&request(1));
+    bench.inbound(&[esp]);
+    finish(helper.take(0).unwrap());
+    bench.command(WorkerCommand::Exempt(bench.spi(), false));
+    assert!(bench.inbound(&[]).is_empty());
+    bench.release();
+    assert_eq!(bench.inbound(&[]).len(), 1);
 }

@@ -171,8 +171,8 @@ fn packets_of_different_sas_have_different_ipv4_identifications() {
 fn new_spd_takes_effect_only_after_the_worker_ran_the_queued_commands_that_install_its_sa() {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 256);
     let pair = parameters(0, Encapsulation::Esp);
-    for horizon in 0..2 * crate::COMMANDS_PER_POLL as u64 {
-        bench.command(crate::WorkerCommand::Horizon { spi: pair.inbound_spi, horizon });
+    for number in 0..2 * crate::COMMANDS_PER_POLL as u64 {
+        bench.command(crate::WorkerCommand::Confirm(number));
     }
     bench.install(&pair);
     assert_eq!(bench.outbound(&[reply(1)]).len(), 1, "{:?}", bench.drops());

@@ -1,5 +1,6 @@
-//! Model checks of the handoff and of cipher sharing. `loom` tries the interleavings of a few
-//! threads, and the stale values that the memory model lets their loads return.
+//! Model checks of the handoff, of cipher sharing and of the mark cells. `loom` tries the
+//! interleavings of a few threads, and the stale values that the memory model lets their loads
+//! return.
 //!
 //! The modules under test are symbolic links to the product's source. In this crate, they import
 //! loom's atomics from `sync`, and packets without contents.
@@ -7,10 +8,12 @@
 #![allow(dead_code, unreachable_pub, reason = "the models use only a part of the linked source")]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test reports by panicking")]
 
+mod marks;
 mod sync;
 
 mod control {
     pub(crate) mod handoff;
+    pub(crate) mod mark_cells;
     pub(crate) mod mutation;
 }
 

@@ -2,8 +2,7 @@
 //! standard mutexes in the models, so they order nothing.
 
 use loom::cell::UnsafeCell;
-use loom::sync::atomic::AtomicUsize;
-pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU32};
+pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{self, Acquire, Release};

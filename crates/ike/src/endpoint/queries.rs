@@ -85,12 +85,6 @@ impl Ike {
         sa.is_none_or(|sa| sa.is_client(&self.settings))
     }
 
-    /// Returns whether the peer of a Child SA is not behind a NAT, but can move there with MOBIKE.
-    #[must_use]
-    pub fn may_move_behind_nat(&self, child: Spi) -> bool {
-        self.sas.of_child(child).is_some_and(|sa| sa.mobike && !sa.nat.remote)
-    }
-
     /// Returns the counters of IKE events, such as established SAs, rekeys and refused messages.
     #[must_use]
     pub const fn counters(&self) -> &IkeCounters {

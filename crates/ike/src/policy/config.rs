@@ -63,6 +63,9 @@ pub struct Connection {
     /// distributed over the workers (RFC 9611). Enable this only for peers that are trusted not to
     /// request more SAs than they need (section 7 of that RFC).
     pub per_worker: bool,
+    /// Whether inbound packets wait until a majority of the cluster has their sequence numbers.
+    /// Otherwise the Child SAs are rekeyed after a crash.
+    pub replay_sync: bool,
     /// Algorithms of IKE SAs, in order of preference.
     pub ike_proposals: Vec<IkeProposal>,
     /// Algorithms of Child SAs, in order of preference.
@@ -435,6 +438,7 @@ impl Connection {
             pool: None,
             transport: false,
             per_worker: false,
+            replay_sync: true,
             ike_proposals: IkeProposal::defaults(),
             esp_proposals: EspProposal::defaults(),
             rekey_groups: Group::STRONG.to_vec(),

@@ -132,7 +132,7 @@ impl FastPathBatch<'_> {
 
     /// Accepts an authentic ESP packet with a [`PlainPacket`] of `len` bytes, whose flow the caller
     /// has checked against the selectors. Returns `None`, and changes nothing, unless the sequence
-    /// number is new and within the limit (horizon) that the cluster has committed for the SA.
+    /// number is new and within the SA's volume lifetime (its horizon).
     #[inline]
     pub fn accept(&mut self, opening: &Opening, len: u16) -> Option<()> {
         let sequence = opening.sequence();

@@ -295,28 +295,12 @@ fn inbound_sa_counts_lost_and_reordered_packets_as_missing() {
         receiver.missing()
     };
     assert_eq!([101, 102, 106, 104, 5_000].map(&mut missing_after), [0, 0, 3, 2, 4_895]);
-    let edge = receiver.replay_edge();
-    receiver.restart(100, &edge, 100_000);
+    receiver.restart(100, 5_000, 100_000);
     assert_eq!(receiver.missing(), 0, "it counts what came since");
 }
 
 #[test]
-fn late_packets_from_before_a_failover_do_not_reduce_the_missing_counter() {
-    let tunnel = Tunnel::new(false);
-    let edge = ReplaySnapshot { right_edge: 9, unseen: vec![(5, 6), (8, 8)] };
-    let mut receiver = InboundSa::resume(&tunnel.parameters, 0, &edge, 100);
-    let mut missing_after = |number| {
-        accepted(tunnel.numbered(number), &mut receiver);
-        receiver.missing()
-    };
-    assert_eq!([8, 11, 5, 13, 6, 10, 12].map(&mut missing_after), [0, 1, 1, 2, 2, 1, 0]);
-    receiver.restart(0, &edge, 100);
-    accepted(tunnel.numbered(12), &mut receiver);
-    assert_eq!(receiver.missing(), 2);
-}
-
-#[test]
-fn esp_packets_above_the_committed_sequence_limit_are_dropped_until_it_is_raised() {
+fn esp_packets_above_the_horizon_are_dropped_until_it_is_raised() {
     for esn in [false, true] {
         let tunnel = Tunnel::new(esn);
         let mut receiver = InboundSa::new(&tunnel.parameters, 0, 128);
@@ -328,11 +312,12 @@ fn esp_packets_above_the_committed_sequence_limit_are_dropped_until_it_is_raised
         assert_eq!(refused(forged, &mut receiver), DropReason::IcvMismatch);
         assert_eq!((receiver.right_edge(), receiver.highest_authenticated()), (128, 70_000));
 
-        receiver.extend_horizon(70_100);
-        receiver.extend_horizon(10);
+        receiver.set_horizon(70_100);
         assert_eq!(receiver.horizon(), 70_100);
         assert_eq!(accepted(tunnel.numbered(129), &mut receiver), 129);
         assert_eq!(accepted(tunnel.numbered(70_000), &mut receiver), 70_000);
+        receiver.set_horizon(70_000);
+        assert_eq!(refused(tunnel.numbered(70_001), &mut receiver), DropReason::HorizonExceeded);
     }
 }
 
@@ -427,7 +412,7 @@ proptest! {
             prop_assert_eq!(open_and_report_path, expected);
         }
         let state = |sa: &InboundSa| {
-            (sa.packets(), sa.bytes(), sa.replay_edge(), sa.highest_authenticated())
+            (sa.packets(), sa.bytes(), sa.window.clone(), sa.highest_authenticated())
         };
         prop_assert_eq!(state(&receivers[0]), state(&receivers[1]));
         // Every accepted packet that was not modified must take the fast path.
@@ -479,15 +464,13 @@ fn restarting_an_inbound_sa_resets_its_counters_and_applies_the_given_replay_sta
     assert_eq!(refused(packets[7].clone(), &mut receiver), DropReason::HorizonExceeded);
     assert_eq!((receiver.packets(), receiver.highest_authenticated()), (5, 8));
 
-    let edge = ReplaySnapshot { right_edge: 9, unseen: vec![(8, 8)] };
-    receiver.restart(6, &edge, 11);
+    receiver.restart(6, 9, 11);
     assert_eq!((receiver.packets(), receiver.bytes()), (0, 0));
     assert_eq!((receiver.floor(), receiver.horizon(), receiver.right_edge()), (6, 11, 9));
     assert_eq!(receiver.highest_authenticated(), 9);
-    assert_eq!(receiver.replay_edge(), edge);
     assert_eq!(refused(packets[5].clone(), &mut receiver), DropReason::Ambiguous);
     assert_eq!(refused(packets[6].clone(), &mut receiver), DropReason::Replayed);
-    assert_eq!(accepted(packets[7].clone(), &mut receiver), 8);
+    assert_eq!(refused(packets[8].clone(), &mut receiver), DropReason::Replayed);
     assert_eq!(accepted(packets[10].clone(), &mut receiver), 11);
     assert_eq!(refused(packets[11].clone(), &mut receiver), DropReason::HorizonExceeded);
 

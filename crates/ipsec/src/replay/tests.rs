@@ -60,44 +60,17 @@ proptest! {
     }
 
     #[test]
-    fn resumed_replay_window_accepts_the_same_numbers_as_the_exported_window(
-        window_packets in prop_oneof![0..300_u32, Just(4096)],
-        edge in prop_oneof![Just(0), 0..200_u64],
-        steps in prop::collection::vec(prop_oneof![8 => 1_i64..3, 1 => -150_i64..150], 1..300),
-    ) {
-        let mut window = ReplayWindow::with_edge(window_packets, edge);
-        for step in steps {
-            let _ = window.accept(window.right_edge().saturating_add_signed(step));
-        }
-        let exported = window.export();
-        prop_assert!(exported.is_well_formed(), "{:?}", exported);
-        let successor = ReplayWindow::resume(window_packets, &exported);
-        let all_carried = exported.unseen.len() < UNSEEN_RUNS_MAX;
-        for sequence in 0..window.right_edge() + 200 {
-            let (before, after) = (window.check(sequence), successor.check(sequence));
-            prop_assert!(after.is_err() || before.is_ok(), "{} passes at a successor only", sequence);
-            prop_assert!(!all_carried || after == before, "number {}", sequence);
-        }
-    }
-
-    #[test]
     fn restarted_replay_window_keeps_no_previous_state(
         window_packets in prop_oneof![0..300_u32, Just(4096)],
         before in prop::collection::vec(0..100_000_u64, 0..50),
         edge in 0..100_000_u64,
-        accepted in prop::collection::vec(1..300_u64, 0..50),
     ) {
-        let mut of_another = ReplayWindow::with_edge(window_packets, edge);
-        for ahead in accepted {
-            let _ = of_another.accept(edge + ahead);
-        }
-        let exported = of_another.export();
         let mut window = ReplayWindow::new(window_packets);
         for sequence in before {
             let _ = window.accept(sequence);
         }
-        window.restart(&exported);
-        prop_assert!(window == ReplayWindow::resume(window_packets, &exported));
+        window.set_edge(edge);
+        prop_assert!(window == ReplayWindow::with_edge(window_packets, edge));
     }
 
     #[test]

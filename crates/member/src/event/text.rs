@@ -85,9 +85,6 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
                 write!(f, "rekeying Child SA {spi} after the failover: its peer sends sequence numbers that the previous owner may already have accepted, so those packets cannot be told from replays")
             }
             Self::SaRenewing { spi, urgent: false } => write!(f, "rekeying idle Child SA {spi} after the failover"),
-            Self::IkeSynchronising { ike, delta } => {
-                write!(f, "asking the peer of IKE SA {ike} to advance its ESP sequence numbers by {delta} (RFC 6311)")
-            }
             Self::IkeReestablishing { ike } => write!(f, "re-establishing IKE SA {ike}"),
             Self::IkeReestablished { old, new } => {
                 write!(f, "IKE SA {old} was re-established as IKE SA {new}")
@@ -189,6 +186,7 @@ write!(f, "owner {owner} failed: {cause}; detected in {detected_in_ms} ms")
             Self::SteppedDown { fault } => {
                 write!(f, "this member steps down as leader so that another member can take over: {fault}")
             }
+            Self::MarksStalled => f.write_str("this member steps down as leader so that another member can take over: no majority confirms its inbound sequence numbers"),
             Self::HandoverStarted { to, cause } => {
                 write!(f, "starting a switchover to member {to}: {cause}")
             }

@@ -318,7 +318,7 @@ mod tests {
             outbox.proposed(id(index), 1);
         }
         assert!(outbox.next_proposal().is_none());
-        assert_eq!(sent(&mut outbox), []);
+        assert!(sent(&mut outbox).is_empty());
         outbox.applied(id(10), false);
         assert_eq!(sent(&mut outbox), [1, 2]);
         outbox.applied(id(11), false);
@@ -410,6 +410,6 @@ mod tests {
         assert!(outbox.next_proposal().is_none());
         outbox.applied(id(11), false);
         assert!(outbox.wants_reload());
-        assert_eq!(sent(&mut outbox), []);
+        assert!(sent(&mut outbox).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! The limits for the reservation of ESP sequence numbers.
+//! The limits for the reservation and the replication of ESP sequence numbers.
 
 /// The time for which requests for ESP sequence numbers are batched. It keeps log entries few at
 /// any packet rate and adds little delay.
@@ -23,47 +23,34 @@ pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
 /// The maximum number of times that the smallest grant of ESP sequence numbers doubles under load.
 pub const GRANT_DOUBLINGS_MAX: u64 = 6;
 
-/// The most traffic, in milliseconds, that a reservation of inbound sequence numbers may cover when
-/// it is doubled under load. Larger reservations lengthen the range that a new owner must reject as
-/// possible replays.
-pub const GRANT_STRETCH_MS_MAX: u64 = 2_000;
-
 /// The time over which the rate of requests for ESP sequence numbers is averaged.
 pub const GRANT_DEMAND_MS: u64 = 250;
 
-/// The time for which the packet rate that a worker reported for an SA counts as current. A busy SA
-/// reports its rate with every request for sequence numbers.
-pub const GRANT_RATE_VALID_MS: u64 = 200;
-
-/// Before a switchover, the rate of a busy SA is averaged over one to two times this period.
-pub const GRANT_AVERAGE_MS: u64 = 100;
-
-/// The normal duration of a Raft commit. If commits take longer, an SA's inbound sequence number
-/// limit (horizon) is raised further, by the traffic of the extra time.
-pub const GRANT_COMMIT_ORDINARY_MS: u64 = 4;
-
-/// The longest Raft commit time that increases of an SA's inbound sequence number limit (horizon)
-/// are sized for. Slower commits cost the lease.
-pub const GRANT_COMMIT_COVERED_MS_MAX: u64 = 50;
-
-/// The step of a far horizon. Half of it lasts for a commit of 25 ms at 20 million packets a second.
-pub const FAR_HORIZON_PACKETS: u64 = 1 << 20;
-
-/// The maximum number of SAs whose horizons are kept far ahead. Each needs a rekey after a crash.
-pub const FAR_HORIZONS_MAX: usize = 64;
-
-/// The packet rate from which an SA competes for a far horizon in a cluster with more SAs.
-pub const FAR_HORIZON_PPS_MIN: u64 = 50_000;
-
-/// The packet rate that the SAs of a worker can reach together from idle without waiting.
-pub const SHARED_HORIZON_PPS: u64 = 10_000_000;
-
-/// The maximum number of grants a second for exact horizons: half of [`GRANTS_PER_S_RELAXED`].
-pub const EXACT_GRANTS_PER_S_MAX: u64 = 50_000;
-
-/// The maximum number of packets that wait for exact horizons. Every worker can hold that many.
-pub const EXACT_WAITING_PACKETS_MAX: u64 = 1_024;
+/// The inbound numbers that a site gets in advance during a rolling upgrade. Half of them last for a
+/// commit of 25 ms at 20 million packets a second.
+pub const FAR_HORIZON_PACKETS: u32 = 1 << 20;
 
 /// The time after which an unanswered request for ESP sequence numbers is assumed lost and
 /// repeated.
 pub const GRANT_RETRY_MS: u64 = 100;
+
+/// The time after which a new leader stops waiting for the marks of a member that has failed.
+pub const MARKS_LOST_MS: u64 = 1_000;
+
+/// The time without an answer from a majority's replicators after which a leader gives way.
+pub const MARKS_STALLED_MS: u64 = 2_000;
+
+/// The slowest transfer of marks that extends [`MARKS_STALLED_MS`], about 0.5 Mbit/s.
+pub const MARKS_PER_MS_MIN: u64 = 4;
+
+/// The number of deleted SAs whose marks are freed together.
+pub const MARKS_FORGOTTEN_TOGETHER: usize = 64;
+
+/// The wait for a majority above which `holdfast status` suggests `replay_sync = false`.
+pub const MARK_WAIT_LONG_US: u64 = 5_000;
+
+/// The time for which the wait must stay above [`MARK_WAIT_LONG_US`].
+pub const MARK_WAIT_LASTING_MS: u64 = 5_000;
+
+/// The number of Child SAs whose exemptions are reviewed together, in about a millisecond.
+pub const EXEMPTIONS_PER_ROUND: usize = 4_096;

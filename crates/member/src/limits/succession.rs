@@ -11,19 +11,10 @@ pub const LEAVING_SWITCHOVER_MS: u64 = 5_000;
 /// be generous because traffic is still flowing.
 pub const HANDOVER_DRAIN_MS: u64 = 500;
 
-/// The milliseconds of traffic by which a busy SA's inbound sequence number limit is raised before
-/// a switchover, so that it lasts until the successor can raise it. One millisecond is added for
-/// every [`HANDOVER_CHILDREN_PER_MS`] Child SAs that have to be handed over.
-pub const HANDOVER_AHEAD_MS: u64 = 100;
-/// The number of Child SAs that are assumed to add one millisecond to a switchover; see
-/// [`HANDOVER_AHEAD_MS`].
-pub const HANDOVER_CHILDREN_PER_MS: usize = 100;
-
 /// The timeout for the successor's answer to a handover offer.
 pub const HANDOVER_OFFER_MS: u64 = 500;
 
-/// The time allowed for the workers to stop and report their sequence numbers in a handover. Each
-/// needs a few polls, and up to two commits if packets wait for a horizon. Frames that arrive
+/// The time allowed for the workers to stop and to empty their gates in a handover. Frames that arrive
 /// meanwhile wait at the successor for at most [`LOAD_HOLD_MS`](super::LOAD_HOLD_MS).
 pub const HANDOVER_SUSPEND_MS: u64 = 100;
 
@@ -38,7 +29,7 @@ pub const RELAY_MS: u64 = 10_000;
 /// The interval between a member's status messages when nothing changes.
 pub const STATUS_MESSAGE_MS: u64 = 250;
 
-/// The interval at which a member that is preparing SAs checks and reports its readiness, so that
+/// The interval at which a member that is installing SAs checks and reports its readiness, so that
 /// others need not wait for the next regular status message.
 pub const WARMING_CHECK_MS: u64 = 25;
 

@@ -1,10 +1,10 @@
-//! The limits for preparing, loading and rekeying SAs for a failover.
+//! The limits for installing, loading and rekeying SAs for a failover.
 
 use super::PENDING_READY_MAX;
 
-/// The maximum number of concurrent SA rekeys and synchronizations after a failover. Each has at
-/// most one result among the [`PENDING_READY_MAX`], so no response is dropped and a quarter stays
-/// free for logins. A rekey takes two round trips, so with 50 ms each this allows 7000 a second.
+/// The maximum number of concurrent SA rekeys after a failover. Each has at most one result among
+/// the [`PENDING_READY_MAX`], so no response is dropped and a quarter stays free for logins. A
+/// rekey takes two round trips, so with 50 ms each this allows 7000 a second.
 pub const RENEWALS_OUTSTANDING_MAX: usize = PENDING_READY_MAX / 4 * 3;
 
 /// The maximum number of post-failover SA rekeys started per round, so that the key exchanges do
@@ -32,32 +32,17 @@ pub const RENEWAL_RETRY_MS: u64 = 1_000;
 /// with its own exchange retransmits within about half a second.
 pub const URGENT_RENEWAL_RETRY_MS: u64 = 100;
 
-/// The number of failures after which an SA's rekey or synchronization after a failover is
-/// abandoned and shown as failed.
+/// The number of failures after which an SA's rekey after a failover is abandoned and shown as
+/// failed.
 pub const RENEWAL_ATTEMPTS_MAX: u32 = 6;
 
-/// The time window after a failover in which recently active SAs are rekeyed, unless their peers
-/// first pass the sequence numbers that could be replays.
+/// The time window after a failover in which SAs are rekeyed whose peers cannot pass the sequence
+/// numbers that could be replays.
 ///
 /// A TCP sender retransmits after 200 ms at the earliest (Linux; RFC 6298 says one second). The new
 /// SA should exist by then. Otherwise the reply is dropped as a possible replay, and the next
 /// retransmission takes twice as long.
 pub const ACTIVE_RENEWAL_MS: (u64, u64) = (20, 120);
-
-/// An SA counts as active at a failover if it was created, or its inbound sequence number limit was
-/// raised, within this time. This is twice the time that a flow of ten packets per second needs to
-/// use up the smallest increase of that limit. A larger increase counts for proportionally longer.
-pub const ACTIVE_MS: u64 = 13_000;
-
-/// The number of ESP sequence numbers that a peer is asked to skip (RFC 6311) if it has been silent
-/// since a failover, to pass those that the previous owner may have accepted. It equals two inbound
-/// reservations at a few hundred thousand packets per second. If that is too few, the peer's
-/// packets could be replays, and the SA is rekeyed.
-pub const SYNC_GAP_PACKETS: u64 = 1 << 13;
-
-/// The time window in which an SA is rekeyed after a failover if its peer agreed to skip sequence
-/// numbers, but has not passed those that could be replays.
-pub const SYNC_GRACE_MS: (u64, u64) = (1_000, 2_000);
 
 /// The maximum number of outbound sequence numbers skipped at a peer's request. If the peer asks
 /// for more, the SA is rekeyed.
@@ -82,26 +67,26 @@ pub const LOAD_CHILDREN_SMALL: usize = 1;
 /// the previous batch's duration, but a descheduled controller should not lose that time twice.
 pub const LOAD_PAUSE_MS_MAX: u64 = 5;
 
-/// The longest time for which a new owner's workers hold a frame until its SA is loaded. It is
-/// several times what 100,000 SAs take on shared cores, and TCP has retransmitted by then.
+/// The longest time for which a successor's workers hold frames during a switchover. TCP has
+/// retransmitted by then.
 pub const LOAD_HOLD_MS: u64 = 2_000;
 
-/// The number of Child SAs that a standby prepares for a failover in one batch, which takes a
+/// The number of Child SAs that a standby installs for a failover in one batch, which takes a
 /// fraction of a millisecond.
 pub const WARM_CHILDREN_PER_ROUND: usize = 128;
 
-/// The shortest pause between the batches in which a standby prepares SAs for a failover.
+/// The shortest pause between the batches in which a standby installs SAs for a failover.
 pub const WARM_PAUSE_MS: u64 = 2;
 
-/// The pause between the batches in which a standby prepares SAs for a failover, as a multiple of a
+/// The pause between the batches in which a standby installs SAs for a failover, as a multiple of a
 /// batch's duration, up to [`WARM_PAUSE_MS_MAX`].
 ///
-/// Preparation gets a fifth of the controller's time and handles 100,000 SAs in three seconds.
+/// Installation gets a fifth of the controller's time and handles 100,000 SAs in three seconds.
 /// After a handover, the controller shares a busy machine with workers that forward frames to the
 /// new owner.
 pub const WARM_PAUSE_TIMES: u64 = 4;
 
-/// The longest pause between the batches in which a standby prepares SAs for a failover.
+/// The longest pause between the batches in which a standby installs SAs for a failover.
 pub const WARM_PAUSE_MS_MAX: u64 = 10;
 
 /// The number of Child SAs whose security policies are updated in one batch, for example after the

@@ -9,6 +9,7 @@
 //! Batches share a connection with log entries, so the windows below also bound the data that a
 //! grant can wait behind. Heartbeats have their own connection.
 
+use super::saving::Saver;
 use super::table::NatKeeper;
 use crate::context::Context;
 use crate::generated::{NatAck, NatMappings};
@@ -167,10 +168,15 @@ impl Standby {
 pub(super) struct Sender {
     standbys: BTreeMap<MemberId, Standby>,
     changes: NatCursor,
+    saver: Saver,
     number: u64,
 }
 
 impl Sender {
+    pub(super) fn new(saver: Saver) -> Self {
+        Self { saver, ..Self::default() }
+    }
+
     /// Sends at most one batch to each standby. Returns whether more is waiting.
     pub(super) fn step(&mut self, cx: &mut Context, keeper: &NatKeeper, now: Nanos) -> bool {
         self.send(cx, keeper, now, false)
@@ -196,6 +202,7 @@ impl Sender {
         self.standbys.retain(|id, _| members.contains(id));
         let mut changes = Vec::new();
         keeper.table().take_changes(&mut self.changes, BATCH_RECORDS, &mut changes);
+        self.saver.step(cx, keeper, &changes);
         let mut has_more = changes.len() >= BATCH_RECORDS;
         if mutated(Mutation::NatChangesUnsent) {
             changes.clear();

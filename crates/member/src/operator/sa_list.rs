@@ -153,6 +153,7 @@ impl Operations {
             let found = children.binary_search_by_key(&info.id.get(), |child| child.inbound_spi);
             if let Some(child) = found.ok().and_then(|at| children.get_mut(at)) {
                 child.traffic = Some(traffic(inbound.with_outbound_of(outbound)));
+                child.inbound_horizon = child.inbound_horizon.max(inbound.mark);
             }
         }
         asked.missing = asked.missing.saturating_sub(1);
@@ -279,7 +280,7 @@ pub(super) fn child_sa(
         remote_ts: parameters.selectors.remote.iter().map(selector).collect(),
         outbound_granted_end: child.outbound_high,
         inbound_floor: child.floor,
-        inbound_horizon: child.horizon,
+        inbound_horizon: sas.inbound_limit(cx.replica.state(), child),
         takeover_ready: readiness.ready,
         takeover_reason: readiness.reason.clone(),
         policy: cx.config.takeover_policy(connection).name().to_owned(),

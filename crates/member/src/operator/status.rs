@@ -79,6 +79,10 @@ pub struct StatusReply {
     pub child_sas_total: usize,
     /// The number of Child SAs that a standby could take over in a failover.
     pub child_sas_ready: usize,
+    /// The number of Child SAs whose packets do not wait for a majority (`replay_sync = false`).
+    pub child_sas_exempt: usize,
+    /// The time that a majority takes to confirm inbound sequence numbers. Only the owner knows it.
+    pub replay_wait_us: Option<u64>,
     /// The status of each load-balancing target (backend).
     pub targets: Vec<TargetReply>,
 }
@@ -215,6 +219,8 @@ impl Member {
                 .map(|child| child_sa(&self.cx, &self.sas, child, &readiness))
                 .collect(),
             child_sas_total: state.children().len(),
+            child_sas_exempt: state.exempt_children(),
+            replay_wait_us: self.marks.wait_us(&self.cx),
             // Readiness is the same for all SAs.
             child_sas_ready: if readiness.ready { state.children().len() } else { 0 },
             targets: self.target_replies(now),
@@ -300,6 +306,7 @@ impl Member {
             .chain(self.bgp_notices(now))
             .chain(renewal_notices(&self.sas))
             .chain(self.nat.notice(now))
+            .chain(self.marks.notice(now))
             .chain(self.steering.notice(now))
             .chain(self.cx.own_endpoint_notice())
             .chain(self.succession.readiness(&self.cx, now).notice())
@@ -386,6 +393,7 @@ impl Member {
         self.crls.problems(&self.cx, add);
         certificate_problems(&self.cx.config, self.ike.unix_s(now), add);
         replay_problem(&self.sas, add);
+        self.marks.problems(&self.cx, now, add);
     }
 
     fn target_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {

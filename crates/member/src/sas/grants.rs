@@ -1,57 +1,28 @@
 //! Requests sequence numbers in time and in batches. [`super::steps`] decides how many.
 //!
 //! ```text
-//!   RangeLow, HorizonLow ---> wanted ---> one Command::Grant per few ms ---> applied ---> worker
+//!   RangeLow, Received -----> wanted ---> one Command::Grant per few ms ---> applied ---> worker
 //!                              ^                      |
 //!                              '---- asked again if nothing came back
 //! ```
 
 use crate::limits;
-use crate::sas::busy::BusySas;
-use crate::sas::horizons::{ExactBudget, FastSas};
 use crate::sas::steps::{Demand, OUTBOUND_PACKETS_MIN, saturating_u32};
 use holdfast_cluster::{Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
-use holdfast_replica::ProposalId;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-
-/// A request for more ESP sequence numbers that waits to be proposed in the next batch.
-#[derive(Debug, Clone, Copy)]
-struct QueuedRequest {
-    item: GrantItem,
-    /// The inbound sequence number limit (horizon) that the SA will have once this queued request
-    /// is committed, if a worker asked for one.
-    horizon: Option<u64>,
-}
-
-/// An SA's latest request for sequence numbers that is proposed but not yet committed.
-#[derive(Debug, Clone, Copy)]
-struct ProposedRequest {
-    at: Nanos,
-    /// The inbound sequence number limit (horizon) that the SA will have once this proposed request
-    /// is committed, if a worker asked for one.
-    horizon: Option<u64>,
-}
 
 /// The requests for ESP sequence numbers (grants) that are queued or proposed to the Raft log.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
-    wanted: BTreeMap<(Spi, Direction), QueuedRequest>,
-    asked: BTreeMap<(Spi, Direction), ProposedRequest>,
+    wanted: BTreeMap<(Spi, Direction), GrantItem>,
+    /// The time at which each uncommitted request was proposed.
+    asked: BTreeMap<(Spi, Direction), Nanos>,
     /// The number of outbound ESP sequence numbers that each SA still has to skip at its peer's
     /// request.
     skipping: BTreeMap<Spi, u64>,
-    pub(crate) busy: BusySas,
     pub(crate) demand: Demand,
-    pub(crate) fast: FastSas,
-    pub(crate) exact: ExactBudget,
-    /// A moving average of the time from proposing an inbound sequence number limit (horizon) or an
-    /// IKE state change until it is committed.
-    commit_us: u64,
-    /// The log entry with IKE state changes whose commit is being timed.
-    timed: Option<(ProposalId, Nanos)>,
     flush_at: Nanos,
     /// The earliest time for proposing a batch with an urgent request for sequence numbers.
     urgent_at: Nanos,
@@ -67,35 +38,12 @@ impl Grants {
     /// Queues an SA's request for more ESP sequence numbers, unless the SA already has one pending
     /// in the Raft log for that direction.
     pub(crate) fn want_item(&mut self, now: Nanos, item: GrantItem) {
-        if self.pending(now, item.spi, item.direction).is_none() {
-            self.insert(QueuedRequest { item, horizon: None });
+        let key = (item.spi, item.direction);
+        let is_pending =
+            self.asked.get(&key).is_some_and(|at| now.ms_since(*at) < limits::GRANT_RETRY_MS);
+        if !is_pending && !mutated(Mutation::GrantsForgotten) {
+            self.wanted.insert(key, item);
         }
-    }
-
-    /// Requests that an SA's inbound sequence number limit be raised to `horizon`, by adding `item`
-    /// to the [planned](Self::planned_horizon) or else the committed limit.
-    pub(crate) fn want_horizon(&mut self, now: Nanos, item: GrantItem, horizon: u64) {
-        let pending = self.pending(now, item.spi, item.direction);
-        if pending.is_none_or(|asked| asked.horizon.is_some()) {
-            self.insert(QueuedRequest { item, horizon: Some(horizon) });
-        }
-    }
-
-    fn insert(&mut self, wanted: QueuedRequest) {
-        if !mutated(Mutation::GrantsForgotten) {
-            self.wanted.insert((wanted.item.spi, wanted.item.direction), wanted);
-        }
-    }
-
-    fn pending(&self, now: Nanos, spi: Spi, direction: Direction) -> Option<&ProposedRequest> {
-        let asked = self.asked.get(&(spi, direction));
-        asked.filter(|asked| now.ms_since(asked.at) < limits::GRANT_RETRY_MS)
-    }
-
-    /// Returns the inbound sequence number limit (horizon) that an SA will have once its requests
-    /// in the log are committed.
-    pub(crate) fn planned_horizon(&self, now: Nanos, spi: Spi) -> Option<u64> {
-        self.pending(now, spi, Direction::Inbound)?.horizon
     }
 
     /// Lets the next batch of requests for ESP sequence numbers be proposed to the Raft log without
@@ -154,15 +102,15 @@ impl Grants {
         if self.wanted.is_empty() || now < self.flush_at {
             return Vec::new();
         }
-        self.wanted.values().take(GRANTS_MAX).map(|wanted| wanted.item).collect()
+        self.wanted.values().take(GRANTS_MAX).copied().collect()
     }
 
     /// Notes that a batch of sequence number requests was proposed to the Raft log.
     pub(crate) fn proposed(&mut self, now: Nanos, batch: &[GrantItem]) {
         for item in batch {
             let key = (item.spi, item.direction);
-            let horizon = self.wanted.remove(&key).and_then(|wanted| wanted.horizon);
-            self.asked.insert(key, ProposedRequest { at: now, horizon });
+            self.wanted.remove(&key);
+            self.asked.insert(key, now);
         }
         self.demand.add(now, batch.len() as u64);
         self.urgent_at = now.plus_us(limits::GRANT_URGENT_PAUSE_US);
@@ -175,53 +123,6 @@ impl Grants {
         self.urgent_at = self.flush_at;
     }
 
-    /// Notes a committed inbound sequence number limit (horizon). The SA's requests for a higher
-    /// limit count as answered, unless a request for an even higher limit is still uncommitted.
-    pub(crate) fn horizon_moved(&mut self, now: Nanos, spi: Spi, horizon: u64) {
-        if let Entry::Occupied(asked) = self.asked.entry((spi, Direction::Inbound))
-            && asked.get().horizon.is_none_or(|planned| planned <= horizon)
-        {
-            let proposed = asked.remove().at;
-            self.note_commit(now, proposed);
-        }
-    }
-
-    /// Starts timing the commit of a log entry, unless another entry is being timed. New SAs thus
-    /// know the commit time in a cluster that has needed no grant yet.
-    pub(crate) fn time_entry(&mut self, now: Nanos, id: ProposalId) {
-        self.timed.get_or_insert((id, now));
-    }
-
-    pub(crate) fn entry_applied(&mut self, now: Nanos, id: ProposalId) {
-        if let Some((_, proposed)) = self.timed.take_if(|(timed, _)| timed.index <= id.index) {
-            self.note_commit(now, proposed);
-        }
-    }
-
-    fn note_commit(&mut self, now: Nanos, proposed: Nanos) {
-        self.commit_us = (3 * self.commit_us + now.since(proposed) / 1_000) / 4;
-    }
-
-    /// Returns the milliseconds for which a packet above the horizon waits: for the worker's next
-    /// request, for the next batch and for the commit.
-    pub(crate) fn wait_ms(&self) -> u64 {
-        self.commit_us / 1_000 + 2 * limits::GRANT_BATCH_MS
-    }
-
-    /// Returns the milliseconds by which the measured Raft commit time exceeds that of an ordinary
-    /// commit.
-    pub(crate) fn commit_delay_ms(&self) -> u64 {
-        (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
-    }
-
-    /// Returns the milliseconds of traffic that an increase of an inbound sequence number limit
-    /// must cover so that no packet waits for the next increase. An SA with steady traffic requests
-    /// the next increase this long before it reaches its limit, less the time of one Raft commit.
-    pub(crate) fn step_for_commits_ms(&self) -> u64 {
-        let commit_ms = (self.commit_us / 1_000).min(limits::GRANT_COMMIT_COVERED_MS_MAX);
-        2 * (commit_ms + limits::GRANT_BATCH_MS) + commit_ms / 2
-    }
-
     /// Notes that an SA's request for more ESP sequence numbers was granted or refused by the
     /// cluster.
     pub(crate) fn answered(&mut self, spi: Spi, direction: Direction) {
@@ -231,8 +132,6 @@ impl Grants {
     /// Forgets the pending requests for ESP sequence numbers of a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.skipping.remove(&spi);
-        self.busy.note(spi, None);
-        self.fast.forget(spi);
         for direction in [Direction::Inbound, Direction::Outbound] {
             self.wanted.remove(&(spi, direction));
             self.asked.remove(&(spi, direction));
@@ -301,21 +200,6 @@ mod tests {
         grants.postpone(now);
         grants.hurry();
         assert_eq!(grants.due(), Some(now.plus_ms(limits::PROPOSE_RETRY_MS)));
-    }
-
-    #[test]
-    fn sequence_number_reservation_is_sized_to_outlast_two_raft_commits_up_to_a_limit() {
-        let after_commits_of = |ms: u64| {
-            let mut grants = Grants::default();
-            for now in (0..60).map(Nanos::from_secs) {
-                grants.want(now, spi(256), Direction::Inbound, 64);
-                let batch = grants.batch(now);
-                grants.proposed(now, &batch);
-                grants.horizon_moved(now.plus_us(ms * 1_000 + 10), spi(256), 64);
-            }
-            grants.step_for_commits_ms()
-        };
-        assert_eq!([2, 30, 90].map(after_commits_of), [9, 79, 129]);
     }
 
     #[test]

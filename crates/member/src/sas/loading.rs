@@ -1,11 +1,10 @@
-//! Decides the order in which recorded SAs are loaded after a takeover.
+//! Decides the order of the work that each SA needs after a takeover, while its traffic flows.
 //!
-//! Loading 100,000 SAs takes longer than a lease, so it is done in slices, between which heartbeats
-//! are answered. Active Child SAs come first, and an SA for which a packet is waiting is loaded
-//! immediately. Their IKE SAs follow, so that ambiguous SAs are renewed as quickly as in a small
-//! cluster. The remaining Child SAs and IKE SAs come last.
+//! Restoring 100,000 IKE SAs takes longer than a lease, so it is done in slices, between which
+//! heartbeats are answered. The Child SAs are reviewed first. One that needs a renewal is reviewed at
+//! its first packet, and its IKE SA is then restored ahead of the others.
 //!
-//! Meanwhile, IKE handles the messages of loaded IKE SAs and drops the others, which peers
+//! Meanwhile, IKE handles the messages of restored IKE SAs and drops the others, which peers
 //! retransmit.
 
 use crate::limits;
@@ -15,19 +14,17 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The SAs that remain to be loaded into the workers and the IKE engine after a failover.
+/// The SAs that remain to be reviewed or restored after a takeover.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Loading {
-    /// The Child SAs with recent traffic, which are loaded first after a failover.
-    busy: VecDeque<Spi>,
-    /// All Child SAs to load after a failover, including the recently active ones in `busy`.
+    /// The Child SAs to review.
     children: VecDeque<Spi>,
     /// The Child SAs that were loaded early after a failover and must be skipped in the `children`
     /// queue.
     loaded: BTreeSet<Spi>,
-    /// The IKE SAs of the Child SAs with recent traffic, which are loaded first after a failover.
+    /// The IKE SAs that are restored first.
     busy_ike_sas: VecDeque<IkeSpi>,
-    /// All IKE SAs to load after a failover, including those with recent traffic in `busy_ike_sas`.
+    /// All IKE SAs to load after a failover, including those in `busy_ike_sas`.
     ike_sas: VecDeque<IkeSpi>,
     /// The IKE SAs that were loaded early after a failover and must be skipped in the `ike_sas`
     /// queue.
@@ -37,16 +34,13 @@ pub(crate) struct Loading {
 
 /// The pause between batches of SAs that are loaded after a failover. It leaves half of the control
 /// thread's time for messages, and for the workers where they share its core.
-const PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
+pub(super) const PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
 
 impl Loading {
-    /// Schedules all replicated SAs for loading after a failover, the `active` ones first.
-    pub(crate) fn everything(state: &State, active: impl Iterator<Item = Spi>) -> Self {
+    /// Schedules all replicated SAs.
+    pub(crate) fn everything(state: &State) -> Self {
         let children = state.children().map(|child| child.parameters.inbound_spi).collect();
-        let busy: VecDeque<Spi> = active.filter(|spi| state.child(*spi).is_some()).collect();
-        let ike_of = |spi: &Spi| state.child(*spi).map(|child| child.ike);
-        let busy_ike_sas = busy.iter().filter_map(ike_of).collect();
-        let mut loading = Self { busy, children, busy_ike_sas, ..Self::default() };
+        let mut loading = Self { children, ..Self::default() };
         loading.reload_ike_sas(state);
         loading
     }
@@ -62,11 +56,6 @@ impl Loading {
         self.children.is_empty() && self.ike_sas.is_empty()
     }
 
-    /// Returns whether all Child SAs have been loaded into the workers after a failover.
-    pub(crate) fn has_all_children(&self) -> bool {
-        self.children.is_empty()
-    }
-
     /// Marks a Child SA as loaded ahead of its turn after a failover. Returns whether it was still
     /// waiting to be loaded.
     pub(crate) fn take(&mut self, spi: Spi) -> bool {
@@ -76,7 +65,8 @@ impl Loading {
 
     /// Moves an IKE SA to the front of the loading queue, because its peer has sent a packet.
     pub(crate) fn hurry(&mut self, ike: IkeSpi) {
-        if !self.ike_sas.is_empty() {
+        // An IKE SA that is already in use must not be set back to its record.
+        if self.ike_sas.binary_search(&ike).is_ok() {
             self.busy_ike_sas.push_back(ike);
         }
     }
@@ -103,13 +93,7 @@ impl Loading {
     pub(crate) fn next_children(&mut self) -> Vec<Spi> {
         let most = small(limits::LOAD_CHILDREN_PER_ROUND, limits::LOAD_CHILDREN_SMALL);
         let mut slice = Vec::with_capacity(most);
-        while slice.len() < most
-            && let Some(spi) = self.busy.pop_front()
-        {
-            if self.loaded.insert(spi) {
-                slice.push(spi);
-            }
-        }
+
         while slice.len() < most
             && let Some(spi) = self.children.pop_front()
         {
@@ -120,13 +104,10 @@ impl Loading {
         slice
     }
 
-    /// Returns the next batch of IKE SAs to load after a failover. The IKE SAs of recently active
-    /// Child SAs are loaded once those Child SAs are, and the rest once all Child SAs are. No SA is
-    /// returned twice.
+    /// Returns the next batch of IKE SAs to restore. No SA is returned twice.
     pub(crate) fn next_ike_sas(&mut self) -> Vec<IkeSpi> {
         let mut slice = Vec::new();
-        while self.busy.is_empty()
-            && slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
+        while slice.len() < limits::LOAD_IKE_SAS_PER_ROUND
             && let Some(spi) = self.busy_ike_sas.pop_front()
         {
             if self.loaded_ike_sas.insert(spi) {
@@ -154,14 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn failover_loads_busy_sas_first_and_no_sa_twice() {
-        let mut loading = Loading {
-            busy: [300, 299, 300].map(spi).into(),
-            children: (256..2_000).map(spi).collect(),
-            ..Loading::default()
-        };
+    fn failover_reviews_every_child_sa_once_and_in_batches() {
+        let mut loading =
+            Loading { children: (256..2_000).map(spi).collect(), ..Loading::default() };
         let first = loading.next_children();
-        assert_eq!(first[..3], [300, 299, 256].map(spi));
+        assert_eq!(first[..3], [256, 257, 258].map(spi));
         assert_eq!(loading.left(), 1_744 - limits::LOAD_CHILDREN_PER_ROUND);
         let mut all: Vec<Spi> = first;
         while !loading.is_done() {
@@ -175,29 +153,26 @@ mod tests {
     fn ike_sas_of_busy_child_sas_are_loaded_before_idle_sas() {
         let ike = |spis: std::ops::Range<u64>| spis.map(IkeSpi).collect::<VecDeque<_>>();
         let mut loading = Loading {
-            busy: [300, 301].map(spi).into(),
             children: (256..2_000).map(spi).collect(),
-            busy_ike_sas: [IkeSpi(7), IkeSpi(7), IkeSpi(3)].into(),
             ike_sas: ike(1..500),
             ..Loading::default()
         };
-        assert_eq!(loading.next_ike_sas(), [], "their Child SAs are loaded first");
-        loading.next_children();
+        [7, 7, 3, 900].into_iter().for_each(|spi| loading.hurry(IkeSpi(spi)));
         assert_eq!(loading.next_ike_sas(), [IkeSpi(7), IkeSpi(3)]);
         assert_eq!(loading.next_ike_sas(), []);
         let mut rest = Vec::new();
         while !loading.is_done() {
             loading.next_children();
             rest.extend(loading.next_ike_sas());
+            rest.last().into_iter().for_each(|restored| loading.hurry(*restored));
         }
         assert_eq!((rest.len(), loading.left()), (497, 0));
     }
 
     #[test]
     fn failover_loading_queue_loads_an_sa_with_a_waiting_packet_immediately_and_only_once() {
-        let busy = VecDeque::from([spi(300)]);
         let children = (256..2_000).map(spi).collect();
-        let mut loading = Loading { busy, children, ..Loading::default() };
+        let mut loading = Loading { children, ..Loading::default() };
         assert!(!loading.take(spi(2_000)), "the SA does not exist");
         assert!(loading.take(spi(300)) && loading.take(spi(1_999)));
         assert!(!loading.take(spi(300)), "the SA is already being loaded");

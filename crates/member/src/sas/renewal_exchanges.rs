@@ -6,62 +6,15 @@ use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
 use crate::networks::access::connection_of;
-use crate::sas::Sas;
 use crate::sas::dpd::query_inbound_counts;
-use crate::sas::renewals::{Continuity, Renewals, Subject};
-use holdfast_cluster::{ChildRecord, Direction, HorizonKind, IkeSpi};
+use crate::sas::renewals::{Renewals, Subject};
+use holdfast_cluster::{ChildRecord, HorizonKind, IkeSpi};
 use holdfast_ike::{Ike, IkeError, InitiateParams, Outcome, Refusal, TakeoverPolicy};
 use holdfast_ipsec::{Encapsulation, Spi};
 use holdfast_packet::{Nanos, udp};
 use std::net::SocketAddr;
 
-impl Sas {
-    /// Asks the peer to advance its Child SAs' sequence numbers (RFC 6311), or rekeys them if that
-    /// is impossible.
-    fn synchronise(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, ike: IkeSpi) {
-        let delta = self.renewals.delta(cx, ike);
-        let begun = engine.synchronise(now, holdfast_ike::IkeSpi(ike.0), delta);
-        match begun {
-            Ok(()) => {
-                self.expect_jump(cx, now, ike, delta);
-                cx.out.event(MemberEvent::IkeSynchronising { ike, delta });
-            }
-            Err(_) => self.renewals.fall_back(now, Subject::Ike(ike)),
-        }
-    }
-
-    /// Raises the inbound sequence number limits of Child SAs that have been silent since the
-    /// failover, because their peer is asked to skip `delta` numbers. Its position is unknown, so
-    /// its next packet may be up to `delta` above the previous owner's limit and must be accepted.
-    fn expect_jump(&mut self, cx: &Context, now: Nanos, ike: IkeSpi, delta: u64) {
-        let children: Vec<Spi> = cx.replica.state().children_of(ike).collect();
-        for spi in children {
-            if self.renewals.highest_seen(spi).is_none() {
-                let packets = u32::try_from(delta).unwrap_or(u32::MAX);
-                self.grants.want(now, spi, Direction::Inbound, packets.max(1));
-            }
-        }
-    }
-}
-
 impl Renewals {
-    /// Returns how far a peer must advance its ESP sequence numbers after a failover, so that each
-    /// Child SA of `ike` passes its floor: the highest number that the previous active node may
-    /// have accepted.
-    fn delta(&self, cx: &Context, ike: IkeSpi) -> u64 {
-        let state = cx.replica.state();
-        let children = state.children_of(ike).filter_map(|spi| state.child(spi));
-        let gap = |child: &ChildRecord| {
-            let spi = child.parameters.inbound_spi;
-            match (self.continuity(spi), self.highest_seen(spi)) {
-                (Continuity::Certain, _) => 0,
-                (_, Some(heard)) => child.floor.saturating_sub(heard),
-                (_, None) => child.floor.min(limits::SYNC_GAP_PACKETS),
-            }
-        };
-        children.map(gap).max().unwrap_or(0)
-    }
-
     /// Initiates a new IKE SA to replace an old one, even if the old one's record is unreadable.
     fn reestablish(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, ike: IkeSpi) {
         let old = holdfast_ike::IkeSpi(ike.0);
@@ -91,7 +44,8 @@ impl Renewals {
     fn replace_if_useless(&mut self, cx: &mut Context, engine: &mut Ike, now: Nanos, spi: Spi) {
         let useless = cx.replica.state().child(spi).filter(|child| {
             child.has_retired_keys()
-                || child.horizon_kind == HorizonKind::Far && self.is_dropping(spi)
+                || (child.is_cut_off() || child.horizon_kind == HorizonKind::Far)
+                    && self.is_dropping(spi)
         });
         if let Some(ike) = useless.map(|child| child.ike)
             && self.failures(Subject::Child(spi)) > 1
@@ -143,11 +97,8 @@ impl Member {
                 (Subject::Ike(_), TakeoverPolicy::Reestablish) if !self.ike_is_complete() => {
                     self.sas.renewals.postpone(now, renewal.subject);
                 }
-                (Subject::Ike(ike), TakeoverPolicy::Reestablish) => {
-                    self.sas.renewals.reestablish(&mut self.cx, &mut self.ike, now, ike)
-                }
                 (Subject::Ike(ike), _) => {
-                    self.sas.synchronise(&mut self.cx, &mut self.ike, now, ike)
+                    self.sas.renewals.reestablish(&mut self.cx, &mut self.ike, now, ike)
                 }
             }
         }
@@ -203,13 +154,7 @@ impl Member {
                         self.close_child(now, spi);
                     }
                 }
-                Outcome::Synchronised { ike, counters: true } => {
-                    for spi in cx.replica.state().children_of(IkeSpi(ike.0)) {
-                        self.speaker.on_sa_changed(&self.tables.routing, now, spi);
-                    }
-                    sas.renewals.synchronised(now, Subject::Ike(IkeSpi(ike.0)))
-                }
-                // The Child SAs are rekeyed meanwhile.
+                // The gateway only answers RFC 6311 requests.
                 Outcome::Synchronised { .. } => {}
                 // A peer that is itself a cluster has failed over and asks this side to skip
                 // outbound sequence numbers. If it asks for too many, the SA is rekeyed instead.

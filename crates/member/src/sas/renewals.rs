@@ -1,12 +1,13 @@
 //! Schedules the renewal of the SAs that a new owner has taken over.
 //!
 //! The new owner rejects packets in an SA's ambiguous zone: the sequence numbers, up to the floor,
-//! that the previous owner may have accepted. A renewal gets the peer out of that zone.
+//! that the previous owner may have accepted. A renewal gets the peer out of that zone. Only SAs
+//! that were exempt, whose keys are retired, or that were taken over during an upgrade have one.
 //!
 //! ```text
 //!   InUse{spi} -------> done: the peer has passed the floor
 //!   Ambiguous{spi} ---> urgent, first come, first served ---.
-//!   recently active --> at a random time within 0.1 s ------+--> rounds --> rekey, sync,
+//!   cannot pass it ---> at a random time within 0.1 s ------+--> rounds --> rekey,
 //!   silent -----------> at a random time within minutes ----'      |        reestablish
 //!                            ^--- later, with jitter --- failed <--'
 //! ```
@@ -84,7 +85,7 @@ pub(crate) struct Inherited {
     pub(crate) spi: Spi,
     pub(crate) ike: IkeSpi,
     pub(crate) policy: TakeoverPolicy,
-    /// Whether the SA had traffic shortly before this member took it over in a failover.
+    /// Whether the SA is renewed at once, without waiting for a packet.
     pub(crate) active: bool,
     /// Whether the peer is known to have the Child SA that was inherited in a failover. If it does
     /// not, a rekey is useless until the peer has retransmitted its request and got the response.
@@ -103,15 +104,14 @@ pub(crate) struct Renewal {
 struct Child {
     subject: Subject,
     continuity: Continuity,
-    /// The highest ESP sequence number that the peer is known to have used on an inherited Child
-    /// SA.
-    heard: Option<u64>,
+    /// Whether a packet of the peer was dropped as ambiguous.
+    is_heard: bool,
 }
 
 impl Child {
     /// Returns whether the peer has sent possible replays, and nothing else, since the failover.
     fn is_dropping(&self) -> bool {
-        self.heard.is_some() && self.continuity != Continuity::Certain
+        self.is_heard && self.continuity != Continuity::Certain
     }
 }
 
@@ -151,8 +151,10 @@ impl Renewals {
     /// the sequence numbers that could be replays.
     pub(crate) fn inherit(&mut self, now: Nanos, child: Inherited) {
         let subject = match child.policy {
-            TakeoverPolicy::Renew | TakeoverPolicy::Strict => Subject::Child(child.spi),
-            TakeoverPolicy::Sync | TakeoverPolicy::Reestablish => Subject::Ike(child.ike),
+            TakeoverPolicy::Renew | TakeoverPolicy::Sync | TakeoverPolicy::Strict => {
+                Subject::Child(child.spi)
+            }
+            TakeoverPolicy::Reestablish => Subject::Ike(child.ike),
         };
         let window_ms = match child.policy {
             TakeoverPolicy::Strict => None,
@@ -168,8 +170,8 @@ impl Renewals {
     }
 
     fn add(&mut self, subject: Subject, policy: TakeoverPolicy, spi: Spi, continuity: Continuity) {
-        let heard = self.children.get(&spi).and_then(|child| child.heard);
-        self.children.insert(spi, Child { subject, continuity, heard });
+        let is_heard = self.children.get(&spi).is_some_and(|child| child.is_heard);
+        self.children.insert(spi, Child { subject, continuity, is_heard });
         let plan = self.plans.entry(subject).or_insert_with(|| Plan {
             policy,
             children: BTreeSet::new(),
@@ -191,12 +193,10 @@ impl Renewals {
         now.plus_ms(first_ms.saturating_add(mix(self.seed, number ^ now.ms()) % span_ms))
     }
 
-    /// Notes an authenticated packet whose number `sequence` could be a replay, because the
-    /// previous owner may have accepted it. This cannot happen for SAs created after the failover.
-    pub(crate) fn ambiguous(&mut self, spi: Spi, sequence: u64) {
+    /// Notes that a packet was dropped as a possible replay, which makes the renewal urgent.
+    pub(crate) fn ambiguous(&mut self, spi: Spi) {
         let Some(child) = self.children.get_mut(&spi) else { return };
-        let is_first = child.heard.is_none();
-        child.heard = Some(child.heard.unwrap_or(0).max(sequence));
+        let is_first = !std::mem::replace(&mut child.is_heard, true);
         let subject = child.subject;
         let Some(plan) = self.plans.get_mut(&subject) else { return };
         if is_first && plan.failures > 1 && subject == Subject::Child(spi) {
@@ -310,7 +310,7 @@ impl Renewals {
                 continue;
             }
             let own = Subject::Child(spi);
-            let urgent = child.heard.is_some();
+            let urgent = child.is_heard;
             let continuity = if urgent { Continuity::Waiting } else { Continuity::Silent };
             self.add(own, TakeoverPolicy::Renew, spi, continuity);
             let at = self.within(now, limits::IDLE_RENEWAL_MS, own);
@@ -372,28 +372,6 @@ impl Renewals {
         self.children.get(&spi).map_or(Continuity::Certain, |child| child.continuity)
     }
 
-    /// Returns the highest sequence number that an SA has received since the failover and that
-    /// could be a replay.
-    pub(crate) fn highest_seen(&self, spi: Spi) -> Option<u64> {
-        self.children.get(&spi)?.heard
-    }
-
-    /// Notes that the peer agreed to skip ESP sequence numbers after a failover. An SA that has
-    /// traffic is still rekeyed unless it soon passes the numbers that could be replays.
-    pub(crate) fn synchronised(&mut self, now: Nanos, subject: Subject) {
-        self.queue.remove(subject);
-        let Some(plan) = self.plans.remove(&subject) else { return };
-        for spi in plan.children {
-            let Some(child) = self.children.get(&spi).copied() else { continue };
-            let own = Subject::Child(spi);
-            self.add(own, TakeoverPolicy::Renew, spi, child.continuity);
-            if child.is_dropping() {
-                let at = self.within(now, limits::SYNC_GRACE_MS, own);
-                self.queue.plan(own, at);
-            }
-        }
-    }
-
     /// Counts the Child SAs in each state except [`Continuity::Certain`] and
     /// [`Continuity::Silent`].
     pub(crate) fn counts(&self) -> RenewalCounts {
@@ -402,7 +380,7 @@ impl Renewals {
             let count = match child.continuity {
                 Continuity::Certain | Continuity::Silent => continue,
                 // The peer has sent nothing that could have been dropped.
-                Continuity::Ambiguous if child.heard.is_none() => continue,
+                Continuity::Ambiguous if !child.is_heard => continue,
                 Continuity::Ambiguous => &mut census.ambiguous,
                 Continuity::Waiting => &mut census.waiting,
                 Continuity::Renewing => &mut census.renewing,

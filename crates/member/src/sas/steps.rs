@@ -1,35 +1,5 @@
-//! Decides how many ESP sequence numbers are granted to an SA in one log entry.
-//!
-//! # How far the horizon lies ahead
-//!
-//! With the rate `r` that the worker has measured, a grant moves the horizon one *step* of `r * T`
-//! numbers above the highest number that authenticated or above the previous horizon, whichever is
-//! higher. `T` is the time for which a follower that heard the leader elects no other (25 ms in the
-//! `default` profile), and so the shortest outage. The worker requests a grant when half of the way
-//! is gone. A step has at least 64 numbers. With slow commits it also has the numbers that the peer
-//! uses up during a commit, so the horizon ends up as far ahead as with fast ones.
-//!
-//! A steady peer above 2560 packets a second therefore passes the ambiguous zone (at most two
-//! steps) at about the end of the outage. A slower peer needs 64 to 128 packets, which is up to 13
-//! seconds at 10 a second. That is why an SA whose horizon moved in the last 13 seconds is rekeyed
-//! at once after a failover (see `renewals`).
-//!
-//! This is the ordinary step. [`super::horizons`] makes it larger or smaller for most SAs.
-//!
-//! # While packets wait
-//!
-//! An SA normally has one request in the log. A flow that starts from idle outruns its first
-//! request, which was sized from a few packets. While packets wait at the worker, a further request
-//! therefore follows as soon as the horizon in the log is less than half a step ahead of them. It
-//! moves the horizon one step ahead and no further, so the ambiguous zone does not grow.
-//!
-//! # Many busy SAs
-//!
-//! With steps of 64, 100 million packets a second would need 1.6 million grants a second. When the
-//! requests approach what the controller can handle, the smallest step grows. A step also lasts for
-//! more than two commits. Otherwise packets would wait at every step, and their repeated requests
-//! would keep the commits slow. Both rules lengthen the ambiguous zone, so they do not apply to
-//! horizons under the `strict` policy, which waits until the peer has passed the zone.
+//! Decides how many outbound ESP sequence numbers are granted to an SA in one log entry. When the
+//! requests approach what the controller can handle, the smallest grant grows.
 
 use crate::limits;
 use holdfast_cluster::{numbers, small};
@@ -37,9 +7,6 @@ use holdfast_packet::Nanos;
 
 /// The fewest outbound ESP sequence numbers that an SA requests at a time.
 pub(crate) const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
-
-/// The fewest sequence numbers by which an SA's inbound limit (horizon) is raised.
-pub(crate) const HORIZON_PACKETS_MIN: u64 = 64;
 
 /// The smallest grant of sequence numbers, and the largest outbound grant, in simulations with
 /// small limits.
@@ -98,20 +65,6 @@ impl Step {
         self.rate_pps.max(least).min(most)
     }
 
-    /// Returns the size of a grant of inbound sequence numbers that lasts for `ahead_ms`.
-    pub(crate) fn inbound(self, ahead_ms: u64) -> u64 {
-        let least = small(HORIZON_PACKETS_MIN, SMALL_PACKETS_MIN);
-        let stretched = (least << self.doublings).min(self.packets(limits::GRANT_STRETCH_MS_MAX));
-        self.packets(ahead_ms).max(least).max(stretched).min(numbers::horizon_grant_max(self.level))
-    }
-
-    /// Returns whether the SA receives more packets during a switchover than the successor may
-    /// accept before it has raised the inbound sequence number limit.
-    pub(crate) fn is_busy(self) -> bool {
-        let at_first = small(numbers::INITIAL_HORIZON_PACKETS, SMALL_PACKETS_MIN);
-        self.packets(limits::HANDOVER_AHEAD_MS) > at_first
-    }
-
     /// Returns whether an SA's sequence numbers that are `left` would run out before the next
     /// regular batch of requests for more is proposed and committed.
     pub(crate) fn is_urgent(self, left: u64) -> bool {
@@ -121,19 +74,6 @@ impl Step {
     fn packets(self, ms: u64) -> u64 {
         self.rate_pps.saturating_mul(ms) / 1_000
     }
-}
-
-/// Returns by how much to raise the inbound sequence number limit `horizon`, so that it ends `step`
-/// above both its present value and the highest number received, `right_edge`.
-pub(crate) fn horizon_packets(step: u64, right_edge: u64, horizon: u64) -> u32 {
-    saturating_u32(right_edge.saturating_sub(horizon).saturating_add(step))
-}
-
-/// Returns how far to raise an SA's limit on inbound ESP sequence numbers (horizon) beyond the
-/// value that is `planned` but not committed, while packets wait for that commit.
-pub(crate) fn top_up_packets(step: u64, right_edge: u64, planned: u64) -> u32 {
-    let missing = right_edge.saturating_add(step).saturating_sub(planned);
-    if missing > step / 2 { saturating_u32(missing) } else { 0 }
 }
 
 pub(crate) fn saturating_u32(packets: u64) -> u32 {
@@ -156,23 +96,7 @@ mod tests {
         assert_eq!(step(10_000_000, ACCESS_RULES).outbound(false), 65_536);
         assert_eq!(step(10_000_000, ACCESS_RULES).outbound(true), 1 << 20);
         assert_eq!(step(10_000_000, LARGE_GRANTS).outbound(false), 1 << 22);
-        assert_eq!(step(10, LARGE_GRANTS).inbound(25), 64);
-        assert_eq!(step(20_000, LARGE_GRANTS).inbound(25), 500);
-        assert_eq!(step(10_000_000, ACCESS_RULES).inbound(25), 65_536);
-        assert_eq!(step(10_000_000, LARGE_GRANTS).inbound(25), 250_000);
-    }
-
-    #[test]
-    fn inbound_sequence_limit_catches_up_with_a_peer_that_kept_sending_in_an_outage() {
-        assert_eq!(horizon_packets(500, 100, 128), 500);
-        assert_eq!(horizon_packets(500, 5_128, 128), 5_500);
-    }
-
-    #[test]
-    fn uncommitted_inbound_sequence_limit_is_raised_at_most_one_reservation_beyond_the_peer() {
-        assert_eq!(top_up_packets(500, 1_000, 1_250), 0);
-        assert_eq!(top_up_packets(500, 1_000, 1_200), 300);
-        assert_eq!(top_up_packets(500, 1_000, 400), 1_100);
+        assert_eq!(Step { doublings: 3, ..step(10, LARGE_GRANTS) }.outbound(false), 8_192);
     }
 
     #[test]
@@ -185,11 +109,5 @@ mod tests {
         assert_eq!(after_a_second_of(95_000), [0, 0]);
         assert_eq!(after_a_second_of(128_000), [3, 0]);
         assert_eq!(after_a_second_of(1_000_000), [6, 0]);
-    }
-
-    #[test]
-    fn enlarged_sequence_number_reservation_covers_at_most_two_seconds_of_traffic() {
-        let doubled = |rate_pps| Step { rate_pps, doublings: 6, level: LARGE_GRANTS }.inbound(25);
-        assert_eq!([10, 1_000, 10_000, 1_000_000].map(doubled), [64, 2_000, 4_096, 25_000]);
     }
 }

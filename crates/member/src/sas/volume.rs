@@ -7,9 +7,10 @@
 //!                            '- rekey; traffic continues
 //! ```
 //!
-//! The IKE engine handles time-based lifetimes. An SA's volume is checked whenever it needs more
-//! sequence numbers (`grants`). It never has more numbers than [`AHEAD_PARTS`] and its remaining
-//! lifetime allow, assuming full-sized packets. A fast SA therefore reaches its soft limit before
+//! The IKE engine handles time-based lifetimes. Outbound volume is checked whenever an SA needs more
+//! sequence numbers (`grants`), and inbound volume when its worker reports. Both happen at least
+//! [`AHEAD_PARTS`] times in a lifetime, and the worker never gets more numbers than the rest of the
+//! lifetime allows, assuming full-sized packets. A fast SA therefore reaches its soft limit before
 //! its hard limit, and an SA that is not replaced in time stops at the hard limit. It is deleted
 //! only if the peer refuses to replace it.
 //!
@@ -20,7 +21,10 @@
 use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::member::Member;
+use crate::networks::access::connection_of;
+use crate::sas::Sas;
 use holdfast_cluster::{ChildRecord, Direction, GrantItem, level};
+use holdfast_datapath::{Allowance, WorkerCommand};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +36,9 @@ const PACKET_BYTES: u64 = 1_500;
 /// The divisor that limits the sequence numbers reserved at a time to a fraction of an SA's volume
 /// lifetime. That fraction is half of the smallest gap between the lifetime's soft and hard limits.
 const AHEAD_PARTS: u64 = 20;
+
+/// The most inbound packets between two reports, so that a changed lifetime takes effect.
+const REPORTED_PACKETS_MAX: u32 = 1 << 20;
 
 /// The divisor that limits an SA's reserve of outbound sequence numbers to a fraction of its packet
 /// lifetime. It is large because each failover counts the reserve as used.
@@ -87,14 +94,6 @@ impl Usage {
             packet_bytes: mean.max(PACKET_BYTES),
         }
     }
-
-    /// Adds to an SA's packet count the sequence numbers up to `last` that arrived above its
-    /// committed inbound sequence number limit. The packets `waiting` at the worker for a higher
-    /// limit are left out, because they count when they are accepted.
-    pub(crate) fn with_ahead(self, last: u64, waiting: u64) -> Self {
-        let gone = last.saturating_sub(self.packets).saturating_sub(waiting);
-        Self { packets: self.packets.saturating_add(gone), ..self }
-    }
 }
 
 impl VolumeLifetime {
@@ -112,6 +111,15 @@ impl VolumeLifetime {
         let ahead = |life: u64, carried| life.saturating_sub(carried).min(life / AHEAD_PARTS);
         let end = carried.packets.saturating_add(self.packets(carried, ahead));
         u32::try_from(end.saturating_sub(granted)).map_or(wanted, |most| most.min(wanted))
+    }
+
+    /// Returns the inbound volume that a worker may accept after `carried`.
+    pub(crate) fn allowance(self, carried: &Usage) -> Allowance {
+        let step = self.grant(carried, carried.packets, 2 * REPORTED_PACKETS_MAX) / 2;
+        Allowance {
+            last: carried.packets.saturating_add(self.packets(carried, u64::saturating_sub)),
+            report_at: carried.packets.saturating_add(step.max(1).into()),
+        }
     }
 
     /// Returns the number of outbound sequence numbers to reserve for a new SA, at most `wanted`.
@@ -151,19 +159,21 @@ fn is_past_soft_limit(life: u64, carried: u64, spi: Spi) -> bool {
 /// the owner, and the SAs that have reached their limit.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
-    /// The bytes that each SA received and sent under earlier owners (active nodes), if they were
-    /// counted.
-    earlier: BTreeMap<Spi, (u64, u64)>,
+    /// The bytes that each SA received and sent under earlier owners, and its mark at the takeover.
+    earlier: BTreeMap<Spi, (u64, u64, u64)>,
     pub(super) spent: BTreeSet<Spi>,
 }
 
 impl Volumes {
-    /// Saves an SA's recorded byte counts when it is installed on its worker, which counts from 0.
-    pub(crate) fn begin(&mut self, child: &ChildRecord) {
-        let earlier = (child.inbound_bytes, child.outbound_bytes);
-        if earlier != (0, 0) {
-            self.earlier.insert(child.parameters.inbound_spi, earlier);
+    /// Notes what an SA has carried before this ownership, and returns the inbound part.
+    pub(crate) fn begin(&mut self, child: &ChildRecord, life: VolumeLifetime, mark: u64) -> Usage {
+        if life.bytes > 0 {
+            self.earlier.insert(
+                child.parameters.inbound_spi,
+                (child.inbound_bytes, child.outbound_bytes, mark),
+            );
         }
+        Usage::new(mark, mark, 0, child.inbound_bytes)
     }
 
     /// Returns an SA's total traffic in one direction under all owners, given its worker's `last`
@@ -176,9 +186,9 @@ impl Volumes {
         bytes: u64,
     ) -> Usage {
         let earlier = self.earlier.get(&child.parameters.inbound_spi);
-        let (received, sent) = earlier.copied().unwrap_or_default();
+        let (received, sent, mark) = earlier.copied().unwrap_or_default();
         match direction {
-            Direction::Inbound => Usage::new(child.floor, last, bytes, received),
+            Direction::Inbound => Usage::new(mark, last, bytes, received),
             Direction::Outbound => {
                 Usage::new(child.outbound_start.saturating_sub(1), last, bytes, sent)
             }
@@ -189,6 +199,36 @@ impl Volumes {
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.earlier.remove(&spi);
         self.spent.remove(&spi);
+    }
+}
+
+impl Sas {
+    /// Answers a worker's report on an inbound SA's volume, and returns the state of its lifetime.
+    pub(crate) fn on_received(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        spi: Spi,
+        sequence: u64,
+        bytes: u64,
+    ) -> LifetimeState {
+        let state = cx.replica.state();
+        let Some(child) = state.child(spi).filter(|child| cx.is_owner() && !child.is_cut_off())
+        else {
+            return LifetimeState::Valid;
+        };
+        let life = cx.config.volume_lifetime(connection_of(child, state));
+        let carried = self.volumes.usage(child, Direction::Inbound, sequence, bytes);
+        // The smallest grant stores the byte count for the next owner.
+        let record = grant_item(cx, spi, Direction::Inbound, life, carried, 1);
+        if let Some(item) = record.filter(|item| item.bytes > child.inbound_bytes) {
+            self.grants.want_item(now, item);
+        }
+        cx.out.command(
+            spi.worker(cx.config.spi_mask()),
+            WorkerCommand::Allow(spi, life.allowance(&carried)),
+        );
+        life.state(&carried, spi)
     }
 }
 
@@ -307,11 +347,17 @@ mod tests {
     }
 
     #[test]
-    fn reservation_after_a_sequence_number_jump_covers_only_a_fraction_of_the_sa_byte_lifetime() {
-        let life = VolumeLifetime { packets: 0, bytes: 100_000_000 };
-        let grant = |waiting| life.grant(&packets(0).with_ahead(50_000, waiting), 0, 65_536);
-        assert_eq!(grant(10), 49_990 + 3_333);
-        assert_eq!(grant(8_000), 42_000 + 3_333);
+    fn inbound_allowance_ends_with_the_lifetime_and_is_reviewed_long_before() {
+        let allowance = |packets, bytes, carried| {
+            let Allowance { report_at, last } =
+                VolumeLifetime { packets, bytes }.allowance(&carried);
+            (report_at, last)
+        };
+        assert_eq!(allowance(1_000_000, 0, packets(0)), (25_000, 1_000_000));
+        assert_eq!(allowance(1_000_000, 0, packets(999_999)), (1_000_000, 1_000_000));
+        assert_eq!(allowance(0, 150_000_000, packets(50_000)), (52_500, 150_000));
+        assert_eq!(allowance(0, 150_000_000, bytes(149_985_000)), (5, 10));
+        assert_eq!(allowance(0, 0, packets(0)).0, REPORTED_PACKETS_MAX.into());
     }
 
     #[test]
@@ -325,7 +371,5 @@ mod tests {
         assert_eq!(LIFE.grant(&packets(999_000), 2_000_000, 65_536), 0);
         assert_eq!(LIFE.grant(&bytes(LIFE.bytes - 15_000), 3, 65_536), 7);
         assert_eq!(LIFE.grant(&packets(0), 0, 1_024), 1_024);
-        let outage = LIFE.grant(&packets(10_000), 500, 10_000);
-        assert_eq!(outage, 10_000, "a peer that skipped numbers reaches the horizon");
     }
 }

@@ -7,32 +7,24 @@
 //!       |         vote
 //!   Draining      pending IKE steps are committed and
 //!       |         sent; new IKE messages are queued;
-//!       |         the workers have loaded all SAs
-//!   Offered       inbound limits (horizons) of busy SAs
-//!       |         are raised for the successor
-//!       |         ------------ Offer ------------------>  if it can serve, its workers
+//!       |         exemptions end
+//!   Offered       ------------ Offer ------------------>  if it can serve, its workers
 //!       |         <----------- Answer ------------------  confirm that they buffer frames
-//!   Suspending    workers stop, relay frames, deliver
-//!       |         what waits for a horizon, report
+//!   Suspending    workers stop, relay frames, and
+//!       |         deliver what waits at their gates
 //!       |         ============ frames =================>  buffered
-//!   Settling      final sequence numbers are committed
-//!       |
-//!   Transferring  lease withdrawn, leadership offered ->  elected; TakeOwnership with exact
-//!       |                                                 numbers; lease; announcement; buffered
-//!       |                                                 frames are processed as each SA loads
+//!   Settling      during a rolling upgrade only: the
+//!       |         marks are written to the log
+//!   Transferring  lease withdrawn, leadership offered ->  takes over as after a crash, and
+//!       |                                                 processes the buffered frames
 //!   Counting      relayed frames are counted; in a pair, <- keeps the only vote
 //!       |         this member may stop only afterwards
-//!   (done)        late frames are relayed for a few more seconds without being encrypted,
-//!                 because the remaining sequence numbers now belong to the successor
+//!   (done)        late frames are relayed for a few more seconds
 //! ```
 //!
-//! If the switchover is aborted before the workers stop, nothing has changed. If it is aborted
-//! before any sequence numbers are settled, the workers resume. After that, this member campaigns
-//! again and takes ownership in a new term, exactly where it stopped, like any other successor. The
-//! frames buffered by the successor expire.
-//!
-//! A member whose workers do not respond cannot settle its sequence numbers. It only transfers the
-//! leadership, and the successor recovers as after a crash, but sooner.
+//! If the switchover is aborted until the workers have stopped, they resume. After that, this member
+//! campaigns again and takes ownership in a new term, like any other successor. The frames buffered
+//! by the successor expire. A member whose workers do not respond only transfers the leadership.
 
 use crate::context::{Context, Outputs};
 use crate::event::{HandoverCause, MemberEvent};
@@ -42,14 +34,11 @@ use crate::member::Member;
 use crate::plural::counted;
 use crate::sas::Sas;
 use crate::succession::Succession;
-use crate::succession::final_numbers::FinalNumbers;
 use crate::succession::messages::{Fitness, MemberMessage};
 use crate::succession::other_members::OtherMembers;
 use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
-use holdfast_cluster::{
-    Command, MemberId, Mutation, Owner, SettleItem, Settlement, level, mutated,
-};
-use holdfast_datapath::{PortMacs, StoppedSa, WorkerCommand};
+use holdfast_cluster::{Command, MemberId, Owner, SettleItem, Settlement, level};
+use holdfast_datapath::{PortMacs, WorkerCommand};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::ProposalId;
 use std::collections::{BTreeSet, VecDeque};
@@ -60,7 +49,7 @@ enum Phase {
     Promoting,
     Draining,
     Offered,
-    Suspending { missing: BTreeSet<u32>, numbers: FinalNumbers },
+    Suspending { missing: BTreeSet<u32> },
     Settling { waiting: VecDeque<Vec<SettleItem>>, last: Option<ProposalId> },
     Transferring,
     Counting { owner: Owner, missing: BTreeSet<u32>, frames: u64 },
@@ -119,7 +108,7 @@ impl Handover {
         !matches!(self.phase, Phase::Promoting | Phase::Draining | Phase::Offered)
     }
 
-    /// Returns whether the workers have reported the SAs' final sequence numbers.
+    /// Returns whether all workers have stopped, so that the SAs' sequence numbers are final.
     pub(crate) fn has_final_numbers(&self) -> bool {
         self.is_settling() && !matches!(self.phase, Phase::Suspending { .. })
     }
@@ -164,9 +153,9 @@ impl Succession {
         true
     }
 
-    fn offer(&mut self, cx: &mut Context, sas: &Sas, now: Nanos) {
+    fn offer(&mut self, cx: &mut Context, now: Nanos) {
         let Some(handover) = &mut self.handover else { return };
-        move_horizons_ahead(cx, sas, now);
+        self.offered = Some((cx.replica.term(), now));
         handover.enter(Phase::Offered, now.plus_ms(limits::HANDOVER_OFFER_MS));
         let (to, number) = (handover.to, handover.number);
         cx.out.send(to, &MemberMessage::Offer { number });
@@ -195,6 +184,7 @@ impl Succession {
         cx.out.command_all(|| WorkerCommand::Hold { until });
         cx.out.command_all(|| WorkerCommand::Confirm(number));
         let missing = (0..cx.config.workers()).collect();
+        self.offered = Some((cx.replica.term(), now));
         self.acceptance = Some(Acceptance { from, number, missing });
     }
 
@@ -236,8 +226,7 @@ impl Succession {
         let Some(handover) = &mut self.handover else { return };
         let Some(to) = relay_destination(cx, &self.others, handover.to) else { return };
         let number = handover.number;
-        let numbers = FinalNumbers::with_capacity(cx.replica.state().children().len());
-        let phase = Phase::Suspending { missing: workers.collect(), numbers };
+        let phase = Phase::Suspending { missing: workers.collect() };
         handover.enter(phase, now.plus_ms(limits::HANDOVER_SUSPEND_MS));
         handover.suspended = Some(now);
         self.relaying_since = Some(now);
@@ -249,31 +238,28 @@ impl Succession {
         }
     }
 
-    /// Handles a worker's report of the ESP sequence numbers at which its SAs stopped for a
-    /// switchover.
+    /// Notes that a worker has stopped, and moves the leadership after the last one.
     pub(crate) fn on_stopped(
         &mut self,
         cx: &mut Context,
+        sas: &Sas,
         now: Nanos,
         worker: u32,
         number: u64,
-        sas: Vec<StoppedSa>,
-        last: bool,
-    ) {
-        let state = cx.replica.state();
+    ) -> Result<(), Abort> {
         let handover = self.handover.as_mut().filter(|handover| handover.number == number);
         // A report from an earlier, aborted switchover is out of date.
-        let Some(Handover { phase: Phase::Suspending { missing, numbers }, .. }) = handover else {
-            return;
+        let Some(Handover { phase: Phase::Suspending { missing }, .. }) = handover else {
+            return Ok(());
         };
-        sas.into_iter().for_each(|sa| numbers.add(state, sa));
-        if last {
-            missing.remove(&worker);
-        }
+        missing.remove(&worker);
         if missing.is_empty() {
-            let items = numbers.take();
-            self.settle_numbers(cx, now, &items);
+            if cx.replica.state().membership().uses_marks() {
+                return self.transfer(cx, now);
+            }
+            self.settle_numbers(cx, now, &sas.final_numbers(cx.replica.state()));
         }
+        Ok(())
     }
 
     fn settle_numbers(&mut self, cx: &mut Context, now: Nanos, items: &[SettleItem]) {
@@ -353,7 +339,7 @@ impl Succession {
     }
 
     /// Handles the expiry of the deadline of the switchover's current phase.
-    fn on_phase_timeout(&mut self, cx: &mut Context, sas: &Sas, now: Nanos) -> Result<(), Abort> {
+    fn on_phase_timeout(&mut self, cx: &mut Context, now: Nanos) -> Result<(), Abort> {
         let Some(handover) = &mut self.handover else { return Ok(()) };
         match &handover.phase {
             Phase::Promoting => {
@@ -363,11 +349,7 @@ impl Succession {
                 )));
             }
             Phase::Draining => {
-                let why = if sas.are_filling() {
-                    "the owner's workers have not loaded all SAs yet"
-                } else {
-                    "the IKE exchanges in progress did not finish in time"
-                };
+                let why = "the IKE exchanges in progress did not finish in time";
                 return Err(Abort::Resume(why.to_owned()));
             }
             Phase::Offered => {
@@ -582,14 +564,14 @@ impl Member {
         };
         let awaits_flows = self.succession.handover.as_ref().is_some_and(delays);
         match self.succession.handover.as_ref().map(|handover| &handover.phase) {
-            // Workers that are still loading SAs will be ordered to serve afterwards. That must not
-            // happen after they have stopped and reported their sequence numbers.
+            // An SA whose exemption does not end in time is rekeyed by the successor.
             Some(Phase::Draining)
                 if self.exchanges.are_done()
                     && !awaits_flows
-                    && (!self.sas.are_filling() || mutated(Mutation::OfferedWhileFilling)) =>
+                    && (self.sas.have_no_exemptions(self.state())
+                        || self.succession.handover.as_ref().is_some_and(|it| it.until <= now)) =>
             {
-                self.succession.offer(&mut self.cx, &self.sas, now);
+                self.succession.offer(&mut self.cx, now);
             }
             Some(Phase::Settling { last: None, .. }) => {
                 self.succession.propose_settlement(&mut self.cx, now)
@@ -606,7 +588,7 @@ impl Member {
             _ => {}
         }
         if self.succession.handover.as_ref().is_some_and(|handover| handover.until <= now) {
-            let step = self.succession.on_phase_timeout(&mut self.cx, &self.sas, now);
+            let step = self.succession.on_phase_timeout(&mut self.cx, now);
             self.abort_handover_on(now, step);
         }
     }
@@ -616,7 +598,7 @@ impl Member {
     pub(crate) fn abort_handover_on(&mut self, now: Nanos, step: Result<(), Abort>) {
         let Err(abort) = step else { return };
         let Some(handover) = self.succession.handover.take() else { return };
-        if matches!(abort, Abort::Resume(_)) && !self.sas.are_filling() {
+        if matches!(abort, Abort::Resume(_)) {
             self.cx.out.command_all(|| WorkerCommand::Serve);
         }
         let (Abort::Resume(why) | Abort::Reclaim(why) | Abort::Fail(why)) = &abort;
@@ -655,18 +637,4 @@ fn all_can_read_a_settlement(cx: &Context) -> bool {
     let members = cx.replica.configuration().members();
     let levels = members.into_iter().filter_map(|id| cx.replica.advertised_version(id));
     levels.into_iter().all(|(_, supported)| supported >= level::SETTLEMENT)
-}
-
-/// Raises the inbound sequence number limits (horizons) of busy SAs before a switchover, so far
-/// that the successor can accept what arrives until it has raised them itself.
-fn move_horizons_ahead(cx: &mut Context, sas: &Sas, now: Nanos) {
-    let Some(owner) = cx.ownership.owner() else { return };
-    let state = cx.replica.state();
-    let more_ms = state.children().len() / limits::HANDOVER_CHILDREN_PER_MS;
-    let ahead_ms = limits::HANDOVER_AHEAD_MS.saturating_add(more_ms as u64);
-    let grants = sas.horizon_shortfalls(cx, now, ahead_ms);
-    if !grants.is_empty() {
-        // Without the entry, more packets wait at the successor.
-        let _ = cx.replica.propose(now, &Command::Grant { owner, grants });
-    }
 }

@@ -439,6 +439,10 @@ impl Succession {
         let is_regular = self.health.next_review <= now;
         if is_regular {
             self.health.next_review = now.plus_ms(limits::STATUS_MESSAGE_MS);
+            if !self.health.writes.is_prompt() && !self.health.writes.is_slow() {
+                // Inbound traffic causes no writes, so a disk that was slow once needs more to be judged by.
+                let _proposed = cx.replica.propose(now, &Command::Noop);
+            }
             self.health.review_replication(cx, now);
             self.health.address_faults = self.address_faults(cx, now);
             self.health.review_checks(cx, targets, &self.others, now);

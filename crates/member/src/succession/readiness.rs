@@ -217,6 +217,11 @@ impl Readiness<'_> {
         if let Some(obstacle) = succession.log_obstacle(cx, now, voter) {
             return Some(format!("member {voter} is {obstacle}"));
         }
+        if cx.replica.state().membership().uses_marks()
+            && cx.replica.unregistered_voters().any(|id| id == voter)
+        {
+            return Some(format!("member {voter} is not registered yet"));
+        }
         let faults = succession.faults_of(cx, now, voter);
         if let Some(fault) =
             faults.iter().find(|it| matches!(it, Fault::Disk | Fault::Commits | Fault::Lease))

@@ -2,10 +2,8 @@
 
 use super::*;
 use crate::MemberEvent;
-use crate::event::HandoverCause;
-use crate::succession::messages::{Fitness, MemberMessage, StatusMessage};
 use crate::testing::{FIRST_SPI, disk_with};
-use holdfast_cluster::{Command, Mutation, limits::COMMAND_BYTES_MAX, set_mutation};
+use holdfast_cluster::{Command, limits::COMMAND_BYTES_MAX};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
 use holdfast_ike::Connection;
@@ -27,70 +25,65 @@ fn disk(ike_sas: u32, sas: u32) -> Recovered {
 }
 
 #[test]
-fn standby_prepares_every_sa_for_failover_at_startup_and_again_after_being_active() {
+fn standby_installs_every_sa_once_in_batches_and_without_sequence_numbers() {
     let mut now = Nanos::from_secs(1);
     let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
-    // A member cannot own during its boot quarantine, but it can prepare its SAs.
+    // A member cannot own during its boot quarantine, but it can install its SAs.
     assert!(!member.sas.are_warm() && !member.own_fitness().warm);
-    while let Some(due) = member.sas.warming_due() {
-        now = now.max(due);
-        member.handle_timeout(now);
-    }
-    assert!(member.sas.are_warm() && now < Nanos::from_ms(1_400), "{now:?}");
-    assert_eq!(member.sas.prepared(), SAS as usize);
-    assert_eq!(member.state().owner().unwrap().member, MemberId(9), "not the owner yet");
-
-    let end = now.plus_ms(1_000);
-    while now < end {
-        carry_out(&mut member, now);
-        now = member.next_deadline().unwrap().clamp(now, end);
-        member.handle_timeout(now);
-    }
-    assert!(member.is_active_owner(now));
-    assert_eq!(member.sas.prepared(), 0, "all of them went to the workers");
-
-    member.relinquish(now, crate::LossCause::Leadership);
-    assert!(!member.sas.are_warm());
-    while let Some(due) = member.sas.warming_due() {
-        now = now.max(due);
-        member.sas.warm_some(now, member.cx.replica.state());
-    }
-    assert_eq!(member.sas.prepared(), SAS as usize);
-}
-
-#[test]
-fn failover_installs_every_sa_once_and_in_batches() {
-    let mut now = Nanos::from_secs(1);
-    let mut member = Member::new(config(), full_disk(), [3; 32], now).unwrap();
-    let (mut installed, mut calls) = (Vec::new(), 0);
-    let mut writes = VecDeque::new();
-    while installed.len() < SAS as usize {
-        let mut slice = Vec::new();
-        while let Some(output) = member.poll_output() {
-            match output {
-                Output::Persist(batch) => writes.push_back(batch.number),
-                Output::Worker { worker, command: WorkerCommand::InstallOutbound { id, sa } } => {
-                    assert_eq!(worker, id.outbound_worker(1));
-                    assert_eq!(sa.remaining(), 4_096, "fresh numbers");
-                    slice.push(id);
+    let mut installed = Vec::new();
+    loop {
+        let before = installed.len();
+        for output in std::iter::from_fn(|| member.poll_output()) {
+            let Output::Worker { worker, command } = output else { continue };
+            match command {
+                WorkerCommand::InstallInbound(sa) => {
+                    assert_eq!((worker, sa.horizon()), (sa.spi().worker(1), 0))
+                }
+                WorkerCommand::InstallOutbound { id, sa } => {
+                    assert_eq!((worker, sa.remaining()), (id.outbound_worker(1), 0));
+                    installed.push(id.get());
                 }
                 _ => {}
             }
         }
-        assert!(slice.len() <= limits::LOAD_CHILDREN_PER_ROUND, "{} at once", slice.len());
-        calls += usize::from(!slice.is_empty());
-        installed.extend(slice);
-        if let Some(number) = writes.pop_front() {
-            member.handle(now, Input::Persisted(number));
-            continue;
-        }
-        now = next_moment(&member, now);
-        assert!(now < Nanos::from_secs(2), "{} installed", installed.len());
+        assert!(installed.len() - before <= limits::WARM_CHILDREN_PER_ROUND);
+        let Some(due) = member.sas.installation_due() else { break };
+        now = now.max(due);
         member.handle_timeout(now);
     }
-    assert!(calls >= SAS as usize / limits::LOAD_CHILDREN_PER_ROUND);
-    installed.dedup();
-    assert_eq!(installed.len(), SAS as usize, "each once");
+    assert!(member.sas.are_warm() && now < Nanos::from_ms(1_400), "{now:?}");
+    assert_eq!(installed, Vec::from_iter(FIRST_SPI..FIRST_SPI + SAS));
+    assert_eq!(member.state().owner().unwrap().member, MemberId(9), "not the owner yet");
+}
+
+#[test]
+fn failover_only_gives_the_installed_sas_their_numbers_before_the_workers_serve() {
+    use WorkerCommand::{Resume, Serve, Transmit};
+    let mut commands = worker_commands(&mut new_owner(&mut Nanos::from_secs(1)));
+    commands.retain(|command| !matches!(command, Transmit { .. }));
+    let [Resume { sas, .. }, Resume { .. }, Serve, Serve] = &commands[..] else {
+        panic!("{commands:?}")
+    };
+    assert!(sas.iter().map(|sa| sa.id.get()).eq(FIRST_SPI..FIRST_SPI + SAS));
+    assert!(
+        sas.iter().all(|sa| sa.outbound == holdfast_ipsec::SequenceRange::new(4_097, 8_193)),
+        "{:?}",
+        sas[0]
+    );
+}
+
+#[test]
+fn node_that_stops_being_active_keeps_its_sas_dormant_and_is_ready_at_once() {
+    let mut now = Nanos::from_secs(1);
+    let mut member = new_owner(&mut now);
+    worker_commands(&mut member);
+    member.relinquish(now, crate::LossCause::Leadership);
+    let commands = worker_commands(&mut member);
+    assert!(
+        matches!(commands[..], [WorkerCommand::StandBy, WorkerCommand::StandBy]),
+        "{commands:?}"
+    );
+    assert_eq!(member.sas.installation_due(), None);
 }
 
 /// Returns a test member that has just become the owner (active node).
@@ -136,44 +129,6 @@ fn worker_commands(member: &mut Member) -> Vec<WorkerCommand> {
     commands.collect()
 }
 
-fn installed(commands: &[WorkerCommand]) -> Vec<Spi> {
-    let ids = commands.iter().filter_map(|command| match command {
-        WorkerCommand::InstallOutbound { id, .. } => Some(*id),
-        _ => None,
-    });
-    ids.collect()
-}
-
-#[test]
-fn workers_hold_frames_for_unknown_sas_until_a_failover_has_installed_every_sa() {
-    let mut now = Nanos::from_secs(1);
-    let mut member = new_owner(&mut now);
-    let (mut filled, mut served, mut all) = (0, 0, 0);
-    for _ in 0..SAS {
-        for command in worker_commands(&mut member) {
-            match command {
-                WorkerCommand::Fill { .. } => filled += 1,
-                WorkerCommand::InstallOutbound { .. } => {
-                    assert_eq!(filled, 2, "each worker once, and first");
-                    all += 1;
-                }
-                WorkerCommand::Serve => {
-                    assert_eq!(all, SAS as usize, "not before the last SA");
-                    served += 1;
-                }
-                _ => {}
-            }
-        }
-        if served > 0 {
-            break;
-        }
-        // Simulate a slow machine, on which each slice takes longer than an election.
-        now = now.plus_ms(limits::LOAD_PAUSE_MS_MAX);
-        member.handle_timeout(now);
-    }
-    assert_eq!(served, 2, "each worker once");
-}
-
 #[test]
 fn workers_are_told_to_forward_only_after_the_leader_lease_is_held_even_without_sas() {
     let mut now = Nanos::from_secs(1);
@@ -196,107 +151,6 @@ fn workers_are_told_to_forward_only_after_the_leader_lease_is_held_even_without_
         member.handle_timeout(now);
     }
     assert_eq!(served, 2);
-}
-
-#[test]
-fn after_failover_an_sa_is_loaded_at_once_if_a_worker_buffers_a_packet_for_it() {
-    let mut now = Nanos::from_secs(1);
-    let mut member = new_owner(&mut now);
-    let first = installed(&worker_commands(&mut member));
-    let last = child(SAS - 1).inbound_spi;
-    assert!(!first.contains(&last));
-    let issued = ask(&mut member, now, last);
-    assert_eq!(installed(&issued).first(), Some(&last), "before the next slice");
-    assert_eq!(installed(&issued).iter().filter(|spi| **spi == last).count(), 1);
-    assert!(
-        !installed(&ask(&mut member, now, last)).contains(&last),
-        "the SA was already sent to the worker"
-    );
-}
-
-#[test]
-fn worker_that_holds_a_frame_for_an_unknown_spi_is_notified_that_no_sa_exists() {
-    let mut now = Nanos::from_secs(1);
-    let mut member = new_owner(&mut now);
-    let nothing = child(SAS).inbound_spi;
-    let issued = ask(&mut member, now, nothing);
-    assert!(issued.iter().any(|c| matches!(c, WorkerCommand::NoSuchSa(spi) if *spi == nothing)));
-}
-
-/// Reports that a worker buffers a frame for the SA `id`, which is not loaded yet, and returns the
-/// resulting worker commands.
-fn ask(member: &mut Member, now: Nanos, id: Spi) -> Vec<WorkerCommand> {
-    let event = WorkerEvent::Missing { id };
-    member.handle(now, Input::Worker { worker: 1, event });
-    worker_commands(member)
-}
-
-/// Returns whether a member's `outputs` include a message that asks member 2 to take over as the
-/// active node.
-fn offered(outputs: &[Output]) -> bool {
-    outputs.iter().any(|output| match output {
-        Output::SendMember { to: MemberId(2), bytes, .. } => {
-            let bytes: Vec<u8> = bytes.clone().into_vec();
-            matches!(MemberMessage::decode(&bytes), Some(MemberMessage::Offer { .. }))
-        }
-        _ => false,
-    })
-}
-
-/// Starts a handover on an owner that is still loading its SAs. Returns its outputs during loading
-/// and after loading.
-fn handed_over_while_filling() -> [Vec<Output>; 2] {
-    let mut now = Nanos::from_secs(1);
-    let mut member = new_owner(&mut now);
-    let port_macs = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
-    let status = StatusMessage {
-        incarnation: Incarnation(1),
-        port_macs,
-        inside: (None, None),
-        fitness: Fitness::FIT,
-    };
-    member.succession.note_status(now, MemberId(2), status);
-    member.begin_handover(now, MemberId(2), HandoverCause::Operator, None);
-    let mut phases = [Vec::new(), Vec::new()];
-    for _ in 0..8 {
-        member.advance_handover(now);
-        let phase = if member.sas.are_filling() { &mut phases[0] } else { &mut phases[1] };
-        phase.extend(std::iter::from_fn(|| member.poll_output()));
-        now = now.plus_ms(limits::LOAD_PAUSE_MS_MAX);
-        member.sas.load(&mut member.cx, &mut member.ike, &member.tables, now);
-    }
-    assert!(!member.sas.are_filling());
-    phases
-}
-
-#[test]
-fn switchover_is_not_offered_to_a_standby_while_the_active_node_is_still_loading_sas() {
-    let [filling, serving] = handed_over_while_filling();
-    assert!(!offered(&filling) && offered(&serving));
-    // With the mutation, `Serve` reaches the workers after they have stopped and reported their
-    // final sequence numbers.
-    set_mutation(Some(Mutation::OfferedWhileFilling), false);
-    let [filling, serving] = handed_over_while_filling();
-    set_mutation(None, false);
-    let serves = |outputs: &[Output]| {
-        let serves = |output: &Output| {
-            matches!(output, Output::Worker { command: WorkerCommand::Serve, .. })
-        };
-        outputs.iter().any(serves)
-    };
-    assert!(offered(&filling) && !serves(&filling) && serves(&serving));
-}
-
-#[test]
-fn node_that_stops_being_active_while_loading_sas_makes_workers_stop_buffering_frames() {
-    let mut now = Nanos::from_secs(1);
-    let mut member = new_owner(&mut now);
-    worker_commands(&mut member);
-    member.relinquish(now, crate::LossCause::Leadership);
-    let commands = worker_commands(&mut member);
-    let ends = |command: &&WorkerCommand| matches!(command, WorkerCommand::Hold { until } if *until == now);
-    assert_eq!(commands.iter().filter(ends).count(), 2, "{commands:?}");
-    assert!(!commands.iter().any(|command| matches!(command, WorkerCommand::Serve)));
 }
 
 /// The current and peak size of the Raft log after its last checkpoint.

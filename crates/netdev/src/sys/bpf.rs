@@ -58,6 +58,10 @@ impl<const KEY: usize> Map<KEY> {
         unsafe { create(MAP_CREATE, &attributes) }.map(Self)
     }
 
+    pub(crate) fn into_descriptor(self) -> OwnedFd {
+        self.0
+    }
+
     pub(crate) fn number(&self) -> u32 {
         number(&self.0)
     }

@@ -116,7 +116,7 @@ fn icmp_error_reaches_its_socket_and_adds_no_route_to_its_source() {
     site.send(&later_fragment);
     let port_unreachable = icmp::Repr::Unreachable { code: 3, packet };
     site.send(&frame::icmp_packet(FAR, OWN, &port_unreachable));
-    assert_eq!(client.recv(&mut [0; 8]).unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
+    assert_eq!(client.recv(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     expect_route("198.51.100.7", ROUTER);
 }
 

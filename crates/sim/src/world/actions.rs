@@ -29,6 +29,7 @@ impl World {
 
     /// Powers off a member's machine, so no crash monitor notifies the other members.
     pub fn switch_off(&mut self, id: MemberId) {
+        self.discard_restart_memory(id);
         self.set_run_state(id, RunState::Dead);
     }
 
@@ -90,6 +91,28 @@ impl World {
             id,
             if stalled { RunState::ControllerStalled } else { RunState::Running },
         );
+    }
+
+    /// Stops or resumes the thread that replicates a member's marks.
+    pub fn stall_marks(&mut self, id: MemberId, stalled: bool) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.marks.is_stalled = stalled;
+        }
+    }
+
+    /// Holds back the controller's commands to a member's workers, as a long backlog would.
+    pub fn stall_commands(&mut self, id: MemberId, stalled: bool) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.are_commands_stalled = stalled;
+        }
+    }
+
+    /// Lifts [`Setup::level_max`](super::Setup::level_max) on all members, without restarting them.
+    pub fn raise_level(&mut self) {
+        self.config.level_max = u32::MAX;
+        for node in self.nodes.values_mut() {
+            holdfast_member::testing::replica_mut(&mut node.member).set_level_max(u32::MAX);
+        }
     }
 
     fn set_run_state(&mut self, id: MemberId, run_state: RunState) {
@@ -182,6 +205,7 @@ impl World {
     /// Removes all partitions from the management network.
     pub fn heal(&mut self) {
         self.cut.clear();
+        self.marks_links.clear();
     }
 
     /// Plugs in or unplugs a member's port, and reports the link state to the member.

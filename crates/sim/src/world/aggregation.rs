@@ -10,9 +10,10 @@
 //! unchanged. The conversion is monotonic: ranges that touch still touch, disjoint ranges stay
 //! disjoint, and ranges that share a frame show as a repeated nonce.
 
-use holdfast_cluster::State;
-use holdfast_datapath::{WorkerCommand, WorkerEvent};
-use holdfast_ipsec::{ReplaySnapshot, SequenceRange};
+use holdfast_datapath::{Allowance, WorkerCommand, WorkerEvent};
+use holdfast_ipsec::SequenceRange;
+use holdfast_marks::Report;
+use std::sync::Arc;
 
 /// The conversion between the sequence numbers of real packets and those of simulated frames, each
 /// of which stands for many packets.
@@ -49,18 +50,28 @@ impl Aggregation {
         SequenceRange::new(range.next().div_ceil(packets), range.end().div_ceil(packets))
     }
 
+    fn allowance(self, Allowance { last, report_at }: Allowance) -> Allowance {
+        Allowance { last: self.frame(last), report_at: self.frame(report_at) }
+    }
+
+    /// Converts a replicator's marks, which are frame numbers, to packet numbers.
+    pub(super) fn convert_report(self, mut report: Report) -> Report {
+        if let Report::Adopted(marks) | Report::Uncovered(marks) = &mut report {
+            marks.iter_mut().for_each(|(_, mark)| *mark = self.last(*mark));
+        }
+        report
+    }
+
     /// Converts the sequence numbers in a worker command from packets to simulated frames.
     pub(super) fn convert_command(self, command: &mut WorkerCommand) {
         match command {
             _ if self == Self::NONE => {}
-            WorkerCommand::InstallInbound(sa) => {
-                let mut edge = sa.replay_edge();
-                edge.right_edge = self.frame(edge.right_edge);
-                for (first, last) in &mut edge.unseen {
-                    (*first, *last) = (first.div_ceil(self.packets.into()), self.frame(*last));
+            WorkerCommand::Resume { sas, .. } => {
+                for sa in Arc::make_mut(sas) {
+                    (sa.floor, sa.mark) = (self.frame(sa.floor), self.frame(sa.mark));
+                    (sa.outbound, sa.allowance) =
+                        (self.frames(&sa.outbound), self.allowance(sa.allowance));
                 }
-                let (floor, horizon) = (self.frame(sa.floor()), self.frame(sa.horizon()));
-                sa.restart(floor, &edge, horizon);
             }
             WorkerCommand::InstallOutbound { sa, .. } => {
                 let range = self.frames(sa.range());
@@ -68,13 +79,13 @@ impl Aggregation {
                 sa.set_reserve(sa.reserve() / u32::from(self.packets));
             }
             WorkerCommand::Grant { range, .. } => *range = self.frames(range),
-            WorkerCommand::Horizon { horizon, .. } => *horizon = self.frame(*horizon),
+            WorkerCommand::Allow(_, allowance) => *allowance = self.allowance(*allowance),
             _ => {}
         }
     }
 
     /// Converts the sequence numbers in a worker event from simulated frames to packets.
-    pub(super) fn convert_event(self, event: &mut WorkerEvent, state: &State) {
+    pub(super) fn convert_event(self, event: &mut WorkerEvent) {
         let multiply = |numbers: &mut [&mut u64]| {
             numbers.iter_mut().for_each(|number| **number = self.last(**number));
         };
@@ -84,26 +95,8 @@ impl Aggregation {
                 *next = self.first(*next);
                 multiply(&mut [remaining, bytes, rate_pps]);
             }
-            WorkerEvent::HorizonLow { right_edge, horizon, waiting, bytes, rate_pps, .. } => {
-                *waiting = waiting.saturating_mul(self.packets.into());
-                multiply(&mut [right_edge, horizon, bytes, rate_pps]);
-            }
+            WorkerEvent::Received { sequence, bytes, .. } => multiply(&mut [sequence, bytes]),
             WorkerEvent::Ambiguous { sequence, .. } => *sequence = self.last(*sequence),
-            WorkerEvent::Stopped { sas, .. } => {
-                for sa in sas {
-                    let Some(child) = state.child(sa.id) else { continue };
-                    // A worker that used nothing stopped where it began, which may be in the middle
-                    // of a frame.
-                    let next = |next| self.first(next).max(child.outbound_start);
-                    sa.outbound_next = sa.outbound_next.map(next);
-                    if let Some(ReplaySnapshot { right_edge, unseen }) = &mut sa.edge {
-                        *right_edge = self.last(*right_edge).max(child.edge.right_edge);
-                        for (first, last) in unseen {
-                            (*first, *last) = (self.first(*first), self.last(*last));
-                        }
-                    }
-                }
-            }
             _ => {}
         }
     }

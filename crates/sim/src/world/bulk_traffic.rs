@@ -37,7 +37,7 @@ impl World {
         // All reservations are made first, because each one searches the children of the IKE SA.
         let entry = |first| {
             let changes = (first..sas).take(SAS_PER_ENTRY).map(put).collect::<Option<_>>()?;
-            Some(testing::with_reservations(self.node(owner)?.member(), self.now, changes))
+            Some(testing::with_reservations(self.node(owner)?.member(), changes))
         };
         for changes in (0..sas).step_by(SAS_PER_ENTRY).map(entry).collect::<Option<Vec<_>>>()? {
             self.nodes.get_mut(&owner)?.propose(self.now, changes)?;

@@ -54,7 +54,7 @@ impl ControllerTime {
     pub(super) fn charge_command(&mut self, now: Nanos, command: &WorkerCommand) {
         match command {
             WorkerCommand::InstallOutbound { .. } => self.charge(now, self.install_ns),
-            WorkerCommand::Grant { .. } | WorkerCommand::Horizon { .. } => {
+            WorkerCommand::Grant { .. } | WorkerCommand::Allow(..) => {
                 self.work.grants += 1;
                 self.charge(now, self.grant_ns);
             }

@@ -11,12 +11,14 @@ use super::faults::DiskHealth;
 use super::helpers::{HelperSetup, Helpers};
 use super::nic::{Driver, Nic};
 use super::radius::RadiusServer;
+use super::replication::{MarkThread, Task};
 use super::scripted::Shell;
+use super::service_manager::ServiceManager;
 use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
 use holdfast_datapath::{
     COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
-    MemberAddresses, Metric, PortMacs, RingSender, TablesPublisher, Worker, WorkerCommand,
-    WorkerEvent, WorkerLimits, WorkerParts, event_rings, ring, set_frame_packets,
+    MarkCells, MemberAddresses, Metric, PortMacs, RingSender, TablesPublisher, Worker,
+    WorkerCommand, WorkerEvent, WorkerLimits, WorkerParts, event_rings, ring, set_frame_packets,
 };
 use holdfast_eap::radius::{Accounting, ErrorCause};
 use holdfast_ike::testing::certificates;
@@ -79,6 +81,7 @@ struct WorkerSlot {
     reported_stuck: bool,
     polled: Nanos,
     worker: Worker<MemoryPort>,
+    cells: Arc<MarkCells>,
     commands: RingSender<WorkerCommand>,
     backlog: VecDeque<WorkerCommand>,
     events: EventReceiver,
@@ -129,6 +132,9 @@ pub struct Node {
     boots: u64,
     config: MemberConfig,
     pub(super) member: Member,
+    pub(super) marks: MarkThread,
+    pub(super) are_commands_stalled: bool,
+    pub(super) service: ServiceManager,
     /// The member's next deadline by its own clock. It is cached after each call into the member,
     /// because every simulation step reads it and only such a call changes it.
     member_due: Option<Nanos>,
@@ -216,6 +222,7 @@ impl Node {
             held: setup.held_packets / usize::from(setup.frame_packets),
         };
         let mut node = Self::start(config, disk, limits, recovered, random, clock, now)?;
+        node.start_service(ServiceManager::default());
         node.controller = ControllerTime::new(setup);
         node.shell.clone_from(&setup.shell);
         node.set_nic(setup.nic);
@@ -262,6 +269,7 @@ impl Node {
         let mut disk = self.disk;
         let recovered = if power_loss { disk.power_loss() } else { disk.crash() };
         let mut node = Self::start(config, disk, self.limits, recovered, random, self.clock, now)?;
+        node.start_service(if power_loss { ServiceManager::default() } else { self.service });
         node.boots = self.boots + 1;
         node.events = self.events;
         node.shell = self.shell;
@@ -272,6 +280,12 @@ impl Node {
         node.controller = self.controller.restarted();
         node.aggregation = self.aggregation;
         Ok(node)
+    }
+
+    fn start_service(&mut self, service: ServiceManager) {
+        let cells = self.workers.iter().map(|slot| Arc::clone(&slot.cells)).collect();
+        self.service = service;
+        self.service.start(&mut self.member, cells, self.limits.sas);
     }
 
     fn start(
@@ -303,16 +317,20 @@ impl Node {
         let mut member = Member::new(config.clone(), recovered, random.seed(), clock.read(now))?;
         member.set_clock(clock.read(now), certificates::UNIX_S);
         member.offload_jobs();
+        let cells = workers.iter().map(|slot| Arc::clone(&slot.cells)).collect();
         Ok(Self {
             clock,
             run_state: RunState::Running,
             boots: 1,
             config,
+            marks: MarkThread::new(member.offload_marks(cells)),
+            service: ServiceManager::default(),
             member_due: member.next_deadline(),
             member,
             lease,
             publisher,
             workers,
+            are_commands_stalled: false,
             helpers: None,
             nic: None,
             disk,
@@ -421,6 +439,7 @@ impl Node {
         self.disk_health == DiskHealth::Good
             && !self.disk_failed
             && self.unparsed.is_none()
+            && !self.marks.is_stalled
             && self.workers.iter().all(|slot| !slot.stalled)
     }
 
@@ -449,8 +468,10 @@ impl Node {
 
     /// Returns the simulation time at which the node must run next.
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
+        let marks =
+            self.marks.due().filter(|_| self.runs_threads()).map(|due| self.clock.when(due));
         if self.run_state != RunState::Running {
-            return None;
+            return marks;
         }
         let due = self.member_due.map(|local| self.clock.when(local));
         // Input that arrived while the controller was busy is processed as soon as it is free.
@@ -458,7 +479,7 @@ impl Node {
         let has_input = !self.inbox.is_empty() || self.next_ring.is_some();
         let read = (self.controller.has_costs() && has_input).then_some(busy_until);
         let controller = due.into_iter().chain(read).min().map(|at| at.max(busy_until));
-        controller.into_iter().chain(self.helper_deadline()).min()
+        controller.into_iter().chain(self.helper_deadline()).chain(marks).min()
     }
 
     /// Returns the work that the node's control thread has done since the last boot.
@@ -629,8 +650,9 @@ impl Node {
                     self.take_events(now, outputs);
                 }
             }
-            if matches!(self.run_state, RunState::Running | RunState::ControllerStalled) {
+            if self.runs_threads() {
                 idle &= !self.poll_workers(now, outputs);
+                idle &= !self.run_marks(now, &mut outputs.messages);
             }
             // A worker spins while it waits for a helper, so time must pass.
             let is_waiting = round >= WAITING_ROUNDS && self.helper_deadline().is_some();
@@ -638,6 +660,31 @@ impl Node {
                 break;
             }
         }
+    }
+
+    const fn runs_threads(&self) -> bool {
+        matches!(self.run_state, RunState::Running | RunState::ControllerStalled)
+    }
+
+    /// Runs the replicator, and returns whether it has given work to the controller or a worker.
+    pub(super) fn run_marks(&mut self, now: Nanos, messages: &mut Vec<SentMessage>) -> bool {
+        let mut has_work = false;
+        while self.runs_threads()
+            && let Some(output) = self.marks.poll(self.clock.read(now))
+        {
+            has_work |= !matches!(output, holdfast_marks::Output::Send(..));
+            match output {
+                holdfast_marks::Output::Send(to, bytes) => {
+                    let addresses = self.others.get(&to).cloned().unwrap_or_default();
+                    messages.push(SentMessage { to, lane: Lane::Append, bytes, addresses });
+                }
+                holdfast_marks::Output::Report(term, report) => {
+                    self.input(Input::Marks(term, self.aggregation.convert_report(report)))
+                }
+                holdfast_marks::Output::Wake(_) => {}
+            }
+        }
+        has_work
     }
 
     /// Passes the workers' queued events to the simulated member in round-robin order, until the
@@ -649,7 +696,7 @@ impl Node {
         {
             if let Some(mut event) = self.workers.get(ring).and_then(|slot| slot.events.pop()) {
                 empty_rings = 0;
-                self.aggregation.convert_event(&mut event, self.member.state());
+                self.aggregation.convert_event(&mut event);
                 self.controller.charge_event(now);
                 let input = Input::Worker { worker: ring as u32, event };
                 self.member.handle(self.clock.read(now), input);
@@ -717,6 +764,7 @@ impl Node {
                     self.others =
                         others.into_iter().map(|(id, links)| (id, links.first.into())).collect();
                 }
+                Output::Marks(order) => self.marks.push(Task::Order(order)),
                 Output::Discard(_) => {}
                 Output::AskServer { ike, question, .. } => {
                     let answer = match &self.shell {
@@ -772,6 +820,7 @@ impl Node {
     fn fill_rings(&mut self) {
         for slot in &mut self.workers {
             while !slot.backlog.is_empty()
+                && !self.are_commands_stalled
                 && slot.commands.room() > 0
                 && let Some(command) = slot.backlog.pop_front()
             {
@@ -795,6 +844,9 @@ impl Node {
             slot.polled = now;
             let polled = slot.worker.poll(self.clock.read(now));
             busy |= polled.packets > 0;
+            if polled.marks_pushed {
+                self.marks.wake();
+            }
             for side in Side::ALL {
                 let sent = slot.worker.port_mut(side).take_sent();
                 outputs.frames.extend(sent.into_iter().map(|frame| SentFrame {
@@ -812,12 +864,10 @@ impl Node {
                 continue;
             }
             while let Some(mut event) = slot.events.pop() {
-                match event {
-                    WorkerEvent::UnknownSpi { spi, .. } => outputs.unknown.push(spi),
-                    WorkerEvent::Missing { id } => outputs.unknown.push(id.get()),
-                    _ => {}
+                if let WorkerEvent::UnknownSpi { spi, .. } = event {
+                    outputs.unknown.push(spi);
                 }
-                self.aggregation.convert_event(&mut event, self.member.state());
+                self.aggregation.convert_event(&mut event);
                 busy |= self.run_state == RunState::Running;
                 self.inbox.push_back(Input::Worker { worker: number, event });
             }
@@ -852,7 +902,9 @@ fn start_workers(
     let start = |handoff| {
         let (commands, worker_commands) = ring(COMMAND_RING);
         let (worker_events, events) = event_rings(EVENT_RING, *workers);
+        let cells = Arc::new(MarkCells::new(limits.sas));
         let worker = Worker::new(WorkerParts {
+            marks: Arc::clone(&cells),
             outside: MemoryPort::new(port_macs.outside, MTU),
             inside: MemoryPort::new(port_macs.inside, MTU),
             commands: worker_commands,
@@ -872,6 +924,7 @@ fn start_workers(
             reported_stuck: false,
             polled: Nanos::ZERO,
             worker,
+            cells,
             commands,
             backlog: VecDeque::new(),
             events,

@@ -642,7 +642,7 @@ impl Peer {
 
     /// Skips outbound sequence numbers, as a cluster requests after a failover (RFC 6311 section
     /// 5.2).
-    fn skip_sequence_numbers(&mut self, spi: Spi, packets: u64) {
+    pub fn skip_sequence_numbers(&mut self, spi: Spi, packets: u64) {
         if let Some(pair) = self.pairs.get_mut(&spi) {
             let next = pair.outbound.range().next().saturating_add(packets);
             let rest = SequenceRange::new(next, u64::MAX);

@@ -13,6 +13,7 @@
 //!                     certificate, or "both"
 //!   requires.NAME     the groups that a connection requires, "admins staff"
 //!   member_of.NAME    the groups of a user, "admins staff"
+//!   replay.sync       the `replay_sync` of all connections, "false"
 //!   reversed          if present, the connections are in reverse order
 //!   target.NAME       the target's weight, "1"
 //!   user.NAME         the user's password, or "as started" for the initial password
@@ -99,6 +100,9 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
         }
         if text("strict", &connection.name).is_some() {
             connection.policy = holdfast_ike::TakeoverPolicy::Strict;
+        }
+        if let Some(replay_sync) = text("replay", "sync") {
+            connection.replay_sync = replay_sync.parse().ok()?;
         }
         if let Some(cas) = text("ca", &connection.name) {
             let pem = [OTHER_CA, if cas == "both" { CA } else { "" }].concat();

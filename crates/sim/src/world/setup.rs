@@ -98,6 +98,8 @@ pub struct Setup {
     pub child_lifetime_bytes: u64,
     /// The policy that a new owner applies to the SAs that it takes over.
     pub policy: TakeoverPolicy,
+    /// Whether inbound packets wait until a majority has their sequence numbers.
+    pub replay_sync: bool,
     /// The policy that selects the preferred owner.
     pub succession: SuccessionPolicy,
     /// The method of delivering packets to targets. Simulated targets accept only unencapsulated
@@ -217,6 +219,7 @@ impl Default for Setup {
             child_lifetime_packets: 0,
             child_lifetime_bytes: 0,
             policy: TakeoverPolicy::Renew,
+            replay_sync: true,
             succession: SuccessionPolicy::default(),
             delivery: Delivery::Clear,
             peer_sync: SyncSupport::NONE,
@@ -404,6 +407,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     connection.child_lifetime_packets = setup.child_lifetime_packets;
     connection.child_lifetime_bytes = setup.child_lifetime_bytes;
     connection.policy = setup.policy;
+    connection.replay_sync = setup.replay_sync;
     let mut ike = IkeConfig::new(COMMON, Identity::Ipv4(COMMON));
     ike.connections = match setup.start {
         Some(start) => (0..setup.peers).map(|peer| site(setup, &connection, peer, start)).collect(),

@@ -267,6 +267,7 @@ impl World {
         let works = |node: &Node| node.run_state() == RunState::Running && node.is_unimpaired();
         let is_calm = self.cut.is_empty()
             && self.slow.is_empty()
+            && self.marks_links.is_empty()
             && self.weather(Network::Management) == Weather::default()
             && self.nodes.values().all(works);
         self.nodes.get(&self.owner().filter(|_| is_calm)?).map(used_revision)

@@ -33,7 +33,8 @@ fn notification(site: &mut Site, router: usize, times: usize) -> (u8, u8) {
 
 #[test]
 fn failover_of_tunnels_with_only_keepalives_resumes_bgp_at_once_and_sends_no_update() {
-    let mut site = Site::up(Setup { workers: 2, ..Setup::default() }, &[]);
+    let exempt = [("name = 'a'", "name = 'a'\nreplay_sync = false")];
+    let mut site = Site::up(Setup { workers: 2, ..Setup::default() }, &exempt);
     site.run(1_200);
     let (before, spi) = (updates(&site), site.world.peers()[A].sending());
     site.fail_over();

@@ -55,7 +55,7 @@ fn sa_is_closed_within_a_minute_if_esp_arrives_but_replies_reach_nobody() {
 
 #[test]
 fn one_way_path_is_closed_within_a_minute_of_a_failover_although_its_packets_may_be_replays() {
-    let mut world = sending(Setup::default(), 2_000);
+    let mut world = sending(exempt(), 2_000);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(1_000_000));
     world.peers_mut()[0].set_deaf(true);

@@ -24,13 +24,13 @@ mod directions;
 mod disconnects;
 mod diverged_config;
 mod dpd;
+mod failover_reports;
 mod feature_levels;
 mod floods;
 mod full_tunnel;
 mod groups;
 mod handover;
 mod health;
-mod horizons;
 mod initiating;
 mod invariants;
 mod ipv6;
@@ -39,6 +39,7 @@ mod latency;
 mod line_rate;
 mod listing;
 mod logins;
+mod marks;
 mod members;
 mod nat_rebinding;
 mod neighbours;
@@ -54,6 +55,7 @@ mod readiness;
 mod reassignments;
 mod records;
 mod redundancy;
+mod restart;
 mod restored;
 mod revoke;
 mod sa_changes;
@@ -111,6 +113,11 @@ fn world(setup: Setup) -> World {
 /// Returns a simulation with an owner and with connected peers whose requests are answered.
 fn connected(setup: Setup) -> World {
     connect(world(setup))
+}
+
+/// Returns a setup whose SAs are exempt from waiting, so that a crash makes them ambiguous.
+fn exempt() -> Setup {
+    Setup { replay_sync: false, ..Setup::default() }
 }
 
 fn connect(mut world: World) -> World {

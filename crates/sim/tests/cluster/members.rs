@@ -1,6 +1,6 @@
 //! Membership changes and disk failures while a peer sends traffic.
 
-use super::{TakeoverPolicy, ask, assert_invariants, connected, owner, seeds, takeover_ms};
+use super::{ask, assert_invariants, connected, owner, seeds, takeover_ms};
 use holdfast_api::FailureKind;
 use holdfast_cluster::{MemberId, MemberRecord, level};
 use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest};
@@ -202,9 +202,8 @@ fn owner_hands_over_before_it_is_removed_from_the_cluster() {
 #[test]
 fn forced_quorum_drops_all_sas_and_reuses_no_sequence_number() {
     for seed in seeds(20) {
-        // This policy keeps the horizon close, so that the traffic needs grants all the time.
-        let policy = TakeoverPolicy::Strict;
-        let mut world = connected(Setup { seed, policy, ..Setup::default() });
+        // With small ranges, the traffic needs grants all the time.
+        let mut world = connected(Setup { seed, small_numbers: true, ..Setup::default() });
         let before = owner(&world);
         let survivor = others(before)[0];
         // The survivor misses the sequence numbers that the other two members grant and use.

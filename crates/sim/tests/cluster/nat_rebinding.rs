@@ -42,9 +42,9 @@ fn nat_port_change_is_followed_by_the_owner_and_survives_failover() {
 
 #[test]
 fn nat_port_change_during_failover_is_followed_by_the_successor() {
-    // Without a far horizon the peer's ESP moves it. With one, its answer to the rekey does.
-    for (policy, by_esp) in [(TakeoverPolicy::Strict, 1), (TakeoverPolicy::Renew, 0)] {
-        let mut world = served(Setup { policy, ..Setup::default() });
+    // The peer's ESP moves it. If its SA was exempt, its answer to the rekey does.
+    for (replay_sync, by_esp) in [(true, 1), (false, 0)] {
+        let mut world = served(Setup { replay_sync, ..Setup::default() });
         let first = owner(&world);
         world.kill(first);
         world.peers_mut()[0].remap();

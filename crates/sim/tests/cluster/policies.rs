@@ -6,11 +6,10 @@ use holdfast_ike::SyncSupport;
 use holdfast_ipsec::AddressRange;
 use std::net::IpAddr;
 
-/// Performs a failover while the peer is idle, so that the new owner cannot tell the peer's next
-/// packet from a replay. Returns the simulation and the previous owner.
+/// Performs a failover while the peer is idle. Returns the simulation and the previous owner.
 fn paused_takeover(setup: Setup) -> (World, MemberId) {
     let mut world = connected(setup);
-    world.run_for_ms(200);
+    world.run_for_ms(50);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, None);
     world.run_for_ms(100);
@@ -21,37 +20,24 @@ fn paused_takeover(setup: Setup) -> (World, MemberId) {
     (world, first)
 }
 
-fn sync_setup(peer_sync: SyncSupport, esn: bool) -> Setup {
-    Setup { policy: TakeoverPolicy::Sync, peer_sync, esn, ..Setup::default() }
-}
-
 #[test]
-fn rfc_6311_sync_makes_the_peer_skip_sequence_numbers_after_failover_without_a_rekey() {
-    for esn in [true, false] {
-        let (mut world, _) = paused_takeover(sync_setup(SyncSupport::BOTH, esn));
+fn policies_rekey_sync_and_strict_continue_an_idle_sa_with_its_first_packet() {
+    for (policy, esn) in [
+        (TakeoverPolicy::Renew, true),
+        (TakeoverPolicy::Sync, false),
+        (TakeoverPolicy::Strict, true),
+    ] {
+        let (mut world, _) = paused_takeover(Setup {
+            policy,
+            peer_sync: SyncSupport::BOTH,
+            esn,
+            ..Setup::default()
+        });
         let (start, sa) = (world.now(), world.peers()[0].sending());
         world.peers_mut()[0].set_traffic(start, Some(20_000));
-        world.run_for_ms(500);
-        let answered = world.peers()[0].first_answer_since(start).expect("answers again");
-        assert!(answered.ms_since(start) <= 25, "the second packet passes");
-        world.run_for_ms(5_000);
+        world.run_for_ms(1_010);
+        assert_eq!(world.peers()[0].unanswered_since(start), 0);
         assert_eq!((world.peers()[0].sending(), world.peers()[0].rekeys()), (sa, 0));
-        assert_eq!(count(&world, |e| matches!(e, MemberEvent::IkeSynchronising { .. })), 1);
-        assert_invariants(&mut world);
-    }
-}
-
-#[test]
-fn rfc_6311_sync_falls_back_to_a_rekey_if_the_peer_lacks_replay_counter_sync() {
-    let mids = SyncSupport { message_id: true, replay_counter: false };
-    for peer_sync in [SyncSupport::NONE, mids] {
-        let (mut world, _) = paused_takeover(sync_setup(peer_sync, true));
-        let start = world.now();
-        world.peers_mut()[0].set_traffic(start, Some(20_000));
-        world.run_for_ms(1_000);
-        let answered = world.peers()[0].first_answer_since(start).expect("answers again");
-        assert!(answered.ms_since(start) <= 45, "{} ms", answered.ms_since(start));
-        assert_eq!(world.peers()[0].rekeys(), 1);
         assert_invariants(&mut world);
     }
 }
@@ -60,7 +46,7 @@ fn rfc_6311_sync_falls_back_to_a_rekey_if_the_peer_lacks_replay_counter_sync() {
 /// is rekeyed, and three successive owners must each complete a rekey.
 #[test]
 fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
-    let mut world = connected(Setup { members: 5, ..Setup::default() });
+    let mut world = connected(Setup { members: 5, ..exempt() });
     world.peers_mut()[0].require_proposal("aes256gcm16-modp2048");
     for kill in 1..=3 {
         let now = world.now();
@@ -75,26 +61,6 @@ fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
         assert!(silence <= 300, "kill {kill}: silent for {silence} ms");
         world.restart(first, true).unwrap();
         world.run_for_ms(1_000);
-    }
-    assert_invariants(&mut world);
-}
-
-#[test]
-fn rfc_6311_counter_sync_survives_repeated_failovers() {
-    let setup = Setup { members: 5, ..sync_setup(SyncSupport::BOTH, true) };
-    let (mut world, _) = paused_takeover(setup);
-    for after_us in [300, 900, 2_000] {
-        let start = world.now();
-        world.peers_mut()[0].set_traffic(start, Some(20_000));
-        world.run_for_us(after_us);
-        let before = owner(&world);
-        world.kill(before);
-        takeover_ms(&mut world, before);
-        world.run_for_ms(300);
-        world.restart(before, true).unwrap();
-        let now = world.now();
-        world.peers_mut()[0].set_traffic(now, None);
-        world.run_for_ms(500);
     }
     assert_invariants(&mut world);
 }
@@ -186,7 +152,9 @@ fn reestablishing_the_ike_sa_after_a_failover_completes_despite_a_second_failove
 
 #[test]
 fn strict_failover_policy_does_not_rekey_and_reports_packets_dropped_as_possible_replays() {
-    let setup = Setup { policy: TakeoverPolicy::Strict, ..Setup::default() };
+    // An SA starts with a horizon ahead of its traffic only at the levels of earlier releases.
+    let level_max = holdfast_cluster::level::HORIZON_KINDS - 1;
+    let setup = Setup { policy: TakeoverPolicy::Strict, level_max, ..Setup::default() };
     let (mut world, _) = paused_takeover(setup);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(5_000));

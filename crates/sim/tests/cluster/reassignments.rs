@@ -114,10 +114,6 @@ fn child_sa_moved_to_another_connection_gets_that_connections_options_without_a_
         world.run_for_ms(3_000);
         child_sa(world)
     };
-    // The SA still has the far horizon of its old policy, so only a rekey ends the first outage.
-    let renewed = fail_over(&mut world);
-    assert_ne!(renewed.0, spi);
-    assert_eq!((&renewed.1, renewed.2), (&as_guest.1, as_guest.2));
-    // The policy `strict` does not rekey otherwise, so the next owner installs the same SA.
-    assert_eq!(fail_over(&mut world), renewed);
+    assert_eq!(fail_over(&mut world), as_guest);
+    assert_eq!(fail_over(&mut world), as_guest);
 }

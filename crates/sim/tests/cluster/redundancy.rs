@@ -159,7 +159,7 @@ fn witness_reports_that_the_owner_cannot_reach_a_target() {
 
 #[test]
 fn peer_that_is_down_during_a_failover_is_only_a_notice() {
-    let mut world = healthy(Setup::default());
+    let mut world = healthy(exempt());
     world.peers_mut()[0].set_silent(true);
     world.set_peer_plugged(0, false);
     world.restart(ONE, true).unwrap();

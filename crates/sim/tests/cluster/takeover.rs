@@ -16,14 +16,9 @@ fn a_tunnel_comes_up_and_carries_traffic_both_ways() {
     assert_invariants(&mut world);
 }
 
-/// Returns a setup whose horizons stay close to the traffic, so that a fast flow needs no rekey.
-fn close_horizons() -> Setup {
-    Setup { policy: TakeoverPolicy::Strict, ..Setup::default() }
-}
-
 #[test]
 fn same_sa_continues_after_failover() {
-    let mut world = connected(close_horizons());
+    let mut world = connected(Setup::default());
     steady(&mut world);
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     let killed = world.now();
@@ -40,8 +35,8 @@ fn same_sa_continues_after_failover() {
 }
 
 #[test]
-fn fast_flow_with_a_far_horizon_resumes_after_one_rekey() {
-    let mut world = connected(Setup::default());
+fn exempt_sa_resumes_after_one_rekey() {
+    let mut world = connected(exempt());
     steady(&mut world);
     assert_fast_failover(&mut world);
     assert_eq!(world.peers()[0].rekeys(), 1);
@@ -51,7 +46,7 @@ fn fast_flow_with_a_far_horizon_resumes_after_one_rekey() {
 #[test]
 fn hybrid_key_exchange_tunnel_survives_failover_and_rekeys() {
     let ike_proposal = "aes256gcm16-prfsha384-curve25519-ke1_mlkem768";
-    let mut world = connected(Setup { ike_proposal, ..close_horizons() });
+    let mut world = connected(Setup { ike_proposal, ..Setup::default() });
     steady(&mut world);
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     let killed = world.now();
@@ -71,8 +66,7 @@ fn hybrid_key_exchange_tunnel_survives_failover_and_rekeys() {
     assert_invariants(&mut world);
 }
 
-/// Sends traffic so fast that, during even the shortest outage, the peer's sequence numbers pass
-/// the limit up to which a new owner drops packets as possible replays.
+/// Sends fast traffic for a second.
 fn steady(world: &mut World) {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(300));
@@ -91,7 +85,7 @@ fn failover_outage_of_a_slow_flow_is_as_short_as_for_a_fast_flow() {
     let silence = world.peers()[0].longest_silence_ms(killed, world.now());
     println!("silent for {silence} ms, {} rekeys", world.peers()[0].rekeys());
     assert!(silence <= 60, "silent for {silence} ms");
-    assert!(world.peers()[0].rekeys() <= 1);
+    assert_eq!(world.peers()[0].rekeys(), 0);
     assert_invariants(&mut world);
 }
 
@@ -113,8 +107,8 @@ fn failover_outage_stays_short_while_thousands_of_other_sas_load() {
 }
 
 #[test]
-fn idle_sa_is_rekeyed_promptly_on_its_first_packet_after_failover() {
-    let mut world = connected(Setup::default());
+fn idle_exempt_sa_is_rekeyed_promptly_on_its_first_packet_after_failover() {
+    let mut world = connected(exempt());
     world.run_for_ms(20);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, None);
@@ -148,16 +142,11 @@ fn tunnel_survives_two_failovers_in_a_row() {
     for round in 0..2 {
         world.run_for_ms(3_000);
         let (before, sa) = (owner(&world), world.peers()[0].sending());
-        let rekeys = world.peers()[0].rekeys();
         world.kill(before);
         let ms = takeover_ms(&mut world, before);
         assert!(ms <= 60, "round {round}: outage {ms} ms");
         world.run_for_ms(500);
-        // If the peer's packets hit the end of the ambiguous zone, there is one rekey. Otherwise
-        // the SA stays the same.
-        let (renewed, sending) = (world.peers()[0].rekeys() - rekeys, world.peers()[0].sending());
-        assert!(renewed <= 1, "round {round}: {renewed} rekeys");
-        assert_eq!(renewed == 0, sending == sa, "round {round}: no other way to another SA");
+        assert_eq!(world.peers()[0].sending(), sa, "round {round}");
     }
     assert_invariants(&mut world);
 }
@@ -256,10 +245,7 @@ fn traffic_uses_the_old_sa_if_the_rekey_response_was_lost_in_failover() {
     // The successor knows the new Child SA, but the peer does not. The successor must send with the
     // old SA until the peer retransmits its request half a second later (RFC 7296 section 2.8).
     for after_us in moments(3_000, 250) {
-        // With a far horizon the old SA stays ambiguous, whatever the successor sends with.
-        let level_max = holdfast_cluster::level::HORIZON_KINDS - 1;
-        let mut world = connected(Setup { seed: after_us + 1, level_max, ..Setup::default() });
-        // Fast enough to pass the ambiguous zone during the outage.
+        let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(200));
         world.run_for_ms(100);
@@ -288,7 +274,7 @@ fn ike_sa_rekey_survives_failover() {
 #[test]
 fn rekey_after_failover_survives_a_second_failover() {
     for after_us in moments(4_000, 500) {
-        let mut world = connected(Setup { members: 5, seed: after_us, ..Setup::default() });
+        let mut world = connected(Setup { members: 5, seed: after_us, ..exempt() });
         world.run_for_ms(20);
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, None);
@@ -321,8 +307,8 @@ fn rekey_after_failover_survives_a_second_failover() {
 }
 
 #[test]
-fn many_idle_sas_are_each_rekeyed_once_and_promptly_after_failover() {
-    let mut world = connected(Setup { peers: 80, ..Setup::default() });
+fn many_idle_exempt_sas_are_each_rekeyed_once_and_promptly_after_failover() {
+    let mut world = connected(Setup { peers: 80, ..exempt() });
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, None));
     world.run_for_ms(100);

@@ -8,7 +8,8 @@ const TRANSPORT: Mode = Mode::Transport { checksum_change: 0 };
 
 /// Returns a connected simulation whose peers use transport mode.
 fn connected_hosts(policy: TakeoverPolicy) -> World {
-    connected(Setup { transport: true, policy, ..Setup::default() })
+    let replay_sync = policy != TakeoverPolicy::Renew;
+    connected(Setup { transport: true, policy, replay_sync, ..Setup::default() })
 }
 
 /// Returns the modes of all Child SAs that `member` lists, and checks that the store agrees.

@@ -38,15 +38,7 @@ fn sa_at_its_packet_lifetime_carries_traffic_until_it_is_rekeyed() {
     let child = world.node(owner).unwrap().member().state().children().next();
     let spi = child.expect("an SA").parameters.inbound_spi;
     // Simulate that no rekey has happened and that the worker has received the whole lifetime.
-    let received = LIFE_PACKETS;
-    let event = WorkerEvent::HorizonLow {
-        spi,
-        right_edge: received,
-        horizon: received,
-        waiting: 0,
-        bytes: 0,
-        rate_pps: 1_000,
-    };
+    let event = WorkerEvent::Received { spi, sequence: LIFE_PACKETS, bytes: 0 };
     let spent = world.now();
     world.input(owner, Input::Worker { worker: 0, event });
     world.run_for_ms(100);

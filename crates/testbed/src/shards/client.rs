@@ -45,8 +45,7 @@ impl Tunnel {
     }
 
     /// Returns whether the tunnel still has the IKE SA and the pool address of `earlier`. The Child
-    /// SA may differ: the gateway rekeys it after a failover, and strongSwan's user-space ESP does
-    /// so after MOBIKE.
+    /// SA may differ: strongSwan's user-space ESP rekeys it after MOBIKE.
     pub fn continues(self, earlier: Self) -> bool {
         (self.ike_spi, self.address) == (earlier.ike_spi, earlier.address)
     }

@@ -110,8 +110,8 @@ fn the_record_of_client_3_is_removed(setup: &mut TestSetup, owner: u8) {
     });
 }
 
-/// Returns the highest limits, over all Child SAs, up to which the cluster has allowed `owner` to
-/// send and to accept ESP sequence numbers.
+/// Returns the highest ESP sequence numbers, over all Child SAs, that `owner` may send and has
+/// received.
 fn sequence_numbers(setup: &TestSetup, owner: u8) -> (u64, u64) {
     let list = setup.cluster.run_cli(owner, &["sa", "list"]).expect("SAs");
     let children = list["child_sas"].as_array().cloned().unwrap_or_default();

@@ -1,5 +1,6 @@
 """A strongSwan client, and the traffic that passes through its tunnel."""
 
+import re
 import shutil
 
 from .failure import eventually, expect
@@ -85,6 +86,17 @@ class Client:
         expect(self.logins() == self.logins_expected, f"{name} had to log in again")
         sas = self.machine.run("swanctl --list-sas")
         expect("ESTABLISHED" in sas and "INSTALLED" in sas, f"{name} has lost its tunnel:\n{sas}")
+
+    def spis(self) -> tuple[list[str], list[str]]:
+        """Returns the SPIs of the IKE SA and of the Child SA, after waiting for a rekey in progress."""
+
+        def read() -> tuple[list[str], list[str]]:
+            sas = self.machine.run("swanctl --list-sas")
+            ike, child = re.findall(r"(\w{16})_[ir]", sas), re.findall(r" (?:in|out) +(\w{8})\b", sas)
+            expect(len(ike) == len(child) == 2, f"{self.machine.name} does not have exactly one tunnel:\n{sas}")
+            return ike, child
+
+        return eventually(read)
 
     def reach(self, port: int, targets: list[str]) -> None:
         """Checks that every new connection is answered, by all of the targets and no other."""

@@ -103,7 +103,7 @@ proptest! {
             prop_assert_eq!(open_and_report_path, expected);
         }
         let state = |sa: &InboundSa| {
-            (sa.packets(), sa.bytes(), sa.replay_edge(), sa.highest_authenticated())
+            (sa.packets(), sa.bytes(), sa.window.clone(), sa.highest_authenticated())
         };
         prop_assert_eq!(state(&receivers[0]), state(&receivers[1]));
         // Every accepted packet that was not modified must take the fast path.

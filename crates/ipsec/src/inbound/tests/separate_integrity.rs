@@ -55,7 +55,7 @@ fn inbound_esp_fast_path_for_encrypt_then_mac_agrees_with_the_general_path() {
         // Intact packets take the fast path, except those with the longest padding.
         assert!(fast_path_count >= 30, "{composition:?}: {fast_path_count}");
         let [one, other] =
-            receivers.each_ref().map(|sa| (sa.packets(), sa.bytes(), sa.replay_edge()));
+            receivers.each_ref().map(|sa| (sa.packets(), sa.bytes(), sa.window.clone()));
         assert_eq!(one, other);
     }
 }

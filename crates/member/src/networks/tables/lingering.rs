@@ -1,8 +1,8 @@
 //! Keeps the inbound half of a rekeyed Child SA for a moment after its deletion.
 //!
 //! IKE and ESP take different queues in the peer, in the network and in the NIC, so the Delete can
-//! overtake the last packets. Only the owner knows a lingering SA. It accepts packets up to its
-//! committed horizon, and no other member installs it again (invariant 2).
+//! overtake the last packets. Only the owner knows a lingering SA. No
+//! other member installs it again (invariant 2).
 //!
 //! Without a record, the SA cannot be reviewed. It therefore ends early when the configuration
 //! changes, and when its successor ends or gets other rights (invariant 7).

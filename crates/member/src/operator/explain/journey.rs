@@ -44,11 +44,10 @@ fn to_target(findings: &Findings) -> Journey {
     steps.extend_from_slice(&findings.peer);
     if let Some(pair) = findings.explanation.pair.as_ref() {
         let found = format!(
-            "{} accepted, {} rejected; the highest sequence number so far is {}, and numbers up to {} (the horizon) can be accepted until the next commit",
+            "{} accepted, {} rejected; the highest sequence number so far is {}",
             counted(pair.inbound_packets, "packet"),
             pair.inbound_refused.total(),
-            pair.right_edge,
-            pair.horizon
+            pair.right_edge
         );
         steps.push(step("numbers", found));
     }

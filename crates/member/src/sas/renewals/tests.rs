@@ -28,13 +28,13 @@ fn takeover(count: u32, policy: TakeoverPolicy) -> Renewals {
 #[test]
 fn sa_with_possible_replays_after_failover_is_rekeyed_first_and_only_once() {
     let mut renewals = takeover(3, TakeoverPolicy::Renew);
-    renewals.ambiguous(spi(1), 10);
-    renewals.ambiguous(spi(1), 11);
+    renewals.ambiguous(spi(1));
+    renewals.ambiguous(spi(1));
     assert_eq!(renewals.continuity(spi(1)), Continuity::Waiting);
     assert_eq!(renewals.due(), Some(Nanos::ZERO));
     let (subject, policy) = (Subject::Child(spi(1)), TakeoverPolicy::Renew);
     assert_eq!(renewals.next(Nanos::ZERO), [Renewal { subject, policy, urgent: true }]);
-    renewals.ambiguous(spi(1), 12);
+    renewals.ambiguous(spi(1));
     assert_eq!(renewals.next(Nanos::from_ms(100)), []);
     assert_eq!(renewals.continuity(spi(1)), Continuity::Renewing);
 }
@@ -42,13 +42,13 @@ fn sa_with_possible_replays_after_failover_is_rekeyed_first_and_only_once() {
 #[test]
 fn urgent_rekey_that_waits_for_its_ike_sa_stays_ahead_of_later_ones() {
     let (mut renewals, first) = (takeover(100, TakeoverPolicy::Renew), Subject::Child(spi(50)));
-    renewals.ambiguous(spi(50), 1);
+    renewals.ambiguous(spi(50));
     assert_eq!(renewals.next(Nanos::ZERO).len(), 1);
     renewals.postpone(Nanos::ZERO, first);
     assert_eq!(renewals.next(Nanos::ZERO), []);
     let due = Nanos::from_ms(limits::RENEWAL_POSTPONED_MS);
     assert_eq!(renewals.due(), Some(due));
-    (0..50).for_each(|number| renewals.ambiguous(spi(number), 1));
+    (0..50).for_each(|number| renewals.ambiguous(spi(number)));
     assert_eq!(
         renewals.next(due)[0],
         Renewal { subject: first, policy: TakeoverPolicy::Renew, urgent: true }
@@ -58,7 +58,7 @@ fn urgent_rekey_that_waits_for_its_ike_sa_stays_ahead_of_later_ones() {
 #[test]
 fn strict_takeover_policy_reports_sas_with_possible_replays_without_rekeying_them() {
     let mut renewals = takeover(3, TakeoverPolicy::Strict);
-    renewals.ambiguous(spi(1), 10);
+    renewals.ambiguous(spi(1));
     assert_eq!(renewals.due(), None);
     assert_eq!(renewals.counts(), RenewalCounts { ambiguous: 1, ..RenewalCounts::default() });
     assert_eq!(renewals.continuity(spi(1)), Continuity::Ambiguous);
@@ -106,7 +106,7 @@ fn traffic_from_a_peer_that_refuses_a_rekey_does_not_exhaust_the_rekey_attempts(
     let mut renewals = takeover(1, TakeoverPolicy::Renew);
     let mut moments = Vec::new();
     for ms in 0..60_000 {
-        renewals.ambiguous(spi(0), ms);
+        renewals.ambiguous(spi(0));
         for renewal in renewals.next(Nanos::from_ms(ms)) {
             moments.push(ms);
             assert!(!renewals.is_stranded(spi(0)));
@@ -124,16 +124,16 @@ fn refusals_while_an_sa_is_idle_do_not_delay_its_rekey_when_its_packets_are_drop
         now = due;
         renewals.next(now).into_iter().for_each(|renewal| renewals.failed(now, renewal.subject));
     }
-    renewals.ambiguous(spi(0), 1);
+    renewals.ambiguous(spi(0));
     assert_eq!(renewals.next(now.plus_ms(limits::RENEWAL_PAUSE_MS_MAX)).len(), 1);
     renewals.failed(now, Subject::Child(spi(0)));
     assert!(!renewals.is_stranded(spi(0)));
 }
 
 #[test]
-fn peer_without_replay_counter_sync_is_rekeyed_after_failover() {
-    let mut renewals = takeover(2, TakeoverPolicy::Sync);
-    renewals.ambiguous(spi(0), 5);
+fn peer_that_cannot_be_reestablished_is_rekeyed_after_failover() {
+    let mut renewals = takeover(2, TakeoverPolicy::Reestablish);
+    renewals.ambiguous(spi(0));
     let begun = renewals.next(Nanos::ZERO);
     assert_eq!(begun[0].subject, Subject::Ike(IkeSpi(0)));
     renewals.fall_back(Nanos::ZERO, begun[0].subject);
@@ -144,7 +144,7 @@ fn peer_without_replay_counter_sync_is_rekeyed_after_failover() {
 #[test]
 fn failed_rekey_is_soon_retried_after_a_single_report_of_dropped_packets() {
     let mut renewals = takeover(1, TakeoverPolicy::Renew);
-    renewals.ambiguous(spi(0), 1);
+    renewals.ambiguous(spi(0));
     let mut moments = Vec::new();
     while let Some(due) = renewals.due() {
         for renewal in renewals.next(due) {
@@ -158,7 +158,7 @@ fn failed_rekey_is_soon_retried_after_a_single_report_of_dropped_packets() {
 #[test]
 fn batch_of_rekeys_is_followed_by_a_pause_as_long_as_the_batch() {
     let mut renewals = takeover(100, TakeoverPolicy::Renew);
-    (0..100).for_each(|number| renewals.ambiguous(spi(number), 1));
+    (0..100).for_each(|number| renewals.ambiguous(spi(number)));
     assert_eq!(renewals.next(Nanos::ZERO).len(), limits::RENEWALS_PER_ROUND_MAX);
     assert_eq!(renewals.next(Nanos::from_us(700)), []);
     assert_eq!(renewals.due(), Some(Nanos::from_us(1_400)));
@@ -231,7 +231,7 @@ impl Crowd {
                 crowd.begin(now);
             } else if spoken == Some(now) {
                 let ((_, number), ()) = heard.pop_first().unwrap();
-                crowd.renewals.ambiguous(spi(number), 1);
+                crowd.renewals.ambiguous(spi(number));
             } else if answer == Some(now) {
                 let ((_, subject), well) = crowd.answers.pop_first().unwrap();
                 match well {
@@ -261,7 +261,7 @@ fn heard_at(number: u32) -> Nanos {
 
 #[test]
 fn rekeys_of_ten_thousand_peers_after_failover_are_rate_limited_and_all_started() {
-    for policy in [TakeoverPolicy::Renew, TakeoverPolicy::Sync, TakeoverPolicy::Reestablish] {
+    for policy in [TakeoverPolicy::Renew, TakeoverPolicy::Reestablish] {
         let crowd = Crowd::run(policy, Nanos::from_secs(1_200));
         assert!(crowd.outstanding_max <= limits::RENEWALS_OUTSTANDING_MAX, "{policy:?}");
         assert_eq!(crowd.begun.len(), CROWD as usize, "{policy:?}: every SA is renewed");

@@ -43,12 +43,10 @@ impl Timer {
         Ok(())
     }
 
-    /// Clears the timer after it has fired.
-    pub(super) fn acknowledge(&mut self) {
+    /// Notes that the timer has fired. The poll is edge-triggered, and setting the timer clears its
+    /// count, so the descriptor need not be read.
+    pub(super) const fn acknowledge(&mut self) {
         self.armed = None;
-        let mut count = [0u8; 8];
-        // There is nothing to read if the timer was rearmed in the meantime.
-        let _read = rustix::io::read(&self.descriptor, &mut count);
     }
 }
 

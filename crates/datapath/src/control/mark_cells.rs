@@ -1,0 +1,195 @@
+//! The memory through which a worker reports its replay marks, and learns which packets may pass.
+//!
+//! An SA's *mark* is the highest sequence number that it has authenticated. A packet's *ticket* is
+//! its position among all packets that have entered the worker's [gate](crate::nodes::gate).
+//!
+//! ```text
+//!   worker:      write the mark, publish the ticket                     release up to the ticket
+//!   replicator:            read the ticket, then the marks --> majority --> publish that ticket
+//! ```
+//!
+//! Each cell has one writer, and neither side waits for the other.
+
+use crate::sync::{AtomicBool, AtomicU64, AtomicUsize, fence};
+use crossbeam::utils::CachePadded;
+use holdfast_ipsec::SaId;
+use std::fmt;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release, SeqCst};
+
+/// The number of cells that share a change flag: two cache lines.
+const GROUP: usize = 8;
+
+/// The released ticket of an open gate.
+const OPEN: u64 = u64::MAX;
+
+/// The words of a worker's cells. Each SA has two: its [`SaId`] or 0, and its mark.
+enum Words {
+    Owned(Box<[AtomicU64]>),
+    Borrowed(&'static [AtomicU64]),
+}
+
+/// The replay marks of one worker's inbound SAs, and the state of its gate.
+pub struct MarkCells {
+    words: Words,
+    changed: Box<[AtomicBool]>,
+    used_groups: AtomicUsize,
+    queued: CachePadded<AtomicU64>,
+    released: CachePadded<AtomicU64>,
+    /// The Raft term to which `released` applies.
+    term: AtomicU64,
+}
+
+impl fmt::Debug for MarkCells {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MarkCells({:?} queued, {:?} released)", *self.queued, *self.released)
+    }
+}
+
+impl MarkCells {
+    /// The number of words that each SA needs.
+    pub const WORDS_PER_SA: usize = 2;
+
+    /// Allocates the cells for `sas` SAs. The gate starts closed.
+    pub fn new(sas: usize) -> Self {
+        let words = (0..sas.max(1) * Self::WORDS_PER_SA).map(|_| AtomicU64::new(0));
+        Self::of(Words::Owned(words.collect()), sas.max(1))
+    }
+
+    /// Places the cells in zeroed memory, which may outlive the process.
+    pub fn in_memory(words: &'static [AtomicU64]) -> Self {
+        Self::of(Words::Borrowed(words), words.len() / Self::WORDS_PER_SA)
+    }
+
+    fn of(words: Words, sas: usize) -> Self {
+        Self {
+            words,
+            changed: (0..sas.div_ceil(GROUP)).map(|_| AtomicBool::new(false)).collect(),
+            used_groups: AtomicUsize::new(0),
+            queued: CachePadded::default(),
+            released: CachePadded::default(),
+            term: AtomicU64::new(0),
+        }
+    }
+
+    #[inline]
+    fn cells(&self) -> &[[AtomicU64; Self::WORDS_PER_SA]] {
+        match &self.words {
+            Words::Owned(words) => words.as_chunks().0,
+            Words::Borrowed(words) => words.as_chunks().0,
+        }
+    }
+
+    /// Returns the number of SAs for which there are cells.
+    pub(crate) fn capacity(&self) -> usize {
+        self.cells().len()
+    }
+
+    /// Gives a cell to an SA, or frees it.
+    pub(crate) fn assign(&self, cell: usize, sa: Option<SaId>) {
+        let Some([id, mark]) = self.cells().get(cell) else { return };
+        let sa = sa.map_or(0, |sa| sa.0);
+        if id.load(Relaxed) != sa {
+            mark.store(0, Relaxed);
+            id.store(sa, Release);
+            self.used_groups.fetch_max(cell / GROUP + 1, Release);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn prefetch(&self, cell: usize) {
+        self.cells()
+            .get(cell)
+            .into_iter()
+            .for_each(|cell| holdfast_crypto::prefetch_to_write(cell, 0));
+    }
+
+    #[inline]
+    pub(crate) fn write(&self, cell: usize, sequence: u64) {
+        if let (Some([_, mark]), Some(flag)) =
+            (self.cells().get(cell), self.changed.get(cell / GROUP))
+        {
+            mark.store(sequence, Release);
+            flag.store(true, Release);
+        }
+    }
+
+    /// Publishes that the marks of all packets before `ticket` are written.
+    #[inline]
+    pub(crate) fn publish(&self, ticket: u64) {
+        self.queued.store(ticket, Release);
+    }
+
+    /// Returns the ticket before which packets may pass, if their SAs were resumed in `term`.
+    #[inline]
+    pub(crate) fn released(&self, term: u64) -> u64 {
+        let mut released = self.released.load(Acquire);
+        if released == OPEN {
+            // Either this worker sees that the gate has closed, or `close` sees its marks.
+            fence(SeqCst);
+            released = self.released.load(Acquire);
+        }
+        if self.term.load(Relaxed) == term { released } else { 0 }
+    }
+
+    /// Returns the ticket of the next packet. The marks of all earlier packets are written.
+    pub fn queued(&self) -> u64 {
+        self.queued.load(Acquire)
+    }
+
+    /// Lets the packets before `ticket` pass.
+    pub fn release(&self, ticket: u64) {
+        self.released.store(ticket, Release);
+    }
+
+    /// Lets every packet pass as soon as its mark is written.
+    pub fn open(&self) {
+        self.release(OPEN);
+    }
+
+    /// Stops all packets. Later releases apply only to SAs that were resumed in `term`.
+    pub fn close(&self, term: u64) {
+        self.released.store(0, Relaxed);
+        self.term.store(term, Release);
+        fence(SeqCst);
+    }
+
+    /// Calls `each` with the cell, the SA and the mark of every SA whose mark may have changed.
+    pub fn take_changes(&self, mut each: impl FnMut(usize, SaId, u64)) {
+        let flags = self.changed.iter().take(self.used_groups.load(Acquire));
+        for (group, flag) in flags.enumerate() {
+            if flag.load(Relaxed) && flag.swap(false, AcqRel) {
+                for cell in group * GROUP..(group + 1) * GROUP {
+                    self.read(cell).into_iter().for_each(|(sa, mark)| each(cell, sa, mark));
+                }
+            }
+        }
+    }
+
+    /// Returns the marks of all SAs that have one.
+    pub fn marks(&self) -> impl Iterator<Item = (SaId, u64)> {
+        (0..self.capacity()).filter_map(|cell| self.read(cell))
+    }
+
+    fn read(&self, cell: usize) -> Option<(SaId, u64)> {
+        let [id, mark] = self.cells().get(cell)?;
+        let (sa, mark) = (id.load(Acquire), mark.load(Acquire));
+        // The cell may have gone to another SA between the two loads.
+        (sa != 0 && mark != 0 && id.load(Relaxed) == sa).then_some((SaId(sa), mark))
+    }
+
+    /// Queues one packet as a worker would, and returns its ticket.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn queue_packet(&self, cell: usize, sa: SaId, mark: u64) -> u64 {
+        let ticket = self.queued();
+        self.assign(cell, Some(sa));
+        self.write(cell, mark);
+        self.publish(ticket + 1);
+        ticket
+    }
+
+    /// Returns whether a worker that resumed its SAs in `term` would release a packet.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn is_released(&self, term: u64, ticket: u64) -> bool {
+        ticket < self.released(term)
+    }
+}

@@ -1,0 +1,1 @@
+../../../src/control/mark_cells.rs

@@ -1,0 +1,381 @@
+//! One member's part in the protocol: mirroring, reading at a takeover, and leading.
+
+use crate::collector::Collector;
+use crate::link::Link;
+use crate::message::{Body, Message};
+use crate::table::{Delta, Table, Version};
+use crate::{Marks, Order, Output, Report, View};
+use holdfast_cluster::{MemberId, Mutation, mutated};
+use holdfast_datapath::MarkCells;
+use holdfast_ipsec::SaId;
+use holdfast_packet::Nanos;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// The shortest time between two batches. A packet after a longer pause starts a batch at once.
+pub const BATCH_INTERVAL_US: u64 = 500;
+
+/// The time between batches while no packet waits. They carry the marks of exempt SAs, find
+/// restarted members, and measure the wait.
+const IDLE_INTERVAL_MS: u64 = 100;
+
+/// The maximum number of unreleased batches. Beyond it, each batch replaces the previous one.
+const BATCHES_MAX: usize = 1_024;
+
+#[derive(Debug)]
+struct Batch {
+    number: u64,
+    tickets: Vec<u64>,
+}
+
+#[derive(Debug)]
+enum Role {
+    Following,
+    Reading,
+    Leading(Box<Lead>),
+}
+
+#[derive(Debug, Default)]
+struct Lead {
+    batches: VecDeque<Batch>,
+    collected_at: Nanos,
+    /// Whether packets pass without a batch, because this member is the only voter.
+    is_open: bool,
+    /// The batch that answers an [`Order::Flush`], and the order's number.
+    flush: Option<(u64, u64)>,
+    /// The marks for the next [`Report::Uncovered`].
+    uncovered: BTreeMap<SaId, u64>,
+    /// The batch of the unanswered [`Report::Uncovered`].
+    covering: Option<u64>,
+    covered: u64,
+    /// The batch whose wait is being measured, and its time.
+    timed: Option<(u64, Nanos)>,
+    wait_us: u64,
+    reported_at: Nanos,
+}
+
+/// One member's table of marks, and its replication.
+///
+/// After any other call, and when a worker has queued packets, call [`advance`](Self::advance), and
+/// then drain [`poll_output`](Self::poll_output).
+#[derive(Debug)]
+pub struct Replicator {
+    id: MemberId,
+    process: u64,
+    /// The highest term seen. Requests of older terms are refused.
+    term: u64,
+    role: Role,
+    view: View,
+    table: Table,
+    inherited: Marks,
+    sampled_at: Nanos,
+    workers: Collector,
+    links: BTreeMap<MemberId, Link>,
+    /// The processes that were reported in the current role.
+    reported: BTreeMap<MemberId, u64>,
+    outputs: VecDeque<Output>,
+}
+
+impl Replicator {
+    /// Creates the replicator of a starting process, with the cells of its workers.
+    pub fn new(id: MemberId, process: u64, workers: Vec<Arc<MarkCells>>) -> Self {
+        Self {
+            id,
+            process,
+            term: 0,
+            role: Role::Following,
+            view: View::default(),
+            table: Table::default(),
+            inherited: Marks::new(),
+            sampled_at: Nanos::ZERO,
+            workers: Collector::new(workers),
+            links: BTreeMap::new(),
+            reported: BTreeMap::new(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Returns the next action to perform.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Executes a command of the controller.
+    pub fn handle_order(&mut self, now: Nanos, order: Order) {
+        match (order, &mut self.role) {
+            (Order::View(view), _) => {
+                self.view = view;
+                self.follow_view(now);
+            }
+            (Order::Follow, _) => self.follow(now),
+            (Order::Inherit(marks), _) => self.inherited = marks,
+            (Order::Read(term), _) => {
+                self.follow(now);
+                if term > self.term {
+                    (self.term, self.role) = (term, Role::Reading);
+                    self.follow_view(now);
+                }
+            }
+            (Order::Lead, Role::Reading) => self.lead(now),
+            (Order::Flush(number), Role::Leading(lead)) => {
+                lead.flush = Some((self.table.version().batch.saturating_add(1), number));
+                self.collect(now);
+            }
+            (Order::Covered, Role::Leading(lead)) => {
+                lead.covered = lead.covering.take().unwrap_or(lead.covered);
+            }
+            (Order::Forget(sas), Role::Leading(_)) => {
+                self.collect(now);
+                sas.into_iter().for_each(|sa| self.table.remove(sa));
+            }
+            // A newer leader has deposed this member, which its controller will learn from Raft.
+            (Order::Lead | Order::Flush(_) | Order::Covered | Order::Forget(_), _) => {}
+        }
+    }
+
+    fn follow(&mut self, now: Nanos) {
+        // The marks of packets that passed an open gate must be in the table before it is read.
+        self.workers.close(self.term);
+        self.collect(now);
+        self.role = Role::Following;
+        self.links.clear();
+        self.reported.clear();
+    }
+
+    fn lead(&mut self, now: Nanos) {
+        self.table.begin_term(self.term);
+        for (sa, mark) in std::mem::take(&mut self.inherited) {
+            self.table.raise(sa, mark, 0);
+        }
+        self.workers.begin_term();
+        self.workers.close(self.term);
+        self.reported.clear();
+        self.role = Role::Leading(Box::default());
+        self.follow_view(now);
+        self.outputs.push_back(Output::Report(self.term, Report::Adopted(self.table.marks())));
+    }
+
+    fn follow_view(&mut self, now: Nanos) {
+        if matches!(self.role, Role::Following) {
+            return;
+        }
+        let configuration = &self.view.configuration;
+        self.links.retain(|member, _| configuration.contains(*member));
+        for member in configuration.members().into_iter().filter(|member| *member != self.id) {
+            self.links.entry(member).or_default();
+        }
+        let Role::Leading(lead) = &mut self.role else { return };
+        let is_alone = configuration.reached(|member| (member == self.id).then_some(())).is_some();
+        let is_open = is_alone && !self.view.needs_horizons;
+        match (std::mem::replace(&mut lead.is_open, is_open), is_open) {
+            (false, true) => {
+                self.workers.open(|worker| self.outputs.push_back(Output::Wake(worker)))
+            }
+            (true, false) => self.workers.close(self.term),
+            _ => {}
+        }
+        self.collect(now);
+    }
+
+    /// Collects the workers' marks in a new batch, if this member leads.
+    fn collect(&mut self, now: Nanos) {
+        let Role::Leading(lead) = &mut self.role else { return };
+        self.table.begin_batch();
+        let tickets = self.workers.collect(&mut self.table, |sa, mark| {
+            if self.view.needs_horizons {
+                lead.uncovered.insert(sa, mark);
+            }
+        });
+        lead.collected_at = now;
+        let (Some(tickets), number) = (tickets, self.table.version().batch) else { return };
+        lead.batches.truncate(BATCHES_MAX - 1);
+        lead.batches.push_back(Batch { number, tickets });
+        lead.timed.get_or_insert((number, now));
+    }
+
+    /// Notes that a connection to or from a member is new, so that lost messages are repeated soon.
+    pub fn handle_connected(&mut self, now: Nanos, member: MemberId) {
+        self.links.get_mut(&member).into_iter().for_each(Link::probe_now);
+        self.collect(now);
+    }
+
+    /// Handles a message from another member. Returns `false` if the message is malformed.
+    pub fn handle_message(&mut self, now: Nanos, from: MemberId, bytes: &[u8]) -> bool {
+        let Some(Message { term, serial, body }) = Message::decode(bytes) else { return false };
+        match body {
+            Body::Reply { process, version, delta } if term == self.term => {
+                self.on_reply(from, serial, (process, version), delta);
+            }
+            Body::Reply { .. } => {}
+            request => self.on_request(now, from, (term, serial), request),
+        }
+        true
+    }
+
+    fn on_request(
+        &mut self,
+        now: Nanos,
+        from: MemberId,
+        (term, serial): (u64, u64),
+        request: Body,
+    ) {
+        if term > self.term {
+            self.follow(now);
+            self.term = term;
+        }
+        let is_outdated = term < self.term && !mutated(Mutation::MarksOfOlderTerm);
+        if is_outdated || !matches!(self.role, Role::Following) {
+            return;
+        }
+        let mut delta = None;
+        match request {
+            Body::Read(known) if known < self.table.version() => {
+                delta = Some(self.table.since(known))
+            }
+            Body::Update(process, update) if process == self.process => self.table.apply(update),
+            _ => {}
+        }
+        let body = Body::Reply { process: self.process, version: self.table.version(), delta };
+        self.outputs.push_back(Output::Send(from, Message { term, serial, body }.encode()));
+    }
+
+    fn on_reply(
+        &mut self,
+        from: MemberId,
+        serial: u64,
+        (process, version): (u64, Version),
+        delta: Option<Delta>,
+    ) {
+        let Some(link) = self.links.get_mut(&from) else { return };
+        link.on_reply(serial, process, version);
+        let report = if matches!(self.role, Role::Reading) {
+            delta.into_iter().for_each(|delta| self.table.apply(delta));
+            (version <= self.table.version()).then_some(Report::Answered(from, process))
+        } else {
+            let holds = version.term == self.term || mutated(Mutation::RegisteredWithoutMarks);
+            holds.then_some(Report::Holds(from, process))
+        };
+        if let Some(report) = report
+            && self.reported.insert(from, process) != Some(process)
+        {
+            self.outputs.push_back(Output::Report(self.term, report));
+        }
+    }
+
+    /// Returns when [`advance`](Self::advance) is due, unless more packets or messages arrive.
+    pub fn poll_timeout(&self) -> Option<Nanos> {
+        let links = self.links.values().flat_map(|link| [link.probe_due(), self.update_due(link)]);
+        links.chain([self.batch_due()]).flatten().min()
+    }
+
+    /// Returns the earliest time of the next batch. Until then, workers need not wake the caller.
+    pub fn pause_end(&self) -> Option<Nanos> {
+        let Role::Leading(lead) = &self.role else { return None };
+        Some(lead.collected_at.plus_us(BATCH_INTERVAL_US))
+    }
+
+    fn batch_due(&self) -> Option<Nanos> {
+        let Role::Leading(lead) = &self.role else { return None };
+        if self.workers.has_new_packets() {
+            return self.pause_end();
+        }
+        Some(lead.collected_at.plus_ms(IDLE_INTERVAL_MS))
+    }
+
+    fn update_due(&self, link: &Link) -> Option<Nanos> {
+        let is_behind = link.heard.is_some() && link.sent < self.table.version();
+        (matches!(self.role, Role::Leading(_)) && is_behind).then(|| link.data_due())?
+    }
+
+    /// Collects a batch and sends requests if they are due, and releases the acknowledged packets.
+    pub fn advance(&mut self, now: Nanos) {
+        let is_due = |due: Option<Nanos>| due.is_some_and(|due| due <= now);
+        if is_due(self.batch_due()) {
+            self.collect(now);
+        }
+        self.cover();
+        self.release(now);
+        let mut links = std::mem::take(&mut self.links);
+        for (member, link) in &mut links {
+            if matches!(self.role, Role::Leading(_))
+                && link.is_silent(now)
+                && self.reported.remove(member).is_some()
+            {
+                self.outputs.push_back(Output::Report(self.term, Report::Silent(*member)));
+            }
+            let is_unread =
+                matches!(self.role, Role::Reading) && !self.reported.contains_key(member);
+            let request = match link.heard {
+                _ if is_unread && link.is_idle() => Body::Read(self.table.version()),
+                Some((process, _)) if is_due(self.update_due(link)) => {
+                    Body::Update(process, self.table.since(link.sent))
+                }
+                None if link.is_idle() => Body::Probe,
+                _ if is_due(link.probe_due()) => Body::Probe,
+                _ => continue,
+            };
+            self.outputs.push_back(Output::Send(*member, link.request(now, self.term, request)));
+        }
+        self.links = links;
+        if now.ms_since(self.sampled_at) >= IDLE_INTERVAL_MS / 2 {
+            self.sampled_at = now;
+            let sample = Some(self.table.sample()).filter(|marks| !marks.is_empty());
+            self.outputs
+                .extend(sample.map(|marks| Output::Report(self.term, Report::Sample(marks))));
+        }
+    }
+
+    /// Asks the controller for the horizons that the collected marks need.
+    fn cover(&mut self) {
+        let Role::Leading(lead) = &mut self.role else { return };
+        let batch = self.table.version().batch;
+        if !self.view.needs_horizons || lead.covering.is_none() && lead.uncovered.is_empty() {
+            lead.covered = batch;
+        } else if lead.covering.is_none() {
+            lead.covering = Some(batch);
+            let marks = std::mem::take(&mut lead.uncovered).into_iter().collect();
+            self.outputs.push_back(Output::Report(self.term, Report::Uncovered(marks)));
+        }
+    }
+
+    /// Returns the newest batch that a member holds, if its copy counts.
+    fn batch_of(&self, member: MemberId) -> Option<u64> {
+        if member == self.id || mutated(Mutation::ReleasedOnSending) {
+            return Some(self.table.version().batch);
+        }
+        let (process, version) = self.links.get(&member)?.heard?;
+        let is_registered = self.view.registered.get(&member) == Some(&process)
+            || mutated(Mutation::UnregisteredAcknowledges);
+        (is_registered && version.term == self.term).then_some(version.batch)
+    }
+
+    fn release(&mut self, now: Nanos) {
+        if !matches!(&self.role, Role::Leading(lead) if !lead.batches.is_empty()) {
+            return;
+        }
+        let held = self.view.configuration.reached(|member| self.batch_of(member));
+        let (Some(held), Role::Leading(lead)) = (held, &mut self.role) else { return };
+        let mut newest = None;
+        while let Some(batch) = lead.batches.pop_front_if(|it| it.number <= held.min(lead.covered))
+        {
+            newest = Some(batch);
+        }
+        if let Some(Batch { number, tickets }) = newest {
+            if !lead.is_open {
+                self.workers
+                    .release(&tickets, |worker| self.outputs.push_back(Output::Wake(worker)));
+            }
+            if let Some((_, flush)) = lead.flush.take_if(|(batch, _)| *batch <= number) {
+                self.outputs.push_back(Output::Report(self.term, Report::Flushed(flush)));
+            }
+        }
+        if let Some((_, since)) = lead.timed.take_if(|(batch, _)| *batch <= held) {
+            lead.wait_us = (3 * lead.wait_us + now.since(since) / 1_000) / 4;
+            if !lead.is_open && now.ms_since(lead.reported_at) >= IDLE_INTERVAL_MS {
+                lead.reported_at = now;
+                let report = Report::Progress { wait_us: lead.wait_us };
+                self.outputs.push_back(Output::Report(self.term, report));
+            }
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The table of marks, and the differences between its versions.
+
+use crate::Marks;
+use holdfast_cluster::{Mutation, limits::CHILD_SAS_MAX, mutated};
+use holdfast_ipsec::SaId;
+use std::collections::BTreeMap;
+
+/// The maximum number of slots. Deleted SAs keep their slots for a moment.
+pub(crate) const SLOTS_MAX: usize = 4 * CHILD_SAS_MAX;
+
+/// The SA of a free slot.
+const FREE: SaId = SaId(0);
+
+/// The number of slots in one sample.
+const SAMPLED_SLOTS: usize = 2_048;
+
+/// The owner's term and the batch that identify a table's content. A new owner continues the batch
+/// numbers of the table that it adopts. The default is the empty table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version {
+    pub(crate) term: u64,
+    pub(crate) batch: u64,
+}
+
+/// The new content of one slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Change {
+    pub(crate) slot: usize,
+    /// The slot's SA, if that has changed too.
+    pub(crate) sa: Option<SaId>,
+    pub(crate) mark: u64,
+}
+
+/// The changes that turn the table `base` into the table `version`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Delta {
+    pub(crate) base: Version,
+    pub(crate) version: Version,
+    pub(crate) changes: Vec<Change>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Slot {
+    sa: SaId,
+    mark: u64,
+    /// A batch since which `sa` has not changed.
+    assigned: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Table {
+    version: Version,
+    /// The version from which this term's versions descend, as far as it is known.
+    ancestor: Version,
+    slots: Vec<Slot>,
+    /// For each slot, a batch since which it has not changed. A separate array is quicker to scan.
+    changed: Vec<u64>,
+    index: BTreeMap<SaId, usize>,
+    /// The free slots. Only an owner keeps this list.
+    free: Vec<usize>,
+    /// The slots that changed in the owner's newest batch.
+    newest: Option<Vec<usize>>,
+    /// The next slot to sample, and the batches at which this pass and the previous one began.
+    sampled: (usize, u64, u64),
+}
+
+impl Table {
+    pub(crate) const fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Makes this table the one that the owner of `term` writes, and begins its first batch.
+    pub(crate) fn begin_term(&mut self, term: u64) {
+        self.ancestor = self.version;
+        self.version.term = term;
+        let slots = self.slots.iter().enumerate().rev();
+        self.free = slots.filter(|(_, slot)| slot.sa == FREE).map(|(at, _)| at).collect();
+        self.begin_batch();
+    }
+
+    /// Begins a new version. Its changes must be made before the version is shown to any member.
+    pub(crate) fn begin_batch(&mut self) {
+        self.version.batch = self.version.batch.saturating_add(1);
+        self.newest.get_or_insert_default().clear();
+    }
+
+    /// Raises an SA's mark, and returns its slot, or `None` if the table is full. `hint` saves the
+    /// lookup if it is that slot.
+    pub(crate) fn raise(&mut self, sa: SaId, mark: u64, hint: usize) -> Option<usize> {
+        let is_right = self.slots.get(hint).is_some_and(|slot| slot.sa == sa);
+        let Some(slot) = is_right.then_some(hint).or_else(|| self.index.get(&sa).copied()) else {
+            let slot = self.free.pop().or(Some(self.slots.len()).filter(|it| *it < SLOTS_MAX))?;
+            self.set(Change { slot, sa: Some(sa), mark });
+            return Some(slot);
+        };
+        if self.slots.get(slot)?.mark < mark {
+            self.set(Change { slot, sa: None, mark });
+        }
+        Some(slot)
+    }
+
+    pub(crate) fn remove(&mut self, sa: SaId) {
+        if let Some(&slot) = self.index.get(&sa) {
+            self.set(Change { slot, sa: Some(FREE), mark: 0 });
+            self.free.push(slot);
+        }
+    }
+
+    fn set(&mut self, Change { slot: at, sa, mark }: Change) {
+        if at >= self.slots.len() {
+            self.slots.resize(at + 1, Slot { sa: FREE, mark: 0, assigned: 0 });
+            self.changed.resize(at + 1, 0);
+        }
+        let (Some(slot), Some(changed)) = (self.slots.get_mut(at), self.changed.get_mut(at)) else {
+            return;
+        };
+        (slot.mark, *changed) = (mark, self.version.batch);
+        self.newest.iter_mut().for_each(|newest| newest.push(at));
+        if let Some(sa) = sa {
+            // An earlier change of the same delta may have given the previous SA another slot.
+            if self.index.get(&slot.sa) == Some(&at) {
+                self.index.remove(&slot.sa);
+            }
+            self.index.extend((sa != FREE).then_some((sa, at)));
+            (slot.sa, slot.assigned) = (sa, self.version.batch);
+        }
+    }
+
+    /// Returns the changes since `base`, or the whole table if it does not descend from `base`.
+    pub(crate) fn since(&self, base: Version) -> Delta {
+        let precedes = |later: Version| base.term == later.term && base.batch <= later.batch;
+        let is_known = precedes(self.version) || precedes(self.ancestor);
+        let base = if is_known { base } else { Version::default() };
+        let change = |slot: usize| {
+            let Slot { sa, mark, assigned } = *self.slots.get(slot)?;
+            Some(Change { slot, sa: (assigned > base.batch).then_some(sa), mark })
+        };
+        let changes = match &self.newest {
+            Some(newest) if self.version.batch - base.batch == 1 => {
+                newest.iter().copied().filter_map(change).collect()
+            }
+            _ => {
+                let changed = self.changed.iter().enumerate().filter(|(_, it)| **it > base.batch);
+                changed.filter_map(|(slot, _)| change(slot)).collect()
+            }
+        };
+        Delta { base, version: self.version, changes }
+    }
+
+    /// Applies a delta, unless it is outdated or this table lacks its base.
+    pub(crate) fn apply(&mut self, Delta { base, version, changes }: Delta) {
+        let own = self.version;
+        if version <= own {
+            return;
+        }
+        if base == Version::default() {
+            *self = Self::default();
+        } else if own == base && own.term != version.term {
+            self.ancestor = own;
+        } else if (own.term != version.term || own < base) && !mutated(Mutation::MarksGapIgnored) {
+            return;
+        }
+        (self.version, self.newest) = (version, None);
+        changes.into_iter().for_each(|change| self.set(change));
+    }
+
+    /// Returns all marks, sorted by SA.
+    pub(crate) fn marks(&self) -> Marks {
+        let mark = |(sa, slot): (&SaId, &usize)| Some((*sa, self.slots.get(*slot)?.mark));
+        self.index.iter().filter_map(mark).collect()
+    }
+
+    /// Returns the marks in the next few slots that have changed since they were last sampled.
+    pub(crate) fn sample(&mut self) -> Marks {
+        let (first, begun, before) = self.sampled;
+        let next = first + SAMPLED_SLOTS;
+        self.sampled = if next < self.slots.len() {
+            (next, begun, before)
+        } else {
+            (0, self.version.batch, begun)
+        };
+        let slots = self.slots.iter().zip(&self.changed).skip(first).take(SAMPLED_SLOTS);
+        slots
+            .filter(|(slot, changed)| slot.sa != FREE && **changed > before)
+            .map(|(it, _)| (it.sa, it.mark))
+            .collect()
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests of real replicators: random histories without leases, and the size of their messages.
+
+#![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
+
+mod histories;
+mod messages;
+mod process;

@@ -1,0 +1,51 @@
+//! The part of `holdfast status` that is about the replay marks.
+
+use super::{Marks, Phase};
+use crate::context::Context;
+use crate::limits;
+use holdfast_api::Problem;
+use holdfast_cluster::level;
+use holdfast_packet::Nanos;
+
+impl Marks {
+    /// Returns the time for which the owner's inbound packets wait for a majority.
+    pub(crate) fn wait_us(&self, cx: &Context) -> Option<u64> {
+        let is_measured = cx.is_owner() && cx.replica.state().membership().uses_marks();
+        is_measured.then(|| if self.is_only_voter() { 0 } else { self.wait_us })
+    }
+
+    pub(crate) fn problems(&self, cx: &Context, now: Nanos, add: &mut impl FnMut(String, &str)) {
+        let advice = "if this lasts, check the management network and the members' CPU load";
+        let is_stalled = now.ms_since(self.progress_at) >= limits::MARKS_LOST_MS;
+        match self.phase {
+            Phase::Reading { .. } | Phase::Adopting => {
+                add(
+                    "the new owner is still reading the inbound sequence numbers".to_owned(),
+                    advice,
+                );
+            }
+            Phase::Leading(_) if is_stalled => {
+                let what = "inbound traffic has stopped, because no majority confirms its sequence numbers";
+                add(what.to_owned(), advice);
+            }
+            Phase::Idle | Phase::Leading(_) => {}
+        }
+        if cx.level() < level::MARKS || cx.replica.leader().is_none() {
+            return;
+        }
+        for member in cx.replica.unregistered_voters() {
+            let what = format!(
+                "member {member} is not registered yet: it has no copy of the inbound sequence numbers"
+            );
+            add(what, "start that member if it is down; otherwise check the management network");
+        }
+    }
+
+    pub(crate) fn notice(&self, now: Nanos) -> Option<Problem> {
+        let is_lasting = |since: &Nanos| now.ms_since(*since) >= limits::MARK_WAIT_LASTING_MS;
+        self.slow_since.filter(is_lasting).filter(|_| !self.is_only_voter()).map(|_| Problem {
+            what: format!("inbound packets wait {} ms for a majority of the members", self.wait_us.div_ceil(1_000)),
+            next_action: "keep a majority of the members close together, or set `replay_sync = false` for sites that accept a rekey after a crash".to_owned(),
+        })
+    }
+}

@@ -1,0 +1,103 @@
+//! The membership steps that depend on who has the replay marks (see the `marks` crate).
+//!
+//! A process is registered, a joint configuration ends, and marks replace the horizons only when
+//! the members that a later leader may read have the marks.
+
+use crate::Replica;
+use holdfast_cluster::{MemberCommand, MemberId, ProcessIdentity, level};
+use holdfast_packet::Nanos;
+use std::collections::BTreeMap;
+
+/// A leader's knowledge of the copies of its marks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MarkHolders {
+    /// The leader's term.
+    pub term: u64,
+    /// The process of each member that has a copy, including the leader.
+    pub processes: BTreeMap<MemberId, u64>,
+    /// The [configuration](Replica::configured_at) whose majority has all marks from before it.
+    pub flushed: Option<u64>,
+}
+
+impl Replica {
+    /// Reports who has the marks. A caller that replicates marks must first call this at its start.
+    pub fn set_mark_holders(&mut self, now: Nanos, holders: MarkHolders) {
+        self.mark_holders = Some(holders);
+        if !self.halted {
+            self.drive(now);
+        }
+    }
+
+    /// Returns a number that changes whenever a leader applies another configuration.
+    pub const fn configured_at(&self) -> u64 {
+        self.configured_at
+    }
+
+    /// Returns whether a leader has recently heard from the registered process of a member.
+    pub fn is_registered_and_active(&self, id: MemberId) -> bool {
+        self.is_active(id) && self.runs_registered_process(id)
+    }
+
+    /// Returns the voters that are known to be unregistered. Only a leader hears from all members.
+    pub fn unregistered_voters(&self) -> impl Iterator<Item = MemberId> {
+        let is_known = |id: &MemberId| {
+            self.is_leader() && self.member_infos.contains_key(id) || *id == self.config.id
+        };
+        self.configuration.voters.iter().copied().filter(move |id| {
+            self.state.membership().process(*id).is_none()
+                || is_known(id) && !self.runs_registered_process(*id)
+        })
+    }
+
+    fn runs_registered_process(&self, id: MemberId) -> bool {
+        let heard = self.member_infos.get(&id).and_then(|info| info.process_identity());
+        let running = if id == self.config.id { Some(self.process_identity()) } else { heard };
+        running.is_some() && running == self.state.membership().process(id)
+    }
+
+    pub(crate) fn replicates_marks(&self) -> bool {
+        self.state.membership().level() >= level::MARKS
+    }
+
+    fn check_holders(&self, check: impl FnOnce(&MarkHolders) -> bool) -> bool {
+        self.mark_holders.as_ref().is_none_or(|it| it.term == self.term() && check(it))
+    }
+
+    pub(crate) fn holds_marks(
+        &self,
+        id: MemberId,
+        ProcessIdentity { process, .. }: ProcessIdentity,
+    ) -> bool {
+        !self.replicates_marks() || self.check_holders(|it| it.processes.get(&id) == Some(&process))
+    }
+
+    pub(crate) fn can_acknowledge_marks(&self, id: MemberId) -> bool {
+        !self.replicates_marks()
+            || self.mark_holders.is_none()
+            || self.is_registered_and_active(id)
+                && self.check_holders(|it| it.processes.contains_key(&id))
+    }
+
+    pub(crate) fn are_marks_flushed(&self) -> bool {
+        self.check_holders(|it| it.flushed == Some(self.configured_at))
+    }
+
+    /// Returns the next change of the registered processes, if one is due.
+    pub(crate) fn next_registration(&self) -> Option<MemberCommand> {
+        let started = self.unregistered_processes();
+        if !started.is_empty() {
+            return Some(MemberCommand::Started(started));
+        }
+        let membership = self.state.membership();
+        if membership.uses_marks() || !self.replicates_marks() || self.mark_holders.is_none() {
+            return None;
+        }
+        let holder =
+            |id| Some((id, membership.process(id).filter(|it| self.holds_marks(id, *it))?));
+        let members = self.configuration.members();
+        // A running member that lost its registration could make the next crash cost all keys.
+        let is_complete = members.iter().all(|id| holder(*id).is_some() || !self.is_active(*id));
+        (is_complete && self.are_marks_flushed())
+            .then(|| MemberCommand::UseMarks(members.into_iter().filter_map(holder).collect()))
+    }
+}

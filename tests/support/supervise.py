@@ -1,0 +1,53 @@
+"""Runs a daemon with a file descriptor store, and starts it again whenever it ends, as systemd does.
+
+Usage: supervise.py COMMAND...
+
+SIGUSR1 restarts the daemon, and SIGUSR2 crashes it. The daemon ends with this process.
+"""
+
+import contextlib
+import fcntl
+import os
+import signal
+import socket
+import sys
+
+FIRST_PASSED = 3
+MESSAGE_BYTES_MAX = 4096
+POLL_S = 0.05
+ADDRESS = f"supervise-{os.getpid()}"
+
+
+def start(store: dict[str, int]) -> int:
+    if child := os.fork():
+        return child
+    copies = [fcntl.fcntl(it, fcntl.F_DUPFD_CLOEXEC, FIRST_PASSED + len(store)) for it in store.values()]
+    for number, copy in enumerate(copies, FIRST_PASSED):
+        os.dup2(copy, number)
+    os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS=str(len(store)), LISTEN_FDNAMES=":".join(store))
+    os.environ["NOTIFY_SOCKET"] = f"@{ADDRESS}"
+    os.execvp("setpriv", ["setpriv", "--pdeathsig=KILL", *sys.argv[1:]])
+
+
+def main() -> None:
+    store: dict[str, int] = {}
+    notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    notifications.bind(f"\0{ADDRESS}")
+    notifications.settimeout(POLL_S)
+    daemon = start(store)
+    signal.signal(signal.SIGUSR1, lambda *_: os.kill(daemon, signal.SIGTERM))
+    signal.signal(signal.SIGUSR2, lambda *_: os.kill(daemon, signal.SIGKILL))
+    while True:
+        with contextlib.suppress(TimeoutError):
+            message, files, _, _ = socket.recv_fds(notifications, MESSAGE_BYTES_MAX, 1)
+            fields = dict(line.split("=", 1) for line in message.decode().splitlines())
+            if "FDSTOREREMOVE" in fields:
+                os.close(store.pop(fields["FDNAME"]))
+            if "FDSTORE" in fields:
+                os.set_inheritable(files[0], False)
+                store[fields["FDNAME"]] = files[0]
+        if os.waitpid(daemon, os.WNOHANG)[0]:
+            daemon = start(store)
+
+
+main()
