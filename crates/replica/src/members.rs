@@ -366,11 +366,29 @@ impl Replica {
         ranked.max().map(|(_, std::cmp::Reverse(id))| id)
     }
 
+    /// Sends a leaving member the entries that it has not acknowledged, with the commit index. After
+    /// the joint configuration ends at `index`, Raft sends it nothing, so it would never stop.
+    fn notify_leaving_member(&mut self, index: u64) {
+        let leaves = self.state.membership().change().and_then(|change| change.remove);
+        let is_last_step = self.is_leader() && self.configuration.is_joint();
+        let Some(id) = leaves.filter(|id| is_last_step && self.is_active(*id)) else { return };
+        let raft = &mut self.node.raft;
+        let in_log = raft.raft_log.first_index()..index;
+        if id != self.config.id
+            && let Some(progress) = raft.mut_prs().get_mut(id.0)
+            && in_log.contains(&progress.matched)
+        {
+            progress.become_probe();
+            raft.send_append(id.0);
+        }
+    }
+
     /// Applies a Raft configuration change entry.
     ///
     /// A change that Raft rejects has no effect. All members reject the same changes, because
     /// validity depends only on the preceding configuration.
     pub(crate) fn apply_configuration(&mut self, entry: &Entry) -> Vec<Effect> {
+        self.notify_leaving_member(entry.index);
         let applied = ConfChangeV2::parse_from_bytes(&entry.data)
             .ok()
             .and_then(|change| self.node.apply_conf_change(&change).ok());
