@@ -121,7 +121,8 @@ fn claim_08_flows_to_a_target_on_the_new_owners_host_are_delivered_locally() {
     let plan = TestPlan {
         clients: 2,
         witnesses: vec![3],
-        large_file_bytes: 14 << 20,
+        // The downloads must outlast all three changes of owner, also on a busy machine.
+        large_file_bytes: 30 << 20,
         limit_bytes_per_s: 1 << 20,
         settings: String::new(),
         delivery: Some(Delivery::Marked),
