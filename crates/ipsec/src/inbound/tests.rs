@@ -348,6 +348,18 @@ fn deliveries() -> impl Strategy<Value = Vec<u64>> {
     prop::collection::vec(prop_oneof![1..400_u64, 150..260_u64], 1..200)
 }
 
+/// Returns the `numbers` that an SA must deliver: the first copy of each number above `floor` and up
+/// to `horizon`, unless the replay window has passed it.
+fn deliverable(numbers: &[u64], floor: u64, horizon: u64, window: u32) -> Vec<u64> {
+    let mut delivered = Vec::new();
+    for &number in numbers.iter().filter(|&&number| floor < number && number <= horizon) {
+        if delivered.iter().all(|&it| it != number && it < number + u64::from(window)) {
+            delivered.push(number);
+        }
+    }
+    delivered
+}
+
 proptest! {
     #[test]
     fn no_sequence_number_is_delivered_twice_across_a_failover(
@@ -360,12 +372,16 @@ proptest! {
                 .filter(|&number| receiver.open(&mut tunnel.numbered(number)).is_ok())
                 .collect()
         };
+        let window = tunnel.parameters.window_packets;
+        let mut expected = deliverable(&before, 0, horizon, window);
+        expected.extend(deliverable(&after, horizon, horizon + 128, window));
         let mut first = InboundSa::new(&tunnel.parameters, 0, horizon);
         let mut delivered = deliver(&mut first, before);
         // The new owner only knows the committed horizon.
         let mut second = InboundSa::new(&tunnel.parameters, horizon, horizon + 128);
         delivered.extend(deliver(&mut second, after));
 
+        prop_assert_eq!(&delivered, &expected);
         prop_assert!(delivered.iter().all(|&number| number <= horizon + 128));
         let count = delivered.len();
         delivered.sort_unstable();
