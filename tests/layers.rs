@@ -165,6 +165,17 @@ fn single_crate_test_builds_use_the_same_features_as_the_workspace() {
     }
 }
 
+/// The demo builds no dev-dependencies. One feature that only they enable would make the tests
+/// rebuild that crate and everything above it.
+#[test]
+fn demo_build_uses_the_same_features_as_the_tests() {
+    // Macros and build scripts are left out, because their builds could hide a difference.
+    let tests = features_in_tests(&["--workspace", "--edges=normal,dev,no-proc-macro"]);
+    let demo = features_in_tests(&["--package=holdfast-features", "--edges=normal,no-proc-macro"]);
+    let differ: Vec<&String> = demo.difference(&tests).collect();
+    assert!(differ.is_empty(), "add dependencies to crates/features/Cargo.toml: {differ:#?}");
+}
+
 /// Returns each crate that the tests of `packages` are built with, and its features.
 fn features_in_tests(packages: &[&str]) -> BTreeSet<String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
