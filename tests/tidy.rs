@@ -55,9 +55,55 @@ fn is_within(file: &Path, place: &Path) -> bool {
     file.starts_with(place) || file == place.with_extension("rs")
 }
 
-/// Returns the production code of a file: the text before its first `cfg(test)` attribute.
-fn shipped(text: &str) -> &str {
-    text.split("[cfg(test)]").next().unwrap_or(text)
+/// Returns the production code of a file: everything but the items that are marked `cfg(test)`.
+///
+/// rustfmt indents the last line of an item, a field or a statement like its attribute.
+fn shipped(text: &str) -> String {
+    let mut code = String::new();
+    let mut lines = text.lines().take_while(|line| *line != "#![cfg(test)]");
+    while let Some(line) = lines.next() {
+        let Some(indent) = line.strip_suffix("#[cfg(test)]").filter(|it| it.trim().is_empty())
+        else {
+            code.extend([line, "\n"]);
+            continue;
+        };
+        let mut is_in_block = false;
+        for line in lines.by_ref() {
+            let line = line.split("//").next().unwrap_or(line).trim_end();
+            let rest = line.strip_prefix(indent).unwrap_or(line);
+            let is_outermost = !rest.starts_with(' ');
+            // A string in a block can have lines with any indentation.
+            let is_last = if is_in_block {
+                rest.starts_with(['}', ')', ']']) && rest.ends_with(['}', ';', ','])
+            } else {
+                rest.ends_with(';') || is_outermost && rest.ends_with(['}', ','])
+            };
+            if is_last {
+                break;
+            }
+            is_in_block |= is_outermost && rest.ends_with(['{', '(', '[']);
+        }
+    }
+    code
+}
+
+#[test]
+fn source_checks_skip_a_test_item_but_not_the_code_after_it() {
+    for item in [
+        "mod tests;",
+        "Variant = 14, // A comment.",
+        "/// A comment,\n#[derive(Debug)]\nstruct Empty {}",
+        "let sum = first\n    + second;",
+        "fn long(\n    a: u8,\n) -> u8 {\n    a\n}",
+        "fn bounded<T>()\nwhere\n    T: Copy,\n{\n    call();\n}",
+        "mod tests {\n    fn a() {\n    }\n\n    const A: &str = \"\ntext;\n\";\n}",
+    ] {
+        for indent in ["", "    "] {
+            let text = format!("before\n#[cfg(test)]\n{item}\nafter");
+            let text: String = text.lines().flat_map(|line| [indent, line, "\n"]).collect();
+            assert_eq!(shipped(&text), format!("{indent}before\n{indent}after\n"), "{text}");
+        }
+    }
 }
 
 #[test]
@@ -346,6 +392,24 @@ fn no_test_in_the_repository_has_the_ignore_attribute() {
         let text = fs::read_to_string(&file).expect("a source file is readable");
         assert!(!text.contains(&attribute), "{} ignores a test", file.display());
     }
+}
+
+/// nextest accepts a name that matches no test, so a renamed test would silently change its run.
+#[test]
+fn every_test_that_the_test_script_selects_by_name_exists() {
+    let read = |file: PathBuf| fs::read_to_string(file).expect("a source file is readable");
+    let sources: String = all_rust_files().into_iter().map(read).collect();
+    let functions: Vec<&str> = sources
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("fn ")?.split('(').next())
+        .collect();
+    let [slow, script] =
+        [".config/slow-tests.txt", "scripts/lib/suite.sh"].map(|it| read(root().join(it)));
+    let slow = slow.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let others =
+        script.split("test(=").skip(1).filter_map(|it| it.split(')').next()?.rsplit(':').next());
+    let missing: Vec<&str> = slow.chain(others).filter(|it| !functions.contains(it)).collect();
+    assert!(missing.is_empty(), "these tests do not exist: {missing:#?}");
 }
 
 #[test]

@@ -90,6 +90,22 @@ debian_sources() {
   die "neither sources.list nor debian.sources says where Debian's packages are"
 }
 
+# lint_while_building: has the compiler of this workspace's own code be the one with the lints, so that nothing is read
+# twice. Any warning is an error.
+lint_while_building() {
+  HOLDFAST_CLIPPY=$(rustc --print sysroot)/bin/clippy-driver
+  [ -x "$HOLDFAST_CLIPPY" ] || die "the toolchain has no clippy: rustup component add clippy"
+  # As `cargo clippy -- -D warnings` tells it.
+  export HOLDFAST_CLIPPY CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
+  export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/rustc.sh
+}
+
+# share_build_with_tests: compiles as `scripts/test` does, so that neither script repeats the other's build. Another
+# compiler or distribution may cause warnings, which must stop only the tests.
+share_build_with_tests() {
+  if [ -n "${RUSTUP_TOOLCHAIN:-}" ] && is_debian && cargo clippy --version >/dev/null 2>&1; then lint_while_building; fi
+}
+
 # build_told ARGUMENT...: `cargo build` that tells how far it is. A terminal has cargo's own bar; else each line says it.
 build_told() {
   local crates built=0 line name

@@ -5,9 +5,9 @@ HUGEPAGES_FILE=/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages
 HUGEPAGES_BEFORE=
 HUGEPAGES_MOUNTED=
 
-# take_hugepages COUNT: adds up to COUNT pages of 2 MiB; getting fewer is no error.
+# take_hugepages COUNT: adds up to COUNT pages of 2 MiB, once; getting fewer is no error.
 take_hugepages() {
-  [ -w "$HUGEPAGES_FILE" ] || return 0
+  [ -w "$HUGEPAGES_FILE" ] && [ -z "$HUGEPAGES_BEFORE" ] || return 0
   HUGEPAGES_BEFORE=$(cat "$HUGEPAGES_FILE")
   { echo $((HUGEPAGES_BEFORE + $1)) >"$HUGEPAGES_FILE"; } 2>/dev/null || true
   if ! grep -q ' hugetlbfs ' /proc/mounts && mkdir -p /dev/hugepages &&

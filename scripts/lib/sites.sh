@@ -1,9 +1,6 @@
 # shellcheck shell=bash
-# The manual's procedures as tests (tests/system/sites), and the slow tests. Sourced by scripts/test, never run.
+# The manual's procedures as tests (tests/system/sites). Sourced by scripts/test, never run.
 
-# The tests that `scripts/test` leaves to `scripts/test sites`, as a filter of nextest: most of those that run alone, and
-# those that boot user-mode Linux.
-SLOW_TESTS='binary_id(/^holdfast::(bootstrap|chaos|clients|failover|kernel|policies|routing)$/) or test(linux_6_1::)'
 SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" openssl python3)
 # The package's dependencies, because a container reaches no mirror, and what the sites themselves run there.
 CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl
@@ -43,10 +40,7 @@ sites() {
   fi
   step "the reader of the manual" /usr/bin/python3 -B -m unittest discover --start-directory tests/system/sites
   step "sites" run_sites
-  step "packages of the slow tests" prepare_tests
-  step "tools" need_tools nextest
-  take_hugepages 128
-  step "slow tests" run_tests --workspace -E "$SLOW_TESTS"
+  slow
 }
 
 # build_commit COMMIT DIRECTORY: builds the programs of a commit into the directory, unless they are there.

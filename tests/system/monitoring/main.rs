@@ -120,14 +120,17 @@ fn every_dashboard_and_alert_query_returns_data_from_a_real_scrape() {
     for (name, query) in dashboard.into_iter().chain(alerts) {
         wait_until(&format!("data for {name}: {query}"), TIMEOUT, || {
             prometheus.expect_running()?;
-            watched.generate_traffic(Duration::from_millis(1))?;
             let found = watched
                 .exporter_namespace()?
                 .run(&["promtool", "query", "instant", &url, &query])?;
             let has_data = found.lines().any(|it| it.contains("=> ") && !it.contains("=> NaN"));
+            if !has_data {
+                watched.generate_traffic(Duration::from_millis(1))?;
+            }
             Ok(has_data.then(|| println!("{name}: {}", found.trim())))
         })
         .inspect_err(|_| println!("{}\n{}", prometheus.log_tail(20), watched.log_tail()))
         .expect("every query has data");
     }
+    watched.generate_traffic(Duration::from_millis(1)).expect("the tunnel and the exporters work");
 }
