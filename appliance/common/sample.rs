@@ -7,7 +7,7 @@ use holdfast_api::{
     EventCursor, RequestKind, ResponseKind, Role, SaListRequest, ServiceListRequest,
     SettingsRequest, Status, StatusRequest, Traffic,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -53,6 +53,8 @@ pub(crate) struct Sample {
 /// The number of peers and the traffic counters of one IKE connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Connection {
+    /// Whether the connection serves remote access clients, so that it is normal to have no peer.
+    pub(crate) has_pool: bool,
     pub(crate) peers: u64,
     pub(crate) packets_in: u64,
     pub(crate) bytes_in: u64,
@@ -104,10 +106,10 @@ pub(crate) struct Sampler {
     seen: BTreeMap<u32, Traffic>,
     sums: BTreeMap<String, Connection>,
     cursor: EventCursor,
-    /// The names of the configured IKE connections, cached until the configuration changes. With a
-    /// thousand connections, fetching them takes the daemon's controller longer than all other
-    /// monitoring requests.
-    configured: Option<BTreeSet<String>>,
+    /// The result of [`configured`], cached until the configuration changes. With a thousand
+    /// connections, fetching them takes the daemon's controller longer than all other monitoring
+    /// requests.
+    configured: Option<BTreeMap<String, bool>>,
     /// The start time of the daemon process that supplied the cached connection names, in Unix
     /// milliseconds.
     started_unix_ms: u64,
@@ -182,8 +184,8 @@ impl Sampler {
             None => configured(client)?,
         };
         let mut peers: BTreeMap<String, u64> =
-            configured.iter().map(|name| (name.clone(), 0)).collect();
-        self.configured = Some(configured);
+            configured.keys().map(|name| (name.clone(), 0)).collect();
+        let configured = self.configured.insert(configured);
         let mut present = BTreeMap::new();
         let mut next = Some(SaListRequest::default());
         for _ in 0..PAGES_MAX {
@@ -209,7 +211,8 @@ impl Sampler {
         self.sums.retain(|name, _| peers.contains_key(name));
         let of = |(name, peers): (String, u64)| {
             let sum = self.sums.get(&name).copied().unwrap_or_default();
-            (name, Connection { peers, ..sum })
+            let has_pool = configured.get(&name) == Some(&true);
+            (name, Connection { has_pool, peers, ..sum })
         };
         Ok(peers.into_iter().map(of).collect())
     }
@@ -246,8 +249,8 @@ fn services(client: &mut Client) -> Result<Vec<BalancedService>, ClientError> {
     Ok(services)
 }
 
-/// Returns the names of the configured IKE connections.
-fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
+/// Returns the names of the configured IKE connections, and whether each has a pool.
+fn configured(client: &mut Client) -> Result<BTreeMap<String, bool>, ClientError> {
     let names = vec!["connection.".to_owned()];
     let response =
         match client.call(RequestKind::FindSettings(holdfast_api::FindSettings { names })) {
@@ -259,10 +262,15 @@ fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
             Err(error) => return Err(error),
         };
     let ResponseKind::Settings(settings) = response else {
-        return Ok(BTreeSet::new());
+        return Ok(BTreeMap::new());
     };
-    let names = settings.settings.iter().filter_map(|it| it.name.strip_prefix("connection."));
-    Ok(names.map(str::to_owned).collect())
+    Ok(settings.settings.iter().filter_map(name_and_pool).collect())
+}
+
+fn name_and_pool(setting: &holdfast_api::Setting) -> Option<(String, bool)> {
+    let name = setting.name.strip_prefix("connection.")?;
+    let options = toml::from_str::<toml::Table>(setting.text.as_deref().unwrap_or_default());
+    Some((name.to_owned(), options.is_ok_and(|options| options.contains_key("pool"))))
 }
 
 /// Returns whether an event is part of a failover or a switchover.
@@ -310,6 +318,15 @@ pub(crate) fn reported_shard_count(base: &Path) -> Option<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_connection_with_a_pool_counts_as_remote_access() {
+        for (text, has_pool) in [("pool = 'people'\n", true), ("site = 'pool'\n", false)] {
+            let (name, text) = ("connection.a".to_owned(), Some(text.to_owned()));
+            let setting = holdfast_api::Setting { name, text, ..Default::default() };
+            assert_eq!(name_and_pool(&setting), Some(("a".to_owned(), has_pool)));
+        }
+    }
 
     #[test]
     fn group_for_each_login_does_not_displace_a_real_group_from_the_metrics() {

@@ -116,7 +116,7 @@ mod tests {
         (sample.status.connections, sample.status.users) = (2, 5);
         sample.status.connections_unresolved = 1;
         sample.connections.insert("a \"b\"\\\n".into(), Connection::default());
-        let up = Connection { peers: 2, bytes_in: 7, ..Connection::default() };
+        let up = Connection { has_pool: true, peers: 2, bytes_in: 7, ..Connection::default() };
         sample.connections.insert("road".into(), up);
         sample.drops.push(DropReason {
             name: "replayed".into(),
@@ -137,6 +137,7 @@ mod tests {
             "holdfast_unresolved_connections 1.0",
             "holdfast_connection_peers{connection=\"a \\\"b\\\"\\\\\\n\"} 0.0",
             "holdfast_connection_peers{connection=\"road\"} 2.0",
+            "holdfast_connection_has_pool{connection=\"road\"} 1.0",
             "holdfast_connection_bytes_total{connection=\"road\",direction=\"in\"} 7.0",
             "holdfast_dropped_packets_total{reason=\"replayed\"} 3.0",
             "holdfast_target_up{target=\"web1\"} 1.0",

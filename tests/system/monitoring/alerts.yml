@@ -220,6 +220,23 @@ tests:
         eval_time: 2m
         exp_samples: [{ labels: '{member="2"}', value: 1 }]
 
+  - name: a site without a tunnel is reported, also by an older exporter, and unused remote access is not
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_connection_peers{job="holdfast", cluster="a", connection="people"}', values: 0x10 }
+      - { series: 'holdfast_connection_has_pool{job="holdfast", cluster="a", connection="people"}', values: 1x10 }
+      - { series: 'holdfast_connection_peers{job="holdfast", cluster="a", connection="branch"}', values: 0x10 }
+      - { series: 'holdfast_connection_has_pool{job="holdfast", cluster="a", connection="branch"}', values: 0x10 }
+      - { series: 'holdfast_connection_peers{job="holdfast", cluster="b", shard="1", connection="people"}', values: 0x10 }
+      - { series: 'holdfast_connection_has_pool{job="holdfast", cluster="b", shard="1", connection="people"}', values: 1x10 }
+      - { series: 'holdfast_connection_peers{job="holdfast", cluster="old", connection="people"}', values: 0x10 }
+    promql_expr_test:
+      - expr: count by (cluster, connection) (ALERTS{alertstate="firing", alertname="HoldfastConnectionDown"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{cluster="a", connection="branch"}', value: 1 }
+          - { labels: '{cluster="old", connection="people"}', value: 1 }
+
   - name: a certificate that only older releases report raises an alert 30 days before its end
     interval: 15s
     input_series:

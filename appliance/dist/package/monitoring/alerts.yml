@@ -79,10 +79,13 @@ groups:
           summary: "The member on {{ $labels.instance }} reports that the cluster is degraded or has failed"
           action: "Run `holdfast status` on that member to see each problem and its next action"
       - alert: HoldfastConnectionDown
-        # With shards, a connection is down only if no shard has a peer.
+        # With shards, a connection is down only if no shard has a peer. Unused remote access is not an outage.
         expr: |
-          holdfast_connection_peers{job="holdfast", shard=""} == 0
-          or sum by (cluster, connection) (holdfast_connection_peers{job="holdfast", shard!=""}) == 0
+          (
+            holdfast_connection_peers{job="holdfast", shard=""} == 0
+            or sum by (cluster, connection) (holdfast_connection_peers{job="holdfast", shard!=""}) == 0
+          )
+          unless on (cluster, connection) holdfast_connection_has_pool{job="holdfast"} == 1
         for: 5m
         labels: { severity: ticket }
         annotations:

@@ -336,6 +336,17 @@ pub(super) const FAMILIES: &[Family] = &[
     )
     .labels(&["connection"]),
     gauge(
+        "connection_has_pool",
+        "1 if a connection assigns addresses from a pool, as for remote access, otherwise 0. Only \
+         the owner exports this metric.",
+        |it| {
+            connections(it)
+                .map(|(name, connection)| (vec![name.clone()], truth(connection.has_pool)))
+                .collect()
+        },
+    )
+    .labels(&["connection"]),
+    gauge(
         "group_peers",
         "Number of IKE SAs whose peer is in a group. Only the owner exports this metric.",
         |it| it.groups.iter().map(|(name, peers)| (vec![name.clone()], *peers as f64)).collect(),
