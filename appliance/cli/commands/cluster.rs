@@ -57,7 +57,7 @@ pub(super) enum ClusterCommand {
         "holdfast cluster init --dir new --after lab/authority --name lab --members 3",
     ])]
     Init(InitArguments),
-    /// Issue a certificate for a new member from the cluster's CA.
+    /// Issue a certificate for a new or existing member from the cluster's CA.
     #[command(after_help = examples!["holdfast cluster certificate --dir lab/authority --member 4=10.99.0.4:7000"])]
     Certificate(MemberCertificateArguments),
     /// Install a new certificate on this member without a restart, from the same CA or a new CA.

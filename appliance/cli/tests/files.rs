@@ -262,6 +262,18 @@ fn cluster_init_creates_certificates_and_prints_next_steps_but_no_key() {
 }
 
 #[test]
+fn cluster_certificate_prints_the_next_steps_for_a_renewal_and_for_a_new_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let target = directory.path().join("pki");
+    let dir = target.to_str().unwrap();
+    assert_eq!(holdfast(&["cluster", "init", "--members", "1", "--dir", dir]).exit, Exit::Ok);
+    let ran = holdfast(&["cluster", "certificate", "--dir", dir, "--member", "2=10.99.0.2:7000"]);
+    let (renewal, new) = ran.out.split_once("Next steps for a new member").unwrap();
+    assert!(renewal.contains("holdfast cluster renew DIR"), "{renewal}");
+    assert!(new.contains("holdfast cluster add 2=10.99.0.2:7000"), "{new}");
+}
+
+#[test]
 fn cluster_init_accepts_a_member_count() {
     let directory = tempfile::tempdir().unwrap();
     let target = directory.path().join("pki");

@@ -45,7 +45,7 @@ pub(crate) struct MemberCertificateArguments {
     /// file is overwritten.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// The new member's ID and its address for cluster traffic.
+    /// The member's ID and its address for cluster traffic.
     #[arg(long = "member", value_name = "ID=ADDRESS:PORT")]
     member: NamedMember,
 }
@@ -129,7 +129,7 @@ fn members_of(arguments: &InitArguments) -> Result<Vec<u64>, Fault> {
     Ok(ids.into_iter().collect())
 }
 
-/// Issues a certificate for a new cluster member.
+/// Issues a member's certificate. The CA's directory does not show whether that member exists.
 pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Outcome {
     let (id, address) = (arguments.member.id, arguments.member.address);
     let files = pki::issue(&arguments.dir, id).map_err(|error| {
@@ -147,7 +147,9 @@ pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Outcome {
     let mut text = files_written(&files);
     let _infallible = write!(
         text,
-        "\nNext steps:\n\n\
+        "\nIf member {id} is already in the cluster, copy ca.pem, member-{id}.pem and member-{id}.key\n\
+         to a directory on that member, and run `holdfast cluster renew DIR` there.\n\n\
+         Next steps for a new member:\n\n\
          1. Copy these files to the new member: ca.pem, member-{id}.pem, member-{id}.key, and\n   \
          the holdfast.toml and *.psk files of a member that is not a witness.\n\
          2. Edit the new member's holdfast.toml. In [member], set id = {id}. In [cluster], set\n   \
