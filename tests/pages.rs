@@ -1,10 +1,13 @@
 //! Checks the manual: its links work, also in the installed copy, and the tests and scripts that it
 //! names exist.
 //!
-//! Its commands and configuration examples are tested beside their parsers, in `appliance/cli` and
+//! Its commands and blocks of configuration are tested beside their parsers, in `appliance/cli` and
 //! `crates/config`.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
+
+#[path = "pages/inline_options.rs"]
+mod inline_options;
 
 use std::collections::BTreeSet;
 use std::fs;
