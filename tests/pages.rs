@@ -205,6 +205,34 @@ fn every_guarantee_in_the_manual_names_an_existing_test() {
     assert!(count > 80, "{count} tests");
 }
 
+/// Returns the numbers of the invariants that `source` cites, also in lists and across lines.
+fn cited_invariants(source: &str) -> BTreeSet<usize> {
+    let source = source.to_ascii_lowercase();
+    let mut cited = BTreeSet::new();
+    for rest in source.split("invariant").skip(1) {
+        let words = rest.trim_start_matches('s').split_whitespace();
+        let words = words.filter(|word| !matches!(*word, "//" | "///" | "//!" | "and" | "to"));
+        let number = |word: &str| word.trim_end_matches([',', '.', ':', ';', ')']).parse::<usize>();
+        cited.extend(words.map_while(|word| number(word).ok()));
+    }
+    cited
+}
+
+#[test]
+fn the_manual_states_exactly_the_invariants_that_the_code_cites() {
+    // The word is split, because this file is among the sources.
+    let sample = ["(In", "variant\n//! 12), unlike in", "variants 3, 4 and 5 in 6 ms"].concat();
+    assert_eq!(cited_invariants(&sample), BTreeSet::from([3, 4, 5, 12]));
+    let mut sources = String::new();
+    for dir in ["appliance", "crates", "dpdk-wrap", "perf", "tests"] {
+        rust_sources(&root().join(dir), &mut sources);
+    }
+    let page = include_str!("../docs/contributing/guarantees.md");
+    let section = page.split("\n## ").find(|it| it.starts_with("Invariants")).expect("the section");
+    let stated = section.lines().filter_map(|line| line.split_once(". **")?.0.parse().ok());
+    assert_eq!(stated.collect::<Vec<usize>>(), Vec::from_iter(cited_invariants(&sources)));
+}
+
 #[test]
 fn every_script_in_the_manual_exists_and_is_executable() {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '_' | '-');

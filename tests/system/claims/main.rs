@@ -1,14 +1,15 @@
-//! One end-to-end test for each numbered claim. The tests use real processes: members on separate
-//! hosts, targets, a member that is also a target, and strongSwan peers. They capture every link,
-//! kill processes and cut links. Needs root; `./scripts/test claims` runs only these tests.
+//! One end-to-end test for each numbered claim in
+//! `docs/contributing/guarantees.md#end-to-end-failover-scenarios`. The tests use real processes:
+//! members on separate hosts, targets, a member that is also a target, and strongSwan peers. They
+//! capture every link, kill processes and cut links. Needs root; `./scripts/test claims` runs only
+//! these tests.
 //!
 //! Each test checks its claim from outside (captures, `swanctl`, the hosts' tables), or with
 //! Holdfast's own tools where only Holdfast has the information. Each test also has negative
 //! controls, such as a removed record, an empty store, a stale owner announcement or a one-way
 //! partition.
 //!
-//! Claim 1 names five steps. Claim 20 names the same steps as means of a system, and claim 22 as
-//! code on a medium:
+//! The tests of claims 1, 20 and 22 follow a failover through five steps:
 //!
 //! | step | component of the system | code |
 //! |---|---|---|
@@ -18,13 +19,11 @@
 //! | (d) route both ways through the backup | announcements to neighbors and targets, the flow table | `member::{networks, targets}`, `datapath` |
 //! | (e) process both ways at the backup | ESP on the new owner's workers | `ipsec`, `crypto`, `datapath` |
 //!
-//! In the claims, "restart" means a new negotiation based on the stored records, which is the
+//! Here, "restart" means a new negotiation based on the stored records, which is the
 //! policy `reestablish`. Claims about continuing an SA are tested with the default policy, `renew`.
 //!
-//! Holdfast differs from the claims' wording in one respect. The "common storage" is the replicated
-//! log, of which every member has a copy, and a witness is a member that has only that copy.
-//! Without a majority of copies, no member owns the address (invariant 1), so "the store is down"
-//! means here that one copy is down.
+//! The "store" is the replicated log, of which every member has a copy. Without a majority of
+//! copies, no member owns the address (invariant 1), so a test takes down only one copy.
 
 mod claim;
 #[path = "../../support/common/mod.rs"]
