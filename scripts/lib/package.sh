@@ -35,7 +35,7 @@ copy_manual() {
 
 # make_packages PROGRAMS OUTPUT: prints what it made.
 make_packages() {
-  local programs=$1 output=$2 work version
+  local programs=$1 output=$2 work version maintainer
   # The suffix makes apt replace the package when the host moves to the next Debian release.
   version=$(package_version)~$(host_system)
   say "building packages of version $version"
@@ -52,12 +52,16 @@ make_packages() {
   cp crates/config/src/example.toml "$work/holdfast/examples/holdfast.toml"
   cp crates/config/src/target-example.toml "$work/holdfast/examples/target.toml"
   "$programs/holdfast" manual "$work/holdfast/man" >/dev/null
+  # The project publishes no packages, so their maintainer is whoever builds them.
+  maintainer="${DEBFULLNAME:-Unnamed builder} <${DEBEMAIL:-nobody@holdfast.invalid}>"
+  MAINTAINER=$maintainer awk '/^Maintainer:/ { $0 = "Maintainer: " ENVIRON["MAINTAINER"] } 1' \
+    appliance/dist/package/debian/control >"$work/holdfast/debian/control"
   cat >"$work/holdfast/debian/changelog" <<EOF
 holdfast ($version) $(host_codename); urgency=medium
 
-  * What changed is in the project's history.
+  * The release notes are in docs/upgrade.md of the manual.
 
- -- The Holdfast developers <holdfast@localhost>  $(commit_date)
+ -- $maintainer  $(commit_date)
 EOF
   (cd "$work/holdfast" && dpkg-buildpackage --build=binary --no-sign --no-check-builddeps) >"$work/log" 2>&1 ||
     { tail -40 "$work/log" >&2; die "the packages could not be built"; }

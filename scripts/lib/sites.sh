@@ -5,7 +5,7 @@ SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" "${ROUTING_PACKAGES[@
 # The package's dependencies, because a container reaches no mirror, and what the sites themselves run there.
 CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl
 # The commit that `scripts/test upgrade` starts from by default.
-PREVIOUS_RELEASE=e46d6e35
+PREVIOUS_RELEASE=2b4802cf
 container_options=()
 
 # build_for_sites: builds the programs. With a test among its targets, Cargo reuses the build of `scripts/test`.

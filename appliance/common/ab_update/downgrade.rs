@@ -42,7 +42,8 @@ mod tests {
     fn only_a_downgrade_warns_and_the_setting_forbids_it() {
         let directory = tempfile::tempdir().unwrap();
         let (present, absent) = (directory.path(), &directory.path().join("absent"));
-        let releases = ["", "0.1.0+999.ffff", "0.1.0+1000.1234", "0.9.0+7.ab", "0.10.0+5.ab"];
+        let releases =
+            ["", "0.1.0+999.ffff", "0.1.0+1000.1234", "0.2.0+9.ab", "0.9.0+7.ab", "0.10.0+5.ab"];
         for (from, running) in releases.iter().enumerate() {
             for (to, wanted) in releases.iter().enumerate() {
                 let warning = check_downgrade(running, wanted, absent).unwrap();

@@ -193,6 +193,10 @@ fn package_upgrade_checks_the_running_release_and_restarts_the_helper_services()
     let (result, _) = upgraded_with("holdfast_1.deb", &[("release", "old"), ("packaged", "old")]);
     assert!(result.unwrap().text.ends_with("already ran that release: 2, 3, 1."));
     assert!(!is_release_of("holdfast-target\t0.1.0+7.old\n", "0.1.0 (old)"));
+    let package = "holdfast\t0.2.0+8.new~debian13\n";
+    assert!(
+        is_release_of(package, "0.2.0 (new)") && !is_release_of(package, "0.1.0 (debug build)")
+    );
 }
 
 /// Runs the restart command with a script in place of `systemctl`, and returns its output.
