@@ -104,7 +104,7 @@ impl Replica {
         let is_current = |info: &&MemberInfo| {
             registered.is_none_or(|registered| registered.incarnation.0 <= info.incarnation)
         };
-        self.member_infos.get(&member).filter(is_current)
+        self.peers.info(member).filter(is_current)
     }
 
     /// Returns the members that advertise another address than their record has.
@@ -125,7 +125,7 @@ impl Replica {
         let records = || records.into_iter().flatten();
         let first = info.map(|info| &info.address).into_iter();
         let first = first.chain(records().map(|record| &record.address));
-        let reports = self.member_infos.values().map(|info| &info.moved);
+        let reports = self.peers.infos().map(|(_, info)| &info.moved);
         let passed_on = reports.filter_map(|moved| moved.iter().find(|it| it.member == member.0));
         let first = first.chain(passed_on.map(|moved| &moved.address));
         let second = info.map(|info| &info.second_address).into_iter();
@@ -140,11 +140,11 @@ impl Replica {
 
     /// Reports the other members' addresses as an output, if they may have changed.
     pub(crate) fn announce_others(&mut self) {
-        if !std::mem::take(&mut self.members_changed) {
+        if !self.peers.take_announcement() {
             return;
         }
         let membership = self.state.membership();
-        let known = self.config.listed.keys().chain(self.member_infos.keys()).copied();
+        let known = self.config.listed.keys().copied().chain(self.peers.infos().map(|(id, _)| id));
         let known: BTreeSet<_> = known.chain(membership.records().map(|(id, _)| id)).collect();
         let others: BTreeMap<_, _> = known
             .into_iter()

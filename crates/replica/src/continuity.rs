@@ -46,8 +46,10 @@
 
 use crate::Replica;
 use crate::envelope::Envelope;
-use holdfast_cluster::{MemberId, Mutation, ProcessIdentity, level, mutated};
+use crate::store::LogStore;
+use holdfast_cluster::{Configuration, MemberId, Mutation, ProcessIdentity, State, level, mutated};
 use holdfast_packet::Nanos;
+use raft::Raft;
 use raft::eraftpb::MessageType;
 use std::collections::BTreeMap;
 
@@ -77,9 +79,12 @@ enum Vote {
     Lacks(u64),
 }
 
-/// The responses to this member's most recent vote request.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct VoteResponses {
+/// The evidence of lost entries, in this member's own log and in the votes that it has received.
+#[derive(Default)]
+pub(crate) struct LogEvidence {
+    /// The highest term of an entry that a leader has made this process discard.
+    overwritten_term: Option<u64>,
+    /// The term of this member's most recent vote request.
     term: u64,
     /// The response of each member that answered the vote request.
     votes: BTreeMap<MemberId, Vote>,
@@ -87,12 +92,83 @@ pub(crate) struct VoteResponses {
     asked: Option<Nanos>,
 }
 
-impl VoteResponses {
+impl LogEvidence {
     fn enter(&mut self, term: u64) {
         if self.term != term {
-            *self = Self { term, ..Self::default() };
+            (self.term, self.asked) = (term, None);
+            self.votes.clear();
         }
     }
+
+    /// Notes whether a leader's message has removed the entry that was the `last` one before it.
+    pub(crate) fn note_overwrite(&mut self, raft: &Raft<LogStore>, last: (u64, u64)) {
+        if !has_entry(raft, last) {
+            self.overwritten_term = self.overwritten_term.max(Some(last.1));
+        }
+    }
+
+    pub(crate) fn record_vote(&mut self, raft: &Raft<LogStore>, envelope: &Envelope) {
+        let message = &envelope.message;
+        if message.get_msg_type() == MessageType::MsgRequestVoteResponse
+            && message.term == raft.term
+        {
+            // An earlier release does not report its last entry, so its index is 0.
+            let vote = if message.reject || !envelope.registered {
+                Vote::Unreliable
+            } else if has_entry(raft, (message.index, message.log_term)) {
+                Vote::Covered
+            } else {
+                Vote::Lacks(message.log_term)
+            };
+            self.enter(message.term);
+            self.votes.insert(envelope.from, vote);
+        }
+    }
+
+    fn has_kept_entries(&self, state: &State) -> bool {
+        self.overwritten_term.is_none_or(|term| precedes_claim(state, term))
+    }
+
+    /// Returns whether `wait_ns` have passed since the first call in this term.
+    fn has_waited(&mut self, now: Nanos, wait_ns: u64) -> bool {
+        now.since(*self.asked.get_or_insert(now)) >= wait_ns
+    }
+
+    /// Adds the leader's own vote and counts all votes. Missing votes are awaited for `wait_ns`.
+    fn judge(
+        &mut self,
+        (own, vote): (MemberId, Vote),
+        configuration: &Configuration,
+        state: &State,
+        now: Nanos,
+        wait_ns: u64,
+    ) -> Continuity {
+        self.votes.insert(own, vote);
+        let counts = |id: MemberId| match self.votes.get(&id) {
+            None | Some(Vote::Unreliable) => false,
+            Some(Vote::Covered) => true,
+            // A predecessor's claim may have been applied only since the election.
+            Some(Vote::Lacks(term)) => precedes_claim(state, *term),
+        };
+        if configuration.meets_every_majority(counts) {
+            return Continuity::Complete;
+        }
+        let mut voters = configuration.voters.union(&configuration.outgoing);
+        if self.has_waited(now, wait_ns) || voters.all(|id| self.votes.contains_key(id)) {
+            Continuity::MaybeIncomplete
+        } else {
+            Continuity::Undecided
+        }
+    }
+}
+
+fn precedes_claim(state: &State, term: u64) -> bool {
+    state.owner().is_some_and(|owner| term < owner.epoch.0)
+}
+
+fn has_entry(raft: &Raft<LogStore>, (index, term): (u64, u64)) -> bool {
+    let log = &raft.raft_log;
+    index == 0 || log.match_term(index.max(log.first_index().saturating_sub(1)), term)
 }
 
 impl Replica {
@@ -109,11 +185,7 @@ impl Replica {
 
     /// Returns whether this member still has every entry that it has stored and that may matter.
     pub(crate) fn has_intact_log(&self) -> bool {
-        self.is_registered() && self.overwritten_term.is_none_or(|term| self.precedes_claim(term))
-    }
-
-    fn precedes_claim(&self, term: u64) -> bool {
-        self.state.owner().is_some_and(|owner| term < owner.epoch.0)
+        self.is_registered() && self.evidence.has_kept_entries(&self.state)
     }
 
     /// Returns the index and the term of the last log entry.
@@ -123,34 +195,8 @@ impl Replica {
     }
 
     /// Returns whether the log, or the snapshot before it, is known to have this entry.
-    pub fn has_entry(&self, (index, term): (u64, u64)) -> bool {
-        let log = &self.node.raft.raft_log;
-        index == 0 || log.match_term(index.max(log.first_index().saturating_sub(1)), term)
-    }
-
-    /// Notes whether a leader's message has removed the entry that was the `last` one before it.
-    pub(crate) fn note_overwrite(&mut self, last: (u64, u64)) {
-        if !self.has_entry(last) {
-            self.overwritten_term = self.overwritten_term.max(Some(last.1));
-        }
-    }
-
-    pub(crate) fn record_vote(&mut self, envelope: &Envelope) {
-        let message = &envelope.message;
-        if message.get_msg_type() == MessageType::MsgRequestVoteResponse
-            && message.term == self.term()
-        {
-            // An earlier release does not report its last entry, so its index is 0.
-            let vote = if message.reject || !envelope.registered {
-                Vote::Unreliable
-            } else if self.has_entry((message.index, message.log_term)) {
-                Vote::Covered
-            } else {
-                Vote::Lacks(message.log_term)
-            };
-            self.vote_responses.enter(message.term);
-            self.vote_responses.votes.insert(envelope.from, vote);
-        }
+    pub fn has_entry(&self, entry: (u64, u64)) -> bool {
+        has_entry(&self.node.raft, entry)
     }
 
     /// Checks whether this Raft leader's log provably has every reservation of ESP sequence
@@ -161,10 +207,10 @@ impl Replica {
         if mutated(Mutation::ContinuityAssumed) {
             return Continuity::Complete;
         }
-        self.vote_responses.enter(term);
+        let wait_ns = self.config.timing.promise_ns();
+        self.evidence.enter(term);
         if self.state.membership().level() < level::CONTINUITY {
-            let asked = *self.vote_responses.asked.get_or_insert(now);
-            let is_early = now.since(asked) < self.config.timing.promise_ns();
+            let is_early = !self.evidence.has_waited(now, wait_ns);
             // A log from before an upgrade may be a restored backup, so use the level that the
             // members support now.
             return match self.pending_level() {
@@ -174,25 +220,7 @@ impl Replica {
             };
         }
         let vote = if self.has_intact_log() { Vote::Covered } else { Vote::Unreliable };
-        self.vote_responses.votes.insert(own, vote);
-        let answers = &self.vote_responses.votes;
-        let registered = |id: MemberId| match *answers.get(&id)? {
-            Vote::Unreliable => None,
-            Vote::Covered => Some(()),
-            // A predecessor's claim may have been applied only since the election.
-            Vote::Lacks(term) => self.precedes_claim(term).then_some(()),
-        };
-        if self.configuration.meets_every_majority(|id| registered(id).is_some()) {
-            return Continuity::Complete;
-        }
-        let mut voters = self.configuration.voters.union(&self.configuration.outgoing);
-        let answered = voters.all(|id| answers.contains_key(id));
-        let asked = *self.vote_responses.asked.get_or_insert(now);
-        if answered || now.since(asked) >= self.config.timing.promise_ns() {
-            Continuity::MaybeIncomplete
-        } else {
-            Continuity::Undecided
-        }
+        self.evidence.judge((own, vote), &self.configuration, &self.state, now, wait_ns)
     }
 
     /// Makes a Raft leader whose term is below `floor` step down and jump to term `floor`. Returns
@@ -205,8 +233,7 @@ impl Replica {
         if !self.is_leader() || self.term() >= floor {
             return false;
         }
-        self.lease.suspend(self.term());
-        self.announce_lease();
+        self.give_up_lease(self.term());
         self.node.raft.become_follower(floor, raft::INVALID_ID);
         self.drive(now);
         true
@@ -224,7 +251,7 @@ impl Replica {
             if id == self.config.id {
                 Some(self.process_identity())
             } else {
-                self.member_infos.get(&id)?.process_identity()
+                self.peers.info(id)?.process_identity()
             }
         };
         let all = self.configuration.members().into_iter();

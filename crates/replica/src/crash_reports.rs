@@ -74,7 +74,7 @@ impl Replica {
     ///
     /// May be called late, repeatedly, and for unknown processes.
     pub fn process_died(&mut self, now: Nanos, member: MemberId, process: u64) {
-        if !self.halted && self.learn_death(now, Death { member: member.0, process }) {
+        if !self.is_halted() && self.learn_death(now, Death { member: member.0, process }) {
             // The election timer keeps running. If this campaign gets no response, for example from
             // older releases that ignore crash reports, the member campaigns again at its usual
             // time.
@@ -90,7 +90,7 @@ impl Replica {
     /// Returns whether `member` has advertised that its release handles crash reports.
     #[must_use]
     pub fn supports_crash_reports(&self, member: MemberId) -> bool {
-        self.member_infos.get(&member).is_some_and(|info| info.supports_crash_reports)
+        self.peers.info(member).is_some_and(|info| info.supports_crash_reports)
     }
 
     /// Returns whether a process of `member` was recently proven dead.

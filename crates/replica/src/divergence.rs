@@ -17,7 +17,7 @@
 use crate::config::raft_config;
 use crate::output::{HardState, SnapshotImage};
 use crate::store::{LogStore, configuration_from_raft};
-use crate::{Replica, ReplicaError, SnapshotData};
+use crate::{Replica, ReplicaError};
 use raft::RawNode;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
@@ -87,7 +87,7 @@ impl Replica {
     fn discard_history(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
         let metadata = snapshot.get_metadata();
         let (index, term) = (metadata.index, metadata.term);
-        let data = SnapshotData::received(snapshot.data.clone(), Some(self.recipient_key.clone()));
+        let data = self.keys.receive(snapshot);
         let superseded = self.node.mut_store().install(metadata.clone(), data.clone());
         self.outputs.push_back(crate::Output::Discard(superseded));
         let image = SnapshotImage { index, term, data };
@@ -99,7 +99,7 @@ impl Replica {
             .map_err(|error| ReplicaError::Raft(error.to_string()))?;
         self.configuration = configuration_from_raft(metadata.get_conf_state());
         self.reset_to_snapshot(image, hard_state);
-        self.was_registered = false;
+        self.duplicates.history_discarded();
         Ok(())
     }
 }

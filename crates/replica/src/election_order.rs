@@ -32,17 +32,76 @@
 
 use crate::config::RANK_MAX;
 use crate::replica::Replica;
+use crate::store::LogStore;
 use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
-use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use raft::{Raft, RawNode, StateRole};
+
+/// The reasons for which this member lets others lead first.
+#[derive(Default)]
+pub(crate) struct Candidacy {
+    /// Whether the caller reports that this member could not serve immediately as the owner.
+    is_unhealthy: bool,
+    /// Whether an election of this member has timed out since it last knew a leader.
+    has_timed_out: bool,
+    /// The highest commit index received from a leader.
+    commit_heard: u64,
+    /// The last term in which this member, as a witness, began a leadership transfer.
+    transfer_term: u64,
+}
+
+impl Candidacy {
+    /// Returns whether the report changes this member's health.
+    fn report_health(&mut self, healthy: bool) -> bool {
+        std::mem::replace(&mut self.is_unhealthy, !healthy) == healthy
+    }
+
+    pub(crate) fn learn_commit(&mut self, commit: u64) {
+        self.commit_heard = self.commit_heard.max(commit);
+    }
+
+    fn tick(&mut self, node: &mut RawNode<LogStore>) {
+        let was_candidate = node.raft.state == StateRole::Candidate;
+        node.tick();
+        self.has_timed_out |= was_candidate && node.raft.state == StateRole::PreCandidate;
+    }
+
+    fn note_leader(&mut self, leader: Option<MemberId>) {
+        self.has_timed_out &= leader.is_none();
+    }
+
+    /// Returns the number of ranks before this member's group, if `full` of the remaining `voters`
+    /// can be the owner.
+    fn places_ahead(
+        &self,
+        raft: &Raft<LogStore>,
+        witness: bool,
+        full: usize,
+        voters: usize,
+    ) -> usize {
+        let is_behind = self.commit_heard > raft.raft_log.last_index();
+        let places = match (witness, self.is_unhealthy || is_behind) {
+            (false, false) => 0,
+            (false, true) => full,
+            (true, _) => full.saturating_mul(2),
+        };
+        // A full member has two ranks (healthy and unhealthy); a witness has one.
+        places.saturating_add(if self.has_timed_out { full + voters } else { 0 })
+    }
+
+    /// Notes that this witness tries to pass on its leadership. Returns whether it has already tried
+    /// in `term`.
+    fn attempt_transfer(&mut self, term: u64) -> bool {
+        std::mem::replace(&mut self.transfer_term, term) == term
+    }
+}
 
 impl Replica {
     /// Sets whether this member could serve traffic immediately if it were elected Raft leader. A
     /// member that could not lets the others campaign first. The initial value is `true`.
     pub fn set_healthy(&mut self, healthy: bool) {
-        if self.healthy != healthy {
-            self.healthy = healthy;
+        if self.candidacy.report_health(healthy) {
             self.update_election_timeout();
         }
     }
@@ -57,16 +116,14 @@ impl Replica {
 
     /// Advances raft-rs by one tick, and notes an election that times out.
     pub(crate) fn tick(&mut self) {
-        let was_candidate = self.node.raft.state == StateRole::Candidate;
-        self.node.tick();
-        self.election_timed_out |= was_candidate && self.node.raft.state == StateRole::PreCandidate;
+        self.candidacy.tick(&mut self.node);
         self.update_election_timeout();
     }
 
     /// Replaces raft-rs' random election timeout with a fixed timeout that follows from this
     /// member's position in the election order.
     pub(crate) fn update_election_timeout(&mut self) {
-        self.election_timed_out &= self.leader().is_none();
+        self.candidacy.note_leader(self.leader());
         let ticks = self.config.timing.election_ticks_of(self.rank());
         let raft = &mut self.node.raft;
         raft.set_randomized_election_timeout(usize::try_from(ticks).unwrap_or(usize::MAX));
@@ -82,7 +139,7 @@ impl Replica {
         let left = || {
             let voters = self.configuration.voters.union(&self.configuration.outgoing);
             let is_left =
-                |id: &MemberId| *id != silent && !self.deaths.contains_member(self.now, *id);
+                |id: &MemberId| *id != silent && !self.deaths.contains_member(self.now(), *id);
             voters.copied().filter(is_left)
         };
         let witness = self.cannot_own(own);
@@ -91,30 +148,19 @@ impl Replica {
         let place = |id| (order.iter().position(|it| *it == id).unwrap_or(order.len()), id);
         let before =
             left().filter(|id| self.cannot_own(*id) == witness && place(*id) < place(own)).count();
-        let places_ahead = match (witness, self.healthy && !self.is_behind()) {
-            (false, true) => 0,
-            (false, false) => full,
-            (true, _) => full.saturating_mul(2),
-        };
-        // A full member has two ranks (healthy and unhealthy); a witness has one.
-        let all_places = if self.election_timed_out { full + left().count() } else { 0 };
-        (all_places.saturating_add(places_ahead).saturating_add(before) as u64).min(RANK_MAX)
+        let ahead = self.candidacy.places_ahead(&self.node.raft, witness, full, left().count());
+        (ahead.saturating_add(before) as u64).min(RANK_MAX)
     }
 
     /// Returns whether this member may start a Raft election now, without waiting for its election
     /// timer.
     pub(crate) fn may_campaign(&self, now: Nanos) -> bool {
-        now >= self.quarantine_until
+        !self.promise.is_quarantined(now)
             && self.node.raft.promotable()
             && !self.is_sole_voter()
             && !self.writes.snapshot_pending()
             && !self.has_diverged()
             && !self.awaits_first_snapshot()
-    }
-
-    /// Returns whether this member's Raft log lacks an entry that it knows to be committed.
-    fn is_behind(&self) -> bool {
-        self.commit_heard > self.node.raft.raft_log.last_index()
     }
 
     /// Starts an election for the next Raft term if this leader has given up its lease, as after a
@@ -155,10 +201,10 @@ impl Replica {
         let Some(successor) = self.best_successor() else { return false };
         let last = raft.raft_log.last_index();
         let has_log = raft.prs().get(successor.0).is_some_and(|it| it.matched == last);
-        if has_log && self.witness_transfer_term == raft.term {
+        let is_retry = self.candidacy.attempt_transfer(raft.term);
+        if has_log && is_retry {
             self.become_abstaining_follower(now);
         } else {
-            self.witness_transfer_term = raft.term;
             self.node.transfer_leader(successor.0);
         }
         true

@@ -116,10 +116,11 @@
 //!   shortens its D across a restart. A member that restarts with a faster timing first waits for
 //!   the promises of the slower timing to expire.
 
+use crate::Output;
 use crate::timing::lease_ns;
 use holdfast_cluster::{Configuration, MemberId, Mutation, mutated};
 use holdfast_packet::Nanos;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// One run of a cluster member's daemon process, identified by the random number that it chose at
 /// startup. The number is 0 for older releases, which do not send it.
@@ -149,13 +150,15 @@ pub(crate) struct Promise {
     /// The expiry of the follower's promises to earlier leaders not to vote for another member,
     /// including any made before this process started.
     others_until: Nanos,
+    /// The end of the boot quarantine.
+    quarantine_until: Nanos,
 }
 
 impl Promise {
     /// Creates the follower's lease state at startup. Promises not to vote that were made before
     /// the restart are unknown, so this assumes a promise that lasts until `until`.
     pub(crate) fn at_boot(until: Nanos) -> Self {
-        Self { heard: None, until: Nanos::ZERO, others_until: until }
+        Self { heard: None, until: Nanos::ZERO, others_until: until, quarantine_until: until }
     }
 
     /// Records that a message from the leader was accepted, and promises not to vote for another
@@ -196,6 +199,23 @@ impl Promise {
     pub(crate) fn is_active(&self, now: Nanos) -> bool {
         now < self.until.max(self.others_until)
     }
+
+    /// Returns whether a promise of the previous process may still be in effect.
+    pub(crate) fn is_quarantined(&self, now: Nanos) -> bool {
+        now < self.quarantine_until
+    }
+
+    /// Returns whether a vote request must be dropped. A leader gives up its lease before a transfer,
+    /// so only the boot quarantine applies to such a request.
+    pub(crate) fn forbids_vote(&self, now: Nanos, is_transfer: bool) -> bool {
+        let is_bound = if is_transfer { self.is_quarantined(now) } else { self.is_active(now) };
+        is_bound && !mutated(Mutation::PromiseIgnored)
+    }
+
+    /// Returns whether this process, and not an earlier process, sent the echoed message.
+    pub(crate) fn is_own_echo(&self, now: Nanos, echo: Nanos) -> bool {
+        (self.quarantine_until..=now).contains(&echo)
+    }
 }
 
 /// The leader's side of the lease: the followers' promises and the resulting expiry time.
@@ -207,6 +227,8 @@ pub(crate) struct Lease {
     /// transfer.
     suspended: bool,
     until: Option<Nanos>,
+    /// The expiry time that the caller knows.
+    announced: Option<Nanos>,
 }
 
 impl Lease {
@@ -271,6 +293,14 @@ impl Lease {
         self.until = self.until.max(end);
         if mutated(Mutation::LeaseIgnored) {
             self.until = Some(now.plus_ms(10_000));
+        }
+    }
+
+    /// Reports the expiry time to the caller if it has changed.
+    pub(crate) fn announce(&mut self, outputs: &mut VecDeque<Output>) {
+        if self.until != self.announced {
+            self.announced = self.until;
+            outputs.push_back(Output::LeaseUntil(self.until));
         }
     }
 

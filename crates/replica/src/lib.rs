@@ -83,10 +83,12 @@
 #![forbid(unsafe_code)]
 
 mod addresses;
+mod compaction;
 mod config;
 mod continuity;
 mod crash_reports;
 mod divergence;
+mod duplicates;
 mod election_order;
 mod envelope;
 mod force;
@@ -99,6 +101,7 @@ mod members;
 mod message_bytes;
 mod output;
 pub mod pair;
+mod peers;
 mod ready;
 mod replica;
 mod snapshot_data;

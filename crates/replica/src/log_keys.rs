@@ -13,22 +13,84 @@
 //! The log decides who is a full member, so a witness gains nothing by advertising a public key. A
 //! full member without the key votes and forwards entries like a witness until a leader gives it one.
 
-use crate::{ProposalId, ProposeError, Replica};
-use holdfast_cluster::{Command, Keyring, LogKeys, MemberId, RecipientKey, level};
-use holdfast_crypto::SecretBytes;
+use crate::store::LogStore;
+use crate::{ProposalId, ProposeError, Replica, SnapshotData};
+use holdfast_cluster::{Command, Keyring, LogKeys, MemberId, RecipientKey, State, level};
+use holdfast_crypto::{Random, SecretBytes};
+use raft::RawNode;
+use raft::eraftpb::Snapshot;
 use std::collections::BTreeMap;
 
 /// The latest entry with log keys that this leader has proposed.
-pub(crate) struct ProposedKeys {
+struct ProposedKeys {
     id: ProposalId,
     /// The keys, if they differ from those of the applied state.
     ring: Option<Keyring>,
 }
 
+/// This member's private key, and the log keys that it creates as a leader.
+pub(crate) struct KeyIssuer {
+    recipient_key: RecipientKey,
+    random: Random,
+    proposed: Option<ProposedKeys>,
+}
+
+impl KeyIssuer {
+    pub(crate) fn new(seed: &[u8], stored_key: Option<RecipientKey>) -> Self {
+        let mut random = Random::from_seed(&mut [0; 32]);
+        random.mix(seed);
+        let recipient_key = stored_key.unwrap_or_else(|| RecipientKey::generate(&mut random));
+        Self { recipient_key, random, proposed: None }
+    }
+
+    fn mix_entropy(&mut self, entropy: &[u8]) {
+        self.random.mix(entropy);
+    }
+
+    pub(crate) fn recipient_key(&self) -> &RecipientKey {
+        &self.recipient_key
+    }
+
+    /// Returns the content of a leader's snapshot, to be decrypted with this member's key.
+    pub(crate) fn receive(&self, snapshot: &Snapshot) -> SnapshotData {
+        SnapshotData::received(snapshot.data.clone(), Some(self.recipient_key.clone()))
+    }
+
+    fn pending(&self, term: u64, applied: u64) -> Option<&ProposedKeys> {
+        self.proposed.as_ref().filter(|it| it.id.term == term && it.id.index > applied)
+    }
+
+    /// Proposes the log keys, encrypted to this member and to the last public key of each recipient.
+    /// A key is added if the log has none or if `renews` is set.
+    fn propose(
+        &mut self,
+        node: &mut RawNode<LogStore>,
+        state: &State,
+        recipients: &[(MemberId, Vec<u8>)],
+        renews: bool,
+    ) -> Option<()> {
+        let random = &mut self.random.fork();
+        let (ring, transition) = match state.keyring() {
+            None => Keyring::first(random).map(|(ring, key)| (Some(ring), key))?,
+            Some(ring) if renews => (Some(ring.renewed(random)?), SecretBytes::default()),
+            Some(_) => (None, SecretBytes::default()),
+        };
+        let mut members: BTreeMap<_, _> =
+            recipients.iter().map(|(id, key)| (*id, &key[..])).collect();
+        members.insert(MemberId(node.raft.id), self.recipient_key.public_key());
+        let keys = ring.as_ref().or(state.keyring())?.wrap(members, random)?.into();
+        let entry = Command::SetLogKeys { keys, transition }.encode().ok()?;
+        node.propose(Vec::new(), entry.to_vec()).ok()?;
+        let id = ProposalId { index: node.raft.raft_log.last_index(), term: node.raft.term };
+        self.proposed = Some(ProposedKeys { id, ring });
+        Some(())
+    }
+}
+
 impl Replica {
     /// Mixes fresh random bytes into the generator of log keys.
     pub fn mix_entropy(&mut self, entropy: &[u8]) {
-        self.random.mix(entropy);
+        self.keys.mix_entropy(entropy);
     }
 
     /// Returns whether `member` is a witness or lacks the log key.
@@ -58,7 +120,7 @@ impl Replica {
         let is_new = membership.configuration().is_none() && !self.config.witnesses.is_empty();
         let is_needed = is_new || self.awaits_first_key() || self.state.is_locked();
         if is_needed && !membership.is_witness(self.config.id) {
-            self.recipient_key.public_key()
+            self.keys.recipient_key().public_key()
         } else {
             &[]
         }
@@ -79,8 +141,7 @@ impl Replica {
     }
 
     fn pending_keys(&self) -> Option<&ProposedKeys> {
-        let is_pending = |id: ProposalId| id.term == self.term() && id.index > self.state.applied();
-        self.proposed_keys.as_ref().filter(|it| is_pending(it.id))
+        self.keys.pending(self.term(), self.state.applied())
     }
 
     /// Encodes a command as an entry, with its secrets encrypted if the log has a key.
@@ -102,7 +163,7 @@ impl Replica {
 
     /// Returns the public keys of full members that the log lacks.
     fn new_recipients(&self) -> impl Iterator<Item = (MemberId, &[u8])> {
-        let advertised = self.member_infos.iter().map(|(id, it)| (*id, it.public_key.as_slice()));
+        let advertised = self.peers.infos().map(|(id, it)| (id, it.public_key.as_slice()));
         advertised.filter(|(id, key)| {
             // An old message must not replace the key of a member that has restarted since.
             let is_new = |keys: &LogKeys| {
@@ -144,26 +205,12 @@ impl Replica {
     }
 
     fn propose_keys(&mut self) -> Option<()> {
-        let random = &mut self.random.fork();
         // Whoever has a replaced recipient key must not read later entries.
         let has_key = |id| self.state.log_keys().is_some_and(|keys| keys.are_for(id));
-        let replaces = self.new_recipients().any(|(id, _)| has_key(id));
-        let (ring, transition) = match self.state.keyring() {
-            None => Keyring::first(random).map(|(ring, key)| (Some(ring), key))?,
-            Some(ring) if replaces || self.is_key_exposed() => {
-                (Some(ring.renewed(random)?), SecretBytes::default())
-            }
-            Some(_) => (None, SecretBytes::default()),
-        };
+        let renews = self.new_recipients().any(|(id, _)| has_key(id)) || self.is_key_exposed();
         let known = self.state.log_keys().into_iter().flat_map(LogKeys::recipients);
-        let mut members: BTreeMap<_, _> = known.filter(|(id, _)| self.is_entitled(*id)).collect();
-        members.extend(self.new_recipients());
-        members.insert(self.config.id, self.recipient_key.public_key());
-        let keys = ring.as_ref().or(self.state.keyring())?.wrap(members, random)?.into();
-        let entry = Command::SetLogKeys { keys, transition }.encode().ok()?;
-        self.node.propose(Vec::new(), entry.to_vec()).ok()?;
-        let id = ProposalId { index: self.node.raft.raft_log.last_index(), term: self.term() };
-        self.proposed_keys = Some(ProposedKeys { id, ring });
-        Some(())
+        let recipients = known.filter(|(id, _)| self.is_entitled(*id)).chain(self.new_recipients());
+        let recipients: Vec<_> = recipients.map(|(id, key)| (id, key.to_vec())).collect();
+        self.keys.propose(&mut self.node, &self.state, &recipients, renews)
     }
 }

@@ -19,18 +19,40 @@ pub struct MarkHolders {
     pub flushed: Option<u64>,
 }
 
+/// The caller's latest report, which counts only in its own term. A caller that replicates no marks
+/// makes no report, and then no step waits for marks.
+#[derive(Default)]
+pub(crate) struct MarkCopies(Option<MarkHolders>);
+
+impl MarkCopies {
+    fn are_unused(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn check(&self, term: u64, check: impl FnOnce(&MarkHolders) -> bool) -> bool {
+        self.0.as_ref().is_none_or(|it| it.term == term && check(it))
+    }
+
+    fn include_member(&self, term: u64, id: MemberId) -> bool {
+        self.check(term, |it| it.processes.contains_key(&id))
+    }
+
+    fn include_process(&self, term: u64, id: MemberId, process: u64) -> bool {
+        self.check(term, |it| it.processes.get(&id) == Some(&process))
+    }
+
+    fn are_flushed(&self, term: u64, configured_at: u64) -> bool {
+        self.check(term, |it| it.flushed == Some(configured_at))
+    }
+}
+
 impl Replica {
     /// Reports who has the marks. A caller that replicates marks must first call this at its start.
     pub fn set_mark_holders(&mut self, now: Nanos, holders: MarkHolders) {
-        self.mark_holders = Some(holders);
-        if !self.halted {
+        self.mark_copies = MarkCopies(Some(holders));
+        if !self.is_halted() {
             self.drive(now);
         }
-    }
-
-    /// Returns a number that changes whenever a leader applies another configuration.
-    pub const fn configured_at(&self) -> u64 {
-        self.configured_at
     }
 
     /// Returns whether a leader has recently heard from the registered process of a member.
@@ -41,7 +63,7 @@ impl Replica {
     /// Returns the voters that are known to be unregistered. Only a leader hears from all members.
     pub fn unregistered_voters(&self) -> impl Iterator<Item = MemberId> {
         let is_known = |id: &MemberId| {
-            self.is_leader() && self.member_infos.contains_key(id) || *id == self.config.id
+            self.is_leader() && self.peers.info(*id).is_some() || *id == self.config.id
         };
         self.configuration.voters.iter().copied().filter(move |id| {
             self.state.membership().process(*id).is_none()
@@ -50,7 +72,7 @@ impl Replica {
     }
 
     fn runs_registered_process(&self, id: MemberId) -> bool {
-        let heard = self.member_infos.get(&id).and_then(|info| info.process_identity());
+        let heard = self.peers.info(id).and_then(|info| info.process_identity());
         let running = if id == self.config.id { Some(self.process_identity()) } else { heard };
         running.is_some() && running == self.state.membership().process(id)
     }
@@ -59,27 +81,22 @@ impl Replica {
         self.state.membership().level() >= level::MARKS
     }
 
-    fn check_holders(&self, check: impl FnOnce(&MarkHolders) -> bool) -> bool {
-        self.mark_holders.as_ref().is_none_or(|it| it.term == self.term() && check(it))
-    }
-
     pub(crate) fn holds_marks(
         &self,
         id: MemberId,
         ProcessIdentity { process, .. }: ProcessIdentity,
     ) -> bool {
-        !self.replicates_marks() || self.check_holders(|it| it.processes.get(&id) == Some(&process))
+        !self.replicates_marks() || self.mark_copies.include_process(self.term(), id, process)
     }
 
     pub(crate) fn can_acknowledge_marks(&self, id: MemberId) -> bool {
         !self.replicates_marks()
-            || self.mark_holders.is_none()
-            || self.is_registered_and_active(id)
-                && self.check_holders(|it| it.processes.contains_key(&id))
+            || self.mark_copies.are_unused()
+            || self.is_registered_and_active(id) && self.mark_copies.include_member(self.term(), id)
     }
 
     pub(crate) fn are_marks_flushed(&self) -> bool {
-        self.check_holders(|it| it.flushed == Some(self.configured_at))
+        self.mark_copies.are_flushed(self.term(), self.configured_at())
     }
 
     /// Returns the next change of the registered processes, if one is due.
@@ -89,7 +106,7 @@ impl Replica {
             return Some(MemberCommand::Started(started));
         }
         let membership = self.state.membership();
-        if membership.uses_marks() || !self.replicates_marks() || self.mark_holders.is_none() {
+        if membership.uses_marks() || !self.replicates_marks() || self.mark_copies.are_unused() {
             return None;
         }
         let holder =

@@ -21,21 +21,16 @@
 //! leadership transfer is in progress. A configuration is entered only while the running members are
 //! a majority of its voters, because a cluster without a majority cannot undo the step.
 
-use crate::generated::MemberInfo;
-use crate::store::configuration_from_raft;
-use crate::{Replica, ReplicaError};
+use crate::store::{LogStore, configuration_from_raft};
+use crate::{Config, Replica, ReplicaError};
 use holdfast_cluster::{
     Command, Configuration, Effect, MemberCommand, MemberId, Mutation, level, mutated,
 };
+use holdfast_packet::Nanos;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry};
-use raft::{ProgressState, SnapshotStatus};
+use raft::{ProgressState, Raft, RawNode, StateRole};
 use std::collections::BTreeSet;
-
-/// The number of times that the Raft log may record another process under this member's ID before
-/// that process counts as a running duplicate. Delayed messages from before a restart cause this
-/// once, or a few times on a bad network, whereas a cloned machine causes it indefinitely.
-const DISPLACED_MAX: u32 = 16;
 
 /// The number of entries by which a learner may lag when it is promoted to voter. This is a few
 /// milliseconds' worth of entries.
@@ -48,94 +43,121 @@ enum Step {
     HandOverTo(MemberId),
 }
 
+/// The progress of membership changes, which keeps a leader to one step at a time.
+#[derive(Default)]
+pub(crate) struct MembershipSteps {
+    /// The term and index of the latest step that this leader has proposed.
+    proposal: Option<(u64, u64)>,
+    /// The index of the last change of the Raft configuration that this process has applied.
+    configured_at: u64,
+    /// The time from which this leader has been waiting to be removed.
+    leaving_since: Option<Nanos>,
+    /// The time at which this process first became the leader.
+    first_led: Option<Nanos>,
+}
+
+impl MembershipSteps {
+    fn note_role(&mut self, role: StateRole, now: Nanos) {
+        if role == StateRole::Leader {
+            self.first_led.get_or_insert(now);
+        } else {
+            self.leaving_since = None;
+        }
+    }
+
+    fn has_led_for(&self, now: Nanos, duration_ns: u64) -> bool {
+        self.first_led.is_some_and(|since| now.since(since) >= duration_ns)
+    }
+
+    const fn is_leaving(&self) -> bool {
+        self.leaving_since.is_some()
+    }
+
+    /// Returns whether this member leads and has completed its previous step.
+    fn may_take(&self, raft: &Raft<LogStore>, applied: u64) -> bool {
+        raft.state == StateRole::Leader
+            && raft.lead_transferee.is_none()
+            && !raft.has_pending_conf()
+            && self.proposal.is_none_or(|(term, index)| term != raft.term || applied >= index)
+    }
+
+    /// Passes a step to raft-rs. Returns whether the step was taken.
+    fn take(
+        &mut self,
+        node: &mut RawNode<LogStore>,
+        config: &Config,
+        now: Nanos,
+        step: Step,
+    ) -> bool {
+        let leaving_since = self.leaving_since.take().unwrap_or(now);
+        let is_proposed = match step {
+            Step::Nothing => false,
+            Step::HandOverTo(successor) => {
+                self.leaving_since = Some(leaving_since);
+                let is_due = now.ms_since(leaving_since) >= config.switchover_wait_ms;
+                if is_due {
+                    node.transfer_leader(successor.0);
+                }
+                return is_due;
+            }
+            Step::Propose(command) => {
+                command.encode().is_ok_and(|data| node.propose(Vec::new(), data.to_vec()).is_ok())
+            }
+            Step::Configure(change) => node.propose_conf_change(Vec::new(), change).is_ok(),
+        };
+        if is_proposed {
+            self.proposal = Some((node.raft.term, node.raft.raft_log.last_index()));
+        }
+        is_proposed
+    }
+
+    /// Applies a committed change to raft-rs. Returns the new configuration if the change is valid.
+    fn apply(&mut self, node: &mut RawNode<LogStore>, entry: &Entry) -> Option<Configuration> {
+        let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;
+        let members = node.apply_conf_change(&change).ok()?;
+        let configuration = configuration_from_raft(&members);
+        node.mut_store().set_members(members);
+        self.configured_at = entry.index;
+        Some(configuration)
+    }
+}
+
 impl Replica {
     /// Returns whether this member is joining and has not received the membership yet.
     pub(crate) fn awaits_first_snapshot(&self) -> bool {
         self.configuration.is_empty()
     }
 
-    pub(crate) fn update_member_info(&mut self, from: MemberId, info: MemberInfo) {
-        let known = self.member_infos.get(&from);
-        let is_same = |known: &MemberInfo| {
-            known.advertised() == info.advertised()
-                && known.moved == info.moved
-                && (known.incarnation, known.supports_crash_reports)
-                    == (info.incarnation, info.supports_crash_reports)
-        };
-        if !known.is_some_and(is_same) {
-            self.members_changed = true;
-        }
-        // The member restarted, so a snapshot that its previous process had not stored yet is lost.
-        if known.is_some_and(|known| known.process_identity() != info.process_identity())
-            && self.snapshots_sent.remove(&from).is_some()
-        {
-            self.node.report_snapshot(from.0, SnapshotStatus::Failure);
-        }
-        self.member_infos.insert(from, info);
-    }
-
     /// Takes the next pending step of a Raft membership change. Returns whether a step was taken.
     pub(crate) fn advance_membership(&mut self) -> bool {
-        if self.is_leader() {
-            self.first_led.get_or_insert(self.now);
-        } else {
-            self.leaving_since = None;
-        }
-        if !self.may_propose_membership() {
+        let now = self.now();
+        self.steps.note_role(self.node.raft.state, now);
+        if !self.steps.may_take(&self.node.raft, self.state.applied())
+            || self.cannot_own(self.config.id)
+            || self.configuration.auto_leave
+        {
             return false;
         }
-        let leaving_since = self.leaving_since.take().unwrap_or(self.now);
-        match self.next_step() {
-            Step::Nothing => false,
-            Step::HandOverTo(successor) => {
-                self.leaving_since = Some(leaving_since);
-                let is_due = self.now.ms_since(leaving_since) >= self.config.switchover_wait_ms;
-                if is_due {
-                    self.node.transfer_leader(successor.0);
-                }
-                is_due
-            }
-            Step::Propose(command) => {
-                let Ok(data) = command.encode() else { return false };
-                let proposed = self.node.propose(Vec::new(), data.to_vec()).is_ok();
-                self.record_membership_proposal(proposed)
-            }
-            Step::Configure(mut change) => {
-                if change.transition == ConfChangeTransition::Implicit && self.replicates_marks() {
-                    change.set_transition(ConfChangeTransition::Explicit);
-                }
-                let proposed = self.node.propose_conf_change(Vec::new(), change).is_ok();
-                self.record_membership_proposal(proposed)
-            }
+        let mut step = self.next_step();
+        if let Step::Configure(change) = &mut step
+            && change.transition == ConfChangeTransition::Implicit
+            && self.replicates_marks()
+        {
+            change.set_transition(ConfChangeTransition::Explicit);
         }
+        self.steps.take(&mut self.node, &self.config, now, step)
     }
 
     /// Returns whether this leader is being removed, and only its leadership remains to be
     /// transferred; see [`Config::switchover_wait_ms`](crate::Config).
     #[must_use]
     pub const fn must_hand_over(&self) -> bool {
-        self.leaving_since.is_some()
+        self.steps.is_leaving()
     }
 
-    fn may_propose_membership(&self) -> bool {
-        let raft = &self.node.raft;
-        let waiting = self
-            .membership_proposal
-            .is_some_and(|(term, index)| term == raft.term && self.state.applied() < index);
-        self.is_leader()
-            && !self.cannot_own(self.config.id)
-            && raft.lead_transferee.is_none()
-            && !raft.has_pending_conf()
-            && !self.configuration.auto_leave
-            && !waiting
-    }
-
-    fn record_membership_proposal(&mut self, proposed: bool) -> bool {
-        if proposed {
-            let raft = &self.node.raft;
-            self.membership_proposal = Some((raft.term, raft.raft_log.last_index()));
-        }
-        proposed
+    /// Returns a number that changes whenever a leader applies another configuration.
+    pub const fn configured_at(&self) -> u64 {
+        self.steps.configured_at
     }
 
     /// Returns the feature level that the cluster will reach without an operator's command, given
@@ -151,7 +173,7 @@ impl Replica {
     /// applies to a new cluster, which has no earlier release to roll back to.
     fn level_is_held(&self) -> bool {
         let members = self.configuration.members();
-        let mut others = members.iter().filter_map(|id| self.member_infos.get(id));
+        let mut others = members.iter().filter_map(|id| self.peers.info(*id));
         self.state.membership().configuration().is_some()
             && (self.config.manual_level_raise
                 || self.config.is_on_trial
@@ -173,8 +195,7 @@ impl Replica {
     /// Returns a member whose release may still be rolled back automatically.
     #[must_use]
     pub fn member_on_trial(&self) -> Option<MemberId> {
-        let is_on_trial =
-            |id: &MemberId| self.member_infos.get(id).is_some_and(|it| it.is_on_trial);
+        let is_on_trial = |id: &MemberId| self.peers.info(*id).is_some_and(|it| it.is_on_trial);
         let own = self.config.is_on_trial.then_some(self.config.id);
         own.or_else(|| self.configuration.members().into_iter().find(is_on_trial))
     }
@@ -201,9 +222,7 @@ impl Replica {
         let level = self.state.membership().level();
         // Members that start together answer the first leader at once. The wait ends before the
         // first owner would give up on the level; see [`Self::continuity`].
-        let has_waited = self
-            .first_led
-            .is_some_and(|since| self.now.since(since) >= self.config.timing.promise_ns() / 2);
+        let has_waited = self.steps.has_led_for(self.now(), self.config.timing.promise_ns() / 2);
         let is_decided = members.iter().all(|id| shown(*id).is_some())
             || lowest <= level
             || level == level::FIRST
@@ -283,7 +302,7 @@ impl Replica {
                 return Step::Nothing;
             }
             let votes =
-                |id: &MemberId| *id == own || self.vote_shared_with == Some((self.term(), *id));
+                |id: &MemberId| *id == own || self.pair_vote.is_shared_with(self.term(), *id);
             (voters, learners) = voters.into_iter().partition(votes);
         }
         let present = &self.configuration.voters;
@@ -295,7 +314,7 @@ impl Replica {
         // A commit index reaches the disk only with the next entry. Without one, a power failure
         // would leave the voter in the joint configuration, where it needs the other member.
         if steps.is_empty()
-            && self.configured_at == self.node.raft.raft_log.last_index()
+            && self.configured_at() == self.node.raft.raft_log.last_index()
             && self.is_pair()
         {
             return Step::Propose(Command::Noop);
@@ -389,37 +408,21 @@ impl Replica {
     /// validity depends only on the preceding configuration.
     pub(crate) fn apply_configuration(&mut self, entry: &Entry) -> Vec<Effect> {
         self.notify_leaving_member(entry.index);
-        let applied = ConfChangeV2::parse_from_bytes(&entry.data)
-            .ok()
-            .and_then(|change| self.node.apply_conf_change(&change).ok());
-        let Some(members) = applied else { return self.state.apply(entry.index, &Command::Noop) };
-        self.configuration = configuration_from_raft(&members);
-        self.configured_at = entry.index;
-        self.node.mut_store().set_members(members);
-        self.members_changed = true;
+        let Some(configuration) = self.steps.apply(&mut self.node, entry) else {
+            return self.state.apply(entry.index, &Command::Noop);
+        };
+        self.configuration = configuration;
+        self.peers.membership_changed();
         self.state.configure(entry.index, self.configuration.clone())
-    }
-
-    /// Returns whether this daemon must stop because another daemon runs under the same member ID,
-    /// which shows as the Raft log recording the two alternately. The daemon that chose the lower
-    /// random number at startup stops.
-    fn has_running_duplicate(&mut self) -> bool {
-        let named = self.state.membership().process(self.config.id);
-        let is_registered = named == Some(self.process_identity());
-        if self.was_registered && !is_registered {
-            self.displaced = self.displaced.saturating_add(1);
-        }
-        self.was_registered = is_registered;
-        self.displaced >= DISPLACED_MAX
-            && named.is_some_and(|named| named.process > self.config.process)
     }
 
     /// Checks the cluster's membership after a membership command from the Raft log was applied.
     /// Halts if two processes run under this member's ID and this is the one that must stop, or if
     /// the recorded members differ from the configured members.
     pub(crate) fn members_applied(&mut self) -> Result<(), ()> {
-        self.members_changed = true;
-        if self.has_running_duplicate() {
+        self.peers.membership_changed();
+        let named = self.state.membership().process(self.config.id);
+        if self.duplicates.must_stop(self.process_identity(), named) {
             self.halt(ReplicaError::StartedElsewhere(self.config.id));
             return Err(());
         }

@@ -24,6 +24,44 @@ use raft::eraftpb::{Message, MessageType};
 /// without it. A running member connects well within this time.
 const PARTNER_WAIT_MS: u64 = 2_000;
 
+/// The conditions under which the voter of a pair uses its vote or shares it.
+pub(crate) struct PairVote {
+    /// The time from which this process may campaign.
+    start: Nanos,
+    /// Whether another member has granted a pre-vote to this process.
+    has_partner_agreed: bool,
+    /// The term in which this leader lets the other member vote, and that member.
+    shared_with: Option<(u64, MemberId)>,
+}
+
+impl PairVote {
+    pub(crate) fn starting_at(start: Nanos) -> Self {
+        Self { start, has_partner_agreed: false, shared_with: None }
+    }
+
+    /// Notes that another member would vote for this one, so it neither leads nor has a later log.
+    pub(crate) fn note_agreement(&mut self, message: &Message) {
+        self.has_partner_agreed |=
+            message.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !message.reject;
+    }
+
+    /// Returns whether the voter must ask the other member instead of electing itself.
+    fn must_ask_partner(&self, now: Nanos, leader_heard: Option<Nanos>) -> bool {
+        let is_recent = |at: Nanos| now.ms_since(at) < PARTNER_WAIT_MS;
+        // Another leader proves that this member's log is outdated, however long it takes to
+        // replace it.
+        leader_heard.is_some_and(is_recent) || is_recent(self.start) && !self.has_partner_agreed
+    }
+
+    fn share(&mut self, term: u64, successor: Option<MemberId>) {
+        self.shared_with = successor.map(|id| (term, id));
+    }
+
+    pub(crate) fn is_shared_with(&self, term: u64, member: MemberId) -> bool {
+        self.shared_with == Some((term, member))
+    }
+}
+
 impl Replica {
     /// Returns whether the cluster has two members of which only the leader votes. A member that is
     /// still being added does not count.
@@ -48,8 +86,8 @@ impl Replica {
     /// Lets `successor` vote beside this leader for the rest of its term, so that the leadership of
     /// a pair can be transferred. With `None`, the leader takes the vote back.
     pub fn share_vote(&mut self, now: Nanos, successor: Option<MemberId>) {
-        self.vote_shared_with = successor.map(|id| (self.term(), id));
-        if !self.halted {
+        self.pair_vote.share(self.term(), successor);
+        if !self.is_halted() {
             self.drive(now);
         }
     }
@@ -58,7 +96,7 @@ impl Replica {
     /// because it could lead alone beside the promoted standby. In a larger cluster, the majority
     /// decides instead, and one member's word must not stop the others.
     pub fn handle_removal(&mut self) {
-        if self.is_pair() && !self.halted {
+        if self.is_pair() && !self.is_halted() {
             self.halt(ReplicaError::Removed(self.config.id));
         }
     }
@@ -76,12 +114,7 @@ impl Replica {
         if !self.is_sole_voter() || self.is_leader() {
             return false;
         }
-        // Another leader proves that this member's log is outdated, however long it takes to
-        // replace it.
-        let heard = self.leader_heard().map(|(_, at)| at);
-        let is_recent = |at: Nanos| now.ms_since(at) < PARTNER_WAIT_MS;
-        let asks = heard.is_some_and(is_recent)
-            || is_recent(self.quarantine_until) && !self.has_partner_agreed;
+        let asks = self.pair_vote.must_ask_partner(now, self.leader_heard().map(|(_, at)| at));
         let partner = self.established_members().find(|id| *id != own);
         if let Some(partner) = partner.filter(|_| asks) {
             self.send_pre_vote(now, partner);
@@ -120,11 +153,5 @@ impl Replica {
         (question.index, question.log_term) = (log.last_index(), log.last_term());
         question.term = self.term().saturating_add(1);
         self.send(now, question);
-    }
-
-    /// Notes that another member would vote for this one, so it neither leads nor has a later log.
-    pub(crate) fn note_agreement(&mut self, message: &Message) {
-        self.has_partner_agreed |=
-            message.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !message.reject;
     }
 }

@@ -19,9 +19,8 @@
 
 use crate::envelope::{Envelope, lane_of};
 use crate::output::{Checkpoint, HardState, LogEntry, Output, SnapshotImage, WriteBatch};
-use crate::replica::SentSnapshot;
 use crate::store::{configuration_from_raft, entry_from_raft};
-use crate::{Replica, ReplicaError, SnapshotData, Superseded};
+use crate::{Replica, ReplicaError, Superseded};
 use holdfast_cluster::{Command, Effect, MemberId, Mutation, mutated};
 use holdfast_packet::Nanos;
 use raft::Ready;
@@ -158,7 +157,7 @@ impl Replica {
         }
         let store = self.node.mut_store();
         if store.append(ready.entries()) {
-            self.keys_cleared.get_or_insert(now);
+            self.compactor.schedule_erasure(now);
         }
         let store = self.node.mut_store();
         let before = store.hard_state();
@@ -201,7 +200,7 @@ impl Replica {
             return Err(());
         }
         self.configuration = configuration;
-        let data = SnapshotData::received(snapshot.data.clone(), Some(self.recipient_key.clone()));
+        let data = self.keys.receive(snapshot);
         let superseded = self.node.mut_store().install(metadata.clone(), data);
         self.outputs.push_back(Output::Discard(superseded));
         Ok(())
@@ -223,8 +222,8 @@ impl Replica {
         };
         let before = std::mem::replace(&mut self.state, state);
         self.outputs.push_back(Output::Discard(Superseded::state(before)));
-        self.snapshot_has_members = self.state.membership().configuration().is_some();
-        self.members_changed = true;
+        self.compactor.note_snapshot(&self.state);
+        self.peers.membership_changed();
         self.outputs.push_back(Output::StateReplaced { index });
         Ok(())
     }
@@ -248,15 +247,18 @@ impl Replica {
             return self.halt_if_removed();
         }
         let skipped = mutated(Mutation::EntrySkipped) && self.config.id.0 == 2 && index % 4 == 0;
+        let key = self.keys.recipient_key();
         let was_plain = self.state.log_keys().is_none();
         let applied = self
             .state
             .decode(if skipped { &[] } else { &entry.data })
-            .and_then(|it| Ok((self.state.apply_as(Some(&self.recipient_key), index, &it)?, it)));
+            .and_then(|it| Ok((self.state.apply_as(Some(key), index, &it)?, it)));
         // Skipping the entry would make this member's state diverge from the others'.
         let ((effects, replaced), command) =
             applied.map_err(|error| self.halt(ReplicaError::Entry { index, error }))?;
-        self.has_plaintext |= was_plain && self.state.log_keys().is_some();
+        if was_plain && self.state.log_keys().is_some() {
+            self.compactor.erase_plaintext();
+        }
         if let Some(before) = replaced {
             self.outputs.push_back(Output::Discard(Superseded::state(*before)));
             self.outputs.push_back(Output::StateReplaced { index });
@@ -267,7 +269,7 @@ impl Replica {
         }
         let members = matches!(command, Command::Members(_));
         if clears_keys(&command, &effects) {
-            self.keys_cleared.get_or_insert(now);
+            self.compactor.schedule_erasure(now);
         }
         self.outputs.push_back(Output::Applied { index, term, command, effects });
         if members { self.members_applied() } else { Ok(()) }
@@ -298,13 +300,9 @@ impl Replica {
         match kind {
             MessageType::MsgTimeoutNow if !mutated(Mutation::LeaseKeptOnTransfer) => {
                 // The lease ends before the successor can hear that it may campaign.
-                self.lease.suspend(message.term);
-                self.announce_lease();
+                self.give_up_lease(message.term);
             }
-            MessageType::MsgSnapshot => {
-                self.snapshots_sent
-                    .insert(to, SentSnapshot { last_progress: now, delivered: false });
-            }
+            MessageType::MsgSnapshot => self.snapshots_sent.begin(to, now),
             // raft-rs does not use these fields of a vote; see `continuity`.
             MessageType::MsgRequestVoteResponse => {
                 (message.index, message.log_term) = self.last_entry();
@@ -365,19 +363,6 @@ impl Replica {
         }
     }
 
-    /// Returns how long the key of a deleted SA may remain in the log files on disk.
-    fn key_erasure_delay_ms(&self) -> u64 {
-        let per_mib_ms = 1_000;
-        let size_mib = self.node.store().snapshot_bytes().unwrap_or(0) / (1024 * 1024);
-        self.config.compaction.key_erasure_ms.max(size_mib.saturating_mul(per_mib_ms))
-    }
-
-    /// Returns whether it is time to rewrite the Raft log to erase the keys of deleted SAs.
-    fn is_key_erasure_due(&self, now: Nanos) -> bool {
-        let since = self.keys_cleared;
-        since.is_some_and(|since| since.plus_ms(self.key_erasure_delay_ms()) <= now)
-    }
-
     /// Frees the in-memory copy of the snapshot once it is on disk, unless a member needs it.
     pub(crate) fn release_snapshot(&mut self) {
         if self.writes.snapshot_pending() || !self.snapshots_sent.is_empty() {
@@ -392,45 +377,11 @@ impl Replica {
 
     /// Compacts the log once enough entries are applied, or once deleted keys are due for removal.
     pub(crate) fn compact_if_due(&mut self, now: Nanos) {
-        // Take one snapshot at a time, so that snapshots do not pile up behind a slow disk.
-        if self.writes.snapshot_pending() || self.node.store().snapshot_bytes().is_none() {
+        let (store, rule) = (self.node.mut_store(), self.config.compaction);
+        if self.writes.snapshot_pending() || !self.compactor.is_due(store, &self.state, rule, now) {
             return;
         }
-        let due = {
-            let (store, rule) = (self.node.store(), self.config.compaction);
-            let entries = self.state.applied().saturating_sub(store.snapshot_index());
-            let wanted = store.take_snapshot_wanted();
-            // A member needs the snapshot, but its in-memory copy was freed, so take it again.
-            let again = wanted && store.is_snapshot_released() && self.state.applied() > 0;
-            // Once a snapshot holds the membership, the configuration file no longer defines the
-            // voters.
-            let recorded = self.state.membership().configuration().is_some();
-            let undurable = recorded && !self.snapshot_has_members;
-            let long = entries >= rule.entries || store.bytes_since_snapshot() >= rule.bytes;
-            let erases = self.has_plaintext || self.is_key_erasure_due(now);
-            again || entries > 0 && (long || wanted || undurable || erases)
-        };
-        if !due {
-            return;
-        }
-        self.keys_cleared = None;
-        let index = self.state.applied();
-        let Some(term) = self.node.store().term_of(index) else { return };
-        let superseded = self.node.store().image().map(|image| image.data);
-        let data = SnapshotData::lazy(self.state.freeze(), superseded);
-        let image = SnapshotImage { index, term, data };
-        let rule = self.config.compaction;
-        self.snapshot_has_members = self.state.membership().configuration().is_some();
-        // A full member drops these entries too, because a new witness could ask for them.
-        let retained =
-            if std::mem::take(&mut self.has_plaintext) { 0 } else { rule.retained_entries };
-        let store = self.node.mut_store();
-        store.compact(&image, retained, rule.bytes);
-        let checkpoint = Checkpoint {
-            hard_state: store.hard_state(),
-            entries: store.entries_after(index),
-            snapshot: image,
-        };
+        let Some(checkpoint) = self.compactor.compact(store, &self.state, rule) else { return };
         let number = self.writes.next_number();
         // No sync is needed, because the uncompacted log already holds the same data.
         self.outputs.push_back(Output::Persist(WriteBatch {

@@ -4,34 +4,39 @@ mod receive;
 mod recovery;
 mod sent_snapshots;
 mod status;
+mod ticks;
 
 pub(crate) use recovery::open_store;
-pub(crate) use sent_snapshots::SentSnapshot;
 pub use status::{MemberProgress, Status};
 
+use crate::compaction::Compactor;
 use crate::config::{
     Config, ProposeError, ReplicaError, TransferError, check_members, raft_config,
 };
-use crate::continuity::VoteResponses;
+use crate::continuity::LogEvidence;
 use crate::crash_reports::Deaths;
+use crate::duplicates::DuplicateDetector;
+use crate::election_order::Candidacy;
 use crate::generated::MemberInfo;
 use crate::lease::{Lease, Promise};
-use crate::log_keys::ProposedKeys;
+use crate::log_keys::KeyIssuer;
+use crate::mark_holders::MarkCopies;
+use crate::members::MembershipSteps;
 use crate::output::{Output, Recovered, Role};
+use crate::pair::PairVote;
+use crate::peers::Peers;
 use crate::ready::Writes;
 use crate::store::LogStore;
+use crate::terms::ForgottenTerms;
 use holdfast_cluster::{
-    Command, Configuration, Epoch, MemberId, Mutation, Owner, RecipientKey, State, level, mutated,
+    Command, Configuration, Epoch, MemberId, Mutation, Owner, State, level, mutated,
 };
-use holdfast_crypto::Random;
 use holdfast_packet::Nanos;
 use raft::eraftpb::MessageType;
-use raft::{RawNode, SnapshotStatus, StateRole};
-use std::collections::{BTreeMap, VecDeque};
-
-/// The maximum number of overdue Raft ticks processed in one call. With more, a leader that had
-/// merely stalled would step down before it could hear from its followers again.
-const OVERDUE_TICKS_MAX: u64 = 2;
+use raft::{RawNode, StateRole};
+use sent_snapshots::SentSnapshots;
+use std::collections::VecDeque;
+use ticks::{OVERDUE_TICKS_MAX, Ticks};
 
 /// The number of election timeouts for which a Raft leader that stepped down starts no election.
 /// This is long enough for every other member to try.
@@ -48,78 +53,36 @@ pub struct ProposalId {
 }
 
 /// One replica of the cluster's state. See the crate documentation for how to drive it.
+///
+/// The rules share only the first group of fields. Each rule keeps its own state in a type with
+/// private fields.
 pub struct Replica {
     pub(crate) config: Config,
     pub(crate) node: RawNode<LogStore>,
     pub(crate) state: State,
-    pub(crate) promise: Promise,
-    pub(crate) deaths: Deaths,
-    pub(crate) lease: Lease,
-    pub(crate) writes: Writes,
-    pub(crate) outputs: VecDeque<Output>,
-    pub(crate) snapshots_sent: BTreeMap<MemberId, SentSnapshot>,
-    /// The time of the oldest deletion of an SA key that may still be in a Raft log file on disk.
-    pub(crate) keys_cleared: Option<Nanos>,
-    /// Whether the log still has entries from before its secrets were encrypted.
-    pub(crate) has_plaintext: bool,
-    pub(crate) recipient_key: RecipientKey,
-    pub(crate) proposed_keys: Option<ProposedKeys>,
-    pub(crate) random: Random,
     pub(crate) configuration: Configuration,
-    /// The latest information that each other member advertised about itself.
-    pub(crate) member_infos: BTreeMap<MemberId, MemberInfo>,
-    /// Whether the cluster's members or their addresses changed since the last
-    /// `Output::MembersChanged`.
-    pub(crate) members_changed: bool,
-    /// The Raft term and index of the latest membership entry that this leader proposed
-    /// automatically, such as one step of a requested membership change.
-    pub(crate) membership_proposal: Option<(u64, u64)>,
-    /// The index of the last change of the Raft configuration that this process has applied.
-    pub(crate) configured_at: u64,
-    /// The term in which this leader of a pair lets the other member vote, and that member.
-    pub(crate) vote_shared_with: Option<(u64, MemberId)>,
-    /// Whether another member has granted a pre-vote to this process; see [`crate::pair`].
-    pub(crate) has_partner_agreed: bool,
-    /// The time from which this leader has been waiting to be removed.
-    pub(crate) leaving_since: Option<Nanos>,
-    /// The time at which this process first became the leader.
-    pub(crate) first_led: Option<Nanos>,
-    /// Whether the current Raft snapshot contains the list of cluster members.
-    pub(crate) snapshot_has_members: bool,
-    /// Whether this member reports that it could serve immediately as the owner.
-    pub(crate) healthy: bool,
-    /// Whether an election of this member has timed out since it last knew a leader.
-    pub(crate) election_timed_out: bool,
-    /// The highest term of an entry that a leader has made this process discard; see
-    /// [`crate::continuity`].
-    pub(crate) overwritten_term: Option<u64>,
-    /// Whether the Raft log recorded this daemon process as the one running this member, when that
-    /// was last checked.
-    pub(crate) was_registered: bool,
-    /// The number of times that the Raft log recorded another daemon process under this member's ID
-    /// in place of this process, which indicates a duplicate.
-    pub(crate) displaced: u32,
-    /// The responses to this member's vote request.
-    pub(crate) vote_responses: VoteResponses,
-    /// The state of the marks, or `None` if the caller replicates none.
-    pub(crate) mark_holders: Option<crate::MarkHolders>,
-    /// The highest Raft term in which any member that answered the pre-vote refuses to vote,
-    /// because it may have voted in that term before it restarted.
-    pub(crate) others_forgot_until: u64,
-    /// The last term in which this member, as a witness, began a leadership transfer.
-    pub(crate) witness_transfer_term: u64,
-    /// The highest commit index received from a leader.
-    pub(crate) commit_heard: u64,
-    /// The time of the last message from each member. raft-rs resets its own activity flags at
-    /// every quorum check.
-    heard: BTreeMap<MemberId, Nanos>,
-    pub(crate) now: Nanos,
-    next_tick: Nanos,
-    pub(crate) quarantine_until: Nanos,
-    leader_heard: Option<(MemberId, Nanos)>,
+    pub(crate) outputs: VecDeque<Output>,
+
+    pub(crate) promise: Promise,
+    pub(crate) lease: Lease,
+    pub(crate) deaths: Deaths,
+    pub(crate) evidence: LogEvidence,
+    pub(crate) forgotten_terms: ForgottenTerms,
+    pub(crate) candidacy: Candidacy,
+    pub(crate) steps: MembershipSteps,
+    pub(crate) pair_vote: PairVote,
+    pub(crate) duplicates: DuplicateDetector,
+    pub(crate) mark_copies: MarkCopies,
+    pub(crate) keys: KeyIssuer,
+    pub(crate) peers: Peers,
+    pub(crate) writes: Writes,
+    pub(crate) compactor: Compactor,
+    pub(crate) snapshots_sent: SentSnapshots,
+
+    ticks: Ticks,
+    now: Nanos,
     announced_role: (Role, u64, Option<MemberId>),
-    announced_lease: Option<Nanos>,
-    pub(crate) halted: bool,
+    halted: bool,
 }
 
 impl std::fmt::Debug for Replica {
@@ -154,63 +117,36 @@ impl Replica {
         let quarantine_ns = if mutated(Mutation::QuarantineSkipped) { 0 } else { quarantine_ns };
         let quarantine_until = now.plus_ns(quarantine_ns);
         let term = node.raft.term;
-        let mut random = Random::from_seed(&mut [0; 32]);
-        random.mix(std::mem::take(&mut config.seed).as_bytes());
-        let stored_key = recovered.recipient_key;
+        let seed = std::mem::take(&mut config.seed);
         let mut replica = Self {
-            recipient_key: stored_key.unwrap_or_else(|| RecipientKey::generate(&mut random)),
-            random,
-            proposed_keys: None,
-            has_plaintext: false,
-            lease: Lease::default(),
-            members_changed: true,
-            membership_proposal: None,
-            configured_at: 0,
-            vote_shared_with: None,
-            has_partner_agreed: false,
-            leaving_since: None,
-            first_led: None,
-            healthy: true,
-            election_timed_out: false,
-            overwritten_term: None,
-            was_registered: false,
-            displaced: 0,
-            vote_responses: VoteResponses::default(),
-            mark_holders: None,
-            others_forgot_until: 0,
-            witness_transfer_term: 0,
-            commit_heard: 0,
-            heard: BTreeMap::new(),
-            now,
-            snapshot_has_members: state.membership().configuration().is_some(),
-            configuration,
-            member_infos: BTreeMap::new(),
             promise: Promise::at_boot(quarantine_until),
+            lease: Lease::default(),
             deaths: Deaths::default(),
-            next_tick: quarantine_until.plus_ns(config.timing.tick_ns()),
-            quarantine_until,
-            leader_heard: None,
+            evidence: LogEvidence::default(),
+            forgotten_terms: ForgottenTerms::default(),
+            candidacy: Candidacy::default(),
+            steps: MembershipSteps::default(),
+            pair_vote: PairVote::starting_at(quarantine_until),
+            duplicates: DuplicateDetector::default(),
+            mark_copies: MarkCopies::default(),
+            keys: KeyIssuer::new(seed.as_bytes(), recovered.recipient_key),
+            peers: Peers::default(),
+            writes: Writes::default(),
+            compactor: Compactor::new(&state),
+            snapshots_sent: SentSnapshots::default(),
+            ticks: Ticks::starting_at(quarantine_until, config.timing.tick_ns()),
             config,
             node,
             state,
-            writes: Writes::default(),
+            configuration,
             outputs: VecDeque::new(),
-            snapshots_sent: BTreeMap::new(),
-            keys_cleared: None,
+            now,
             announced_role: (Role::Follower, term, None),
-            announced_lease: None,
             halted: false,
         };
         replica.update_election_timeout();
         replica.drive(now);
         Ok(replica)
-    }
-
-    /// Returns the time of this member's first Raft tick after `now`.
-    fn tick_after(&self, now: Nanos) -> Nanos {
-        let tick_ns = self.config.timing.tick_ns();
-        let passed = now.since(self.next_tick) / tick_ns.max(1);
-        self.next_tick.plus_ns(passed.saturating_add(1).saturating_mul(tick_ns))
     }
 
     /// Returns the latest time at which the caller must handle the timeout from
@@ -231,31 +167,29 @@ impl Replica {
     /// Returns the time from which [`Self::handle_timeout`] has work to do.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
-        (!self.halted).then_some(self.next_tick)
+        (!self.halted).then_some(self.ticks.next_due())
     }
 
     /// Processes the Raft ticks that are due. Pass all received messages to
     /// [`Self::handle_message`] first; otherwise a member that stalled may campaign against a
     /// healthy leader.
     pub fn handle_timeout(&mut self, now: Nanos) {
-        if self.halted || now < self.next_tick {
+        if self.halted || now < self.ticks.next_due() {
             return;
         }
-        let tick_ns = self.config.timing.tick_ns().max(1);
-        let overdue = now.since(self.next_tick) / tick_ns + 1;
-        self.next_tick = self.tick_after(now);
+        let due = self.ticks.take_due(now);
         let waits = self.sole_voter_waits(now);
         // An election takes the candidate's sync and then a voter's. If both counted against one
         // timeout, disks that are fast enough for commits could be too slow for elections.
         let waits = waits || self.writes.vote_pending() && self.leader().is_none();
         // A follower must not campaign before its snapshot is on disk (raft-rs would panic).
         if !self.writes.snapshot_pending() && !waits {
-            for _ in 0..overdue.min(OVERDUE_TICKS_MAX) {
+            for _ in 0..due {
                 self.tick();
             }
             self.look_for_leader(now);
         }
-        self.retry_snapshots(now);
+        self.snapshots_sent.expire(&mut self.node, now);
         self.drive(now);
     }
 
@@ -334,8 +268,7 @@ impl Replica {
         }
         self.node.raft.abort_leader_transfer();
         // The lease must end before any member can learn of the new term.
-        self.lease.suspend(self.term());
-        self.announce_lease();
+        self.give_up_lease(self.term());
         self.drive(now);
     }
 
@@ -353,14 +286,12 @@ impl Replica {
     /// Ends this member's leadership, and keeps the member from campaigning for a while.
     pub(crate) fn become_abstaining_follower(&mut self, now: Nanos) {
         // The lease ends before this member can vote for another.
-        self.lease.suspend(self.term());
-        self.announce_lease();
+        self.give_up_lease(self.term());
         let term = self.term();
         self.node.raft.become_follower(term, raft::INVALID_ID);
         // Delay campaigning: this member's log may be the longest, so it would win again.
-        let timing = self.config.timing;
-        let ticks = timing.election_ticks.saturating_mul(ABSTENTION_TIMEOUTS);
-        self.next_tick = now.plus_ns(timing.tick_ns().saturating_mul(ticks));
+        self.ticks
+            .pause(now, self.config.timing.election_ticks.saturating_mul(ABSTENTION_TIMEOUTS));
     }
 
     /// Reports that the connection to a member broke and that the messages in flight to it are
@@ -370,9 +301,7 @@ impl Replica {
             return;
         }
         self.node.report_unreachable(member.0);
-        if self.snapshots_sent.remove(&member).is_some() {
-            self.node.report_snapshot(member.0, SnapshotStatus::Failure);
-        }
+        self.snapshots_sent.fail(&mut self.node, member);
         self.drive(now);
     }
 
@@ -385,7 +314,8 @@ impl Replica {
     /// Runs raft-rs until it has no more work, then queues outputs for the resulting changes.
     pub(crate) fn drive(&mut self, now: Nanos) {
         self.now = now;
-        self.campaign_in_unused_term();
+        let forgotten_until = self.forgotten_until();
+        self.forgotten_terms.campaign_in_unused_term(&mut self.node.raft, forgotten_until);
         self.refresh_lease(now);
         loop {
             while !self.halted && self.node.has_ready() {
@@ -410,22 +340,20 @@ impl Replica {
         }
     }
 
-    pub(crate) fn refresh_lease(&mut self, now: Nanos) {
+    fn refresh_lease(&mut self, now: Nanos) {
         if self.is_leader() && !self.cannot_own(self.config.id) {
             let (id, promise_ns) = (self.config.id, self.config.timing.promise_ns());
             self.lease.renew(self.node.raft.term, now, id, promise_ns, &self.configuration);
         } else {
             self.lease.withdraw();
         }
-        self.announce_lease();
+        self.lease.announce(&mut self.outputs);
     }
 
-    pub(crate) fn announce_lease(&mut self) {
-        let until = self.lease.until();
-        if until != self.announced_lease {
-            self.announced_lease = until;
-            self.outputs.push_back(Output::LeaseUntil(until));
-        }
+    /// Ends the lease for the rest of `term`, ahead of every output that follows.
+    pub(crate) fn give_up_lease(&mut self, term: u64) {
+        self.lease.suspend(term);
+        self.lease.announce(&mut self.outputs);
     }
 
     fn announce_role(&mut self) {
@@ -493,14 +421,23 @@ impl Replica {
         if member == self.config.id {
             return Some((&self.config.release, self.advertised_level()));
         }
-        self.member_infos.get(&member).map(|info| (info.release.as_str(), info.level))
+        self.peers.info(member).map(|info| (info.release.as_str(), info.level))
     }
 
     pub(crate) fn halt(&mut self, error: ReplicaError) {
         self.halted = true;
         self.lease.withdraw();
-        self.announce_lease();
+        self.lease.announce(&mut self.outputs);
         self.outputs.push_back(Output::Halted(error));
+    }
+
+    pub(crate) const fn is_halted(&self) -> bool {
+        self.halted
+    }
+
+    /// Returns the time of the latest call that ran raft-rs.
+    pub(crate) const fn now(&self) -> Nanos {
+        self.now
     }
 
     /// Returns the replicated state after all applied Raft log entries.
@@ -519,7 +456,7 @@ impl Replica {
     /// accepted.
     #[must_use]
     pub fn leader_heard(&self) -> Option<(MemberId, Nanos)> {
-        self.leader_heard
+        self.peers.last_leader()
     }
 
     /// Returns whether this member is the Raft leader. Acting as the owner also requires the lease.
@@ -576,7 +513,6 @@ impl Replica {
     pub(crate) fn is_active(&self, id: MemberId) -> bool {
         let timing = self.config.timing;
         let timeout_ns = timing.tick_ns().saturating_mul(timing.election_ticks);
-        let heard = self.heard.get(&id);
-        id == self.config.id || heard.is_some_and(|heard| self.now.since(*heard) < timeout_ns)
+        id == self.config.id || self.peers.was_heard_within(id, self.now, timeout_ns)
     }
 }

@@ -21,10 +21,46 @@
 //! them does not take part.
 
 use crate::Replica;
+use crate::envelope::Envelope;
 use crate::generated::MemberInfo;
+use crate::store::LogStore;
 use holdfast_cluster::{MemberId, Mutation, level, mutated};
 use raft::eraftpb::{Message, MessageType};
-use raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, StateRole};
+use raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, Raft, StateRole};
+
+/// The terms that a candidate must skip to get the votes of restarted members.
+#[derive(Default)]
+pub(crate) struct ForgottenTerms {
+    /// The highest term in which any member that answered the pre-vote refuses to vote.
+    others_forgot_until: u64,
+}
+
+impl ForgottenTerms {
+    /// Notes the terms in which the sender of a message does not vote.
+    pub(crate) fn learn(&mut self, envelope: &Envelope) {
+        self.others_forgot_until = self.others_forgot_until.max(envelope.forgotten_until);
+    }
+
+    /// Raises the term of a Raft candidate that is about to request votes above all terms in which
+    /// a restarted member may have cast a vote that it no longer remembers.
+    pub(crate) fn campaign_in_unused_term(&mut self, raft: &mut Raft<LogStore>, own_until: u64) {
+        if matches!(raft.state, StateRole::Follower | StateRole::Leader) {
+            // The other members may be registered by the next election.
+            self.others_forgot_until = 0;
+        }
+        let last = own_until.max(self.others_forgot_until);
+        let asks = |message: &Message| message.get_msg_type() == MessageType::MsgRequestVote;
+        let is_election = |message: &Message| asks(message) && message.context != CAMPAIGN_TRANSFER;
+        if raft.state == StateRole::Candidate
+            && raft.term <= last
+            && raft.msgs.iter().any(is_election)
+        {
+            raft.msgs.retain(|message| !asks(message));
+            raft.term = last;
+            raft.campaign(CAMPAIGN_ELECTION);
+        }
+    }
+}
 
 impl Replica {
     /// Returns the last Raft term in which this member may have voted before it restarted without
@@ -47,33 +83,12 @@ impl Replica {
             MessageType::MsgRequestVote => {
                 // Older releases do not retry in a higher term, so they still get the vote.
                 let skips = |info: &MemberInfo| info.skips_terms;
-                let asks_again = self.member_infos.get(&MemberId(message.from)).is_some_and(skips);
+                let asks_again = self.peers.info(MemberId(message.from)).is_some_and(skips);
                 message.term <= forgotten_until && asks_again
             }
             // The receiver would campaign in the next term.
             MessageType::MsgTimeoutNow => message.term < forgotten_until,
             _ => false,
-        }
-    }
-
-    /// Raises the term of a Raft candidate that is about to request votes above all terms in which
-    /// a restarted member may have cast a vote that it no longer remembers.
-    pub(crate) fn campaign_in_unused_term(&mut self) {
-        if matches!(self.node.raft.state, StateRole::Follower | StateRole::Leader) {
-            // The other members may be registered by the next election.
-            self.others_forgot_until = 0;
-        }
-        let last = self.forgotten_until().max(self.others_forgot_until);
-        let raft = &mut self.node.raft;
-        let asks = |message: &Message| message.get_msg_type() == MessageType::MsgRequestVote;
-        let is_election = |message: &Message| asks(message) && message.context != CAMPAIGN_TRANSFER;
-        if raft.state == StateRole::Candidate
-            && raft.term <= last
-            && raft.msgs.iter().any(is_election)
-        {
-            raft.msgs.retain(|message| !asks(message));
-            raft.term = last;
-            raft.campaign(CAMPAIGN_ELECTION);
         }
     }
 }

@@ -4,7 +4,7 @@ use super::Replica;
 use crate::config::ReplicaError;
 use crate::envelope::{Envelope, MessageError, lane_of};
 use crate::lease::Process;
-use holdfast_cluster::{MemberId, Mutation, mutated};
+use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, StateRole};
@@ -35,7 +35,11 @@ impl Replica {
         }
         if let Some(mut info) = envelope.member_info.take() {
             self.handle_crash_reports(now, std::mem::take(&mut info.deaths));
-            self.update_member_info(from, info);
+            if self.peers.has_restarted(from, &info) {
+                // A snapshot that the previous process had not stored yet is lost.
+                self.snapshots_sent.fail(&mut self.node, from);
+            }
+            self.peers.learn(from, info);
             self.announce_others();
         }
         if self.must_ignore(now, &envelope.message) {
@@ -45,7 +49,7 @@ impl Replica {
             self.halt(error);
             return Ok(());
         }
-        self.heard.insert(from, now);
+        self.peers.hear(from, now);
         let last = self.last_entry();
         self.handle_divergence(&mut envelope.message);
         if self.halted {
@@ -54,24 +58,21 @@ impl Replica {
         let leading = is_from_leader(&envelope.message);
         let (sent, term, commit) = (envelope.sent, envelope.term, envelope.message.commit);
         let echo = envelope.echo.map(|echo| (echo, envelope.promise_ns));
-        self.record_vote(&envelope);
-        self.note_agreement(&envelope.message);
-        self.others_forgot_until = self.others_forgot_until.max(envelope.forgotten_until);
-        if self.confirms_snapshot(from, &envelope.message) {
-            self.acknowledged(from);
-        }
+        self.evidence.record_vote(&self.node.raft, &envelope);
+        self.pair_vote.note_agreement(&envelope.message);
+        self.forgotten_terms.learn(&envelope);
+        self.snapshots_sent.confirm(&mut self.node, &envelope.message);
         // Every error from `step` only means that raft-rs ignored the message.
         let _ignored = self.node.step(envelope.message);
-        self.note_overwrite(last);
+        self.evidence.note_overwrite(&self.node.raft, last);
         if leading && self.accepted_leader(from, term) {
             self.heard_leader(now, process, term, sent);
-            self.commit_heard = self.commit_heard.max(commit);
+            self.candidacy.learn_commit(commit);
         }
         if let Some((echo, promise_ns)) = echo
             && self.is_leader()
             && self.term() == term
-            // Count only echoes of messages from this process, not from an earlier process.
-            && (self.quarantine_until..=now).contains(&echo)
+            && self.promise.is_own_echo(now, echo)
         {
             let promise_ns = promise_ns.min(self.config.timing.promise_ns());
             self.lease.echoed(term, from, echo, promise_ns);
@@ -116,17 +117,13 @@ impl Replica {
                 if self.awaits_first_snapshot() {
                     return true;
                 }
-                let bound = if transfer {
-                    now < self.quarantine_until
-                } else {
-                    self.promise.is_active(now)
-                };
-                let bound = bound && !mutated(Mutation::PromiseIgnored);
-                bound || self.writes.snapshot_pending() || self.may_have_forgotten(message)
+                self.promise.forbids_vote(now, transfer)
+                    || self.writes.snapshot_pending()
+                    || self.may_have_forgotten(message)
             }
             // raft-rs would panic if it campaigned with a snapshot that is not on disk yet.
             MessageType::MsgTimeoutNow => {
-                now < self.quarantine_until
+                self.promise.is_quarantined(now)
                     || self.writes.snapshot_pending()
                     || self.has_diverged()
                     || self.awaits_first_snapshot()
@@ -163,11 +160,9 @@ impl Replica {
     fn heard_leader(&mut self, now: Nanos, leader: Process, term: u64, sent: Nanos) {
         let until = now.plus_ns(self.config.timing.promise_ns());
         self.promise.give(leader, term, sent, until);
-        self.leader_heard = Some((leader.member, now));
+        self.peers.follow(leader.member, now);
         // Ticks due before this message must not count against the promise just given.
-        if now >= self.quarantine_until && self.next_tick <= now {
-            self.next_tick = self.tick_after(now);
-        }
+        self.ticks.take_due(now);
     }
 }
 
