@@ -450,6 +450,19 @@ impl Replica {
         self.halt(ReplicaError::Removed(self.config.id));
         Err(())
     }
+
+    /// Handles another member's report that this member was removed.
+    ///
+    /// One member's word must not stop the others, so the report counts in only two cases. A member
+    /// of a pair could lead alone beside the promoted standby. And a member whose removal a majority
+    /// has committed may have missed the last step, which no leader sends again.
+    pub fn handle_removal(&mut self) {
+        let own = self.config.id;
+        let is_leaving = self.state.membership().change().is_some_and(|it| it.remove == Some(own));
+        if (is_leaving || self.is_pair()) && !self.is_halted() {
+            self.halt(ReplicaError::Removed(own));
+        }
+    }
 }
 
 fn change(steps: &[(ConfChangeType, MemberId)], joint: bool) -> ConfChangeV2 {

@@ -15,7 +15,7 @@
 //! vote, and no election would show the mistake. A starting voter therefore first asks the other
 //! member with a pre-vote. If that member leads, the voter hears its heartbeats instead.
 
-use crate::{Replica, ReplicaError};
+use crate::Replica;
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_packet::Nanos;
 use raft::eraftpb::{Message, MessageType};
@@ -89,15 +89,6 @@ impl Replica {
         self.pair_vote.share(self.term(), successor);
         if !self.is_halted() {
             self.drive(now);
-        }
-    }
-
-    /// Handles another member's report that this member was removed. A member of a pair halts,
-    /// because it could lead alone beside the promoted standby. In a larger cluster, the majority
-    /// decides instead, and one member's word must not stop the others.
-    pub fn handle_removal(&mut self) {
-        if self.is_pair() && !self.is_halted() {
-            self.halt(ReplicaError::Removed(self.config.id));
         }
     }
 

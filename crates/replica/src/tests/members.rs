@@ -119,6 +119,53 @@ fn owner_transfers_leadership_before_it_is_removed() {
     }
 }
 
+/// Removes a follower, and cuts it off while the end of the joint configuration is on its way.
+fn leaving_member_cut_off(seed: u64) -> (Network, MemberId) {
+    let (mut network, owner) = settled(seed, Conditions::default());
+    let leaving = others(&network, owner)[0];
+    begin(&mut network, owner, None, Some(leaving)).unwrap();
+    network.run_until("a joint configuration", 100, |it| configuration(it, owner).is_joint());
+    network.cut_one_way(owner, leaving);
+    (network, leaving)
+}
+
+#[test]
+fn leaving_member_halts_although_it_missed_the_last_entry() {
+    for seed in 0..10 {
+        let (mut network, leaving) = leaving_member_cut_off(seed);
+        // This is longer than a message takes, and shorter than a commit.
+        network.run_for_us(200);
+        network.heal();
+        network.run_until("the member halts", 100, |it| it.has_ended(leaving));
+    }
+}
+
+#[test]
+fn leaving_member_that_missed_the_last_message_halts_when_it_is_refused() {
+    for seed in 0..10 {
+        let (mut network, leaving) = leaving_member_cut_off(seed);
+        finish(&mut network, 100);
+        network.heal();
+        network.run_for_ms(200);
+        assert!(!network.has_ended(leaving), "seed {seed}: Raft sends it nothing");
+        network.with_replica(leaving, |replica, _| replica.handle_removal());
+        assert!(network.has_ended(leaving), "seed {seed}");
+    }
+}
+
+#[test]
+fn refusal_does_not_halt_a_member_that_stays_or_whose_removal_was_cancelled() {
+    let (mut network, owner) = settled(3, Conditions::default());
+    let [leaving, staying] = others(&network, owner)[..] else { panic!("three members") };
+    begin(&mut network, owner, Some(FOUR), Some(leaving)).unwrap();
+    network.run_for_ms(100);
+    network.with_replica(staying, |replica, _| replica.handle_removal());
+    network.propose(owner, &Command::Members(MemberCommand::Cancel)).unwrap();
+    finish(&mut network, 100);
+    network.with_replica(leaving, |replica, _| replica.handle_removal());
+    assert!(!network.has_ended(staying) && !network.has_ended(leaving));
+}
+
 #[test]
 fn membership_change_completes_under_the_next_leader() {
     for seed in 0..60 {
