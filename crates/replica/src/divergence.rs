@@ -12,14 +12,42 @@
 //! ```
 //!
 //! The others may have no majority without this member. It therefore still votes, and the leader
-//! sends a snapshot without committing anything first.
+//! sends a snapshot without committing anything first. If the leader has never committed an entry,
+//! that is a snapshot of the empty state.
 
 use crate::config::raft_config;
 use crate::output::{HardState, SnapshotImage};
-use crate::store::{LogStore, configuration_from_raft};
+use crate::store::{LogStore, configuration_from_raft, configuration_to_raft};
 use crate::{Replica, ReplicaError};
-use raft::RawNode;
+use holdfast_cluster::State;
 use raft::eraftpb::{Message, MessageType, Snapshot};
+use raft::{Raft, RawNode};
+
+/// A diverged member's request for a snapshot, which is valid for one leader.
+#[derive(Default)]
+pub(crate) struct SnapshotRequest {
+    /// The term of the leader whose log conflicts with this member's.
+    term: u64,
+}
+
+impl SnapshotRequest {
+    /// Makes raft-rs answer every append with a request for a snapshot that includes the conflict at
+    /// `index`. An older snapshot would end before the entries that this member has acknowledged,
+    /// and a leader of an earlier release continues after those entries.
+    fn make(&mut self, raft: &mut Raft<LogStore>, term: u64, index: u64) {
+        self.term = term;
+        raft.pending_request_snapshot = index;
+    }
+
+    /// Withdraws the request when the leader of a later term appears, which raft-rs does not do. That
+    /// leader may have this member's history, and discarding entries can cost the keys of all SAs
+    /// (see `continuity`). Otherwise, its appends show the conflict again.
+    pub(crate) fn note_leader(&self, raft: &mut Raft<LogStore>, term: u64) {
+        if term > self.term {
+            raft.pending_request_snapshot = raft::INVALID_INDEX;
+        }
+    }
+}
 
 impl Replica {
     /// Returns whether this member waits for a snapshot because it has committed entries that a
@@ -40,10 +68,7 @@ impl Replica {
                 let mut places = std::iter::once((message.index, message.log_term)).chain(entries);
                 if let Some((index, _)) = places.find(|(index, term)| self.conflicts(*index, *term))
                 {
-                    // From now on, every append is answered with this snapshot request. An older
-                    // snapshot would end before the entries that this member has acknowledged, and
-                    // a leader of an earlier release continues after those entries.
-                    self.node.raft.pending_request_snapshot = index;
+                    self.snapshot_request.make(&mut self.node.raft, message.term, index);
                 }
             }
             MessageType::MsgAppendResponse if self.is_leader() => self.limit_request(message),
@@ -62,7 +87,7 @@ impl Replica {
     /// Lowers a diverged follower's snapshot request to this leader's commit index, and forgets the
     /// later entries that the follower has acknowledged, because it will discard them.
     fn limit_request(&mut self, response: &mut Message) {
-        let committed = self.node.raft.raft_log.committed.max(1);
+        let committed = self.node.raft.raft_log.committed;
         if response.request_snapshot != raft::INVALID_INDEX
             && let Some(progress) = self.node.raft.mut_prs().get_mut(response.from)
         {
@@ -70,6 +95,35 @@ impl Replica {
             // Heartbeats in flight may make the follower commit up to `matched`.
             response.request_snapshot =
                 response.request_snapshot.clamp(progress.matched, committed);
+            if committed == 0 {
+                // raft-rs now sees no request, and continues with the first entry.
+                progress.become_probe();
+                self.send_empty_snapshot(response.from);
+            }
+        }
+    }
+
+    /// Sends the state before the first entry. raft-rs would panic if the store returned it. If the
+    /// message is lost, the follower repeats its request.
+    fn send_empty_snapshot(&mut self, to: u64) {
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgSnapshot);
+        (message.from, message.to, message.term) = (self.config.id.0, to, self.term());
+        let snapshot = message.mut_snapshot();
+        snapshot.data = State::new().snapshot().to_vec().into();
+        snapshot.mut_metadata().set_conf_state(configuration_to_raft(&self.configuration));
+        self.node.raft.msgs.push(message);
+    }
+
+    /// Limits the answer to the snapshot at `index` to the entries that the snapshot covers.
+    ///
+    /// raft-rs answers an old snapshot with its own commit index. A member that has restarted since
+    /// its request would thus acknowledge its diverged entries, if the snapshot precedes the fork.
+    pub(crate) fn limit_acknowledgement(&mut self, index: u64) {
+        if let Some(answer) = self.node.raft.msgs.last_mut()
+            && answer.get_msg_type() == MessageType::MsgAppendResponse
+        {
+            answer.index = answer.index.min(index);
         }
     }
 

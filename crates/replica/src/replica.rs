@@ -15,6 +15,7 @@ use crate::config::{
 };
 use crate::continuity::LogEvidence;
 use crate::crash_reports::Deaths;
+use crate::divergence::SnapshotRequest;
 use crate::duplicates::DuplicateDetector;
 use crate::election_order::Candidacy;
 use crate::generated::MemberInfo;
@@ -78,6 +79,7 @@ pub struct Replica {
     pub(crate) writes: Writes,
     pub(crate) compactor: Compactor,
     pub(crate) snapshots_sent: SentSnapshots,
+    pub(crate) snapshot_request: SnapshotRequest,
 
     ticks: Ticks,
     now: Nanos,
@@ -134,6 +136,7 @@ impl Replica {
             writes: Writes::default(),
             compactor: Compactor::new(&state),
             snapshots_sent: SentSnapshots::default(),
+            snapshot_request: SnapshotRequest::default(),
             ticks: Ticks::starting_at(quarantine_until, config.timing.tick_ns()),
             config,
             node,

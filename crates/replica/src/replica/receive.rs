@@ -51,19 +51,26 @@ impl Replica {
         }
         self.peers.hear(from, now);
         let last = self.last_entry();
+        let leading = is_from_leader(&envelope.message);
+        if leading {
+            self.snapshot_request.note_leader(&mut self.node.raft, envelope.term);
+        }
         self.handle_divergence(&mut envelope.message);
         if self.halted {
             return Ok(());
         }
-        let leading = is_from_leader(&envelope.message);
         let (sent, term, commit) = (envelope.sent, envelope.term, envelope.message.commit);
         let echo = envelope.echo.map(|echo| (echo, envelope.promise_ns));
         self.evidence.record_vote(&self.node.raft, &envelope);
         self.pair_vote.note_agreement(&envelope.message);
         self.forgotten_terms.learn(&envelope);
         self.snapshots_sent.confirm(&mut self.node, &envelope.message);
+        let snapshot = envelope.message.snapshot.as_ref().map(|it| it.get_metadata().index);
         // Every error from `step` only means that raft-rs ignored the message.
         let _ignored = self.node.step(envelope.message);
+        if let Some(index) = snapshot {
+            self.limit_acknowledgement(index);
+        }
         self.evidence.note_overwrite(&self.node.raft, last);
         if leading && self.accepted_leader(from, term) {
             self.heard_leader(now, process, term, sent);

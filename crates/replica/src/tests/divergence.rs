@@ -2,9 +2,11 @@
 //! committed entries.
 
 use super::{drain, others, settled};
-use crate::testing::{Conditions, Network};
-use crate::{Compaction, Continuity, Replica};
+use crate::testing::{Conditions, ConnectionConditions, Disk, Network};
+use crate::{Compaction, Continuity, Lane, Replica};
 use holdfast_cluster::MemberId;
+use raft::eraftpb::{Message, MessageType};
+use raft::{Progress, Storage};
 
 /// Runs until a member that missed committed entries is elected with the vote of a restored member,
 /// which then fails. Returns that leader and the isolated former owner, which has the entries.
@@ -127,4 +129,163 @@ fn diverged_member_acknowledges_no_entry_of_its_own_history_after_compacting_the
         network.run_until("an acknowledgement", 2_000, |it| matched(it) > 0);
         assert!(matched(&network) <= replica(&network, leader).last_entry().0, "seed {seed}");
     }
+}
+
+fn progress(network: &Network, leader: MemberId, follower: MemberId) -> &Progress {
+    replica(network, leader).node.raft.prs().get(follower.0).expect("a member")
+}
+
+#[test]
+fn conflict_that_first_shows_in_a_snapshot_replaces_the_history() {
+    for seed in (1..10).step_by(2) {
+        let (mut network, leader, former) = forked(seed, true);
+        network.start(others(&network, leader).into_iter().find(|id| *id != former).unwrap());
+        assert_eq!(network.run_until_owned(), leader);
+        // The leader compacts the fork, but its log stays the shorter one.
+        for target in 100..125 {
+            network.propose(leader, &drain(target)).unwrap();
+            network.run_for_ms(2);
+        }
+        assert!(
+            replica(&network, leader).status().last < replica(&network, former).status().commit
+        );
+        network.heal();
+        network.run_until("the state is replaced", 2_000, |it| {
+            assert!(!replica(it, former).has_diverged(), "seed {seed}: it needed an append");
+            it.replaced(former) > 0
+        });
+        assert_both_serve(&mut network, [leader, former]);
+    }
+}
+
+#[test]
+fn diverged_member_follows_a_leader_that_has_never_committed_an_entry() {
+    for seed in 0..12 {
+        let (mut network, former) = settled(seed, Conditions::default());
+        let emptied = others(&network, former);
+        network.isolate(former);
+        emptied.iter().for_each(|id| network.crash(*id));
+        network.run_for_ms(200);
+        for id in &emptied {
+            network.restore_disk(*id, Disk::default());
+            network.start(*id);
+        }
+        let leader = |it: &Network| emptied.iter().position(|id| replica(it, *id).is_leader());
+        network.run_until("an election", 2_000, |it| leader(it).is_some());
+        let place = leader(&network).unwrap();
+        network.crash(emptied[1 - place]);
+        network.heal();
+        if seed % 3 == 1 {
+            network.run_until("a snapshot", 2_000, |it| it.snapshots_on_the_way() > 0);
+            network.lose_snapshots_on_the_way();
+        }
+        network.run_until("the state is replaced", 2_000, |it| it.replaced(former) > 0);
+        assert_eq!(replica(&network, former).state().applied(), 0, "seed {seed}");
+        if seed % 3 == 2 {
+            network.crash(former);
+            network.start(former);
+        }
+        assert_both_serve(&mut network, [emptied[place], former]);
+    }
+}
+
+#[test]
+fn member_that_restarts_after_its_snapshot_request_acknowledges_no_diverged_entry() {
+    for seed in 0..10 {
+        let (mut network, leader, former) = forked(seed, true);
+        network.heal();
+        network.run_until("a snapshot", 2_000, |it| it.snapshots_on_the_way() > 0);
+        let shared = replica(&network, leader).status().commit;
+        network.crash(former);
+        network.start(former);
+        network
+            .run_until("an acknowledgement", 2_000, |it| progress(it, leader, former).matched > 0);
+        assert_eq!(progress(&network, leader, former).matched, shared, "seed {seed}");
+        assert_both_serve(&mut network, [leader, former]);
+    }
+}
+
+/// Returns a cluster of five members, its owner and the followers.
+fn five(seed: u64) -> (Network, MemberId, [MemberId; 4]) {
+    let connections =
+        Some(ConnectionConditions { held_up_per_mille: 0, held_up_us: 0, heartbeats_twice: false });
+    let mut network = Network::new(5, seed, Conditions { connections, ..Conditions::default() });
+    let owner = network.run_until_owned();
+    network.run_for_ms(100);
+    let followers = others(&network, owner).try_into().unwrap();
+    (network, owner, followers)
+}
+
+#[test]
+fn snapshot_request_ends_when_the_next_leader_has_the_members_history() {
+    for seed in 0..10 {
+        let (mut network, owner, [forker, behind, restored, asker]) = five(seed);
+        let copy = network.disk_mut(restored).clone();
+        network.isolate(forker);
+        network.isolate(behind);
+        network.propose(owner, &drain(1)).unwrap();
+        network.run_for_ms(20);
+        network.crash(restored);
+        network.restore_disk(restored, copy);
+        network.run_for_ms(200);
+        // Only `candidate` can collect votes, and only `reached` hear from it.
+        let connect = |network: &mut Network, candidate, reached: &[MemberId]| {
+            network.heal();
+            for from in network.members() {
+                for to in others(network, from) {
+                    if to != candidate && !(from == candidate && reached.contains(&to)) {
+                        network.cut_one_way(from, to);
+                    }
+                }
+            }
+        };
+        connect(&mut network, forker, &[behind, restored]);
+        network.start(restored);
+        network.run_until("a fork", 2_000, |it| replica(it, forker).is_leader());
+        connect(&mut network, forker, &[asker]);
+        network.run_until("a snapshot request", 2_000, |it| replica(it, asker).has_diverged());
+        network.crash(forker);
+        connect(&mut network, owner, &[behind, restored, asker]);
+        assert_both_serve(&mut network, [owner, asker]);
+        assert_eq!(network.replaced(asker), 0, "seed {seed}: it discarded a valid log");
+    }
+}
+
+/// Makes a follower find a conflict before the entries that it has acknowledged, and runs until it
+/// has the snapshot. For a while, it then gets heartbeats but no entries.
+fn diverge_late(network: &mut Network, leader: MemberId, follower: MemberId) {
+    let replica = network.replica_mut(follower).unwrap();
+    let term = replica.term();
+    let mut append = Message { term, index: 1, log_term: term + 1, ..Message::default() };
+    append.set_msg_type(MessageType::MsgAppend);
+    replica.handle_divergence(&mut append);
+    network.stall_connection(leader, follower, Lane::Append, 100_000);
+    network.run_until("the state is replaced", 40, |it| it.replaced(follower) > 0);
+}
+
+#[test]
+fn diverged_member_does_not_halt_for_acknowledged_entries_that_are_committed_later() {
+    let (mut network, owner, [follower, slow @ ..]) = five(1);
+    for id in slow {
+        network.stall_connection(owner, id, Lane::Append, 50_000);
+    }
+    let proposal = network.propose(owner, &drain(1)).unwrap();
+    network.run_until("an acknowledgement", 5, |it| {
+        progress(it, owner, follower).matched == proposal.index
+    });
+    diverge_late(&mut network, owner, follower);
+    assert!(replica(&network, follower).status().last < proposal.index);
+    assert_both_serve(&mut network, [owner, follower]);
+}
+
+#[test]
+fn diverged_member_does_not_halt_because_the_leader_has_an_older_snapshot_in_memory() {
+    let (mut network, owner, [follower, other, ..]) = five(2);
+    // The leader takes a snapshot for another member, and keeps it.
+    assert!(replica(&network, owner).node.store().snapshot(0, other.0).is_err());
+    network.run_for_ms(10);
+    network.propose(owner, &drain(1)).unwrap();
+    network.run_for_ms(10);
+    diverge_late(&mut network, owner, follower);
+    assert_both_serve(&mut network, [owner, follower]);
 }
