@@ -276,6 +276,9 @@ const COMPONENTS: &[(&str, &str, &str)] = &[
     ("nat", "Nat", "nat"),
     ("speaker", "Speaker", "bgp"),
     ("steering", "SteeringCheck", "steering"),
+    ("budget", "Budget", "scheduler/budget"),
+    ("old_sas", "OldSaRekeying", "shards"),
+    ("exposed_sas", "ExposedSas", "exposure"),
 ];
 
 /// Returns the fields of a struct that are visible outside its own module and submodules.

@@ -216,13 +216,7 @@ impl Member {
     /// Starts rebuilding the workers' IPsec policies and the peers' next hops from all replicated
     /// SA records, in batches.
     pub(crate) fn reload_records(&mut self, now: Nanos) {
-        self.tables.reload(self.cx.replica.state());
-        self.nat.on_state_replaced();
-        self.targets.on_drains_replaced(&self.cx, now);
-        if !self.cx.config.is_witness() {
-            self.sas.reinstall(&mut self.cx);
-        }
-        self.networks.review_next_hops_at(now);
+        self.notify(|it, cx| it.on_state_replaced(cx, now));
     }
 }
 

@@ -224,7 +224,7 @@ impl Member {
 
     /// Returns whether sessions may run. With an outdated configuration, a new owner would reset
     /// the sessions that the latest revision has changed.
-    fn speaks_bgp(&self, now: Nanos) -> bool {
+    pub(crate) fn speaks_bgp(&self, now: Nanos) -> bool {
         self.cx.is_active_owner(now)
             && self.cx.level() >= level::ROUTING
             && !self.succession.is_settling()
@@ -244,21 +244,18 @@ impl Member {
     }
 
     /// Returns the time at which [`Self::advance_bgp`] next has work.
-    pub(crate) fn bgp_due(&self, now: Nanos) -> Option<Nanos> {
+    pub(crate) fn bgp_due(&self) -> Option<Nanos> {
         let running = &self.speaker.running;
-        let due = match running.stage {
-            Stage::Idle => running.schedule.due()?.max(running.pause_until),
-            Stage::Waiting(_) => self.cx.propose_retry,
-            Stage::Proposed(_) | Stage::Applied(_) => return None,
-        };
-        self.speaks_bgp(now).then_some(due)
+        match running.stage {
+            Stage::Idle => Some(running.schedule.due()?.max(running.pause_until)),
+            Stage::Waiting(_) => Some(self.cx.propose_retry),
+            Stage::Proposed(_) | Stage::Applied(_) => None,
+        }
     }
 
     /// Visits a batch of the sessions that are due, and proposes their changes.
     pub(crate) fn advance_bgp(&mut self, now: Nanos) {
-        self.wake_bgp(now);
-        let is_due = self.bgp_due(now).is_some_and(|due| due <= now);
-        let Some(owner) = self.cx.ownership.owner().filter(|_| is_due) else { return };
+        let Some(owner) = self.cx.ownership.owner() else { return };
         let mut batch = match take(&mut self.speaker.running.stage) {
             Stage::Waiting(batch) => batch,
             _ => self.speaker.collect(Facts {
@@ -270,6 +267,7 @@ impl Member {
                 unix_s: self.ike.unix_s(now),
             }),
         };
+        self.cx.budget.spend(take(&mut batch.work));
         if mutated(Mutation::BgpSentBeforeCommit) {
             self.send_bgp(now, take(&mut batch.packets));
         }
@@ -289,7 +287,7 @@ impl Member {
     }
 
     /// Makes the sessions due whose configuration, tunnel or announcements have changed.
-    fn wake_bgp(&mut self, now: Nanos) {
+    pub(crate) fn wake_bgp(&mut self, now: Nanos) {
         let tunnels = self.tables.routing.take_changed_tunnels();
         let exports = self.tables.routing.take_changed_exports();
         if !self.cx.is_owner() {

@@ -6,6 +6,7 @@ use crate::io::Output;
 use crate::limits;
 use crate::ownership::Ownership;
 use crate::restart::Restart;
+use crate::scheduler::Budget;
 use crate::succession::messages::MemberMessage;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::WorkerCommand;
@@ -23,6 +24,7 @@ pub(crate) struct Context {
     pub(crate) replica: Replica,
     pub(crate) ownership: Ownership,
     pub(crate) restart: Restart,
+    pub(crate) budget: Budget,
     /// The earliest time at which a rejected Raft proposal is retried.
     pub(crate) propose_retry: Nanos,
     pub(crate) out: Outputs,

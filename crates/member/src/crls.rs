@@ -20,6 +20,7 @@ use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::member::Member;
+use crate::replacement::{NewConfig, Subscriber};
 use deltas::{Skipped, configured_url};
 use holdfast_cluster::{Command, CrlCommand, StoredCrl, level};
 use holdfast_packet::Nanos;
@@ -94,7 +95,7 @@ impl CrlKeeper {
     /// Takes the CRL download URLs from a new configuration, and applies the downloaded CRLs to its
     /// CAs. The CAs are found through the connections, so `cas` is needed only if no connection
     /// trusts a CA.
-    pub(crate) fn follow(&mut self, cx: &mut Context, revision: u64, cas: Option<Arc<CaStore>>) {
+    fn follow(&mut self, cx: &mut Context, revision: u64, cas: Option<Arc<CaStore>>) {
         let mut stores = Vec::from_iter(cas);
         for store in cx.config.lookups().into_iter().flat_map(|it| &it.ca_stores) {
             if !stores.iter().any(|known| Arc::ptr_eq(known, store)) {
@@ -340,6 +341,12 @@ impl CrlKeeper {
     }
 }
 
+impl Subscriber for CrlKeeper {
+    fn on_config_replaced(&mut self, cx: &mut Context, _: Nanos, new: &NewConfig<'_>) {
+        self.follow(cx, new.revision, Some(Arc::clone(new.cas)));
+    }
+}
+
 impl Member {
     /// Gives a member that has just been created the CAs of its configuration, so that it also
     /// keeps and downloads their CRLs if no connection trusts a CA yet.
@@ -349,10 +356,8 @@ impl Member {
     }
 
     pub(crate) fn advance_crls(&mut self, now: Nanos) {
-        if !self.cx.config.is_witness() {
-            let is_paused = self.succession.is_handing_over();
-            self.crls.advance(&mut self.cx, now, self.ike.unix_s(now), is_paused);
-        }
+        let is_paused = self.succession.is_handing_over();
+        self.crls.advance(&mut self.cx, now, self.ike.unix_s(now), is_paused);
     }
 
     pub(crate) fn on_crl_job_done(&mut self, now: Nanos, result: CrlJobResult) {

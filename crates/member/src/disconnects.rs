@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
+use crate::scheduler::Budget;
 use crate::succession::messages::MemberMessage;
 use holdfast_cluster::{MemberId, level};
 use holdfast_eap::radius::{ErrorCause, Session, SessionFilter};
@@ -185,7 +186,7 @@ impl Disconnects {
 
     /// Searches the next batch of IKE SAs for sessions that RADIUS Disconnect-Requests name, and
     /// closes a limited number of those found.
-    fn search(&mut self, ike: &mut Ike, now: Nanos) {
+    fn search(&mut self, budget: &mut Budget, ike: &mut Ike, now: Nanos) {
         if self.searching.is_empty() {
             let count = self.queued.len().min(REQUESTS_PER_PASS);
             self.searching.extend(self.queued.drain(..count));
@@ -201,7 +202,8 @@ impl Disconnects {
         };
         if let Some(after) = after {
             let mut sas = ike.radius_sessions_after(after);
-            for (spi, session) in sas.by_ref().take(limits::SA_LIST_MAX) {
+            for (spi, session) in sas.by_ref().take(limits::SWEEP_STEPS) {
+                budget.spend(1);
                 self.progress = Progress::SearchedUpTo(spi);
                 if session.is_some_and(|session| note_matches(&mut self.searching, &session)) {
                     self.to_close.insert(spi);
@@ -213,6 +215,7 @@ impl Disconnects {
         }
         for _ in 0..limits::CLOSED_PER_ROUND {
             let Some(spi) = self.to_close.pop_first() else { break };
+            budget.spend(limits::CLOSING_STEPS);
             ike.disconnect(now, spi, holdfast_ike::EndReason::RadiusDisconnect);
             if let Progress::Committing(step) = &mut self.progress {
                 *step = ike.last_step();
@@ -243,12 +246,9 @@ fn note_matches(requests: &mut [Request], session: &Session<'_>) -> bool {
 }
 
 impl Member {
-    /// Does the next limited amount of work on RADIUS Disconnect-Requests, if it is due: forwards
+    /// Does the next limited amount of work on RADIUS Disconnect-Requests: forwards
     /// them to the owner, searches for their sessions and answers them.
     pub(crate) fn advance_disconnects(&mut self, now: Nanos) {
-        if self.disconnects.due().is_none_or(|due| now < due) {
-            return;
-        }
         self.disconnects.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
         self.disconnects.forward(&mut self.cx, now);
         if !(self.may_begin_exchange(now) && self.ike_is_complete()) {
@@ -260,6 +260,6 @@ impl Member {
         {
             self.disconnects.answer(&mut self.cx);
         }
-        self.disconnects.search(&mut self.ike, now);
+        self.disconnects.search(&mut self.cx.budget, &mut self.ike, now);
     }
 }

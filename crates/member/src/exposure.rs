@@ -10,7 +10,7 @@
 //! replicated. The log only says which IKE SAs remain, and a new owner starts each of them again.
 
 use crate::context::Context;
-use crate::limits::SWEEP_PAUSE_MS;
+use crate::limits::{REKEYING_STEPS, SWEEP_PAUSE_MS};
 use crate::plural::counted;
 use holdfast_api::Recovery;
 use holdfast_cluster::{Command, IkeSpi, MemberCommand, Rekeyed, RevocationCommand, State};
@@ -28,10 +28,8 @@ const RETRY_MS: u64 = 5_000;
 /// The maximum number of sessions that are rekeyed at once, and that a failover makes start again.
 const SESSIONS_MAX: usize = 4_096;
 
-/// The work of one round, in units of one skipped record.
-const ROUND_WORK: usize = 1_024;
-const VISIT_WORK: usize = 8;
-const EXCHANGE_WORK: usize = ROUND_WORK / crate::limits::REKEYED_PER_ROUND;
+/// The cost of visiting a session, in units of one skipped record.
+const VISIT_STEPS: usize = 8;
 
 /// The pause after a pass over all IKE SAs.
 const PASS_PAUSE_MS: u64 = 50;
@@ -143,12 +141,12 @@ impl ExposedSas {
         if !is_ike_ready {
             return;
         }
-        let mut work = 0;
         for (spi, record) in state.ike_sas_after(self.after) {
-            if work >= ROUND_WORK {
+            if cx.budget.is_spent() {
                 return;
             }
-            (self.after, work) = (Some(spi), work + 1);
+            self.after = Some(spi);
+            cx.budget.spend(1);
             if record.exposure != 0 && self.sessions.len() < SESSIONS_MAX {
                 self.sessions.entry(record.exposure).or_insert(Session::new(now, Stage::Waiting));
             }
@@ -156,7 +154,7 @@ impl ExposedSas {
             session.missed_passes = 0;
             let exchanges = session.advance(state, ike, now, spi);
             self.done.extend(exchanges.is_none().then_some(spi.0));
-            work += VISIT_WORK + exchanges.unwrap_or(0) * EXCHANGE_WORK;
+            cx.budget.spend(VISIT_STEPS + exchanges.unwrap_or(0) * REKEYING_STEPS);
         }
         (self.after, self.due) = (None, now.plus_ms(PASS_PAUSE_MS));
         self.sessions.retain(|_, session| {

@@ -15,9 +15,10 @@ use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
 use crate::member::Member;
 use crate::networks::{Networks, frames};
+use crate::replacement::{NewConfig, Subscriber};
 use crate::sas::adoption::records_of;
 use crate::sas::session_log;
-use holdfast_cluster::{Command, Owner, level};
+use holdfast_cluster::{Command, level};
 use holdfast_eap::radius::Answer;
 use holdfast_ike::{Datagram, Ike, JobResult, PreparedConnections, Source};
 use holdfast_ipsec::Spi;
@@ -44,17 +45,6 @@ impl Exchanges {
     pub(crate) fn new() -> Self {
         let (outbox, refused_peers) = (Outbox::default(), RefusedPeers::default());
         Self { outbox, level: level::LEVEL, unrestricted: None, refused_peers }
-    }
-
-    /// Notes that the IKE engine was given newly configured connections, with only the features
-    /// that the cluster feature level `level` allows.
-    pub(crate) fn note_connections(&mut self, cx: &mut Context, level: u32) {
-        if let Some(outdated) = self.unrestricted.take() {
-            cx.out.push(Output::Discard(Discarded::new("connections", outdated)));
-        }
-        if level != cx.level() {
-            self.level = level;
-        }
     }
 
     /// Gives the IKE engine the configured connections, without the features that the cluster's
@@ -91,9 +81,9 @@ impl Exchanges {
         self.outbox.oldest_step().or_else(|| engine.next_step()).is_none_or(|oldest| oldest > step)
     }
 
-    /// Returns whether IKE state changes are ready to be proposed to the Raft log.
-    pub(crate) fn want_proposal(&self) -> bool {
-        self.outbox.has_waiting()
+    /// Returns a time in the past if IKE state changes are ready to be proposed to the Raft log.
+    pub(crate) fn proposal_due(&self) -> Option<Nanos> {
+        self.outbox.has_waiting().then_some(Nanos::ZERO)
     }
 
     /// Drops the IKE results that are not yet committed or sent. The next owner continues from the
@@ -132,6 +122,17 @@ impl Exchanges {
     /// them are loaded.
     pub(crate) fn ike_runs(&self) -> bool {
         !self.outbox.is_stale()
+    }
+}
+
+impl Subscriber for Exchanges {
+    fn on_config_replaced(&mut self, cx: &mut Context, _: Nanos, new: &NewConfig<'_>) {
+        if let Some(outdated) = self.unrestricted.take() {
+            cx.out.push(Output::Discard(Discarded::new("connections", outdated)));
+        }
+        if new.level != cx.level() {
+            self.level = new.level;
+        }
     }
 }
 
@@ -261,8 +262,9 @@ impl Member {
         }
     }
 
-    /// Proposes IKE's pending state changes. Returns false if the log accepts no entries now.
-    pub(crate) fn propose_steps(&mut self, now: Nanos, owner: Owner) -> bool {
+    /// Proposes IKE's pending state changes.
+    pub(crate) fn propose_steps(&mut self, now: Nanos) {
+        let Some(owner) = self.cx.ownership.owner() else { return };
         while let Some((mut changes, steps)) = self.exchanges.outbox.next_proposal() {
             session_log::prepare(&mut changes, &self.cx, self.ike.unix_s(now));
             self.sas.count_deleted(&mut self.cx, now, &changes);
@@ -279,13 +281,9 @@ impl Member {
                 Err(ProposeError::Codec(_) | ProposeError::Level { .. }) => {
                     self.exchanges.outbox.mark_stale()
                 }
-                Err(_) => {
-                    self.sas.postpone(&mut self.cx, now);
-                    return false;
-                }
+                Err(_) => return self.sas.postpone(&mut self.cx, now),
             }
         }
-        true
     }
 
     /// Returns whether IKE is consistent with the replicated records and has loaded all of them.

@@ -18,6 +18,7 @@ use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::operator::OperatorReply;
+use crate::replacement::{NewConfig, Subscriber};
 use crate::sas::renewals::mix;
 pub use connection::InitiatorState;
 use connection::{ConnectionInitiator, Step};
@@ -95,7 +96,7 @@ impl Initiator {
 
     /// Applies a new configuration and forgets earlier failures to initiate connections, because
     /// the change may have fixed them. A large configuration is applied over several rounds.
-    pub(crate) fn follow(&mut self, now: Nanos, config: &MemberConfig) {
+    fn follow(&mut self, now: Nanos, config: &MemberConfig) {
         if self.connections.len() <= limits::INITIATORS_PER_ROUND {
             let removed =
                 self.connections.extract_if(.., |name, _| config.connection(name).is_none());
@@ -175,11 +176,6 @@ impl Initiator {
         }
     }
 
-    /// Returns whether this member is the owner and has to check which IKE connections to initiate.
-    pub(crate) fn is_due(&self, cx: &Context, now: Nanos) -> bool {
-        cx.is_owner() && self.due().is_some_and(|due| due <= now)
-    }
-
     /// Checks the configured IKE connections and initiates those that are due, a limited number per
     /// call. `is_ike_ready` says whether IKE has loaded all SAs and may begin an exchange.
     pub(crate) fn advance(
@@ -254,6 +250,7 @@ impl Initiator {
             let next = entry.due().map(|due| due.max(now.plus_ms(limits::INITIATE_PAUSE_MS)));
             due = due.min(next.unwrap_or(due));
         }
+        cx.budget.spend(cost);
         self.review = rest.next().and(last).map(|last| (last.clone(), due));
         removed.iter().for_each(|name| drop(self.connections.remove(name)));
         if self.review.is_none() && self.outdated_from.is_none() {
@@ -470,6 +467,12 @@ impl Initiator {
                 self.waiting.push(waiting);
             }
         }
+    }
+}
+
+impl Subscriber for Initiator {
+    fn on_config_replaced(&mut self, cx: &mut Context, now: Nanos, _: &NewConfig<'_>) {
+        self.follow(now, &cx.config);
     }
 }
 

@@ -45,12 +45,16 @@
 //! A component's methods take the shared `context` (configuration, replica, ownership and output
 //! queue) and the few other components that they need. [`Member`] itself only dispatches inputs and
 //! runs the steps that involve many components, such as taking and giving up the ownership.
+//! `scheduler` runs the components' tasks, and `replacement` has their notices of a new
+//! configuration or state.
 //!
 //! # Contract
 //!
 //! * After every call, drain [`Member::poll_output`] and perform the outputs in order. Call
 //!   [`Member::handle_timeout`] when [`Member::next_deadline`] is reached, after passing in any
 //!   inputs that arrived earlier. An idle caller may sleep until [`Member::latest_deadline`].
+//! * All walks over SAs and routes share [`limits::TURN_WORK_MAX`] from the end of one call of
+//!   [`Member::handle_timeout`] to the end of the next. Look for new inputs between two such calls.
 //! * `now` never decreases, and comes from the clock that the workers compare the lease with.
 //! * Invariant 1: a lease is published only while the replicated state names this member as the
 //!   owner and the member holds the lease of the term in which it took ownership. The lease is
@@ -136,9 +140,11 @@ mod networks;
 mod operator;
 mod ownership;
 pub mod plural;
+mod replacement;
 mod restart;
 mod routing;
 mod sas;
+mod scheduler;
 mod settings;
 mod shards;
 pub mod steering;
@@ -169,6 +175,7 @@ pub use operator::{OperatorReply, OperatorRequest};
 pub use ownership::watch::{ThreadState, WorkerWatchdog};
 pub use restart::{RestartCapacity, RestartMemory};
 pub use sas::renewals::Continuity;
+pub use scheduler::Walk;
 pub use settings::change::PreparedChange;
 pub use settings::prepare::{Basis, Lookups, PreparedConfig};
 pub use settings::request::{RequestedSettings, SettingsRequest};

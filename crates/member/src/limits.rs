@@ -10,6 +10,7 @@ mod operator;
 mod settings;
 mod succession;
 mod takeover;
+mod turns;
 
 pub use balancing::*;
 pub use grants::*;
@@ -21,6 +22,7 @@ pub use operator::*;
 pub use settings::*;
 pub use succession::*;
 pub use takeover::*;
+pub use turns::*;
 
 /// The delay before a rejected Raft proposal is retried.
 pub const PROPOSE_RETRY_MS: u64 = 2;

@@ -18,8 +18,10 @@ use crate::networks::Networks;
 use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
 use crate::ownership::Ownership;
+use crate::replacement::Subscriber;
 use crate::restart::Restart;
 use crate::sas::Sas;
+use crate::scheduler::Budget;
 use crate::settings::Keeper as SettingsKeeper;
 use crate::shards::OldSaRekeying;
 use crate::steering::SteeringCheck;
@@ -51,8 +53,8 @@ pub struct Member {
 
     pub(crate) sas: Sas,
     pub(crate) marks: Marks,
-    old_sas: OldSaRekeying,
-    exposed_sas: ExposedSas,
+    pub(crate) old_sas: OldSaRekeying,
+    pub(crate) exposed_sas: ExposedSas,
     pub(crate) exchanges: Exchanges,
     pub(crate) initiator: Initiator,
     pub(crate) disconnects: Disconnects,
@@ -141,6 +143,7 @@ impl Member {
                 replica,
                 ownership: Ownership::new(jitter_seed),
                 restart: Restart::default(),
+                budget: Budget::default(),
                 propose_retry: Nanos::ZERO,
                 out: Outputs::new(config.workers()),
                 config,
@@ -154,7 +157,7 @@ impl Member {
         member.cx.out.discard_events();
         member.crls = CrlKeeper::start(&mut member.cx);
         member.reload_records(now);
-        member.networks.review_next_hops(&member.cx, now);
+        member.networks.finish_next_hops(&member.cx, now);
         member.tables.reload_rest(member.cx.replica.state(), member.cx.config.spi_mask());
         member.run_until_idle(now);
         Ok(member)
@@ -211,10 +214,7 @@ impl Member {
                 self.on_worker(now, worker, event);
                 // These requests are by far the most frequent input. Unless one starts a rekey,
                 // they only join a batch.
-                if asks_for_numbers
-                    && !self.ike.has_output()
-                    && self.sas_due(now).is_none_or(|due| now < due)
-                {
+                if asks_for_numbers && !self.ike.has_output() && !self.is_sa_task_due() {
                     return;
                 }
             }
@@ -257,36 +257,12 @@ impl Member {
         self.run_until_idle(now);
     }
 
-    /// Runs the timers that are due. Pass in any inputs that arrived earlier first.
+    /// Runs the tasks that are due, and ends the turn. Pass in any inputs that arrived earlier first.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let now = self.advance_to(now);
         self.cx.replica.handle_timeout(now);
         self.drain_replica(now);
-        if self.cx.is_active_owner(now) {
-            if self.ike_serves() && self.ike.poll_timeout().is_some_and(|due| due <= now) {
-                self.ike.handle_timeout(now);
-            }
-            self.networks.announce_when_due(&mut self.cx, now);
-            self.tables.announce_proxied(&mut self.cx, &self.networks, now);
-            self.networks.review_shards(&mut self.cx, &mut self.tables, now);
-            if self.old_sas.due(&self.cx).is_some_and(|due| due <= now) {
-                let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
-                self.old_sas.advance(&self.cx, &mut self.ike, now, is_ike_ready);
-            }
-            if self.exposed_sas.due(&self.cx).is_some_and(|due| due <= now) {
-                let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
-                self.exposed_sas.advance(&mut self.cx, &mut self.ike, now, is_ike_ready);
-            }
-        }
-        self.networks.review(&mut self.cx, &mut self.tables, now);
-        self.sas.install_some(&mut self.cx, &self.tables, now);
-        self.tables.reload_some(now, self.cx.replica.state(), self.cx.config.spi_mask());
-        self.tables.advance_routes(now, self.cx.replica.state());
-        if let Some(refused) = self.tables.routing.take_refusal(self.cx.replica.state()) {
-            self.exchanges.note_refused(&mut self.cx.out, now, refused);
-        }
-        self.operations.expire(&mut self.cx, now);
-        self.run_until_idle(now);
+        self.finish_turn(now);
     }
 
     /// Returns the time from which [`Self::handle_timeout`] has work to do. A time in the past
@@ -301,28 +277,6 @@ impl Member {
     #[must_use]
     pub fn latest_deadline(&self) -> Option<Nanos> {
         self.deadline_with(self.cx.replica.latest_timeout())
-    }
-
-    fn deadline_with(&self, replica_due: Option<Nanos>) -> Option<Nanos> {
-        let always = [
-            replica_due,
-            self.networks.due(),
-            self.tables.due().filter(|_| !self.cx.config.is_witness()),
-            self.targets.due(),
-            self.settings.due(),
-            self.operations.due(),
-            self.crls.due(),
-            self.disconnects.due(),
-            self.succession.due(&self.cx),
-            self.sas.installation_due(),
-            self.marks.due(),
-            self.tables.reload_due(),
-            self.tables.routing.due(),
-            self.tables.nat.review_due(),
-            self.nat.due(&self.cx),
-        ];
-        let leading = self.leader_deadline();
-        always.into_iter().flatten().chain(leading).min()
     }
 
     /// Returns the next action that the member asks the daemon or simulator to perform. After every
@@ -415,61 +369,36 @@ impl Member {
         self.cx.is_active_owner(now)
     }
 
-    /// Advances the cluster member's components, such as Raft, ownership and IKE, until they have
-    /// no more work, up to a limited number of rounds.
-    pub(crate) fn run_until_idle(&mut self, now: Nanos) {
-        self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
-        self.succession.review_health(&mut self.cx, &mut self.networks, &self.targets, now);
-        for round in 0..limits::ROUNDS_PER_CALL_MAX {
-            let had_output = self.drain_replica(now);
-            if round > 0 && !had_output {
-                break;
-            }
-            self.advance_numbers(now);
-            self.advance_marks(now);
-            self.advance_ownership(now);
-            self.advance_handover(now);
-            // A batch is timed from one call to the next, so a call starts only one.
-            if round == 0 {
-                self.begin_renewals(now);
-            }
-            if self.initiator.is_due(&self.cx, now) {
-                let is_ike_ready = self.may_begin_exchange(now) && self.takes_logins();
-                self.initiator.advance(&mut self.cx, &mut self.ike, now, is_ike_ready);
-            }
-            self.advance_crls(now);
-            self.advance_settings(now);
-            self.advance_sa_changes(now);
-            self.advance_disconnects(now);
-            if self.may_begin_exchange(now) {
-                self.sas.count_sessions(
-                    &mut self.cx,
-                    &mut self.ike,
-                    &self.tables,
-                    now,
-                    self.settings.used(),
-                );
-            }
-            self.run_ike();
-            self.exchanges.log_peer_reports(&mut self.ike, &mut self.cx.out, now);
-            self.conclude_renewals(now);
-            self.propose_waiting(now);
-            self.advance_nat(now);
-            self.advance_bgp(now);
-            self.release_datagrams(now);
-        }
-        self.end_without_storage(now);
-        self.networks.query_neighbours(&mut self.cx, &mut self.tables, &self.succession, now);
-        self.targets.doubt_keys(&self.cx, now, |address| self.networks.is_target_up(address));
-        self.targets.announce_owner(&mut self.cx, &mut self.tables, now);
-        self.publish(now, false);
-        self.targets.scan_flows(&mut self.cx, &self.tables, &mut self.ike, now);
-        self.release_datagrams(now);
-        self.release_bgp(now);
-        self.send_status(now);
-        let fitness = self.own_fitness();
-        let is_fit = fitness.is_fit() && !self.succession.is_less_verified(&self.cx, now, &fitness);
-        self.cx.replica.set_healthy(is_fit);
+    /// Passes a notice to all subscribers. The pattern names every field, so that a new component
+    /// cannot be forgotten.
+    pub(crate) fn notify(&mut self, notice: impl Fn(&mut dyn Subscriber, &mut Context)) {
+        let Self {
+            cx,
+            networks,
+            exchanges,
+            initiator,
+            targets,
+            tables,
+            nat,
+            sas,
+            succession,
+            crls,
+            // These get their prepared parts of a configuration before the notice.
+            ike: _,
+            settings: _,
+            // These derive nothing, or compare the revision or the term in their own steps.
+            now: _,
+            marks: _,
+            old_sas: _,
+            exposed_sas: _,
+            disconnects: _,
+            speaker: _,
+            steering: _,
+            operations: _,
+        } = self;
+        let subscribers: [&mut dyn Subscriber; 9] =
+            [networks, exchanges, initiator, targets, tables, nat, sas, succession, crls];
+        subscribers.into_iter().for_each(|subscriber| notice(subscriber, cx));
     }
 
     /// Handles all outputs of the Raft replica. Returns whether there were any.
@@ -482,35 +411,9 @@ impl Member {
         had_output
     }
 
-    /// Proposes IKE's pending state changes and the sequence number grants that are due.
-    fn propose_waiting(&mut self, now: Nanos) {
-        let Some(owner) = self.cx.ownership.owner() else { return };
-        if now < self.cx.propose_retry {
-            return;
-        }
-        if !self.propose_steps(now, owner) {
-            return;
-        }
-        if self.succession.is_settling() {
-            return;
-        }
-        self.targets.propose_mark_secret(&mut self.cx, now, owner);
-        self.record_agents(now);
-        self.targets.end_stale_drains(&mut self.cx, now, self.settings.used());
-        if self.sas.propose_grants(&mut self.cx, now, owner) {
-            self.sas.adopt_records(&mut self.cx, now, owner);
-        }
-    }
-
-    /// Publishes the forwarding tables to the workers if that is due, then removes from the workers
+    /// Publishes the forwarding tables to the workers, then removes from the workers
     /// the SAs that the tables no longer refer to.
-    pub(crate) fn publish(&mut self, now: Nanos, at_once: bool) {
-        if self.cx.config.is_witness() {
-            return;
-        }
-        if !self.tables.due().is_some_and(|due| at_once || due <= now) {
-            return;
-        }
+    pub(crate) fn publish(&mut self, now: Nanos) {
         let Self { cx, ike, tables, networks, succession, targets, .. } = self;
         self.sas.remove_once_published(tables.end_lingering(now, cx.replica.state()));
         let tables = tables.publish(cx, networks, succession, targets, now, ike.unix_s(now));
@@ -520,31 +423,9 @@ impl Member {
         self.sas.remove_from_workers(&mut self.cx, &self.tables, now);
     }
 
-    fn leader_deadline(&self) -> Option<Nanos> {
-        let retry = |wanted: bool| wanted.then_some(self.cx.propose_retry);
-        let settling = self.succession.is_settling();
-        if !self.cx.is_owner() {
-            return retry(self.cx.ownership.wants_proposal());
-        }
-        self.cx.replica.lease_until(self.now)?;
-        [
-            retry(self.exchanges.want_proposal() || self.succession.has_unproposed_settlement()),
-            self.ike.poll_timeout().filter(|_| self.ike_serves()),
-            self.targets.mark_secret_due(&self.cx).filter(|_| !settling),
-            self.targets.stale_drains_due(&self.cx).filter(|_| !settling),
-            self.sas_due(self.now),
-            self.initiator.due(),
-            Some(self.targets.scan_due()),
-            self.networks.announcement_due(),
-            self.tables.proxied_due(&self.networks),
-            self.networks.shards_due(&self.cx),
-            self.old_sas.due(&self.cx),
-            self.exposed_sas.due(&self.cx),
-            self.bgp_due(self.now),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+    /// Returns the time of the latest input or timeout.
+    pub(crate) const fn now(&self) -> Nanos {
+        self.now
     }
 
     /// Advances the member's time, ignoring a `now` that goes backwards.

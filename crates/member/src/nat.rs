@@ -18,6 +18,7 @@ pub(crate) mod table;
 use crate::context::Context;
 use crate::generated::{NatAck, NatMappings};
 use crate::member::Member;
+use crate::replacement::Subscriber;
 use granting::Granting;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::NatCursor;
@@ -75,11 +76,6 @@ impl Nat {
         }
     }
 
-    /// Asks for all mappings again, because the replicated state was replaced.
-    pub(crate) fn on_state_replaced(&mut self) {
-        self.receiver.start_over();
-    }
-
     /// Handles a worker's report that a peer has few or no free ports on an address.
     pub(crate) fn on_ports_low(&mut self, holder: u64, address: Ipv4Addr) {
         self.serving.iter_mut().for_each(|it| it.granting.request(holder, Some(address)));
@@ -134,12 +130,17 @@ impl Nat {
     }
 }
 
+impl Subscriber for Nat {
+    fn on_state_replaced(&mut self, _: &mut Context, _: Nanos) {
+        self.receiver.start_over();
+    }
+}
+
 impl Member {
     /// Does the next bounded steps of NAT work that are due.
     pub(crate) fn advance_nat(&mut self, now: Nanos) {
         let Self { cx, ike, tables, nat, settings, succession, .. } = self;
         let keeper = &mut tables.nat;
-        keeper.review_some(now, cx.replica.state());
         let Some(serving) = &mut nat.serving else { return nat.receiver.apply(cx, keeper) };
         serving.granting.observe(cx.replica.state(), keeper, now);
         if serving.next_upkeep <= now {

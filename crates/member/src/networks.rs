@@ -11,6 +11,7 @@ mod host_probes;
 mod identities;
 pub(crate) mod neighbours;
 pub(crate) mod network;
+mod next_hops;
 mod outdated;
 pub(crate) mod paths;
 mod proxy;
@@ -18,11 +19,14 @@ pub(crate) mod shards;
 pub(crate) mod tables;
 
 use crate::config::{Addresses, MemberConfig, TargetConfig};
+use crate::context::Context;
 use crate::limits;
 use crate::networks::announce::Announcer;
 use crate::networks::neighbours::{Interest, Neighbours};
 use crate::networks::network::Defence;
+use crate::networks::next_hops::NextHopReview;
 use crate::networks::paths::Paths;
+use crate::replacement::{NewConfig, Subscriber};
 use holdfast_datapath::InsideRoutes;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::BTreeMap;
@@ -40,7 +44,7 @@ pub(crate) struct Networks {
     /// The time until which further conflicts with other hosts over this member's own IP addresses
     /// are not reported.
     next_conflict_report: Nanos,
-    next_hop_review: Nanos,
+    next_hop_review: NextHopReview,
     /// The time of the next multicast group membership report.
     groups_due: Nanos,
     paths: Paths,
@@ -56,7 +60,7 @@ impl Networks {
             announcer: None,
             defence: Defence::new(),
             next_conflict_report: Nanos::ZERO,
-            next_hop_review: now.plus_ms(limits::NEXT_HOP_REVIEW_MS),
+            next_hop_review: NextHopReview::at(now.plus_ms(limits::NEXT_HOP_REVIEW_MS)),
             groups_due: now,
             paths: Paths::default(),
             shards: shards::OtherShards::default(),
@@ -87,7 +91,7 @@ impl Networks {
     }
 
     /// Replaces the set of targets whose MAC addresses are resolved by ARP or neighbour discovery.
-    pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
+    fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
         let addresses = targets.iter().map(TargetConfig::hop).collect();
         self.inside.keep(Interest::Target, &addresses);
         for address in addresses {
@@ -98,6 +102,7 @@ impl Networks {
     /// Starts resolving the MAC address of the next hop to an IPsec peer.
     pub(crate) fn want_next_hop(&mut self, now: Nanos, hop: IpAddr) {
         self.outside.want(now, hop, Interest::NextHop);
+        self.next_hop_review.keep(hop);
     }
 
     /// Starts resolving the MAC address of a neighbour for which a worker thread has a packet.
@@ -122,12 +127,6 @@ impl Networks {
         let is_open = hosts.is_some() || gateway.is_some();
         let neighbours = if is_open { self.inside.known() } else { BTreeMap::new() };
         InsideRoutes { hosts, gateway, neighbours, members, ..InsideRoutes::default() }
-    }
-
-    /// Schedules an immediate update of which next hops are resolved, after all replicated SA
-    /// records were replaced.
-    pub(crate) const fn review_next_hops_at(&mut self, now: Nanos) {
-        self.next_hop_review = now;
     }
 
     /// Returns the MAC address of a next hop on the outside network, if known.
@@ -170,12 +169,18 @@ impl Networks {
         }
     }
 
-    /// Returns the time of the next ARP or neighbour discovery query, review of next hops,
-    /// multicast membership report or path MTU expiry.
-    pub(crate) fn due(&self) -> Option<Nanos> {
-        let questions = [self.outside.next_due(), self.inside.next_due()];
-        let memory = [Some(self.next_hop_review), Some(self.groups_due), self.paths.due()];
-        questions.into_iter().chain(memory).flatten().min()
+    /// Returns the time of the next ARP or neighbour discovery query.
+    pub(crate) fn queries_due(&self) -> Option<Nanos> {
+        self.outside.next_due().into_iter().chain(self.inside.next_due()).min()
+    }
+
+    pub(crate) const fn mld_reports_due(&self) -> Nanos {
+        self.groups_due
+    }
+
+    /// Returns when the next path MTU expires.
+    pub(crate) fn paths_due(&self) -> Option<Nanos> {
+        self.paths.due()
     }
 
     /// Returns the time of the next gratuitous ARP or neighbour advertisement for the floating
@@ -200,5 +205,16 @@ impl Networks {
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn path_mtus(&self) -> BTreeMap<IpAddr, u16> {
         self.paths.mtus()
+    }
+}
+
+impl Subscriber for Networks {
+    fn on_config_replaced(&mut self, cx: &mut Context, now: Nanos, _: &NewConfig<'_>) {
+        self.follow_shards(&cx.config, now);
+        self.set_targets(now, cx.config.targets());
+    }
+
+    fn on_state_replaced(&mut self, _: &mut Context, now: Nanos) {
+        self.next_hop_review = NextHopReview::at(now);
     }
 }

@@ -264,8 +264,7 @@ impl Operations {
         let pages = self.flow_pages.iter().map(|page| page.until);
         let explaining = self.explaining.iter().map(|asked| asked.until);
         let counting = self.counting.iter().map(|asked| asked.until);
-        let sa_changes = self.sa_changes.iter().map(|request| request.due);
-        changes.chain(pages).chain(explaining).chain(counting).chain(sa_changes).min()
+        changes.chain(pages).chain(explaining).chain(counting).min()
     }
 
     /// Ends the operator requests that have timed out.

@@ -91,12 +91,6 @@ impl Ownership {
         }
     }
 
-    /// Returns whether this member's claim to become the owner (active node) still has to be
-    /// proposed to the Raft log.
-    pub(crate) const fn wants_proposal(&self) -> bool {
-        matches!(self.stance, OwnershipState::Claiming { proposed: false, .. })
-    }
-
     /// Returns whether the claim that this member has proposed retires all keys.
     pub(crate) const fn retires_keys(&self) -> bool {
         self.claim_retires_keys
@@ -128,6 +122,12 @@ impl Ownership {
 }
 
 impl Member {
+    /// Returns when a new leader next tries to propose its claim.
+    pub(crate) fn claim_due(&self) -> Option<Nanos> {
+        matches!(self.cx.ownership.stance, OwnershipState::Claiming { proposed: false, .. })
+            .then_some(self.cx.propose_retry)
+    }
+
     /// Starts claiming the role of owner (active node) after this member was elected Raft leader.
     pub(crate) fn begin_claim(&mut self, now: Nanos) {
         let owner = self.cx.replica.owner_claim();
@@ -220,7 +220,7 @@ impl Member {
         );
         self.nat.begin_ownership(&mut self.cx, &mut self.tables.nat, now);
         self.cx.restart.begin_ownership(owner, marks);
-        self.publish(now, true);
+        self.publish(now);
         self.cx.ownership.publish_lease(&mut self.cx.out, until);
         // This must follow the lease, because workers without a lease would drop the frames they
         // buffered.

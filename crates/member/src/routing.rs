@@ -27,6 +27,7 @@ pub(crate) use view::{RouteStatus, RouteView};
 
 use crate::config::MemberConfig;
 use crate::limits;
+use crate::scheduler::Budget;
 use exports::Exports;
 use fib::Fib;
 use holdfast_cluster::State;
@@ -175,12 +176,15 @@ impl Routing {
         has_work.then_some(self.next_round)
     }
 
-    /// Does one round of work if it is due, and returns whether the workers need new tables. A
+    /// Does one round of work, and returns whether the workers need new tables. A
     /// rebuild waits until all Child SAs `are_classified`.
-    pub(crate) fn advance(&mut self, now: Nanos, state: &State, are_classified: bool) -> bool {
-        if self.due().is_none_or(|due| now < due) {
-            return false;
-        }
+    pub(crate) fn advance(
+        &mut self,
+        now: Nanos,
+        state: &State,
+        budget: &mut Budget,
+        are_classified: bool,
+    ) -> bool {
         self.next_round = now.plus_ms(limits::ROUTE_PAUSE_MS);
         let was_settled = self.is_settled();
         let mut steps = 0;
@@ -193,6 +197,7 @@ impl Routing {
                 more => steps += more,
             }
         }
+        budget.spend(steps);
         self.fib.is_changed() || was_settled != self.is_settled()
     }
 

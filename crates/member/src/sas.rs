@@ -35,6 +35,7 @@ use crate::member::Member;
 use crate::networks::Networks;
 use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
+use crate::replacement::Subscriber;
 use crate::sas::accounting::Accounts;
 use crate::sas::adoption::Adoption;
 use crate::sas::dpd::InboundCounts;
@@ -133,11 +134,6 @@ impl Sas {
         self.grants.postpone(now);
     }
 
-    /// Schedules all recorded Child SAs for installation on this standby's workers.
-    pub(crate) fn reinstall(&mut self, cx: &mut Context) {
-        self.installed.reload(cx);
-    }
-
     /// Installs the next batch of Child SAs on this standby's workers, if it is due.
     pub(crate) fn install_some(&mut self, cx: &mut Context, tables: &TablesKeeper, now: Nanos) {
         self.installed.step(cx, tables, now);
@@ -194,6 +190,30 @@ impl Sas {
     /// Returns when the next batch of Child SAs is due to be prepared for a failover.
     pub(crate) fn installation_due(&self) -> Option<Nanos> {
         self.installed.due()
+    }
+
+    pub(crate) fn loading_due(&self) -> Option<Nanos> {
+        self.loading.due()
+    }
+
+    pub(crate) fn exemptions_due(&self) -> Option<Nanos> {
+        self.exemptions.due()
+    }
+
+    pub(crate) fn renewals_due(&self) -> Option<Nanos> {
+        self.renewals.due()
+    }
+
+    pub(crate) fn grants_due(&self) -> Option<Nanos> {
+        self.grants.due()
+    }
+
+    pub(crate) fn adoption_due(&self) -> Option<Nanos> {
+        self.adoption.due()
+    }
+
+    pub(crate) fn sessions_due(&self, cx: &Context) -> Option<Nanos> {
+        self.sessions.due(cx).filter(|_| self.are_loaded())
     }
 
     /// Returns whether this member has installed the Child SAs for taking over as the active node.
@@ -380,25 +400,17 @@ impl Sas {
         }
     }
 
-    /// Proposes the grants of ESP sequence numbers that are due. Returns `false` if the Raft log
-    /// accepts no proposals now.
-    pub(crate) fn propose_grants(&mut self, cx: &mut Context, now: Nanos, owner: Owner) -> bool {
+    /// Proposes the grants of ESP sequence numbers that are due.
+    pub(crate) fn propose_grants(&mut self, cx: &mut Context, now: Nanos) {
+        let Some(owner) = cx.ownership.owner() else { return };
         let grants = self.grants.batch(now);
-        if !grants.is_empty() {
-            match cx.replica.propose(now, &Command::Grant { owner, grants: grants.clone() }) {
-                Ok(_) => {
-                    self.grants.proposed(now, &grants);
-                    if mutated(Mutation::RangeNotCommitted) {
-                        self.use_uncommitted(cx, &grants);
-                    }
-                }
-                Err(_) => {
-                    self.postpone(cx, now);
-                    return false;
-                }
-            }
+        if cx.replica.propose(now, &Command::Grant { owner, grants: grants.clone() }).is_err() {
+            return self.postpone(cx, now);
         }
-        true
+        self.grants.proposed(now, &grants);
+        if mutated(Mutation::RangeNotCommitted) {
+            self.use_uncommitted(cx, &grants);
+        }
     }
 
     /// Removes from the workers the SAs that their forwarding tables no longer refer to.
@@ -415,32 +427,26 @@ impl Sas {
     }
 }
 
-impl Member {
-    /// Takes a leader's steps for horizons and exemptions.
-    pub(crate) fn advance_numbers(&mut self, now: Nanos) {
-        let Self { cx, sas, marks, succession, settings, .. } = self;
-        if succession.has_final_numbers() {
-            return;
+impl Subscriber for Sas {
+    fn on_state_replaced(&mut self, cx: &mut Context, _: Nanos) {
+        if !cx.config.is_witness() {
+            self.installed.reload(cx);
         }
-        sas.advance_horizons(cx, marks, now);
-        if cx.is_owner() {
-            let revision = (!succession.is_switching_over()).then_some(settings.used());
-            sas.exemptions.advance(cx, marks, now, revision);
+    }
+}
+
+impl Member {
+    /// Takes a leader's steps for horizons.
+    pub(crate) fn advance_horizons(&mut self, now: Nanos) {
+        if !self.succession.has_final_numbers() {
+            self.sas.advance_horizons(&mut self.cx, &mut self.marks, now);
         }
     }
 
-    /// Returns when the owner (active node) next has work to do for its SAs.
-    pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
-        let Sas { loading, grants, adoption, renewals, sessions, .. } = &self.sas;
-        let numbers = [
-            grants.due().filter(|_| !self.succession.is_settling()),
-            self.sas.exemptions.due().filter(|_| !self.succession.has_final_numbers()),
-            adoption.due(self.cx.propose_retry).filter(|_| !self.succession.is_settling()),
-        ];
-        let exchanges = [renewals.due(), sessions.due(&self.cx).filter(|_| loading.is_done())];
-        let exchanges =
-            exchanges.into_iter().flatten().min().filter(|_| self.may_begin_exchange(now));
-        numbers.into_iter().chain([loading.due(), exchanges]).flatten().min()
+    /// Takes the owner's steps for exemptions, which all end before a switchover.
+    pub(crate) fn advance_exemptions(&mut self, now: Nanos) {
+        let revision = (!self.succession.is_switching_over()).then_some(self.settings.used());
+        self.sas.exemptions.advance(&mut self.cx, &mut self.marks, now, revision);
     }
 }
 

@@ -33,6 +33,7 @@ use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
 use crate::operator::OperatorReply;
+use crate::scheduler::Walk;
 use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
 use apply::Sweep;
@@ -240,33 +241,54 @@ impl Keeper {
     /// if there is none.
     pub(crate) fn due(&self) -> Option<Nanos> {
         let waits = self.proposal.is_some() || self.trial.is_some() || self.change.is_some();
-        let own = waits.then_some(self.due);
-        let check = self.checking.as_ref().map(|(.., due)| *due);
-        [own, check, self.forwarded.due(), self.plans.due(), self.sweep.due()]
-            .into_iter()
-            .flatten()
-            .min()
+        waits.then_some(self.due)
+    }
+
+    pub(crate) fn forwarded_due(&self) -> Option<Nanos> {
+        self.forwarded.due()
+    }
+
+    pub(crate) fn plans_due(&self) -> Option<Nanos> {
+        self.plans.due()
+    }
+
+    pub(crate) fn sweep_due(&self) -> Option<Nanos> {
+        self.sweep.due()
+    }
+
+    pub(crate) fn check_due(&self) -> Option<Nanos> {
+        self.checking.as_ref().map(|(.., due)| *due)
     }
 }
 
 impl Member {
-    /// Asks the daemon to parse new versions of the cluster-wide configuration and, on the owner
-    /// (active node), advances configuration changes in progress.
-    pub(crate) fn advance_settings(&mut self, now: Nanos) {
+    /// Advances the requests that are forwarded to the owner, and frees replaced settings.
+    pub(crate) fn advance_forwarded(&mut self, now: Nanos) {
         self.settings.expire_forwarded(&mut self.cx, now);
         self.settings.forwarded.send_part(&mut self.cx, now);
         self.settings.discard_superseded(&mut self.cx);
-        if self.cx.config.is_witness() || self.state().is_locked() {
-            return;
-        }
+    }
+
+    /// Proposes the next part of a change, and asks the daemon to parse new configurations.
+    pub(crate) fn exchange_settings(&mut self, now: Nanos) {
         self.settings.propose_part(&mut self.cx, now);
         self.settings.read_settings(&mut self.cx);
+    }
+
+    /// Continues the oldest preview of a configuration change.
+    pub(crate) fn advance_plans(&mut self, now: Nanos) {
         self.settings.plans.advance(&mut self.cx, now);
-        if let Some((proposal, check, _)) = self.settings.checking.take_if(|(.., due)| *due <= now)
-        {
-            self.settings.judge(&self.cx, &mut self.succession, now, proposal, Ok(check));
+    }
+
+    /// Continues to check the proposed configuration against this shard's SAs.
+    pub(crate) fn continue_check(&mut self, now: Nanos) {
+        if let Some((proposal, check, _)) = self.settings.checking.take() {
+            self.settings.judge(&mut self.cx, &mut self.succession, now, proposal, Ok(check));
         }
-        self.sweep(now);
+    }
+
+    /// Advances the configuration change in progress on the owner.
+    pub(crate) fn advance_settings(&mut self, now: Nanos) {
         let Some(owner) = self.cx.ownership.owner() else {
             (self.settings.proposal, self.settings.trial) = (None, None);
             return;
@@ -311,7 +333,7 @@ impl Member {
                     crate::crls::check_level(&prepared.shared.cas, self.cx.level())?;
                     Ok(std::mem::take(&mut prepared.shard_check))
                 });
-                self.settings.judge(&self.cx, &mut self.succession, now, proposal, check);
+                self.settings.judge(&mut self.cx, &mut self.succession, now, proposal, check);
             }
             ReadingPurpose::InForce(generation) if generation == self.settings.asked.0 => {
                 match outcome {
@@ -343,12 +365,19 @@ impl Keeper {
     /// Gives this member's verdict on a proposed configuration, unless `check` needs another batch.
     fn judge(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         succession: &mut Succession,
         now: Nanos,
         proposal: u64,
         check: Result<ShardCheck, String>,
     ) {
+        let check = match check {
+            Ok(check) if !cx.budget.admit(Walk::ShardCheck) => {
+                self.checking = Some((proposal, check, now));
+                return;
+            }
+            check => check,
+        };
         match check.and_then(|mut check| Ok((check.advance(cx)?, check))) {
             Ok((false, check)) => {
                 self.checking = Some((proposal, check, now.plus_ms(limits::SWEEP_PAUSE_MS)))

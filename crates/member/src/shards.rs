@@ -15,9 +15,8 @@ use holdfast_ipsec::{Spi, shard};
 use holdfast_packet::Nanos;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The number of old SAs that are rekeyed together, and the pause after them. The resulting 400
-/// rekeys per second leave most of IKE's capacity to the peers.
-const REKEYS_PER_ROUND: usize = 4;
+/// The pause after a batch of old SAs. The resulting 400 rekeys per second leave most of IKE's
+/// capacity to the peers.
 const ROUND_PAUSE_MS: u64 = 10;
 
 /// The pause after a pass over the old SAs. It doubles up to the maximum while old SAs remain,
@@ -162,13 +161,19 @@ impl OldSaRekeying {
     }
 
     /// Rekeys the next few old SAs.
-    pub(crate) fn advance(&mut self, cx: &Context, ike: &mut Ike, now: Nanos, is_ike_ready: bool) {
+    pub(crate) fn advance(
+        &mut self,
+        cx: &mut Context,
+        ike: &mut Ike,
+        now: Nanos,
+        is_ike_ready: bool,
+    ) {
         self.due = now.plus_ms(ROUND_PAUSE_MS);
         if !is_ike_ready {
             return;
         }
         let state = cx.replica.state();
-        for _ in 0..REKEYS_PER_ROUND {
+        while !cx.budget.is_spent() {
             // An error means that the SA is not established yet, or is being replaced or closed.
             if let Some(child) = state.children_after(self.cursor.child).next() {
                 self.cursor.child = Some(child.parameters.inbound_spi);
@@ -183,6 +188,7 @@ impl OldSaRekeying {
                 self.due = now.plus_ms(self.pause_ms);
                 return;
             }
+            cx.budget.spend(1);
         }
     }
 }

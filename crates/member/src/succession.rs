@@ -24,8 +24,10 @@ mod unhealthy_owner;
 use crate::config::{MemberConfig, Takeback};
 use crate::context::Context;
 use crate::event::{HandoverCause, MemberEvent};
+use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
+use crate::replacement::{NewConfig, Subscriber};
 use crate::succession::config_digests::ConfigComparison;
 use crate::succession::handover::{Acceptance, Handover};
 use crate::succession::health::Health;
@@ -129,15 +131,6 @@ impl Succession {
                 && config.incarnation.0 <= 1
                 && !config.join,
         }
-    }
-
-    /// Updates the configuration digests after a configuration change.
-    pub(crate) fn update_digests(
-        &mut self,
-        config: &MemberConfig,
-        peers: &config_digests::PeerDigests,
-    ) -> config_digests::ConfigDigests {
-        self.configs.update(config, peers)
     }
 
     /// Records in this member's health that a packet worker thread stopped or resumed polling.
@@ -459,17 +452,25 @@ impl Succession {
         }
     }
 
-    /// Returns the next deadline for a switchover, a status message, a health review or the exit
-    /// after a disk failure.
-    pub(crate) fn due(&self, cx: &Context) -> Option<Nanos> {
-        let Self { handover, next_status, storage_failure, .. } = self;
-        let sends_status = !cx.replica.is_witness(cx.config.id);
-        let handover = handover.as_ref().map(Handover::due);
-        let end = storage_failure.as_ref().map(|failure| failure.until);
-        [handover, sends_status.then_some(*next_status), end, Some(self.health.due())]
-            .into_iter()
-            .flatten()
-            .min()
+    pub(crate) fn health_due(&self) -> Nanos {
+        self.health.due()
+    }
+
+    pub(crate) fn status_due(&self, cx: &Context) -> Option<Nanos> {
+        (!cx.replica.is_witness(cx.config.id)).then_some(self.next_status)
+    }
+
+    /// Returns when a member whose disk has failed stops waiting for a switchover.
+    pub(crate) fn halt_due(&self) -> Option<Nanos> {
+        self.storage_failure.as_ref().map(|failure| failure.until)
+    }
+}
+
+impl Subscriber for Succession {
+    fn on_config_replaced(&mut self, cx: &mut Context, _: Nanos, new: &NewConfig<'_>) {
+        cx.replica.set_election_order(crate::shards::election_order(cx));
+        let digests = self.configs.update(&cx.config, new.digests);
+        cx.out.push(Output::Discard(Discarded::new("configuration digests", digests)));
     }
 }
 

@@ -7,8 +7,9 @@ pub(crate) mod placement;
 pub(crate) mod retention;
 mod stale_drains;
 
-use crate::config::{MemberConfig, TargetConfig};
+use crate::config::MemberConfig;
 use crate::context::Context;
+use crate::replacement::{NewConfig, Subscriber};
 use crate::targets::announcements::{Announcements, Eligibility, MarkSecret, TargetStatus};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
@@ -45,11 +46,6 @@ impl Targets {
             stale_drains: stale_drains::StaleDrains::default(),
             next_agent_round: Nanos::ZERO,
         }
-    }
-
-    /// Replaces the configured targets (backend servers). Targets that remain keep their state.
-    pub(crate) fn set_targets(&mut self, now: Nanos, targets: &[TargetConfig]) {
-        self.notices.set_targets(now, targets);
     }
 
     /// Returns the target weights and the flow-to-target assignments that this member inherits from
@@ -108,5 +104,17 @@ impl Targets {
     /// Returns the ID of this member's list of flow-to-target assignments; 0 for none.
     pub(crate) const fn list_number(&self) -> u64 {
         self.placements.number()
+    }
+}
+
+impl Subscriber for Targets {
+    fn on_config_replaced(&mut self, cx: &mut Context, now: Nanos, new: &NewConfig<'_>) {
+        self.notices.set_targets(now, cx.config.targets());
+        self.announce_addresses(now, &cx.config);
+        self.find_stale_drains(cx, new.previous_services);
+    }
+
+    fn on_state_replaced(&mut self, cx: &mut Context, now: Nanos) {
+        self.on_drains_replaced(cx, now);
     }
 }

@@ -1,7 +1,7 @@
 //! The parts of a member's private state that the simulator inspects, and stored state for tests.
 #![allow(clippy::unwrap_used, reason = "the test data is constant and valid")]
 
-use crate::Member;
+use crate::{Member, Walk};
 use holdfast_cluster::limits::CHANGES_MAX;
 use holdfast_cluster::{
     Command, Epoch, IkeSpi, Incarnation, MemberId, Owner, State, StateChange, UnknownFields,
@@ -17,6 +17,21 @@ use std::net::{IpAddr, Ipv4Addr};
 
 pub(crate) const FIRST_SPI: u32 = 1_000;
 pub(crate) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
+
+/// The work of a member's walks since its start.
+#[derive(Debug, Clone, Default)]
+pub struct WorkCounts {
+    /// The steps that each walk has taken.
+    pub steps: BTreeMap<Walk, usize>,
+    /// The most work of one turn; see [`TURN_WORK_MAX`](crate::limits::TURN_WORK_MAX).
+    pub turn_work_max: usize,
+}
+
+/// Returns the work of the member's walks.
+#[must_use]
+pub const fn work(member: &Member) -> &WorkCounts {
+    member.cx.budget.counts()
+}
 
 /// Returns the member's Raft replica.
 #[must_use]
@@ -110,6 +125,36 @@ pub(crate) fn disk_of(ike_sas: u32, sas: impl Iterator<Item = u32>) -> Recovered
     disk_with_children(ike_sas, sas.map(child))
 }
 
+/// Returns the changes that record an unreadable IKE SA with one Child SA for each of `numbers`.
+pub fn new_sas(numbers: impl Iterator<Item = u32>) -> Vec<StateChange> {
+    records_of(u32::MAX, numbers.map(child))
+}
+
+fn records_of(ike_sas: u32, sas: impl Iterator<Item = ChildSaParameters>) -> Vec<StateChange> {
+    sas.flat_map(|parameters| {
+        let number = parameters.inbound_spi.get() - FIRST_SPI;
+        let ike = IkeSpi(u64::from(number % ike_sas) + 1);
+        let state = SecretBytes::new(b"unreadable".to_vec());
+        let parameters = Box::new(parameters);
+        [
+            StateChange::PutIkeSa {
+                spi: ike,
+                connection: parameters.connection.as_str().into(),
+                state,
+                login_revision: 0,
+                unknown_fields: UnknownFields::NONE,
+            },
+            StateChange::PutChildSa {
+                ike,
+                parameters,
+                replaces: None,
+                unknown_fields: UnknownFields::NONE,
+            },
+        ]
+    })
+    .collect()
+}
+
 pub(crate) fn disk_with_children(
     ike_sas: u32,
     sas: impl Iterator<Item = ChildSaParameters>,
@@ -118,29 +163,7 @@ pub(crate) fn disk_with_children(
     let mut state = State::new();
     let mut index = 1;
     state.apply(index, &Command::TakeOwnership { owner });
-    let changes: Vec<StateChange> = sas
-        .flat_map(|parameters| {
-            let number = parameters.inbound_spi.get() - FIRST_SPI;
-            let ike = IkeSpi(u64::from(number % ike_sas) + 1);
-            let state = SecretBytes::new(b"unreadable".to_vec());
-            let parameters = Box::new(parameters);
-            [
-                StateChange::PutIkeSa {
-                    spi: ike,
-                    connection: parameters.connection.as_str().into(),
-                    state,
-                    login_revision: 0,
-                    unknown_fields: UnknownFields::NONE,
-                },
-                StateChange::PutChildSa {
-                    ike,
-                    parameters,
-                    replaces: None,
-                    unknown_fields: UnknownFields::NONE,
-                },
-            ]
-        })
-        .collect();
+    let changes = records_of(ike_sas, sas);
     for changes in changes.chunks(CHANGES_MAX / 2) {
         index += 1;
         state.apply(index, &Command::Ike { owner, changes: changes.to_vec() });

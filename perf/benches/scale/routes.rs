@@ -58,7 +58,10 @@ impl Rig {
 
     /// Runs one simulated millisecond as one turn, including the commits that it causes.
     fn turn(&mut self) {
-        self.now = self.now.plus_ms(1);
+        // A walk that found no room in the last turn gets the next one at once.
+        if self.member.next_deadline().is_none_or(|due| self.now < due) {
+            self.now = self.now.plus_ms(1);
+        }
         assert!(self.now.ms() < TIMEOUT_MS, "{:?}", self.router.session.status());
         let (now, packets, mut rest) = (self.now, self.router.poll(self.now), Vec::new());
         let begin = cpu_ms();
@@ -115,7 +118,10 @@ pub(crate) fn measure(routes: u32) -> Vec<Row> {
             0 => rig.router.withdraw(prefix),
             _ => rig.router.announce(prefix, Path::default()),
         }
-        (0..10).for_each(|_| rig.turn());
+        let next = rig.now.plus_ms(10);
+        while rig.now < next {
+            rig.turn();
+        }
     }
     let changing = rig.wait(routes, true);
     (0..routes).for_each(|it| rig.router.withdraw(prefix(it)));

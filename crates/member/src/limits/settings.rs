@@ -1,6 +1,6 @@
 //! The limits for comparing and changing the configuration.
 
-use super::CLOSED_PER_ROUND;
+use super::{CLOSED_PER_ROUND, REKEYED_PER_ROUND};
 
 /// The minimum interval at which this member sends the digests of its configured connections and
 /// targets to a member whose lists differ.
@@ -85,6 +85,9 @@ pub const SWEEP_STEPS: usize = 1_024;
 /// With it, one batch of the search closes no more SAs than one batch of an operator's close
 /// command.
 pub const CLOSING_STEPS: usize = SWEEP_STEPS / CLOSED_PER_ROUND;
+
+/// The cost of starting one rekey, in the work units of [`SWEEP_STEPS`].
+pub const REKEYING_STEPS: usize = SWEEP_STEPS / REKEYED_PER_ROUND;
 
 /// The pause between batches of the search for SAs that the configuration forbids, which leaves
 /// time for other IKE exchanges.

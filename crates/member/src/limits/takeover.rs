@@ -100,6 +100,9 @@ pub const RENEWAL_POSTPONED_MS: u64 = 25;
 /// The number of IKE SAs loaded per slice after a takeover, limited so that no heartbeat is late.
 pub const LOAD_IKE_SAS_PER_ROUND: usize = 128;
 
+/// The number of Child SAs that take as long to load as one IKE SA.
+pub const LOAD_IKE_SA_STEPS: usize = LOAD_CHILDREN_PER_ROUND / LOAD_IKE_SAS_PER_ROUND;
+
 /// The number of replicated SA records that one log entry transfers to the new owner after a
 /// failover. Such an entry has a few kilobytes and takes 1 to 2 ms to apply, so it does not delay a
 /// reservation of sequence numbers. Only one is in the log at a time, so a slow disk slows this

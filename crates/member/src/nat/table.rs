@@ -1,8 +1,10 @@
 //! Keeps the workers' NAT table in line with the configuration and the replicated state.
 
 use crate::config::{Delivery, MemberConfig};
+use crate::context::Context;
 use crate::limits;
 use crate::networks::access::connection_of;
+use crate::scheduler::{Budget, Walk};
 use crate::settings::prepare::Lookups;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
 use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
@@ -116,10 +118,12 @@ impl NatKeeper {
     }
 
     /// Starts to apply a new configuration to all Child SAs.
-    pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State) {
+    pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State, budget: &mut Budget) {
         self.options = Options::of(config).unwrap_or_default();
         self.sweep = (self.options.is_on || !self.peers.is_empty()).then_some(None);
-        self.review(state);
+        if self.review_due().is_some() && budget.admit(Walk::Nat) {
+            self.review(state, budget);
+        }
     }
 
     /// Starts to rebuild the blocks after the replicated state was replaced.
@@ -132,11 +136,9 @@ impl NatKeeper {
         (self.sweep.is_some() || !self.is_complete()).then_some(self.review_due)
     }
 
-    pub(super) fn review_some(&mut self, now: Nanos, state: &State) {
-        if self.review_due().is_some_and(|due| due <= now) {
-            self.review_due = now.plus_ms(limits::WARM_PAUSE_MS);
-            self.review(state);
-        }
+    pub(crate) fn review_some(&mut self, cx: &mut Context, now: Nanos) {
+        self.review_due = now.plus_ms(limits::WARM_PAUSE_MS);
+        self.review(cx.replica.state(), &mut cx.budget);
     }
 
     /// Finishes the rebuild at once, because an owner must not use a block of an earlier holder.
@@ -146,7 +148,7 @@ impl NatKeeper {
         }
     }
 
-    fn review(&mut self, state: &State) {
+    fn review(&mut self, state: &State, budget: &mut Budget) {
         let mut blocks = 0;
         while blocks < BLOCKS_PER_REVIEW
             && let Some(holder) = self.unreviewed.pop()
@@ -159,8 +161,10 @@ impl NatKeeper {
             self.on_ports_changed(holder, state);
             blocks += self.installed.get(&holder).map_or(1, BTreeSet::len);
         }
+        budget.spend(blocks * limits::REVIEW_POLICIES_PER_ROUND / BLOCKS_PER_REVIEW);
         if let Some(last) = self.sweep.take() {
             for child in state.children_after(last).take(limits::REVIEW_POLICIES_PER_ROUND) {
+                budget.spend(1);
                 self.update(child, state);
                 self.sweep = Some(Some(child.parameters.inbound_spi));
             }

@@ -9,7 +9,7 @@ use crate::networks::Networks;
 use crate::networks::announce::{self, Announcer};
 use crate::networks::conflicts::Evidence;
 use crate::networks::frames::{Punted, parse_ip};
-use crate::networks::neighbours::{Interest, LearnOutcome, QueryRate};
+use crate::networks::neighbours::{LearnOutcome, QueryRate};
 use crate::networks::tables::TablesKeeper;
 use crate::shards::Shards;
 use crate::succession::Succession;
@@ -405,14 +405,8 @@ impl Networks {
         }
     }
 
-    /// Runs periodic maintenance: drops unused next hops, sends MLD reports and expires path MTUs.
-    pub(crate) fn review(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) {
-        if self.next_hop_review <= now {
-            self.review_next_hops(cx, now);
-        }
-        if self.groups_due <= now {
-            self.send_mld_reports(cx, now);
-        }
+    /// Forgets the path MTUs that have expired.
+    pub(crate) fn expire_paths(&mut self, tables: &mut TablesKeeper, now: Nanos) {
         if self.paths.expire(now) {
             tables.mark_changed();
         }
@@ -420,7 +414,7 @@ impl Networks {
 
     /// Sends MLD reports for the solicited-node groups of this member's own and floating addresses.
     /// Standbys join too, so that snooping switches need not learn a successor first.
-    fn send_mld_reports(&mut self, cx: &mut Context, now: Nanos) {
+    pub(crate) fn send_mld_reports(&mut self, cx: &mut Context, now: Nanos) {
         self.groups_due = now.plus_ms(limits::MLD_REPORT_MS);
         let Some(traffic) = &cx.config.traffic else { return };
         let reports = Side::ALL.map(|side| {
@@ -438,24 +432,6 @@ impl Networks {
         for (side, host, groups) in reports.into_iter().filter(|(.., groups)| !groups.is_empty()) {
             cx.out.transmit(side, mld::report(host, &groups).into_boxed_slice());
         }
-    }
-
-    /// Resolves the next hops of the current peers, and stops querying those of departed peers.
-    pub(crate) fn review_next_hops(&mut self, cx: &Context, now: Nanos) {
-        self.next_hop_review = now.plus_ms(limits::NEXT_HOP_REVIEW_MS);
-        let Some(addresses) = cx.config.addresses() else { return };
-        let children = cx.replica.state().children();
-        let ends = children.map(|child| (child.parameters.local, child.parameters.remote));
-        let mut hops: BTreeSet<_> =
-            ends.filter_map(|(own, peer)| addresses.next_hop(own, peer)).collect();
-        hops.extend(addresses.gateways());
-        self.outside.keep(Interest::NextHop, &hops);
-        for hop in hops {
-            self.outside.want(now, hop, Interest::NextHop);
-        }
-        let mut hosts = self.inside.answering(Interest::NextHop);
-        hosts.extend(addresses.inside_gateway.map(IpAddr::from));
-        self.inside.keep(Interest::NextHop, &hosts);
     }
 }
 

@@ -184,7 +184,7 @@ fn is_other_shard(config: &MemberConfig, address: IpAddr) -> bool {
 
 impl Networks {
     /// Applies a configuration change to the other shards and the pinned peers.
-    pub(crate) fn follow_shards(&mut self, config: &MemberConfig, now: Nanos) {
+    pub(super) fn follow_shards(&mut self, config: &MemberConfig, now: Nanos) {
         let OtherShards { heard, names, due, .. } = &mut self.shards;
         heard.retain(|address, _| is_other_shard(config, *address));
         (*due, names.next_pass, names.is_outdated) = (now, now, true);
@@ -203,7 +203,7 @@ impl Networks {
         tables: &mut TablesKeeper,
         now: Nanos,
     ) {
-        let Some(shards) = cx.config.several_shards().filter(|_| self.shards.due <= now) else {
+        let Some(shards) = cx.config.several_shards() else {
             return;
         };
         self.shards.due = now.plus_ms(REVIEW_MS);

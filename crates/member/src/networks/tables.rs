@@ -18,7 +18,9 @@ use crate::networks::access::{Access, connection_of};
 use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
 use crate::networks::proxy::Proxied;
+use crate::replacement::{NewConfig, Subscriber};
 use crate::routing::Routing;
+use crate::scheduler::{Budget, Walk};
 use crate::succession::Succession;
 use crate::targets::Targets;
 use crate::targets::retention::Retention;
@@ -183,15 +185,23 @@ impl TablesKeeper {
     }
 
     /// Applies a configuration change to the security policies and forwarding tables.
-    pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State) {
+    pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State, budget: &mut Budget) {
         self.configured = config.lookups().map(|it| it.tables.clone()).unwrap_or_default();
+        // With few SAs, the first batch completes the change before the tables are published.
+        let is_admitted = budget.admit(Walk::Policies);
         if !self.configured.to_reorder.is_empty() {
             self.begin_reordering(state);
+            if is_admitted {
+                self.reorder_some(state, budget);
+            }
         }
         let affects_routes = self.routing.follow(config, state.bgp().received());
         self.lingering.end_all();
         self.follow_rules(state, affects_routes);
-        self.nat.follow(config, state);
+        if is_admitted {
+            self.review_some_access(state, budget);
+        }
+        self.nat.follow(config, state, budget);
         self.balancer.follow(config);
         self.dirty = true;
     }
@@ -207,14 +217,14 @@ impl TablesKeeper {
             }
         }
         self.reordering = Some(Reordering { connections, next: Bound::Unbounded });
-        self.reorder_some(state);
     }
 
     /// Reorders the security policies of the next batch of Child SAs by their changed routing
     /// metric. After the last batch, the workers' tables are due to be published.
-    fn reorder_some(&mut self, state: &State) {
+    fn reorder_some(&mut self, state: &State, budget: &mut Budget) {
         let Some(Reordering { connections, next }) = self.reordering.take() else { return };
         let (batch, next) = self.batch_from(next);
+        budget.spend(batch.len());
         for child in batch.into_iter().filter_map(|spi| state.child(spi)) {
             if connections.contains(connection_of(child, state)) {
                 self.replace_policy(child, state, self.access.shared_selectors(child));
@@ -488,7 +498,7 @@ impl TablesKeeper {
 
     /// Schedules the security policies of all old and new SAs to be rebuilt after the replicated
     /// state was replaced.
-    pub(crate) fn reload(&mut self, state: &State) {
+    fn reload(&mut self, state: &State) {
         std::mem::take(&mut self.held_back).into_iter().for_each(|held| self.forget(held.sa.spi));
         self.routing.reload();
         self.nat.reload(state);
@@ -509,19 +519,18 @@ impl TablesKeeper {
         (!self.is_complete() || is_sweeping).then_some(self.review_due)
     }
 
-    /// Rebuilds or reorders the next batch of security policies, when it is due. Nobody uses the
+    /// Rebuilds or reorders the next batch of security policies. Nobody uses the
     /// policies of a standby, so they are published to the workers once, after the last batch.
-    pub(crate) fn reload_some(&mut self, now: Nanos, state: &State, mask: u32) {
-        if self.reload_due().is_none_or(|due| now < due) {
-            return;
-        }
+    pub(crate) fn reload_some(&mut self, cx: &mut Context, now: Nanos) {
+        let (state, budget) = (cx.replica.state(), &mut cx.budget);
         self.review_due = now.plus_ms(limits::WARM_PAUSE_MS);
         if self.is_complete() {
-            self.review_some_access(state);
-            return self.reorder_some(state);
+            self.review_some_access(state, budget);
+            return self.reorder_some(state, budget);
         }
         let dirty = self.dirty;
-        self.review(limits::REVIEW_POLICIES_PER_ROUND, state, mask);
+        budget.spend(self.unreviewed.len().min(limits::REVIEW_POLICIES_PER_ROUND));
+        self.review(limits::REVIEW_POLICIES_PER_ROUND, state, self.spi_mask);
         self.dirty = dirty || self.is_complete();
     }
 
@@ -552,10 +561,10 @@ impl TablesKeeper {
         }
     }
 
-    /// Applies the next batch of route changes, if it is due.
-    pub(crate) fn advance_routes(&mut self, now: Nanos, state: &State) {
+    /// Applies the next batch of route changes.
+    pub(crate) fn advance_routes(&mut self, cx: &mut Context, now: Nanos) {
         let are_classified = self.is_complete() && !self.access.is_sweeping();
-        self.dirty |= self.routing.advance(now, state, are_classified);
+        self.dirty |= self.routing.advance(now, cx.replica.state(), &mut cx.budget, are_classified);
     }
 
     /// Returns whether the forwarding tables published to the workers include every Child SA that
@@ -656,6 +665,16 @@ impl TablesKeeper {
             nat: self.nat.publish(),
             shards: networks.shards.table(config),
         }))
+    }
+}
+
+impl Subscriber for TablesKeeper {
+    fn on_config_replaced(&mut self, cx: &mut Context, _: Nanos, _: &NewConfig<'_>) {
+        self.follow(&cx.config, cx.replica.state(), &mut cx.budget);
+    }
+
+    fn on_state_replaced(&mut self, cx: &mut Context, _: Nanos) {
+        self.reload(cx.replica.state());
     }
 }
 

@@ -8,6 +8,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::operator::Operations;
 use crate::sas::renewals::Subject;
+use crate::scheduler::{Budget, Walk};
 use holdfast_api::{ChangeSas, ChangedSas, Failure, FailureKind, ResponseKind, SaChange};
 use holdfast_cluster::IkeSpi;
 use holdfast_eap::UserName;
@@ -135,7 +136,7 @@ pub(super) struct SaChangeRequest {
     /// The IKE exchanges that still have to be started to close or rekey the SAs that an operator
     /// selected.
     exchanges: VecDeque<Subject>,
-    pub(super) due: Nanos,
+    due: Nanos,
 }
 
 impl SaChangeRequest {
@@ -159,20 +160,22 @@ impl SaChangeRequest {
             }
             return false;
         }
-        if now < self.due {
+        if now < self.due || !cx.budget.admit(Walk::SaChanges) {
             return true;
         }
         self.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
         if let Some(operator) = self.operator {
-            if !is_complete || !self.search(ike) {
+            if !is_complete || !self.search(&mut cx.budget, ike) {
                 return true;
             }
             self.operator = None;
             self.answer(&mut cx.out, operator);
         }
-        let count = if may_begin { self.exchanges_per_round() } else { 0 };
-        for _ in 0..count {
-            let Some(exchange) = self.exchanges.pop_front() else { break };
+        while may_begin
+            && !cx.budget.is_spent()
+            && let Some(exchange) = self.exchanges.pop_front()
+        {
+            cx.budget.spend(self.exchange_steps());
             self.begin(ike, now, exchange);
         }
         !self.exchanges.is_empty()
@@ -180,10 +183,12 @@ impl SaChangeRequest {
 
     /// Searches the next batch of IKE SAs for those that an operator asked to close or rekey.
     /// Returns true when the search is complete.
-    fn search(&mut self, ike: &Ike) -> bool {
-        let mut looked_at = 0;
-        for sa in ike.sas_after(self.after).take(limits::SA_LIST_MAX) {
-            looked_at += 1;
+    fn search(&mut self, budget: &mut Budget, ike: &Ike) -> bool {
+        for sa in ike.sas_after(self.after) {
+            if budget.is_spent() {
+                return false;
+            }
+            budget.spend(1);
             self.after = Some(sa.spi);
             let exchanges = self.selection.exchanges(self.change, &sa);
             if exchanges.is_empty() && self.others.len() < limits::ALTERNATIVES_MAX {
@@ -200,7 +205,7 @@ impl SaChangeRequest {
             }
             self.exchanges.extend(exchanges);
         }
-        looked_at < limits::SA_LIST_MAX
+        true
     }
 
     fn answer(&self, out: &mut Outputs, operator: u64) {
@@ -237,15 +242,19 @@ impl SaChangeRequest {
         drop(begun);
     }
 
-    const fn exchanges_per_round(&self) -> usize {
+    const fn exchange_steps(&self) -> usize {
         match self.change {
-            SaChange::Close => limits::CLOSED_PER_ROUND,
-            SaChange::Rekey => limits::REKEYED_PER_ROUND,
+            SaChange::Close => limits::CLOSING_STEPS,
+            SaChange::Rekey => limits::REKEYING_STEPS,
         }
     }
 }
 
 impl Operations {
+    pub(crate) fn sa_changes_due(&self) -> Option<Nanos> {
+        self.sa_changes.iter().map(|request| request.due).min()
+    }
+
     /// Starts closing or rekeying SAs. `is_ready` says whether the owner holds its lease, and IKE
     /// serves all SAs.
     pub(super) fn change_sas(
@@ -280,6 +289,8 @@ impl Operations {
 impl Member {
     /// Advances the operators' requests to close or rekey SAs, when they are due.
     pub(crate) fn advance_sa_changes(&mut self, now: Nanos) {
+        // The requests share one place in the queue for the budget.
+        self.operations.sa_changes.sort_by_key(|request| request.due);
         for mut request in std::mem::take(&mut self.operations.sa_changes) {
             let (is_complete, may_begin) = (self.ike_is_complete(), self.may_begin_exchange(now));
             if request.advance(&mut self.cx, &mut self.ike, now, is_complete, may_begin) {

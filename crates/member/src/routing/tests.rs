@@ -67,7 +67,7 @@ impl Fixture {
     /// Runs up to `most` rounds, and returns their number.
     fn run(&mut self, most: usize) -> usize {
         let round = || {
-            self.routing.advance(self.routing.due()?, &self.state, true);
+            self.routing.advance(self.routing.due()?, &self.state, &mut Budget::default(), true);
             self.routing.take_refusal(&self.state);
             Some(self.routing.publish())
         };

@@ -81,12 +81,11 @@ impl Adoption {
     }
 
     /// Returns when the next Raft proposal is due that transfers SA records to this owner or
-    /// expires them. `retry` is the earliest time for any proposal.
-    pub(crate) fn due(&self, retry: Nanos) -> Option<Nanos> {
+    /// expires them.
+    pub(crate) fn due(&self) -> Option<Nanos> {
         let waiting = !self.failed.is_empty() || !self.established.is_empty();
-        let may = retry.max(self.next);
-        let batch = (waiting && self.batch.is_none()).then_some(may);
-        let expiry = self.expiry.first().map(|(at, _)| (*at).max(may));
+        let batch = (waiting && self.batch.is_none()).then_some(self.next);
+        let expiry = self.expiry.first().map(|(at, _)| (*at).max(self.next));
         batch.into_iter().chain(expiry).min()
     }
 
@@ -215,23 +214,22 @@ impl Sas {
     /// Proposes to transfer the next batch of SA records from earlier owners to this owner. Batches
     /// go one at a time with a pause between them, so that they neither delay sequence number
     /// reservations and IKE exchanges nor monopolize the members that apply them.
-    pub(crate) fn adopt_records(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
-        self.note_store_current(cx, now, owner);
-        if now < self.adoption.next {
-            return;
-        }
+    pub(crate) fn adopt_records(&mut self, cx: &mut Context, now: Nanos) {
+        let Some(owner) = cx.ownership.owner() else { return };
         let mut left = limits::HOLDS_PER_ROUND;
         self.expire_holds(cx, now, owner, &mut left);
         if self.adoption.batch.is_none() && now >= cx.propose_retry {
             self.hold_failed(cx, now, owner, &mut left);
         }
         if left < limits::HOLDS_PER_ROUND {
+            cx.budget.spend(limits::HOLDS_PER_ROUND - left);
             self.adoption.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
         }
         if self.adoption.batch.is_some() || now < cx.propose_retry {
             return;
         }
         for (from, records) in self.adoption.next_batch(owner, cx.replica.state()) {
+            cx.budget.spend(records.len());
             let command = carry_on(owner, from, &records);
             match cx.replica.propose(now, &command) {
                 Ok(id) => {
@@ -305,13 +303,13 @@ impl Sas {
 
     /// Emits `MemberEvent::StoreCurrent` once after this member becomes the owner (active node),
     /// when no replicated SA record belongs to an earlier ownership any more.
-    fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
+    pub(crate) fn note_store_current(&mut self, cx: &mut Context, now: Nanos) {
         let state = cx.replica.state();
         if self.adoption.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
             return;
         }
         let records = state.records();
-        if let Some(begun) = self.adoption.begun.take() {
+        if let Some((begun, owner)) = self.adoption.begun.take().zip(cx.ownership.owner()) {
             let after_ms = now.ms_since(begun);
             cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
         }

@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::limits;
 use crate::marks::Marks;
 use crate::networks::access::connection_of;
+use crate::scheduler::Walk;
 use holdfast_cluster::{Command, Mutation, State, mutated};
 use holdfast_datapath::WorkerCommand;
 use holdfast_ipsec::Spi;
@@ -103,7 +104,7 @@ impl Exemptions {
         }
         if matches!(self.step, Step::Idle) {
             self.follow_configuration(cx, revision);
-            if self.due().is_some_and(|due| due <= now) {
+            if self.due().is_some_and(|due| due <= now) && cx.budget.admit(Walk::Exemptions) {
                 self.begin(cx, now);
             }
         }
@@ -148,6 +149,7 @@ impl Exemptions {
             children.extend(swept);
         }
         (self.starts, self.ends) = (Vec::new(), Vec::new());
+        cx.budget.spend(children.len());
         for child in children {
             let asks = || {
                 cx.config.connection(connection_of(child, state)).is_some_and(|it| !it.replay_sync)

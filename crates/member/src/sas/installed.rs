@@ -9,6 +9,7 @@ use crate::limits;
 use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
 use crate::sas::slices::{Pause, Slices};
+use crate::scheduler::Walk;
 use holdfast_cluster::{ChildRecord, Mutation, mutated, small};
 use holdfast_datapath::{Allowance, WorkerCommand};
 use holdfast_ipsec::{
@@ -101,8 +102,13 @@ impl Installed {
             ),
             false => (limits::WARM_CHILDREN_PER_ROUND, PAUSE),
         };
-        if self.slices.begin(now, pause, !self.waiting.is_empty()) || is_urgent && self.left() == 0
-        {
+        let is_due = self.slices.has_rested(now, pause) && !self.waiting.is_empty();
+        let is_admitted = is_due && cx.budget.admit(Walk::Installation);
+        if is_admitted {
+            cx.budget.spend(most.min(self.waiting.len()));
+        }
+        // A takeover waits neither for a pause nor for the budget to install the last few pairs.
+        if self.slices.begin(now, pause, is_admitted) || is_urgent && self.left() == 0 {
             for _ in 0..most {
                 let Some(spi) = self.waiting.pop_front() else { break };
                 match cx.replica.state().child(spi).cloned() {

@@ -76,6 +76,11 @@ impl Loading {
         (!self.is_done()).then_some(self.slices.due())
     }
 
+    /// Times the last batch, and returns whether the next one is due.
+    pub(crate) fn wants_slice(&mut self, now: Nanos) -> bool {
+        self.slices.has_rested(now, PAUSE) && !self.is_done()
+    }
+
     /// Returns whether to load the next batch of SAs after a failover now.
     pub(crate) fn begin_slice(&mut self, now: Nanos) -> bool {
         let more = !self.is_done();

@@ -8,6 +8,7 @@ use crate::member::Member;
 use crate::networks::access::connection_of;
 use crate::sas::dpd::query_inbound_counts;
 use crate::sas::renewals::{Renewals, Subject};
+use crate::scheduler::Walk;
 use holdfast_cluster::{ChildRecord, HorizonKind, IkeSpi};
 use holdfast_ike::{Ike, IkeError, InitiateParams, Outcome, Refusal, TakeoverPolicy};
 use holdfast_ipsec::{Encapsulation, Spi};
@@ -80,10 +81,11 @@ impl Renewals {
 impl Member {
     /// Starts the SA rekeys, synchronizations and re-establishments that are due after a failover.
     pub(crate) fn begin_renewals(&mut self, now: Nanos) {
-        if !self.may_begin_exchange(now) {
+        if !(self.sas.renewals.wants_round(now) && self.cx.budget.admit(Walk::Renewals)) {
             return;
         }
         for renewal in self.sas.renewals.next(now) {
+            self.cx.budget.spend(1);
             match (renewal.subject, renewal.policy) {
                 (subject, _) if !self.is_ike_sa_loaded(subject) => {
                     self.sas.renewals.postpone(now, subject)

@@ -326,6 +326,11 @@ impl Renewals {
         self.queue.due()
     }
 
+    /// Times the last round, and returns whether [`Self::next`] has renewals to start.
+    pub(crate) fn wants_round(&mut self, now: Nanos) -> bool {
+        self.queue.wants_round(now)
+    }
+
     /// Returns the SAs to rekey, synchronize or re-establish now, after a failover.
     pub(crate) fn next(&mut self, now: Nanos) -> Vec<Renewal> {
         let mut begin = Vec::new();

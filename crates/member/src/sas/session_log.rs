@@ -11,6 +11,7 @@ use crate::limits;
 use crate::networks::tables::TablesKeeper;
 use crate::routing::rules::site_of;
 use crate::sas::Sas;
+use crate::scheduler::Walk;
 use holdfast_cluster::limits::{SESSION_IDENTITY_BYTES_MAX, SESSION_NETWORKS_MAX};
 use holdfast_cluster::{
     Command, Owner, SessionChange, SessionPeer, SessionStep, SessionTraffic, StateChange, level,
@@ -192,6 +193,7 @@ impl SessionCounter {
             SessionTraffic { id: *id, is_final: ended.contains(id), ..counted }
         });
         let traffic: Vec<_> = traffic.collect();
+        cx.budget.spend(traffic.len());
         let command = Command::CountSessions { owner, unix_s, traffic: traffic.clone() };
         if !traffic.is_empty()
             && let Ok(entry) = cx.replica.propose(now, &command)
@@ -225,6 +227,7 @@ impl SessionCounter {
                 break;
             }
         }
+        cx.budget.spend(batch.len());
         self.compares_peers &= !batch.is_empty();
         self.pass = match batch.last() {
             Some(last) => (now, Some(*last)),
@@ -280,7 +283,7 @@ impl Sas {
         if counter.basis != basis && counter.pass.1.is_none() {
             (counter.basis, counter.compares_peers, counter.pass.0) = (basis, true, now);
         }
-        if counter.due(cx).is_none_or(|due| now < due) {
+        if counter.due(cx).is_none_or(|due| now < due) || !cx.budget.admit(Walk::Sessions) {
             return;
         }
         counter.next_step = now.plus_ms(limits::SESSION_STEP_MS);

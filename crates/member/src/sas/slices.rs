@@ -40,15 +40,20 @@ impl Slices {
         self.begun.is_some()
     }
 
-    /// Returns whether to run a batch of background work now. `more` is whether work remains.
-    pub(crate) fn begin(&mut self, now: Nanos, pause: Pause, more: bool) -> bool {
+    /// Times the last batch, and returns whether the pause after it has ended.
+    pub(crate) fn has_rested(&mut self, now: Nanos, pause: Pause) -> bool {
         if let Some(begun) = self.begun.take() {
             let [least_ns, most_ns] =
                 [pause.least_ms, pause.most_ms].map(|ms| ms.saturating_mul(1_000_000));
             let pause_ns = now.since(begun).saturating_mul(pause.times);
             self.due = now.plus_ns(pause_ns.min(most_ns).max(least_ns));
         }
-        let begins = more && self.due <= now;
+        self.due <= now
+    }
+
+    /// Returns whether to run a batch of background work now. `more` is whether work remains.
+    pub(crate) fn begin(&mut self, now: Nanos, pause: Pause, more: bool) -> bool {
+        let begins = self.has_rested(now, pause) && more;
         self.begun = begins.then_some(now);
         begins
     }

@@ -3,6 +3,7 @@
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
+use crate::limits;
 use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
 use crate::sas::Sas;
@@ -10,6 +11,7 @@ use crate::sas::accounting::Accounts;
 use crate::sas::adoption::Adoption;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Inherited, Renewals};
+use crate::scheduler::Walk;
 use holdfast_cluster::{HorizonKind, Mutation, mutated, numbers};
 use holdfast_datapath::{Resumed, WorkerCommand};
 use holdfast_ike::{Ike, IkeError, TakeoverPolicy};
@@ -104,12 +106,17 @@ impl Sas {
         tables: &TablesKeeper,
         now: Nanos,
     ) {
-        if !self.loading.begin_slice(now) {
+        if !(self.loading.wants_slice(now)
+            && cx.budget.admit(Walk::Loading)
+            && self.loading.begin_slice(now))
+        {
             return;
         }
         let slice = self.loading.next_children();
+        cx.budget.spend(slice.len());
         self.load_children(cx, tables, now, &slice);
         let slice = self.loading.next_ike_sas();
+        cx.budget.spend(slice.len() * limits::LOAD_IKE_SA_STEPS);
         let state = cx.replica.state();
         let exported = |behind: bool| {
             slice.iter().filter_map(move |spi| {

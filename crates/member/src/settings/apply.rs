@@ -2,18 +2,18 @@
 
 use super::Keeper;
 use super::prepare::PreparedConfig;
-use super::rules::{Budget, Rules, Withdrawn, is_withdrawn_user, takes_passwords};
+use super::rules::{Rules, Withdrawn, is_withdrawn_user, takes_passwords};
 use crate::context::Context;
 use crate::event::MemberEvent;
-use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
+use crate::replacement::NewConfig;
+use crate::scheduler::Walk;
 use holdfast_cluster::{IkeSpi, Mutation, StateChange, level, mutated};
 use holdfast_ike::{Ike, Verdict, user_of};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 use std::mem::swap;
-use std::sync::Arc;
 
 /// The search, in batches, for SAs that the configuration no longer allows.
 #[derive(Debug, Default)]
@@ -70,7 +70,7 @@ impl Sweep {
         }
     }
 
-    fn continue_pass(&mut self, cx: &Context, ike: &mut Ike, now: Nanos, mut budget: Budget) {
+    fn continue_pass(&mut self, cx: &mut Context, ike: &mut Ike, now: Nanos) {
         let is_owner = cx.is_owner();
         let Some(lookups) = cx.config.lookups() else { return };
         let (state, connections) = (cx.replica.state(), &lookups.connections);
@@ -78,6 +78,7 @@ impl Sweep {
             return;
         };
         let rules = Rules { state, connections, index: &lookups.index, withdrawn };
+        let budget = &mut cx.budget;
         for (spi, record) in state.ike_sas_after(pass.after) {
             if budget.is_spent() {
                 return;
@@ -90,7 +91,7 @@ impl Sweep {
                 true => ike.review(ike_spi, has_new_selectors),
                 false => Verdict::Stays,
             };
-            let found = rules.verdict(spi, record, &mut budget, judge);
+            let found = rules.verdict(spi, record, budget, judge);
             match &found {
                 Verdict::Stays => continue,
                 Verdict::Loses(children) => {
@@ -244,27 +245,24 @@ impl Member {
             self.use_addresses(now, addresses);
         }
         swap(&mut self.cx.config.succession, &mut shared.succession);
-        self.cx.replica.set_election_order(crate::shards::election_order(&self.cx));
-        self.networks.follow_shards(&self.cx.config, now);
-        self.exchanges.note_connections(&mut self.cx, parts.level);
-        self.initiator.follow(now, &self.cx.config);
-        self.networks.set_targets(now, self.cx.config.targets());
-        self.targets.set_targets(now, self.cx.config.targets());
-        self.targets.announce_addresses(now, &self.cx.config);
-        self.targets.find_stale_drains(&self.cx, &shared.services);
-        self.tables.follow(&self.cx.config, self.cx.replica.state());
-        let digests = self.succession.update_digests(&self.cx.config, &parts.digests);
-        self.cx.out.push(Output::Discard(Discarded::new("configuration digests", digests)));
-        self.crls.follow(&mut self.cx, generation, Some(Arc::clone(&shared.cas)));
+
         self.settings.used = generation;
         self.settings.unusable = None;
         swap(&mut self.settings.at_next_start, &mut shared.at_next_start);
         self.settings.sweep.begin(withdrawn);
+        let new = NewConfig {
+            revision: generation,
+            level: parts.level,
+            digests: &parts.digests,
+            cas: &shared.cas,
+            previous_services: &shared.services,
+        };
+        self.notify(|it, cx| it.on_config_replaced(cx, now, &new));
         self.cx.out.event(MemberEvent::SettingsUsed { generation });
     }
 
     /// Closes a batch of the SAs that the configuration forbids, once IKE has loaded all SAs.
-    pub(super) fn sweep(&mut self, now: Nanos) {
+    pub(crate) fn sweep(&mut self, now: Nanos) {
         let is_owner = self.cx.is_owner();
         let sweep = &mut self.settings.sweep;
         if !sweep.has_work(is_owner) {
@@ -287,7 +285,11 @@ impl Member {
         if is_owner && self.crls.is_behind(&self.cx) {
             return;
         }
-        let mut budget = Budget::new();
+        let budget = &mut self.cx.budget;
+        if !budget.admit(Walk::Sweep) {
+            self.settings.sweep.due = Some(now);
+            return;
+        }
         while is_owner
             && !budget.is_spent()
             && let Some(spi) = self.settings.sweep.to_close.pop_first()
@@ -304,7 +306,7 @@ impl Member {
             let found = self.ike.review(spi, false);
             enforce(&mut self.ike, now, spi, found);
         }
-        self.settings.sweep.continue_pass(&self.cx, &mut self.ike, now, budget);
+        self.settings.sweep.continue_pass(&mut self.cx, &mut self.ike, now);
     }
 }
 

@@ -6,11 +6,12 @@
 
 use super::Keeper;
 use super::prepare::{PreparedConfig, Preview};
-use super::rules::{Budget, Rules};
+use super::rules::Rules;
 use super::shards::ShardCheck;
 use crate::context::Context;
 use crate::io::{Discarded, Output};
 use crate::limits;
+use crate::scheduler::Budget;
 use crate::settings::ReadingPurpose;
 use holdfast_api::{
     EndingSas, Failure, FailureKind, MovingPeers, ResponseKind, SettingChange, SettingsPlan,
@@ -62,8 +63,7 @@ struct Count {
 impl Count {
     /// Counts one batch of the SAs that a configuration change would close, and returns whether
     /// that was the last.
-    fn advance(&mut self, state: &State) -> bool {
-        let mut budget = Budget::new();
+    fn advance(&mut self, state: &State, budget: &mut Budget) -> bool {
         let Preview { policy, index, withdrawn } = &self.preview;
         let rules = Rules { state, connections: policy.connections(), index, withdrawn };
         for (spi, record) in state.ike_sas_after(self.after) {
@@ -79,7 +79,7 @@ impl Count {
                 let is_gone = !index.has(&record.connection);
                 verdict.unwrap_or(if is_gone { Verdict::Ends } else { Verdict::Stays })
             };
-            let (peers, children) = match rules.verdict(spi, record, &mut budget, judge) {
+            let (peers, children) = match rules.verdict(spi, record, budget, judge) {
                 Verdict::Stays => (0, 0),
                 Verdict::Moves(to) => {
                     let new = index.find(policy.connections(), &to);
@@ -179,9 +179,6 @@ impl Plans {
     /// Counts one batch of the SAs that the first queued preview of a configuration change would
     /// close, if a batch is due. Answers the operator after the last batch.
     pub(super) fn advance(&mut self, cx: &mut Context, now: Nanos) {
-        if self.due().is_none_or(|due| now < due) {
-            return;
-        }
         self.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
         let Some(count) = self.counting.front_mut() else { return };
         match count.shard_check.advance(cx) {
@@ -196,7 +193,7 @@ impl Plans {
             }
         }
         let state = cx.replica.state();
-        if count.advance(state)
+        if count.advance(state, &mut cx.budget)
             && let Some(Count { operator, plan, ends, moves, preview, .. }) =
                 self.counting.pop_front()
         {

@@ -3,14 +3,14 @@
 
 use super::prepare::Lookups;
 use crate::config::SharedConfig;
-use crate::limits;
+use crate::scheduler::Budget;
 use holdfast_cluster::{IkeRecord, IkeSpi, State};
 use holdfast_eap::Offer;
 use holdfast_ike::{Connection, Identity, RemoteAuth, Verdict, user_of};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of connection names that can be compared in one work unit of the search for SAs that
-/// the configuration forbids; see [`limits::SWEEP_STEPS`].
+/// the configuration forbids; see [`crate::limits::SWEEP_STEPS`].
 const NAMES_PER_STEP: usize = 32;
 
 /// The permissions that a configuration change takes away, apart from whole connections.
@@ -70,24 +70,6 @@ impl Index {
     /// from.
     pub(super) fn find<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
         all.get(*self.places.get(name)?)
-    }
-}
-
-/// The units of work that remain in one batch of checking SAs against a configuration.
-#[derive(Debug)]
-pub(super) struct Budget(usize);
-
-impl Budget {
-    pub(super) const fn new() -> Self {
-        Self(limits::SWEEP_STEPS)
-    }
-
-    pub(super) const fn spend(&mut self, steps: usize) {
-        self.0 = self.0.saturating_sub(steps);
-    }
-
-    pub(super) const fn is_spent(&self) -> bool {
-        self.0 == 0
     }
 }
 

@@ -3,7 +3,6 @@
 
 use crate::config::SharedConfig;
 use crate::context::Context;
-use crate::limits;
 use crate::plural::counted;
 use crate::shards::old_sas;
 use holdfast_ike::Connection;
@@ -38,15 +37,18 @@ impl ShardCheck {
 
     /// Checks the next batch of SAs. Returns whether the check is complete, or the reason to refuse
     /// the change.
-    pub(super) fn advance(&mut self, cx: &Context) -> Result<bool, String> {
+    pub(super) fn advance(&mut self, cx: &mut Context) -> Result<bool, String> {
         if std::mem::take(&mut self.has_several_shards) && cx.config.several_shards().is_none() {
             check_second_shard(cx)?;
         }
         if self.moved.is_empty() {
             return Ok(true);
         }
-        let mut rest = cx.replica.state().children_after(self.after);
-        for child in rest.by_ref().take(limits::SWEEP_STEPS) {
+        for child in cx.replica.state().children_after(self.after) {
+            if cx.budget.is_spent() {
+                return Ok(false);
+            }
+            cx.budget.spend(1);
             let parameters = &child.parameters;
             self.after = Some(parameters.inbound_spi);
             // The selectors of a peer with a lease are exactly its leased addresses.
@@ -58,7 +60,7 @@ impl ShardCheck {
                 ));
             }
         }
-        Ok(rest.next().is_none())
+        Ok(true)
     }
 
     fn moves(&self, address: IpAddr) -> bool {

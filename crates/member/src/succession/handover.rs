@@ -98,11 +98,6 @@ pub(super) struct Acceptance {
 }
 
 impl Handover {
-    /// Returns the deadline of the switchover's current phase.
-    pub(crate) fn due(&self) -> Nanos {
-        self.until
-    }
-
     /// Returns whether the workers have been stopped for the switchover.
     pub(crate) fn is_settling(&self) -> bool {
         !matches!(self.phase, Phase::Promoting | Phase::Draining | Phase::Offered)
@@ -298,13 +293,6 @@ impl Succession {
             }
             waiting.pop_front();
         }
-    }
-
-    /// Returns whether some of the SAs' final sequence numbers for a switchover still have to be
-    /// proposed to the Raft log.
-    pub(crate) fn has_unproposed_settlement(&self) -> bool {
-        let phase = self.handover.as_ref().map(|handover| &handover.phase);
-        matches!(phase, Some(Phase::Settling { last: None, .. }))
     }
 
     /// Transfers the Raft leadership to the successor in a switchover once the log entries with the
@@ -503,6 +491,14 @@ impl Succession {
 }
 
 impl Member {
+    /// Returns when a switchover's phase times out, or its last log entries are proposed again.
+    pub(crate) fn handover_due(&self) -> Option<Nanos> {
+        let Handover { phase, until, .. } = self.succession.handover.as_ref()?;
+        let proposes = matches!(phase, Phase::Settling { last: None, .. })
+            && self.cx.is_active_owner(self.now());
+        Some(if proposes { self.cx.propose_retry.min(*until) } else { *until })
+    }
+
     /// Starts a switchover of the active role to member `to`. `operator` is the ID of the
     /// operator's request that waits for the result, if any.
     pub(crate) fn begin_handover(

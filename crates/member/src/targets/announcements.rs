@@ -604,9 +604,6 @@ impl Targets {
         tables: &mut TablesKeeper,
         now: Nanos,
     ) {
-        if self.notices.due().is_none_or(|due| now < due) {
-            return;
-        }
         let speaks = cx.is_active_owner(now);
         if let Some(owner) = cx.ownership.owner() {
             for target in self.notices.due_notices(now) {
@@ -631,7 +628,7 @@ impl Targets {
     }
 
     /// Repeats the owner announcements if the service addresses in them have changed.
-    pub(crate) fn announce_addresses(&mut self, now: Nanos, config: &MemberConfig) {
+    pub(super) fn announce_addresses(&mut self, now: Nanos, config: &MemberConfig) {
         let digest = addresses_digest(config);
         if std::mem::replace(&mut self.addresses_digest, digest) != digest {
             self.notices.repeat(now);
@@ -659,13 +656,11 @@ impl Targets {
     }
 
     pub(crate) fn mark_secret_due(&self, cx: &Context) -> Option<Nanos> {
-        wants_mark_secret(cx).then_some(self.mark_secret.next.max(cx.propose_retry))
+        wants_mark_secret(cx).then_some(self.mark_secret.next)
     }
 
-    pub(crate) fn propose_mark_secret(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
-        if self.mark_secret_due(cx).is_none_or(|due| now < due) {
-            return;
-        }
+    pub(crate) fn propose_mark_secret(&mut self, cx: &mut Context, now: Nanos) {
+        let Some(owner) = cx.ownership.owner() else { return };
         // A replicated secret must not reveal the next one.
         let derive = |label: &[u8]| {
             PrfAlgorithm::HmacSha256.prf(self.mark_secret.drawn.as_bytes(), &[label])

@@ -227,7 +227,6 @@ impl Targets {
         ike: &mut Ike,
         now: Nanos,
     ) {
-        self.placements.counts.observe(cx.replica.state(), now);
         let Some(owner) = cx.ownership.owner() else { return };
         let placements = &mut self.placements;
         let retention = tables.retention().version();
@@ -261,6 +260,11 @@ impl Targets {
         placements.scan = Some(Scan { query, worker: 0, until: now, tally: Tally::default() });
         placements.is_urgent = false;
         self.query_worker(cx, now, 0, 0);
+    }
+
+    /// Notes whether the cluster has SAs, without which no flow can be open.
+    pub(crate) fn observe_sas(&mut self, cx: &Context, now: Nanos) {
+        self.placements.counts.observe(cx.replica.state(), now);
     }
 
     fn query_worker(&mut self, cx: &mut Context, now: Nanos, worker: u32, place: u32) {

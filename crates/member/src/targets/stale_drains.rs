@@ -20,7 +20,7 @@ pub(super) struct StaleDrains {
 impl Targets {
     /// Notes which backends of the previous load-balanced services (`before`) are still marked as
     /// draining although the configuration no longer has them.
-    pub(crate) fn find_stale_drains(&mut self, cx: &Context, before: &[ServiceConfig]) {
+    pub(super) fn find_stale_drains(&mut self, cx: &Context, before: &[ServiceConfig]) {
         let stale = &mut self.stale_drains.backends;
         let state = cx.replica.state();
         stale.retain(|id| state.is_draining(*id));
@@ -32,18 +32,15 @@ impl Targets {
 
     /// Returns the time at which the owner (active node) next clears the draining marks of backends
     /// that were removed from the configuration.
-    pub(crate) fn stale_drains_due(&self, cx: &Context) -> Option<Nanos> {
+    pub(crate) fn stale_drains_due(&self) -> Option<Nanos> {
         let StaleDrains { backends, next } = &self.stale_drains;
-        (!backends.is_empty()).then(|| cx.propose_retry.max(*next))
+        (!backends.is_empty()).then_some(*next)
     }
 
     /// Proposes to clear the draining marks of backends that were removed from the configuration.
     /// `used` is this member's revision of the configuration: a later revision may have those
     /// backends again.
     pub(crate) fn end_stale_drains(&mut self, cx: &mut Context, now: Nanos, used: u64) {
-        if self.stale_drains_due(cx).is_none_or(|due| now < due) {
-            return;
-        }
         let StaleDrains { backends, next } = &mut self.stale_drains;
         *next = now.plus_ms(limits::STALE_DRAINS_PAUSE_MS);
         backends.retain(|id| cx.replica.state().is_draining(*id));

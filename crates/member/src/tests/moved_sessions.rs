@@ -82,6 +82,6 @@ fn standby_applies_per_worker_of_a_connection_that_it_learns_after_the_sas_have_
     let mut prepared = basis.prepare(crate::ReadingPurpose::InForce(1), shared);
     member.use_settings(Nanos::from_secs(1), 1, &mut prepared);
     // The member's own state does not have the move.
-    member.tables.follow(&member.cx.config, &state);
+    member.tables.follow(&member.cx.config, &state, &mut member.cx.budget);
     assert_eq!(member.tables.pairs_like(&state, sa).len(), 2);
 }

@@ -1,8 +1,8 @@
 //! Failover with many SAs.
 
 use super::*;
-use crate::MemberEvent;
-use crate::testing::{FIRST_SPI, disk_with};
+use crate::testing::{FIRST_SPI, disk_with, work};
+use crate::{MemberEvent, Walk};
 use holdfast_cluster::{Command, limits::COMMAND_BYTES_MAX};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
@@ -437,7 +437,7 @@ fn changed_connection_metric_reorders_security_policies_in_batches() {
         let mut lookups = crate::Lookups::of(&traffic.ike.connections, &traffic.ike.users, 1);
         lookups.tables.compare_with(&traffic.lookups.tables);
         traffic.lookups = lookups.into();
-        member.tables.follow(&member.cx.config, member.cx.replica.state());
+        member.tables.follow(&member.cx.config, member.cx.replica.state(), &mut member.cx.budget);
     }
     let mut before = 0;
     loop {
@@ -450,4 +450,33 @@ fn changed_connection_metric_reorders_security_policies_in_batches() {
         member.handle_timeout(now);
     }
     assert_eq!(before, SAS as usize);
+}
+
+#[test]
+fn walks_after_a_snapshot_share_one_budget_across_the_inputs_of_a_turn_and_all_finish() {
+    const MANY: usize = 5_000;
+    let (mut member, mut now) = (member_of(0..MANY as u32), Nanos::from_secs(1));
+    member.reload_records(now);
+    let (operator, purpose) = (0, crate::ReadingPurpose::Plan { operator: 0 });
+    member
+        .settings
+        .begin_plan(&mut member.cx, operator, Vec::new(), Default::default(), false)
+        .unwrap();
+    let outcome = Ok(crate::Basis::of(&member.cx).unwrap().prepare(purpose, settings::empty()));
+    member.handle(now, Input::SettingsRead { purpose, outcome });
+    let first_batch = work(&member).steps.clone();
+    now = now.plus_ms(limits::SWEEP_PAUSE_MS);
+    member.handle(now, Input::LinksMoved);
+    member.handle_timeout(now);
+    assert_eq!(work(&member).steps, first_batch);
+    assert!(member.next_deadline().unwrap() <= now, "the next turn follows at once");
+
+    for walk in [Walk::Plans, Walk::NextHops, Walk::Installation, Walk::Policies] {
+        while work(&member).steps.get(&walk) < Some(&MANY) {
+            now = next_moment(&member, now);
+            member.handle_timeout(now);
+        }
+    }
+    assert!(now < Nanos::from_ms(1_100), "{now:?}");
+    assert!(work(&member).turn_work_max <= limits::TURN_WORK_MAX);
 }

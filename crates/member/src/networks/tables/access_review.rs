@@ -4,6 +4,7 @@
 use super::{TablesKeeper, age_of, place};
 use crate::limits;
 use crate::networks::access::{Change, connection_of};
+use crate::scheduler::Budget;
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_datapath::SaRef;
 use holdfast_ipsec::{ConnectionId, Selectors, Spi};
@@ -21,7 +22,6 @@ impl TablesKeeper {
         for spi in self.held_back.iter().map(|held| held.sa.spi).collect::<Vec<_>>() {
             self.review_access(spi, state);
         }
-        self.review_some_access(state);
     }
 
     /// Denies the traffic of connections whose current access rules this member has not parsed yet,
@@ -31,9 +31,10 @@ impl TablesKeeper {
     }
 
     /// Applies changed access rules and NAT prefix mappings to the next batch of Child SAs.
-    pub(super) fn review_some_access(&mut self, state: &State) {
+    pub(super) fn review_some_access(&mut self, state: &State, budget: &mut Budget) {
         let Some(next) = self.access.sweep else { return };
         let (batch, next) = self.batch_from(next);
+        budget.spend(batch.len());
         self.access.sweep = next;
         for spi in batch {
             self.review_access(spi, state);

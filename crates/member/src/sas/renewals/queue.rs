@@ -111,12 +111,16 @@ impl Queue {
         allowed(urgent, limits::RENEWALS_OUTSTANDING_MAX).into_iter().chain(planned).min()
     }
 
+    /// Times the last round, and returns whether the next one is due.
+    pub(super) fn wants_round(&mut self, now: Nanos) -> bool {
+        while self.outstanding.pop_due(now).is_some() {}
+        self.rounds.has_rested(now, PAUSE) && self.work_due().is_some_and(|due| due <= now)
+    }
+
     /// Returns the post-failover SA rekeys to start now, and whether each is urgent.
     pub(super) fn next(&mut self, now: Nanos) -> Vec<(Subject, bool)> {
-        while self.outstanding.pop_due(now).is_some() {}
-        let mut begin = Vec::new();
-        let has_work = self.work_due().is_some_and(|due| due <= now);
-        if self.rounds.begin(now, PAUSE, has_work) {
+        let (mut begin, is_due) = (Vec::new(), self.wants_round(now));
+        if self.rounds.begin(now, PAUSE, is_due) {
             while begin.len() < limits::RENEWALS_PER_ROUND_MAX
                 && let Some((subject, urgent)) = self.pop(now)
             {
