@@ -1,6 +1,8 @@
 //! Measures the controller's CPU time per peer and each member's memory per peer in a three-member
 //! cluster. Disk and network are simulated and take no time.
 
+pub(crate) mod turns;
+
 use crate::clients::{AT_ONCE, Peer, gateway};
 use crate::member::{COMMON, config};
 use crate::support::report::Row;
@@ -48,10 +50,12 @@ struct Cluster {
     messages: VecDeque<(MemberId, MemberId, Lane, Vec<u8>)>,
     /// The IKE datagrams that the benchmark's cluster members have sent to peers.
     sent: Vec<Datagram>,
+    /// The outputs for the configuration parser and for a BGP neighbour.
+    requests: Vec<(MemberId, Output)>,
 }
 
 pub(crate) fn measure(peers: u32) -> Vec<Row> {
-    let mut cluster = Cluster::new();
+    let mut cluster = Cluster::new(|_| {});
     cluster.run_until(START);
     let owner = cluster.owner();
     cluster.nodes.iter_mut().for_each(|node| node.busy_ms = 0.0);
@@ -83,7 +87,7 @@ pub(crate) fn measure(peers: u32) -> Vec<Row> {
 }
 
 impl Cluster {
-    fn new() -> Self {
+    fn new(configure: impl Fn(&mut Traffic)) -> Self {
         let now = Nanos::from_secs(1);
         let node = |id: MemberId| {
             let port_macs = PortMacs {
@@ -91,7 +95,8 @@ impl Cluster {
                 inside: MacAddr([2, 0, 0, 1, 0, id.0 as u8]),
             };
             let config = config();
-            let traffic = config.traffic.map(|it| Traffic { ike: gateway(), port_macs, ..it });
+            let mut traffic = config.traffic.map(|it| Traffic { ike: gateway(), port_macs, ..it });
+            traffic.iter_mut().for_each(&configure);
             let config = MemberConfig { id, members: MEMBERS.to_vec(), traffic, ..config };
             let member = Member::new(config, Default::default(), [id.0 as u8; 32], now);
             Node {
@@ -104,7 +109,8 @@ impl Cluster {
             }
         };
         let nodes = MEMBERS.into_iter().map(node).collect();
-        let mut cluster = Self { now, nodes, messages: VecDeque::new(), sent: Vec::new() };
+        let mut cluster =
+            Self { now, nodes, messages: VecDeque::new(), sent: Vec::new(), requests: Vec::new() };
         cluster.settle();
         cluster
     }
@@ -197,6 +203,10 @@ impl Cluster {
                     node.busy_ms += cpu_ms() - begin;
                 }
                 Output::PublishTables(tables) => node.tables = Some(tables),
+                Output::ReadSettings { .. }
+                | Output::Worker { command: WorkerCommand::Encrypt { .. }, .. } => {
+                    self.requests.push((id, output))
+                }
                 Output::Worker { command, .. } => self.sent.extend(node.obey(command)),
                 _ => {}
             }

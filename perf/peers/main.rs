@@ -1,6 +1,7 @@
 //! Measures the IKE handshake rate and the memory per connected peer.
 //!
 //! Run it with `cargo bench -p holdfast-member --bench peers -- [--peers N] [--json FILE]`.
+//! `--turns N` instead measures the longest turn with N peers and as many routes.
 //!
 //! The benchmark runs in one thread without network or disk I/O. Times are the CPU time of the
 //! gateway alone. Memory is measured with a counting allocator, as the bytes requested, without the
@@ -35,6 +36,9 @@ fn figure(what: &str, peers: u32, value: f64, unit: &'static str) -> Row {
 }
 
 fn main() {
+    if let Some(count) = report::option("--turns").and_then(|it| it.parse().ok()) {
+        return cluster::turns::measure(count).iter().for_each(|row| println!("{row}"));
+    }
     let named = report::option("--peers").and_then(|count| count.parse().ok());
     let peers = named.unwrap_or(PEERS);
     let mut rows = machine::measure(peers);

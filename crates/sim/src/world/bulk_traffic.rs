@@ -55,6 +55,12 @@ impl World {
         Some(())
     }
 
+    /// Makes the owner propose changes to the SA records that IKE has not negotiated.
+    pub fn propose_records(&mut self, changes: Vec<StateChange>) -> Option<()> {
+        let owner = self.owner()?;
+        self.nodes.get_mut(&owner)?.propose(self.now, changes)
+    }
+
     /// Makes each SA of the bulk traffic generator carry `sa_pps` packets per second in each
     /// direction. The SAs start one after another during `ramp_ms`. A rate of 0 stops the traffic.
     pub fn set_crowd_traffic(&mut self, sa_pps: u64, ramp_ms: u64) {

@@ -2,6 +2,7 @@
 
 mod operator;
 mod site;
+mod turns;
 
 use super::*;
 use holdfast_bgp::{Config, Down, IpNet, Path};
