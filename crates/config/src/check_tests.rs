@@ -331,3 +331,20 @@ fn config_list_with_too_many_entries_is_refused_before_they_are_parsed() {
         }
     }
 }
+
+#[test]
+fn address_may_be_an_identity_of_the_type_fqdn_but_a_range_may_not() {
+    let with_id = |id: &str| {
+        site("a", "10.77.0.0/16").replace("remote_id = \"a\"", &format!("remote_id = '{id}'"))
+    };
+    for id in ["fqdn:203.0.113.9", "@203.0.113.9"] {
+        let text = format!("{}[ike]\nlocal_id = '{id}'\n", with_id(id));
+        let found = findings(&text);
+        assert!(found.iter().all(|it| !it.starts_with("fault")), "{found:?}");
+        let expected = Identity::Fqdn("203.0.113.9".to_owned());
+        assert_eq!(traffic(&text).connections[0].remote_identity, Some(expected));
+    }
+    for id in ["203.0.113.0/24", "203.0.113.1-203.0.113.9"] {
+        assert_found(&findings(&with_id(id)), "fault", "is not understood");
+    }
+}

@@ -264,7 +264,8 @@ pub(super) fn unsupported_notation(
 ) -> Option<(&str, &'static str)> {
     let (Identity::Fqdn(name) | Identity::Email(name)) = identity else { return None };
     let is_domain = !is_login && matches!(identity, Identity::Fqdn(_));
-    let address = name.split(['/', '-']).next().unwrap_or_default();
+    // A name that is only an address was written with `fqdn:` or `@`, as some peers send it.
+    let is_range = name.split_once(['/', '-']).is_some_and(|it| it.0.parse::<IpAddr>().is_ok());
     let has_prefix = name
         .split_once(':')
         .is_some_and(|(prefix, _)| PREFIXES.iter().any(|known| known.eq_ignore_ascii_case(prefix)));
@@ -282,7 +283,7 @@ pub(super) fn unsupported_notation(
         name if is_domain && name.contains('=') => {
             "the subject of a certificate is written as in \"O=Example, CN=alice\""
         }
-        _ if is_domain && address.parse::<IpAddr>().is_ok() => {
+        _ if is_domain && is_range => {
             "write one address: ranges of addresses are not supported as identities"
         }
         _ => return None,
