@@ -19,6 +19,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("holdfast-crypto", 0),
     ("holdfast-dpdk-sys", 0),
     ("holdfast-maglev", 0),
+    ("holdfast-options", 0),
     ("holdfast-packet", 0),
     ("holdfast-dpdk-types", 1),
     ("holdfast-eap", 1),

@@ -74,7 +74,11 @@ pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Re
             )
         };
         let (key, value) = other.split_once('=').ok_or_else(usage)?;
-        if key.contains("psk") || key.trim() == "ppk" || key.contains("password") {
+        // A misspelled name would expose the secret too.
+        if holdfast_options::daemon::is_secret(key.trim())
+            || key.contains("psk")
+            || key.contains("password")
+        {
             return Err(Fault::usage(
                 "--set does not accept keys or passwords, because other users of this machine can see the command line",
                 "put the key in a file and use --psk-file; set a PPK or a BGP password in a file for `holdfast config apply`",

@@ -33,8 +33,11 @@ use applied_file::AppliedFile;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
-use holdfast_ike::Connection;
-use holdfast_member::{Basis, PreparedConfig, ReadingPurpose, SharedConfig, connection_digests};
+use holdfast_member::{
+    Basis, Connection, PreparedConfig, ReadingPurpose, SharedConfig, connection_digests,
+};
+use holdfast_options::daemon::connection;
+use holdfast_options::stored;
 use holdfast_pki::Credential;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -483,7 +486,7 @@ fn order_warning(file: &SettingMap, in_force: &SettingMap, edits: &Edits) -> Opt
     let ranks = file.with_prefix("connection.").filter_map(|(name, of_file)| {
         let active = in_force.get(name);
         let after = if edited.contains(name) { of_file } else { active? };
-        let has_groups = text_of(after).lines().any(|line| line.starts_with("groups ="));
+        let has_groups = stored::find(text_of(after), connection::GROUPS).is_some();
         has_groups.then(|| (of_file.rank(), (active.map_or(u64::MAX, Setting::rank), name)))
     });
     let ranks: BTreeMap<_, _> = ranks.collect();

@@ -564,8 +564,9 @@ fn addresses_of(traffic: &config::Traffic, shard: u8) -> Addresses {
     }
 }
 
-fn ike_config(config: &config::Traffic, workers: u32) -> IkeConfig {
-    let mut ike = IkeConfig::new(config.addresses.common, config.ike.local_id.clone());
+fn ike_config(config: &config::Traffic, workers: u32) -> IkeConfig<holdfast_member::Connection> {
+    let mut ike =
+        IkeConfig::new(config.addresses.common, config.ike.local_id.clone()).map(Into::into);
     ike.local_v6 = config.addresses.outside_ipv6.map(|own| own.common);
     ike.other_identities.clone_from(&config.ike.other_local_ids);
     ike.nat_traversal_port = config.ike.nat_traversal_port;

@@ -95,7 +95,11 @@ impl Cluster {
                 inside: MacAddr([2, 0, 0, 1, 0, id.0 as u8]),
             };
             let config = config();
-            let mut traffic = config.traffic.map(|it| Traffic { ike: gateway(), port_macs, ..it });
+            let mut traffic = config.traffic.map(|it| Traffic {
+                ike: gateway().map(Into::into),
+                port_macs,
+                ..it
+            });
             traffic.iter_mut().for_each(&configure);
             let config = MemberConfig { id, members: MEMBERS.to_vec(), traffic, ..config };
             let member = Member::new(config, Default::default(), [id.0 as u8; 32], now);

@@ -53,7 +53,7 @@ pub(crate) fn config() -> MemberConfig {
             own: holdfast_datapath::MemberAddresses::default(),
             lookups: std::sync::Arc::default(),
             virtual_router: None,
-            ike: IkeConfig::new(COMMON, Identity::Ipv4(COMMON)),
+            ike: IkeConfig::new(COMMON, Identity::Ipv4(COMMON)).map(Into::into),
             targets: Vec::new(),
             workers: 2,
             bgp: None,

@@ -30,7 +30,12 @@ fn text_below(path: &Path) -> String {
 }
 
 /// Returns the value of the constant `name`. The module's own file comes before its submodules.
+/// The module `option` has the largest value of each option.
 fn constant(module: &str, name: &str) -> u64 {
+    if module == "option" {
+        let mut options = holdfast_options::daemon::options();
+        return options.find(|it| it.name == name).expect("the option is declared").range().1;
+    }
     let path = module_path(module);
     let declaration = format!("const {name}: ");
     let mut source = text_below(&path.with_extension("rs"));

@@ -7,14 +7,18 @@ use super::{Shards, grouped};
 use crate::cli::render::{TERMINAL_COLUMNS, abbreviated_list, escape};
 use crate::cli::settings::fetch;
 use holdfast_api::{Problem, Setting, Settings};
+use holdfast_options::stored::Line;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The prefix of an option that holds a previous key. A digest is valid with and without it.
-const PREVIOUS: &str = "former_";
+/// Returns a line without the prefix of a previous key.
+fn as_current(line: &str) -> &str {
+    Line::of(line).split_previous().1.text
+}
 
 /// Returns the option's name if a line of the configuration has a digest in place of a secret.
 fn digest_option(line: &str) -> Option<&str> {
-    line.split_once(" = ").map(|(option, _)| option).filter(|option| option.ends_with("_digest"))
+    let line = Line::of(line);
+    line.digest_of().map(|_| line.name)
 }
 
 fn lines(settings: &[Setting]) -> impl Iterator<Item = &str> {
@@ -37,11 +41,11 @@ pub(in crate::cli) fn restore_secrets(shards: &Shards, desired: &mut [Setting]) 
         let pairs = lines(&shown.settings).zip(lines(&clear.settings));
         let secrets: BTreeMap<_, _> = pairs
             .filter(|(shown, _)| digest_option(shown).is_some())
-            .map(|(a, b)| (a.trim_start_matches(PREVIOUS), b.trim_start_matches(PREVIOUS)))
+            .map(|(a, b)| (as_current(a), as_current(b)))
             .collect();
         for text in desired.iter_mut().filter_map(|setting| setting.text.as_mut()) {
             let restored = text.split_inclusive('\n').map(|line| {
-                let digest = line.trim_start_matches(PREVIOUS).trim_end();
+                let digest = as_current(line).trim_end();
                 secrets.get(digest).map_or_else(|| line.to_owned(), |it| line.replace(digest, it))
             });
             *text = restored.collect();

@@ -10,22 +10,9 @@ use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_eap::normal_name;
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
+use holdfast_options::stored::{self, DIGEST_SUFFIX, Line};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The beginnings of configuration lines that hold a secret, such as `psk = `, each with the
-/// beginning of the line that is shown instead, such as `psk_digest = `.
-const KEYS: [(&str, &str); 7] = [
-    ("psk = ", "psk_digest = "),
-    ("psk_octets = ", "psk_digest = "),
-    ("ppk = ", "ppk_digest = "),
-    ("key = ", "key_digest = "),
-    ("password = ", "password_digest = "),
-    ("bgp_password = ", "bgp_password_digest = "),
-    ("secret = ", "secret_digest = "),
-];
-/// The prefix of an option that holds a previous key, which is valid in addition to the current
-/// key.
-const PREVIOUS_PREFIX: &str = "former_";
 /// The number of bytes of the digest that is shown in place of a secret in the configuration.
 const DIGEST_BYTES: usize = 12;
 
@@ -60,7 +47,7 @@ impl DigestKeys {
     ) -> BTreeMap<String, &'a str> {
         let mut lines = BTreeMap::new();
         for (name, setting) in settings {
-            for (_, line) in text_of(setting).lines().filter_map(key_line) {
+            for (_, line) in stored::lines(text_of(setting)).filter_map(key_line) {
                 let secrets = self.cluster.iter().chain([&self.own]);
                 lines.extend(secrets.map(|secret| (hidden_by(secret, name, line), line)));
                 let legacy = hidden(line, &self.legacy_seed.to_be_bytes(), &[line.as_bytes()]);
@@ -83,7 +70,10 @@ pub fn settings_request(
     // A digest nearly always stands for a key of its own setting, so the others are searched last.
     let all_keys = std::cell::LazyCell::new(|| digests.lines(settings.active()));
     let restore = |name: &String, text: &str| {
-        let own = settings.active().get(name).filter(|_| text.lines().any(is_hidden));
+        let own = settings
+            .active()
+            .get(name)
+            .filter(|_| stored::lines(text).any(|it| it.digest_of().is_some()));
         let own_keys = digests.lines(own.map(|setting| (name, setting)));
         with_keys(text, &own_keys).or_else(|| with_keys(text, &all_keys))
     };
@@ -118,32 +108,20 @@ pub fn settings_request(
     })
 }
 
-/// Splits a configuration line into its optional `former_` prefix and the rest.
-fn split_prefix(line: &str) -> (&str, &str) {
-    line.split_at(if line.starts_with(PREVIOUS_PREFIX) { PREVIOUS_PREFIX.len() } else { 0 })
-}
-
-/// Splits a configuration line like [`split_prefix`] if the line contains a secret, and returns
-/// `None` otherwise.
-fn key_line(line: &str) -> Option<(&str, &str)> {
-    let (prefix, line) = split_prefix(line);
-    KEYS.iter().any(|(key, _)| line.starts_with(key)).then_some((prefix, line))
-}
-
-/// Returns whether a configuration line contains a digest in place of a secret.
-fn is_hidden(line: &str) -> bool {
-    KEYS.iter().any(|(_, digest)| split_prefix(line).1.starts_with(digest))
+/// Splits a line that has a secret into the prefix of a previous key, if any, and the rest.
+fn key_line(line: Line<'_>) -> Option<(&str, &str)> {
+    let (prefix, rest) = line.split_previous();
+    line.secret().map(|_| (prefix, rest.text))
 }
 
 /// Returns the line, such as `psk_digest = "..."`, that is shown in place of a configuration line
 /// with a secret. The digest is an HMAC of `covered` under `secret`. `line` must not have the
 /// `former_` prefix that marks a previous key.
 fn hidden(line: &str, secret: &[u8], covered: &[&[u8]]) -> String {
-    let known = KEYS.iter().find(|(key, _)| line.starts_with(key));
-    let shown = known.map_or("", |(_, shown)| shown);
+    let shown = Line::of(line).secret().unwrap_or_default();
     let digest = PrfAlgorithm::HmacSha256.prf(secret, covered);
     let digest = digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default();
-    format!("{shown}\"{}\"", hex::encode(digest))
+    format!("{shown}{DIGEST_SUFFIX} = \"{}\"", hex::encode(digest))
 }
 
 fn hidden_by(secret: &SecretBytes, name: &str, line: &str) -> String {
@@ -157,9 +135,9 @@ fn hidden_by(secret: &SecretBytes, name: &str, line: &str) -> String {
 fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
     let mut bytes = Vec::with_capacity(text.len().saturating_mul(2));
     for line in text.split_inclusive('\n') {
-        let (prefix, rest) = split_prefix(line);
-        if is_hidden(line) {
-            for part in [prefix, keys.get(rest.trim_end())?, "\n"] {
+        let (prefix, rest) = Line::of(line).split_previous();
+        if rest.digest_of().is_some() {
+            for part in [prefix, keys.get(rest.text.trim_end())?, "\n"] {
                 bytes.extend_from_slice(part.as_bytes());
             }
         } else {
@@ -172,10 +150,10 @@ fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
 /// Returns the configuration `text` with each secret replaced by its digest.
 fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
     let mut shown = String::with_capacity(text.len().saturating_add(1));
-    for line in text.lines() {
+    for line in stored::lines(text) {
         match key_line(line) {
             Some((prefix, line)) => shown.extend([prefix, &digests.hide(name, line)]),
-            None => shown.push_str(line),
+            None => shown.push_str(line.text),
         }
         shown.push('\n');
     }
@@ -332,6 +310,17 @@ mod tests {
         let in_force = only("entry", text);
         let keys = digests(1).lines(&in_force);
         assert_eq!(with_keys(&shown, &keys), Some(text.as_bytes().into()));
+    }
+
+    #[test]
+    fn every_declared_secret_is_shown_as_a_digest_and_restored_when_submitted() {
+        for option in holdfast_options::daemon::options().filter(|it| it.secret().is_some()) {
+            let text = format!("{} = \"hush\"\n", option.stored_name());
+            let shown = without_keys("entry", &text, &digests(1));
+            assert!(!shown.contains("hush"), "{shown}");
+            let restored = with_keys(&shown, &digests(1).lines(&only("entry", &text)));
+            assert_eq!(restored, Some(text.as_bytes().into()), "{option}");
+        }
     }
 
     #[test]

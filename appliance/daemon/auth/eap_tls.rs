@@ -20,7 +20,8 @@ use crate::common::log;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::{Answer, Authorization, Conversation, Question};
 use holdfast_eap::{CertificateFault, Received, TlsFragments};
-use holdfast_ike::{Connection, FairQueue, FairTable, Identity, IkeSpi, RemoteAuth, Source};
+use holdfast_ike::{FairQueue, FairTable, Identity, IkeSpi, RemoteAuth, Source};
+use holdfast_member::Connection;
 use holdfast_packet::Nanos;
 use holdfast_pki::{Credential, Trust};
 use rustls::{

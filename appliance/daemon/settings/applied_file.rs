@@ -16,6 +16,7 @@ use crate::config::shared::{Document, text_of};
 use crate::config::text;
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::PrfAlgorithm;
+use holdfast_options::stored;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -240,7 +241,7 @@ fn agree(one: &SettingMap, other: &SettingMap, name: &str) -> bool {
 
 /// Returns the names of the options in a configuration setting, which has one line for each.
 fn options(setting: &Setting) -> BTreeSet<&str> {
-    text_of(setting).lines().filter_map(|line| Some(line.split_once(" = ")?.0)).collect()
+    stored::lines(text_of(setting)).map(|line| line.name).filter(|it| !it.is_empty()).collect()
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ use crate::encryption::OVERHEAD;
 use crate::limits::{self, SettingsLimits};
 use crate::wire::Fingerprints;
 use holdfast_crypto::SecretBytes;
+use holdfast_options::stored::login_lines;
 use map::{SharedMap, Weighed, Weight};
 use revocations::Revocations;
 use rollback::PreparedRollback;
@@ -61,13 +62,6 @@ impl PartialEq for Content {
 }
 
 impl Eq for Content {}
-
-/// Returns the lines of a VPN user's configuration entry whose change revokes the user's logins: all
-/// but `groups`. New groups take effect when the established SAs are checked against the
-/// configuration.
-pub(crate) fn login_lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"groups = "))
-}
 
 impl Setting {
     /// Creates a configuration setting. `rank` is its position among the settings of the same list,

@@ -9,9 +9,9 @@ use super::protocols::name_of;
 use super::read::{At, Problems, Section, list, text};
 use super::services::{DEFAULT_SERVICE, service_id};
 use entry::Entry;
-use holdfast_ike::Connection;
 use holdfast_ipsec::{AccessRule, AddressRange, AllowList, ServiceId, TrafficSelector};
-use holdfast_member::ServiceConfig;
+use holdfast_member::{Connection, ServiceConfig};
+use holdfast_options::daemon::connection as options;
 use holdfast_packet::ipv4::PROTOCOL_UDP;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,8 @@ pub(super) fn read(
     s: &Section<'_, '_>,
     services: Option<&BTreeSet<&str>>,
 ) -> Option<Arc<[AccessRule]>> {
-    let At { value: entries, offset } = s.optional("allow", list(|it| entry::parse(&text(it)?)))?;
+    let At { value: entries, offset } =
+        s.optional(options::ALLOW, list(|it| entry::parse(&text(it)?)))?;
     let (mut rules, mut count) = (Vec::new(), 0_usize);
     for entry in entries {
         match entry {

@@ -1,16 +1,17 @@
 //! The configuration of `holdfast-target`.
 
-use super::read::{Problems, Section, flag, list, number, parsed, text};
+use super::read::{Problems, Section, flag, list, parsed, text};
 use super::sections::{self, ADDRESS, ANY_ADDRESS, path_in};
 use super::{ConfigError, Log, MEMBERS_MAX, Problem, Warning, lints, prefix};
 use holdfast_ipsec::AddressRange;
+use holdfast_options::agent as options;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use toml::de::DeValue;
 
 /// The default path of the backend agent's state file.
-pub const STATE_DEFAULT: &str = "/run/holdfast-target/state.json";
+pub const STATE_DEFAULT: &str = options::target::STATE.default.word();
 
 /// The maximum length of a network device name (IFNAMSIZ without the terminating zero).
 const DEVICE_BYTES_MAX: usize = 15;
@@ -164,18 +165,19 @@ impl AgentConfig {
 }
 
 fn whole(file: Section<'_, '_>, directory: &Path) -> Option<AgentConfig> {
-    let target = file.required_table("target").and_then(|s| {
-        let name = s.required("name", text);
-        let state = s.or("state", PathBuf::from(STATE_DEFAULT), path_in(directory)).value;
+    let target = file.required_table(options::target::SECTION).and_then(|s| {
+        let name = s.required(options::target::NAME, text);
+        let state = s.get(options::target::STATE, path_in(directory)).value;
         s.finish();
         Some((name?.value, state))
     });
-    let cluster = file.required_table("cluster").and_then(|s| cluster(s, directory));
-    let network = file.required_table("network").and_then(network);
-    let gue = file.table("gue").and_then(gue);
-    let health = file.table("health").map_or_else(HealthChecks::default, health);
-    let local = file.table("local").and_then(local);
-    let log = file.table("log").map_or_else(Log::default, sections::log);
+    let cluster =
+        file.required_table(options::cluster::SECTION).and_then(|s| cluster(s, directory));
+    let network = file.required_table(options::network::SECTION).and_then(network);
+    let gue = file.table(options::gue::SECTION).and_then(gue);
+    let health = health(file.table_or_empty(options::health::SECTION));
+    let local = file.table(options::local::SECTION).and_then(local);
+    let log = sections::log(file.table_or_empty(options::log::SECTION));
     file.finish();
     let (name, state) = target?;
     let (ca, certificate, key, members) = cluster?;
@@ -199,17 +201,18 @@ fn whole(file: Section<'_, '_>, directory: &Path) -> Option<AgentConfig> {
 type ClusterPart = (PathBuf, PathBuf, PathBuf, Vec<(u64, SocketAddr)>);
 
 fn cluster(s: Section<'_, '_>, directory: &Path) -> Option<ClusterPart> {
-    let ca = s.required("ca", path_in(directory));
-    let certificate = s.required("certificate", path_in(directory));
-    let key = sections::private_key(&s, directory);
+    let ca = s.required(options::cluster::CA, path_in(directory));
+    let certificate = s.required(options::cluster::CERTIFICATE, path_in(directory));
+    let key = sections::private_key(&s, options::cluster::KEY, directory);
     let offset = s.offset();
     let mut members: Vec<(u64, SocketAddr)> = Vec::new();
     let problems = s.problems();
-    for section in s.tables("member", MEMBERS_MAX) {
+    for section in s.tables(options::cluster_member::SECTION, MEMBERS_MAX) {
         let at = section.offset();
-        let id = section.required("id", number(1, u64::from(u32::MAX)));
+        let id = section.required_number(options::cluster_member::ID);
         let form = "an IP address with a port, such as 10.0.0.1:7001";
-        let address = section.required("address", parsed::<SocketAddr>(form));
+        let address =
+            section.required(options::cluster_member::ADDRESS, parsed::<SocketAddr>(form));
         section.finish();
         let (id, address) = (id?.value, address?.value);
         if members.iter().any(|(known, other)| *known == id || *other == address) {
@@ -228,19 +231,23 @@ fn cluster(s: Section<'_, '_>, directory: &Path) -> Option<ClusterPart> {
 }
 
 fn network(s: Section<'_, '_>) -> Option<TargetNetwork> {
-    let interface = s.required("interface", device);
-    let inside = s.required("inside", parsed::<Ipv4Addr>(ADDRESS));
-    let inside_v6 =
-        s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
-    let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS));
-    let gateway_v6 =
-        s.optional("gateway_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd20::1"));
+    let interface = s.required(options::network::INTERFACE, device);
+    let inside = s.required(options::network::INSIDE, parsed::<Ipv4Addr>(ADDRESS));
+    let inside_v6 = s.optional(
+        options::network::INSIDE_IPV6,
+        parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"),
+    );
+    let gateway = s.optional(options::network::GATEWAY, parsed::<Ipv4Addr>(ADDRESS));
+    let gateway_v6 = s.optional(
+        options::network::GATEWAY_IPV6,
+        parsed::<Ipv6Addr>("an IPv6 address such as fd20::1"),
+    );
     if inside_v6.is_some() && gateway.is_some() != gateway_v6.is_some() {
         let what = "inside_ipv6 is set, but only one of gateway and gateway_ipv6 is set";
         s.problems().add(s.offset(), what, "set both gateway and gateway_ipv6, or neither");
     }
-    let service = s.required("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
-    let protected = s.required("protected", list(network_of));
+    let service = s.required(options::network::SERVICE, list(parsed::<IpAddr>(ANY_ADDRESS)));
+    let protected = s.required(options::network::PROTECTED, list(network_of));
     for (empty, key) in [
         (service.as_ref().is_some_and(|at| at.value.is_empty()), "service"),
         (protected.as_ref().is_some_and(|at| at.value.is_empty()), "protected"),
@@ -285,25 +292,18 @@ fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
 /// Reads the `[gue]` section of a backend agent's configuration. Returns `Some(None)` if the
 /// section has `require = false`.
 fn gue(s: Section<'_, '_>) -> Option<Option<GueConfig>> {
-    let require = s.required("require", flag);
-    let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
-    let device = s.or("device", "holdfast0".to_owned(), device).value;
+    let require = s.required(options::gue::REQUIRE, flag);
+    let address = s.required(options::gue::ADDRESS, parsed::<IpAddr>(ANY_ADDRESS));
+    let device = s.get(options::gue::DEVICE, device).value;
     s.finish();
     let address = address?.value;
     Some(require?.value.then_some(GueConfig { address, device }))
 }
 
-impl Default for HealthChecks {
-    fn default() -> Self {
-        Self { tcp: Vec::new(), interval_ms: 1_000 }
-    }
-}
-
 fn health(s: Section<'_, '_>) -> HealthChecks {
-    let default = HealthChecks::default();
     let form = "an IP address with a port, such as 198.51.100.100:80";
-    let tcp = s.or("tcp", default.tcp, list(parsed::<SocketAddr>(form)));
-    let interval_ms = s.or("interval_ms", default.interval_ms, number(100, 60_000)).value;
+    let tcp = s.get(options::health::TCP, list(parsed::<SocketAddr>(form)));
+    let interval_ms = s.number(options::health::INTERVAL_MS).value;
     if tcp.value.len() > CHECKS_MAX {
         let what = format!("health.tcp has more than {CHECKS_MAX} addresses");
         let remedy = "remove some of the addresses";
@@ -314,8 +314,8 @@ fn health(s: Section<'_, '_>) -> HealthChecks {
 }
 
 fn local(s: Section<'_, '_>) -> Option<LocalDelivery> {
-    let member = s.required("member", number(1, u64::from(u32::MAX)));
-    let device = s.required("device", device);
+    let member = s.required_number(options::local::MEMBER);
+    let device = s.required(options::local::DEVICE, device);
     s.finish();
     Some(LocalDelivery { member: member?.value, device: device?.value })
 }

@@ -3,8 +3,12 @@
 //! Users may write either spelling. Messages and generated files use the documented one. The
 //! replicated settings always have the released one, because members of earlier releases read them.
 
+use holdfast_options::Alias::{Also, FormerValue, Formerly};
+use holdfast_options::{agent, daemon};
+use std::sync::LazyLock;
+
 /// A configuration section or option that has two accepted names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Alias {
     /// The configuration section that contains an option with two accepted names. It is empty if
     /// the two names are those of a section.
@@ -18,43 +22,42 @@ pub(super) struct Alias {
     pub(super) documented: &'static str,
     /// The values of a configuration option that have two spellings, as pairs of the original
     /// spelling, which every release reads, and the spelling in the manual.
-    pub(super) values: &'static [(&'static str, &'static str)],
+    pub(super) values: Vec<(&'static str, &'static str)>,
 }
 
 /// All configuration options and sections with two spellings. An option whose name stays is listed
 /// if one of its values has a new spelling.
-pub(super) const ALIASES: &[Alias] = &[
-    renamed("", "authority", "ca"),
-    renamed("", "marks", "gue"),
-    renamed("cluster", "level_max", "feature_level_max"),
-    synonym("addresses", "common", "vip"),
-    synonym("addresses", "common_ipv6", "vip_ipv6"),
-    synonym("addresses", "further_common", "further_vips"),
-    renamed("tunnel", "clamp_segment_size", "clamp_mss"),
-    Alias { values: &[("connection", "flow")], ..renamed("tunnel", "spread_by", "affinity") },
-    renamed("connection", "authorities", "cas"),
-    synonym("connection", "common", "vip"),
-    renamed("connection", "liveness_s", "dpd_interval_s"),
-    renamed("connection", "psk_octets", "psk_hex"),
-    renamed("connection", "former_psk", "previous_psk"),
-    renamed("connection", "former_psk_file", "previous_psk_file"),
-    renamed("connection", "former_psk_octets", "previous_psk_hex"),
+pub(super) static ALIASES: LazyLock<Vec<Alias>> = LazyLock::new(|| {
+    let declared = daemon::SECTIONS.iter().chain(agent::SECTIONS).flat_map(|section| {
+        let options = section.options.iter().map(|it| (section.name, it.name, it.aliases));
+        options.chain([("", section.name, section.aliases)])
+    });
     // This name is only in the output of `config show`, which `config apply` reads.
-    renamed("connection", "former_psk_digest", "previous_psk_digest"),
-    Alias { values: &[("renew", "rekey")], ..renamed("connection", "policy", "policy") },
-    renamed("target", "patience_s", "grace_period_s"),
-    Alias { values: &[("marked", "gue")], ..renamed("target", "delivery", "delivery") },
-];
-
-const fn renamed(section: &'static str, released: &'static str, new: &'static str) -> Alias {
-    Alias { section, released, new, documented: new, values: &[] }
-}
-
-const fn synonym(section: &'static str, released: &'static str, new: &'static str) -> Alias {
-    Alias { documented: released, ..renamed(section, released, new) }
-}
+    let digest = Alias::of("connection", "previous_psk_digest", &[Formerly("former_psk_digest")]);
+    declared
+        .filter_map(|(section, name, all)| Alias::of(section, name, all))
+        .chain(digest)
+        .collect()
+});
 
 impl Alias {
+    fn of(
+        section: &'static str,
+        name: &'static str,
+        declared: &[holdfast_options::Alias],
+    ) -> Option<Self> {
+        let mut alias =
+            Self { section, released: name, new: name, documented: name, values: Vec::new() };
+        for spelling in declared {
+            match *spelling {
+                Formerly(name) => alias.released = name,
+                Also(name) => alias.new = name,
+                FormerValue(released, documented) => alias.values.push((released, documented)),
+            }
+        }
+        (!declared.is_empty()).then_some(alias)
+    }
+
     /// Returns the alias of a configuration option or section that has `name` as one of its
     /// spellings.
     pub(super) fn find(section: &str, name: &str) -> Option<&'static Self> {

@@ -12,12 +12,14 @@ pub use files::conversion_remedy;
 
 pub(super) use files::embed_files;
 
-use super::read::{At, Problems, Section, flag, list, text, word};
+use super::read::{At, Problems, Section, list, text, word};
 use super::sections::{Origin, is_world_accessible};
 use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use files::Content;
 use holdfast_eap::Offer;
 use holdfast_ike::{LocalAuth, RemoteAuth};
+use holdfast_options::Declaration;
+use holdfast_options::daemon as options;
 use holdfast_pki::{
     CaEntry, CaStore, Credential, CrlProblem, CrlUrls, PkiError, Trust, expires_soon,
 };
@@ -27,7 +29,7 @@ use std::sync::Arc;
 const DAY_S: u64 = 24 * 3_600;
 
 /// The option that replaces a private key with its digest in the output of `holdfast config show`.
-pub(crate) const KEY_DIGEST: &str = "key_digest";
+const KEY_DIGEST: &Declaration = &Declaration { name: "key_digest", ..*options::credential::KEY };
 
 /// The gateway's own certificates and keys, and the CAs that authenticate IKE peers.
 #[derive(Debug, Default)]
@@ -72,7 +74,7 @@ impl Certificates {
     pub(super) fn read(file: &Section<'_, '_>, origin: Origin<'_>, now_unix_s: u64) -> Self {
         let mut all = Self::default();
         let mut names = BTreeSet::new();
-        for section in file.tables("credential", CREDENTIALS_MAX) {
+        for section in file.tables(options::credential::SECTION, CREDENTIALS_MAX) {
             all.has_credential = true;
             match credential(section, origin, now_unix_s, &mut names) {
                 Some(credential) => all.credentials.extend(credential),
@@ -81,7 +83,7 @@ impl Certificates {
         }
         names.clear();
         let mut read = BTreeMap::new();
-        for section in file.tables("ca", AUTHORITIES_MAX) {
+        for section in file.tables(options::ca::SECTION, AUTHORITIES_MAX) {
             match authority(section, origin, &mut names) {
                 Some((authority, entry)) => {
                     drop(read.insert(authority.name.clone(), (authority, entry)))
@@ -113,14 +115,14 @@ impl Certificates {
             ("radius", AuthMethod::Eap(Offer::Relay)),
         ];
         const LOCAL_AUTH_METHODS: &[(&str, bool)] = &[("psk", false), ("certificate", true)];
-        let theirs = s.or("auth", AuthMethod::Key, word(AUTH_METHODS));
+        let theirs = s.keyword(options::connection::AUTH, AUTH_METHODS);
         let as_theirs = match theirs.value {
             AuthMethod::Key => false,
             AuthMethod::Certificate | AuthMethod::EapTls => true,
             AuthMethod::Eap(_) => self.has_credential,
         };
-        let ours = s.or("local_auth", as_theirs, word(LOCAL_AUTH_METHODS));
-        let named = s.optional("cas", list(text));
+        let ours = s.or(options::connection::LOCAL_AUTH, as_theirs, word(LOCAL_AUTH_METHODS));
+        let named = s.optional(options::connection::CAS, list(text));
         let problem = |offset, what: &str, remedy: &str| {
             if !self.is_faulty {
                 s.problems().add(offset, what, remedy);
@@ -217,7 +219,7 @@ fn credential(
     now_unix_s: u64,
     names: &mut BTreeSet<String>,
 ) -> Option<Option<Arc<Credential>>> {
-    let name = s.required("name", text);
+    let name = s.required(options::credential::NAME, text);
     let passphrase = files::passphrase(&s, origin);
     let passphrase = passphrase.as_deref().map(String::as_str);
     let certificate = files::CERTIFICATE.read(&s, origin, passphrase, true);
@@ -268,10 +270,10 @@ fn authority(
     origin: Origin<'_>,
     names: &mut BTreeSet<String>,
 ) -> Option<(Authority, CaEntry)> {
-    let name = s.required("name", text);
-    let certificate = files::CERTIFICATE.read(&s, origin, None, true);
+    let name = s.required(options::ca::NAME, text);
+    let certificate = files::CA.read(&s, origin, None, true);
     let crl = files::CRL.read(&s, origin, None, false);
-    let allow_missing_crl = s.or("allow_missing_crl", false, flag).value;
+    let allow_missing_crl = s.flag(options::ca::ALLOW_MISSING_CRL);
     let urls = crl_urls::read(&s);
     let problems = s.problems();
     s.finish();

@@ -7,9 +7,9 @@ use super::read::Problems;
 use super::sections::Offsets;
 use super::{Addresses, Config, MovedBy, Role, SERVICES_MAX, Traffic};
 use holdfast_cluster::limits::CONNECTION_NAME_BYTES_MAX;
-use holdfast_ike::{Connection, RemoteAuth, Start};
+use holdfast_ike::{RemoteAuth, Start};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
-use holdfast_member::Delivery;
+use holdfast_member::{Connection, Delivery};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
@@ -302,7 +302,7 @@ fn check_initiator_options(
     offset: usize,
     problems: &Problems<'_>,
 ) {
-    let Connection { name, remote_addresses, start, .. } = connection;
+    let holdfast_ike::Connection { name, remote_addresses, start, .. } = &connection.ike;
     let problem = |what: String, remedy: &str| {
         problems.add(offset, format!("connection {name:?} {what}"), remedy);
     };
@@ -340,7 +340,7 @@ fn check_initiator_options(
 /// Reports connection options that prevent every peer from getting a tunnel, or that admit the
 /// wrong peer.
 fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
-    let Connection { name, start, remote_auth, .. } = connection;
+    let holdfast_ike::Connection { name, start, remote_auth, .. } = &connection.ike;
     let fault = |what: &str, remedy: &str| {
         problems.fault(offset, format!("connection {name:?} {what}"), remedy);
     };
@@ -391,7 +391,7 @@ fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         metrics.entry(group(connection)).or_default().insert(connection.metric);
     }
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
-        let Connection { name, metric, .. } = connection;
+        let holdfast_ike::Connection { name, metric, .. } = &connection.ike;
         if *metric > 0 && metrics.get(&group(connection)).is_some_and(|all| all.len() == 1) {
             let what = format!(
                 "connection {name:?} has a metric (its priority among redundant tunnels), which has no effect \

@@ -5,9 +5,9 @@ use super::overlaps::{Index, overlapping};
 use super::read::Problems;
 use super::sections::Offsets;
 use super::{Config, Prefix, Traffic};
-use holdfast_ike::{AddressPool, Connection};
+use holdfast_ike::AddressPool;
 use holdfast_ipsec::AddressRange;
-use holdfast_member::ServiceConfig;
+use holdfast_member::{Connection, ServiceConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -316,7 +316,7 @@ fn check_local_ts(
     offset: usize,
     to: &Problems<'_>,
 ) {
-    let Connection { name, local_ts, remote_ts, .. } = connection;
+    let holdfast_ike::Connection { name, local_ts, remote_ts, .. } = &connection.ike;
     let has_version =
         |is_v6| [local_ts, remote_ts].map(|it| it.iter().any(|it| it.is_v6() == is_v6));
     let addresses = &traffic.addresses;
@@ -333,7 +333,7 @@ fn check_local_ts(
         let remedy = "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides";
         to.fault(offset, what, remedy);
     } else if addresses.inside_gateway.is_none()
-        && !connection.forward_to_peers
+        && !connection.forwarding.forward_to_peers
         && !connection.inside_ts().iter().any(|selector| is_delivered(selector.addresses))
     {
         let what = format!(

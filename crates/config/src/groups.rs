@@ -2,12 +2,14 @@
 //! on its peers: `groups`, `allowed_sources` and `disconnect_at_expiry`.
 
 use super::Traffic;
-use super::read::{At, Problems, Section, flag, list, text};
+use super::read::{At, Problems, Section, list, text};
 use holdfast_ike::{
-    Admission, Connection, Groups, Identity, Overlap, OverlapKind, RemoteAuth, normal_group,
+    Admission, Groups, Identity, Overlap, OverlapKind, RemoteAuth, normal_group,
     overlaps_of_restricted,
 };
 use holdfast_ipsec::AddressRange;
+use holdfast_member::Connection;
+use holdfast_options::daemon as options;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use toml::de::DeValue;
@@ -27,9 +29,10 @@ pub(super) type UserGroups = BTreeMap<String, Vec<String>>;
 /// Reads the `[[group]]` entries, and combines them with the groups of the users.
 pub(super) fn groups(file: &Section<'_, '_>, of_users: UserGroups) -> Arc<Groups> {
     let (mut groups, mut count) = (BTreeMap::new(), 0_usize);
-    for s in file.tables("group", CERTIFICATE_NAMES_MAX) {
-        let name = s.required("name", group_name);
-        let names = s.required("certificate_names", not_empty(list(certificate_name)));
+    for s in file.tables(options::group::SECTION, CERTIFICATE_NAMES_MAX) {
+        let name = s.required(options::group::NAME, group_name);
+        let names =
+            s.required(options::group::CERTIFICATE_NAMES, not_empty(list(certificate_name)));
         s.finish();
         let Some((At { value: name, offset }, names)) = name.zip(names) else { continue };
         count = count.saturating_add(names.value.len());
@@ -50,16 +53,18 @@ pub(super) fn groups(file: &Section<'_, '_>, of_users: UserGroups) -> Arc<Groups
 
 /// Reads the option `groups` of a user.
 pub(super) fn of_user(s: &Section<'_, '_>) -> Vec<String> {
-    s.or("groups", Vec::new(), short_list(group_name)).value
+    s.get(options::user::GROUPS, short_list(group_name)).value
 }
 
 /// Reads a connection's restrictions on its peers, such as the allowed groups and source addresses.
 /// An empty list is refused, because it could mean either everybody or nobody.
 pub(super) fn admission(s: &Section<'_, '_>) -> Admission {
     Admission {
-        groups: s.or("groups", Vec::new(), not_empty(short_list(group_name))).value,
-        allowed_sources: s.or("allowed_sources", Vec::new(), not_empty(short_list(source))).value,
-        disconnect_at_expiry: s.or("disconnect_at_expiry", false, flag).value,
+        groups: s.get(options::connection::GROUPS, not_empty(short_list(group_name))).value,
+        allowed_sources: s
+            .get(options::connection::ALLOWED_SOURCES, not_empty(short_list(source)))
+            .value,
+        disconnect_at_expiry: s.flag(options::connection::DISCONNECT_AT_EXPIRY),
         awaited_level: None,
     }
 }
@@ -116,9 +121,8 @@ fn check_restrictions(connections: &[Connection], places: &[usize], problems: &P
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     check_restrictions(&config.connections, places, problems);
     let local = config.groups.with_local_users();
-    for (Connection { name, admission, remote_auth, .. }, offset) in
-        config.connections.iter().zip(places)
-    {
+    for (connection, offset) in config.connections.iter().zip(places) {
+        let holdfast_ike::Connection { name, admission, remote_auth, .. } = &connection.ike;
         let has_groups = !admission.groups.is_empty();
         let has_member = admission.groups.iter().any(|group| local.contains(group.as_str()));
         match remote_auth {

@@ -3,13 +3,14 @@
 use crate::read::{Section, text};
 use crate::udp_checks::{self, is_domain_name};
 use holdfast_member::Check;
+use holdfast_options::Declaration;
 use toml::de::DeValue;
 
 /// Reads the health check of a target or a service, if it has a valid one.
-pub(crate) fn read(s: &Section<'_, '_>) -> Option<Check> {
-    let host = s.optional("check_host", host_name);
+pub(crate) fn read(s: &Section<'_, '_>, option: &Declaration, host: &Declaration) -> Option<Check> {
+    let host = s.optional(host, host_name);
     let name = host.as_ref().map(|it| it.value.as_str());
-    let check = s.optional("check", |value| check(value, name)).map(|it| it.value);
+    let check = s.optional(option, |value| check(value, name)).map(|it| it.value);
     let Some(host) = host else { return check };
     let (what, remedy) = match &check {
         Some(Check::Http { .. }) => return check,
@@ -17,7 +18,7 @@ pub(crate) fn read(s: &Section<'_, '_>) -> Option<Check> {
         Some(Check::Tls { .. }) => {
             ("check and check_host name different TLS servers", "keep only one of the two names")
         }
-        None if s.has("check") => return None,
+        None if s.has(option) => return None,
         _ => (
             "check_host applies only to http and tls health checks",
             "set check to such a health check, or remove check_host",
@@ -68,10 +69,11 @@ fn check(value: &DeValue<'_>, host: Option<&str>) -> Result<Check, String> {
 mod tests {
     use super::*;
     use crate::read::Problems;
+    use holdfast_options::daemon::target::{CHECK, CHECK_HOST};
 
     fn parse(text: &str) -> Result<Option<Check>, String> {
         let (problems, table) = (Problems::of(text), toml::de::DeTable::parse(text).unwrap());
-        let check = read(&Section::whole(table.get_ref(), &problems));
+        let check = read(&Section::whole(table.get_ref(), &problems), CHECK, CHECK_HOST);
         problems.into_sorted().map(|_| check).map_err(|all| format!("{all:?}"))
     }
 

@@ -1,113 +1,35 @@
 //! Finds the cluster feature level from which every member can parse a cluster-wide setting.
-//!
-//! An option declares its level on its line in `reference/holdfastd.txt`, as in `ppk since 25`.
-//! Every entry of a list has a `name`, so the level of that option is the level of the list.
 
-use crate::aliases;
-use holdfast_cluster::level::{CONTAINMENT, NAT, SERVICES, STRICT_ACCESS};
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::LazyLock;
+use holdfast_options::{Declaration, Level, daemon};
 use toml::de::DeValue;
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-/// The declarations of the daemon's options.
-pub(crate) const DECLARATIONS: &str = include_str!("reference/holdfastd.txt");
-
-/// An option that was added after the configuration became cluster-wide.
-struct LaterOption {
-    full_name: String,
-    level: u32,
-    is_in_list: bool,
-}
-
-/// The options that declare a level, by section and name.
-static LATER_OPTIONS: LazyLock<BTreeMap<&str, BTreeMap<&str, LaterOption>>> = LazyLock::new(|| {
-    let section = |paragraph: &'static str| {
-        let mut names = paragraph.lines().filter_map(|line| line.split(" |").next());
-        let header = names.next()?;
-        let (section, is_in_list) = (header.trim_matches(['[', ']']), header.starts_with("[["));
-        let options = names.filter_map(name_and_level).map(|(name, level)| {
-            (name, LaterOption { full_name: format!("{section}.{name}"), level, is_in_list })
-        });
-        Some((section, options.collect()))
-    };
-    DECLARATIONS.split("\n\n").filter_map(section).collect()
-});
-
-/// Splits the first cell of an option's declaration, if it has a level.
-pub(crate) fn name_and_level(cell: &str) -> Option<(&str, u32)> {
-    let (name, level) = cell.split_once(" since ")?;
-    Some((name, level.parse().ok()?))
-}
-
 /// Returns an option or value in the setting `name` that a member at `level` could not parse, and
 /// the level that it needs.
 #[must_use]
-pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(&'static str, u32)> {
-    let (section, rest) = name.split_once('.')?;
-    let section = aliases::documented("", section);
-    let options = LATER_OPTIONS.get(section)?;
+pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(String, u32)> {
+    let (section, rest) = daemon::split(name)?;
     let written = assignments(std::str::from_utf8(text).unwrap_or_default());
-    let mut values = written.iter().filter_map(|(key, it)| value_above(level, section, key, it));
-    values.next().or_else(|| {
+    let written = || written.iter().filter_map(|(key, value)| Some((section.option(key)?, *value)));
+    written().find_map(|(option, value)| value_above(level, option, value)).or_else(|| {
         // An entry of a list, such as a connection, may have the same name as an option.
-        let named = options.get(rest).filter(|it| !it.is_in_list);
-        let all = written.iter().filter_map(|(key, _)| options.get(*key)).chain(named);
-        let first = all.filter(|it| it.level > level).min_by_key(|it| it.level)?;
-        Some((first.full_name.as_str(), first.level))
+        let named = section.option(rest).filter(|_| !section.is_list);
+        let all = written().map(|(option, _)| option).chain(named);
+        let first = all.filter(|it| it.since() > level).min_by_key(|it| it.since())?;
+        Some((format!("{}.{first}", section.name), first.since()))
     })
 }
 
 /// Returns the description and level of a value that is newer than both its option and `level`.
-fn value_above(
-    level: u32,
-    section: &str,
-    option: &str,
-    value: &str,
-) -> Option<(&'static str, u32)> {
-    let since = |needed: u32, what: &'static str, is_new: fn(&str) -> bool| {
-        let value = (needed > level).then(|| DeValue::parse(value))?.ok()?;
+fn value_above(level: u32, option: &Declaration, value: &str) -> Option<(String, u32)> {
+    let Level::Extended(_, all) = option.level else { return None };
+    all.iter().filter(|later| later.level > level).find_map(|later| {
+        let value = DeValue::parse(value).ok()?;
         let items = value.get_ref().as_array().into_iter().flat_map(|it| it.iter());
         let mut texts = items.chain([&value]).filter_map(|it| it.get_ref().as_str());
-        texts.any(is_new).then_some((what, needed))
-    };
-    match (section, option) {
-        ("target", "check") => since(SERVICES, "target.check with dns or udp", |it| {
-            matches!(it.split_once(':'), Some(("dns" | "udp", _)))
-        }),
-        ("target", "delivery") => since(NAT, "target.delivery with nat", |it| it == "nat"),
-        ("connection", "remote_addresses") => {
-            since(SERVICES, "a DNS name in connection.remote_addresses", |it| {
-                it.parse::<IpAddr>().is_err()
-            })
-        }
-        // Older members take `EU\*` literally. In a certificate subject, a backslash is an escape.
-        ("connection", "remote_id") => {
-            since(STRICT_ACCESS, "a wildcard after a domain in connection.remote_id", |it| {
-                it.contains(r"\*") && !it.contains('=')
-            })
-        }
-        ("connection", "allow") => {
-            since(STRICT_ACCESS, "deny, established or from: in connection.allow", is_ordered_rule)
-        }
-        ("connection", "ike_proposals" | "esp_proposals") => {
-            since(CONTAINMENT, "ke1_mlkem1024 in a connection's proposals", |it| {
-                it.contains("ke1_mlkem1024")
-            })
-        }
-        _ => None,
-    }
-}
-
-/// Returns whether an access rule uses `deny`, `established` or `from:`. A rule of one word is a
-/// network or the name of a service, even if that name is `deny`.
-fn is_ordered_rule(rule: &str) -> bool {
-    let rule = rule.to_ascii_lowercase();
-    let mut words = rule.split_whitespace();
-    let denies = words.next() == Some("deny");
-    words.any(|word| denies || word == "established" || word.starts_with("from:"))
+        texts.any(later.is_used).then(|| (later.what.to_owned(), later.level))
+    })
 }
 
 /// Returns the options of a setting with their unparsed values. A full parse would copy the secrets
@@ -135,7 +57,8 @@ fn assignments(text: &str) -> Vec<(&str, &str)> {
 mod tests {
     use super::*;
     use holdfast_cluster::level::{
-        ACCESS_RULES, HORIZON_KINDS, LARGE_GRANTS, MARKS, ROUTING, SAFE_OPERATIONS, SHARDS,
+        ACCESS_RULES, CONTAINMENT, HORIZON_KINDS, LARGE_GRANTS, MARKS, NAT, ROUTING,
+        SAFE_OPERATIONS, SERVICES, SHARDS, STRICT_ACCESS,
     };
 
     #[test]
@@ -197,7 +120,7 @@ mod tests {
         let needed = |level| option_above(level, "connection.a", b"replay_sync = false");
         assert_eq!(
             (needed(CONTAINMENT), needed(MARKS)),
-            (Some(("connection.replay_sync", MARKS)), None)
+            (Some(("connection.replay_sync".to_owned(), MARKS)), None)
         );
     }
 
@@ -215,7 +138,7 @@ mod tests {
     #[test]
     fn devices_per_user_option_of_an_address_pool_needs_its_cluster_feature_level() {
         let text = b"name = \"phones\"\ndevices_per_user = 2\n";
-        let needed = Some(("pool.devices_per_user", ACCESS_RULES));
+        let needed = Some(("pool.devices_per_user".to_owned(), ACCESS_RULES));
         assert_eq!(option_above(SAFE_OPERATIONS, "pool.phones", text), needed);
         assert_eq!(option_above(ACCESS_RULES, "pool.phones", text), None);
         assert_eq!(
@@ -242,7 +165,7 @@ mod tests {
     #[test]
     fn option_of_a_ca_is_reported_with_the_documented_name_of_its_section() {
         let needed = option_above(ACCESS_RULES, "authority.a", b"crl_url = 'a'\nname = 'a'\n");
-        assert_eq!(needed, Some(("ca.crl_url", SERVICES)));
+        assert_eq!(needed, Some(("ca.crl_url".to_owned(), SERVICES)));
     }
 
     #[test]

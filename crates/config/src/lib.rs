@@ -86,8 +86,8 @@ use holdfast_datapath::{AddressesV6, MappedPort, OutsideV6, TunnelRules};
 use holdfast_dpdk_types::Device;
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
-use holdfast_ike::{Connection, Identity};
-use holdfast_member::{Takeback, TargetConfig};
+use holdfast_ike::Identity;
+use holdfast_member::{Connection, Takeback, TargetConfig};
 use holdfast_packet::VlanId;
 use holdfast_pki::Credential;
 use std::collections::{BTreeMap, BTreeSet};
@@ -313,12 +313,6 @@ pub struct Takeover {
     /// The time in seconds without a packet after which traffic counts as idle, for a failback that
     /// waits for idle traffic.
     pub idle_s: u32,
-}
-
-impl Default for Takeover {
-    fn default() -> Self {
-        Self { takeback: Takeback::Never, hold_down_s: 60, idle_s: 10 }
-    }
 }
 
 /// The `[addresses]` configuration section: the cluster's virtual IP addresses and networks.

@@ -5,6 +5,7 @@
 //! configuration.
 
 use super::read::Problems;
+use holdfast_options::daemon::is_secret;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use toml::de::{DeTable, DeValue};
@@ -45,12 +46,11 @@ fn check_value(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problem
         DeValue::String(text) => {
             // This message must not quote the string, which may be a secret.
             let is_pem = text.contains("-----BEGIN ");
-            let is_secret = ["psk", "ppk", "password", "secret"].iter().any(|it| key.ends_with(it));
             if !is_pem && text.trim().chars().any(char::is_control) {
                 let what = format!("{key}: contains a line break or another control character");
                 let remedy = "if you meant a backslash, write two backslashes or put the value in single quotes";
                 problems.fault(offset, what, remedy);
-            } else if let Some(meant) = unmapped_ipv4(text).filter(|_| !is_secret) {
+            } else if let Some(meant) = unmapped_ipv4(text).filter(|_| !is_secret(key)) {
                 let what = format!(
                     "{key}: {text:?} is an IPv4-mapped IPv6 address, which never appears in a packet"
                 );

@@ -4,8 +4,8 @@ use super::overlaps::overlapping;
 use super::pool::bounded_list;
 use super::prefix_maps::{MAPS_MAX, sides};
 use super::read::{Problems, text};
-use holdfast_ike::Connection;
 use holdfast_ipsec::{AddressRange, LocalMaps, ManyToOne, PrefixMap, TrafficSelector};
+use holdfast_member::Connection;
 use std::collections::BTreeSet;
 use toml::de::DeValue;
 
@@ -50,7 +50,8 @@ pub(super) fn default_selectors(maps: &LocalMaps) -> Option<Vec<TrafficSelector>
 }
 
 pub(super) fn check(connection: &Connection, offset: usize, problems: &Problems<'_>) {
-    let Connection { name, local_maps, local_ts, .. } = connection;
+    let (name, local_ts, local_maps) =
+        (&connection.name, &connection.local_ts, &connection.local_maps);
     if connection.transport && !local_maps.is_empty() {
         let what = format!("connection {name:?}: map_local cannot be combined with transport mode");
         problems.add(offset, what, "remove map_local, or use mode = \"tunnel\"");

@@ -6,9 +6,9 @@ use super::prefix_maps::is_unicast;
 use super::read::{Problems, Section, parsed, text};
 use super::sections::{ADDRESS, Offsets};
 use super::{Addresses, Traffic};
-use holdfast_ike::{Connection, SourceNat};
 use holdfast_ipsec::AddressRange;
-use holdfast_member::{Delivery, NatConfig, ServiceConfig};
+use holdfast_member::{Connection, Delivery, NatConfig, ServiceConfig, SourceNat};
+use holdfast_options::daemon::nat as options;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use toml::de::DeValue;
@@ -30,9 +30,9 @@ impl Addresses {
 
 pub(super) fn read(s: Section<'_, '_>, places: &mut Offsets) -> NatConfig {
     places.nat = s.offset();
-    let default = NatConfig::default();
-    let addresses = s.or("addresses", default.addresses, addresses).value;
-    let host_ports = s.or("host_ports", default.host_ports, host_ports).value;
+    let addresses = s.get(options::ADDRESSES, addresses).value;
+    let host_ports = s.declared(options::HOST_PORTS, host_ports);
+    let host_ports = host_ports.map_or(NatConfig::default().host_ports, |at| at.value);
     s.finish();
     NatConfig { addresses, host_ports }
 }

@@ -4,9 +4,10 @@ use super::Traffic;
 use super::read::{At, Problems, Section, text};
 use holdfast_eap::normal_name;
 use holdfast_ike::{
-    Connection, Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level,
-    shadowed_connections,
+    Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, shadowed_connections,
 };
+use holdfast_member::Connection;
+use holdfast_options::daemon::connection as options;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,7 +30,9 @@ const PREFIXES: [&str; 10] = [
 /// Parses a connection's `remote_id`. Returns the IKE identity, and also the identity that a
 /// cluster below feature level 15 takes the same text for, if that differs.
 pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identity>) {
-    let Some(At { value, offset }) = s.optional("remote_id", text) else { return (None, None) };
+    let Some(At { value, offset }) = s.optional(options::REMOTE_ID, text) else {
+        return (None, None);
+    };
     let meanings = (Identity::parse_remote(&value), Identity::parse_previous_remote(&value));
     match &meanings {
         (None, _) => s.problems().warn(

@@ -4,10 +4,11 @@
 use super::Addresses;
 use super::collisions::{addresses_of, is_catch_all, range_of, range_of_network};
 use super::prefix::addresses;
-use super::read::{Section, list, number, parsed, text};
+use super::read::{Section, list, parsed, text};
 use super::shards::{WholePool, per_shard};
 use holdfast_ike::{AddressPool, Identity};
 use holdfast_ipsec::{AddressRange, RangeWidths};
+use holdfast_options::daemon::pool as options;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use toml::de::DeValue;
@@ -20,9 +21,6 @@ const DOMAIN_BYTES_MAX: usize = 253;
 /// The maximum number of DNS servers, and of domains, in a pool, so that a response fits into one
 /// or two datagrams.
 const DNS_ENTRIES_MAX: usize = 16;
-/// The largest value of `devices_per_user`. A login at that limit checks whether each of the user's
-/// connected devices is still alive.
-const DEVICES_MAX: u64 = 256;
 /// The maximum number of entries in an address pool's `reserved` list. Every login checks all of
 /// them.
 const RESERVED_MAX: usize = 64;
@@ -38,21 +36,21 @@ const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-1
 /// Parses one `[[pool]]` entry, which defines the virtual IP addresses that are leased to peers.
 /// `proxied` are the [networks](proxied_networks) in which the owner answers for peers.
 pub(super) fn pool(s: Section<'_, '_>, proxied: &[AddressRange]) -> Option<WholePool> {
-    let name = s.required("name", text);
-    let ranges = s.required("addresses", |value| {
+    let name = s.required(options::NAME, text);
+    let ranges = s.required(options::ADDRESSES, |value| {
         match bounded_list(RANGES_MAX, |it| Ok((leased(it)?, range(it)?.span())))(value)? {
             none if none.is_empty() => Err("must contain at least one prefix or range".to_owned()),
             ranges => Ok(ranges),
         }
     });
     let server = parsed::<IpAddr>("an IP address such as 10.0.0.53");
-    let dns = s.or("dns", Vec::new(), bounded_list(DNS_ENTRIES_MAX, server)).value;
-    let domains = s.or("domains", Vec::new(), bounded_list(DNS_ENTRIES_MAX, domain)).value;
-    let fixed = s.or("fixed", Vec::new(), fixed).value;
-    let reserved = s.or("reserved", Vec::new(), bounded_list(RESERVED_MAX, range));
-    let devices_per_user = s.or("devices_per_user", 0, number(0, DEVICES_MAX)).value;
+    let dns = s.get(options::DNS, bounded_list(DNS_ENTRIES_MAX, server)).value;
+    let domains = s.get(options::DOMAINS, bounded_list(DNS_ENTRIES_MAX, domain)).value;
+    let fixed = s.get(options::FIXED, fixed).value;
+    let reserved = s.get(options::RESERVED, bounded_list(RESERVED_MAX, range));
+    let devices_per_user = s.number(options::DEVICES_PER_USER).value;
     let shard_addresses = s
-        .optional("shard_addresses", per_shard(bounded_list(SHARD_RANGES_MAX, range)))
+        .optional(options::SHARD_ADDRESSES, per_shard(bounded_list(SHARD_RANGES_MAX, range)))
         .map(|at| at.value);
     if let Some(ranges) = &ranges {
         let is_outside =

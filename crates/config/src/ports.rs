@@ -2,19 +2,16 @@
 //! and DPDK options.
 
 use super::agent::device as interface_name;
-use super::read::{Problems, Section, flag, list, number, parsed, text, word};
+use super::read::{Problems, Section, default_number, integer, list, parsed, text, word};
 use super::sections::{ADDRESS, Offsets, from_str};
-use super::{Dpdk, Driver, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
+use super::{Dpdk, Driver, Hugepages, Idle, Local, Port, Traffic};
 use holdfast_crypto::Level;
-use holdfast_datapath::FLOWS;
 use holdfast_dpdk_types::Device;
+use holdfast_options::Declaration;
+use holdfast_options::daemon as options;
 use holdfast_packet::VlanId;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The MTU limits: the minimum that IPv6 requires, and the largest packet that Ethernet NICs
-/// accept.
-const MTU_MIN: u64 = 1_280;
-const MTU_MAX: u64 = 9_600;
 /// The largest MTU whose frames fit into the buffers of `net_af_xdp`, each of which is one page.
 const AF_XDP_MTU_MAX: u16 = 3_008;
 
@@ -36,11 +33,24 @@ impl Traffic {
 
 /// Parses `[outside]` and `[inside]`. Without `[inside]`, the outside port serves both sides.
 pub(super) fn both(file: &Section<'_, '_>, places: &mut Offsets) -> [Option<Port>; 2] {
-    let outside = file.required_table("outside").and_then(|s| outside(s, places));
-    let section = file.table("inside");
+    let outside = file.required_table(options::outside::SECTION).and_then(|s| outside(s, places));
+    let section = file.table(options::inside::SECTION);
     places.has_inside = section.is_some();
     let inside = match section {
-        Some(section) => port(section, Driver::Auto, places),
+        Some(section) => port(
+            section,
+            [
+                options::inside::DEVICE,
+                options::inside::ADDRESS,
+                options::inside::ADDRESS_IPV6,
+                options::inside::KERNEL,
+                options::inside::VLAN,
+                options::inside::QUEUES,
+                options::inside::MTU,
+            ],
+            Driver::Auto,
+            places,
+        ),
         None => outside.clone().map(|port| Port { kernel: None, ..port }),
     };
     [outside, inside]
@@ -52,26 +62,41 @@ fn outside(s: Section<'_, '_>, places: &mut Offsets) -> Option<Port> {
     const DRIVERS: &[(&str, Driver)] =
         &[("auto", Driver::Auto), ("af_xdp", Driver::AfXdp), ("af_packet", Driver::AfPacket)];
 
-    let driver = s.or("driver", Driver::Auto, word(DRIVERS)).value;
-    let network = s.optional("network", from_str).map(|at| at.value);
-    let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
-    port(s, driver, places).map(|port| Port { network, gateway, ..port })
+    let driver = s.keyword(options::outside::DRIVER, DRIVERS).value;
+    let network = s.optional(options::outside::NETWORK, from_str).map(|at| at.value);
+    let gateway =
+        s.optional(options::outside::GATEWAY, parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
+    let declared = [
+        options::outside::DEVICE,
+        options::outside::ADDRESS,
+        options::outside::ADDRESS_IPV6,
+        options::outside::KERNEL,
+        options::outside::VLAN,
+        options::outside::QUEUES,
+        options::outside::MTU,
+    ];
+    port(s, declared, driver, places).map(|port| Port { network, gateway, ..port })
 }
 
 /// Parses the options that both ports have.
-fn port(s: Section<'_, '_>, driver: Driver, places: &mut Offsets) -> Option<Port> {
-    let device = s.required("device", |value| {
+fn port(
+    s: Section<'_, '_>,
+    declared: [&Declaration; 7],
+    driver: Driver,
+    places: &mut Offsets,
+) -> Option<Port> {
+    let [device, address, address_ipv6, kernel, vlan, queues, mtu] = declared;
+    let device = s.required(device, |value| {
         let or_interface = |error| format!("{error}, or the name of a kernel interface (eth0)");
         interface_name(value).or_else(|_| device_name(value)).map_err(or_interface)
     });
-    let address = s.optional("address", parsed::<Ipv4Addr>(ADDRESS));
+    let address = s.optional(address, parsed::<Ipv4Addr>(ADDRESS));
     let address_ipv6 =
-        s.optional("address_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11"));
-    let kernel = s.optional("kernel", interface_name).map(|at| at.value);
-    let vlan =
-        s.optional("vlan", number((*VlanId::RANGE.start()).into(), (*VlanId::RANGE.end()).into()));
-    let queues = s.or("queues", 1, number(1, u64::from(QUEUES_MAX)));
-    let mtu = s.optional("mtu", number(MTU_MIN, MTU_MAX)).map(|at| at.value);
+        s.optional(address_ipv6, parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11"));
+    let kernel = s.optional(kernel, interface_name).map(|at| at.value);
+    let vlan = s.optional_number(vlan);
+    let queues = s.number(queues);
+    let mtu = s.optional_number(mtu).map(|at| at.value);
     let problems = s.problems();
     s.finish();
     let device = device?;
@@ -123,14 +148,10 @@ pub(super) fn device_name(value: &toml::de::DeValue<'_>) -> Result<String, Strin
     from_str::<Device>(value).and_then(|_| text(value))
 }
 
-pub(super) fn cpu_list(value: &toml::de::DeValue<'_>) -> Result<Vec<usize>, String> {
-    list(number(0, 1_023))(value)
-}
-
 /// Reads `[local]`, the link to the backend server that runs on this member's own host.
 pub(super) fn local(s: Section<'_, '_>) -> Option<Local> {
-    let device = s.required("device", device_name);
-    let interface = s.required("interface", interface_name);
+    let device = s.required(options::local::DEVICE, device_name);
+    let interface = s.required(options::local::INTERFACE, interface_name);
     s.finish();
     Some(Local { device: device?.value, interface: interface?.value })
 }
@@ -142,8 +163,8 @@ impl Default for Dpdk {
             hugepages: Hugepages::Auto,
             memory_mb: Some(64),
             peak_pps_per_worker: None,
-            commit_time_ms: 5,
-            flows: FLOWS,
+            commit_time_ms: default_number(options::dpdk::COMMIT_TIME_MS),
+            flows: default_number(options::dpdk::FLOWS),
             cpus: Vec::new(),
             idle: Idle::Adaptive,
             rx_descriptors: Some(512),
@@ -185,26 +206,26 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Offsets) -> D
         (Level::Portable.name(), Some(Level::Portable)),
     ];
 
-    let descriptors = |option| s.optional(option, number(64, 1 << 15)).map(|at| at.value);
+    let descriptors = |option| s.optional_number(option).map(|at| at.value);
     let mut dpdk = Dpdk {
-        devices: s.or("devices", default.devices, list(device_name)).value,
-        hugepages: s.or("hugepages", default.hugepages, word(HUGEPAGES)).value,
-        memory_mb: s.optional("memory_mb", number(32, 1 << 20)).map(|at| at.value),
+        devices: s.get(options::dpdk::DEVICES, list(device_name)).value,
+        hugepages: s.keyword(options::dpdk::HUGEPAGES, HUGEPAGES).value,
+        memory_mb: s.optional_number(options::dpdk::MEMORY_MB).map(|at| at.value),
         peak_pps_per_worker: s
-            .optional("peak_pps_per_worker", number(1_000, 100_000_000))
+            .optional_number(options::dpdk::PEAK_PPS_PER_WORKER)
             .map(|at| at.value),
-        commit_time_ms: s.or("commit_time_ms", default.commit_time_ms, number(1, 1_000)).value,
-        flows: s.or("flows", default.flows, number(1 << 10, 1 << 24)).value,
+        commit_time_ms: s.number(options::dpdk::COMMIT_TIME_MS).value,
+        flows: s.number(options::dpdk::FLOWS).value,
         cpus: {
-            let cpus = s.or("cpus", default.cpus, cpu_list);
+            let cpus = s.get(options::dpdk::CPUS, list(integer(options::dpdk::CPUS)));
             places.cpus = cpus.offset;
             cpus.value
         },
-        idle: s.or("idle", default.idle, word(IDLES)).value,
-        rx_descriptors: descriptors("rx_descriptors").or(default.rx_descriptors),
-        tx_descriptors: descriptors("tx_descriptors").or(default.tx_descriptors),
-        telemetry: s.or("telemetry", default.telemetry, flag).value,
-        aead: s.or("aead", default.aead, word(AEADS)).value,
+        idle: s.or(options::dpdk::IDLE, default.idle, word(IDLES)).value,
+        rx_descriptors: descriptors(options::dpdk::RX_DESCRIPTORS).or(default.rx_descriptors),
+        tx_descriptors: descriptors(options::dpdk::TX_DESCRIPTORS).or(default.tx_descriptors),
+        telemetry: s.flag(options::dpdk::TELEMETRY),
+        aead: s.keyword(options::dpdk::AEAD, AEADS).value,
         ..default
     };
     s.finish();

@@ -4,9 +4,11 @@ use super::Problems;
 use super::psk_formats::{from_base64, from_hex, unquoted};
 use super::read::{At, Section, flag, text};
 use super::sections::Origin;
-use super::users::{PPK, optional_line};
+use super::users::optional_line;
 use holdfast_crypto::SecretBytes;
-use holdfast_ike::{Connection, Ppk};
+use holdfast_ike::Ppk;
+use holdfast_member::Connection;
+use holdfast_options::daemon::connection as options;
 use std::collections::BTreeMap;
 
 /// The length that RFC 8784 section 6 recommends, because a quantum computer halves its strength.
@@ -15,17 +17,18 @@ const KEY_BYTES_ADVISED: usize = 32;
 const ID_BYTES_MAX: usize = 255;
 
 pub(super) fn read(s: &Section<'_, '_>, origin: Origin<'_>) -> Option<Ppk> {
-    let line = optional_line(s, origin, PPK);
-    let id = s.optional("ppk_id", |value| match text(value)? {
+    let forms = [options::PPK, options::PPK_FILE];
+    let line = optional_line(s, origin, forms);
+    let id = s.optional(options::PPK_ID, |value| match text(value)? {
         id if (1..=ID_BYTES_MAX).contains(&id.len()) => Ok(id.into_bytes()),
         _ => Err(format!("must have 1 to {ID_BYTES_MAX} bytes")),
     });
-    let is_required = s.or("ppk_required", true, flag).value;
-    let (has_key, problems) = (PPK.iter().any(|form| s.has(form)), s.problems());
-    if has_key && !s.has("ppk_id") {
+    let is_required = s.or(options::PPK_REQUIRED, true, flag).value;
+    let (has_key, problems) = (forms.iter().any(|form| s.has(form)), s.problems());
+    if has_key && !s.has(options::PPK_ID) {
         let remedy = "set ppk_id to the name that the peer uses for this key";
         problems.add(s.offset(), "this connection has a PPK, but no ppk_id", remedy);
-    } else if !has_key && (s.has("ppk_id") || s.has("ppk_required") && is_required) {
+    } else if !has_key && (s.has(options::PPK_ID) || s.has(options::PPK_REQUIRED) && is_required) {
         let what = "this connection has ppk_id or ppk_required, but no PPK";
         problems.add(s.offset(), what, "set ppk or ppk_file");
     }
@@ -59,8 +62,8 @@ fn decode(line: &str) -> Option<SecretBytes> {
 /// Reports an ID that stands for several keys, because the ID alone selects a peer's PPK.
 pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     let mut known = BTreeMap::new();
-    for (Connection { name, ppk, .. }, offset) in connections.iter().zip(places) {
-        let Some(ppk) = ppk else { continue };
+    for (connection, offset) in connections.iter().zip(places) {
+        let (name, Some(ppk)) = (&connection.name, &connection.ppk) else { continue };
         let (first, key) = *known.entry(&ppk.id).or_insert((name, &ppk.key));
         if *key != ppk.key {
             let what = format!(
@@ -98,7 +101,7 @@ mod tests {
                 assert!(
                     config.warnings.iter().any(|it| it.problem.what.contains("PPK is shorter"))
                 );
-                let ppk = config.traffic.unwrap().connections.remove(0).ppk.unwrap();
+                let ppk = config.traffic.unwrap().connections.remove(0).ike.ppk.unwrap();
                 assert_eq!((ppk.key.as_bytes(), ppk.is_required), (&b"abc"[..], true));
             }
             let shown = render(document.settings()).replace("ppk =", "ppk_digest =");

@@ -4,6 +4,7 @@
 use super::read::text;
 use holdfast_datapath::Prefix as Network;
 use holdfast_ipsec::AddressRange;
+pub use holdfast_options::reach::length_v4;
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -68,15 +69,6 @@ impl FromStr for Prefix {
             Err(format!("{text:?} has host bits set; did you mean {first}/{length}?"))
         }
     }
-}
-
-/// Parses an IPv4 prefix length, given as a number (`16`) or as a netmask (`255.255.0.0`).
-pub fn length_v4(text: &str) -> Option<u8> {
-    if let Ok(mask) = text.parse::<Ipv4Addr>() {
-        let (ones, bits) = (mask.to_bits().leading_ones(), mask.to_bits().count_ones());
-        return u8::try_from(ones).ok().filter(|_| ones == bits);
-    }
-    text.parse().ok().filter(|length| *length <= 32)
 }
 
 impl fmt::Display for Prefix {

@@ -4,8 +4,9 @@ use super::collisions::is_catch_all;
 use super::overlaps::{Index, overlapping};
 use super::prefix::addresses;
 use super::read::{Problems, Section, list, text};
-use holdfast_ike::Connection;
 use holdfast_ipsec::{AddressRange, PrefixMap};
+use holdfast_member::Connection;
+use holdfast_options::daemon::connection as options;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of entries in `map_remote` or `map_local` of one connection. They are
@@ -15,7 +16,7 @@ pub(super) const MAPS_MAX: usize = 64;
 /// Parses a connection's one-to-one NAT prefix mappings (`map_remote`). The result is sorted, so
 /// that the order in the file has no meaning.
 pub(super) fn read(s: &Section<'_, '_>) -> Vec<PrefixMap> {
-    let maps = s.or("map_remote", Vec::new(), |value| match value.as_array().map(|it| it.len()) {
+    let maps = s.get(options::MAP_REMOTE, |value| match value.as_array().map(|it| it.len()) {
         Some(count) if count > MAPS_MAX => {
             Err(format!("has {count} entries, but at most {MAPS_MAX} are allowed"))
         }
@@ -76,7 +77,7 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
 /// Returns the first contradiction between a connection's NAT prefix mappings and its other
 /// options, with a suggested fix.
 fn contradiction(connection: &Connection) -> Option<(String, &'static str)> {
-    let Connection { prefix_maps: maps, remote_ts, .. } = connection;
+    let holdfast_ike::Connection { prefix_maps: maps, remote_ts, .. } = &connection.ike;
     if maps.is_empty() {
         return None;
     }

@@ -5,14 +5,17 @@ use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::psk_formats::{self, Interpretations};
 use super::read::{At, Section, text};
 use super::sections::{Origin, path_in};
+use holdfast_options::Declaration;
+use holdfast_options::daemon::connection as options;
 use std::path::Path;
 use zeroize::Zeroizing;
 
 /// The options that set the current pre-shared key: inline text, a key file, or the bytes of such a
 /// file in hexadecimal.
-pub(crate) const CURRENT: [&str; 3] = ["psk", "psk_file", "psk_octets"];
+const CURRENT: [&Declaration; 3] = [options::PSK, options::PSK_FILE, options::PSK_HEX];
 /// The options that set the previous pre-shared key, which stays valid alongside the current key.
-pub(crate) const PREVIOUS: [&str; 3] = ["former_psk", "former_psk_file", "former_psk_octets"];
+const PREVIOUS: [&Declaration; 3] =
+    [options::PREVIOUS_PSK, options::PREVIOUS_PSK_FILE, options::PREVIOUS_PSK_HEX];
 
 /// Returns every pre-shared key that the connection accepts, the current key first. `is_needed` is
 /// false if neither side authenticates with a pre-shared key.
@@ -49,7 +52,7 @@ pub(super) fn keys(
 fn read_key(
     s: &Section<'_, '_>,
     origin: Origin<'_>,
-    forms: [&'static str; 3],
+    forms: [&Declaration; 3],
     name: &str,
 ) -> Option<Interpretations> {
     let [as_text, in_file, as_hex] = forms;

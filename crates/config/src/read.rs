@@ -3,7 +3,9 @@
 
 use super::aliases::{self, Alias};
 pub(super) use super::findings::Problems;
+use holdfast_options::{Declaration, Kind, Preset, Section as Declared};
 use std::cell::RefCell;
+use std::sync::LazyLock;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -85,7 +87,7 @@ impl<'p, 'i> Section<'p, 'i> {
     }
 
     /// Returns the name of an option as the user wrote it or, if it is absent, as the manual does.
-    pub(super) fn spelling(&self, key: &'static str) -> &'static str {
+    fn spelled(&self, key: &'static str) -> &'static str {
         let mut spellings = aliases::spellings(self.kind(), key);
         let written = spellings.find(|name| self.table.contains_key(*name));
         written.unwrap_or_else(|| aliases::documented(self.kind(), key))
@@ -101,16 +103,17 @@ impl<'p, 'i> Section<'p, 'i> {
 
     fn find(&self, key: &'static str) -> Option<&'p Spanned<DeValue<'i>>> {
         self.ask(key);
-        self.table.get(self.spelling(key))
+        self.table.get(self.spelled(key))
     }
 
-    /// Returns the value of the configuration option `key` if it is present and valid. An error
+    /// Returns the value of a configuration option if it is present and valid. An error
     /// from `parse` is recorded.
     pub(super) fn optional<T>(
         &self,
-        key: &'static str,
+        option: &Declaration,
         parse: impl FnOnce(&DeValue<'i>) -> Result<T, String>,
     ) -> Option<At<T>> {
+        let key = option.name;
         let found = self.find(key)?;
         let alias = Alias::find(self.kind(), key).zip(found.get_ref().as_str());
         let documented = alias.and_then(|(alias, text)| alias.value(text));
@@ -118,7 +121,7 @@ impl<'p, 'i> Section<'p, 'i> {
         match parse(documented.as_ref().unwrap_or_else(|| found.get_ref())) {
             Ok(value) => Some(At { value, offset: found.span().start }),
             Err(what) => {
-                let key = self.spelling(key);
+                let key = self.spelled(key);
                 self.problems.add(found.span().start, format!("{key}: {what}"), "");
                 None
             }
@@ -129,42 +132,119 @@ impl<'p, 'i> Section<'p, 'i> {
     /// or invalid.
     pub(super) fn required<T>(
         &self,
-        key: &'static str,
+        option: &Declaration,
         parse: impl FnOnce(&DeValue<'i>) -> Result<T, String>,
     ) -> Option<At<T>> {
-        if !self.has(key) {
+        if !self.has(option) {
+            let key = option.name;
             self.ask(key);
             let what = format!("{} lacks the required option {key:?}", self.name());
             self.problems.add(self.offset, what, "");
             return None;
         }
-        self.optional(key, parse)
+        self.optional(option, parse)
     }
 
-    /// Returns the value of a configuration option, or `default` if it is missing or invalid.
+    /// Returns the value of an option whose default is derived, or that default if the option is
+    /// missing or invalid.
     pub(super) fn or<T>(
         &self,
-        key: &'static str,
+        option: &Declaration,
         default: T,
         parse: impl FnOnce(&DeValue<'i>) -> Result<T, String>,
     ) -> At<T> {
-        self.optional(key, parse).unwrap_or(At { value: default, offset: self.offset })
+        self.optional(option, parse).unwrap_or(At { value: default, offset: self.offset })
     }
 
-    /// Returns the byte offset of the value of `key`, if present, and marks the option as known.
-    pub(super) fn place_of(&self, key: &'static str) -> Option<usize> {
-        self.find(key).map(|value| value.span().start)
+    /// Returns the value of an option or, if it is missing or invalid, its declared string or boolean.
+    pub(super) fn declared<T>(
+        &self,
+        option: &Declaration,
+        parse: impl Fn(&DeValue<'i>) -> Result<T, String>,
+    ) -> Option<At<T>> {
+        self.optional(option, &parse).or_else(|| {
+            let default = match option.default {
+                Preset::Word(word) => DeValue::String(word.into()),
+                Preset::Flag(flag) => DeValue::Boolean(flag),
+                _ => return None,
+            };
+            Some(At { value: parse(&default).ok()?, offset: self.offset })
+        })
     }
 
-    /// Returns whether the configuration option `key` is present, even if its value is invalid.
-    pub(super) fn has(&self, key: &'static str) -> bool {
-        self.table.contains_key(self.spelling(key))
+    /// Returns the value of an option, or its declared default, or else an empty value.
+    pub(super) fn get<T: Default>(
+        &self,
+        option: &Declaration,
+        parse: impl Fn(&DeValue<'i>) -> Result<T, String>,
+    ) -> At<T> {
+        self.declared(option, parse)
+            .unwrap_or_else(|| At { value: T::default(), offset: self.offset })
+    }
+
+    /// Returns the value or the declared default of a boolean option.
+    pub(super) fn flag(&self, option: &Declaration) -> bool {
+        self.get(option, flag).value
+    }
+
+    /// Returns the value or the declared default of an integer option.
+    pub(super) fn number<T: TryFrom<u64> + Default>(&self, option: &Declaration) -> At<T> {
+        self.or(option, default_number(option), integer(option))
+    }
+
+    /// Returns the value of an integer option that has no fixed default.
+    pub(super) fn optional_number<T: TryFrom<u64>>(&self, option: &Declaration) -> Option<At<T>> {
+        self.optional(option, integer(option))
+    }
+
+    /// Returns the value of a required integer option.
+    pub(super) fn required_number<T: TryFrom<u64>>(&self, option: &Declaration) -> Option<At<T>> {
+        self.required(option, integer(option))
+    }
+
+    /// Returns the value of an integer option, or of a boolean option as 0 or 1.
+    pub(super) fn scalar(&self, option: &Declaration) -> Option<u64> {
+        match option.kind {
+            Kind::Boolean => self.optional(option, flag).map(|at| at.value.into()),
+            _ => self.optional_number(option).map(|at| at.value),
+        }
+    }
+
+    /// Returns the meaning of an option's keyword, or of its declared default.
+    pub(super) fn keyword<T: Copy>(
+        &self,
+        option: &Declaration,
+        meanings: &'static [(&'static str, T)],
+    ) -> At<T> {
+        self.declared(option, word(meanings))
+            .unwrap_or(At { value: meanings[0].1, offset: self.offset })
+    }
+
+    /// Returns the byte offset of an option's value, if present, and marks the option as known.
+    pub(super) fn place_of(&self, option: &Declaration) -> Option<usize> {
+        self.place_of_key(option.name).map(|(_, offset)| offset)
+    }
+
+    /// Returns the spelling and the byte offset of a section, if present, and marks it as known.
+    pub(super) fn place_of_key(&self, key: &'static str) -> Option<(&'static str, usize)> {
+        self.find(key).map(|value| (self.spelled(key), value.span().start))
+    }
+
+    /// Returns the name of an option as the user wrote it.
+    pub(super) fn spelling(&self, option: &Declaration) -> &'static str {
+        self.spelled(option.name)
+    }
+
+    /// Returns whether a configuration option is present, even if its value is invalid.
+    pub(super) fn has(&self, option: &Declaration) -> bool {
+        self.table.contains_key(self.spelled(option.name))
     }
 
     /// Returns a nested TOML table of the configuration, if present.
-    pub(super) fn table(&self, key: &'static str) -> Option<Self> {
+    pub(super) fn table(&self, section: &Declared) -> Option<Self> {
+        let key = section.key();
         let found = self.find(key)?;
-        let key = self.spelling(key);
+        let key = self.spelled(key);
         let Some(table) = found.get_ref().as_table() else {
             self.problems.add(
                 found.span().start,
@@ -176,24 +256,34 @@ impl<'p, 'i> Section<'p, 'i> {
         Some(Self::new(self.path_to(key), found.span().start, table, self.problems))
     }
 
+    /// Returns a nested TOML table or, if it is absent, an empty one, whose options have their
+    /// defaults.
+    pub(super) fn table_or_empty(&self, section: &Declared) -> Self {
+        static EMPTY: LazyLock<DeTable<'static>> = LazyLock::new(DeTable::new);
+        self.table(section)
+            .unwrap_or_else(|| Self::new(self.path_to(section.key()), 0, &EMPTY, self.problems))
+    }
+
     /// Returns a nested TOML table of the configuration, and records an error if it is missing.
-    pub(super) fn required_table(&self, key: &'static str) -> Option<Self> {
-        if !self.has(key) {
+    pub(super) fn required_table(&self, section: &Declared) -> Option<Self> {
+        let key = section.key();
+        if !self.table.contains_key(self.spelled(key)) {
             self.ask(key);
             self.problems.add(0, format!("the required section [{key}] is missing"), "");
             return None;
         }
-        self.table(key)
+        self.table(section)
     }
 
-    /// Reports a configuration error if the TOML array of tables `key` has more than `most`
+    /// Reports a configuration error if the TOML array of tables `list` has more than `most`
     /// entries.
-    pub(super) fn check_count(&self, key: &'static str, most: usize) {
-        let Some(found) = self.table.get(self.spelling(key)) else { return };
+    pub(super) fn check_count(&self, list: &Declared, most: usize) {
+        let key = list.key();
+        let Some(found) = self.table.get(self.spelled(key)) else { return };
         let lists = aliases::spellings(self.kind(), key).filter_map(|name| self.table.get(name));
         let count: usize = lists.filter_map(|it| it.get_ref().as_array()).map(|it| it.len()).sum();
         if count > most {
-            let name = self.path_to(self.spelling(key)).join(".");
+            let name = self.path_to(self.spelled(key)).join(".");
             let what =
                 format!("the file has {count} [[{name}]] entries, but at most {most} are allowed");
             self.problems.exceed(found.span().start, what, "");
@@ -202,9 +292,10 @@ impl<'p, 'i> Section<'p, 'i> {
 
     /// Returns the entries of a TOML array of tables in the configuration, which may have at most
     /// `most` entries. A file may mix the array's name and its alias.
-    pub(super) fn tables(&self, key: &'static str, most: usize) -> Vec<Self> {
+    pub(super) fn tables(&self, list: &Declared, most: usize) -> Vec<Self> {
+        let key = list.key();
         self.ask(key);
-        self.check_count(key, most);
+        self.check_count(list, most);
         if self.problems.is_over_limit() {
             return Vec::new();
         }
@@ -322,6 +413,25 @@ pub(super) fn number<T: TryFrom<u64>>(
         }
         T::try_from(number).map_err(|_| form())
     }
+}
+
+/// Returns a parser for the integers that an option declares.
+pub(super) fn integer<T: TryFrom<u64>>(
+    option: &Declaration,
+) -> impl Fn(&DeValue<'_>) -> Result<T, String> {
+    let (least, most) = option.range();
+    move |value| {
+        number(least, most)(value).or_else(|form| match option.kind {
+            Kind::Volume(_) => number(0, 0)(value)
+                .map_err(|_| format!("must be an integer of at least {least}, or 0 for no limit")),
+            _ => Err(form),
+        })
+    }
+}
+
+/// Returns the declared default of an integer option.
+pub(super) fn default_number<T: TryFrom<u64> + Default>(option: &Declaration) -> T {
+    option.default.number().and_then(|it| T::try_from(it).ok()).unwrap_or_default()
 }
 
 /// Returns a parser that maps each keyword in `words` to its value.

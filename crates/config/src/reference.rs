@@ -1,22 +1,12 @@
-//! The reference of all options, from which `docs/options.md` is generated, and the tests that tie
-//! it to the parser.
-//!
-//! Each program has a data file with a paragraph for each section:
-//!
-//! ```text
-//!   [header] | introduction
-//!   option [since LEVEL] | type | default | range or values | description
-//! ```
-//!
-//! A default is a TOML value in backticks, or starts with "required", or is prose. Prose may end
-//! with `{value}`, which is not shown: the value that it amounts to in the sample file of the
-//! tests. The scope, the need for a restart and the aliases are taken from the code.
+//! Generates `docs/options.md` from the declarations of the options, and tests that the parser
+//! follows them.
 
+mod declared;
 mod tests;
 
 use super::aliases::{self, Alias};
-use super::levels;
 use super::shared::Document;
+use holdfast_options::{Content, Declaration, Kind, Preset, Section, agent, daemon};
 use holdfast_testbed::reference_pages::cell;
 use std::fmt::Write;
 use std::path::Path;
@@ -70,8 +60,10 @@ struct Chapter {
 struct Row {
     name: &'static str,
     kind: &'static str,
-    default: &'static str,
-    values: &'static str,
+    default: String,
+    /// The TOML value that the default amounts to in the sample file of the tests.
+    sample: Option<String>,
+    values: String,
     description: &'static str,
 }
 
@@ -86,35 +78,55 @@ impl Program {
     }
 
     fn chapters(self) -> Vec<Chapter> {
-        let data = match self {
-            Self::Daemon => levels::DECLARATIONS,
-            Self::Agent => include_str!("reference/holdfast-target.txt"),
+        let sections = match self {
+            Self::Daemon => daemon::SECTIONS,
+            Self::Agent => agent::SECTIONS,
         };
-        let chapter = |paragraph: &'static str| {
-            let mut lines = paragraph.lines();
-            let (header, introduction) = lines.next().unwrap().split_once(" | ").unwrap();
-            Chapter { program: self, header, introduction, rows: lines.map(Row::parse).collect() }
+        let chapter = |Section { name, is_list, description, options, .. }: &Section| Chapter {
+            program: self,
+            header: if *is_list { format!("[[{name}]]") } else { format!("[{name}]") }.leak(),
+            introduction: description,
+            rows: options.iter().copied().map(Row::of).collect(),
         };
-        data.split("\n\n").map(chapter).collect()
+        sections.iter().copied().map(chapter).collect()
     }
 }
 
 impl Row {
-    fn parse(line: &'static str) -> Self {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let [name, kind, default, values, description] = cells[..] else { panic!("{line}") };
-        let name = levels::name_and_level(name).map_or(name, |(name, _)| name);
-        Self { name, kind, default, values, description }
-    }
-
-    /// Returns an option's default as the reference page shows it, and as a TOML value if it has
-    /// one.
-    fn default(&self) -> (&'static str, Option<&'static str>) {
-        if self.default.starts_with('`') {
-            return (self.default, Some(self.default.trim_matches('`')));
-        }
-        let split = self.default.strip_suffix('}').and_then(|it| it.split_once(" {"));
-        split.map_or((self.default, None), |(prose, value)| (prose, Some(value)))
+    fn of(option: &Declaration) -> Self {
+        let (least, most) = option.range();
+        let range = format!("{least} to {most}");
+        let is_path = matches!(option.content, Content::Path | Content::FileOf(_));
+        let (kind, values) = match option.kind {
+            Kind::Boolean => ("boolean", vec![]),
+            Kind::BooleanOrTexts => ("boolean or list of strings", vec![]),
+            Kind::Integer(..) => ("integer", vec![range]),
+            Kind::Volume(_) => ("integer", vec![format!("{least} or more, or 0")]),
+            Kind::Integers(..) => ("list of integers", vec![range]),
+            Kind::IntegerOr(.., word) => ("integer or string", vec![range, format!("or {word:?}")]),
+            Kind::Keyword(words) => ("keyword", words.iter().map(|it| format!("{it:?}")).collect()),
+            Kind::Text => (if is_path { "path" } else { "string" }, vec![]),
+            Kind::Texts => ("list of strings", vec![]),
+            Kind::TextOrTexts => ("string or list of strings", vec![]),
+            Kind::Pem => ("PEM text", vec![]),
+            Kind::List => ("list", vec![]),
+            Kind::Table => ("table", vec![]),
+        };
+        let values = values.iter().map(String::as_str).chain([option.values]);
+        let values = values.filter(|it| !it.is_empty()).collect::<Vec<_>>().join(", ");
+        let fixed = |value: &dyn std::fmt::Display| (format!("`{value}`"), Some(value.to_string()));
+        let (default, sample) = match option.default {
+            Preset::Required => ("required".to_owned(), None),
+            Preset::RequiredIf(condition) => (format!("required {condition}"), None),
+            Preset::Unset => ("none".to_owned(), None),
+            Preset::Empty => fixed(if option.kind == Kind::Table { &"{}" } else { &"[]" }),
+            Preset::Flag(flag) => fixed(&flag),
+            Preset::Number(number) => fixed(&number),
+            Preset::Word(word) => fixed(&format!("{word:?}")),
+            Preset::Derived(prose) => (prose.to_owned(), None),
+            Preset::Sampled(prose, value) => (prose.to_owned(), Some(value.to_owned())),
+        };
+        Self { name: option.name, kind, default, sample, values, description: option.description }
     }
 }
 
@@ -159,7 +171,7 @@ impl Chapter {
 
     fn aliases_of(&self, row: &Row) -> String {
         let names = aliases::spellings(self.path(), row.name).skip(1).map(|it| format!("`{it}`"));
-        let values = Alias::find(self.path(), row.name).map_or(&[][..], |alias| alias.values);
+        let values = Alias::find(self.path(), row.name).map_or(&[][..], |alias| &alias.values);
         let values = values.iter().map(|(released, new)| format!("`{released:?}` for `{new:?}`"));
         names.chain(values).collect::<Vec<_>>().join("; ")
     }
@@ -178,12 +190,12 @@ impl Chapter {
             let values = match row.kind {
                 "keyword" => format!("`{}`", row.values.replace(", ", "`, `")),
                 "boolean" => "`true`, `false`".to_owned(),
-                _ => row.values.to_owned(),
+                _ => row.values.clone(),
             };
             let cells: [&str; 8] = [
                 &format!("`{}`", row.name),
                 row.kind,
-                row.default().0,
+                &row.default,
                 &values,
                 if is_shared { "cluster-wide" } else { "local" },
                 if needs_restart { "yes" } else { "no" },

@@ -2,8 +2,8 @@
 
 use super::overlaps::nested;
 use super::read::Problems;
-use holdfast_ike::Connection;
 use holdfast_ipsec::{AddressRange, RangeWidths, RankedRange};
+use holdfast_member::Connection;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of earlier connections with the same remote network and metric whose `local_ts` is
@@ -36,7 +36,7 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
         problems.warn(*offset, what, "if that is not intended, correct remote_ts or the pool");
     }
     equal_networks(connections, &ranges, places, problems);
-    if connections.iter().any(Connection::is_route_based) {
+    if connections.iter().any(|it| it.is_route_based()) {
         equal_routes(connections, &ranges, places, problems);
     }
 }

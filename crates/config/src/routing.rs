@@ -3,17 +3,19 @@
 pub(super) mod check;
 
 use super::prefix::{addresses, length_v4};
-use super::read::{At, Section, flag, list, number, one_or_more, parsed, text, word};
+use super::read::{At, Section, integer, list, one_or_more, parsed, text};
 use super::sections::{ADDRESS, ANY_ADDRESS, Offsets, Origin};
 use super::users;
-use holdfast_cluster::limits::BGP_PATHS_MAX;
 use holdfast_crypto::SecretBytes;
-use holdfast_ike::{BgpPeering, Link, Routing};
+use holdfast_ike::{Link, Routing};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
-use holdfast_member::{BgpConfig, InsideNeighbor};
+use holdfast_member::{BgpConfig, BgpPeering, InsideNeighbor};
+use holdfast_options::Declaration;
+use holdfast_options::daemon as options;
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use toml::de::DeValue;
 
 /// The maximum number of inside routers, each of which is sent every route.
@@ -34,36 +36,45 @@ enum Kind {
 
 const KINDS: &[(&str, Kind)] =
     &[("policy", Kind::Policy), ("static", Kind::Static), ("bgp", Kind::Bgp)];
-const ROUTE_BASED_OPTIONS: &[&str] = &["site", "link", "link_peer", "ecmp"];
-const BGP_OPTIONS: &[&str] = &[
-    "remote_asn",
-    "announce",
-    "hold_time_s",
-    "bgp_password",
-    "bgp_password_file",
-    "max_prefixes",
-    "shortest_prefix",
-    "shortest_prefix_ipv6",
+const ROUTE_BASED_OPTIONS: &[&Declaration] = &[
+    options::connection::SITE,
+    options::connection::LINK,
+    options::connection::LINK_PEER,
+    options::connection::ECMP,
+];
+const BGP_OPTIONS: &[&Declaration] = &[
+    options::connection::REMOTE_ASN,
+    options::connection::ANNOUNCE,
+    options::connection::HOLD_TIME_S,
+    options::connection::BGP_PASSWORD,
+    options::connection::BGP_PASSWORD_FILE,
+    options::connection::MAX_PREFIXES,
+    options::connection::SHORTEST_PREFIX,
+    options::connection::SHORTEST_PREFIX_IPV6,
 ];
 
-/// Parses a connection's routing options. Returns `None` for a policy-based connection.
+/// Returns the routing options that IKE needs, `ecmp` and the BGP options. A policy-based connection
+/// has none of them.
 pub(super) fn of_connection(
     s: &Section<'_, '_>,
     origin: Origin<'_>,
     local_ts: &[TrafficSelector],
-) -> Option<Routing> {
-    let kind = s.or("routing", Kind::Policy, word(KINDS)).value;
-    let site = s.optional("site", text).map(|at| at.value);
+) -> (Option<Arc<Routing>>, bool, Option<Arc<BgpPeering>>) {
+    let kind = s.keyword(options::connection::ROUTING, KINDS).value;
+    let site = s.optional(options::connection::SITE, text).map(|at| at.value);
     let links = links(s);
-    let ecmp = s.or("ecmp", false, flag).value;
+    let ecmp = s.flag(options::connection::ECMP);
     let peering = peering(s, origin, if kind == Kind::Bgp { local_ts } else { &[] });
     if kind == Kind::Bgp {
         for (option, remedy) in [
             (
-                "link",
+                options::connection::LINK,
                 "set link to the gateway's address inside the tunnel, such as \"169.254.10.2/30\"",
             ),
-            ("remote_asn", "set remote_asn to the peer's AS number, or to \"external\""),
+            (
+                options::connection::REMOTE_ASN,
+                "set remote_asn to the peer's AS number, or to \"external\"",
+            ),
         ] {
             if !s.has(option) {
                 let what = format!("this connection uses BGP, but has no {option}");
@@ -75,12 +86,13 @@ pub(super) fn of_connection(
     }
     if kind == Kind::Policy {
         report_unused(s, ROUTE_BASED_OPTIONS, "\"static\" or \"bgp\"");
-        return None;
+        return (None, false, None);
     }
-    Some(Routing { site, links, ecmp, bgp: (kind == Kind::Bgp).then_some(peering) })
+    let uses_bgp = kind == Kind::Bgp;
+    (Some(Arc::new(Routing { site, links, uses_bgp })), ecmp, uses_bgp.then(|| Arc::new(peering)))
 }
 
-fn report_unused(s: &Section<'_, '_>, options: &[&'static str], kinds: &str) {
+fn report_unused(s: &Section<'_, '_>, options: &[&Declaration], kinds: &str) {
     for &option in options.iter().filter(|option| s.has(option)) {
         let offset = s.place_of(option).unwrap_or_default();
         let what = format!("{option} has no effect without routing = {kinds}");
@@ -89,11 +101,13 @@ fn report_unused(s: &Section<'_, '_>, options: &[&'static str], kinds: &str) {
 }
 
 fn links(s: &Section<'_, '_>) -> Vec<Link> {
-    let own = s.optional("link", |it| per_version(one_or_more(link)(it)?, |it| it.local.addr()));
-    let peers = s.or("link_peer", Vec::new(), |value| {
+    let own = s.optional(options::connection::LINK, |it| {
+        per_version(one_or_more(link)(it)?, |it| it.local.addr())
+    });
+    let peers = s.get(options::connection::LINK_PEER, |value| {
         per_version(one_or_more(|it| parsed(ANY_ADDRESS)(it).and_then(unicast))(value)?, |it| *it)
     });
-    if own.is_none() && s.has("link") {
+    if own.is_none() && s.has(options::connection::LINK) {
         return Vec::new();
     }
     let At { value: mut links, offset } = own.unwrap_or(At { value: Vec::new(), offset: 0 });
@@ -160,9 +174,9 @@ fn unicast(address: IpAddr) -> Result<IpAddr, String> {
 }
 
 fn peering(s: &Section<'_, '_>, origin: Origin<'_>, local_ts: &[TrafficSelector]) -> BgpPeering {
-    let default = BgpPeering::default();
     let local = local_ts.iter().map(|selector| selector.addresses).collect();
-    let At { value: ranges, offset } = s.or("announce", local, list(|it| addresses(&text(it)?)));
+    let At { value: ranges, offset } =
+        s.or(options::connection::ANNOUNCE, local, list(|it| addresses(&text(it)?)));
     let announce: BTreeSet<IpNet> = ranges.into_iter().flat_map(prefixes).collect();
     if announce.len() > ANNOUNCED_MAX {
         let count = announce.len();
@@ -172,15 +186,17 @@ fn peering(s: &Section<'_, '_>, origin: Origin<'_>, local_ts: &[TrafficSelector]
         s.problems().add(offset, what, "list fewer and larger prefixes in announce");
     }
     BgpPeering {
-        remote_asn: s.or("remote_asn", None, remote_asn).value,
+        remote_asn: s.get(options::connection::REMOTE_ASN, remote_asn).value,
         announce: announce.into_iter().collect(),
-        hold_time_s: hold_time_s(s),
-        password: password(s, origin, users::BGP_PASSWORD),
-        max_prefixes: s
-            .or("max_prefixes", default.max_prefixes, number(1, BGP_PATHS_MAX as u64))
-            .value,
-        shortest_prefix: s.or("shortest_prefix", 0, number(0, 32)).value,
-        shortest_prefix_v6: s.or("shortest_prefix_ipv6", 0, number(0, 128)).value,
+        hold_time_s: s.number(options::connection::HOLD_TIME_S).value,
+        password: password(
+            s,
+            origin,
+            [options::connection::BGP_PASSWORD, options::connection::BGP_PASSWORD_FILE],
+        ),
+        max_prefixes: s.number(options::connection::MAX_PREFIXES).value,
+        shortest_prefix: s.number(options::connection::SHORTEST_PREFIX).value,
+        shortest_prefix_v6: s.number(options::connection::SHORTEST_PREFIX_IPV6).value,
     }
 }
 
@@ -191,15 +207,10 @@ fn prefixes(range: AddressRange) -> ipnet::IpSubnets {
     }
 }
 
-/// Parses the hold time. BGP also allows 0, with which a dead neighbour would keep its routes.
-fn hold_time_s(s: &Section<'_, '_>) -> u16 {
-    s.or("hold_time_s", BgpPeering::default().hold_time_s, number(3, u16::MAX.into())).value
-}
-
 fn password(
     s: &Section<'_, '_>,
     origin: Origin<'_>,
-    options: [&'static str; 2],
+    options: [&Declaration; 2],
 ) -> Option<SecretBytes> {
     let At { value, offset } = users::optional_line(s, origin, options)?;
     if value.len() > PASSWORD_BYTES_MAX {
@@ -210,7 +221,7 @@ fn password(
 }
 
 fn asn(value: &DeValue<'_>) -> Result<u32, String> {
-    match number(1, u64::from(u32::MAX - 1))(value)? {
+    match integer(options::bgp::ASN)(value)? {
         AS_TRANS => Err(format!("{AS_TRANS} is reserved; write the four-byte AS number")),
         asn => Ok(asn),
     }
@@ -231,17 +242,17 @@ pub(super) fn speaker(
     places: &mut Offsets,
 ) -> Option<BgpConfig> {
     let mut inside_neighbors = Vec::new();
-    for section in file.tables("inside_neighbor", INSIDE_NEIGHBORS_MAX) {
+    for section in file.tables(options::inside_neighbor::SECTION, INSIDE_NEIGHBORS_MAX) {
         let offset = section.offset();
         if let Some(neighbor) = inside_neighbor(section, origin) {
             places.inside_neighbors.push(offset);
             inside_neighbors.push(neighbor);
         }
     }
-    let s = file.table("bgp")?;
+    let s = file.table(options::bgp::SECTION)?;
     places.bgp = Some(s.offset());
-    let asn = s.required("asn", asn);
-    let router_id = s.optional("router_id", |value| match parsed(ADDRESS)(value)? {
+    let asn = s.required(options::bgp::ASN, asn);
+    let router_id = s.optional(options::bgp::ROUTER_ID, |value| match parsed(ADDRESS)(value)? {
         Ipv4Addr::UNSPECIFIED => Err("must not be 0.0.0.0".to_owned()),
         id => Ok(id),
     });
@@ -251,10 +262,19 @@ pub(super) fn speaker(
 }
 
 fn inside_neighbor(s: Section<'_, '_>, origin: Origin<'_>) -> Option<InsideNeighbor> {
-    let name = s.required("name", text);
-    let address = s.required("address", |it| parsed(ANY_ADDRESS)(it).and_then(unicast));
-    let remote_asn = s.required("remote_asn", remote_asn);
-    let (password, hold_time_s) = (password(&s, origin, users::PASSWORD), hold_time_s(&s));
+    let name = s.required(options::inside_neighbor::NAME, text);
+    let address = s.required(options::inside_neighbor::ADDRESS, |it| {
+        parsed(ANY_ADDRESS)(it).and_then(unicast)
+    });
+    let remote_asn = s.required(options::inside_neighbor::REMOTE_ASN, remote_asn);
+    let (password, hold_time_s) = (
+        password(
+            &s,
+            origin,
+            [options::inside_neighbor::PASSWORD, options::inside_neighbor::PASSWORD_FILE],
+        ),
+        s.number(options::inside_neighbor::HOLD_TIME_S).value,
+    );
     s.finish();
     let (name, address, remote_asn) = (name?.value, address?.value, remote_asn?.value);
     Some(InsideNeighbor { name, address, remote_asn, password, hold_time_s })

@@ -10,7 +10,7 @@ pub use connections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
 use super::certificates::Certificates;
 use super::pool::{POOLS_MAX, pool, proxied_networks};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
-use super::read::{At, Problems, Section, flag, number, one_or_more, text, word};
+use super::read::{At, Problems, Section, default_number, flag, integer, one_or_more, text};
 use super::{
     Addresses, CONNECTIONS_MAX, Config, Ike, Log, LogFormat, Problem, Role, Takeover, Traffic,
 };
@@ -21,7 +21,10 @@ use holdfast_datapath::{Affinity, DontFragment, FlowLabel, TunnelRules};
 use holdfast_ike::Identity;
 use holdfast_member::Takeback;
 use holdfast_member::limits::TARGETS_MAX;
-use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
+use holdfast_options::Declaration;
+use holdfast_options::Scope;
+use holdfast_options::daemon as options;
+use holdfast_packet::udp::PORT_IKE;
 use members::{cluster, member};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -33,12 +36,10 @@ use targets::{agent_listen_address, target};
 use toml::de::{DeTable, DeValue};
 
 /// The default path of the operator's Unix socket.
-pub const SOCKET_DEFAULT: &str = "/run/holdfast/holdfast.sock";
+pub const SOCKET_DEFAULT: &str = options::member::SOCKET.default.word();
 
 pub(super) const ADDRESS: &str = "an IPv4 address such as 192.0.2.1";
 pub(super) const ANY_ADDRESS: &str = "an IP address such as 192.0.2.1 or 2001:db8::1";
-/// The maximum failback delay, one day. For longer delays, disable failback instead.
-const TAKEBACK_S_MAX: u64 = 24 * 3_600;
 /// The maximum length of a Unix socket path.
 pub(super) const SOCKET_BYTES_MAX: usize = 107;
 
@@ -157,16 +158,16 @@ pub(super) fn check_counts(text: &str) -> Result<(), Vec<Problem>> {
 fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
     let file = Section::whole(table, problems);
     for (list, most) in [
-        ("pool", POOLS_MAX),
-        ("credential", super::CREDENTIALS_MAX),
-        ("ca", super::AUTHORITIES_MAX),
-        ("connection", CONNECTIONS_MAX),
-        ("user", super::USERS_MAX),
-        ("group", super::groups::CERTIFICATE_NAMES_MAX),
-        ("radius", super::RADIUS_MAX),
-        ("inside_neighbor", routing::INSIDE_NEIGHBORS_MAX),
-        ("target", TARGETS_MAX),
-        ("service", holdfast_member::limits::SERVICES_MAX),
+        (options::pool::SECTION, POOLS_MAX),
+        (options::credential::SECTION, super::CREDENTIALS_MAX),
+        (options::ca::SECTION, super::AUTHORITIES_MAX),
+        (options::connection::SECTION, CONNECTIONS_MAX),
+        (options::user::SECTION, super::USERS_MAX),
+        (options::group::SECTION, super::groups::CERTIFICATE_NAMES_MAX),
+        (options::radius::SECTION, super::RADIUS_MAX),
+        (options::inside_neighbor::SECTION, routing::INSIDE_NEIGHBORS_MAX),
+        (options::target::SECTION, TARGETS_MAX),
+        (options::service::SECTION, holdfast_member::limits::SERVICES_MAX),
     ] {
         file.check_count(list, most);
     }
@@ -174,8 +175,10 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
 
 fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Config> {
     let directory = origin.directory;
-    let member = file.required_table("member").and_then(|s| member(s, directory, places));
-    let cluster = file.required_table("cluster").and_then(|s| cluster(s, directory, places));
+    let member =
+        file.required_table(options::member::SECTION).and_then(|s| member(s, directory, places));
+    let cluster =
+        file.required_table(options::cluster::SECTION).and_then(|s| cluster(s, directory, places));
     let is_witness = member.as_ref().is_some_and(|(_, role)| *role == Role::Witness);
     let traffic = if is_witness {
         refuse_traffic(&file);
@@ -184,7 +187,7 @@ fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Opt
         traffic(&file, origin, places).map(Some)
     };
     let local_shards = shards::read_local(&file, is_witness, places);
-    let log = file.table("log").map_or_else(Log::default, log);
+    let log = log(file.table_or_empty(options::log::SECTION));
     file.finish();
     let (member, _) = member?;
     let traffic = traffic?;
@@ -205,37 +208,32 @@ fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Opt
 
 /// Parses the configuration file's traffic sections, which a witness lacks.
 fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Traffic> {
-    let addresses = file.required_table("addresses").and_then(|s| addresses(s, places));
-    let shards = file.table("shards").map_or(Some(None), |s| shards::read(s, places).map(Some));
-    let nat = file.table("nat").map(|s| nat::read(s, places)).unwrap_or_default();
+    let addresses =
+        file.required_table(options::addresses::SECTION).and_then(|s| addresses(s, places));
+    let shards = file
+        .table(options::shards::SECTION)
+        .map_or(Some(None), |s| shards::read(s, places).map(Some));
+    let nat = nat::read(file.table_or_empty(options::nat::SECTION), places);
     let addresses = addresses.zip(shards).map(|(it, shards)| Addresses { nat, shards, ..it });
     let proxied = addresses.as_ref().map(proxied_networks).unwrap_or_default();
     let [outside, inside] = ports::both(file, places);
     let addresses = addresses.map(|it| it.for_member(outside.as_ref()));
-    let mut failback = Takeover::default();
-    if addresses.as_ref().is_some_and(|it| it.shard_count() > 1) {
-        // Without failback, the shards would pile up on one machine.
-        failback.takeback = Takeback::Now;
-    }
-    let takeover = file.table("takeover").map_or(failback, |s| takeover(s, failback));
-    let local = file.table("local").map(|s| {
+    let has_shards = addresses.as_ref().is_some_and(|it| it.shard_count() > 1);
+    let takeover = takeover(file.table_or_empty(options::takeover::SECTION), has_shards);
+    let local = file.table(options::local::SECTION).map(|s| {
         places.local = s.offset();
         local(s)
     });
     let default = dpdk_defaults([&outside, &inside]);
-    let dpdk = match file.table("dpdk") {
-        Some(section) => dpdk(section, default, places),
-        None => default,
-    };
+    let dpdk = dpdk(file.table_or_empty(options::dpdk::SECTION), default, places);
     let on_kernel =
         local.is_some() || [&outside, &inside].into_iter().flatten().any(is_kernel_interface);
-    let rules = TunnelRules { finish_checksums: on_kernel, ..TunnelRules::default() };
-    let tunnel = file.table("tunnel").map_or(rules, |s| tunnel(s, rules));
-    let (local_ids, nat_traversal_port) =
-        file.table("ike").map_or((Vec::new(), PORT_NAT_TRAVERSAL), ike);
-    let targets = file.tables("target", TARGETS_MAX);
+    let tunnel = tunnel(file.table_or_empty(options::tunnel::SECTION), on_kernel);
+    let (local_ids, nat_traversal_port) = ike(file.table_or_empty(options::ike::SECTION));
+    let targets = file.tables(options::target::SECTION, TARGETS_MAX);
     places.targets = targets.iter().map(Section::offset).collect();
-    let sets_default: Vec<bool> = targets.iter().map(|s| s.has("default_service")).collect();
+    let sets_default: Vec<bool> =
+        targets.iter().map(|s| s.has(options::target::DEFAULT_SERVICE)).collect();
     let targets: Option<Vec<_>> = targets.into_iter().map(target).collect();
     let defaults = services::Defaults {
         addresses: addresses.as_ref(),
@@ -251,7 +249,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
             .unwrap_or_default(),
         names: services.as_deref().map(access_rules::service_names),
     };
-    let pools = file.tables("pool", POOLS_MAX).into_iter().map(|section| {
+    let pools = file.tables(options::pool::SECTION, POOLS_MAX).into_iter().map(|section| {
         let offset = section.offset();
         let whole = pool(section, &proxied)?;
         places.pools.entry(whole.pool.name.clone()).or_insert(offset);
@@ -265,7 +263,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let has_radius = radius.as_ref().is_none_or(|servers| !servers.is_empty());
     let mut selectors = 0_usize;
     let connections = file
-        .tables("connection", CONNECTIONS_MAX)
+        .tables(options::connection::SECTION, CONNECTIONS_MAX)
         .into_iter()
         .map(|section| {
             let offset = section.offset();
@@ -287,7 +285,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         .collect::<Option<Vec<_>>>();
     let (users, user_groups) = users::users(file, origin).unzip();
     let groups = super::groups::groups(file, user_groups.unwrap_or_default());
-    let agent_listen_address = file.table("targets").and_then(|s| {
+    let agent_listen_address = file.table(options::targets::SECTION).and_then(|s| {
         places.agent_listen = s.offset();
         agent_listen_address(s)
     });
@@ -334,38 +332,12 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     })
 }
 
-/// The names of the configuration sections for carrying traffic, which a witness must not have.
-const TRAFFIC: &[&str] = &[
-    "takeover",
-    "addresses",
-    "shards",
-    "outside",
-    "inside",
-    "local",
-    "dpdk",
-    "ike",
-    "tunnel",
-    "nat",
-    "bgp",
-    "inside_neighbor",
-    "pool",
-    "credential",
-    "ca",
-    "connection",
-    "user",
-    "group",
-    "radius",
-    "target",
-    "service",
-    "targets",
-];
-
 /// Reports every configuration section for carrying traffic as an error, because a witness carries
 /// no traffic.
 fn refuse_traffic(file: &Section<'_, '_>) {
-    for &key in TRAFFIC {
-        if let Some(offset) = file.place_of(key) {
-            let what = format!("a witness must not have the section [{}]", file.spelling(key));
+    for section in options::SECTIONS.iter().filter(|it| it.scope != Scope::Local) {
+        if let Some((name, offset)) = file.place_of_key(section.key()) {
+            let what = format!("a witness must not have the section [{name}]");
             let remedy = "remove the section: a witness only votes and carries no traffic";
             file.problems().add(offset, what, remedy);
         }
@@ -374,8 +346,12 @@ fn refuse_traffic(file: &Section<'_, '_>) {
 
 /// Reads the path of the TLS private key, and warns if every user can read the file. Anyone with
 /// the key can impersonate its holder.
-pub(super) fn private_key(s: &Section<'_, '_>, directory: &Path) -> Option<PathBuf> {
-    let At { value: path, offset } = s.required("key", path_in(directory))?;
+pub(super) fn private_key(
+    s: &Section<'_, '_>,
+    option: &Declaration,
+    directory: &Path,
+) -> Option<PathBuf> {
+    let At { value: path, offset } = s.required(option, path_in(directory))?;
     // The key may be missing, because the configuration may be checked on another machine.
     if std::fs::metadata(&path).is_ok_and(|file| is_world_accessible(&file)) {
         let what =
@@ -390,12 +366,16 @@ pub(super) fn is_world_accessible(file: &Metadata) -> bool {
     file.permissions().mode() & 0o006 != 0
 }
 
-fn takeover(s: Section<'_, '_>, default: Takeover) -> Takeover {
+fn takeover(s: Section<'_, '_>, has_shards: bool) -> Takeover {
     const TAKEBACKS: &[(&str, Takeback)] =
         &[("never", Takeback::Never), ("idle", Takeback::Idle), ("now", Takeback::Now)];
-    let takeback = s.or("takeback", default.takeback, word(TAKEBACKS)).value;
-    let hold_down_s = s.or("hold_down_s", default.hold_down_s, number(1, TAKEBACK_S_MAX)).value;
-    let idle_s = s.or("idle_s", default.idle_s, number(1, TAKEBACK_S_MAX)).value;
+    let mut takeback = s.keyword(options::takeover::TAKEBACK, TAKEBACKS).value;
+    if has_shards && !s.has(options::takeover::TAKEBACK) {
+        // Without failback, the shards would pile up on one machine.
+        takeback = Takeback::Now;
+    }
+    let hold_down_s = s.number(options::takeover::HOLD_DOWN_S).value;
+    let idle_s = s.number(options::takeover::IDLE_S).value;
     s.finish();
     Takeover { takeback, hold_down_s, idle_s }
 }
@@ -403,20 +383,20 @@ fn takeover(s: Section<'_, '_>, default: Takeover) -> Takeover {
 pub(super) const AFFINITIES: &[(&str, Affinity)] =
     &[("flow", Affinity::Connection), ("peer", Affinity::Peer), ("identity", Affinity::Identity)];
 
-fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
+fn tunnel(s: Section<'_, '_>, on_kernel: bool) -> TunnelRules {
     const LABELS: &[(&str, FlowLabel)] =
         &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
     const DF_MODES: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
     let rules = TunnelRules {
-        dscp: s.or("dscp", default.dscp, code_point).value,
-        ecn: s.or("ecn", default.ecn, flag).value,
-        dont_fragment: s.or("dont_fragment", default.dont_fragment, word(DF_MODES)).value,
-        flow_label: s.or("flow_label", default.flow_label, word(LABELS)).value,
-        clamp_segment_size: s.or("clamp_mss", default.clamp_segment_size, flag).value,
-        finish_checksums: s.or("finish_checksums", default.finish_checksums, flag).value,
-        spread: s.or("affinity", default.spread, word(AFFINITIES)).value,
-        fail_open: s.or("fail_open", default.fail_open, flag).value,
+        dscp: s.get(options::tunnel::DSCP, code_point).value,
+        ecn: s.flag(options::tunnel::ECN),
+        dont_fragment: s.keyword(options::tunnel::DONT_FRAGMENT, DF_MODES).value,
+        flow_label: s.keyword(options::tunnel::FLOW_LABEL, LABELS).value,
+        clamp_segment_size: s.flag(options::tunnel::CLAMP_MSS),
+        finish_checksums: s.or(options::tunnel::FINISH_CHECKSUMS, on_kernel, flag).value,
+        spread: s.keyword(options::tunnel::AFFINITY, AFFINITIES).value,
+        fail_open: s.flag(options::tunnel::FAIL_OPEN),
     };
     s.finish();
     rules
@@ -427,22 +407,23 @@ fn code_point(value: &DeValue<'_>) -> Result<Option<u8>, String> {
     if value.as_str() == Some("copy") {
         return Ok(None);
     }
-    number(0, 63)(value).map(Some).map_err(|form| format!("{form}, or \"copy\""))
+    integer(options::tunnel::DSCP)(value).map(Some).map_err(|form| format!("{form}, or \"copy\""))
 }
 
 fn ike(s: Section<'_, '_>) -> (Vec<Identity>, u16) {
-    let local_ids = s.optional("local_id", one_or_more(from_str::<Identity>));
+    let local_ids = s.optional(options::ike::LOCAL_ID, one_or_more(from_str::<Identity>));
     if let Some(At { value, offset }) = &local_ids {
         super::peers::check_local_ids(value, *offset, s.problems());
     }
-    let port = s.or("nat_traversal_port", PORT_NAT_TRAVERSAL, esp_port).value;
+    let option = options::ike::NAT_TRAVERSAL_PORT;
+    let port = s.or(option, default_number(option), esp_port).value;
     s.finish();
     (local_ids.map(|at| at.value).unwrap_or_default(), port)
 }
 
 /// Parses the UDP port for NAT traversal, which must not be IKE's port 500 (RFC 7296, 2.23).
 fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
-    match number(1, u16::MAX.into())(value)? {
+    match integer(options::ike::NAT_TRAVERSAL_PORT)(value)? {
         PORT_IKE => {
             Err("must not be 500, which is reserved for IKE without NAT-T; the usual port is 4500"
                 .into())
@@ -451,22 +432,15 @@ fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
     }
 }
 
-impl Default for Log {
-    fn default() -> Self {
-        Self { level: "info".into(), format: LogFormat::Text }
-    }
-}
-
 pub(super) fn log(s: Section<'_, '_>) -> Log {
     const FORMATS: &[(&str, LogFormat)] = &[("text", LogFormat::Text), ("json", LogFormat::Json)];
-    let default = Log::default();
-    let level = s.or("level", default.level, |value| {
+    let level = s.get(options::log::LEVEL, |value| {
         let filter = text(value)?;
         let understood = tracing_subscriber::EnvFilter::try_new(&filter);
         understood.map_err(|_| format!("{filter:?} is not a log level such as \"info\""))?;
         Ok(filter)
     });
-    let format = s.or("format", default.format, word(FORMATS)).value;
+    let format = s.keyword(options::log::FORMAT, FORMATS).value;
     s.finish();
     Log { level: level.value, format }
 }

@@ -5,13 +5,14 @@ mod conflicts;
 pub(super) use conflicts::check;
 
 use super::protocols::{WITH_PORTS, port_range, protocol};
-use super::read::{At, Section, flag, list, number, parsed, text, word};
+use super::read::{At, Section, flag, integer, list, parsed, text, word};
 use super::sections::{AFFINITIES, ANY_ADDRESS, Offsets};
 use super::{Addresses, target_id};
 use holdfast_datapath::Affinity;
 use holdfast_ipsec::{AddressRange, ServiceId, TrafficSelector};
 use holdfast_member::limits::{BACKENDS_MAX, SERVICES_MAX};
 use holdfast_member::{Backend, ServiceConfig, TargetConfig};
+use holdfast_options::daemon as options;
 use holdfast_packet::ipv4::PROTOCOL_ICMP;
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +65,7 @@ pub(super) fn read(
 ) -> Option<Vec<ServiceConfig>> {
     let targets = defaults.targets.unwrap_or_default().iter();
     let targets: BTreeMap<&str, &TargetConfig> = targets.map(|it| (it.name.as_str(), it)).collect();
-    let sections = file.tables("service", SERVICES_MAX);
+    let sections = file.tables(options::service::SECTION, SERVICES_MAX);
     places.services = sections.iter().map(Section::offset).collect();
     let services: Vec<_> = sections.into_iter().map(|s| service(s, defaults, &targets)).collect();
     let services: Vec<ServiceConfig> = services.into_iter().collect::<Option<_>>()?;
@@ -105,18 +106,22 @@ fn service(
     defaults: &Defaults<'_>,
     targets: &BTreeMap<&str, &TargetConfig>,
 ) -> Option<ServiceConfig> {
-    let name = s.required("name", name);
-    let addresses = s.optional("addresses", short_list(parsed::<IpAddr>(ANY_ADDRESS)));
-    let protocols = s.optional("protocols", short_list(|it| protocol(&number_or_text(it)?)));
-    let ports = s.optional("ports", short_list(|it| port_range(&number_or_text(it)?)));
-    let target_port = s.optional("target_port", number::<u16>(1, u16::MAX.into()));
-    let listed = s.required("targets", list(listed_target));
-    let check = crate::health_checks::read(&s);
-    let affinity = s.or("affinity", defaults.affinity, word(AFFINITIES)).value;
+    let name = s.required(options::service::NAME, name);
+    let addresses =
+        s.optional(options::service::ADDRESSES, short_list(parsed::<IpAddr>(ANY_ADDRESS)));
+    let protocols =
+        s.optional(options::service::PROTOCOLS, short_list(|it| protocol(&number_or_text(it)?)));
+    let ports =
+        s.optional(options::service::PORTS, short_list(|it| port_range(&number_or_text(it)?)));
+    let target_port = s.optional_number::<u16>(options::service::TARGET_PORT);
+    let listed = s.required(options::service::TARGETS, list(listed_target));
+    let check =
+        crate::health_checks::read(&s, options::service::CHECK, options::service::CHECK_HOST);
+    let affinity = s.or(options::service::AFFINITY, defaults.affinity, word(AFFINITIES)).value;
     // A default in place of an invalid list would cause errors about overlaps that do not exist.
-    let is_invalid = s.has("addresses") && addresses.is_none()
-        || s.has("protocols") && protocols.is_none()
-        || s.has("ports") && ports.is_none();
+    let is_invalid = s.has(options::service::ADDRESSES) && addresses.is_none()
+        || s.has(options::service::PROTOCOLS) && protocols.is_none()
+        || s.has(options::service::PORTS) && ports.is_none();
     let problems = s.problems();
     s.finish();
     let name = name.filter(|_| !is_invalid)?.value;
@@ -248,7 +253,7 @@ fn listed_target(value: &DeValue<'_>) -> Result<Listed, String> {
         let wrong = |what| format!("{key} {what}");
         match key {
             "name" => name = Some(text(value).map_err(wrong)?),
-            "weight" => weight = Some(number(1, 100)(value).map_err(wrong)?),
+            "weight" => weight = Some(integer(options::target::WEIGHT)(value).map_err(wrong)?),
             "backup" => is_backup = flag(value).map_err(wrong)?,
             _ => return Err(format!("unknown option {key:?}; {FORM}")),
         }

@@ -15,10 +15,11 @@ mod tests;
 pub(crate) use check::check;
 pub(crate) use pools::{WholePool, restore_pools};
 
-use crate::ports::{cpu_list, device_name};
-use crate::read::{Problems, Section, flag, list, number, parsed};
+use crate::ports::device_name;
+use crate::read::{Problems, Section, integer, list, parsed};
 use crate::sections::{ADDRESS, Offsets};
 use crate::{Addresses, Config, Traffic};
+use holdfast_options::daemon as options;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use toml::de::DeValue;
@@ -147,11 +148,11 @@ pub(crate) fn per_shard<'i, T>(
 pub(crate) fn read(s: Section<'_, '_>, places: &mut Offsets) -> Option<Shards> {
     const IPV6: &str = "an IPv6 address such as 2001:db8::101";
     places.shards = s.offset();
-    let [outside, inside] =
-        ["outside", "inside"].map(|it| s.required(it, per_shard(parsed(ADDRESS))));
-    let [outside_v6, inside_v6] = ["outside_ipv6", "inside_ipv6"]
-        .map(|it| s.or(it, Vec::new(), per_shard(parsed(IPV6))).value);
-    let ecmp = s.or("ecmp", false, flag).value;
+    let [outside, inside] = [options::shards::OUTSIDE, options::shards::INSIDE]
+        .map(|it| s.required(it, per_shard(parsed(ADDRESS))));
+    let [outside_v6, inside_v6] = [options::shards::OUTSIDE_IPV6, options::shards::INSIDE_IPV6]
+        .map(|it| s.get(it, per_shard(parsed(IPV6))).value);
+    let ecmp = s.flag(options::shards::ECMP);
     s.finish();
     Some(Shards { outside: outside?.value, inside: inside?.value, outside_v6, inside_v6, ecmp })
 }
@@ -163,13 +164,14 @@ pub(crate) fn read_local(
     places: &mut Offsets,
 ) -> Vec<LocalShard> {
     let entry = |s: Section<'_, '_>| {
-        let number = s.required("number", number(1, u64::from(SHARDS_MAX - 1)));
+        let number = s.required_number(options::shard::NUMBER);
         let (mut entry, offset) = (LocalShard::default(), s.offset());
         if !is_witness {
-            let devices = ["outside_device", "inside_device"].map(|it| s.required(it, device_name));
+            let devices = [options::shard::OUTSIDE_DEVICE, options::shard::INSIDE_DEVICE]
+                .map(|it| s.required(it, device_name));
             entry.devices = devices.into_iter().flatten().map(|at| at.value).collect();
-            entry.cpus = s.or("cpus", Vec::new(), cpu_list).value;
-            entry.addresses = ["outside_address", "inside_address"]
+            entry.cpus = s.get(options::shard::CPUS, list(integer(options::shard::CPUS))).value;
+            entry.addresses = [options::shard::OUTSIDE_ADDRESS, options::shard::INSIDE_ADDRESS]
                 .map(|it| s.optional(it, parsed(ADDRESS)).map(|at| at.value));
         }
         s.finish();
@@ -177,7 +179,10 @@ pub(crate) fn read_local(
         places.local_shards.push(offset);
         Some(entry)
     };
-    file.tables("shard", usize::from(SHARDS_MAX - 1)).into_iter().filter_map(entry).collect()
+    file.tables(options::shard::SECTION, usize::from(SHARDS_MAX - 1))
+        .into_iter()
+        .filter_map(entry)
+        .collect()
 }
 
 /// Turns the configuration of the whole system into that of `config.shard`. The checks have

@@ -27,12 +27,14 @@ pub use spelling::{set_options, shown_name, to_released_spelling};
 use super::files::{SECRET_BYTES_MAX, read_bounded};
 use super::problem::ConfigError;
 use super::sections::{self, Origin};
-use super::{Config, Problem, aliases, psk, text, users};
+use super::{Config, Problem, aliases, text, users};
 use holdfast_cluster::limits::{
     SETTING_BYTES_MAX, SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX, SETTINGS_MAX,
 };
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::SecretBytes;
+use holdfast_options::stored::DIGEST_SUFFIX;
+use holdfast_options::{Change, Content, Kind, Section, daemon};
 use spelling::{Spelling, respell, respelled, take_entries};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -40,23 +42,6 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::{Zeroize, Zeroizing};
 
-/// The configuration sections in which each option is replicated as a separate setting, in the
-/// order in which they are rendered.
-const SECTIONS: [&str; 7] = ["takeover", "addresses", "shards", "ike", "tunnel", "nat", "bgp"];
-/// The configuration lists in which each entry is replicated as a separate setting, identified by
-/// the entry's name.
-const LISTS: [&str; 10] = [
-    "pool",
-    "credential",
-    "authority",
-    "connection",
-    "inside_neighbor",
-    "user",
-    "group",
-    "radius",
-    "target",
-    "service",
-];
 /// The gap between the sort keys (ranks) of consecutive entries in a configuration list, which
 /// leaves room to insert others.
 const RANK_STEP: u64 = 1 << 20;
@@ -64,7 +49,17 @@ const RANK_STEP: u64 = 1 << 20;
 /// Returns the names, including aliases, of the configuration sections and lists that all members
 /// share.
 pub(super) fn shared_sections() -> impl Iterator<Item = &'static str> {
-    SECTIONS.into_iter().chain(LISTS).flat_map(|name| aliases::spellings("", name))
+    daemon::shared().flat_map(|it| aliases::spellings("", it.name))
+}
+
+/// Returns the names of the sections in which each option is replicated as a separate setting.
+fn tables() -> impl Iterator<Item = &'static str> {
+    daemon::shared().filter(|it| !it.is_list).map(Section::stored_name)
+}
+
+/// Returns the lists, in which each entry is replicated as a separate setting.
+fn lists() -> impl Iterator<Item = &'static Section> {
+    daemon::shared().filter(|it| it.is_list)
 }
 
 /// A configuration file, split into the member's own sections and the cluster-wide settings.
@@ -122,7 +117,7 @@ impl Document {
             release("cluster", cluster)?;
         }
         let mut shared = SettingMap::new();
-        for section in SECTIONS {
+        for section in tables() {
             let Some(Value::Table(mut keys)) = own.remove(section) else { continue };
             release(section, &mut keys)?;
             for (key, value) in keys {
@@ -131,16 +126,18 @@ impl Document {
             }
         }
         let mut with_files = BTreeSet::new();
-        for list in LISTS {
+        for section in lists() {
+            let list = section.stored_name();
             for (place, entry) in (1..).zip(take_entries(&mut own, list, text)) {
                 let Value::Table(mut entry) = entry else { continue };
                 release(list, &mut entry)?;
                 let name = entry.get("name").and_then(Value::as_str).unwrap_or_default();
                 let name = format!("{list}.{name}");
-                if entry.keys().any(|option| option.ends_with("_file")) {
+                let mut written = entry.keys().filter_map(|it| section.option(it));
+                if written.any(|it| matches!(it.content, Content::FileOf(_))) {
                     with_files.insert(name.clone());
                 }
-                embed_files(&mut entry, folder).map_err(|what| problem(text, 0, &what))?;
+                embed_files(section, &mut entry, folder).map_err(|what| problem(text, 0, &what))?;
                 shared.insert(name, setting(RANK_STEP.saturating_mul(place), entry));
             }
         }
@@ -285,10 +282,18 @@ pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
 /// Renames options such as `psk_digest` to `psk` in a configuration text, so that a text in which
 /// digests replace the secrets can be parsed.
 fn keys_for_digests(text: &str) -> Zeroizing<String> {
-    let text = Zeroizing::new(text.replace("psk_digest", "psk"));
-    users::FILES.into_iter().fold(text, |text, [as_text, _]| {
-        Zeroizing::new(text.replace(&format!("{as_text}_digest"), as_text))
-    })
+    // A digest is not valid PEM, so the parser of credentials knows that digest itself.
+    let secrets = daemon::options()
+        .filter(|it| matches!(it.content, Content::Secret) && it.kind != Kind::Pem);
+    let names: BTreeSet<&str> = secrets.flat_map(|it| [it.name, it.stored_name()]).collect();
+    let mut renamed = Zeroizing::new(String::with_capacity(text.len()));
+    for part in text.split_inclusive(DIGEST_SUFFIX) {
+        let before = part.strip_suffix(DIGEST_SUFFIX);
+        renamed.push_str(
+            before.filter(|it| names.iter().any(|name| it.ends_with(name))).unwrap_or(part),
+        );
+    }
+    renamed
 }
 
 /// Returns placeholders for the member-local configuration sections that are compatible with these
@@ -339,7 +344,7 @@ fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
         let new = is_respelled.then(|| respelled(section, stored, spelling).ok()?).flatten();
         text.push_str(new.as_deref().map_or(stored, String::as_str));
     };
-    for section in SECTIONS {
+    for section in tables() {
         let keys = of_kind(settings, section);
         if !keys.is_empty() {
             let _infallible = writeln!(text, "[{section}]");
@@ -347,7 +352,7 @@ fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
             text.push('\n');
         }
     }
-    for list in LISTS {
+    for list in lists().map(Section::stored_name) {
         let header = if is_respelled { aliases::documented("", list) } else { list };
         for setting in of_kind(settings, list).values() {
             let _infallible = writeln!(text, "[[{header}]]");
@@ -416,21 +421,20 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
 
 /// Replaces the file paths in a configuration entry with the files' contents: pre-shared keys byte
 /// for byte, passwords as text, and certificates as PEM.
-fn embed_files(entry: &mut Table, directory: &Path) -> Result<(), String> {
-    for [as_text, in_file] in users::FILES {
-        let Some(Value::String(file)) = entry.remove(in_file) else { continue };
+fn embed_files(list: &Section, entry: &mut Table, directory: &Path) -> Result<(), String> {
+    super::certificates::embed_files(entry, directory)?;
+    for option in list.options {
+        let Content::FileOf(inline) = option.content else { continue };
+        let Some(Value::String(file)) = entry.remove(option.stored_name()) else { continue };
         let path = directory.join(file);
-        let fault = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
         let bytes = read_bounded(&path, SECRET_BYTES_MAX)?;
-        let line = users::only_line(&bytes).map_err(|what| fault(&what))?;
-        entry.insert(as_text.to_owned(), Value::from(line.as_str()));
+        let text = match inline.content {
+            Content::HexOf(_) => Zeroizing::new(hex::encode(&bytes)),
+            _ => users::only_line(&bytes).map_err(|what| format!("{}: {what}", path.display()))?,
+        };
+        entry.insert(inline.stored_name().to_owned(), Value::from(text.as_str()));
     }
-    for [_, in_file, as_hex] in [psk::CURRENT, psk::PREVIOUS] {
-        let Some(Value::String(file)) = entry.remove(in_file) else { continue };
-        let bytes = read_bounded(&directory.join(file), SECRET_BYTES_MAX)?;
-        entry.insert(as_hex.to_owned(), Value::String(hex::encode(&bytes)));
-    }
-    super::certificates::embed_files(entry, directory)
+    Ok(())
 }
 
 fn problem(text: &str, offset: usize, what: &str) -> Problem {
@@ -456,8 +460,9 @@ fn wipe(value: &mut Value) {
 
 /// Returns whether a change of a cluster-wide setting takes effect only when a member starts.
 pub fn needs_restart(setting: &str) -> bool {
-    let is_live = matches!(setting, "addresses.service" | "addresses.mapped_ports");
-    setting.starts_with("addresses.") && !is_live || setting.starts_with("ike.")
+    let option = daemon::split(setting)
+        .and_then(|(section, name)| section.option(name).filter(|_| !section.is_list));
+    option.is_some_and(|it| it.change == Change::Restart)
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@
 use super::Traffic;
 use super::read::Problems;
 use holdfast_eap::{Offer, UserNames};
-use holdfast_ike::{Connection, Identity, RemoteAuth};
+use holdfast_ike::{Identity, RemoteAuth};
+use holdfast_member::Connection;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 

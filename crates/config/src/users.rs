@@ -4,25 +4,19 @@
 use super::encoding::to_utf8;
 use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::groups::{self, UserGroups};
-use super::read::{At, Section, flag, number, parsed, text};
+use super::read::{At, Section, parsed, text};
 use super::sections::{Origin, path_in};
 use super::{RADIUS_MAX, USERS_MAX, Users};
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::radius::{Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
+use holdfast_eap::radius::Server;
 use holdfast_eap::{PasswordHash, normal_name};
+use holdfast_options::Declaration;
+use holdfast_options::daemon as options;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use toml::de::DeValue;
 use zeroize::Zeroizing;
-
-/// The secrets in the configuration that are one line of text, as pairs of the inline option and
-/// the file option.
-pub(super) const FILES: [[&str; 2]; 4] = [PASSWORD, BGP_PASSWORD, SECRET, PPK];
-pub(super) const PPK: [&str; 2] = ["ppk", "ppk_file"];
-pub(super) const BGP_PASSWORD: [&str; 2] = ["bgp_password", "bgp_password_file"];
-pub(super) const PASSWORD: [&str; 2] = ["password", "password_file"];
-const SECRET: [&str; 2] = ["secret", "secret_file"];
 
 /// The maximum length of a user name in bytes, which is what EAP peers and RADIUS servers accept.
 const NAME_BYTES_MAX: usize = 253;
@@ -37,7 +31,7 @@ pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<(Users
     let mut users = Users::new();
     let mut spellings = BTreeMap::new();
     let mut is_whole = true;
-    for section in file.tables("user", USERS_MAX) {
+    for section in file.tables(options::user::SECTION, USERS_MAX) {
         let (offset, problems) = (section.offset(), section.problems());
         let groups = groups::of_user(&section);
         match user(section, origin) {
@@ -59,7 +53,7 @@ pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<(Users
 }
 
 fn user(s: Section<'_, '_>, origin: Origin<'_>) -> Option<(String, PasswordHash)> {
-    let name = s.required("name", |value| match text(value)? {
+    let name = s.required(options::user::NAME, |value| match text(value)? {
         name if name.contains('\\') => {
             Err("must not contain a Windows domain; write only the user name, because the \
             DOMAIN\\ prefix that a client sends is ignored"
@@ -70,7 +64,7 @@ fn user(s: Section<'_, '_>, origin: Origin<'_>) -> Option<(String, PasswordHash)
         }
         name => Ok(name),
     });
-    let password = line(&s, origin, PASSWORD);
+    let password = line(&s, origin, [options::user::PASSWORD, options::user::PASSWORD_FILE]);
     let problems = s.problems();
     s.finish();
     let (name, At { value: password, offset }) = (name?.value, password?);
@@ -89,8 +83,8 @@ pub(super) fn radius(
     origin: Origin<'_>,
 ) -> Option<(Vec<Server>, Option<String>)> {
     let (mut servers, mut default_domain) = (Vec::new(), None);
-    for section in file.tables("radius", RADIUS_MAX) {
-        let own = section.optional("default_domain", domain).map(|at| at.value);
+    for section in file.tables(options::radius::SECTION, RADIUS_MAX) {
+        let own = section.optional(options::radius::DEFAULT_DOMAIN, domain).map(|at| at.value);
         // Either server may answer a login, and a name must mean the same person at both.
         if !servers.is_empty() && own != default_domain {
             let what = "this RADIUS server's default_domain differs from that of the first server";
@@ -112,15 +106,15 @@ fn domain(value: &DeValue<'_>) -> Result<String, String> {
 }
 
 fn server(s: Section<'_, '_>, origin: Origin<'_>) -> Option<Server> {
-    let name = s.required("name", text);
-    let address = s.required("address", with_port);
-    let secret = line(&s, origin, SECRET);
-    let accounts = s.or("accounting", false, flag).value;
-    let timeout_s = s.or("timeout_s", TIMEOUT_S_DEFAULT, number(1, TIMEOUT_S_MAX.into())).value;
-    let trust_user_name = s.or("trust_user_name", false, flag).value;
-    let disconnect_port =
-        s.optional("disconnect_port", number(1, u16::MAX.into())).map(|at| at.value);
-    let nas_address = s.optional("nas_ip_address", parsed("an IP address such as 10.99.0.1"));
+    let name = s.required(options::radius::NAME, text);
+    let address = s.required(options::radius::ADDRESS, with_port);
+    let secret = line(&s, origin, [options::radius::SECRET, options::radius::SECRET_FILE]);
+    let accounts = s.flag(options::radius::ACCOUNTING);
+    let timeout_s = s.number(options::radius::TIMEOUT_S).value;
+    let trust_user_name = s.flag(options::radius::TRUST_USER_NAME);
+    let disconnect_port = s.optional_number(options::radius::DISCONNECT_PORT).map(|at| at.value);
+    let nas_address =
+        s.optional(options::radius::NAS_IP_ADDRESS, parsed("an IP address such as 10.99.0.1"));
     let nas_address = nas_address.map(|at| at.value);
     s.finish();
     let (_name, access) = (name?, address?.value);
@@ -149,7 +143,7 @@ fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
 fn line(
     s: &Section<'_, '_>,
     origin: Origin<'_>,
-    options @ [as_text, in_file]: [&'static str; 2],
+    options @ [as_text, in_file]: [&Declaration; 2],
 ) -> Option<At<Zeroizing<String>>> {
     if !s.has(as_text) && !s.has(in_file) {
         let remedy = format!("set either {as_text} or {in_file}");
@@ -162,7 +156,7 @@ fn line(
 pub(super) fn optional_line(
     s: &Section<'_, '_>,
     origin: Origin<'_>,
-    [as_text, in_file]: [&'static str; 2],
+    [as_text, in_file]: [&Declaration; 2],
 ) -> Option<At<Zeroizing<String>>> {
     let direct = s.optional(as_text, |value| text(value).map(Zeroizing::new));
     let from_file = s.optional(in_file, |value| of_file(&path_in(origin.directory)(value)?));
@@ -245,7 +239,7 @@ mod tests {
             [("alice".to_owned(), PasswordHash::of("hush"))].into()
         );
         let way = |auth, more: &str| {
-            parse(auth, more).unwrap().traffic.unwrap().connections.remove(0).remote_auth
+            parse(auth, more).unwrap().traffic.unwrap().connections.remove(0).ike.remote_auth
         };
         assert_eq!(way("psk", ALICE), RemoteAuth::Psk);
         assert_eq!(way("eap", ALICE), RemoteAuth::Eap(Offer::Passwords));
@@ -302,7 +296,7 @@ mod tests {
         let domain = |first: &str, second: &str| {
             let backup = SERVER.replace("one", "two").replace(".2", ".3");
             let config = parse("radius", &format!("{SERVER}{first}\n{backup}{second}")).ok()?;
-            Some(config.traffic?.connections.remove(0).default_domain)
+            Some(config.traffic?.connections.remove(0).ike.default_domain)
         };
         let [eu, us, bad] = ["EU", "US", r"EU\"].map(|it| format!("default_domain = '{it}'"));
         assert_eq!(domain("", ""), Some(None));

@@ -8,7 +8,7 @@ use holdfast_eap::{Received, TlsFragments};
 use holdfast_ike::testing::certificates::{
     CA, CLIENT, GATEWAY, UNTRUSTED_CLIENT, credential, trust,
 };
-use holdfast_ike::{Connection, IkeSpi, RemoteAuth};
+use holdfast_ike::{IkeSpi, RemoteAuth};
 use holdfast_packet::Nanos;
 use openssl::pkey::PKey;
 use openssl::ssl::{Ssl, SslContext, SslMethod, SslStream, SslVersion};
@@ -57,7 +57,7 @@ fn client(pem: &[u8], version: SslVersion) -> Result<SslStream<Pipe>, openssl::e
 /// Checks that only a trusted certificate logs in.
 pub(crate) fn eap_tls(bytes: &[u8]) {
     let mut input = Input::new(bytes);
-    let mut connection = Connection::new("peers", Default::default());
+    let mut connection = holdfast_member::Connection::new("peers", Default::default());
     connection.remote_auth = RemoteAuth::EapTls(trust(CA).expect("valid"));
     let mut server =
         TlsServer::new(&[connection], &[credential(GATEWAY).expect("valid")], Vec::new());

@@ -119,13 +119,11 @@ pub use policy::access::{
 };
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
 pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};
-pub use policy::config::{
-    Connection, Identity, IkeConfig, OtherKey, SourceNat, TakeoverPolicy, Unique,
-};
+pub use policy::config::{Connection, Identity, IkeConfig, OtherKey, TakeoverPolicy, Unique};
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
 pub use policy::peer_address::{ParsePeerAddressError, PeerAddress};
-pub use policy::routing::{BgpPeering, Link, Routing};
+pub use policy::routing::{Link, Routing};
 pub use policy::subnet_pairs::SubnetPair;
 pub use ready::{Change, Datagram, Outcome, Ready};
 pub use sa::accounting::{SessionChange, SessionEvent};

@@ -1,10 +1,12 @@
 //! The configuration that a member is started with.
 
 mod bgp;
+mod connection;
 mod nat;
 mod service;
 
 pub use bgp::{BgpConfig, InsideNeighbor};
+pub use connection::{BgpPeering, Connection, SourceNat};
 pub use nat::NatConfig;
 pub use service::{Backend, ServiceConfig};
 
@@ -18,7 +20,7 @@ use holdfast_datapath::{
 };
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
-use holdfast_ike::{Connection, Datagram, Identity, IkeConfig, TakeoverPolicy};
+use holdfast_ike::{Datagram, Identity, IkeConfig, TakeoverPolicy};
 use holdfast_ipsec::ServiceId;
 use holdfast_packet::{MacAddr, Side, arp};
 use holdfast_pki::Credential;
@@ -79,7 +81,7 @@ pub struct MemberConfig {
 
 /// A function that returns an option in a setting that a member at `level` could not parse, and the
 /// feature level that the option needs.
-type OptionAbove = fn(level: u32, name: &str, text: &[u8]) -> Option<(&'static str, u32)>;
+type OptionAbove = fn(level: u32, name: &str, text: &[u8]) -> Option<(String, u32)>;
 
 /// The settings that a member needs to own the cluster's addresses and forward traffic.
 #[derive(Debug, Clone)]
@@ -99,7 +101,7 @@ pub struct Traffic {
     /// to use the ports' MAC addresses.
     pub virtual_router: Option<u8>,
     /// The IKE configuration, including the connections.
-    pub ike: IkeConfig,
+    pub ike: IkeConfig<Connection>,
     /// The lookup tables that are computed from the IKE connections and users in the configuration.
     /// [`crate::Member::new`] builds them and overwrites this value.
     pub lookups: Arc<Lookups>,
@@ -323,7 +325,7 @@ impl MemberConfig {
     /// datagrams.
     pub(crate) fn ike_config(&self) -> IkeConfig {
         let nowhere = Ipv4Addr::UNSPECIFIED;
-        let ike = self.traffic.as_ref().map(|traffic| traffic.ike.clone());
+        let ike = self.traffic.as_ref().map(|traffic| traffic.ike.clone().map(|it| it.ike));
         let ike = ike.unwrap_or_else(|| IkeConfig::new(nowhere, Identity::Ipv4(nowhere)));
         IkeConfig { ike_sas_max: holdfast_cluster::limits::IKE_SAS_MAX, shard: self.shard(), ..ike }
     }

@@ -12,6 +12,7 @@ mod narrowing;
 mod pairs;
 mod problems;
 
+use crate::Connection;
 use crate::config::MemberConfig;
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
@@ -24,7 +25,7 @@ pub use connection::InitiatorState;
 use connection::{ConnectionInitiator, Step};
 use duplicates::Action;
 use holdfast_api::{Failure, FailureKind};
-use holdfast_ike::{Connection, Ike, PeerAddress, Refusal, Start, SubnetPair};
+use holdfast_ike::{Ike, PeerAddress, Refusal, Start, SubnetPair};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::{Nanos, udp};
 pub use names::LOOKUP_TIMEOUT_MS;

@@ -157,8 +157,9 @@ mod tests;
 mod workers;
 
 pub use config::{
-    Addresses, Backend, BgpConfig, Check, Delivery, InsideNeighbor, MemberConfig, MovedBy,
-    NatConfig, ServiceConfig, SharedConfig, SuccessionPolicy, Takeback, TargetConfig, Traffic,
+    Addresses, Backend, BgpConfig, BgpPeering, Check, Connection, Delivery, InsideNeighbor,
+    MemberConfig, MovedBy, NatConfig, ServiceConfig, SharedConfig, SourceNat, SuccessionPolicy,
+    Takeback, TargetConfig, Traffic,
 };
 pub use crls::{CrlJob, CrlJobResult, CrlRequest};
 pub use error::MemberError;

@@ -9,9 +9,9 @@ use crate::{cpu_ms, result_row};
 use holdfast_bgp::testing::{self, Router};
 use holdfast_bgp::{Cease, IpNet, Path};
 use holdfast_datapath::{Tables, WorkerCommand, WorkerEvent};
-use holdfast_ike::{BgpPeering, Connection, Link, Routing};
+use holdfast_ike::{Link, Routing};
 use holdfast_ipsec::TrafficSelector;
-use holdfast_member::{BgpConfig, Input, Member, Output};
+use holdfast_member::{BgpConfig, BgpPeering, Connection, Input, Member, Output};
 use holdfast_packet::Nanos;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -41,9 +41,10 @@ impl Rig {
     fn new(max_prefixes: u32) -> Self {
         let mut connection = Connection::new("road", b"key"[..].into());
         connection.remote_ts = vec![TrafficSelector::prefix(NETWORK, 4)];
+        connection.bgp = Some(Arc::new(BgpPeering { max_prefixes, ..BgpPeering::default() }));
         connection.routing = Some(Arc::new(Routing {
             links: vec![Link { local: IpAddr::V4(COMMON).into(), peer: Some(NEIGHBOUR.into()) }],
-            bgp: Some(BgpPeering { max_prefixes, ..BgpPeering::default() }),
+            uses_bgp: true,
             ..Routing::default()
         }));
         let (mut config, now) = (config(), Nanos::from_secs(1));

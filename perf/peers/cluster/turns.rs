@@ -6,11 +6,11 @@ use holdfast_bgp::Path;
 use holdfast_bgp::testing::{self, Router};
 use holdfast_cluster::{MemberId, Revoked, Setting};
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
-use holdfast_ike::{BgpPeering, Connection, Identity, Link, Routing};
+use holdfast_ike::{Identity, Link, Routing};
 use holdfast_ipsec::{Spi, TrafficSelector};
 use holdfast_member::{
-    BgpConfig, Input, Member, OperatorRequest, Output, RequestedSettings, SettingsRequest,
-    SharedConfig,
+    BgpConfig, BgpPeering, Connection, Input, Member, OperatorRequest, Output, RequestedSettings,
+    SettingsRequest, SharedConfig,
 };
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -31,14 +31,15 @@ fn host(number: u32) -> IpAddr {
 }
 
 fn connections(max_prefixes: u32) -> Vec<Connection> {
-    let road = gateway().connections.remove(0);
+    let road = Connection::from(gateway().connections.remove(0));
     let mut site = road.clone();
     site.name = "site".to_owned();
     site.remote_identity = Some(Identity::Email(format!("peer-{SITE}@holdfast.example")));
     site.remote_ts = vec![TrafficSelector::prefix(NETWORK, 4)];
+    site.bgp = Some(Arc::new(BgpPeering { max_prefixes, ..BgpPeering::default() }));
     site.routing = Some(Arc::new(Routing {
         links: vec![Link { local: IpAddr::V4(COMMON).into(), peer: Some(NEIGHBOUR.into()) }],
-        bgp: Some(BgpPeering { max_prefixes, ..BgpPeering::default() }),
+        uses_bgp: true,
         ..Routing::default()
     }));
     vec![site, road]

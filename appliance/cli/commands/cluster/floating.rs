@@ -10,6 +10,7 @@ use crate::common::systemctl::enable_and_start;
 use crate::config::Config;
 use clap::{Args, ValueEnum};
 use holdfast_api::{ChangeSettings, Setting};
+use holdfast_options::stored;
 use std::fs::DirBuilder;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt;
@@ -111,7 +112,8 @@ pub(super) fn ensure(
             "omit --floating and --moved-by; `holdfast config show` lists both under [addresses]",
         ));
     };
-    if text_of(&settings, "nat", "addresses").is_ok_and(|it| it.contains(&format!("\"{own}\""))) {
+    let listed = stored::lines(text_of(&settings, "nat", "addresses").unwrap_or_default());
+    if listed.flat_map(stored::Line::strings).any(|it| it == own.to_string()) {
         return Err(Fault::failure(
             format_args!("nat.addresses lists {own}, which cannot move to another member"),
             "remove that address or the whole option, and invite again",

@@ -8,6 +8,7 @@ use crate::cli::request::{self, call, unexpected_response};
 use crate::cli::settings::{fetch, send_change};
 use clap::Args;
 use holdfast_api::{Recovery, RecoveryRequest, RequestKind, ResponseKind, Revoke};
+use holdfast_options::stored;
 use serde_json::json;
 use std::path::Path;
 
@@ -108,8 +109,8 @@ fn wait(socket: &Path, screen: &mut Screen<'_>) -> Result<Recovery, Fault> {
 fn configured_secrets(socket: &Path) -> Result<Vec<String>, Fault> {
     let mut secrets = Vec::new();
     for setting in fetch(socket, false)?.settings {
-        let lines = setting.text.iter().flat_map(|text| text.lines());
-        let options = lines.filter_map(|line| line.split_once(" = ")?.0.strip_suffix("_digest"));
+        let lines = setting.text.iter().flat_map(|text| stored::lines(text));
+        let options = lines.filter_map(stored::Line::digest_of);
         secrets.extend(options.map(|option| format!("{}: {option}", setting.name)));
     }
     Ok(secrets)

@@ -7,6 +7,7 @@ use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use crate::convert::import::{self, Dialect, Import, ImportError, ImportOptions, Network};
 use clap::Args;
+use holdfast_options::stored::Line;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -79,8 +80,8 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     let mut notes: Vec<String> =
         import.left_out.iter().map(|what| format!("not imported: {}", escape(what))).collect();
     let has_key = |line: &str| {
-        let line = line.trim_start_matches("# ");
-        ["psk = ", "ppk = \"", "password = ", "secret = "].iter().any(|key| line.starts_with(key))
+        let line = Line::of(line.trim_start_matches("# "));
+        line.secret().is_some() && line.strings().next().is_some()
     };
     if shows_keys && import.text.lines().any(has_key) {
         notes.push(

@@ -9,11 +9,11 @@
 //!   also names the stored value that it equals, and a locked state copies that value's fingerprint.
 
 use super::Keyring;
-use crate::settings::login_lines;
 use crate::unknown_fields::WithUnknownFields;
 use crate::wire::{self, Body, Change, EncryptedKeys, Fingerprints, Secret, SettingsStep};
 use crate::{CodecError, Setting, Settings};
 use holdfast_crypto::SecretBytes;
+use holdfast_options::stored::login_lines;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;

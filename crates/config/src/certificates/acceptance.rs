@@ -6,7 +6,8 @@
 use crate::Traffic;
 use crate::read::Problems;
 use crate::sections::Offsets;
-use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
+use holdfast_ike::{Identity, LocalAuth, RemoteAuth};
+use holdfast_member::Connection;
 use holdfast_pki::{ChainProblem, Credential, Name, Trust};
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ fn shows_certificate(connection: &Connection) -> bool {
 }
 
 const fn is_eap(connection: &Connection) -> bool {
-    matches!(connection.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
+    matches!(connection.ike.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
 }
 
 fn is_wildcard(name: &Name) -> bool {

@@ -1,24 +1,19 @@
 //! Parses the options with which a `[[ca]]` has its CRLs downloaded.
 
-use crate::read::{Section, list, number, text};
+use crate::read::{Section, list, text};
 use holdfast_cluster::limits::{CRL_URL_BYTES_MAX, CRLS_MAX};
+use holdfast_options::daemon::ca as options;
 use holdfast_pki::{CrlUrls, check_crl_url};
 use toml::de::DeValue;
 
 /// The maximum number of CRL URLs of one `[[ca]]`, so that the replicated state has room for the
 /// CRLs of all entries and a delta CRL for each.
 const URLS_MAX: usize = CRLS_MAX / crate::AUTHORITIES_MAX / 2;
-const REFRESH_S_DEFAULT: u32 = 3_600;
-/// The shortest allowed interval between CRL downloads, in seconds, which spares the CA's server.
-const REFRESH_S_MIN: u64 = 60;
-/// The longest allowed interval between CRL downloads, in seconds. Most CAs issue a CRL at least
-/// once a week.
-const REFRESH_S_MAX: u64 = 7 * 24 * 3_600;
 
 /// Reads `crl_url` and `crl_refresh_s`. The caller fills in the name of the CA.
 pub(super) fn read(s: &Section<'_, '_>) -> CrlUrls {
-    let urls = s.optional("crl_url", urls).map(|it| it.value).unwrap_or_default();
-    let refresh_s = s.or("crl_refresh_s", REFRESH_S_DEFAULT, number(REFRESH_S_MIN, REFRESH_S_MAX));
+    let urls = s.optional(options::CRL_URL, urls).map(|it| it.value).unwrap_or_default();
+    let refresh_s = s.number(options::CRL_REFRESH_S);
     CrlUrls { ca: String::new(), urls, refresh_s: refresh_s.value }
 }
 

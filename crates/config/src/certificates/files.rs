@@ -10,6 +10,9 @@ use crate::files::{
 };
 use crate::read::{At, Section, text};
 use crate::sections::{Origin, path_in};
+use holdfast_options::Declaration;
+use holdfast_options::daemon as options;
+use holdfast_options::daemon::credential::{PASSPHRASE, PASSPHRASE_FILE};
 use holdfast_pki::{ItemKind, PkiError, plain_pem};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -19,28 +22,35 @@ use zeroize::Zeroizing;
 /// inline or as a file name.
 #[derive(Clone, Copy)]
 pub(super) struct Item {
-    as_text: &'static str,
-    in_file: &'static str,
+    as_text: &'static Declaration,
+    in_file: &'static Declaration,
     wanted: ItemKind,
     max_bytes: u64,
 }
 
 pub(super) const CERTIFICATE: Item = Item {
-    as_text: "certificate",
-    in_file: "certificate_file",
+    as_text: options::credential::CERTIFICATE,
+    in_file: options::credential::CERTIFICATE_FILE,
     wanted: ItemKind::Certificates,
     max_bytes: CERTIFICATE_BYTES_MAX,
 };
+pub(super) const CA: Item = Item {
+    as_text: options::ca::CERTIFICATE,
+    in_file: options::ca::CERTIFICATE_FILE,
+    ..CERTIFICATE
+};
 pub(super) const KEY: Item = Item {
-    as_text: "key",
-    in_file: "key_file",
+    as_text: options::credential::KEY,
+    in_file: options::credential::KEY_FILE,
     wanted: ItemKind::Keys,
     max_bytes: SECRET_BYTES_MAX,
 };
-pub(super) const CRL: Item =
-    Item { as_text: "crl", in_file: "crl_file", wanted: ItemKind::Crls, max_bytes: CRL_BYTES_MAX };
-const PASSPHRASE: &str = "passphrase";
-const PASSPHRASE_FILE: &str = "passphrase_file";
+pub(super) const CRL: Item = Item {
+    as_text: options::ca::CRL,
+    in_file: options::ca::CRL_FILE,
+    wanted: ItemKind::Crls,
+    max_bytes: CRL_BYTES_MAX,
+};
 
 /// A certificate, key or CRL as plain PEM, and where it came from.
 pub(super) struct Content {
@@ -87,7 +97,8 @@ impl Item {
         match plain_pem(&bytes, wanted, passphrase) {
             Ok(pem) => Some(Content { pem, offset, file }),
             Err(error) => {
-                let name = file.as_ref().map_or_else(|| as_text.into(), |it| it.to_string_lossy());
+                let name =
+                    file.as_ref().map_or_else(|| as_text.name.into(), |it| it.to_string_lossy());
                 s.problems().add(
                     offset,
                     format!("{name}: {error}"),
@@ -99,7 +110,11 @@ impl Item {
     }
 }
 
-fn is_given_twice(s: &Section<'_, '_>, as_text: &'static str, in_file: &'static str) -> bool {
+fn is_given_twice(
+    s: &Section<'_, '_>,
+    as_text: &'static Declaration,
+    in_file: &'static Declaration,
+) -> bool {
     let is_twice = s.has(as_text) && s.has(in_file);
     if is_twice {
         let what = format!("both {as_text} and {in_file} are set");
@@ -145,7 +160,7 @@ fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
 /// A file cannot be read. Content that cannot be converted is kept, and parsing the entry reports
 /// it with its place.
 pub(crate) fn embed_files(entry: &mut Table, directory: &Path) -> Result<(), String> {
-    let mut take = |option: &str| match entry.remove(option) {
+    let mut take = |option: &Declaration| match entry.remove(option.name) {
         Some(Value::String(text)) => Some(Zeroizing::new(text)),
         _ => None,
     };
@@ -153,14 +168,14 @@ pub(crate) fn embed_files(entry: &mut Table, directory: &Path) -> Result<(), Str
     let from_file = file.map(|file| read_passphrase(&directory.join(file.as_str()))).transpose()?;
     let passphrase = direct.or(from_file);
     for item in [CERTIFICATE, KEY, CRL] {
-        let bytes = match (entry.remove(item.in_file), entry.get_mut(item.as_text)) {
+        let bytes = match (entry.remove(item.in_file.name), entry.get_mut(item.as_text.name)) {
             (Some(Value::String(file)), _) => item.read_file(&directory.join(file))?,
             (_, Some(Value::String(text))) => Zeroizing::new(std::mem::take(text).into_bytes()),
             _ => continue,
         };
         let pem = plain_pem(&bytes, item.wanted, passphrase.as_deref().map(String::as_str));
         let pem = pem.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned().into());
-        entry.insert(item.as_text.to_owned(), Value::from(pem.as_str()));
+        entry.insert(item.as_text.name.to_owned(), Value::from(pem.as_str()));
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_cluster::level;
-use holdfast_ike::BgpPeering;
+use holdfast_member::BgpPeering;
 use std::os::unix::fs::PermissionsExt;
 
 const SPEAKER: &str = "[bgp]\nasn = 65010\n";
@@ -179,7 +179,7 @@ fn bgp_passwords_are_embedded_in_the_settings_and_may_be_given_as_digests() {
 
 #[test]
 fn every_routing_option_needs_its_feature_level() {
-    let rows = levels::DECLARATIONS.lines().filter_map(|it| it.split(' ').next());
+    let rows = holdfast_options::daemon::connection::SECTION.options.iter().map(|it| it.name);
     let options = rows.skip_while(|it| *it != "routing").take_while(|it| *it != "mode");
     let mut all: Vec<_> =
         options.filter(|it| !it.ends_with("_file")).map(|it| ("connection.a", it)).collect();

@@ -109,7 +109,7 @@ impl Chapter {
     /// that it names need not exist.
     fn mistake(&self, name: &str, value: &Value) -> Option<String> {
         let row = self.rows.iter().find(|row| row.name == name);
-        let released = Alias::find(self.path(), name).map_or(&[][..], |alias| alias.values);
+        let released = Alias::find(self.path(), name).map_or(&[][..], |alias| &alias.values);
         let is_external = name.ends_with("_digest")
             || row.is_some_and(|row| ["path", "PEM text"].contains(&row.kind));
         let what = if is_external {
@@ -168,7 +168,7 @@ fn defaults_in_the_option_reference_match_the_parser() {
         let omitted = chapter.parse_with(row.name, None);
         let is_required = row.default.starts_with("required");
         assert_eq!(omitted.is_err(), is_required, "{row:?}: {omitted:?}");
-        if let (_, Some(default)) = row.default() {
+        if let Some(default) = &row.sample {
             let mut line: Table = toml::from_str(&format!("value = {default}")).unwrap();
             assert_eq!(chapter.parse_with(row.name, line.remove("value")), omitted, "{row:?}");
         }

@@ -5,7 +5,8 @@ use crate::Traffic;
 use crate::check::unique;
 use crate::read::Problems;
 use crate::sections::Offsets;
-use holdfast_ike::{BgpPeering, Connection, Identity, Start, TakeoverPolicy};
+use holdfast_ike::{Identity, Start, TakeoverPolicy};
+use holdfast_member::{BgpPeering, Connection};
 use ipnet::IpNet;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,7 +20,7 @@ pub(crate) fn all(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
     let mut sites: BTreeMap<&str, &Connection> = BTreeMap::new();
     for (connection, &offset) in traffic.connections.iter().zip(&places.connections) {
         let entry = Entry { kind: "connection", name: &connection.name, offset, problems };
-        if connection.tunnel_mtu.is_some_and(|mtu| mtu < IPV6_MTU_MIN)
+        if connection.forwarding.tunnel_mtu.is_some_and(|mtu| mtu < IPV6_MTU_MIN)
             && connection.remote_ts.iter().any(|it| it.is_v6())
         {
             entry.refuse("has a tunnel_mtu that is too small for IPv6", "set at least 1280");
@@ -35,13 +36,13 @@ pub(crate) fn all(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
             let what = format!("has the service address {address} on its link");
             entry.refuse(&what, "use a link network that contains no service address");
         }
-        if let Some(peering) = &routing.bgp {
+        if let Some(peering) = &connection.bgp {
             entry.check_asn(traffic, peering.remote_asn);
             entry.check_bgp(connection, peering);
         }
         match &routing.site {
             Some(site) => entry.check_site(connection, sites.entry(site).or_insert(connection)),
-            None if routing.ecmp => entry.warn(
+            None if connection.ecmp => entry.warn(
                 "has ecmp, which has no effect without a site",
                 "give the tunnels that are to share flows the same site",
             ),
@@ -176,14 +177,16 @@ impl Entry<'_, '_> {
 
     /// Compares a connection with the first one of its site, whose tunnel may carry the same flows.
     fn check_site(&self, own: &Connection, first: &Connection) {
-        let ecmp = |it: &Connection| it.routing.as_ref().is_some_and(|routing| routing.ecmp);
         for (differs, option) in [
             (own.prefix_maps != first.prefix_maps, "map_remote"),
             (own.local_maps != first.local_maps, "map_local"),
             (own.source_nat != first.source_nat, "source_nat"),
             (own.allow != first.allow, "allow"),
-            (own.forward_to_peers != first.forward_to_peers, "forward_to_peers"),
-            (ecmp(own) != ecmp(first), "ecmp"),
+            (
+                own.forwarding.forward_to_peers != first.forwarding.forward_to_peers,
+                "forward_to_peers",
+            ),
+            (own.ecmp != first.ecmp, "ecmp"),
         ] {
             if differs {
                 let other = &first.name;

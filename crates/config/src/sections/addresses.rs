@@ -3,42 +3,45 @@
 use super::{ADDRESS, ANY_ADDRESS, Offsets, from_str};
 use crate::additional_vips::{ADDITIONAL_VIP_SYNTAX, AdditionalVip};
 use crate::mapped_ports::mapped_port;
-use crate::read::{At, Section, flag, list, number, parsed, text, word};
+use crate::read::{At, Section, flag, list, parsed, text};
 use crate::{Addresses, Prefix, check};
 use holdfast_datapath::{AddressesV6, OutsideV6};
+use holdfast_options::daemon::addresses as options;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     places.addresses = s.offset();
-    let common = s.required("common", parsed::<Ipv4Addr>(ADDRESS));
-    let inside = s.optional("inside", parsed::<Ipv4Addr>(ADDRESS));
-    let moved_by = s.or("moved_by", crate::MovedBy::Arp, word(crate::networks::MOVERS)).value;
-    let is_one_network = !s.has("inside");
-    let service = s.optional("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
+    let common = s.required(options::COMMON, parsed::<Ipv4Addr>(ADDRESS));
+    let inside = s.optional(options::INSIDE, parsed::<Ipv4Addr>(ADDRESS));
+    let moved_by = s.keyword(options::MOVED_BY, crate::networks::MOVERS).value;
+    let is_one_network = !s.has(options::INSIDE);
+    let service = s.optional(options::SERVICE, list(parsed::<IpAddr>(ANY_ADDRESS)));
     let inside_ipv6 =
-        s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
-    let outside_prefix = s.required("outside_prefix", from_str::<Prefix>);
-    let outside_gateway = s.optional("outside_gateway", parsed::<Ipv4Addr>(ADDRESS));
+        s.optional(options::INSIDE_IPV6, parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
+    let outside_prefix = s.required(options::OUTSIDE_PREFIX, from_str::<Prefix>);
+    let outside_gateway = s.optional(options::OUTSIDE_GATEWAY, parsed::<Ipv4Addr>(ADDRESS));
     let outside_ipv6 = outside_v6(&s);
-    let additional_vips = s
-        .or("further_common", Vec::new(), list(parsed::<AdditionalVip>(ADDITIONAL_VIP_SYNTAX)))
-        .value;
-    let mapped_ports = s.or("mapped_ports", Vec::new(), list(|it| mapped_port(&text(it)?))).value;
+    let additional_vips =
+        s.get(options::FURTHER_COMMON, list(parsed::<AdditionalVip>(ADDITIONAL_VIP_SYNTAX))).value;
+    let mapped_ports = s.get(options::MAPPED_PORTS, list(|it| mapped_port(&text(it)?))).value;
     let inside_prefix = if is_one_network {
-        for option in ["inside_prefix", "inside_gateway"].into_iter().filter(|it| s.has(it)) {
+        for option in
+            [options::INSIDE_PREFIX, options::INSIDE_GATEWAY].into_iter().filter(|it| s.has(it))
+        {
             let what = format!("addresses.{option} is set, but addresses.inside is not");
             let remedy = "set inside, or remove the option to use one network for both sides";
             s.problems().add(s.offset(), what, remedy);
         }
-        let _refused = s.optional("inside_prefix", from_str::<Prefix>);
+        let _refused = s.optional(options::INSIDE_PREFIX, from_str::<Prefix>);
         outside_prefix.as_ref().map(|at| at.value)
     } else {
-        s.required("inside_prefix", from_str::<Prefix>).map(|at| at.value)
+        s.required(options::INSIDE_PREFIX, from_str::<Prefix>).map(|at| at.value)
     };
-    let inside_prefix_v6 = s.optional("inside_prefix_ipv6", crate::prefix::network_v6);
-    let inside_gateway = s.optional("inside_gateway", parsed::<Ipv4Addr>(ADDRESS));
-    let inside_hosts = s.or("inside_hosts", is_one_network || inside_gateway.is_some(), flag).value;
-    let virtual_router = s.optional("virtual_router_id", number(1, u8::MAX.into()));
+    let inside_prefix_v6 = s.optional(options::INSIDE_PREFIX_IPV6, crate::prefix::network_v6);
+    let inside_gateway = s.optional(options::INSIDE_GATEWAY, parsed::<Ipv4Addr>(ADDRESS));
+    let inside_hosts =
+        s.or(options::INSIDE_HOSTS, is_one_network || inside_gateway.is_some(), flag).value;
+    let virtual_router = s.optional_number(options::VIRTUAL_ROUTER_ID);
     let services = service.as_ref().map_or(0, |at| at.value.len());
     check::counts(services, additional_vips.len(), mapped_ports.len(), s.offset(), s.problems());
     let (service, service_ipv6) = by_version(service.map(|at| at.value));
@@ -115,9 +118,9 @@ fn addresses_v6(
 /// and its optional gateway.
 fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
     let address = || parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::100");
-    let common = s.optional("common_ipv6", address());
-    let prefix = s.optional("outside_prefix_ipv6", crate::prefix::network_v6);
-    let gateway = s.optional("outside_gateway_ipv6", address());
+    let common = s.optional(options::COMMON_IPV6, address());
+    let prefix = s.optional(options::OUTSIDE_PREFIX_IPV6, crate::prefix::network_v6);
+    let gateway = s.optional(options::OUTSIDE_GATEWAY_IPV6, address());
     let problem = |offset, what: String, remedy| s.problems().add(offset, what, remedy);
     let (common, prefix) = match (common, prefix, &gateway) {
         (Some(common), Some(prefix), _) => (common, prefix),

@@ -1,10 +1,11 @@
 //! Parses `[member]` and `[cluster]`.
 
-use super::{Offsets, SOCKET_BYTES_MAX, SOCKET_DEFAULT, path_in, private_key};
-use crate::read::{Section, flag, number, parsed, text, word};
+use super::{Offsets, SOCKET_BYTES_MAX, path_in, private_key};
+use crate::read::{Section, parsed, text};
 use crate::{Cluster, ClusterMember, Finalize, MEMBERS_MAX, Member, Role, Timing};
+use holdfast_options::daemon as options;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const ROLES: &[(&str, Role)] = &[("full", Role::Full), ("witness", Role::Witness)];
 
@@ -13,10 +14,10 @@ pub(super) fn member(
     directory: &Path,
     places: &mut Offsets,
 ) -> Option<(Member, Role)> {
-    let id = s.required("id", number(1, u64::from(u32::MAX)));
-    let role = s.or("role", Role::Full, word(ROLES)).value;
-    let data_dir = s.required("data_dir", path_in(directory));
-    let socket = s.or("socket", PathBuf::from(SOCKET_DEFAULT), |value| {
+    let id = s.required_number(options::member::ID);
+    let role = s.keyword(options::member::ROLE, ROLES).value;
+    let data_dir = s.required(options::member::DATA_DIR, path_in(directory));
+    let socket = s.get(options::member::SOCKET, |value| {
         let path = path_in(directory)(value)?;
         let length = path.as_os_str().len();
         if length > SOCKET_BYTES_MAX {
@@ -24,8 +25,8 @@ pub(super) fn member(
         }
         Ok(path)
     });
-    let socket_group = s.optional("socket_group", text).map(|at| at.value);
-    let read_group = s.optional("read_group", text).map(|at| at.value);
+    let socket_group = s.optional(options::member::SOCKET_GROUP, text).map(|at| at.value);
+    let read_group = s.optional(options::member::READ_GROUP, text).map(|at| at.value);
     s.finish();
     let id = id?;
     places.member_id = id.offset;
@@ -42,24 +43,25 @@ pub(super) fn cluster(
         &[("default", Timing::Default), ("relaxed", Timing::Relaxed), ("brisk", Timing::Brisk)];
     const FINALIZES: &[(&str, Finalize)] =
         &[("by itself", Finalize::Automatic), ("by hand", Finalize::Manual)];
-    let timing = s.or("timing", Timing::Default, word(TIMINGS));
-    let join = s.or("join", false, flag).value;
-    let level_max =
-        s.optional("feature_level_max", number(1, u64::from(u16::MAX))).map(|at| at.value);
-    let finalize = s.or("finalize", Finalize::default(), word(FINALIZES)).value;
-    let ca = s.required("ca", path_in(directory));
-    let certificate = s.required("certificate", path_in(directory));
-    let key = private_key(&s, directory);
+    let timing = s.keyword(options::cluster::TIMING, TIMINGS);
+    let join = s.flag(options::cluster::JOIN);
+    let level_max = s.optional_number(options::cluster::FEATURE_LEVEL_MAX).map(|at| at.value);
+    let finalize = s.keyword(options::cluster::FINALIZE, FINALIZES).value;
+    let ca = s.required(options::cluster::CA, path_in(directory));
+    let certificate = s.required(options::cluster::CERTIFICATE, path_in(directory));
+    let key = private_key(&s, options::cluster::KEY, directory);
     let mut members = Vec::new();
-    for section in s.tables("member", MEMBERS_MAX) {
+    for section in s.tables(options::cluster_member::SECTION, MEMBERS_MAX) {
         places.members.push(section.offset());
-        let id = section.required("id", number(1, u64::from(u32::MAX)));
+        let id = section.required_number(options::cluster_member::ID);
         let form = "an IP address with a port, such as 10.0.0.1:7000";
-        let address = section.required("address", parsed::<SocketAddr>(form));
-        let second_address = section.optional("second_address", parsed::<SocketAddr>(form));
+        let address =
+            section.required(options::cluster_member::ADDRESS, parsed::<SocketAddr>(form));
+        let second_address =
+            section.optional(options::cluster_member::SECOND_ADDRESS, parsed::<SocketAddr>(form));
         let second_address = second_address.map(|at| at.value);
-        let role = section.or("role", Role::Full, word(ROLES)).value;
-        let preference = section.or("preference", 0, number(0, u64::from(u8::MAX))).value;
+        let role = section.keyword(options::cluster_member::ROLE, ROLES).value;
+        let preference = section.number(options::cluster_member::PREFERENCE).value;
         section.finish();
         let (id, address) = (id?.value, address?.value);
         members.push(ClusterMember { id, address, second_address, role, preference });

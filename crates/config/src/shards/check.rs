@@ -235,9 +235,9 @@ fn unsupported(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
         refuse(connection.source_nat.is_on(), *offset, "source_nat");
         refuse(!connection.local_maps.is_empty(), *offset, "map_local");
         refuse(connection.is_route_based(), *offset, "a route-based connection (routing)");
-        refuse(connection.forward_to_peers, *offset, "forward_to_peers");
-        refuse(connection.tunnel_mtu.is_some(), *offset, "tunnel_mtu");
-        refuse(connection.tcp_mss.is_some(), *offset, "tcp_mss");
+        for option in connection.forwarding.in_use() {
+            refuse(true, *offset, option.name);
+        }
     }
     for (target, offset) in traffic.targets.iter().zip(&places.targets) {
         let name = &target.name;

@@ -3,8 +3,8 @@
 use super::PORT_STEP;
 use super::pools::{assignments, range_like, with_network};
 use crate::{Config, Traffic};
-use holdfast_ike::Connection;
 use holdfast_ipsec::AddressRange;
+use holdfast_member::Connection;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 

@@ -3,6 +3,7 @@
 
 use super::wipe_table;
 use crate::text;
+use holdfast_options::daemon::is_file;
 use toml::{Table, Value};
 
 /// Checks the text of a setting that is about to be stored.
@@ -29,7 +30,7 @@ pub fn refuse_file_names(setting: &[u8]) -> Result<(), String> {
 fn file_option(options: &Table) -> Option<&String> {
     let entries =
         options.values().filter_map(Value::as_array).flatten().filter_map(Value::as_table);
-    entries.chain([options]).flat_map(Table::keys).find(|option| option.ends_with("_file"))
+    entries.chain([options]).flat_map(Table::keys).find(|option| is_file(option))
 }
 
 #[cfg(test)]

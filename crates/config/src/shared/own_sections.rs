@@ -9,6 +9,8 @@ use crate::durable;
 use crate::files::{self, CONFIG_BYTES_MAX};
 use crate::{Config, ConfigError, sections, shards, text};
 use holdfast_cluster::SettingMap;
+use holdfast_options::Content;
+use holdfast_options::daemon::{cluster, is_file};
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -104,14 +106,15 @@ impl Document {
         let directory = path.parent().unwrap_or(Path::new("."));
         let file = |value: &Value| Some(directory.join(value.as_str()?));
         let of_cluster = |option: &str| file(whole.get("cluster")?.get(option)?);
-        let mut named =
-            Vec::from_iter(["ca", "certificate", "key"].into_iter().filter_map(of_cluster));
-        named.extend(of_cluster("ca").map(|ca| ca.with_file_name("ca.key")));
+        let paths =
+            cluster::SECTION.options.iter().filter(|it| matches!(it.content, Content::Path));
+        let mut named = Vec::from_iter(paths.filter_map(|it| of_cluster(it.name)));
+        named.extend(of_cluster(cluster::CA.name).map(|ca| ca.with_file_name("ca.key")));
         let mut values = vec![&whole];
         while let Some(value) = values.pop() {
             values.extend(value.as_array().into_iter().flatten());
             for (option, value) in value.as_table().into_iter().flatten() {
-                named.extend(option.ends_with("_file").then(|| file(value)).flatten());
+                named.extend(is_file(option).then(|| file(value)).flatten());
                 values.push(value);
             }
         }

@@ -102,7 +102,7 @@ pub fn shown_name(name: &str) -> String {
 
 fn respelled_name(name: &str, spell: for<'n> fn(&str, &'n str) -> &'n str) -> String {
     match name.split_once('.') {
-        Some((section, option)) if super::SECTIONS.contains(&section) => {
+        Some((section, option)) if super::tables().any(|it| it == section) => {
             format!("{section}.{}", spell(section, option))
         }
         Some((list, entry)) => format!("{}.{entry}", spell("", list)),
@@ -149,8 +149,7 @@ fn as_stored(name: &str, text: &str) -> Result<Option<String>, String> {
 
 /// Normalizes the settings in a configuration change for storage, whichever program sent them: the
 /// original names instead of newer aliases, and one `option = value` on each line. This matters
-/// because secrets, access rules and options of a later cluster feature level are recognized by how
-/// their lines begin.
+/// because [`holdfast_options::stored`] parses the stored texts line by line.
 ///
 /// # Errors
 /// Returns a message if the request has both names of a setting or of an option, or if a

@@ -24,7 +24,7 @@ fn import_of(files: &[(&str, &str)], from_peer: bool) -> Import {
 
 /// Parses the imported sections as part of the example configuration, and returns the connections.
 fn accepted(import: &Import) -> Vec<Connection> {
-    configured(import).connections
+    configured(import).connections.into_iter().map(|it| it.ike).collect()
 }
 
 pub(super) fn configured(import: &Import) -> Traffic {

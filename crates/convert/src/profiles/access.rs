@@ -244,7 +244,7 @@ impl ClientSettings {
 
 fn find(config: &Traffic, name: &str) -> Result<Connection, Unusable> {
     let found = config.connections.iter().find(|it| it.name == name);
-    found.cloned().ok_or_else(|| {
+    found.map(|it| it.ike.clone()).ok_or_else(|| {
         let names: Vec<&str> = config.connections.iter().map(|it| it.name.as_str()).collect();
         let what = format!("there is no connection {name:?}");
         Unusable::new(what, format!("choose a configured connection: {}", names.join(", ")))

@@ -90,10 +90,7 @@ impl Connection {
             esp_proposals: self.esp_proposals.clone(),
             rekey_groups: self.rekey_groups.clone(),
             remote_addresses: self.remote_addresses.clone(),
-            allow: self.allow.clone(),
             prefix_maps: self.prefix_maps.clone(),
-            local_maps: self.local_maps.clone(),
-            source_nat: self.source_nat.clone(),
             ..*self
         }
     }

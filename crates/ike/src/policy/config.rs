@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_crypto::{AeadAlgorithm, Group, SecretBytes};
 use holdfast_eap::PasswordHash;
-use holdfast_ipsec::{AccessRule, Limits, LocalMaps, PrefixMap, Spi, TrafficSelector};
+use holdfast_ipsec::{PrefixMap, Spi, TrafficSelector};
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
 use holdfast_pki::Credential;
 
@@ -63,9 +63,6 @@ pub struct Connection {
     /// distributed over the workers (RFC 9611). Enable this only for peers that are trusted not to
     /// request more SAs than they need (section 7 of that RFC).
     pub per_worker: bool,
-    /// Whether inbound packets wait until a majority of the cluster has their sequence numbers.
-    /// Otherwise the Child SAs are rekeyed after a crash.
-    pub replay_sync: bool,
     /// Algorithms of IKE SAs, in order of preference.
     pub ike_proposals: Vec<IkeProposal>,
     /// Algorithms of Child SAs, in order of preference.
@@ -110,61 +107,15 @@ pub struct Connection {
     /// Whether the gateway requests one Child SA for each pair of a local and a remote selector, as
     /// many site-to-site devices require, instead of one Child SA with all selectors.
     pub per_subnet_pair: bool,
-    /// The limits on each Child SA's traffic rate and share of a worker, which the datapath
-    /// enforces.
-    pub limits: Limits,
-    /// The destinations that peers may reach, which the datapath enforces whatever selectors were
-    /// negotiated. `None` allows everything within the selectors.
-    pub allow: Option<Arc<[AccessRule]>>,
-    /// The translations of the peer's networks, which the datapath applies.
+    /// The translations of the peer's networks, which decide the addresses that it may claim.
     pub prefix_maps: Vec<PrefixMap>,
-    /// The translations of inside addresses. `local_ts` has the addresses that the peer sees.
-    pub local_maps: LocalMaps,
-    /// The addresses to which the peers' IPv4 packets to inside hosts are translated.
-    pub source_nat: SourceNat,
     /// The options of a route-based connection, or `None` for a policy-based one.
     pub routing: Option<Arc<Routing>>,
-    /// Whether the peers' packets may pass into other tunnels inside the gateway.
-    pub forward_to_peers: bool,
-    /// The size of the largest inner packet, if it is to be lower than the path allows.
-    pub tunnel_mtu: Option<u16>,
-    /// The highest TCP MSS, if it is to be lower than the tunnel's MTU allows.
-    pub tcp_mss: Option<u16>,
     /// The only shard that serves the connection, or `None` if every shard does.
     pub shard: Option<u8>,
     /// The Windows domain, in lower case, of RADIUS users and of names in the configuration that
     /// have none.
     pub default_domain: Option<String>,
-}
-
-/// The choice of NAT addresses for a connection's peers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum SourceNat {
-    /// Inside hosts see the peers' inner addresses.
-    #[default]
-    Off,
-    /// A peer may get any of the cluster's NAT addresses.
-    Any,
-    /// A peer gets one of these NAT addresses.
-    Only(Vec<Ipv4Addr>),
-}
-
-impl SourceNat {
-    /// Returns whether the peers are translated.
-    #[must_use]
-    pub const fn is_on(&self) -> bool {
-        !matches!(self, Self::Off)
-    }
-
-    /// Returns whether a peer may be translated to the cluster's NAT address `address`.
-    #[must_use]
-    pub fn allows(&self, address: Ipv4Addr) -> bool {
-        match self {
-            Self::Off => false,
-            Self::Any => true,
-            Self::Only(addresses) => addresses.contains(&address),
-        }
-    }
 }
 
 /// The handling of an identity's other IKE SAs when a peer sends INITIAL_CONTACT (RFC 7296 section
@@ -227,9 +178,10 @@ impl TakeoverPolicy {
     }
 }
 
-/// The configuration of an [`crate::Ike`] endpoint.
+/// The configuration of an [`crate::Ike`] endpoint. A caller that has more to say about each
+/// connection keeps its own type `C` here until it creates the endpoint.
 #[derive(Clone, Debug)]
-pub struct IkeConfig {
+pub struct IkeConfig<C = Connection> {
     /// The primary common address (cluster VIP) at which peers reach the gateway. Other common
     /// addresses are passed in [`Datagram::local`](crate::Datagram::local).
     pub local: Ipv4Addr,
@@ -250,7 +202,7 @@ pub struct IkeConfig {
     pub credentials: Vec<Arc<Credential>>,
     /// The configured IKE connections. A peer gets the most specific connection that it
     /// authenticates for, or the first of several equally specific ones.
-    pub connections: Vec<Connection>,
+    pub connections: Vec<C>,
     /// The password hashes of EAP users, by user name.
     pub users: BTreeMap<String, PasswordHash>,
     /// The group memberships that the configuration defines.
@@ -275,6 +227,32 @@ pub struct IkeConfig {
     pub steering: crate::EspSteering,
     /// The retransmission schedule for unanswered IKE requests.
     pub retransmit: RetransmitSchedule,
+}
+
+impl<C> IkeConfig<C> {
+    /// Converts the connections to another type.
+    #[must_use]
+    pub fn map<D>(self, convert: impl FnMut(C) -> D) -> IkeConfig<D> {
+        IkeConfig {
+            connections: self.connections.into_iter().map(convert).collect(),
+            local: self.local,
+            local_v6: self.local_v6,
+            nat_traversal_port: self.nat_traversal_port,
+            local_identity: self.local_identity,
+            other_identities: self.other_identities,
+            credentials: self.credentials,
+            users: self.users,
+            groups: self.groups,
+            half_open_cookie_threshold: self.half_open_cookie_threshold,
+            half_open_limit: self.half_open_limit,
+            ike_sas_max: self.ike_sas_max,
+            fragment_size: self.fragment_size,
+            workers: self.workers,
+            shard: self.shard,
+            steering: self.steering,
+            retransmit: self.retransmit,
+        }
+    }
 }
 
 impl IkeConfig {
@@ -438,7 +416,6 @@ impl Connection {
             pool: None,
             transport: false,
             per_worker: false,
-            replay_sync: true,
             ike_proposals: IkeProposal::defaults(),
             esp_proposals: EspProposal::defaults(),
             rekey_groups: Group::STRONG.to_vec(),
@@ -455,15 +432,8 @@ impl Connection {
             remote_addresses: Vec::new(),
             start: Start::Never,
             metric: 0,
-            limits: Limits::default(),
-            allow: None,
             prefix_maps: Vec::new(),
-            local_maps: LocalMaps::default(),
-            source_nat: SourceNat::Off,
             routing: None,
-            forward_to_peers: false,
-            tunnel_mtu: None,
-            tcp_mss: None,
             shard: None,
             per_subnet_pair: false,
         }

@@ -23,15 +23,6 @@ impl Connection {
         Cow::Owned(mapped_selectors(&self.prefix_maps, &self.remote_ts))
     }
 
-    /// Returns the inside addresses for which the connection's local traffic selectors stand.
-    #[must_use]
-    pub fn inside_ts(&self) -> Cow<'_, [TrafficSelector]> {
-        if self.local_maps.is_empty() {
-            return Cow::Borrowed(&self.local_ts);
-        }
-        Cow::Owned(self.local_maps.inside_selectors(&self.local_ts))
-    }
-
     /// Translates ranges of the peer's inner addresses by the connection's prefix NAT. A range that
     /// is only partly translated is split.
     pub(crate) fn mapped_ranges(&self, ranges: Vec<AddressRange>) -> Vec<AddressRange> {

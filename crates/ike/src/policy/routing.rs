@@ -4,7 +4,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use ipnet::IpNet;
 
@@ -17,17 +16,17 @@ const ANY_V6: TrafficSelector = TrafficSelector::any_of(AddressRange::V6(
     Ipv6Addr::from_bits(u128::MAX),
 ));
 
-/// The options of a route-based connection. The default is static routing without link addresses.
+/// The options of a route-based connection that decide its selectors and its alternatives.
+///
+/// The default is static routing without link addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routing {
     /// The name that tunnels to the same partner share. Without it, each tunnel is its own site.
     pub site: Option<String>,
     /// The link addresses: at most one for each IP version, with IPv4 first. BGP needs at least one.
     pub links: Vec<Link>,
-    /// Whether equally good tunnels of the site share the flows.
-    pub ecmp: bool,
-    /// The BGP options, or `None` if all of `remote_ts` is routed to the tunnel statically.
-    pub bgp: Option<BgpPeering>,
+    /// Whether the peer announces its routes. Otherwise all of `remote_ts` is routed statically.
+    pub uses_bgp: bool,
 }
 
 /// The addresses of the two ends inside a tunnel. They are valid only within that tunnel.
@@ -60,50 +59,11 @@ impl Link {
     }
 }
 
-/// The options of the BGP sessions in a connection's tunnels.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BgpPeering {
-    /// The neighbour's AS number, or `None` for any number other than the gateway's.
-    pub remote_asn: Option<u32>,
-    /// The prefixes to announce, as the peer sees them.
-    pub announce: Vec<IpNet>,
-    /// The proposed hold time, at least 3 seconds.
-    pub hold_time_s: u16,
-    /// The key for TCP MD5 signatures (RFC 2385).
-    pub password: Option<SecretBytes>,
-    /// The maximum number of prefixes that are accepted from each tunnel.
-    pub max_prefixes: u32,
-    /// The minimum length of an accepted IPv4 prefix.
-    pub shortest_prefix: u8,
-    /// The minimum length of an accepted IPv6 prefix.
-    pub shortest_prefix_v6: u8,
-}
-
-impl Default for BgpPeering {
-    fn default() -> Self {
-        Self {
-            remote_asn: None,
-            announce: Vec::new(),
-            hold_time_s: 30,
-            password: None,
-            max_prefixes: 5_000,
-            shortest_prefix: 0,
-            shortest_prefix_v6: 0,
-        }
-    }
-}
-
 impl Connection {
     /// Returns whether the connection uses static routing or BGP.
     #[must_use]
     pub const fn is_route_based(&self) -> bool {
         self.routing.is_some()
-    }
-
-    /// Returns the BGP options, if the connection learns its routes by BGP.
-    #[must_use]
-    pub fn bgp(&self) -> Option<&BgpPeering> {
-        self.routing.as_ref()?.bgp.as_ref()
     }
 
     /// Returns the name of the connection's site, if it has one.
@@ -149,7 +109,7 @@ impl Connection {
             uncovered_pairs(local, remote, children.iter().copied())
         };
         let [mut missing, mut partial] = uncovered(self.negotiable_ts());
-        if self.bgp().is_some() {
+        if self.routing.as_ref().is_some_and(|it| it.uses_bgp) {
             let mut own = self.links().iter().map(|link| link.local.addr());
             let local = || children.iter().flat_map(|child| &child.local);
             if own.any(|address| local().any(|it| it.addresses.contains(address))) {

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::auto_start::request_missing;
 use super::{CLIENT, assert_agreement, client, config, the_child, the_ike_sa};
 use crate::testing::{ClientConfig, Pair};
-use crate::{BgpPeering, Connection, IkeConfig, Link, Routing, Verdict};
+use crate::{Connection, IkeConfig, Link, Routing, Verdict};
 
 const ANY: &str = "0.0.0.0/0";
 const BOTH: &str = "0.0.0.0/0 ::/0";
@@ -116,7 +116,7 @@ fn changed_remote_ts_keeps_the_child_sa_and_its_selectors() {
 
 #[test]
 fn narrowed_tunnel_lacks_nothing_if_it_carries_the_routes_or_the_bgp_session() {
-    let bgp = || Routing { bgp: Some(BgpPeering::default()), ..with_link("169.254.0.1/30") };
+    let bgp = || Routing { uses_bgp: true, ..with_link("169.254.0.1/30") };
     for (routing, agreed, missing_and_partial) in [
         (Routing::default(), [ANY, "10.0.0.0/8"], (0, 0)),
         (Routing::default(), [ANY, "10.77.1.0/24"], (0, 1)),

@@ -4,9 +4,9 @@ use super::{Facts, limits};
 use crate::config::{InsideNeighbor, MemberConfig};
 use crate::member::Member;
 use crate::routing::TunnelId;
+use crate::{BgpPeering, Connection};
 use holdfast_bgp::Config;
 use holdfast_crypto::PrfAlgorithm;
-use holdfast_ike::{BgpPeering, Connection};
 use holdfast_packet::Nanos;
 use std::net::IpAddr;
 
@@ -40,7 +40,7 @@ impl<'a> Neighbour<'a> {
             password: options.password.clone(),
             next_hop_v4: None,
             next_hop_v6: None,
-            mtu: connection.tunnel_mtu.unwrap_or(u16::MAX).min(limits::PACKET_BYTES_MAX),
+            mtu: connection.forwarding.tunnel_mtu.unwrap_or(u16::MAX).min(limits::PACKET_BYTES_MAX),
         };
         for link in connection.links() {
             match link.local.addr() {

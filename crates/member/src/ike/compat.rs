@@ -5,13 +5,15 @@
 //! an SA that every member can adopt, and later SAs can use the newer features once all members
 //! support them. A connection that some member could not enforce refuses its peers instead.
 
+use crate::Connection;
 use crate::limits;
 use crate::plural::counted;
 use holdfast_api::Problem;
 use holdfast_cluster::level;
 use holdfast_crypto::{AeadAlgorithm, Group, Kem};
-use holdfast_ike::{Admission, Connection, LoginRules, RecordFormat};
+use holdfast_ike::{Admission, LoginRules, RecordFormat};
 use holdfast_ipsec::AccessRule;
+use holdfast_options::daemon::{connection as options, later};
 use std::collections::BTreeMap;
 
 /// Returns the newest format of IKE records that all members of a cluster of this level read.
@@ -33,32 +35,48 @@ pub(crate) const fn login_rules(level: u32) -> LoginRules {
 }
 
 /// Returns the connections without the features that a cluster at `level` cannot replicate.
-pub(crate) fn restrict_to_level(connections: &[Connection], level: u32) -> Vec<Connection> {
-    connections.iter().map(|connection| limited(connection.clone(), level)).collect()
+pub(crate) fn restrict_to_level(
+    connections: &[Connection],
+    level: u32,
+) -> Vec<holdfast_ike::Connection> {
+    connections.iter().map(|connection| limited(connection.clone(), level).ike).collect()
 }
 
 /// Returns the feature level from which every member enforces all options of a connection.
 fn needed_level(connection: &Connection) -> u32 {
-    let has_conditions = connection.admission != Admission::default();
+    // Every field is named, so that a new one cannot be forgotten. All releases enforce the limits,
+    // older members ignore `replay_sync` without admitting a replay, and `routing` covers the rest.
+    let Connection {
+        ike,
+        forwarding,
+        allow,
+        local_maps,
+        source_nat,
+        limits: _,
+        replay_sync: _,
+        ecmp: _,
+        bgp: _,
+    } = connection;
+    let Admission { groups, allowed_sources, disconnect_at_expiry, awaited_level: _ } =
+        &ike.admission;
     let is_ordered =
         |rule: &AccessRule| matches!(rule, AccessRule::DenyService(_) | AccessRule::Filter(_));
-    let limits_size = connection.tunnel_mtu.or(connection.tcp_mss).is_some();
-    if connection.ppk.is_some() {
-        level::CONTAINMENT
-    } else if connection.is_route_based() || connection.forward_to_peers || limits_size {
-        level::ROUTING
-    } else if connection.source_nat.is_on() || !connection.local_maps.is_empty() {
-        level::NAT
-    } else if connection.allow.as_deref().is_some_and(|rules| rules.iter().any(is_ordered)) {
-        level::STRICT_ACCESS
-    } else if has_conditions || connection.allow.is_some() || !connection.prefix_maps.is_empty() {
-        level::SERVICES
-    } else if connection.pool.is_some() {
+    let needs = [
+        (ike.ppk.is_some(), options::PPK.since()),
+        (ike.is_route_based(), options::ROUTING.since()),
+        (source_nat.is_on(), options::SOURCE_NAT.since()),
+        (!local_maps.is_empty(), options::MAP_LOCAL.since()),
+        (!ike.prefix_maps.is_empty(), options::MAP_REMOTE.since()),
+        (allow.is_some(), options::ALLOW.since()),
+        (allow.as_deref().is_some_and(|it| it.iter().any(is_ordered)), later::ORDERED_RULE.level),
+        (!groups.is_empty(), options::GROUPS.since()),
+        (!allowed_sources.is_empty(), options::ALLOWED_SOURCES.since()),
+        (*disconnect_at_expiry, options::DISCONNECT_AT_EXPIRY.since()),
         // A pool address is stored in the record of its IKE SA.
-        level::ADDRESS_POOLS
-    } else {
-        level::FIRST
-    }
+        (ike.pool.is_some(), level::ADDRESS_POOLS),
+    ];
+    let levels = needs.into_iter().filter_map(|(is_used, level)| is_used.then_some(level));
+    levels.chain(forwarding.in_use().map(|it| it.since())).fold(level::FIRST, u32::max)
 }
 
 /// The names of the connections that refuse their peers below some feature level, by that level.
@@ -185,14 +203,14 @@ mod tests {
         grouped.admission.groups.push("staff".to_owned());
         let ppk = holdfast_ike::Ppk { id: vec![1], key: plain.psk.clone(), is_required: true };
         for (connection, needed) in [
-            (Connection { ppk: Some(ppk), ..plain.clone() }, level::CONTAINMENT),
-            (Connection { pool: Some(Default::default()), ..plain.clone() }, level::ADDRESS_POOLS),
+            (plain.clone().with(|it| it.ppk = Some(ppk)), level::CONTAINMENT),
+            (plain.clone().with(|it| it.pool = Some(Default::default())), level::ADDRESS_POOLS),
             (grouped, level::SERVICES),
-            (Connection { routing: Some(Default::default()), ..plain.clone() }, level::ROUTING),
-            (Connection { forward_to_peers: true, ..plain.clone() }, level::ROUTING),
-            (Connection { tunnel_mtu: Some(1_400), ..plain.clone() }, level::ROUTING),
-            (Connection { tcp_mss: Some(1_350), ..plain.clone() }, level::ROUTING),
-            (Connection { source_nat: holdfast_ike::SourceNat::Any, ..plain.clone() }, level::NAT),
+            (plain.clone().with(|it| it.routing = Some(Default::default())), level::ROUTING),
+            (plain.clone().with(|it| it.forwarding.forward_to_peers = true), level::ROUTING),
+            (plain.clone().with(|it| it.forwarding.tunnel_mtu = Some(1_400)), level::ROUTING),
+            (plain.clone().with(|it| it.forwarding.tcp_mss = Some(1_350)), level::ROUTING),
+            (Connection { source_nat: crate::SourceNat::Any, ..plain.clone() }, level::NAT),
             (allowing(AccessRule::Service(ServiceId::DEFAULT)), level::SERVICES),
             (allowing(AccessRule::DenyService(ServiceId::DEFAULT)), level::STRICT_ACCESS),
         ] {
@@ -206,7 +224,7 @@ mod tests {
         let named = |name| Connection::new(name, SecretBytes::from(&b"key"[..]));
         let previous_remote_id = holdfast_ike::Identity::parse_previous_remote("*.example");
         let needs = LevelNeeds::of(&[
-            Connection { previous_remote_id, ..named("branches") },
+            named("branches").with(|it| it.previous_remote_id = previous_remote_id),
             Connection { allow: Some([].into()), ..named("guests") },
             named("plain"),
         ]);

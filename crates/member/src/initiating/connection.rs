@@ -15,9 +15,10 @@
 use super::duplicates::Duplicates;
 use super::names::{LOOKUP_TIMEOUT_MS, Names};
 use super::pairs::{MissingPairs, PeerAnswer};
+use crate::Connection;
 use crate::limits;
 use crate::sas::renewals::mix;
-use holdfast_ike::{Connection, ConnectionState, IkeSpi, PeerAddress, Refusal, Start, SubnetPair};
+use holdfast_ike::{ConnectionState, IkeSpi, PeerAddress, Refusal, Start, SubnetPair};
 use holdfast_ipsec::{Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
 use std::net::{IpAddr, SocketAddr};

@@ -1,8 +1,8 @@
 //! The DNS names among a connection's `remote_addresses`: the pending lookup, the addresses that
 //! remain to be tried, and the failures.
 
+use crate::Connection;
 use crate::config::Traffic;
-use holdfast_ike::Connection;
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;

@@ -1,5 +1,6 @@
 //! Keeps the workers' NAT table in line with the configuration and the replicated state.
 
+use crate::Connection;
 use crate::config::{Delivery, MemberConfig};
 use crate::context::Context;
 use crate::limits;
@@ -9,7 +10,6 @@ use crate::settings::prepare::Lookups;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
 use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
 use holdfast_datapath::{NatBlock, NatPeer, NatTable};
-use holdfast_ike::Connection;
 use holdfast_ipsec::Spi;
 use holdfast_packet::{Nanos, udp};
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,10 +6,10 @@
 //! connection.
 
 use super::outdated;
+use crate::Connection;
 use crate::routing::rules::{RouteRules, options_of};
 use holdfast_cluster::{ChildRecord, Mutation, Settings, State, mutated};
 use holdfast_datapath::{AccessTable, Mapping, SaException};
-use holdfast_ike::Connection;
 use holdfast_ipsec::{AddressRange, ConnectionId, RuleBook, Selectors, Spi, mapped_selectors};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -32,7 +32,7 @@ pub(crate) fn rule_book(connections: &[Connection]) -> Arc<RuleBook> {
     // A connection's own ranges may nest. A peer that has negotiated the outer range then shares the
     // inner one with other connections, which the workers see only while they check selectors.
     let several = connections.iter().filter(|it| it.pool.is_none() && it.remote_ts.len() > 1);
-    let further = elsewhere.chain(several.flat_map(Connection::remote_ranges));
+    let further = elsewhere.chain(several.flat_map(|it| it.remote_ranges()));
     let local = connections.iter().map(|it| (it.name.as_str(), &it.local_maps));
     let options = connections.iter().map(|it| (it.name.as_str(), options_of(it)));
     let book = RuleBook::new(rules).with_local_maps(local).with_selectors(selectors, further);

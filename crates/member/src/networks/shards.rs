@@ -5,6 +5,7 @@
 //! shards listen. The neighbour cache is not used for this, because it keeps a MAC address until
 //! several queries have gone unanswered, whereas a shard's failover must be followed at once.
 
+use crate::Connection;
 use crate::config::MemberConfig;
 use crate::context::Context;
 use crate::io::Output;
@@ -13,7 +14,7 @@ use crate::networks::network::broadcast_frame;
 use crate::networks::tables::TablesKeeper;
 use crate::succession::messages::Neighbour;
 use holdfast_datapath::{PinnedPeers, ShardTable};
-use holdfast_ike::{Connection, PeerAddress};
+use holdfast_ike::PeerAddress;
 use holdfast_packet::{MacAddr, Nanos, Side, arp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

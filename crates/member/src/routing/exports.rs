@@ -75,7 +75,7 @@ impl Routing {
         let paths = self.rib.at(prefix).filter_map(|(&(_, id), path)| {
             let routed = self.rules.get(self.tunnels.get(&id)?.connection_id)?;
             routed.owned.first_in(prefix, &self.reserved)?;
-            let learned = routed.options.bgp.is_some().then_some((id, path.origin));
+            let learned = routed.options.uses_bgp.then_some((id, path.origin));
             Some((
                 path.since,
                 routed.site_of(id),

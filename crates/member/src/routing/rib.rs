@@ -143,7 +143,7 @@ impl Rib {
             if is_owned && !is_reserved && prefix.prefix_len() <= longest {
                 let cost =
                     (Reverse(prefix.prefix_len()), routed.metric, path.as_path_len, path.med);
-                candidates.push(((cost, !routed.options.ecmp), routed, id, path));
+                candidates.push(((cost, !routed.ecmp), routed, id, path));
             }
         }
         let claims = candidates.iter().map(|(_, routed, id, it)| (it.since, routed.site_of(*id)));
@@ -156,7 +156,7 @@ impl Rib {
             } else if choice.hops.len() < limits::ROUTE_TUNNELS_MAX
                 && choice.hops.iter().all(|(other, _)| *other != id)
             {
-                rank += u32::from(previous.replace(cost) != Some(cost) || !routed.options.ecmp);
+                rank += u32::from(previous.replace(cost) != Some(cost) || !routed.ecmp);
                 choice.hops.push((id, rank));
             }
         }

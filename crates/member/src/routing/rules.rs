@@ -7,7 +7,8 @@ use super::prefixes::{
 };
 use super::tunnels::digest;
 use crate::config::Traffic;
-use holdfast_ike::{Connection, Routing};
+use crate::{BgpPeering, Connection};
+use holdfast_ike::Routing;
 use holdfast_ipsec::{
     AddressRange, ConnectionId, ConnectionOptions, PrefixMap, RangeWidths, RankedRange, Selectors,
     TrafficSelector,
@@ -34,6 +35,8 @@ pub(super) struct Routed {
     pub(super) id: ConnectionId,
     pub(super) name: Arc<str>,
     pub(super) options: Arc<Routing>,
+    pub(super) ecmp: bool,
+    bgp: Option<Arc<BgpPeering>>,
     pub(super) metric: u8,
     site: Option<u64>,
     selectors: Selectors,
@@ -56,11 +59,13 @@ impl Routed {
             without_narrower((range, width), narrowest).into_iter().map(move |part| (part, width))
         });
         let owned: Addresses = owned.flat_map(|run| without_narrower(run, &inside)).collect();
-        let statics = connection.remote_ranges().filter(|_| options.bgp.is_none());
+        let statics = connection.remote_ranges().filter(|_| !options.uses_bgp);
         let (local, remote) = (connection.local_ts.to_vec(), connection.remote_ts.to_vec());
         Some(Self {
             id: ConnectionId::of(&connection.name),
             name: connection.name.as_str().into(),
+            ecmp: connection.ecmp,
+            bgp: connection.bgp.clone(),
             metric: connection.metric,
             site: site_of(connection),
             maps: connection.prefix_maps.clone(),
@@ -79,7 +84,7 @@ impl Routed {
 
     /// Applies the import filter, and returns the prefix as the inside network sees it.
     pub(super) fn import(&self, prefix: IpNet) -> Result<IpNet, Rejection> {
-        let bgp = self.options.bgp.as_ref().filter(|_| self.allowed.covers(prefix));
+        let bgp = self.bgp.as_ref().filter(|_| self.allowed.covers(prefix));
         let bgp = bgp.ok_or(Rejection::OutsideRemoteTs)?;
         let is_v4 = prefix.addr().is_ipv4();
         if prefix.prefix_len() < if is_v4 { bgp.shortest_prefix } else { bgp.shortest_prefix_v6 } {
@@ -144,7 +149,7 @@ impl RouteRules {
         let pools: BTreeMap<_, _> = pools.map(|it| (&it.name, &it.widths)).collect();
         let pools = pools.into_values().flat_map(|it| it.runs()).map(as_written);
         let mut rules = Self { pools: pools.flat_map(prefixes_of).collect(), ..Self::default() };
-        if !all.iter().any(Connection::is_route_based) {
+        if !all.iter().any(|it| it.is_route_based()) {
             return rules;
         }
         // A pool outranks a route of any width.
@@ -153,7 +158,7 @@ impl RouteRules {
         });
         let narrowest = RangeWidths::new(ranges);
         for routed in all.iter().filter_map(|it| Routed::of(it, &narrowest)) {
-            if routed.options.bgp.is_none() {
+            if !routed.options.uses_bgp {
                 rules.statics.insert(TunnelId::of(&routed, ""), routed.id);
             }
             rules.connections.insert(routed.id, routed);
@@ -219,9 +224,9 @@ pub(crate) fn options_of(connection: &Connection) -> ConnectionOptions {
         is_routed: connection.is_route_based(),
         learns_routes: connection.bgp().is_some(),
         is_transport: connection.transport,
-        forwards_to_peers: connection.forward_to_peers,
-        tunnel_mtu: connection.tunnel_mtu,
-        tcp_mss: connection.tcp_mss,
+        forwards_to_peers: connection.forwarding.forward_to_peers,
+        tunnel_mtu: connection.forwarding.tunnel_mtu,
+        tcp_mss: connection.forwarding.tcp_mss,
         links: links.flatten().collect(),
     }
 }

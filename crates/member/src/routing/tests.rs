@@ -3,8 +3,8 @@
 use super::prefixes::{prefixes_of, range_of};
 use super::*;
 use crate::testing::{child, disk_with_children};
+use crate::{BgpPeering, Connection};
 use holdfast_cluster::{BgpChange, BgpPath, BgpStep, Command, Effect};
-use holdfast_ike::{BgpPeering, Connection};
 use holdfast_ipsec::{ChildSaParameters, TrafficSelector};
 use holdfast_packet::testing::Prng;
 
@@ -24,8 +24,13 @@ impl Fixture {
     fn new(all: &[(&str, IpNet)]) -> Self {
         let connection = |(number, (site, remote)): (usize, &(&str, IpNet))| {
             let mut it = Connection::new(&number.to_string(), b"key"[..].into());
-            let (site, bgp) = (Some((*site).to_owned()), Some(BgpPeering::default()));
-            it.routing = Some(Arc::new(holdfast_ike::Routing { site, bgp, ..Default::default() }));
+            let site = Some((*site).to_owned());
+            it.bgp = Some(BgpPeering::default().into());
+            it.routing = Some(Arc::new(holdfast_ike::Routing {
+                site,
+                uses_bgp: true,
+                ..Default::default()
+            }));
             it.remote_ts = vec![TrafficSelector::any_of(range_of(*remote))];
             it
         };

@@ -23,7 +23,7 @@ pub(crate) struct TunnelId(pub(crate) u64);
 impl TunnelId {
     /// A connection with static routing has one peer, and its routes exist before that peer logs in.
     pub(super) fn of(routed: &Routed, identity: &str) -> Self {
-        Self(digest(&routed.name, if routed.options.bgp.is_some() { identity } else { "" }))
+        Self(digest(&routed.name, if routed.options.uses_bgp { identity } else { "" }))
     }
 }
 

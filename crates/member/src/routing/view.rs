@@ -76,7 +76,7 @@ impl Routing {
         };
         Some(RouteView {
             prefix,
-            announced: routed.options.bgp.is_some().then_some(path.origin),
+            announced: routed.options.uses_bgp.then_some(path.origin),
             tunnel,
             connection: Arc::clone(&routed.name),
             metric: routed.metric,

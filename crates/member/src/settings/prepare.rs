@@ -13,6 +13,7 @@
 use super::ReadingPurpose;
 use super::rules::{Index, Withdrawn};
 use super::shards::ShardCheck;
+use crate::Connection;
 use crate::config::{MemberConfig, SharedConfig};
 use crate::context::Context;
 use crate::ike::compat::{LevelNeeds, login_rules, restrict_to_level};
@@ -20,9 +21,7 @@ use crate::networks::shards::Pins;
 use crate::networks::tables::ConnectionTables;
 use crate::succession::config_digests::{PeerDigests, connection_digests};
 use holdfast_eap::PasswordHash;
-use holdfast_ike::{
-    AccessPolicy, Connection, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start,
-};
+use holdfast_ike::{AccessPolicy, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start};
 use holdfast_pki::{CaStore, Trust};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -191,7 +190,8 @@ impl Basis {
     fn preview(&self, shared: &mut SharedConfig) -> Preview {
         let withdrawn = Withdrawn::between(&self.in_use, shared);
         let index = Index::of(&shared.connections);
-        let connections = std::mem::take(&mut shared.connections);
+        let connections =
+            std::mem::take(&mut shared.connections).into_iter().map(|it| it.ike).collect();
         let users = std::mem::take(&mut shared.users);
         let policy = AccessPolicy::new(connections, users, login_rules(self.level));
         let policy = policy.with_groups(Arc::clone(&shared.groups)).in_shard(self.shard);

@@ -18,25 +18,10 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The name prefixes of the configuration settings that are entries of ordered lists, such as
-/// connections and targets.
-const LISTS: [&str; 10] = [
-    "pool.",
-    "credential.",
-    "authority.",
-    "connection.",
-    "inside_neighbor.",
-    "user.",
-    "group.",
-    "radius.",
-    "target.",
-    "service.",
-];
-
 /// Returns whether a configuration setting is an entry of an ordered list, such as a connection or
 /// a target.
 pub(super) fn is_list_entry(name: &str) -> bool {
-    LISTS.iter().any(|list| name.starts_with(list))
+    holdfast_options::daemon::split(name).is_some_and(|(section, _)| section.is_list)
 }
 
 /// An operator's request to change the cluster-wide configuration.

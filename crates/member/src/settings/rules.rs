@@ -7,6 +7,7 @@ use crate::scheduler::Budget;
 use holdfast_cluster::{IkeRecord, IkeSpi, State};
 use holdfast_eap::Offer;
 use holdfast_ike::{Connection, Identity, RemoteAuth, Verdict, user_of};
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of connection names that can be compared in one work unit of the search for SAs that
@@ -26,7 +27,7 @@ pub(super) struct Withdrawn {
 impl Withdrawn {
     /// Returns the permissions that the configuration `after` takes away.
     pub(super) fn between(before: &Lookups, after: &SharedConfig) -> Self {
-        let has_changed = |new: &&Connection| {
+        let has_changed = |new: &&crate::Connection| {
             before
                 .connection(&new.name)
                 .is_some_and(|old| old.negotiable_ts() != new.negotiable_ts())
@@ -51,13 +52,13 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) fn of(connections: &[Connection]) -> Self {
+    pub(super) fn of(connections: &[crate::Connection]) -> Self {
         let places = connections.iter().enumerate().map(|(place, it)| (it.name.clone(), place));
         // Each connection that admits any identity costs an HMAC.
         let open = connections.iter().filter(|it| it.remote_identity.is_none()).count();
         let search = (connections.len() / NAMES_PER_STEP).saturating_add(open.saturating_mul(2));
         let is_pattern =
-            |it: &&Connection| matches!(it.remote_identity, Some(Identity::Pattern(_)));
+            |it: &&crate::Connection| matches!(it.remote_identity, Some(Identity::Pattern(_)));
         let pattern_steps = connections.iter().filter(is_pattern).count() / NAMES_PER_STEP;
         Self { places: places.collect(), rename_steps: search, pattern_steps }
     }
@@ -68,21 +69,21 @@ impl Index {
 
     /// Returns the IKE connection with this name from `all`, the list that this index was built
     /// from.
-    pub(super) fn find<'a>(&self, all: &'a [Connection], name: &str) -> Option<&'a Connection> {
+    pub(super) fn find<'a, C>(&self, all: &'a [C], name: &str) -> Option<&'a C> {
         all.get(*self.places.get(name)?)
     }
 }
 
 /// The inputs for deciding which SAs a configuration ends: that configuration and the replicated
 /// SAs.
-pub(super) struct Rules<'a> {
+pub(super) struct Rules<'a, C> {
     pub(super) state: &'a State,
-    pub(super) connections: &'a [Connection],
+    pub(super) connections: &'a [C],
     pub(super) index: &'a Index,
     pub(super) withdrawn: &'a Withdrawn,
 }
 
-impl Rules<'_> {
+impl<C: Borrow<Connection>> Rules<'_, C> {
     /// Returns whether the configuration lets a replicated IKE SA stay. The replicated state says
     /// whether a local user's login was revoked, and `judge` decides everything else. `judge` is
     /// passed whether the connection's traffic selectors have just changed.
@@ -106,9 +107,12 @@ impl Rules<'_> {
 
 /// Returns whether peers of a connection may have logged in by password. That is assumed of a
 /// connection that is gone, because renaming a connection must not keep a revoked user connected.
-pub(super) fn takes_passwords(connection: Option<&Connection>) -> bool {
+pub(super) fn takes_passwords(connection: Option<&impl Borrow<Connection>>) -> bool {
     connection.is_none_or(|it| {
-        matches!(it.remote_auth, RemoteAuth::Eap(Offer::Passwords | Offer::PasswordsOrRelay))
+        matches!(
+            it.borrow().remote_auth,
+            RemoteAuth::Eap(Offer::Passwords | Offer::PasswordsOrRelay)
+        )
     })
 }
 

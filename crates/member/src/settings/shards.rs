@@ -1,11 +1,11 @@
 //! Refuses a configuration change that would take SPIs or inner addresses in use away from this
 //! shard.
 
+use crate::Connection;
 use crate::config::SharedConfig;
 use crate::context::Context;
 use crate::plural::counted;
 use crate::shards::old_sas;
-use holdfast_ike::Connection;
 use holdfast_ipsec::{AddressRange, Spi};
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -253,11 +253,11 @@ fn digester(seeds: [u64; 2]) -> impl Fn(Section, &dyn Debug, &[&SecretBytes]) ->
 #[must_use]
 pub fn connection_digests(
     seeds: [u64; 2],
-    connections: &[holdfast_ike::Connection],
+    connections: &[crate::Connection],
 ) -> BTreeMap<String, u64> {
     let digest = digester(seeds);
     // A secret's debug output shows only its length, so each secret is hashed separately.
-    let connection = |it: &holdfast_ike::Connection| {
+    let connection = |it: &crate::Connection| {
         let others = it.other_keys.iter().map(|other| &other.psk);
         let others = others.chain(it.bgp().and_then(|bgp| bgp.password.as_ref()));
         let others = others.chain(it.ppk.as_ref().map(|ppk| &ppk.key));

@@ -2,11 +2,10 @@
 //! rules and prefix maps.
 
 use super::config;
-use crate::ServiceConfig;
 use crate::succession::config_digests::{ConfigComparison, connection_digests};
+use crate::{Connection, ServiceConfig};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::Affinity;
-use holdfast_ike::Connection;
 use holdfast_ipsec::{AccessRule, AddressRange, PrefixMap, ServiceId};
 use std::collections::BTreeSet;
 
@@ -15,9 +14,10 @@ fn connection_config_hash_changes_with_access_rules_and_nat_prefix_mappings() {
     let plain = Connection::new("a", SecretBytes::from(&b"key"[..]));
     let host = |last| AddressRange::only([10, 0, 0, last].into());
     let allowing = |rules: &[AccessRule]| Connection { allow: Some(rules.into()), ..plain.clone() };
-    let mapping = |to| Connection {
-        prefix_maps: vec![PrefixMap { peer: host(1), mapped: host(to) }],
-        ..plain.clone()
+    let mapping = |to| {
+        plain
+            .clone()
+            .with(|it| it.prefix_maps = vec![PrefixMap { peer: host(1), mapped: host(to) }])
     };
     let rule = AccessRule::Service(ServiceId::DEFAULT);
     let variants = [plain.clone(), allowing(&[]), allowing(&[rule]), mapping(2), mapping(3)];

@@ -1,17 +1,20 @@
 //! The policies of Child SAs whose IKE SA moves to another connection.
 
 use super::*;
+use crate::Connection;
 use crate::testing::FIRST_SPI;
 use holdfast_cluster::{Command, IkeSpi, State, StateChange, UnknownFields};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::SaRef;
-use holdfast_ike::Connection;
 use holdfast_ipsec::Selectors;
 use holdfast_packet::{Flow, FlowKey};
 
 fn connection(name: &str) -> Connection {
     let Selectors { local: local_ts, remote: remote_ts } = child(0).selectors;
-    Connection { local_ts, remote_ts, ..Connection::new(name, SecretBytes::new(vec![1; 32])) }
+    Connection::new(name, SecretBytes::new(vec![1; 32])).with(|it| {
+        it.local_ts = local_ts;
+        it.remote_ts = remote_ts;
+    })
 }
 
 /// Returns a member with two Child SAs for the same traffic on different workers, and a copy of its
@@ -20,8 +23,8 @@ fn two_sas(ike_sas: u32) -> (Member, State) {
     let mut config = config();
     config.traffic.as_mut().unwrap().ike.connections = vec![
         connection("peers"),
-        Connection { metric: 1, ..connection("backup") },
-        Connection { per_worker: true, ..connection("spread") },
+        connection("backup").with(|it| it.metric = 1),
+        connection("spread").with(|it| it.per_worker = true),
     ];
     let children = [child(0), ChildSaParameters { selectors: child(0).selectors, ..child(1) }];
     let disk = disk_with_children(ike_sas, children.into_iter());
@@ -76,7 +79,7 @@ fn standby_applies_per_worker_of_a_connection_that_it_learns_after_the_sas_have_
     let sa = move_to(&mut member, &mut state, IkeSpi(1), "renamed");
     assert_eq!(member.tables.pairs_like(&state, sa).len(), 1);
     let renamed = connection("renamed");
-    let connections = vec![Connection { per_worker: true, ..renamed }];
+    let connections = vec![renamed.with(|it| it.per_worker = true)];
     let shared = crate::SharedConfig { connections, ..settings::empty() };
     let basis = crate::Basis::of(&member.cx).unwrap();
     let mut prepared = basis.prepare(crate::ReadingPurpose::InForce(1), shared);

@@ -2,11 +2,10 @@
 
 use super::*;
 use crate::testing::{FIRST_SPI, disk_with, work};
-use crate::{MemberEvent, Walk};
+use crate::{Connection, MemberEvent, Walk};
 use holdfast_cluster::{Command, limits::COMMAND_BYTES_MAX};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
-use holdfast_ike::Connection;
 use holdfast_ipsec::Spi;
 use holdfast_packet::{Flow, FlowKey};
 use holdfast_replica::{Compaction, LogEntry, Recovered, WriteBatch};
@@ -383,9 +382,9 @@ fn taking_over_replicated_sas_after_failover_does_not_delay_sequence_number_rese
 fn outbound_connections_are_listed_in_pages_and_an_error_hint_names_only_the_first_ones() {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
-    let connection = |number: usize| Connection {
-        remote_addresses: vec![std::net::IpAddr::from([203, 0, 113, 9]).into()],
-        ..Connection::new(&format!("site{number:04}"), SecretBytes::from(&b"key"[..]))
+    let connection = |number: usize| {
+        Connection::new(&format!("site{number:04}"), SecretBytes::from(&b"key"[..]))
+            .with(|it| it.remote_addresses = vec![std::net::IpAddr::from([203, 0, 113, 9]).into()])
     };
     let connections = (0..=limits::INITIATOR_LIST_MAX).map(connection).collect();
     let shared = crate::SharedConfig { connections, ..settings::empty() };
@@ -425,15 +424,17 @@ fn changed_connection_metric_reorders_security_policies_in_batches() {
     assert_eq!(moved(&member), 0);
 
     // A second change, of another connection, arrives before the first is complete.
-    let connection = |name: &str| Connection {
-        local_ts: child(0).selectors.local,
-        remote_ts: vec![holdfast_ipsec::TrafficSelector::prefix(Ipv4Addr::new(10, 0, 0, 0), 8)],
-        ..Connection::new(name, SecretBytes::new(vec![1; 32]))
+    let connection = |name: &str| {
+        Connection::new(name, SecretBytes::new(vec![1; 32])).with(|it| {
+            it.local_ts = child(0).selectors.local;
+            it.remote_ts =
+                vec![holdfast_ipsec::TrafficSelector::prefix(Ipv4Addr::new(10, 0, 0, 0), 8)];
+        })
     };
     member.cx.config.traffic.as_mut().unwrap().ike.connections = vec![connection("peers")];
     for name in ["backup", "other"] {
         let traffic = member.cx.config.traffic.as_mut().unwrap();
-        traffic.ike.connections.push(Connection { metric: 1, ..connection(name) });
+        traffic.ike.connections.push(connection(name).with(|it| it.metric = 1));
         let mut lookups = crate::Lookups::of(&traffic.ike.connections, &traffic.ike.users, 1);
         lookups.tables.compare_with(&traffic.lookups.tables);
         traffic.lookups = lookups.into();

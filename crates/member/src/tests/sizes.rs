@@ -3,12 +3,11 @@
 
 use super::*;
 use crate::{
-    InitiatorState, OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest,
+    Connection, InitiatorState, OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest,
     SharedConfig,
 };
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_eap::PasswordHash;
-use holdfast_ike::Connection;
 use std::collections::VecDeque;
 
 /// A test fixture: a member that is alone in its cluster, whose I/O the test performs in place of
@@ -30,9 +29,9 @@ fn entries(kind: &str, count: u64, text: &str) -> SettingMap {
 /// Builds a test configuration from simplified settings, in which a connection's text is just its
 /// pre-shared key. Every connection has a peer address.
 fn parse(settings: &SettingMap) -> SharedConfig {
-    let connection = |(name, setting): (&String, &Setting)| Connection {
-        remote_addresses: vec!["203.0.113.9".parse().unwrap()],
-        ..Connection::new(&name["connection.".len()..], setting.text().clone())
+    let connection = |(name, setting): (&String, &Setting)| {
+        Connection::new(&name["connection.".len()..], setting.text().clone())
+            .with(|it| it.remote_addresses = vec!["203.0.113.9".parse().unwrap()])
     };
     let user = |(name, _): (&String, _)| (name["user.".len()..].to_owned(), PasswordHash::of("x"));
     let connections: Vec<_> = settings.with_prefix("connection.").map(connection).collect();

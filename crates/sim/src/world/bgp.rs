@@ -5,8 +5,8 @@ use super::{Checks, Peer, RunState, Setup, Violation, World, traffic_of};
 use holdfast_bgp::testing::{Audit, Tables};
 use holdfast_bgp::{IpNet, Path};
 use holdfast_cluster::{Bgp, BgpSession, Configuration, Owner, State};
-use holdfast_ike::{BgpPeering, Link, Routing};
-use holdfast_member::{BgpConfig, MemberConfig};
+use holdfast_ike::{Link, Routing};
+use holdfast_member::{BgpConfig, BgpPeering, MemberConfig};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -26,15 +26,16 @@ pub(super) fn configure(setup: &Setup, config: &mut MemberConfig) {
     let peer = is_single.then(|| link_of(peer_setup(setup, 0).client).into());
     let routing = Arc::new(Routing {
         links: vec![Link { local: IpNet::new_assert(HUB.into(), 16), peer }],
-        bgp: Some(BgpPeering {
-            announce: vec![IpAddr::V4(COMMON).into()],
-            ..BgpPeering::default()
-        }),
+        uses_bgp: true,
         ..Routing::default()
     });
     let traffic = traffic_of(config);
     traffic.bgp = Some(BgpConfig { asn: 65_000, router_id: COMMON, inside_neighbors: Vec::new() });
-    traffic.ike.connections.iter_mut().for_each(|it| it.routing = Some(routing.clone()));
+    let announce = vec![IpAddr::V4(COMMON).into()];
+    let bgp = Arc::new(BgpPeering { announce, ..BgpPeering::default() });
+    for connection in &mut traffic.ike.connections {
+        (connection.routing, connection.bgp) = (Some(routing.clone()), Some(bgp.clone()));
+    }
 }
 
 /// The checker of commit before send for the segments that reach the peers.

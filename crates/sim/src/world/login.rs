@@ -4,8 +4,9 @@ use super::GROUP_CONNECTIONS;
 use holdfast_eap::testing::Peer as User;
 use holdfast_eap::{Offer, PasswordHash};
 use holdfast_ike::testing::{ClientConfig, certificates};
-use holdfast_ike::{Connection, Identity, IkeConfig, LocalAuth, RemoteAuth};
+use holdfast_ike::{Identity, IkeConfig, LocalAuth, RemoteAuth};
 use holdfast_ipsec::TrafficSelector;
+use holdfast_member::Connection;
 use std::net::Ipv4Addr;
 
 const PASSWORD: &str = "wonderland";
@@ -58,7 +59,7 @@ fn user_at(address: Ipv4Addr) -> String {
 /// method other than a pre-shared key gets a copy of the connection `all`, with remote traffic
 /// selectors from `networks`.
 pub(super) fn configure_gateway(
-    ike: &mut IkeConfig,
+    ike: &mut IkeConfig<Connection>,
     all: &Connection,
     networks: impl Fn(u8) -> Vec<TrafficSelector>,
     peers: impl Iterator<Item = (Login, Ipv4Addr)>,
@@ -76,23 +77,22 @@ pub(super) fn configure_gateway(
             (Login::Certificate, Ok(trust)) => RemoteAuth::Certificate(trust),
             _ => RemoteAuth::Eap(Offer::Passwords),
         };
-        ike.connections.push(Connection {
-            name: name.to_owned(),
-            local_auth: LocalAuth::Certificate,
-            remote_auth,
-            remote_ts: networks(byte),
-            ..all.clone()
-        });
+        ike.connections.push(all.clone().with(|it| {
+            it.name = name.to_owned();
+            it.local_auth = LocalAuth::Certificate;
+            it.remote_auth = remote_auth;
+            it.remote_ts = networks(byte);
+        }));
     }
 }
 
 /// Adds an IKE connection for each simulated user group. Each is a copy of the password login
 /// connection that admits only that group.
-pub(super) fn add_group_connections(ike: &mut IkeConfig) {
+pub(super) fn add_group_connections(ike: &mut IkeConfig<Connection>) {
     let (users, _) = Login::Password.connection();
     let Some(users) = ike.connections.iter().find(|it| it.name == users).cloned() else { return };
     for group in GROUP_CONNECTIONS {
-        let mut connection = Connection { name: group.to_owned(), ..users.clone() };
+        let mut connection = users.clone().with(|it| it.name = group.to_owned());
         connection.admission.groups = vec![group.to_owned()];
         ike.connections.push(connection);
     }

@@ -30,9 +30,9 @@ use holdfast_cluster::{MemberId, Setting, SettingMap};
 use holdfast_datapath::{Affinity, TunnelRules};
 use holdfast_eap::PasswordHash;
 use holdfast_ike::testing::certificates::{self, CA, OTHER_CA};
-use holdfast_ike::{Connection, Identity, RemoteAuth, Start};
+use holdfast_ike::{Identity, RemoteAuth, Start};
 use holdfast_ipsec::{AccessRule, PrefixMap, ServiceId, TrafficSelector};
-use holdfast_member::{MemberConfig, SharedConfig, Traffic, testing};
+use holdfast_member::{Connection, MemberConfig, SharedConfig, Traffic, testing};
 use holdfast_packet::ipv4;
 use std::net::Ipv4Addr;
 
@@ -112,7 +112,7 @@ pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<Share
             connection.admission.groups = words(groups);
         }
         let name = text("renamed", &connection.name).map(str::to_owned);
-        connection.name = name.unwrap_or(connection.name);
+        connection.ike.name = name.unwrap_or(connection.ike.name);
         if network != Ipv4Addr::new(10, 77, 0, 0) {
             connection.remote_ts = vec![TrafficSelector::prefix(network, length.parse().ok()?)];
         }
@@ -197,7 +197,7 @@ fn read_access_option(connection: &mut Connection, line: &str) -> Option<()> {
         }
         connection.allow = Some(allow.into());
     } else if let Some(address) = line.strip_prefix("source_nat = ") {
-        connection.source_nat = holdfast_ike::SourceNat::Only(vec![address.parse().ok()?]);
+        connection.source_nat = holdfast_member::SourceNat::Only(vec![address.parse().ok()?]);
     } else if let Some(list) = line.strip_prefix("remote_ts =") {
         connection.remote_ts = list.split('"').filter_map(network).collect();
     } else {

@@ -16,10 +16,12 @@ use holdfast_datapath::{
 };
 use holdfast_eap::{Offer, PasswordHash};
 use holdfast_ike::{
-    Connection, EsnPolicy, Identity, IkeConfig, RemoteAuth, Start, SyncSupport, TakeoverPolicy,
+    EsnPolicy, Identity, IkeConfig, RemoteAuth, Start, SyncSupport, TakeoverPolicy,
 };
 use holdfast_ipsec::TrafficSelector;
-use holdfast_member::{Addresses, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, Traffic};
+use holdfast_member::{
+    Addresses, Connection, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, Traffic,
+};
 use holdfast_packet::MacAddr;
 use holdfast_packet::testing::Prng;
 use holdfast_replica::Timing;
@@ -362,16 +364,15 @@ fn outside_v6() -> OutsideV6 {
 fn site(setup: &Setup, all: &Connection, number: u8, start: Start) -> Connection {
     let peer = peer_setup(setup, number);
     let remote_ts = if setup.subnets > 0 { subnets(setup) } else { all.remote_ts.clone() };
-    Connection {
-        remote_ts,
-        per_subnet_pair: setup.subnets > 0,
-        name: format!("site{number}"),
-        remote_identity: Some(Identity::Ipv4(peer.address)),
-        remote_addresses: vec![holdfast_ike::PeerAddress::Ip(peer.address.into())],
-        start,
-        metric: if setup.in_reserve { number } else { 0 },
-        ..all.clone()
-    }
+    all.clone().with(|it| {
+        it.remote_ts = remote_ts;
+        it.per_subnet_pair = setup.subnets > 0;
+        it.name = format!("site{number}");
+        it.remote_identity = Some(Identity::Ipv4(peer.address));
+        it.remote_addresses = vec![holdfast_ike::PeerAddress::Ip(peer.address.into())];
+        it.start = start;
+        it.metric = if setup.in_reserve { number } else { 0 };
+    })
 }
 
 /// The base of the simulated members' individual IP addresses. Each member adds its ID to the base.
@@ -395,7 +396,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         connection.local_ts = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
     }
     if setup.source_nat {
-        connection.source_nat = holdfast_ike::SourceNat::Any;
+        connection.source_nat = holdfast_member::SourceNat::Any;
     }
     connection.transport = setup.transport;
     connection.per_worker = setup.per_worker;
@@ -408,7 +409,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     connection.child_lifetime_bytes = setup.child_lifetime_bytes;
     connection.policy = setup.policy;
     connection.replay_sync = setup.replay_sync;
-    let mut ike = IkeConfig::new(COMMON, Identity::Ipv4(COMMON));
+    let mut ike = IkeConfig::new(COMMON, Identity::Ipv4(COMMON)).map(Connection::from);
     ike.connections = match setup.start {
         Some(start) => (0..setup.peers).map(|peer| site(setup, &connection, peer, start)).collect(),
         None => vec![connection.clone()],

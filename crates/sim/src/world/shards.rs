@@ -10,9 +10,9 @@ use super::settings::text;
 use super::setup::{COMMON, address_of_peer};
 use super::{Attachment, Violation, World};
 use holdfast_cluster::{MemberId, SettingMap};
-use holdfast_ike::{AddressPool, Connection};
+use holdfast_ike::AddressPool;
 use holdfast_ipsec::AddressRange;
-use holdfast_member::{Shards, SharedConfig};
+use holdfast_member::{Connection, Shards, SharedConfig};
 use holdfast_packet::{MacAddr, Side, arp, ethernet, frame, ipv4, ipv6, ndp};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -85,7 +85,7 @@ pub(super) fn add(mut shared: SharedConfig, settings: &SettingMap) -> SharedConf
             ..AddressPool::default()
         };
         let connection = Connection::new("pooled", b"no peer has this key".as_slice().into());
-        shared.connections.push(Connection { pool: Some(pool.into()), ..connection });
+        shared.connections.push(connection.with(|it| it.pool = Some(pool.into())));
     }
     shared
 }

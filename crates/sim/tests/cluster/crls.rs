@@ -22,7 +22,7 @@ fn trust(ca: &str) -> Arc<Trust> {
 /// own copy of the CRL.
 fn use_ca(config: &mut MemberConfig, ca: &str) {
     let connections = &mut traffic_of(config).ike.connections;
-    connections.push(holdfast_ike::Connection { name: "second".into(), ..connections[0].clone() });
+    connections.push(connections[0].clone().with(|it| it.name = "second".into()));
     for connection in connections {
         connection.remote_auth = RemoteAuth::Certificate(trust(ca));
     }

@@ -2,8 +2,8 @@
 
 use super::*;
 use holdfast_crypto::SecretBytes;
-use holdfast_ike::{Connection, OtherKey};
-use holdfast_member::MemberConfig;
+use holdfast_ike::OtherKey;
+use holdfast_member::{Connection, MemberConfig};
 use holdfast_sim::world::traffic_of;
 use std::net::Ipv4Addr;
 
@@ -158,12 +158,13 @@ fn handover_goes_to_a_member_with_a_diverged_config_if_there_is_no_other_standby
 
 fn with_bgp_passwords(config: &mut MemberConfig, byte: u8) {
     let (traffic, password) = (traffic_of(config), Some(SecretBytes::new(vec![byte; 16])));
-    let bgp = Some(holdfast_ike::BgpPeering { password: password.clone(), ..Default::default() });
-    let routing = Some(holdfast_ike::Routing { bgp, ..Default::default() }.into());
-    traffic
-        .ike
-        .connections
-        .push(Connection { routing, ..Connection::new("aws", b"key"[..].into()) });
+    let bgp =
+        Some(holdfast_member::BgpPeering { password: password.clone(), ..Default::default() });
+    let routing = Some(holdfast_ike::Routing { uses_bgp: true, ..Default::default() }.into());
+    traffic.ike.connections.push(
+        Connection::new("aws", b"key"[..].into())
+            .with(|it| (it.routing, it.bgp) = (routing, bgp.map(Into::into))),
+    );
     let (name, address) = ("core".to_owned(), [192, 0, 2, 1].into());
     let core = holdfast_member::InsideNeighbor {
         name,

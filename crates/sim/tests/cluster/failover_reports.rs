@@ -2,7 +2,6 @@
 
 use super::*;
 use holdfast_api::{ChangeSas, SaChange};
-use holdfast_ike::Connection;
 use holdfast_ipsec::Limits;
 use holdfast_member::{MemberConfig, RequestedSettings, SettingsRequest};
 use holdfast_sim::world::{settings_of, traffic_of};
@@ -221,7 +220,10 @@ fn members_that_rejoin_over_a_lossy_link_get_the_marks_of_all_idle_tunnels() {
 fn add_limited_connection(config: &mut MemberConfig) {
     let connections = &mut traffic_of(config).ike.connections;
     let limits = Limits { bytes_per_s: 2_000, burst_bytes: 2_000, share_percent: 0 };
-    connections.push(Connection { name: "limited".to_owned(), limits, ..connections[0].clone() });
+    connections.push(connections[0].clone().with(|it| {
+        it.name = "limited".to_owned();
+        it.limits = limits;
+    }));
     config.file_settings = settings_of(config);
 }
 

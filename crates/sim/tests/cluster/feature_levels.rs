@@ -3,7 +3,6 @@
 use super::settings::{all_use, change, edit};
 use super::*;
 use holdfast_cluster::level;
-use holdfast_ike::Connection;
 use holdfast_member::MemberConfig;
 use holdfast_sim::world::traffic_of;
 
@@ -29,7 +28,13 @@ fn new_cluster_with_a_late_member_serves_pools_and_accepts_changes() {
 fn add_contractors(config: &mut MemberConfig) {
     let connections = &mut traffic_of(config).ike.connections;
     let (name, allow) = ("contractors".to_owned(), Some([].into()));
-    connections.insert(0, Connection { name, allow, ..connections[0].clone() });
+    connections.insert(
+        0,
+        connections[0].clone().with(|it| {
+            it.name = name;
+            it.allow = allow;
+        }),
+    );
 }
 
 #[test]

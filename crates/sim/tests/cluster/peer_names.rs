@@ -1,9 +1,9 @@
 //! Connections that the cluster initiates to a DNS name. The tests act as the resolver.
 
 use super::*;
-use holdfast_ike::{Connection, PeerAddress, Refusal, Start};
+use holdfast_ike::{PeerAddress, Refusal, Start};
 use holdfast_ipsec::AddressRange;
-use holdfast_member::{Input, LOOKUP_TIMEOUT_MS, MemberConfig};
+use holdfast_member::{Connection, Input, LOOKUP_TIMEOUT_MS, MemberConfig};
 use std::net::IpAddr;
 
 const NAME: &str = "site0.example";

@@ -3,7 +3,6 @@
 use super::settings::{change, configured, edit};
 use super::*;
 use holdfast_api::{FlowListRequest, RequestKind, ResponseKind, SaListRequest};
-use holdfast_ike::Connection;
 use holdfast_ipsec::{DropReason, Limits};
 use holdfast_member::limits::FIRST_FLOW_SCAN_MS;
 use holdfast_member::{MemberConfig, SettingsRequest};
@@ -55,12 +54,11 @@ fn flows_keep_their_backends_in_failovers_after_their_vip_leaves_the_catch_all_s
 /// rate limit and the strict takeover policy.
 fn add_guests(config: &mut MemberConfig) {
     let connections = &mut traffic_of(config).ike.connections;
-    let guests = Connection {
-        name: "guests".to_owned(),
-        limits: Limits { bytes_per_s: 2_000, burst_bytes: 2_000, share_percent: 0 },
-        policy: TakeoverPolicy::Strict,
-        ..connections[0].clone()
-    };
+    let guests = connections[0].clone().with(|it| {
+        it.name = "guests".to_owned();
+        it.limits = Limits { bytes_per_s: 2_000, burst_bytes: 2_000, share_percent: 0 };
+        it.policy = TakeoverPolicy::Strict;
+    });
     connections.push(guests);
     config.file_settings = settings_of(config);
 }

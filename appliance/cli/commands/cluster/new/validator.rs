@@ -8,6 +8,8 @@ use crate::cli::bootstrap::{
 use crate::config::shared::{Document, text_of};
 use crate::config::{MEMBERS_MAX, Prefix};
 use holdfast_cluster::SettingMap;
+use holdfast_options::daemon::target;
+use holdfast_options::stored;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::File;
@@ -74,16 +76,16 @@ impl<'a> Validator<'a> {
             }
         };
         for (name, setting) in &settings {
-            let has = |key: &str| text_of(setting).lines().any(|line| line.starts_with(key));
-            let mut options = text_of(setting).lines().filter_map(|line| line.split_once(" = "));
-            if options.any(|(option, _)| option.ends_with("_digest")) {
+            if stored::lines(text_of(setting)).any(|line| line.digest_of().is_some()) {
                 let what = format!(
                     "--from {}: {name} contains only a digest (hash) of its key or password, not the secret itself",
                     file.display()
                 );
                 self.problem(what, "use a file written by `holdfast config export`");
             }
-            if name.starts_with("target.") && has("member = ") {
+            if name.starts_with("target.")
+                && stored::find(text_of(setting), target::MEMBER).is_some()
+            {
                 let what = format!(
                     "--from {}: {name} runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
                     file.display()

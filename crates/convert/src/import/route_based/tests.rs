@@ -39,7 +39,10 @@ fn aws_file_becomes_two_bgp_tunnels_of_one_site_however_it_was_saved() {
                 (it.ike_lifetime_s, it.child_lifetime_s, it.liveness_s),
                 (28_800, 3_000, Some(10))
             );
-            assert_eq!((it.tunnel_mtu, it.tcp_mss), (Some(1_436), Some(1_379)));
+            assert_eq!(
+                (it.forwarding.tunnel_mtu, it.forwarding.tcp_mss),
+                (Some(1_436), Some(1_379))
+            );
             let bgp = it.bgp().unwrap();
             assert_eq!((bgp.remote_asn, bgp.hold_time_s), (Some(4_200_000_000), 24));
             assert_eq!(bgp.announce, ["192.0.2.0/24".parse().unwrap()]);

@@ -2,6 +2,7 @@
 //! that a connection refuses for their addresses, and peers whose connection changes after an
 //! upgrade.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use holdfast_eap::{Offer, PasswordHash, normal_name};
@@ -199,8 +200,8 @@ fn by_identity<'a>(all: &'a [Audience<'_>]) -> HashMap<Option<&'a Identity>, Vec
 /// Returns the index of each shadowed connection, which no peer can match, with the index of the
 /// connection that wins instead. Connections that we can initiate are not reported.
 #[must_use]
-pub fn shadowed_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
-    let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+pub fn shadowed_connections(connections: &[impl Borrow<Connection>]) -> Vec<(usize, usize)> {
+    let all: Vec<Audience<'_>> = connections.iter().map(|it| Audience::of(it.borrow())).collect();
     let places = by_identity(&all);
     let passive =
         all.iter().enumerate().filter(|(_, it)| it.connection.remote_addresses.is_empty());
@@ -215,10 +216,11 @@ pub fn shadowed_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
 /// accept its peers: the first with narrower CAs, all alternatives, and the first more general
 /// connection unless an alternative accepts every peer.
 #[must_use]
-pub fn overlaps_of_restricted(connections: &[Connection]) -> Vec<Overlap> {
+pub fn overlaps_of_restricted(connections: &[impl Borrow<Connection>]) -> Vec<Overlap> {
     let is_restricted =
         |it: &Connection| it.common.is_some() || !it.admission.allowed_sources.is_empty();
-    let mut all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+    let mut all: Vec<Audience<'_>> =
+        connections.iter().map(|it| Audience::of(it.borrow())).collect();
     for (place, audience) in all.iter_mut().enumerate() {
         audience.breadth = Breadth::at((place, audience.connection));
     }
@@ -260,10 +262,10 @@ pub fn overlaps_of_restricted(connections: &[Connection]) -> Vec<Overlap> {
 /// reaches feature level 15, from which the most specific connection wins rather than the first.
 #[must_use]
 pub fn changed_by_level(
-    connections: &[Connection],
+    connections: &[impl Borrow<Connection>],
     users: &BTreeMap<String, PasswordHash>,
 ) -> Vec<Reassignment> {
-    let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+    let all: Vec<Audience<'_>> = connections.iter().map(|it| Audience::of(it.borrow())).collect();
     let places = by_identity(&all);
     let changes = all.iter().enumerate().filter_map(|(connection, new)| {
         let loses = |place: usize, old: &Audience<'_>| match (old.kind, new.kind) {

@@ -1,10 +1,11 @@
 //! The parts of the workers' tables that depend only on the connections. They are built outside the
 //! time-critical thread.
 
+use crate::Connection;
 use crate::networks::access::rule_book;
 use crate::routing::rules::RouteRules;
 use holdfast_datapath::ConnectionNetworks;
-use holdfast_ike::{Connection, Start};
+use holdfast_ike::Start;
 use holdfast_ipsec::{
     ConnectionId, Limits, RangeWidths, RuleBook, Selectors, Spd, mapped_selectors,
 };

@@ -1,10 +1,10 @@
 //! Builds the workers' table for an interface that is shared with the kernel.
 
 use super::ConnectionTables;
+use crate::Connection;
 use crate::context::Context;
 use crate::succession::Succession;
 use holdfast_datapath::{ConnectionNetworks, HostTable};
-use holdfast_ike::Connection;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Describes for an operator how `map_local` and `source_nat` translate a flow.
 
 use super::journey::step;
+use crate::Connection;
 use holdfast_api::Step;
-use holdfast_ike::Connection;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The lines about one translation, for packets from the peer and for packets to it.
@@ -58,7 +58,7 @@ impl Translation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_ike::SourceNat;
+    use crate::SourceNat;
     use holdfast_ipsec::{AddressRange, LocalMaps, ManyToOne, PrefixMap};
 
     #[test]

@@ -1,0 +1,76 @@
+//! The options of `holdfastd`.
+
+mod balancing;
+mod connections;
+mod gateway;
+pub mod later;
+mod logins;
+mod machine;
+
+pub use balancing::*;
+pub use connections::*;
+pub use gateway::*;
+pub use logins::*;
+pub use machine::*;
+
+use crate::{Content, Declaration, Scope, Section};
+
+/// All sections, in the order of the reference page and of `holdfast config show`.
+pub static SECTIONS: &[&Section] = &[
+    member::SECTION,
+    cluster::SECTION,
+    cluster_member::SECTION,
+    takeover::SECTION,
+    addresses::SECTION,
+    shards::SECTION,
+    shard::SECTION,
+    outside::SECTION,
+    inside::SECTION,
+    local::SECTION,
+    dpdk::SECTION,
+    ike::SECTION,
+    tunnel::SECTION,
+    nat::SECTION,
+    bgp::SECTION,
+    pool::SECTION,
+    credential::SECTION,
+    ca::SECTION,
+    connection::SECTION,
+    inside_neighbor::SECTION,
+    user::SECTION,
+    group::SECTION,
+    radius::SECTION,
+    target::SECTION,
+    service::SECTION,
+    targets::SECTION,
+    log::SECTION,
+];
+
+/// Returns the sections that the members replicate.
+pub fn shared() -> impl Iterator<Item = &'static Section> {
+    SECTIONS.iter().copied().filter(|it| it.scope == Scope::Cluster)
+}
+
+/// Returns the options of all sections.
+pub fn options() -> impl Iterator<Item = &'static Declaration> {
+    SECTIONS.iter().flat_map(|it| it.options).copied()
+}
+
+/// Splits the name of a replicated setting into its section and the name of its entry or option.
+#[must_use]
+pub fn split(setting: &str) -> Option<(&'static Section, &str)> {
+    let (section, rest) = setting.split_once('.')?;
+    Some((shared().find(|it| it.stored_name() == section)?, rest))
+}
+
+/// Returns whether the option `name` is a secret in any section.
+#[must_use]
+pub fn is_secret(name: &str) -> bool {
+    options().any(|it| it.secret().is_some() && it.is_named(name))
+}
+
+/// Returns whether the option `name`, in any section, names a file that holds another option.
+#[must_use]
+pub fn is_file(name: &str) -> bool {
+    options().any(|it| matches!(it.content, Content::FileOf(_)) && it.is_named(name))
+}

@@ -1,0 +1,128 @@
+//! The lists of the load balancer.
+
+use super::later::{NAT_DELIVERY, UDP_CHECK};
+
+section! {
+    /// Defines a target (backend server) of the load balancer. There can be 512 targets, and a
+    /// plain VPN gateway needs none. See [load balancing](services.md).
+    target => name: "target", aliases: &[], is_list: true, scope: Cluster;
+
+    /// The name of the target in commands, logs and metrics.
+    NAME => name: "name", aliases: &[], kind: Text, values: "", default: Required, level: Original,
+        content: Public, access: Neutral, change: Immediate;
+
+    /// The target's own address, on the inside network or behind `inside_gateway`.
+    ADDRESS => name: "address", aliases: &[], kind: Text, values: "IP address", default: Required,
+        level: Original, content: Public, access: Destinations, change: Immediate;
+
+    /// The target's relative share of new flows.
+    WEIGHT => name: "weight", aliases: &[], kind: Integer(1, 100), values: "", default: Number(1),
+        level: Original, content: Public, access: Neutral, change: Immediate;
+
+    /// Sends fewer new flows to the target while it is busy. It requires the `holdfast-target`
+    /// agent.
+    WEIGHT_BY_LOAD => name: "weight_by_load", aliases: &[], kind: Boolean, values: "",
+        default: Flag(false), level: Original, content: Public, access: Neutral, change: Immediate;
+
+    /// With `"clear"`, decrypted packets are forwarded to the target's MAC address. With `"gue"`,
+    /// they are GUE-encapsulated and authenticated, which requires the `holdfast-target` agent.
+    /// With `"nat"`, they go from a NAT address to the target's own address, so the target needs no
+    /// preparation. Targets behind a router need `"gue"` or `"nat"`, and those on a member's host
+    /// need `"gue"`.
+    DELIVERY => name: "delivery", aliases: &[FormerValue("marked", "gue")],
+        kind: Keyword(&["clear", "gue", "nat"]), values: "", default: Word("clear"),
+        level: Extended(1, &[super::NAT_DELIVERY]), content: Public, access: Neutral,
+        change: Immediate;
+
+    /// The ID of the member on whose host this target runs. That member needs a `[local]` section.
+    MEMBER => name: "member", aliases: &[], kind: Integer(1, 4_294_967_295), values: "",
+        default: Unset, level: Original, content: Public, access: Neutral, change: Immediate;
+
+    /// An active health check that the members run: `"tcp:80"`, `"http:80/health"`,
+    /// `"tls:443/www.example.org"`, `"dns:53/www.example.org"` or `"udp:514"`. It requires an IPv4
+    /// target and, on a DPDK port, `inside.address` and `inside.kernel`.
+    CHECK => name: "check", aliases: &[], kind: Text, values: "", default: Derived("ARP only"),
+        level: Extended(1, &[super::UDP_CHECK]), content: Public, access: Neutral,
+        change: Immediate;
+
+    /// The name that an `http` check sends as `Host`, or the server name of a `tls` check that has
+    /// no name of its own, such as `"tls:443"`.
+    CHECK_HOST => name: "check_host", aliases: &[], kind: Text, values: "host name",
+        default: Derived("the target's address"), level: Since(20), content: Public,
+        access: Neutral, change: Immediate;
+
+    /// Existing flows wait this many seconds for an unresponsive target before they move to another
+    /// target.
+    GRACE_PERIOD_S => name: "grace_period_s", aliases: &[Formerly("patience_s")],
+        kind: Integer(0, 3_600), values: "", default: Number(30), level: Original, content: Public,
+        access: Neutral, change: Immediate;
+
+    /// A target that comes up reaches its full share of new flows gradually, over this many
+    /// seconds.
+    SLOW_START_S => name: "slow_start_s", aliases: &[], kind: Integer(0, 3_600), values: "",
+        default: Number(0), level: Original, content: Public, access: Neutral, change: Immediate;
+
+    /// Gives the target flows of the default service: the traffic to `addresses.service` that no
+    /// named service matches.
+    DEFAULT_SERVICE => name: "default_service", aliases: &[], kind: Boolean, values: "",
+        default: Sampled("true unless a named service lists the target", "false"), level: Since(17),
+        content: Public, access: Destinations, change: Immediate;
+}
+
+section! {
+    /// Defines a named service, whose addresses and ports are load-balanced across its own targets.
+    /// There can be 1024 services, with 4096 entries in their `targets` together. See
+    /// [services](services.md).
+    service => name: "service", aliases: &[], is_list: true, scope: Cluster;
+
+    /// The name of the service in access rules, commands and metrics. `"default"` is reserved for
+    /// the default service.
+    NAME => name: "name", aliases: &[], kind: Text,
+        values: "at most 63 letters, digits, hyphens, underscores and dots", default: Required,
+        level: Since(17), content: Public, access: Destinations, change: Immediate;
+
+    /// The addresses at which peers reach the service. An IPv6 address requires
+    /// `addresses.inside_ipv6`.
+    ADDRESSES => name: "addresses", aliases: &[], kind: Texts, values: "at most 64 IP addresses",
+        default: Sampled("the addresses in addresses.service", r#"["198.51.100.100"]"#),
+        level: Original, content: Public, access: Destinations, change: Review;
+
+    /// The IP protocols, as numbers or as the names `"tcp"`, `"udp"`, `"icmp"`, `"icmpv6"`,
+    /// `"sctp"`, `"gre"`, `"esp"` and `"ah"`. `"icmp"` includes ICMPv6.
+    PROTOCOLS => name: "protocols", aliases: &[], kind: List, values: "at most 64",
+        default: Derived("all, or TCP and UDP if ports is set"), level: Original, content: Public,
+        access: Destinations, change: Immediate;
+
+    /// The TCP or UDP ports and port ranges, as in `[443, "8000-8010"]`. A service with ports takes
+    /// precedence over one with only protocols, which takes precedence over one with neither. Any
+    /// other overlap is an error.
+    PORTS => name: "ports", aliases: &[], kind: List, values: "at most 64", default: Derived("all"),
+        level: Original, content: Public, access: Destinations, change: Immediate;
+
+    /// The port on which the targets listen. It requires a single port in `ports`, and no other
+    /// service may list it at the same address.
+    TARGET_PORT => name: "target_port", aliases: &[], kind: Integer(1, 65_535), values: "",
+        default: Derived("the port that the peer used"), level: Original, content: Public,
+        access: Destinations, change: Immediate;
+
+    /// The targets, each as a name or as a table such as
+    /// `{ name = "web2", weight = 3, backup = true }`. The weight, from 1 to 100, defaults to the
+    /// target's. A backup gets flows only while no other target of the service is healthy.
+    TARGETS => name: "targets", aliases: &[], kind: List, values: "", default: Required,
+        level: Original, content: Public, access: Destinations, change: Immediate;
+
+    /// The health check for this service, in the form of `check` in `[[target]]`. A target that
+    /// fails it stays in its other services.
+    CHECK => name: "check", aliases: &[], kind: Text, values: "", default: Unset, level: Original,
+        content: Public, access: Neutral, change: Immediate;
+
+    /// The host name for this service's `http` or `tls` check, like `check_host` in `[[target]]`.
+    CHECK_HOST => name: "check_host", aliases: &[], kind: Text, values: "host name",
+        default: Derived("the target's address"), level: Since(20), content: Public,
+        access: Neutral, change: Immediate;
+
+    /// Sets the session affinity (sticky sessions) of this service.
+    AFFINITY => name: "affinity", aliases: &[], kind: Keyword(&["flow", "peer", "identity"]),
+        values: "", default: Sampled("tunnel.affinity", r#""flow""#), level: Original,
+        content: Public, access: Neutral, change: Immediate;
+}

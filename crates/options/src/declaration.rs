@@ -1,0 +1,298 @@
+//! The properties that every section and option declares.
+
+/// A TOML table, or array of tables, in a configuration file.
+#[derive(Debug)]
+pub struct Section {
+    /// The name in the manual, such as `ca` or `cluster.member`.
+    pub name: &'static str,
+    /// The other accepted spellings.
+    pub aliases: &'static [Alias],
+    /// Whether the section is an array of tables, such as `[[target]]`.
+    pub is_list: bool,
+    /// The machines to which the section applies.
+    pub scope: Scope,
+    /// The introduction in the reference page, in Markdown.
+    pub description: &'static str,
+    /// The options, in the order of the reference page.
+    pub options: &'static [&'static Declaration],
+}
+
+/// The machines to which a section applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// The machine whose file has the section.
+    Local,
+    /// The member whose file has the section. A witness must not have it.
+    FullMember,
+    /// All full members, which replicate the section.
+    Cluster,
+}
+
+/// A configuration option. No field has a default, so a declaration must decide each one.
+#[derive(Debug)]
+pub struct Declaration {
+    /// The name in the manual and in messages.
+    pub name: &'static str,
+    /// The other accepted spellings of the name and of the values.
+    pub aliases: &'static [Alias],
+    /// The type of the value.
+    pub kind: Kind,
+    /// The restrictions on the value that `kind` does not state, for the reference page.
+    pub values: &'static str,
+    /// The meaning of an absent option.
+    pub default: Preset,
+    /// The feature level from which every member understands the option.
+    pub level: Level,
+    /// Whether the value is a secret or a path.
+    pub content: Content,
+    /// The effect on what peers may do.
+    pub access: Access,
+    /// The effect of a change on running members and tunnels.
+    pub change: Change,
+    /// The description in the reference page, in Markdown.
+    pub description: &'static str,
+}
+
+/// Another accepted spelling. A section or an option can have one other name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Alias {
+    /// The original name. The replicated settings keep it, because earlier releases read them.
+    Formerly(&'static str),
+    /// A later name that is only accepted as input.
+    Also(&'static str),
+    /// The original spelling of a keyword, and its spelling in the manual.
+    FormerValue(&'static str, &'static str),
+}
+
+/// The type of an option's value. Ranges are inclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// `true` or `false`.
+    Boolean,
+    /// A boolean, or a list of strings.
+    BooleanOrTexts,
+    /// An integer in this range.
+    Integer(u64, u64),
+    /// An integer of at least this value, or 0 for no limit.
+    Volume(u64),
+    /// A list of integers in this range.
+    Integers(u64, u64),
+    /// An integer in this range, or this keyword.
+    IntegerOr(u64, u64, &'static str),
+    /// One of these strings.
+    Keyword(&'static [&'static str]),
+    /// A string.
+    Text,
+    /// A list of strings.
+    Texts,
+    /// A string, or a list of strings.
+    TextOrTexts,
+    /// A string in the PEM format.
+    Pem,
+    /// A list with entries of other or mixed types.
+    List,
+    /// A table.
+    Table,
+}
+
+/// The default of an option.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Preset {
+    /// The option must be set.
+    Required,
+    /// The option must be set under this condition.
+    RequiredIf(&'static str),
+    /// The option has no value.
+    Unset,
+    /// An empty list or table.
+    Empty,
+    /// This boolean.
+    Flag(bool),
+    /// This integer.
+    Number(u64),
+    /// This string.
+    Word(&'static str),
+    /// A default that the parser or the option's user works out, as the manual describes it.
+    Derived(&'static str),
+    /// A derived default, and the TOML value that it has in the sample file of the parser's tests.
+    Sampled(&'static str, &'static str),
+}
+
+/// The feature level of an option, as `holdfast_cluster::level` numbers them.
+#[derive(Debug, Clone, Copy)]
+pub enum Level {
+    /// The option is local, or as old as its section. A list's `name` has the level of the list.
+    Original,
+    /// The option was added at this level.
+    Since(u32),
+    /// The option was added at this level, and some of its values later.
+    Extended(u32, &'static [LaterValue]),
+}
+
+/// A kind of value that is newer than its option.
+#[derive(Debug, Clone, Copy)]
+pub struct LaterValue {
+    /// The feature level that added the value.
+    pub level: u32,
+    /// The description in the message with which an older cluster refuses the value.
+    pub what: &'static str,
+    /// The test for a string, or for one string of a list.
+    pub is_used: fn(&str) -> bool,
+}
+
+/// Whether a value is a secret or a path.
+#[derive(Debug, Clone, Copy)]
+pub enum Content {
+    /// A value that read-only users may see.
+    Public,
+    /// A secret. Operators see a digest, as the option `NAME_digest`.
+    Secret,
+    /// The hexadecimal form of another secret, under whose name its digest is shown.
+    HexOf(&'static Declaration),
+    /// A path on the machine that reads the file.
+    Path,
+    /// The path of a file whose content takes the place of another option. It is never replicated.
+    FileOf(&'static Declaration),
+}
+
+/// The effect of an option on what peers may do.
+///
+/// From `Rules` on, it decides which traffic a new owner blocks until it has parsed a change. Only
+/// connections and pools can have those effects; see [`crate::reach`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// The option neither grants nor withdraws access.
+    Neutral,
+    /// The option decides who may log in, or which connection a peer gets.
+    Admission,
+    /// The option defines the services and networks that a connection can allow.
+    Destinations,
+    /// The option filters packets. Any edit of a connection that has it may restrict its peers.
+    Rules,
+    /// The option decides which addresses a connection's traffic may have on the inside.
+    Selectors,
+    /// The effect of `Selectors`. The option also lets IKE negotiate any-to-any selectors.
+    Routing,
+    /// The effect of `Selectors`. The option also lists addresses, which wider connections lose.
+    Ranges,
+    /// The effect of `Ranges`, with the addresses of the pool that the option names.
+    Pool,
+    /// The effects of `Rules` and `Selectors`.
+    LocalMapping,
+    /// The effects of `Rules` and `Ranges`.
+    RemoteMapping,
+}
+
+/// The effect of changing an option on running members and tunnels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    /// The option matters only at a member's first start.
+    FirstStart,
+    /// The change waits for the program's next start, unless the description names an exception.
+    Restart,
+    /// The change applies at once, and SAs stay.
+    Immediate,
+    /// Established SAs may keep the previous value until their next rekey or login.
+    NextSa,
+    /// Established SAs are judged again, and move or end if the configuration no longer allows them.
+    Review,
+    /// The change revokes a user's logins. The replicated state records that, so a released option
+    /// of a user must neither gain nor lose this effect.
+    Logout,
+}
+
+fn stored_name(name: &'static str, aliases: &[Alias]) -> &'static str {
+    let former = |it: &Alias| if let Alias::Formerly(it) = *it { Some(it) } else { None };
+    aliases.iter().find_map(former).unwrap_or(name)
+}
+
+impl Section {
+    /// Returns the name in the replicated settings.
+    #[must_use]
+    pub fn stored_name(&self) -> &'static str {
+        stored_name(self.name, self.aliases)
+    }
+
+    /// Returns the section's key in the enclosing table: `member` for `cluster.member`.
+    #[must_use]
+    pub fn key(&self) -> &'static str {
+        self.name.rsplit_once('.').map_or(self.name, |(_, key)| key)
+    }
+
+    /// Returns the option with this name or alias.
+    #[must_use]
+    pub fn option(&self, name: &str) -> Option<&'static Declaration> {
+        self.options.iter().copied().find(|it| it.is_named(name))
+    }
+}
+
+impl Declaration {
+    /// Returns whether `name` is a spelling of the option's name.
+    #[must_use]
+    pub fn is_named(&self, name: &str) -> bool {
+        let is_it = |it: &Alias| matches!(it, Alias::Formerly(it) | Alias::Also(it) if *it == name);
+        self.name == name || self.aliases.iter().any(is_it)
+    }
+
+    /// Returns the name in the replicated settings.
+    #[must_use]
+    pub fn stored_name(&self) -> &'static str {
+        stored_name(self.name, self.aliases)
+    }
+
+    /// Returns the lowest and the highest integer that the option accepts. A boolean is 0 or 1.
+    #[must_use]
+    pub const fn range(&self) -> (u64, u64) {
+        match self.kind {
+            Kind::Integer(least, most)
+            | Kind::Integers(least, most)
+            | Kind::IntegerOr(least, most, _) => (least, most),
+            Kind::Volume(least) => (least, i64::MAX as u64),
+            Kind::Boolean => (0, 1),
+            _ => (0, u64::MAX),
+        }
+    }
+
+    /// Returns the feature level that added the option.
+    #[must_use]
+    pub const fn since(&self) -> u32 {
+        match self.level {
+            Level::Original => 1,
+            Level::Since(level) | Level::Extended(level, _) => level,
+        }
+    }
+
+    /// Returns the option under whose name a secret's digest is shown, or `None` for other values.
+    #[must_use]
+    pub const fn secret(&self) -> Option<&Self> {
+        match self.content {
+            Content::Secret => Some(self),
+            Content::HexOf(secret) => Some(secret),
+            Content::Public | Content::Path | Content::FileOf(_) => None,
+        }
+    }
+}
+
+impl std::fmt::Display for Declaration {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl Preset {
+    /// Returns a default that is an integer, or a boolean as 0 or 1.
+    #[must_use]
+    pub const fn number(self) -> Option<u64> {
+        match self {
+            Self::Flag(flag) => Some(flag as u64),
+            Self::Number(number) => Some(number),
+            _ => None,
+        }
+    }
+
+    /// Returns a default that is a string, and otherwise an empty string.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        if let Self::Word(word) = self { word } else { "" }
+    }
+}

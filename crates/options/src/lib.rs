@@ -1,0 +1,31 @@
+//! The declarations of all configuration options, and the lower half of their parser.
+//!
+//! Each option is one [`Declaration`] in [`daemon`] or [`agent`]. `holdfast-config` can read an option
+//! only through its declaration, and generates the reference page from it. Code that has a
+//! replicated setting, but cannot wait for the whole configuration to be parsed, uses [`stored`] and
+//! [`reach`].
+//!
+//! This crate is internal to Holdfast and has no stable API.
+//!
+//! ```
+//! use holdfast_options::{Access, daemon::connection};
+//!
+//! let option = connection::SECTION.option("authorities").unwrap();
+//! assert_eq!((option.name, option.access), ("cas", Access::Admission));
+//! ```
+#![forbid(unsafe_code)]
+
+#[macro_use]
+mod macros;
+
+pub mod agent;
+pub mod daemon;
+mod declaration;
+pub mod reach;
+pub mod stored;
+#[cfg(test)]
+mod tests;
+
+pub use declaration::{
+    Access, Alias, Change, Content, Declaration, Kind, LaterValue, Level, Preset, Scope, Section,
+};

@@ -1,0 +1,85 @@
+//! Summarizes what a stored connection or pool lets its peers reach, from the [`Access`] that each
+//! of its options declares.
+
+use crate::stored::{self, Line};
+use crate::{Access, Section};
+use ipnet::IpNet;
+use std::net::{IpAddr, Ipv4Addr};
+
+/// The options of one connection or pool that decide which packets pass.
+#[derive(Debug, Default)]
+pub struct Reach<'a> {
+    /// Whether any edit of the entry may restrict its peers.
+    pub has_rules: bool,
+    /// Whether IKE may negotiate any-to-any selectors for the entry.
+    pub may_be_routed: bool,
+    /// The name of the pool whose addresses the peers get.
+    pub pool: Option<&'a str>,
+    selectors: Vec<Line<'a>>,
+    ranges: Vec<Line<'a>>,
+}
+
+impl<'a> Reach<'a> {
+    /// Parses the text of an entry of `section`. An unknown option is assumed to restrict the peers.
+    #[must_use]
+    pub fn of(section: &Section, text: &'a str) -> Self {
+        let (mut reach, mut access) = (Self::default(), Access::Neutral);
+        for line in stored::lines(text) {
+            // A line without a name continues the previous option.
+            if !line.name.is_empty() {
+                access = section.option(line.name).map_or(Access::RemoteMapping, |it| it.access);
+            }
+            match access {
+                Access::Neutral | Access::Admission | Access::Destinations => continue,
+                Access::Rules => {
+                    reach.has_rules = true;
+                    continue;
+                }
+                Access::Selectors => {}
+                Access::Routing => reach.may_be_routed = true,
+                Access::Ranges => reach.ranges.push(line),
+                Access::Pool => reach.pool = reach.pool.or(line.strings().next()),
+                Access::LocalMapping => reach.has_rules = true,
+                Access::RemoteMapping => {
+                    reach.has_rules = true;
+                    reach.ranges.push(line);
+                }
+            }
+            reach.selectors.push(line);
+        }
+        reach
+    }
+
+    /// Returns whether the traffic of both entries has the same addresses on the inside.
+    #[must_use]
+    pub fn has_selectors_of(&self, other: &Self) -> bool {
+        self.selectors.iter().map(|it| it.text).eq(other.selectors.iter().map(|it| it.text))
+    }
+
+    /// Returns the first and the last address of each range that the entry lists for its peers.
+    pub fn ranges(&self) -> impl Iterator<Item = (IpAddr, IpAddr)> {
+        self.ranges.iter().flat_map(|line| line.strings()).filter_map(range)
+    }
+}
+
+/// Parses an address, a prefix, a range, or the right side of a mapping.
+fn range(text: &str) -> Option<(IpAddr, IpAddr)> {
+    let text = text.rsplit("->").next()?.trim();
+    let address = |text: &str| text.trim().parse::<IpAddr>().ok();
+    if let Some((network, length)) = text.split_once('/') {
+        let length = length_v4(length).or_else(|| length.parse().ok())?;
+        let prefix = IpNet::new(address(network)?, length).ok()?;
+        return Some((prefix.network(), prefix.broadcast()));
+    }
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    address(first).zip(address(last))
+}
+
+/// Parses an IPv4 prefix length, given as a number (`16`) or as a netmask (`255.255.0.0`).
+pub fn length_v4(text: &str) -> Option<u8> {
+    if let Ok(mask) = text.parse::<Ipv4Addr>() {
+        let (ones, bits) = (mask.to_bits().leading_ones(), mask.to_bits().count_ones());
+        return u8::try_from(ones).ok().filter(|_| ones == bits);
+    }
+    text.parse().ok().filter(|length| *length <= 32)
+}

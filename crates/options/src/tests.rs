@@ -1,0 +1,101 @@
+//! Tests of the declarations' consistency, and of the parser of stored settings.
+
+use crate::daemon::{self, Forwarding, connection, pool};
+use crate::reach::Reach;
+use crate::stored::{Line, login_lines};
+use crate::{Access, Alias, Content, Scope, agent};
+use std::collections::BTreeSet;
+
+#[test]
+fn names_and_aliases_are_unique_in_their_section() {
+    for section in daemon::SECTIONS.iter().chain(agent::SECTIONS) {
+        let mut names = BTreeSet::new();
+        for option in section.options {
+            let others = option.aliases.iter().filter_map(|it| match *it {
+                Alias::Formerly(name) | Alias::Also(name) => Some(name),
+                Alias::FormerValue(..) => None,
+            });
+            assert!(others.clone().count() <= 1, "{option}");
+            assert!(others.chain([option.name]).all(|it| names.insert(it)), "{option}");
+        }
+    }
+}
+
+#[test]
+fn options_declare_only_the_effects_that_are_enforced_for_their_section() {
+    for section in daemon::SECTIONS {
+        let is_shared = section.scope == Scope::Cluster;
+        for option in section.options {
+            let blocks = !matches!(
+                option.access,
+                Access::Neutral | Access::Admission | Access::Destinations
+            );
+            assert!(!blocks || ["connection", "pool"].contains(&section.name), "{option}");
+            assert!(is_shared || option.since() == 1, "{option}");
+            match option.content {
+                Content::Path => assert!(!is_shared, "{option} would be replicated"),
+                Content::FileOf(_) => assert!(is_shared && section.is_list, "{option}"),
+                Content::Secret | Content::HexOf(_) => assert!(is_shared, "{option}"),
+                Content::Public => assert!(!option.name.ends_with("_file"), "{option}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn edits_of_selectors_rules_and_unknown_options_may_restrict_a_connection() {
+    let selectors = "local_ts remote_ts pool source_nat routing site shortest_prefix \
+                     shortest_prefix_ipv6 forward_to_peers";
+    for (names, expected) in [
+        (selectors, (false, true)),
+        ("allow", (true, false)),
+        ("map_local map_remote of_a_later_release", (true, true)),
+        ("name psk_octets liveness_s tcp_mss groups", (false, false)),
+    ] {
+        for name in names.split(' ') {
+            for layout in [" = N\n", "=N", " = [\nN,\n]\n"] {
+                let texts = ["1", "2"].map(|it| name.to_owned() + &layout.replace('N', it));
+                let [old, new] = texts.each_ref().map(|it| Reach::of(connection::SECTION, it));
+                assert_eq!((new.has_rules, !new.has_selectors_of(&old)), expected, "{texts:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn ranges_are_found_with_netmasks_and_after_quotes_in_identities() {
+    let text = r#"addresses = ["10.1.0.0/255.255.0.0", "fd00::/127"]
+dns = ["10.0.0.53"]
+fixed = { 'a"b' = "10.2.0.1", "ü'\"\\" = "10.2.0.2" }"#;
+    let reach = Reach::of(pool::SECTION, text);
+    let found: Vec<_> = reach.ranges().map(|(_, last)| last.to_string()).collect();
+    assert_eq!(found, ["10.1.255.255", "fd00::1", "10.2.0.1", "10.2.0.2"]);
+}
+
+#[test]
+fn secrets_keep_the_released_names_of_their_digests() {
+    for name in ["psk", "former_psk", "ppk", "key", "password", "bgp_password", "secret"] {
+        assert_eq!(Line::of(&format!("{name} = 'a'")).secret(), Some(name));
+        assert_eq!(Line::of(&format!("{name}_digest = 'a'")).digest_of(), Some(name));
+    }
+    assert_eq!(Line::of(" former_psk_octets='61'").secret(), Some("former_psk"));
+    assert_eq!(Line::of("ppk_id = 'psk = a'").secret(), None);
+}
+
+#[test]
+fn lines_that_revoke_a_login_are_those_of_earlier_releases() {
+    let kept = b"name = 'a'\npassword = 'b'\npassword_file = 'c'\ngroups=[]\n groups = []\n\xff\n";
+    let text = [&b"groups = ['a']\n"[..], kept].concat();
+    assert_eq!(login_lines(&text).collect::<Vec<_>>().join(&b'\n'), kept);
+}
+
+#[test]
+fn forwarding_option_is_in_use_only_if_it_differs_from_its_default() {
+    let read = Forwarding::read(|option| match option.name {
+        "tcp_mss" => Some(1_300),
+        "forward_to_peers" => Some(0),
+        _ => None,
+    });
+    assert_eq!((read.tcp_mss, read.tunnel_mtu), (Some(1_300), None));
+    assert_eq!(read.in_use().map(|it| it.name).collect::<Vec<_>>(), ["tcp_mss"]);
+}
