@@ -27,7 +27,7 @@ const FUNCTIONS: &[&str] = &[
     "rte_eth_tx_queue_setup",
     "rte_eth_stats_get",
     "rte_mempool_(avail|in_use)_count",
-    "rte_pktmbuf_(alloc|chain|free|pool_create)",
+    "rte_pktmbuf_(alloc|chain|free|pool_create_by_ops)",
     "rte_strerror",
     "rte_thread_(register|unregister)",
     "rte_version",

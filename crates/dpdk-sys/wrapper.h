@@ -65,6 +65,23 @@ holdfast_mbuf_copy(const struct rte_mbuf *mbuf, uint8_t *to)
 	}
 }
 
+/* Names the driver for pools of mbufs. Packets that wait for a majority overflow a thread's cache. DPDK's default, a
+ * ring, would then hand out every buffer of the pool in turn, none of which is in a CPU cache. A stack reuses the
+ * latest. It has a spinlock, which a thread takes only to refill or flush its cache, so a pool without caches keeps the
+ * default. So does a platform with pools in hardware. */
+static inline const char *
+holdfast_pool_driver(unsigned int cache)
+{
+	uint32_t index;
+
+	if (cache == 0 || rte_mbuf_platform_mempool_ops() != NULL)
+		return rte_mbuf_best_mempool_ops();
+	for (index = 0; index < rte_mempool_ops_table.num_ops; index++)
+		if (strcmp(rte_mempool_get_ops(index)->name, "stack") == 0)
+			return "stack";
+	return rte_mbuf_best_mempool_ops();
+}
+
 /* Creates a pool of mbufs that fill one page each, without gaps, in one page-aligned area. Returns NULL and sets
  * rte_errno on failure. The pool must never be freed. */
 static inline struct rte_mempool *
@@ -83,7 +100,7 @@ holdfast_page_pool_create(const char *name, unsigned int buffers, unsigned int c
 	if (pool == NULL)
 		return NULL;
 	zone = rte_memzone_reserve_aligned(name, bytes, node, 0, page);
-	code = zone == NULL ? -rte_errno : rte_mempool_set_ops_byname(pool, rte_mbuf_best_mempool_ops(), NULL);
+	code = zone == NULL ? -rte_errno : rte_mempool_set_ops_byname(pool, holdfast_pool_driver(cache), NULL);
 	if (code == 0) {
 		rte_pktmbuf_pool_init(pool, NULL);
 		code = rte_mempool_populate_virt(pool, (char *)zone->addr, bytes, page, NULL, NULL);

@@ -14,13 +14,13 @@ pub struct Mempool {
 }
 
 // SAFETY: DPDK's pools may be used from any thread at once; registered threads have caches of
-// their own, all others go to the shared ring.
+// their own, all others go to the shared part.
 unsafe impl Send for Mempool {}
 // SAFETY: as above.
 unsafe impl Sync for Mempool {}
 
 impl Mempool {
-    /// Creates a pool. `name` must be unique in the process and at most 25 bytes long.
+    /// Creates a pool. `name` must be unique in the process and at most 24 bytes long.
     ///
     /// # Errors
     /// Returns [`DpdkError::Refused`] if there is not enough memory or the name is in use, and
@@ -35,8 +35,12 @@ impl Mempool {
         let node = options.numa_node.map_or(ANY_NODE, c_int::from);
         let (c_name, page) = (c_name.as_ptr(), MempoolOptions::PAGE_BYTES);
         let raw = if !options.fills_pages {
+            // SAFETY: the environment is up, so all drivers are registered.
+            let driver = unsafe { sys::holdfast_pool_driver(cache) };
             // SAFETY: the environment is up; the name is a C string that DPDK copies.
-            unsafe { sys::rte_pktmbuf_pool_create(c_name, buffers, cache, 0, room, node) }
+            unsafe {
+                sys::rte_pktmbuf_pool_create_by_ops(c_name, buffers, cache, 0, room, node, driver)
+            }
         } else if options.memory_bytes() > u64::from(buffers) * u64::from(page) {
             return Err(DpdkError::FrameExceedsPage);
         } else {

@@ -129,6 +129,19 @@ fn exhausted_mbuf_pool_recovers_when_mbufs_are_freed() {
 }
 
 #[test]
+fn mbuf_pool_reuses_the_latest_buffers_when_more_wait_than_a_cache_holds() {
+    in_own_process("mbuf_pool_reuses_the_latest_buffers_when_more_wait_than_a_cache_holds", || {
+        let pool = Mempool::new(start(&["net_null0"]), "pool", &MempoolOptions::default()).unwrap();
+        let mut used = std::collections::BTreeSet::new();
+        for _ in 0..20 {
+            let waiting: Vec<Mbuf> = (0..1_000).map(|_| pool.alloc(60).unwrap()).collect();
+            used.extend(waiting.iter().map(|mbuf| mbuf.bytes().as_ptr()));
+        }
+        assert!(used.len() < 2_000, "{} of 4095 buffers were used", used.len());
+    });
+}
+
+#[test]
 fn large_mbufs_return_to_their_own_pool_from_any_tx_queue() {
     in_own_process("large_mbufs_return_to_their_own_pool_from_any_tx_queue", || {
         let eal = start(&["net_ring0", "net_null0"]);
