@@ -148,9 +148,17 @@ static uint16_t receive(unsigned port, void *ring, struct rte_mbuf **packets, ui
         return count;
 }
 
-static bool is_esp_to_peer(const struct rte_mbuf *packet)
+static bool is_outer(rte_be32_t address) { return ntohl(address) >> 4 == OUTER >> 4; }
+
+/* A member sends ESP from a peer when it relays frames in a switchover. */
+static rte_be32_t peer_of(const struct rte_mbuf *packet)
 {
-        return is_to_port(packet, PORT_ESP) && ntohl(ip_of(packet)->dst_addr) >> 4 == OUTER >> 4 &&
+        return is_outer(ip_of(packet)->dst_addr) ? ip_of(packet)->dst_addr : ip_of(packet)->src_addr;
+}
+
+static bool is_esp_of_peer(const struct rte_mbuf *packet)
+{
+        return is_to_port(packet, PORT_ESP) && is_outer(peer_of(packet)) &&
                 payload_length(packet) <= UINT8_MAX && *rte_pktmbuf_mtod_offset(packet, unaligned_uint32_t *, PAYLOAD_AT);
 }
 
@@ -167,7 +175,9 @@ static uint16_t send_bundle(void *ring, struct rte_mbuf **packets, uint16_t coun
         if (!bundle)
                 return 0;
         for (; taken < count && bundle->data_len + ENTRY_HEADER + payload_length(packets[taken]) <= IP_AT + RTE_ETHER_MTU; taken++) {
-                const uint8_t header[ENTRY_HEADER] = { ntohl(ip_of(packets[taken])->dst_addr), payload_length(packets[taken]) };
+                if (is_outer(ip_of(packets[taken])->dst_addr) != is_outer(ip_of(bundle)->dst_addr))
+                        break;
+                const uint8_t header[ENTRY_HEADER] = { ntohl(peer_of(packets[taken])), payload_length(packets[taken]) };
                 append(bundle, header, sizeof header);
                 append(bundle, rte_pktmbuf_mtod_offset(packets[taken], void *, PAYLOAD_AT), header[1]);
         }
@@ -206,7 +216,7 @@ static uint16_t reply(struct rte_mbuf **packets, uint16_t count)
 
 static uint16_t transmit(unsigned port, void *ring, struct rte_mbuf **packets, uint16_t count)
 {
-        bool (*is_emulated)(const struct rte_mbuf *) = port == 0 ? is_esp_to_peer : is_ping_from_peer;
+        bool (*is_emulated)(const struct rte_mbuf *) = port == 0 ? is_esp_of_peer : is_ping_from_peer;
         uint16_t done = 0;
         while (done < count) {
                 struct rte_mbuf **first = packets + done;
