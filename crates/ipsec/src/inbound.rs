@@ -400,9 +400,6 @@ impl InboundSa {
     /// Returns the highest sequence number of any authentic packet, even one that was dropped or
     /// still waits. Without any authentic packet, returns the highest number that a previous owner
     /// may have accepted.
-    ///
-    /// If a peer's sequence numbers jump ahead, its packets pass again once the horizon has been
-    /// raised to this value.
     #[must_use]
     pub const fn highest_authenticated(&self) -> u64 {
         if self.authenticated > self.right_edge() { self.authenticated } else { self.right_edge() }

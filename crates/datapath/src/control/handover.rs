@@ -28,7 +28,7 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, MacAddr, Nanos, PacketBuf, Port, Side, ethernet, ipv4, ipv6};
 use std::net::Ipv6Addr;
 
-/// The longest time for which a suspended worker waits for the packets at its gate. It is shorter
+/// The longest time for which a suspended worker waits for a majority. It is shorter
 /// than the time that the controller waits for the worker.
 const REPORT_WAIT_MS: u64 = 70;
 
@@ -107,7 +107,7 @@ impl<B> Handover<B> {
 
     /// Returns whether frames queued during a change of owner wait to be processed by this worker.
     pub(crate) fn is_releasing(&self) -> bool {
-        matches!(self.handover_state, HandoverState::Releasing) && self.held.has_arrived()
+        matches!(self.handover_state, HandoverState::Releasing) && !self.held.is_empty()
     }
 
     /// Cancels the report that the worker has stopped, because the ownership has ended.
@@ -164,7 +164,7 @@ impl<P: Port> Nodes<P> {
             HandoverState::Forwarding { to, until } => {
                 let by = self.handover.report_by.get_or_insert(context.now.plus_ms(REPORT_WAIT_MS));
                 let is_overdue = context.now >= *by;
-                if is_overdue {
+                if is_overdue && !self.gate.has_work(self.sad.term()) {
                     self.gate.discard_all();
                 }
                 let may_report = self.gate.len() == 0 && !self.sharing.has_batches();
@@ -199,7 +199,7 @@ impl<P: Port> Nodes<P> {
         }
         self.plan_retries(context);
         for _ in 0..RELEASED_BURSTS_PER_POLL {
-            if !self.handover.held.has_arrived()
+            if self.handover.held.is_empty()
                 || self.sharing.is_paused
                 // Handing packets off is faster than encrypting them.
                 || self.io.is_retrying() && self.handoff.is_congested()
@@ -213,7 +213,7 @@ impl<P: Port> Nodes<P> {
                 }
             }
         }
-        self.handover.has_more_to_process = self.handover.held.has_arrived();
+        self.handover.has_more_to_process = !self.handover.held.is_empty();
     }
 
     fn next_held_bursts(&mut self) -> [(Side, ArrayVec<P::Buf, BURST>); 2] {
@@ -228,7 +228,7 @@ impl<P: Port> Nodes<P> {
                 burst.into_iter().for_each(|buf| process(self, side, buf));
             }
         }
-        self.handover.has_more_to_process = self.handover.held.has_arrived();
+        self.handover.has_more_to_process = !self.handover.held.is_empty();
     }
 
     /// Drops all frames queued for a change of owner and returns to normal operation.
@@ -263,7 +263,7 @@ impl<P: Port> Nodes<P> {
             HandoverState::Serving => context.drop_packet(reason),
             _ if !is_ours(context, side, buf.bytes()) => context.drop_packet(reason),
             // Forward directly only if nothing is queued, to preserve the order.
-            HandoverState::Forwarding { to, .. } if !self.handover.held.has_arrived() => {
+            HandoverState::Forwarding { to, .. } if self.handover.held.is_empty() => {
                 self.pass_frame(context, side, buf, to);
             }
             _ if self.handover.held.is_full(self.free_holding_buffers()) => {

@@ -159,7 +159,7 @@ impl<P: Port> Nodes<P> {
         let is_plain = |buf: &&P::Buf| is_tunnel_traffic(side, buf.bytes(), context.tables);
         let count = burst.iter().take_while(is_plain).count();
         if let HandoverState::Forwarding { to, .. } = self.handover.handover_state
-            && !self.handover.held.has_arrived()
+            && self.handover.held.is_empty()
         {
             return burst.drain(..count).for_each(|buf| self.pass_frame(context, side, buf, to));
         }

@@ -535,8 +535,7 @@ impl<K: Key> FlowTable<K> {
     /// Removes all flows from the flow table.
     pub(crate) fn clear(&mut self) {
         if self.targets.is_empty() {
-            // The table is already empty. A new owner must clear it before serving, and writing
-            // megabytes of cold memory can take tens of milliseconds.
+            // Writing megabytes of cold memory can take tens of milliseconds.
             return;
         }
         self.sets.fill(Set::EMPTY);

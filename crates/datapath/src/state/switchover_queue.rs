@@ -41,12 +41,6 @@ impl<B> HeldFrames<B> {
         self.len() == 0
     }
 
-    /// Returns whether frames queued during a change of owner must be processed before new frames
-    /// from a port.
-    pub(crate) fn has_arrived(&self) -> bool {
-        !self.arrived.is_empty()
-    }
-
     /// Returns whether the queue for frames that arrive during a change of owner is full, given
     /// that `free` buffers for waiting packets are left.
     pub(crate) fn is_full(&self, free: usize) -> bool {

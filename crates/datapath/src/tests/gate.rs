@@ -297,6 +297,17 @@ fn packets_that_are_never_released_do_not_make_a_switchover_fail() {
     assert_eq!(bench.dropped(DropReason::HorizonExceeded), 5);
 }
 
+#[test]
+fn suspended_worker_that_was_descheduled_still_delivers_its_released_packets() {
+    let mut bench = waiting(1_500);
+    bench.command(WorkerCommand::Suspend { number: 1, to: OTHER, until: Nanos::MAX });
+    bench.poll();
+    bench.release();
+    bench.now = bench.now.plus_ms(80);
+    assert_eq!(drain(&mut bench), Vec::from_iter(0..1_500));
+    assert!(has_stopped(&bench));
+}
+
 /// Returns a worker that has begun to release 500 packets into a transmit ring of 10 frames.
 fn blocked_release() -> Bench {
     let mut bench = waiting(500);
