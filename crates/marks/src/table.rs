@@ -3,7 +3,7 @@
 use crate::Marks;
 use holdfast_cluster::{Mutation, limits::CHILD_SAS_MAX, mutated};
 use holdfast_ipsec::SaId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of slots. Deleted SAs keep their slots for a moment.
 pub(crate) const SLOTS_MAX: usize = 4 * CHILD_SAS_MAX;
@@ -11,8 +11,11 @@ pub(crate) const SLOTS_MAX: usize = 4 * CHILD_SAS_MAX;
 /// The SA of a free slot.
 const FREE: SaId = SaId(0);
 
-/// The number of slots in one sample.
-const SAMPLED_SLOTS: usize = 2_048;
+/// The number of slots in one sample. Each costs every member's controller a lookup.
+const SAMPLED_SLOTS: usize = 256;
+
+/// The number of changes that the journal holds. An older base needs a scan of the whole table.
+const JOURNAL_MAX: usize = 4_096;
 
 /// The owner's term and the batch that identify a table's content. A new owner continues the batch
 /// numbers of the table that it adopts. The default is the empty table.
@@ -58,8 +61,9 @@ pub(crate) struct Table {
     index: BTreeMap<SaId, usize>,
     /// The free slots. Only an owner keeps this list.
     free: Vec<usize>,
-    /// The slots that changed in the owner's newest batch.
-    newest: Option<Vec<usize>>,
+    /// The latest changes as batch and slot, oldest first. It has all those after the batch `forgotten`.
+    journal: VecDeque<(u64, usize)>,
+    forgotten: u64,
     /// The next slot to sample, and the batches at which this pass and the previous one began.
     sampled: (usize, u64, u64),
 }
@@ -81,7 +85,6 @@ impl Table {
     /// Begins a new version. Its changes must be made before the version is shown to any member.
     pub(crate) fn begin_batch(&mut self) {
         self.version.batch = self.version.batch.saturating_add(1);
-        self.newest.get_or_insert_default().clear();
     }
 
     /// Raises an SA's mark, and returns its slot, or `None` if the table is full. `hint` saves the
@@ -114,8 +117,15 @@ impl Table {
         let (Some(slot), Some(changed)) = (self.slots.get_mut(at), self.changed.get_mut(at)) else {
             return;
         };
-        (slot.mark, *changed) = (mark, self.version.batch);
-        self.newest.iter_mut().for_each(|newest| newest.push(at));
+        slot.mark = mark;
+        if std::mem::replace(changed, self.version.batch) != self.version.batch {
+            if self.journal.len() == JOURNAL_MAX
+                && let Some((batch, _)) = self.journal.pop_front()
+            {
+                self.forgotten = batch;
+            }
+            self.journal.push_back((self.version.batch, at));
+        }
         if let Some(sa) = sa {
             // An earlier change of the same delta may have given the previous SA another slot.
             if self.index.get(&slot.sa) == Some(&at) {
@@ -135,14 +145,17 @@ impl Table {
             let Slot { sa, mark, assigned } = *self.slots.get(slot)?;
             Some(Change { slot, sa: (assigned > base.batch).then_some(sa), mark })
         };
-        let changes = match &self.newest {
-            Some(newest) if self.version.batch - base.batch == 1 => {
-                newest.iter().copied().filter_map(change).collect()
-            }
-            _ => {
-                let changed = self.changed.iter().enumerate().filter(|(_, it)| **it > base.batch);
-                changed.filter_map(|(slot, _)| change(slot)).collect()
-            }
+        let changes = if base.batch >= self.forgotten {
+            let first = self.journal.partition_point(|(batch, _)| *batch <= base.batch);
+            let is_latest = |(batch, slot): &&(u64, usize)| self.changed.get(*slot) == Some(batch);
+            self.journal
+                .range(first..)
+                .filter(is_latest)
+                .filter_map(|(_, slot)| change(*slot))
+                .collect()
+        } else {
+            let changed = self.changed.iter().enumerate().filter(|(_, it)| **it > base.batch);
+            changed.filter_map(|(slot, _)| change(slot)).collect()
         };
         Delta { base, version: self.version, changes }
     }
@@ -160,7 +173,7 @@ impl Table {
         } else if (own.term != version.term || own < base) && !mutated(Mutation::MarksGapIgnored) {
             return;
         }
-        (self.version, self.newest) = (version, None);
+        self.version = version;
         changes.into_iter().for_each(|change| self.set(change));
     }
 
@@ -184,5 +197,33 @@ impl Table {
             .filter(|(slot, changed)| slot.sa != FREE && **changed > before)
             .map(|(it, _)| (it.sa, it.mark))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delta_has_each_changed_slot_once_however_much_the_journal_has_forgotten() {
+        const SAS: u64 = 6_000;
+        const PER_BATCH: u64 = 700;
+        for lag in 1..=10 {
+            let (mut owner, mut copy) = (Table::default(), Table::default());
+            owner.begin_term(1);
+            for batch in 1..=2 * lag {
+                owner.begin_batch();
+                for number in batch * PER_BATCH..(batch + 1) * PER_BATCH {
+                    owner.raise(SaId(2 + number % SAS), number, 0).unwrap();
+                    owner.raise(SaId(1), number, 0).unwrap();
+                }
+                if batch.is_multiple_of(lag) {
+                    let delta = owner.since(copy.version());
+                    assert_eq!(delta.changes.len() as u64, 1 + SAS.min(lag * PER_BATCH));
+                    copy.apply(delta);
+                    assert_eq!(copy.marks(), owner.marks());
+                }
+            }
+        }
     }
 }
