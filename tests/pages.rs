@@ -251,3 +251,17 @@ fn every_script_in_the_manual_exists_and_is_executable() {
         }
     }
 }
+
+#[test]
+fn the_manual_names_the_version_of_the_programs() {
+    let version = env!("CARGO_PKG_VERSION");
+    for (page, before) in [
+        ("README.md", "is at version "),
+        ("docs/faq.md", "is at version "),
+        ("docs/monitor.md", "Holdfast "),
+        ("docs/upgrade.md", "This release is **"),
+    ] {
+        let text = fs::read_to_string(root().join(page)).expect("a page is text");
+        assert!(text.contains(&format!("{before}{version}")), "{page} does not name {version}");
+    }
+}
