@@ -2,6 +2,7 @@
 # The manual's procedures as tests (tests/system/sites). Sourced by scripts/test, never run.
 
 SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" openssl python3)
+CONTAINER_PACKAGES=(mmdebstrap systemd-container)
 # The package's dependencies, because a container reaches no mirror, and what the sites themselves run there.
 CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl
 # The commit that `scripts/test upgrade` starts from by default.
@@ -16,13 +17,15 @@ build_for_sites() {
   step "lints, build" cargo build --locked --workspace --bins --test pages
 }
 
-# prepare_containers: installs the Debian that the containers boot, and builds the package for it.
+# prepare_containers DIRECTORY PACKAGES: installs the Debian that the containers boot, and builds our packages for it.
 prepare_containers() {
+  local system
   is_debian || return 0
-  install_packages "${PACKAGE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}"
-  TRIAL_DEBIAN=$CONTAINER_DEBIAN trial_debian "$TARGET/containers/root"
-  HOLDFAST_COMPRESSION=none make_packages "$TARGET/debug" "$TARGET/containers"
-  container_options=(--debian "$TARGET/containers")
+  system=$(host_system)
+  install_packages "${PACKAGE_PACKAGES[@]}" "${CONTAINER_PACKAGES[@]}"
+  daily_debian "$1/root" "${system#debian}" --include="$2"
+  make_packages "$TARGET/debug" "$1"
+  container_options=(--debian "$1")
 }
 
 run_sites() {
@@ -32,8 +35,13 @@ run_sites() {
 
 # sites [SITE [PART...]] [--hold]: runs the named site, or else all sites and the slow tests.
 sites() {
+  if [[ ${1:-} =~ ^(packages|ansible|container)$ ]]; then
+    trial "$@"
+    return
+  fi
   build_for_sites
-  [[ ${1:-} =~ ^(aws|lifecycle|upgrade)$ ]] || step "system and package for containers" prepare_containers
+  [[ ${1:-} =~ ^(aws|lifecycle|upgrade)$ ]] || HOLDFAST_COMPRESSION=none \
+    step "system and package for containers" prepare_containers "$TARGET/containers" "$CONTAINER_DEBIAN"
   if [ $# -gt 0 ]; then
     step "sites" run_sites "$@"
     return

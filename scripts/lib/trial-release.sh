@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Builds a release with a temporary key and uses it as an operator would. Sourced after common.sh, package.sh, signing.sh
-# and trial.sh, never run.
+# and sites.sh, never run.
 
 # tamper_with_system FILE COPY: changes a copy of a system image, and gives it a trailer with a matching digest.
 tamper_with_system() {
@@ -33,7 +33,7 @@ as_builder() {
 # try_release [RELEASE-OPTION...]
 try_release() (
   local work=$TARGET/release-trial version builder
-  install_packages "${RELEASE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}"
+  install_packages "${RELEASE_PACKAGES[@]}" "${CONTAINER_PACKAGES[@]}"
   rm -rf "$work/out"
   mkdir -p "$work/out"
   GNUPGHOME=$(mktemp -d) builder=$(mktemp -d -p /var/tmp)
@@ -64,6 +64,28 @@ try_repository() {
     { tail -n 40 "$work/log" >&2; die "the repository test failed; see $work/log"; }
   grep '^-- ' "$work/log"
   rm -rf "$root"
+}
+
+# boot_trial WORK: each boot finds the clean system; what it writes is gone with it, but for what is in WORK/out.
+boot_trial() {
+  local group=/sys/fs/cgroup/holdfast-trial
+  (
+    # A container manager wants a group of its own to make others in, where groups are of the second version.
+    if [ -e /sys/fs/cgroup/cgroup.procs ] && mkdir -p "$group/host" 2>/dev/null; then echo "$BASHPID" >"$group/host/cgroup.procs"; fi
+    # shellcheck disable=SC2016 # The inner shell expands the argument.
+    unshare --mount --propagation=private sh -c '
+      mount -t tmpfs tmpfs /run
+      exec env SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network \
+        systemd-nspawn --quiet --boot --directory="$1/root" \
+        --volatile=overlay --register=no --keep-unit --private-network --machine=holdfast-trial \
+        --bind-ro=/sys/module --bind="$1/out:/out" --console=pipe \
+        systemd.run="/out/trial" systemd.run_success_action=exit systemd.run_failure_action=exit \
+        systemd.log_target=console
+    ' sh "$1" </dev/null
+  )
+  local status=$?
+  [ ! -d "$group" ] || find "$group" -depth -type d -exec rmdir {} \; 2>/dev/null || true
+  return "$status"
 }
 
 # try_appliance WORK: boots the appliance's system in a container.

@@ -1,38 +1,25 @@
-# The packages, installed, upgraded and removed in a clean Debian that boots in a container. Sourced, never run; after
-# common.sh and package.sh.
+# shellcheck shell=bash
+# Prepares the sites that test the packages, the Ansible role and the example container. Sourced after sites.sh, never run.
 
-TRIAL_PACKAGES=(mmdebstrap systemd-container)
-# What apt would bring along: the container has no network.
-TRIAL_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,openssh-server,openssh-client
-
-# try_packages PROGRAMS
-try_packages() {
-  local programs=$1 work=$TARGET/package/trial status=0 part
-  install_packages "${PACKAGE_PACKAGES[@]}" "${TRIAL_PACKAGES[@]}"
-  mkdir -p "$work/out"
-  rm -rf "${work:?}/out"/*
-  trial_debian "$work/root"
-  make_packages "$programs" "$work/out/old"
-  # The same programs under a later version: what an upgrade does to a running member is in the packages' scripts.
-  for package in "$work"/out/old/*.deb; do later_version "$package" "$work/out/new"; done
-  install -m 755 scripts/lib/trial-inside.sh "$work/out/trial"
-  for part in confinement doctor shards threads; do install -m 755 "scripts/lib/trial-$part.sh" "$work/out/$part"; done
-  trial_repository "$work/out/repository"
-  boot_trial "$work" >"$work/log" 2>&1 || status=$?
-  if [ "$status" != 0 ] || [ "$(cat "$work/out/verdict" 2>/dev/null)" != well ]; then
-    tail -n 60 "$work/log" >&2
-    tail -n 60 "$work/out/log" >&2
-    die "the package test failed; see $work/out/log"
-  fi
-  grep '^--' "$work/out/log"
+# trial SITE [PART...] [--hold]
+trial() {
+  is_debian || die "this test needs Debian: run it with ./scripts/test systems VERSION COMMAND"
+  build_for_sites
+  step "system and packages for containers" prepare_trial "$1"
+  step "site $1" run_sites "$@"
 }
 
-# trial_debian ROOT: made once a day.
-trial_debian() {
-  local system
-  system=$(host_system)
-  [[ $system == debian* ]] || die "this test needs Debian: run it with ./scripts/test systems VERSION COMMAND"
-  daily_debian "$1" "${system#debian}" --include="$TRIAL_DEBIAN"
+# prepare_trial SITE: these sites have a system of their own, because the other sites use port 22 themselves.
+prepare_trial() {
+  local work=$TARGET/trials package
+  prepare_containers "$work" "$CONTAINER_DEBIAN,openssh-server,openssh-client"
+  rm -rf "$work"/{new,repository}
+  # The same programs under a later version: what an upgrade does to a running member is in the packages' scripts.
+  for package in "$work"/*.deb; do later_version "$package" "$work/new"; done
+  case $1 in
+    packages) trial_repository "$work/repository" ;;
+    ansible) install_packages ansible-core apt-utils gpg gpg-agent openssh-client ;;
+  esac
 }
 
 # trial_repository FOLDER: what `holdfast doctor` has installed, for a container without a network. The firmware is only
@@ -56,27 +43,6 @@ later_version() {
   mkdir -p "$2"
   dpkg-deb -R "$1" "$work/it"
   sed -i 's/^Version: .*/&.later/' "$work/it/DEBIAN/control"
-  dpkg-deb --root-owner-group -b "$work/it" "$2/" >/dev/null
+  dpkg-deb --root-owner-group -Zzstd -b "$work/it" "$2/" >/dev/null
   rm -rf "$work"
-}
-
-# boot_trial WORK: each boot finds the clean system; what it writes is gone with it, but for what is in WORK/out.
-boot_trial() {
-  local group=/sys/fs/cgroup/holdfast-trial
-  (
-    # A container manager wants a group of its own to make others in, where groups are of the second version.
-    if [ -e /sys/fs/cgroup/cgroup.procs ] && mkdir -p "$group/host" 2>/dev/null; then echo "$BASHPID" >"$group/host/cgroup.procs"; fi
-    unshare --mount --propagation=private sh -c '
-      mount -t tmpfs tmpfs /run
-      exec env SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network \
-        systemd-nspawn --quiet --boot --directory="$1/root" \
-        --volatile=overlay --register=no --keep-unit --private-network --machine=holdfast-trial \
-        --bind-ro=/sys/module --bind="$1/out:/out" --console=pipe \
-        systemd.run="/out/trial" systemd.run_success_action=exit systemd.run_failure_action=exit \
-        systemd.log_target=console
-    ' sh "$1" </dev/null
-  )
-  local status=$?
-  [ ! -d "$group" ] || find "$group" -depth -type d -exec rmdir {} \; 2>/dev/null || true
-  return "$status"
 }

@@ -66,7 +66,8 @@ class Gateway:
         for server in self.web, self.far:
             start_web_server(server, str(HTTP))
         self.machines = [
-            Container(site, f"vm{number}", network_of(it), it, router_of(it)) for number, it in enumerate(machines, 1)
+            Container(site, f"vm{number}", {network_of(it): it}, router_of(it))
+            for number, it in enumerate(machines, 1)
         ]
         # The connections that stand for an administrator's SSH sessions, to each running machine.
         self.sessions: dict[Container, Download] = {}

@@ -11,10 +11,13 @@ import sys
 import traceback
 from pathlib import Path
 
+import ansible_role
 import aws
 import cloud
+import entry_point
 import lan
 import lifecycle
+import packages
 import upgrade
 import vm
 from harness.failure import Failure
@@ -23,6 +26,8 @@ from harness.site import REPOSITORY, Site, say
 from lab import NEW, OLD
 
 SITES = {"vm": vm, "lan": lan, "cloud": cloud, "aws": aws, "lifecycle": lifecycle, "upgrade": upgrade}
+# The sites that follow no page, and run only when they are named.
+TRIALS = {"packages": packages, "ansible": ansible_role, "container": entry_point}
 # The sites that install the Debian package in containers, with their pages.
 PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md"}
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
@@ -37,7 +42,7 @@ EXEMPT = {
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="./scripts/test sites", description=__doc__)
-    parser.add_argument("site", nargs="?", choices=SITES, help="run only this site")
+    parser.add_argument("site", nargs="?", choices=SITES | TRIALS, help="run only this site")
     parser.add_argument("parts", nargs="*", help="run only these parts, and those that they need")
     parser.add_argument("--hold", action="store_true", help="keep a failed site until Ctrl-C")
     parser.add_argument("--programs", type=Path, required=True, help="the programs to test")
@@ -45,16 +50,16 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--debian", type=Path, help="the system and the package for containers")
     parser.add_argument("--logs", type=Path, required=True, help="where to save the logs")
     arguments = parser.parse_args()
-    known = [part.__name__ for part in SITES[arguments.site].PARTS] if arguments.site else []
+    known = [part.__name__ for part in (SITES | TRIALS)[arguments.site].PARTS] if arguments.site else []
     if not set(arguments.parts) <= set(known):
         parser.error(f"the parts of {arguments.site} are: {', '.join(known)}")
-    if arguments.site in PACKAGED and not arguments.debian:
+    if arguments.site in PACKAGED | TRIALS and not arguments.debian:
         parser.error(f"site {arguments.site} {NEEDS_DEBIAN}")
     return arguments
 
 
 def run_site(name: str, manual: Manual, arguments: argparse.Namespace) -> bool:
-    module = SITES[name]
+    module = (SITES | TRIALS)[name]
     wanted = {part for part in module.PARTS if part.__name__ in arguments.parts} or {*module.PARTS}
     for part in reversed(module.PARTS):
         if part in wanted:
@@ -67,7 +72,8 @@ def run_site(name: str, manual: Manual, arguments: argparse.Namespace) -> bool:
             for part in filter(wanted.__contains__, module.PARTS):
                 say(f"Part {part.__name__}")
                 part(lab)
-            lab.finish_download()
+            if name in SITES:
+                lab.finish_download()
             return True
         except Failure as failure:
             for frame in traceback.extract_tb(failure.__traceback__)[1:]:

@@ -5,44 +5,50 @@ import tempfile
 from pathlib import Path
 
 from .failure import eventually, expect
-from .site import ROOT, Machine, Site, shell
+from .site import ROOT, WITHOUT_OFFLOADS, Machine, Site, shell
 
 HUGEPAGES = "/sys/kernel/mm/hugepages"
 CGROUPS = Path("/sys/fs/cgroup")
-# The container may do what a virtual machine may, so that only the units' own sandboxes restrict Holdfast.
 NSPAWN = (
-    "env SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_LOCK=0 SYSTEMD_NSPAWN_API_VFS_WRITABLE=network "
-    "systemd-nspawn --quiet --boot --register=no --keep-unit --private-network --console=pipe "
-    "--link-journal=no --resolv-conf=off --timezone=off --bind-ro=/sys/module "
-    "--capability=CAP_BPF,CAP_PERFMON,CAP_IPC_LOCK --system-call-filter=bpf"
+    "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 SYSTEMD_NSPAWN_LOCK=0 "
+    "systemd-nspawn --quiet --register=no --keep-unit --console=pipe "
+    "--link-journal=no --resolv-conf=off --timezone=off --bind-ro=/sys/module --system-call-filter=bpf"
 )
+# The container may do what a virtual machine may, so that only the units' own sandboxes restrict Holdfast.
+BOOT = "--boot --private-network --capability=CAP_BPF,CAP_PERFMON,CAP_IPC_LOCK"
 ENVIRONMENT = "PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LANG=C.UTF-8"
 
 
 class Container(Machine):
-    """A host with one NIC, which systemd-networkd configures. Its disk is an overlay in memory."""
+    """A host whose NICs systemd-networkd configures. Its disk is an overlay in memory."""
 
-    def __init__(self, site: Site, name: str, network: str, address: str, router: str) -> None:
+    def __init__(self, site: Site, name: str, ports: dict[str, str | None], router: str = "") -> None:
         assert site.debian, "this site needs --debian"
-        self.debian, self.address = site.debian, address
+        self.debian, self.router = site.debian, router
+        self.address = next(filter(None, ports.values()), "")
         # The ID of the container's systemd, and its control group, while it runs.
         self.pid = 0
         self.cgroup: Path | None = None
-        super().__init__(name, len(site.machines) + 1, {network: address})
+        super().__init__(name, len(site.machines) + 1, ports)
+        self.has_offloads = True
         site.machines.append(self)
         self.file("/etc/hostname").write_text(f"{name}\n")
         self.file("/etc/hosts").write_text(f"127.0.0.1 localhost {name}\n")
         self.file("/etc/resolv.conf").unlink(missing_ok=True)
-        self.file("/etc/resolv.conf").write_text(f"nameserver {router}\n")
-        self.file("/etc/systemd/network/eth0.network").write_text(
-            f"[Match]\nName=eth0\n[Network]\nAddress={address}/24\nGateway={router}\nIPv6AcceptRA=no\n"
-        )
+        self.file("/etc/resolv.conf").write_text(f"nameserver {router or '127.0.0.1'}\n")
+        for index, address in enumerate(ports.values()):
+            options = f"Address={address}/24\n" if address else "LinkLocalAddressing=no\n[Link]\nRequiredForOnline=no\n"
+            options += f"Gateway={router}\n" if router and index == 0 else ""
+            file = self.file(f"/etc/systemd/network/eth{index}.network")
+            file.write_text(f"[Match]\nName=eth{index}\n[Network]\nIPv6AcceptRA=no\n{options}")
+            file.chmod(0o644)
         shell(
-            f"chmod 644 {self.disk}/etc/systemd/network/*\n"
             f"systemd-id128 new >{self.disk}/etc/machine-id\n"
-            f"systemctl --quiet --root={self.disk} enable systemd-networkd\n"
             f"systemctl --quiet --root={self.disk} mask timers.target console-getty"
         )
+        # Without a NIC, the units would wait two minutes for the network.
+        if ports:
+            shell(f"systemctl --quiet --root={self.disk} enable systemd-networkd")
 
     def create_disk(self) -> None:
         upper, work = (ROOT / it / self.name for it in ("upper", "work"))
@@ -54,23 +60,32 @@ class Container(Machine):
     def enter(self) -> list[str]:
         return f"nsenter --all --target {self.pid} env -i --chdir=/root {ENVIRONMENT}".split()
 
-    def boot(self) -> None:
+    def spawn(self, arguments: str, variables: str = "") -> None:
+        """Starts systemd-nspawn in a new control group."""
         if not (CGROUPS / "cgroup.procs").exists():
             shell(f"mount -t cgroup2 cgroup2 {CGROUPS}")
         self.cgroup = Path(tempfile.mkdtemp(prefix="holdfast-site.", dir=CGROUPS))
         self.cgroup.chmod(0o755)
         script = (
             f"echo $$ >{self.cgroup}/cgroup.procs; mount -t tmpfs tmpfs /run\n"
-            f"exec {NSPAWN} --directory={self.disk} --machine={self.name}"
+            f"exec env {variables} {NSPAWN} --directory={self.disk} --machine={self.name} {arguments}"
         )
         with open(self.disk / "console.log", "ab") as log:
             words = ["unshare", "--mount", "sh", "-ec", script]
             self.init = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def boot(self) -> None:
+        self.spawn(BOOT, "SYSTEMD_NSPAWN_API_VFS_WRITABLE=network")
         self.pid = eventually(self.find_systemd)
         # Hide the hugepages that this machine may have, before the network lets any service of Holdfast start.
         self.run(f"[ ! -d {HUGEPAGES} ] || mount -t tmpfs tmpfs {HUGEPAGES}")
         self.plug_in(self.pid)
-        eventually(lambda: self.run("ip route | grep default; systemctl is-active basic.target"))
+        if not self.has_offloads:
+            script = "; ".join(WITHOUT_OFFLOADS.format(port=f"eth{it}") for it in range(len(self.ports)))
+            shell(f"nsenter --net --target {self.pid} sh -ec '{script}' >/dev/null")
+        if self.router:
+            eventually(lambda: self.run("ip route | grep default"))
+        eventually(lambda: self.run("systemctl is-active basic.target"))
 
     def find_systemd(self) -> int:
         assert self.cgroup

@@ -27,6 +27,7 @@ FROM_ETC = "alternatives group ld.so.cache nsswitch.conf os-release passwd proto
 USERS = {"holdfastd": "1400", "holdfast-guardian": "0", "holdfast-target": "1000"}
 FIRST_USER_ID = 64_900
 OUTPUT_BYTES_MAX = 1 << 20
+WITHOUT_OFFLOADS = "ethtool -K {port} tx off tso off gso off gro off; tc qdisc replace dev {port} root pfifo"
 BEGAN = time.monotonic()
 
 
@@ -128,8 +129,7 @@ class Machine:
             port = f"eth{index}"
             setup.append(f"ip link set {port} up")
             if not self.has_offloads:
-                setup.append(f"ethtool -K {port} tx off tso off gso off gro off")
-                setup.append(f"tc qdisc replace dev {port} root pfifo")
+                setup.append(WITHOUT_OFFLOADS.format(port=port))
             if address:
                 setup.append(f"ip address add {address}/24 dev {port}")
                 self.answer_ssh_at(address)

@@ -1,11 +1,8 @@
-#!/bin/bash
-# Runs in the container of scripts/lib/trial.sh, beside a member: breaks what `holdfast doctor` looks at, one after the
+# shellcheck shell=bash
+# Runs beside a member: breaks what `holdfast doctor` looks at, one after the
 # other, and types each remedy as it is printed. What no container has is played: the kernel's side of cards, hugepages
 # and processors, and the machine's restart.
-set -eux
-cd /root
 file=/etc/holdfast/holdfast.toml
-told() { set +x; echo "-- $*"; set -x; }
 look() { holdfast doctor --config "$file" || [ $? = 3 ]; }
 
 # mend CHECK: types its remedy and waits until it no longer finds what it found.
@@ -58,6 +55,7 @@ mount --bind $sys/hugepages /sys/kernel/mm/hugepages
 mount --bind $sys/system /sys/devices/system
 played() { printf '#!/bin/sh\n%s\n' "$2" >"/usr/local/sbin/$1"; chmod 755 "/usr/local/sbin/$1"; }
 played modprobe 'exit 0'
+# shellcheck disable=SC2016 # The emulated program expands the variable.
 played update-grub '. /etc/default/grub.d/holdfast.cfg; echo "$GRUB_CMDLINE_LINUX" >/run/machine/arguments'
 played reboot 'sed "s/.*isolcpus=managed_irq,domain,\([0-9,]*\).*/\1/" /run/machine/arguments >/run/machine/system/cpu/isolated'
 

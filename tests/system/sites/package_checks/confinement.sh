@@ -1,18 +1,9 @@
-#!/bin/bash
-# Runs in the container of scripts/lib/trial.sh, beside a member: tests what the services' users can and cannot do.
-set -eux
-trap 'journalctl --sync; journalctl --no-pager --lines=50' ERR
-told() { set +x; echo "-- $*"; set -x; }
-refused() { if "$@"; then return 1; fi; }
-eventually() {
-  for _ in $(seq 100); do "$@" && return; sleep 0.2; done
-  return 1
-}
+# shellcheck shell=bash
+# Tests what the services' users can and cannot do, beside a running member.
 owns() { holdfast status | grep 'owned by member 1'; }
 restart() { systemctl stop holdfastd; systemctl start --no-block holdfastd; eventually owns; }
 all_belong_to() { [ "$(find "$2" -printf '%u\n' | sort -u)" = "$1" ]; }
 config=/etc/holdfast/holdfast.toml data=/var/lib/holdfast units=/lib/systemd/system
-cd /root
 
 /out/threads holdfastd holdfastd 1400
 /out/threads holdfast-guardian holdfast-guardian 0

@@ -1,18 +1,9 @@
-#!/bin/bash
-# Runs last in the container of scripts/lib/trial.sh: tests the systemd units of a member with two shards.
-set -eux
-trap 'journalctl --sync; systemctl --no-pager --lines=10 status holdfastd holdfastd@1' ERR
-told() { set +x; echo "-- $*"; set -x; }
-pid_of() { systemctl show --property=MainPID --value "$@"; }
+# shellcheck shell=bash
+# Tests the systemd units of a member with two shards.
 owns() { holdfast status --shard "$1" | grep 'owned by member 1'; }
 has_setting() { holdfast config show --shard "$1" | grep -F "$2"; }
 guardian_logged() { journalctl --quiet --unit holdfast-guardian@1 --grep "$1"; }
-eventually() {
-  for _ in $(seq 100); do "$@" && return; sleep 0.2; done
-  return 1
-}
 
-cd /root
 rm -r /etc/holdfast /var/lib/holdfast
 dpkg --install /out/old/holdfast_*.deb
 # DPDK derives a fanout group from the process ID XOR the interface index. Distant indexes keep the groups distinct.

@@ -1,10 +1,5 @@
-#!/bin/bash
-# Runs inside the container that scripts/lib/trial.sh boots: installs, uses, upgrades and removes the packages.
-exec >/out/log 2>&1
-set -eux
-trap 'journalctl --sync; systemctl --no-pager --lines=30 status holdfastd holdfast-exporter' ERR
-told() { set +x; echo "-- $*"; set -x; }
-pid_of() { systemctl show --property=MainPID --value "$1"; }
+# shellcheck shell=bash
+# Installs the packages, and uses a member with its exporter, guardian and hooks.
 get() { exec 3<>"/dev/tcp/127.0.0.1/9179"; printf 'GET %s HTTP/1.1\r\n\r\n' "$1" >&3; cat <&3; exec 3>&-; }
 
 dpkg --install /out/old/holdfast{,-target}_*.deb
@@ -24,7 +19,6 @@ told "systemd-analyze security is below 3"
 mkdir -p /run/systemd/journald.conf.d
 printf '[Journal]\nRateLimitBurst=10\n' >/run/systemd/journald.conf.d/strict.conf
 systemctl restart systemd-journald
-systemctl start dbus
 systemd-run --unit=client --uid=nobody --service-type=exec sleep infinity
 cat >/run/records <<END
 cat /proc/$(pid_of client)/loginuid /etc/passwd >/dev/null
@@ -51,7 +45,6 @@ for side in outside inside; do
 done
 ip address add 198.51.100.1/24 dev outside-peer
 ip address add 192.0.2.11/24 dev inside-peer
-cd /root
 holdfast cluster new lab --member m1=127.0.0.1 --common 198.51.100.100/24 --gateway 198.51.100.1 \
   --inside 192.0.2.100/24 --ports net_af_packet0,iface=outside,net_af_packet1,iface=inside \
   --target web1=192.0.2.11 --connection road=10.77.0.0/16
@@ -64,9 +57,9 @@ holdfast status | grep 'owned by member 1'
 told "a member runs, with all that its unit forbids"
 
 setpriv --reuid=nobody --regid=holdfast-read --clear-groups holdfast status >/dev/null || [ $? = 3 ]
-! setpriv --reuid=nobody --regid=holdfast-read --clear-groups holdfast target drain web1
+refused setpriv --reuid=nobody --regid=holdfast-read --clear-groups holdfast target drain web1
 setpriv --reuid=nobody --regid=holdfast --clear-groups holdfast target drain web1
-! setpriv --reuid=nobody --regid=nogroup --clear-groups holdfast status
+refused setpriv --reuid=nobody --regid=nogroup --clear-groups holdfast status
 told "one group may look, another one may rule, and nobody else"
 
 # The exporter keeps a sample for a second, and its first one may be from before the daemon answered.
@@ -129,39 +122,3 @@ rm /etc/holdfast/hooks.d/broken
 for _ in $(seq 100); do holdfast status --json | grep -q 'hook broken fails' || break; sleep 0.2; done
 [ "$(holdfast status --json | grep -c 'hook broken fails')" = 0 ]
 told "a failing ownership hook is a problem in the status"
-
-/out/confinement
-/out/doctor
-before=$(pid_of holdfastd)
-systemctl stop holdfast-guardian
-dpkg --install /out/new/holdfast{,-target}_*.deb
-[ "$(systemctl is-active holdfast-guardian)" = active ]
-[ "$before" = "$(pid_of holdfastd)" ] && [ "$before" != 0 ]
-told "an upgrade leaves the tunnels alone, and starts the guardian"
-systemctl restart holdfastd
-[ "$(systemctl is-active holdfastd)" = active ]
-
-dpkg --remove holdfast holdfast-target
-[ "$(systemctl is-active holdfastd || true)" = inactive ]
-[ -s /etc/holdfast/holdfast.toml ]
-dpkg --purge holdfast holdfast-target
-[ -s /etc/holdfast/holdfast.toml ] && [ -d /var/lib/holdfast ]
-told "removed; configuration and log are left"
-
-/out/shards
-
-for packages in "holdfast holdfast-witness" "holdfast-witness holdfast"; do
-  read -r previous next <<<"$packages"
-  dpkg --install /out/new/"$previous"_*.deb
-  systemctl enable holdfastd
-  dpkg --install /out/new/"$next"_*.deb
-  [ "$(dpkg-query --show --showformat='${db:Status-Status}' "$previous")" = config-files ]
-  touch /etc/default/holdfast-guardian
-  dpkg --purge "$previous"
-  [ "$(systemctl is-enabled holdfastd)" = enabled ]
-  [ -e /etc/default/holdfast-guardian ]
-done
-dpkg --purge holdfast
-[ ! -e /etc/default/holdfast-guardian ]
-told "the purge of a replaced member package leaves its successor enabled"
-echo well >/out/verdict
