@@ -165,7 +165,8 @@ pub enum Access {
     Neutral,
     /// The option decides who may log in, or which connection a peer gets.
     Admission,
-    /// The option defines the services and networks that a connection can allow.
+    /// The option defines the services and networks that a connection can allow. In a connection
+    /// or a pool, it has the effect of `Selectors`.
     Destinations,
     /// The option filters packets. Any edit of a connection that has it may restrict its peers.
     Rules,

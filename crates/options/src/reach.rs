@@ -30,12 +30,12 @@ impl<'a> Reach<'a> {
                 access = section.option(line.name).map_or(Access::RemoteMapping, |it| it.access);
             }
             match access {
-                Access::Neutral | Access::Admission | Access::Destinations => continue,
+                Access::Neutral | Access::Admission => continue,
                 Access::Rules => {
                     reach.has_rules = true;
                     continue;
                 }
-                Access::Selectors => {}
+                Access::Destinations | Access::Selectors => {}
                 Access::Routing => reach.may_be_routed = true,
                 Access::Ranges => reach.ranges.push(line),
                 Access::Pool => reach.pool = reach.pool.or(line.strings().next()),

@@ -3,7 +3,7 @@
 use crate::daemon::{self, Forwarding, connection, pool};
 use crate::reach::Reach;
 use crate::stored::{Line, login_lines};
-use crate::{Access, Alias, Content, Scope, agent};
+use crate::{Access, Alias, Change, Content, Scope, agent};
 use std::collections::BTreeSet;
 
 #[test]
@@ -98,4 +98,12 @@ fn forwarding_option_is_in_use_only_if_it_differs_from_its_default() {
     });
     assert_eq!((read.tcp_mss, read.tunnel_mtu), (Some(1_300), None));
     assert_eq!(read.in_use().map(|it| it.name).collect::<Vec<_>>(), ["tcp_mss"]);
+}
+
+#[test]
+fn new_user_option_that_keeps_logins_has_a_new_feature_level() {
+    // Members up to level 26 revoke the logins for every option but `groups`.
+    let keeping = daemon::user::SECTION.options.iter().filter(|it| it.change != Change::Logout);
+    let old: Vec<_> = keeping.filter(|it| it.since() <= 26).map(|it| it.name).collect();
+    assert_eq!(old, ["groups"]);
 }

@@ -188,14 +188,14 @@ section! {
     /// pings, and BGP requires it.
     LINK => name: "link", aliases: &[], kind: TextOrTexts,
         values: "one address with a prefix length for each IP version", default: Unset,
-        level: Since(24), content: Public, access: Destinations, change: Immediate;
+        level: Since(24), content: Public, access: Neutral, change: Immediate;
 
     /// The peer's address inside the tunnel, which may be outside the prefix of `link`. Without it,
     /// the peer of a wider link may use any address of the prefix, and must open the BGP session.
     LINK_PEER => name: "link_peer", aliases: &[], kind: TextOrTexts,
         values: "one address for each IP version",
         default: Derived("the other host of a /30, /31, /126 or /127"), level: Since(24),
-        content: Public, access: Destinations, change: Immediate;
+        content: Public, access: Neutral, change: Immediate;
 
     /// Spreads flows over the equally good tunnels of the site (equal-cost multipath).
     ECMP => name: "ecmp", aliases: &[], kind: Boolean, values: "", default: Flag(false),
