@@ -6,6 +6,7 @@ use crate::cli::settings::{as_map, fetch, read_secret};
 use crate::common::pki::{write_private, write_public};
 use crate::common::programs::examples;
 use crate::config::Config;
+use crate::config::Topic;
 use crate::config::shared::{Document, config_of};
 use crate::convert::profiles::{
     Client, ClientSettings, Profile, ProfileOptions, Unusable, profile,
@@ -135,10 +136,10 @@ pub(super) fn generate(
 /// Returns the faults that `config check` finds in a connection, for example that no peer can match
 /// it.
 fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
-    let subject = format!("connection {name:?}");
+    let topic = Some(Topic::Connection(name.to_owned()));
     let findings = config_of(settings).map(|config| config.warnings).unwrap_or_default();
-    let faults = findings.into_iter().filter(|it| it.is_in_status).map(|it| it.problem);
-    let faults = faults.filter(|fault| fault.what.starts_with(&subject));
+    let faults =
+        findings.into_iter().filter(|it| it.is_in_status && it.topic == topic).map(|it| it.problem);
     faults.map(|fault| format!("{}; {}", fault.what, fault.remedy)).collect()
 }
 

@@ -22,7 +22,7 @@ use crate::cli::settings::{find, seconds};
 use crate::common::joining::machine::{directory, has_data};
 use crate::common::pki::gateway_ca::{self, CERTIFICATE_DAYS, GatewayCredential};
 use crate::common::{preflight, systemctl};
-use crate::config::{Config, Prefix, Problem};
+use crate::config::{Config, Prefix, Problem, Topic};
 use clap::Args;
 use holdfast_pki::{CertificateInfo, Name};
 use serde_json::json;
@@ -218,8 +218,8 @@ fn check(
     let mut faults: Vec<_> =
         preflight::machine_faults(path, text, &config).iter().map(line).collect();
     // The summary already asks for the first user.
-    let warnings = config.warnings.iter().map(|it| line(&it.problem));
-    notes.extend(warnings.filter(|it| !it.contains("holdfast user add")));
+    let warnings = config.warnings.iter().filter(|it| it.topic != Some(Topic::MissingUser));
+    notes.extend(warnings.map(|it| line(&it.problem)));
     for finding in sharing::examine(path, &config, None, host) {
         let line = format!("{}; {}", finding.what, finding.remedy);
         match finding.verdict {

@@ -342,7 +342,7 @@ fn check_initiator_options(
 fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
     let holdfast_ike::Connection { name, start, remote_auth, .. } = &connection.ike;
     let fault = |what: &str, remedy: &str| {
-        problems.fault(offset, format!("connection {name:?} {what}"), remedy);
+        problems.connection_fault(name, offset, format!("connection {name:?} {what}"), remedy);
     };
     if name.len() > CONNECTION_NAME_BYTES_MAX {
         let what = format!("has a name of more than {CONNECTION_NAME_BYTES_MAX} bytes");

@@ -243,7 +243,7 @@ impl LocalAddresses {
                 format!("connection {name:?}: remote_ts {range} contains {host}, which is {whose}");
             if is_certain(&range, whose) {
                 let remedy = "replies cannot reach a peer that uses addresses of this site: renumber one side, or correct remote_ts";
-                problems.fault(offset, what, remedy);
+                problems.connection_fault(name, offset, what, remedy);
             } else if range.span() == 0 {
                 let remedy = "remove that address from remote_ts, unless the host with that address is the peer itself or is \
                  reached through the peer's tunnel";
@@ -331,7 +331,7 @@ fn check_local_ts(
             "connection {name:?}: local_ts and the peers' addresses have no IP version in common"
         );
         let remedy = "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides";
-        to.fault(offset, what, remedy);
+        to.connection_fault(name, offset, what, remedy);
     } else if addresses.inside_gateway.is_none()
         && !connection.forwarding.forward_to_peers
         && !connection.inside_ts().iter().any(|selector| is_delivered(selector.addresses))

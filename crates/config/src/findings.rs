@@ -1,7 +1,7 @@
 //! Collects the problems of one configuration text, up to a limit, and converts byte offsets to
 //! lines and columns.
 
-use super::problem::{Problem, Warning};
+use super::problem::{Problem, Topic, Warning};
 use std::cell::{Cell, RefCell};
 
 /// The maximum number of configuration errors that are listed. A file with more is most likely the
@@ -20,6 +20,7 @@ struct Finding {
     what: String,
     remedy: String,
     is_in_status: bool,
+    topic: Option<Topic>,
 }
 
 /// A bounded list of the errors, faults or warnings found in a configuration file, with a count of
@@ -50,24 +51,41 @@ impl<'t> Problems<'t> {
 
     /// Records a configuration error, with which a member does not start.
     pub(super) fn add(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.errors.push(ERRORS_MAX, offset, what, remedy, false);
+        self.errors.push(ERRORS_MAX, offset, what, remedy, false, None);
     }
 
     /// Records that a list in the configuration has too many entries. Reading stops there, so other
     /// errors are not reported.
     pub(super) fn exceed(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.exceeded.push(ERRORS_MAX, offset, what, remedy, false);
+        self.exceeded.push(ERRORS_MAX, offset, what, remedy, false, None);
     }
 
     /// Records a configuration warning: the value works but may not be what the operator intended.
     pub(super) fn warn(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.warnings.push(WARNINGS_MAX, offset, what, remedy, false);
+        self.warnings.push(WARNINGS_MAX, offset, what, remedy, false, None);
     }
 
     /// Records a fault: a value that is certainly a mistake. `config check` fails and `status`
     /// reports the fault, but a member still starts.
     pub fn fault(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.faults.push(WARNINGS_MAX, offset, what, remedy, self.is_in_status.get());
+        self.faults.push(WARNINGS_MAX, offset, what, remedy, self.is_in_status.get(), None);
+    }
+
+    /// Records a [fault](Self::fault) that also concerns the client profiles of a connection.
+    pub(super) fn connection_fault(
+        &self,
+        name: &str,
+        offset: usize,
+        what: String,
+        remedy: impl Into<String>,
+    ) {
+        let topic = Some(Topic::Connection(name.to_owned()));
+        self.faults.push(WARNINGS_MAX, offset, what, remedy, self.is_in_status.get(), topic);
+    }
+
+    /// Records a warning that ends when a user is added.
+    pub(super) fn missing_user(&self, offset: usize, what: String, remedy: &str) {
+        self.warnings.push(WARNINGS_MAX, offset, what, remedy, false, Some(Topic::MissingUser));
     }
 
     /// Runs `check` and keeps the configuration faults that it finds out of `holdfast status`.
@@ -111,11 +129,12 @@ impl List {
         what: impl Into<String>,
         remedy: impl Into<String>,
         is_in_status: bool,
+        topic: Option<Topic>,
     ) {
         let mut kept = self.kept.borrow_mut();
         if kept.len() < max {
             let (what, remedy) = (shortened(what.into()), shortened(remedy.into()));
-            kept.push(Finding { offset, what, remedy, is_in_status });
+            kept.push(Finding { offset, what, remedy, is_in_status, topic });
         } else {
             self.omitted.set(self.omitted.get().saturating_add(1));
         }
@@ -129,19 +148,31 @@ impl List {
         if let (omitted @ 1.., Some(last)) = (self.omitted.get(), findings.last()) {
             let what = format!("further {kind} that are not listed here: {omitted}");
             let remedy = "fix the listed problems, then check the file again".to_owned();
-            findings.push(Finding { offset: last.offset, what, remedy, is_in_status: false });
+            findings.push(Finding {
+                offset: last.offset,
+                what,
+                remedy,
+                is_in_status: false,
+                topic: None,
+            });
         }
         let mut characters = text.char_indices().peekable();
         let (mut line, mut column) = (1_usize, 1_usize);
-        let placed = findings.into_iter().map(|Finding { offset, what, remedy, is_in_status }| {
-            while let Some((_, character)) = characters.next_if(|(at, _)| *at < offset) {
-                (line, column) = match character {
-                    '\n' => (line.saturating_add(1), 1),
-                    _ => (line, column.saturating_add(1)),
-                };
-            }
-            Warning { problem: Problem { line, column, what, remedy }, is_fault, is_in_status }
-        });
+        let placed =
+            findings.into_iter().map(|Finding { offset, what, remedy, is_in_status, topic }| {
+                while let Some((_, character)) = characters.next_if(|(at, _)| *at < offset) {
+                    (line, column) = match character {
+                        '\n' => (line.saturating_add(1), 1),
+                        _ => (line, column.saturating_add(1)),
+                    };
+                }
+                Warning {
+                    problem: Problem { line, column, what, remedy },
+                    is_fault,
+                    is_in_status,
+                    topic,
+                }
+            });
         placed.collect()
     }
 }

@@ -76,7 +76,7 @@ pub use findings::Problems;
 pub use holdfast_member::{MovedBy, plural};
 pub use levels::option_above;
 pub use prefix::{Prefix, length_v4};
-pub use problem::{ConfigError, Problem, Warning};
+pub use problem::{ConfigError, Problem, Topic, Warning};
 use sections::Origin;
 pub use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN, SOCKET_DEFAULT};
 pub use services::{DEFAULT_SERVICE, service_id};

@@ -75,7 +75,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let what = format!(
                 "connection {name:?}: remote_id {id:?} is not understood, so it is compared as a literal name"
             );
-            problems.fault(*offset, what, why);
+            problems.connection_fault(name, *offset, what, why);
         }
         let is_keyed = connection.remote_auth == RemoteAuth::Psk;
         if is_login && config.users.is_empty() && config.radius.is_empty() {
@@ -83,7 +83,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
                 format!("connection {name:?}: nobody can log in, because no users are configured");
             let remedy =
                 "add a user with `holdfast user add`, or add a [[user]] or [[radius]] entry";
-            warn(what, remedy);
+            problems.missing_user(*offset, what, remedy);
         } else if is_login
             && config.radius.is_empty()
             && let Some(id) = &connection.remote_identity
@@ -93,7 +93,11 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let what = format!(
                 "connection {name:?}: nobody can log in, because remote_id {id} is not a user"
             );
-            warn(what, "add that user with `holdfast user add`, or correct remote_id");
+            problems.missing_user(
+                *offset,
+                what,
+                "add that user with `holdfast user add`, or correct remote_id",
+            );
         }
         if is_login && connection.local_auth == LocalAuth::Psk {
             let what = format!(
@@ -135,7 +139,7 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
              the same peers and takes precedence"
         );
         let remedy = "give one of the two connections its own remote_id, groups, key, CA or common address, or remove one";
-        problems.fault(offset, what, remedy);
+        problems.connection_fault(name, offset, what, remedy);
     }
     for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
         // A connection with source NAT, such as that of `holdfast init`, admits no peers below

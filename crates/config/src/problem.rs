@@ -34,6 +34,17 @@ pub struct Warning {
     pub is_fault: bool,
     /// Whether `holdfast status` reports this warning while the configuration is in force.
     pub is_in_status: bool,
+    /// The subject, if a command selects warnings by it.
+    pub topic: Option<Topic>,
+}
+
+/// The subject of a [`Warning`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// The connection with this name cannot work as intended.
+    Connection(String),
+    /// Nobody can log in until a user is added.
+    MissingUser,
 }
 
 impl fmt::Display for Warning {
