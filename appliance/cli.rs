@@ -16,7 +16,8 @@
 //!   6 if a wait reached its deadline ([`Exit`]).
 //! * With `--json`, standard output is exactly one JSON value with stable `snake_case` names, or
 //!   one value per refresh with `--watch`. An error is printed as
-//!   `{"error": {"kind", "message", "next_action"}}`.
+//!   `{"error": {"kind", "message", "next_action"}}`. A refusal by the daemon adds `code`,
+//!   `retryable` and `outcome_unknown`.
 //! * Every error suggests a fix.
 //! * Untrusted text, such as identities and names, cannot inject terminal escape sequences.
 //! * Secret keys appear only in the output of `config export` and `config import`, and in the files

@@ -69,11 +69,12 @@ const JSON_OPTIONS: &[(&str, &str)] = &[
     (
         r#"skip_serializing_if = "Vec::is_empty""#,
         "ClusterStatus.of_former_authority ClusterStatus.held_back MemberInfo.missing_ways
-        MemberInfo.unverified Dial.missing_subnets IkeSa.lease IkeSa.groups",
+        MemberInfo.unverified Dial.missing_subnets IkeSa.lease IkeSa.groups Status.failed_requests",
     ),
     (
         r#"skip_serializing_if = "String::is_empty""#,
-        "Refusal.next_action IkeSa.refused IkeSa.proposal",
+        "Refusal.next_action IkeSa.refused IkeSa.proposal Failure.code Problem.code
+        Problem.subject",
     ),
     (r#"skip_serializing_if = "std::ops::Not::not""#, "IkeSa.ppk"),
 ];

@@ -1,6 +1,7 @@
 //! The result of a command: its output, error and exit code.
 
 use crate::config::ConfigError;
+use holdfast_api::Failure;
 use serde::Serialize;
 use std::fmt;
 use std::io::ErrorKind;
@@ -101,12 +102,19 @@ pub(super) struct Fault {
     pub(super) message: String,
     /// The suggested fix that is printed below the error message. It may be empty.
     pub(super) next_action: String,
+    /// The daemon's response, if the daemon refused the command.
+    pub(super) refusal: Option<Box<Failure>>,
 }
 
 impl Fault {
     /// Creates an error with the exit code [`Exit::Failure`].
     pub(super) fn failure(message: impl fmt::Display, next_action: impl Into<String>) -> Self {
-        Self { exit: Exit::Failure, message: message.to_string(), next_action: next_action.into() }
+        Self {
+            exit: Exit::Failure,
+            message: message.to_string(),
+            next_action: next_action.into(),
+            refusal: None,
+        }
     }
 
     /// Creates an error for an invalid command line, with the exit code [`Exit::Usage`].
@@ -117,9 +125,14 @@ impl Fault {
     /// Formats a CLI command's error as JSON, for `--json`.
     pub(super) fn json(&self) -> String {
         let (message, next_action) = (&self.message, &self.next_action);
-        let error = serde_json::json!({
+        let mut error = serde_json::json!({
             "error": { "kind": self.exit.name(), "message": message, "next_action": next_action }
         });
+        if let Some(refusal) = self.refusal.as_ref().filter(|it| !it.code.is_empty()) {
+            error["error"]["code"] = refusal.code.as_str().into();
+            error["error"]["retryable"] = refusal.retryable.into();
+            error["error"]["outcome_unknown"] = refusal.outcome_unknown.into();
+        }
         format!("{error:#}")
     }
 }

@@ -19,6 +19,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for requests that change state. They wait for a quorum, and a switchover also waits
 /// for an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for changes of the configuration, which may first wait for their turn.
+const QUEUED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends the daemon a command whose response is [`Done`](holdfast_api::Done), and shows the result.
 pub(super) fn command(socket: &Path, kind: RequestKind) -> Outcome {
@@ -57,7 +59,7 @@ impl<'a> DaemonClient<'a> {
     /// Connects to the daemon's control socket with the long timeout for requests that need a
     /// quorum.
     pub(super) fn connect_for_change(socket: &'a Path) -> Result<Self, Fault> {
-        Self::with_timeout(socket, CHANGE_TIMEOUT)
+        Self::with_timeout(socket, QUEUED_TIMEOUT)
     }
 
     fn with_timeout(socket: &'a Path, timeout: Duration) -> Result<Self, Fault> {
@@ -139,6 +141,7 @@ fn refused(failure: Failure) -> Fault {
         Ok(FailureKind::NotOwner) => Exit::NotOwner,
         Ok(FailureKind::Failed) | Err(_) => Exit::Failure,
     };
-    let (message, next_action) = (render::escape(&failure.message), failure.next_action);
-    Fault { exit, message, next_action: render::escape(&next_action) }
+    let (message, next_action) =
+        (render::escape(&failure.message), render::escape(&failure.next_action));
+    Fault { exit, message, next_action, refusal: Some(Box::new(failure)) }
 }

@@ -230,14 +230,14 @@ pub(super) fn missed(faults: &[(u8, Fault)]) -> Fault {
         Exit::NotOwner => "run the same command on each member named above",
         _ => "fix the cause, then run the command again to complete it",
     };
-    Fault { exit, message, next_action: next_action.to_owned() }
+    Fault { exit, ..Fault::failure(message, next_action) }
 }
 
 fn with_missed(mut answer: Answer, faults: &[(u8, Fault)]) -> Answer {
     if faults.is_empty() {
         return answer;
     }
-    let Fault { exit, message, next_action } = missed(faults);
+    let Fault { exit, message, next_action, .. } = missed(faults);
     answer.notes.push(format!("{message}\nNEXT ACTION: {next_action}"));
     answer.with_exit(exit)
 }

@@ -2,6 +2,7 @@
 
 mod capture;
 mod clients;
+mod codes;
 mod connections;
 mod explain;
 mod files;
@@ -218,7 +219,7 @@ fn cli_status_output_always_fits_one_screen() {
 fn cli_status_shows_notices_within_the_screen_and_keeps_its_exit_code() {
     let notice = |number| holdfast_api::Problem {
         what: format!("connection site{number} has no Child SA"),
-        next_action: String::new(),
+        ..Default::default()
     };
     let notices: Vec<_> = (0..21).map(notice).collect();
     let ran = status_of(&Status { notices: notices.clone(), ..samples::status() }, &["status"]);
@@ -254,7 +255,7 @@ fn cli_status_lists_sas_not_ready_for_failover_problems_and_the_suggested_fix() 
 fn status_wraps_a_long_problem_when_the_screen_has_room() {
     let what = format!("{}end of the problem", "word ".repeat(30));
     let next_action = format!("{}end of the action", "word ".repeat(50));
-    let problems = vec![holdfast_api::Problem { what, next_action }];
+    let problems = vec![holdfast_api::Problem { what, next_action, ..Default::default() }];
     let out = status_of(&Status { problems, ..samples::status() }, &["status"]).out;
     assert!(
         out.contains("problem\n") && out.ends_with("action\n") && !out.contains("..."),
@@ -655,6 +656,7 @@ fn cli_reports_a_refused_request_with_its_exit_code_and_suggested_fix() {
             kind: kind.into(),
             message: "only the owner can do this".into(),
             next_action: "ask member 2".into(),
+            ..Failure::default()
         });
         let ran = against(refusal, &["flow", "list", "--json"]).0;
         assert_eq!(ran.exit, exit);

@@ -353,10 +353,6 @@ pub fn forbid_core_dumps() -> io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
-/// The notice by which a daemon reports that [`lock_memory`] failed.
-pub(crate) const MEMORY_NOT_LOCKED: &str =
-    "the daemon cannot lock its memory, so keys may be written to swap";
-
 /// Locks each page of the process into RAM once it is touched. Swapping would write keys to disk,
 /// and the lease could expire while the controller waits for a page.
 ///

@@ -39,7 +39,7 @@ use crate::common::socket_access::{allow_group_in_dir, bind_for, create_private_
 use audit::{AuditTrail, CONFIG_CHANGE};
 use connection::{Connection, Progress, State};
 use holdfast_api::{
-    Failure, FailureKind, Request, RequestKind, Response, ResponseKind, encode_frame,
+    Failure, FailureCode, Refusal, Request, RequestKind, Response, ResponseKind, encode_frame,
     readers_socket,
 };
 use holdfast_packet::Nanos;
@@ -50,16 +50,16 @@ use reserve::Reserve;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// The number of listening control sockets: one for full access and one for read-only access.
 const SOCKETS: usize = 2;
 
-/// The maximum number of clients of each control socket: enough for operators and a monitoring
-/// system.
-const CLIENTS_MAX: usize = 32;
+/// The maximum number of clients of each control socket: enough for a monitoring system and
+/// for a tool that runs dozens of commands in parallel.
+const CLIENTS_MAX: usize = 64;
 
 /// The percentage of the controller thread's time for serving control socket clients that have full
 /// access.
@@ -76,7 +76,7 @@ const ACCEPTS_PER_STEP: usize = 8;
 const ACCEPT_RETRY_MS: u64 = 100;
 
 /// The time after which a control socket client that neither sends nor reads is disconnected.
-const IDLE_TIMEOUT_MS: u64 = 60_000;
+pub(super) const IDLE_TIMEOUT_MS: u64 = 60_000;
 
 /// The time for which exported keys wait for their audit record. It is longer than a name lookup,
 /// and shorter than the CLI's timeout.
@@ -112,6 +112,8 @@ pub struct Server {
     /// to make room, it is used to log at a decreasing rate.
     accept_failures: u64,
     evictions: u64,
+    /// The numbers of failed requests, by the name of their `FailureCode`.
+    failures: BTreeMap<&'static str, u64>,
     next_request: u64,
     next_client: u64,
     /// The large control socket requests that are not decoded yet, by ID. Each client has at most
@@ -152,6 +154,7 @@ impl Server {
             reserve: Reserve::new(),
             accept_failures: 0,
             evictions: 0,
+            failures: BTreeMap::new(),
             next_request: 0,
             next_client: 0,
             large: Vec::new(),
@@ -264,10 +267,36 @@ impl Server {
         self.clients.values().any(|known| known.number == client)
     }
 
+    /// Returns whether the client that sent `request` has not closed its socket since.
+    pub fn is_awaited(&mut self, request: u64) -> bool {
+        let client = self.clients.values_mut().find(|it| it.open_request() == Some(request));
+        // A read could not tell a closed socket from one whose client has only finished sending.
+        client.is_some_and(|it| it.stream.write(&[]).is_ok())
+    }
+
+    /// Returns the numbers of failed requests by code.
+    #[must_use]
+    pub fn failed_requests(&self) -> Vec<Refusal> {
+        let count = |(code, count): (&&str, &u64)| Refusal {
+            reason: (*code).to_owned(),
+            count: *count,
+            next_action: String::new(),
+        };
+        self.failures.iter().map(count).collect()
+    }
+
+    fn count_failure(&mut self, response: &ResponseKind) {
+        if let ResponseKind::Failure(failure) = response {
+            let code = failure.known_code().map_or("unknown", FailureCode::name);
+            *self.failures.entry(code).or_default() += 1;
+        }
+    }
+
     /// Answers a control socket request, unless its client has gone. `now` is the time at which the
     /// controller began to build the answer.
     pub fn answer(&mut self, now: Nanos, request: u64, kind: ResponseKind) {
         self.audit.respond(request, &kind);
+        self.count_failure(&kind);
         self.answer_with_frame(now, request, frame(kind));
     }
 
@@ -326,14 +355,16 @@ impl Server {
         let ready = self.clients.iter_mut().filter_map(|(token, client)| {
             let State::Recording(receipt, keys) = &mut client.state else { return None };
             if receipt.get().is_some() {
-                return Some((*token, std::mem::take(keys)));
+                return Some((*token, Ok(std::mem::take(keys))));
             }
             let message = "the keys are not exported, because the audit record cannot be written";
             let next_action = "check systemd-journald, or the reader of the daemon's log";
-            (client.last_active.plus_ms(RECORD_TIMEOUT_MS) <= now)
-                .then(|| (*token, frame(refusal(FailureKind::Degraded, message, next_action))))
+            (client.last_active.plus_ms(RECORD_TIMEOUT_MS) <= now).then(|| {
+                (*token, Err(refusal(FailureCode::AuditUnavailable, message, next_action)))
+            })
         });
-        for (token, frame) in ready.collect::<Vec<_>>() {
+        for (token, keys) in ready.collect::<Vec<_>>() {
+            let frame = keys.inspect_err(|it| self.count_failure(it)).unwrap_or_else(frame);
             self.send(now, token, frame);
         }
     }
@@ -464,6 +495,7 @@ impl Server {
                 return None;
             }
         };
+        self.count_failure(&refusal);
         self.send(now, token, frame(refusal));
         None
     }
@@ -530,8 +562,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
 #[must_use]
 pub fn frame(kind: ResponseKind) -> Vec<u8> {
     encode_frame(&Response { kind: Some(kind) }).unwrap_or_else(|error| {
-        let message = error.to_string();
-        let failure = Failure { message, ..Failure::default() };
+        let failure = Failure::of(FailureCode::Internal, &error.to_string(), "");
         let response = Response { kind: Some(ResponseKind::Failure(failure)) };
         encode_frame(&response).unwrap_or_default()
     })
@@ -540,12 +571,12 @@ pub fn frame(kind: ResponseKind) -> Vec<u8> {
 fn only_for_readers() -> ResponseKind {
     let message = "this user has read-only access, which does not allow making changes, showing keys or capturing packets";
     let next_action = "run the command as root, or as a user in the group `holdfast`";
-    refusal(FailureKind::Usage, message, next_action)
+    refusal(FailureCode::PermissionDenied, message, next_action)
 }
 
 fn not_understood() -> ResponseKind {
     let next_action = "use `holdfast` from the same release as holdfastd";
-    refusal(FailureKind::Usage, "holdfastd does not support this request", next_action)
+    refusal(FailureCode::Unsupported, "holdfastd does not support this request", next_action)
 }
 
 #[cfg(test)]

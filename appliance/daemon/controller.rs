@@ -19,6 +19,7 @@
 mod backlog;
 mod capture;
 mod certificates;
+mod change_queue;
 mod commits;
 mod error;
 mod event_loop;
@@ -60,12 +61,13 @@ use crate::daemon::platform::privileges;
 use crate::daemon::platform::sd_notify::{READY_ANYWAY_MS, ServiceManager};
 use crate::daemon::resolver::Resolver;
 use crate::daemon::restart::KeptMemory;
-use crate::daemon::settings::{SettingsReader, Task};
+use crate::daemon::settings::{QueuedChange, SettingsReader, Task};
 use crate::daemon::timer::Timer;
 use crate::daemon::worker::WorkerSet;
 use backlog::{Backlog, PendingCommand};
 use capture::Capture;
 use certificates::CertificateReader;
+use change_queue::ChangeQueue;
 use commits::CommitLatency;
 pub use error::ControllerError;
 pub use event_loop::EventLoop;
@@ -83,6 +85,7 @@ use reload::FileEdits;
 use resources::ResourceWatch;
 use services::ServiceReports;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use stopwatch::Stopwatch;
 use virtual_mac::VirtualMacWatch;
@@ -240,6 +243,7 @@ pub struct Controller {
     port_lost: bool,
     rollback: RollbackDetector,
     file_edits: FileEdits,
+    changes: ChangeQueue<Arc<QueuedChange>>,
     certificates: CertificateReader,
     commits: CommitLatency,
     resources: ResourceWatch,
@@ -289,6 +293,7 @@ impl Controller {
             port_lost: false,
             rollback: RollbackDetector::default(),
             file_edits: FileEdits::default(),
+            changes: ChangeQueue::new(),
             certificates: CertificateReader::new(parts.transport.credentials().clone()),
             commits: CommitLatency::default(),
             resources: ResourceWatch::default(),
@@ -369,6 +374,7 @@ impl Controller {
             let was_due = self.is_member_due(clock::now());
             self.handle_inputs()?;
             self.handle_timeouts(was_due)?;
+            self.advance_changes();
             self.parts.records.write_audit(|| self.parts.server.audit.poll());
             stopwatch.stop(LONG_TURN_TICKS * tick_ns);
             if self.exit_at.is_some_and(|exit_at| exit_at <= clock::now()) {
@@ -393,6 +399,7 @@ impl Controller {
             Some(self.workers_checked.plus_ns(WORKER_CHECK_TICKS_MAX * tick_ns)),
             retry,
             self.intake.deadline(),
+            self.changes.deadline(),
             self.exit_at,
         ];
         let deadline = deadline.into_iter().flatten().min();

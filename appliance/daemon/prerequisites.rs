@@ -12,7 +12,7 @@ use crate::daemon::api::{Server, refusal};
 use crate::daemon::controller::EventLoop;
 use crate::daemon::platform::sd_notify::{READY_ANYWAY_MS, ServiceManager};
 use holdfast_api::{
-    ClusterStatus, FailureKind, Health, Problem, RequestKind, ResponseKind, Status,
+    ClusterStatus, FailureCode, Health, Problem, ProblemCode, RequestKind, ResponseKind, Status,
 };
 use holdfast_packet::Nanos;
 use std::io;
@@ -20,9 +20,6 @@ use std::net::IpAddr;
 
 /// The interval between two looks for what is missing.
 const RETRY_MS: u64 = 250;
-
-const NEXT_ACTION: &str = "add what is missing, and the member starts by itself; or correct the \
-    configuration file and restart holdfastd";
 
 /// Returns once the member can start. Until then, the log, the service manager and the control
 /// socket say what is missing.
@@ -93,11 +90,10 @@ fn absences(config: &Config) -> Vec<String> {
 
 /// Returns the status of a member that has not started, and so knows no members and no addresses.
 fn status(config: &Config, absent: &[String], started_unix_ms: u64) -> Status {
-    let problem = |what: &String| Problem { what: what.clone(), next_action: NEXT_ACTION.into() };
     Status {
         version: env!("HOLDFAST_VERSION").to_owned(),
         health: Health::Failed.into(),
-        problems: absent.iter().map(problem).collect(),
+        problems: absent.iter().map(Problem::prerequisite_missing).collect(),
         cluster: Some(ClusterStatus { member: config.member.id, ..ClusterStatus::default() }),
         now_unix_ms: clock::unix_ms(),
         started_unix_ms,
@@ -114,7 +110,9 @@ fn serve(
 ) -> io::Result<()> {
     let reason = status.problems.first().map_or("", |problem| &problem.what);
     let message = format!("the member has not started: {reason}");
-    let refused = || refusal(FailureKind::Failed, &message, NEXT_ACTION);
+    let refused = || {
+        refusal(FailureCode::NotStarted, &message, ProblemCode::PrerequisiteMissing.next_action())
+    };
     while clock::now() < until {
         let deadline = server.poll_timeout().map_or(until, |due| due.min(until));
         for token in event_loop.wait_until(deadline)? {

@@ -44,7 +44,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
-pub use translator::{Job, SecretRedactor, Translated};
+pub use translator::{ChangeBody, Job, QueuedChange, SecretRedactor, Translated};
 
 /// The number of tasks that may wait for the thread that parses the configuration: one for each dry
 /// run of a change that can be pending, and as many again for real changes and file reads.

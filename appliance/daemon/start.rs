@@ -3,7 +3,7 @@
 use crate::common::guardian_files::{CredentialPaths, GuardianHandle};
 use crate::common::life_locks::LifeLocks;
 use crate::common::log::{self, Control};
-use crate::common::os::{MEMORY_NOT_LOCKED, lock_memory};
+use crate::common::os::lock_memory;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::replica::replica_config;
 use crate::common::socket_access::create_private_dir;
@@ -23,6 +23,7 @@ use crate::daemon::resolver::Resolver;
 use crate::daemon::restart::KeptMemory;
 use crate::daemon::settings::{SettingsReader, StartupState, new_shard};
 use crate::daemon::worker::{self, StartError, WorkerOptions, WorkerSet};
+use holdfast_api::Problem;
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::{CryptoError, Level};
 use holdfast_datapath::{
@@ -103,7 +104,8 @@ pub(super) fn run(
 ) -> Result<(), DaemonError> {
     choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
         .map_err(DaemonError::SelfTest)?;
-    let locked = lock_memory().inspect_err(|error| log::warn!(%error, "{MEMORY_NOT_LOCKED}"));
+    let locked = lock_memory()
+        .inspect_err(|error| log::warn!(%error, "{}", Problem::memory_not_locked().what));
     vacate_worker_cpus(&config.worker_cpus);
     if config.shard > 0 {
         new_shard::check_file(&config, path)?;

@@ -9,11 +9,10 @@ use crate::cli::settings::{as_map, fetch};
 use crate::cli::shards::configuration::differences;
 use crate::cli::shards::{Shards, configs, daemon_unit, grouped};
 use crate::common::clock;
-use crate::common::os::MEMORY_NOT_LOCKED;
 use crate::config::Config;
 use crate::config::shards::socket_of;
 use crate::config::shared::config_of;
-use holdfast_api::{Problem, ResponseKind};
+use holdfast_api::{Problem, ProblemCode, ResponseKind};
 use serde_json::json;
 use std::path::Path;
 
@@ -115,7 +114,10 @@ fn of_member(socket: &Path, shard: u8) -> Vec<Finding> {
                 .problems
                 .is_empty()
                 .then(|| passed("member", "holdfastd reports no problems"));
-            let unlocked = status.notices.iter().filter(|it| it.what == MEMORY_NOT_LOCKED);
+            let unlocked = status
+                .notices
+                .iter()
+                .filter(|it| it.known_code() == Some(ProblemCode::MemoryNotLocked));
             let advice = unlocked.map(|it| Finding { verdict: Verdict::Advice, ..of(it) });
             status.problems.iter().map(of).chain(well).chain(advice).collect()
         }

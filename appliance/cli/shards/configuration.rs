@@ -87,11 +87,6 @@ pub(in crate::cli) fn differences(shards: &Shards, with_secrets: bool) -> Vec<Pr
         names.dedup();
         (!names.is_empty()).then(|| (shard, abbreviated_list(&names, TERMINAL_COLUMNS)))
     });
-    let problem = |(others, names)| {
-        Problem {
-        what: format!("the configuration of {others} differs from that of shard {first}: {names}"),
-        next_action: "repeat the change that failed, or copy the correct shard N to all shards: `holdfast config show --shard N | holdfast config apply -`".to_owned(),
-    }
-    };
+    let problem = |(others, names)| Problem::shard_config_differs(others, first, names);
     grouped(differing).into_iter().map(problem).collect()
 }

@@ -303,6 +303,7 @@ pub(in crate::cli) fn status() -> Status {
         nat_ports: 0,
         nat_ports_free: 0,
         routing: None,
+        failed_requests: Vec::new(),
         notices: Vec::new(),
         users: 0,
         aead: "vaes512".into(),
@@ -319,6 +320,7 @@ pub(super) fn worst_status(sas: u32) -> Status {
     let problem = |number: u32| Problem {
         what: format!("problem {number}: {}", "something long and winding is broken ".repeat(9)),
         next_action: "do this, then that, and after a while look whether it helped ".repeat(9),
+        ..Problem::default()
     };
     let roles = [Role::Unreachable, Role::Quarantined, Role::Unreachable, Role::Candidate];
     let members = (0..7).zip(roles.iter().cycle());

@@ -2,7 +2,7 @@
 
 use crate::common::audit::{AuditRecord, AuditResult, Caller, Receipt, clipped};
 use crate::config::shared::shown_name;
-use holdfast_api::{Failure, Named, RequestKind, ResponseKind};
+use holdfast_api::{Failure, Named, RequestKind, ResponseKind, SettingsRequest};
 use holdfast_cluster::Settings;
 use holdfast_packet::Nanos;
 use serde_json::{Map, Value, json};
@@ -206,10 +206,28 @@ impl AuditTrail {
 
 /// Returns the audit log's action and details for a request, or `None` if the request is not
 /// audited. The details never contain the text of a setting, which may hold a key.
+#[deny(clippy::wildcard_enum_match_arm, reason = "every new request needs a decision")]
 fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
     let drain = |is_draining| if is_draining { "target_drain" } else { "target_undrain" };
     Some(match request {
-        _ if request.only_reads() => return None,
+        RequestKind::Status(_)
+        | RequestKind::SaList(_)
+        | RequestKind::FlowList(_)
+        | RequestKind::TargetList(_)
+        | RequestKind::ServiceList(_)
+        | RequestKind::RouteList(_)
+        | RequestKind::BgpList(_)
+        | RequestKind::Recovery(_)
+        | RequestKind::ClusterStatus(_)
+        | RequestKind::DropReasons(_)
+        | RequestKind::StoreList(_)
+        | RequestKind::Explain(_)
+        | RequestKind::Refusals(_)
+        | RequestKind::Dials(_)
+        | RequestKind::MoreDials(_)
+        | RequestKind::Events(_)
+        | RequestKind::FindSettings(_)
+        | RequestKind::Settings(SettingsRequest { with_keys: false }) => return None,
         RequestKind::CaptureNext(_) | RequestKind::ServiceReport(_) => return None,
         RequestKind::ChangeSettings(it) => {
             let named = it.settings.iter().take(if it.whole { 0 } else { NAMES_MAX });
@@ -223,7 +241,7 @@ fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
         }
         RequestKind::ConfirmSettings(_) => ("config_confirm", json!({})),
         RequestKind::ReloadSettings(_) => ("config_reload", json!({})),
-        RequestKind::Settings(_) => (KEY_EXPORT, json!({})),
+        RequestKind::Settings(SettingsRequest { with_keys: true }) => (KEY_EXPORT, json!({})),
         RequestKind::Handover(it) => ("switchover", json!({ "to": it.to })),
         RequestKind::Capture(it) => {
             let details = json!({
@@ -275,15 +293,13 @@ fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
         RequestKind::SetLogLevel(it) => {
             ("log_level", json!({ "filter": clipped(&it.filter), "seconds": it.seconds }))
         }
-        // A new command is audited because of its access level, even before it has a line above.
-        _ => ("other", json!({})),
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_api::{Handover, SettingsRequest};
+    use holdfast_api::Handover;
 
     const EXPORT: RequestKind = RequestKind::Settings(SettingsRequest { with_keys: true });
 

@@ -10,7 +10,7 @@ use crate::common::transport::Refusal;
 use crate::config::Config;
 use crate::daemon::worker::WorkerSet;
 use holdfast_api as api;
-use holdfast_api::{Health, Problem, ResponseKind, Role};
+use holdfast_api::{FailureCode, Health, Problem, ResponseKind, Role};
 use holdfast_cluster::{MemberId, level};
 use holdfast_crypto::{CryptoError, Level};
 use holdfast_datapath::CountersView;
@@ -55,6 +55,8 @@ pub struct Context<'a> {
     /// The reported failures of the operator's hook scripts, which run when the owner (active
     /// member) changes.
     pub failing_hooks: &'a [Problem],
+    /// The numbers of failed requests on the control sockets, by code.
+    pub failed_requests: Vec<api::Refusal>,
     /// The sum of the workers' counters, in the layout of [`CountersView`].
     pub counters: &'a [u64],
     /// A description of the lack of disk space for the replicated log, if any.
@@ -74,8 +76,8 @@ pub struct Context<'a> {
 
 /// Builds the control API response to a request that was refused or has failed.
 #[must_use]
-pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> ResponseKind {
-    ResponseKind::Failure(api::Failure::new(kind, message, next_action))
+pub fn refusal(code: FailureCode, message: &str, next_action: &str) -> ResponseKind {
+    ResponseKind::Failure(api::Failure::of(code, message, next_action))
 }
 
 /// Adds the daemon's own state to a reply from the member's state machine, and returns the API
@@ -93,7 +95,7 @@ pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
         // The controller gives this answer to the thread that has the keys for digests, and never
         // passes it here.
         OperatorReply::Settings { .. } => refusal(
-            api::FailureKind::Failed,
+            FailureCode::Internal,
             "the configuration cannot be shown",
             "report this as a bug",
         ),
@@ -159,11 +161,7 @@ impl Context<'_> {
 fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
     add_unconnected(&mut reply, context);
     reply.problems.extend(broken_aead(Level::broken(), Level::chosen()));
-    reply.problems.extend(context.shortage.map(|what| Problem {
-        what: what.to_owned(),
-        next_action:
-            "free space on that disk, or move `member.data_dir` to a larger disk".to_owned(),
-    }));
+    reply.problems.extend(context.shortage.map(Problem::disk_space_low));
     reply.problems.extend(expiring_certificates(context));
     reply.problems.extend_from_slice(context.failing_hooks);
     let health = match () {
@@ -177,6 +175,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
         health: health.into(),
         problems: reply.problems,
         notices: reply.notices,
+        failed_requests: context.failed_requests.clone(),
         crls: reply.crls,
         shard: reply.shard,
         connections: reply.connections as u64,
@@ -221,11 +220,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
 /// slower implementation is then in use, and the machine is probably faulty.
 fn broken_aead(broken: &[(Level, CryptoError)], chosen: Level) -> Option<Problem> {
     let (level, error) = broken.first()?;
-    let what = format!(
-        "AES-GCM uses the {chosen} implementation because the {level} implementation gives wrong results: {error}"
-    );
-    let next_action = "replace this machine, because its CPU appears to be faulty".to_owned();
-    Some(Problem { what, next_action })
+    Some(Problem::aead_faulty(chosen, level, error))
 }
 
 /// Adds problems for unconnected members and failed links. Only the leader hears from all members,
@@ -246,22 +241,19 @@ fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
         others.map(|member| member.id.0).filter(|id| !context.connected.contains(id)).collect();
     if !absent.is_empty() && refused(Refusal::CertificateNotValidNow) {
         // List this first, because it causes the other problems.
-        let what = "members cannot connect to each other because a certificate has expired or is not yet valid".to_owned();
-        reply.problems.insert(0, Problem { what, next_action: next_action.to_owned() });
+        reply.problems.insert(0, Problem::member_certificate_invalid(next_action));
     }
     for (id, links) in context.failed_links.iter().filter(|(id, _)| !absent.contains(id)) {
         let (failed, used) =
             if links[..] == [1] { ("first", "second") } else { ("second", "first") };
-        let what = format!(
-            "the {failed} management link to member {id} has failed; the {used} link is in use"
-        );
-        let next_action = "check the network of the failed link between the two members".to_owned();
-        reply.problems.push(Problem { what, next_action });
+        reply.problems.push(Problem::management_link_failed(failed, id, used));
     }
     for id in absent {
-        let what = format!("member {id} is not connected");
-        match reply.problems.iter_mut().find(|problem| problem.what == what) {
-            None => reply.problems.push(Problem { what, next_action: next_action.to_owned() }),
+        let absent =
+            Problem { next_action: next_action.to_owned(), ..Problem::member_not_connected(id) };
+        let is_same = |it: &&mut Problem| it.code == absent.code && it.subject == absent.subject;
+        match reply.problems.iter_mut().find(is_same) {
+            None => reply.problems.push(absent),
             // The leader's own advice does not know about refused connections.
             Some(known) if refused(Refusal::ClassicalKeyExchange) => {
                 next_action.clone_into(&mut known.next_action)
@@ -287,14 +279,11 @@ fn most_frequent(drops: impl Iterator<Item = api::DropReason>) -> Vec<api::DropR
 /// each other.
 fn expiring_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
     let (members, ca) = &context.certificate_expiries;
-    let own =
-        members.iter().map(|(member, left)| (format!("the certificate of member {member}"), *left));
-    let ca = ca.map(|left| ("a CA certificate in ca.pem".to_owned(), left));
-    let ending = own.chain(ca).filter(|(_, left)| left.is_near);
-    ending.map(|(whose, Expiry { days, .. })| Problem {
-        what: format!("{whose} is valid for only {}", counted(days.max(0), "more day")),
-        next_action: "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md".to_owned(),
-    })
+    let days = |left: &Expiry| left.is_near.then(|| counted(left.days.max(0), "more day"));
+    let own = members.iter().filter_map(move |(member, left)| {
+        Some(Problem::member_certificate_expiring(member, days(left)?))
+    });
+    own.chain(ca.as_ref().and_then(days).map(Problem::cluster_ca_expiring))
 }
 
 fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStatus {

@@ -482,6 +482,18 @@ fn a_full_control_socket_evicts_an_idle_client_and_not_a_waiting_client() {
 }
 
 #[test]
+fn request_is_awaited_until_its_client_closes_the_socket() {
+    let mut daemon = Daemon::in_virtual_time();
+    let client = daemon.client(Access::Full, 0, &request(handover(1)));
+    assert_eq!(daemon.virtual_turn(|_, _, _| {}), 1);
+    let id = daemon.server.next_request;
+    client.shutdown(std::net::Shutdown::Write).unwrap();
+    assert!(daemon.server.is_awaited(id));
+    client.shutdown(std::net::Shutdown::Both).unwrap();
+    assert!(!daemon.server.is_awaited(id));
+}
+
+#[test]
 fn exported_keys_are_sent_only_after_their_audit_record_is_written() {
     for is_written in [true, false] {
         let mut daemon = Daemon::new();

@@ -218,10 +218,7 @@ impl Listening {
             }
             match open(&self.poll, *local) {
                 Ok(socket) => drop(self.sockets.insert(*local, socket)),
-                Err(error) => problems.push(Problem {
-                    what: format!("cannot listen for RADIUS Disconnect-Requests on {local}: {error}"),
-                    next_action: "stop the program that uses this UDP port, or change disconnect_port in [[radius]]".to_owned(),
-                }),
+                Err(error) => problems.push(Problem::disconnect_port_unavailable(local, error)),
             }
         }
         if problems != self.problems {

@@ -5,7 +5,7 @@ use super::backlog::PendingCommand;
 use crate::common::clock;
 use crate::common::log;
 use crate::daemon::api::{CaptureParams, refusal};
-use holdfast_api::{CaptureInterface, CapturePage, CapturedPacket, FailureKind, ResponseKind};
+use holdfast_api::{CaptureInterface, CapturePage, CapturedPacket, FailureCode, ResponseKind};
 use holdfast_datapath::{CaptureReader, Captured, WorkerCommand, tap};
 use holdfast_packet::Side;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -40,16 +40,16 @@ impl Controller {
         let workers = self.parts.workers.count();
         let Some(client) = self.parts.server.client_of_request(request) else {
             let message = "the client that requested the capture has disconnected";
-            return refusal(FailureKind::Failed, message, "");
+            return refusal(FailureCode::Interrupted, message, "");
         };
         if workers == 0 {
             let message = "this member is a witness and has no data ports to capture on";
-            return refusal(FailureKind::Usage, message, "run the capture on another member");
+            return refusal(FailureCode::Unsupported, message, "run the capture on another member");
         }
         if self.capture.is_some() {
             let next_action = "stop the other capture, or wait until it has finished";
             let message = "another packet capture is already running on this member";
-            return refusal(FailureKind::Degraded, message, next_action);
+            return refusal(FailureCode::InProgress, message, next_action);
         }
         let room =
             WAITING_BYTES_MAX / params.snap_len.max(1) / usize::try_from(workers).unwrap_or(1);
@@ -74,7 +74,7 @@ impl Controller {
         let Some(capture) = self.capture.as_ref().filter(|capture| Some(capture.client) == client)
         else {
             let message = "this client has no packet capture in progress";
-            return refusal(FailureKind::Usage, message, "start a capture first");
+            return refusal(FailureCode::NotApplicable, message, "start a capture first");
         };
         let (packets, more) = capture.page();
         let interface = |side: Side| {

@@ -7,7 +7,7 @@ use crate::common::pki::{CaKey, Credentials, PkiError};
 use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::refusal;
 use crossbeam::channel::{Receiver, Sender, unbounded};
-use holdfast_api::{Done, Failure, FailureKind, ResponseKind, Revoke};
+use holdfast_api::{Done, Failure, FailureCode, ResponseKind, Revoke};
 use holdfast_cluster::{RestrictedCa, Revoked, level};
 use holdfast_member::{Input, OperatorRequest};
 use holdfast_packet::Nanos;
@@ -239,7 +239,7 @@ impl Controller {
         let next_action = "fix the problem and try again; the previous certificates stay in use";
         let answer = match outcome {
             Ok(what) => ResponseKind::Done(Done { operation: 0, text: what.to_owned() }),
-            Err(problem) => refusal(FailureKind::Failed, &problem, next_action),
+            Err(problem) => refusal(FailureCode::ReloadFailed, &problem, next_action),
         };
         self.parts.server.answer(clock::now(), request_id, answer);
     }

@@ -111,11 +111,9 @@ impl Controller {
 
     /// Adds the missing addresses and the faults of the links to a status.
     pub(super) fn report_links(&self, status: &mut StatusReply) {
-        let next_action = "add the address to an interface, and it is used at once; or correct the \
-            configuration file and restart holdfastd";
         // These come first, because they cause other problems.
         let missing = self.waits.missing_addresses();
-        let missing = missing.map(|what| Problem { what, next_action: next_action.to_owned() });
+        let missing = missing.map(Problem::listen_address_missing);
         status.problems.splice(..0, missing);
         let is_lasting =
             |lane: &_| self.waits.failed_marks_lanes.get(lane) >= Some(&MARKS_LANE_CHECKS);
@@ -147,39 +145,18 @@ fn candidates(
 }
 
 fn describe_marks_lane((member, link): (u64, u32)) -> Problem {
-    Problem {
-        what: format!(
-            "the connection for inbound sequence numbers with member {member} is down on the \
-             {}management link",
-            if link == 1 { "" } else { "second " }
-        ),
-        next_action: "look for refused connections in the logs of both members, and check that no \
-            firewall limits the connections between them"
-            .to_owned(),
-    }
+    Problem::marks_link_down(member, if link == 1 { "management" } else { "second management" })
 }
 
 fn describe(fault: &LinkFault) -> Problem {
-    let (what, next_action) = match fault {
-        LinkFault::CannotListen { address, error } => (
-            format!(
-                "the second management link is not in use: cannot listen on {address}: {error}"
-            ),
-            "free that port, or change this member's second_address and restart holdfastd".into(),
+    match fault {
+        LinkFault::CannotListen { address, error } => {
+            Problem::second_link_unavailable(address, error)
+        }
+        LinkFault::NoSecondAddress { member } => Problem::second_link_missing(member),
+        LinkFault::NarrowPath { member, link } => Problem::management_path_narrow(
+            if *link == 1 { "management" } else { "second management" },
+            member,
         ),
-        LinkFault::NoSecondAddress { member } => (
-            format!("member {member} has no second management link, so it depends on the first"),
-            format!("set second_address in the file of member {member}, and restart that member"),
-        ),
-        LinkFault::NarrowPath { member, link } => (
-            format!(
-                "the {}management path to member {member} drops large packets, so replication uses \
-                 small packets",
-                if *link == 1 { "" } else { "second " }
-            ),
-            "set the MTU of the management interfaces to what the path carries, or repair the path"
-                .into(),
-        ),
-    };
-    Problem { what, next_action }
+    }
 }

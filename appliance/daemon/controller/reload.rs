@@ -15,7 +15,7 @@ use crate::common::plural::counted;
 use crate::daemon::api::audit::CONFIG_CHANGE;
 use crate::daemon::api::refusal;
 use crate::daemon::settings::{Findings, Names, Removals, Task, Version};
-use holdfast_api::{Done, Failure, FailureKind, Problem, ResponseKind};
+use holdfast_api::{Done, Failure, FailureCode, FailureKind, Problem, ResponseKind};
 use holdfast_member::{Discarded, OperatorReply, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 
@@ -106,14 +106,12 @@ impl FileEdits {
     /// Keeps the first problems of the active configuration for `status`, and counts the others.
     pub(super) fn set_faults(&mut self, faults: Vec<crate::config::Problem>) {
         let omitted = faults.len().saturating_sub(FAULTS_SHOWN);
-        let shown = faults.into_iter().take(FAULTS_SHOWN).map(|fault| Problem {
-            what: format!("the configuration has an error: {}", fault.what),
-            next_action: fault.remedy,
-        });
-        let others = (omitted > 0).then(|| Problem {
-            what: format!("the configuration has {}", counted(omitted, "more error")),
-            next_action: "run `holdfast config check FILE` to list all errors".to_owned(),
-        });
+        let shown = faults
+            .into_iter()
+            .take(FAULTS_SHOWN)
+            .map(|fault| Problem::config_error(&fault.what, fault.remedy));
+        let others =
+            (omitted > 0).then(|| Problem::more_config_errors(counted(omitted, "more error")));
         self.faults = shown.chain(others).collect();
     }
 
@@ -159,7 +157,7 @@ impl Controller {
                 "the configuration reload has not finished in time, but may still take effect";
             let why = problem.as_ref().map_or(late, |problem| &problem.what);
             let next_action = "this member keeps retrying; check the result with `holdfast status`";
-            let answer = refusal(FailureKind::Failed, why, next_action);
+            let answer = refusal(reload_failure(problem.is_none()), why, next_action);
             self.parts.server.answer(now, waiter.request_id, answer);
         }
         if retry_at.is_some_and(|due| due <= now) {
@@ -191,15 +189,12 @@ impl Controller {
         match findings {
             Ok(findings) => self.submit_edits(purpose, findings),
             Err(problem) => {
-                let what = format!(
-                    "this member's configuration file was rejected, and nothing was changed: {problem}"
-                );
+                let problem = Problem::file_rejected(problem);
                 if purpose != Purpose::Review {
-                    log::error!(event = "configuration", "{what}");
+                    log::error!(event = "configuration", "{}", problem.what);
                 }
-                let next_action = "correct the file, then run `holdfast config reload`".to_owned();
                 self.file_edits.held = None;
-                self.finish_reload(Err(Problem { what, next_action }));
+                self.finish_reload(Err(problem));
             }
         }
         self.read_file(None);
@@ -209,7 +204,7 @@ impl Controller {
         let Findings { edits, removals, held, version, at_next_start, order_warning } = findings;
         let file = &mut self.file_edits;
         if let Some(held) = held.as_deref().filter(|_| held != file.held) {
-            log::warn!(event = "configuration", "{}", held_removals(held).what);
+            log::warn!(event = "configuration", "{}", Problem::file_incomplete(held).what);
         }
         if let Some(warning) = order_warning.as_ref().filter(|_| purpose != Purpose::Review) {
             log::warn!(event = "configuration", "{warning}");
@@ -263,11 +258,7 @@ impl Controller {
     }
 
     fn handle_file_refusal(&mut self, refused: &Failure) {
-        let what = format!(
-            "the changes in this member's configuration file have not been applied: {}",
-            refused.message
-        );
-        let problem = Problem { what, next_action: refused.next_action.clone() };
+        let problem = Problem::file_not_applied(&refused.message, &refused.next_action);
         if refused.kind() == FailureKind::Usage {
             log::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
             return self.finish_reload(Err(problem));
@@ -281,7 +272,8 @@ impl Controller {
             return;
         }
         if !refused.is_temporary() {
-            self.answer_waiters(&refusal(FailureKind::Failed, &problem.what, &problem.next_action));
+            let code = reload_failure(refused.may_take_effect());
+            self.answer_waiters(&refusal(code, &problem.what, &problem.next_action));
         }
         self.file_edits.refusal = Some(problem);
     }
@@ -299,7 +291,7 @@ impl Controller {
                 done.text.extend(file.order_warning.iter().map(|it| format!("; warning: {it}")));
                 ResponseKind::Done(done)
             }
-            Err(problem) => refusal(FailureKind::Failed, &problem.what, &problem.next_action),
+            Err(problem) => refusal(FailureCode::ReloadFailed, &problem.what, &problem.next_action),
         };
         self.answer_waiters(&answer);
     }
@@ -314,34 +306,18 @@ impl Controller {
     pub(super) fn file_problems(&self) -> impl Iterator<Item = Problem> {
         let FileEdits { refusal, held, at_next_start, faults, .. } = &self.file_edits;
         let is_shared = self.parts.member.state().settings().generation() > 0;
-        let held = held.as_deref().filter(|_| is_shared).map(held_removals);
-        let certificates = self.certificates.problem.as_ref().map(|problem| Problem {
-            what: format!("this member's certificate files were rejected, and the previous certificates stay in use: {problem}"),
-            next_action: "correct the certificate and key files named in [cluster], then run `holdfast config reload`".to_owned(),
-        });
+        let held = held.as_deref().filter(|_| is_shared).map(Problem::file_incomplete);
+        let certificates =
+            self.certificates.problem.as_ref().map(Problem::certificate_files_rejected);
         let of_file = [refusal.clone(), held, restart_needed(at_next_start), certificates];
         of_file.into_iter().flatten().chain(faults.iter().cloned())
     }
 }
 
-fn held_removals(held: &str) -> Problem {
-    Problem {
-        what: format!(
-            "this member's configuration file lacks all or part of these settings, which remain in effect: {held}"
-        ),
-        next_action: "if the file is incomplete, restore it first; then run `holdfast config reload` (or \
-                      `holdfast config apply FILE`), which deletes the settings that are still missing from the file on all members"
-            .to_owned(),
-    }
+const fn reload_failure(may_take_effect: bool) -> FailureCode {
+    if may_take_effect { FailureCode::OutcomeUnknown } else { FailureCode::ReloadFailed }
 }
 
 fn restart_needed(sections: &[String]) -> Option<Problem> {
-    (!sections.is_empty()).then(|| Problem {
-        what: format!(
-            "the changes to {} in this member's configuration file take effect after a restart",
-            sections.join(" and ")
-        ),
-        next_action: "restart this member; if it is the owner, run `holdfast switchover` first"
-            .to_owned(),
-    })
+    (!sections.is_empty()).then(|| Problem::file_needs_restart(sections.join(" and ")))
 }

@@ -4,7 +4,7 @@ use super::Controller;
 use crate::common::clock;
 use crate::common::log;
 use crate::daemon::api::refusal;
-use holdfast_api::{Done, FailureKind, ResponseKind, SetLogLevel};
+use holdfast_api::{Done, FailureCode, ResponseKind, SetLogLevel};
 use holdfast_cluster::{MemberId, level};
 use holdfast_packet::Nanos;
 
@@ -65,7 +65,7 @@ impl Controller {
         if let Err(error) = self.parts.log.set_filter(Some(&params.filter)) {
             let next_action = "specify one of these log levels: error, warn, info, debug or trace";
             let message = format!("cannot set the log level to `{}`: {error}", params.filter);
-            return refusal(FailureKind::Usage, &message, next_action);
+            return refusal(FailureCode::InvalidRequest, &message, next_action);
         }
         let seconds = params.seconds.min(TEMPORARY_LEVEL_S_MAX);
         self.log_level_expires = Some(clock::now().plus_secs(seconds.into()));

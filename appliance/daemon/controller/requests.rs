@@ -4,10 +4,10 @@ use super::reload::FILE_EDITS_REQUEST;
 use super::{Controller, ControllerError, SHUTDOWN_REQUEST};
 use crate::common::audit::AuditResult;
 use crate::common::clock;
-use crate::common::os::MEMORY_NOT_LOCKED;
 use crate::common::transport::Refusal;
 use crate::daemon::api::{Context, parse_capture, reply};
-use holdfast_api::{Failure, Problem, RequestKind, ResponseKind, Service};
+use crate::daemon::settings::ChangeBody;
+use holdfast_api::{Failure, FailureCode, Problem, RequestKind, ResponseKind, Service};
 use holdfast_member::{Input, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ impl Controller {
             }
         }
         while let Some((id, bytes)) = self.parts.server.poll_large_request() {
-            self.decode_large_request(id, bytes);
+            self.queue_change(id, ChangeBody::Encoded(bytes));
         }
         Ok(())
     }
@@ -74,6 +74,11 @@ impl Controller {
             let _timed_out = waiting.try_send(answer);
             return;
         }
+        let is_busy = matches!(&answer, OperatorReply::Refused(it) if it.known_code() == Some(FailureCode::Busy));
+        if is_busy && self.changes.retry(id) {
+            return;
+        }
+        self.end_change(id);
         // The daemon's own requests get no response on a socket, which would complete their records.
         let audit = &mut self.parts.server.audit;
         match &answer {
@@ -100,11 +105,9 @@ impl Controller {
                     self.report_links(status);
                     status.problems.extend(self.file_problems());
                     status.problems.extend_from_slice(self.parts.disconnects.problems());
-                    status.notices.extend((!self.parts.is_memory_locked).then(|| Problem {
-                        what: MEMORY_NOT_LOCKED.to_owned(),
-                        next_action:
-                            "start it with LimitMEMLOCK=infinity or CAP_IPC_LOCK".to_owned(),
-                    }));
+                    status
+                        .notices
+                        .extend((!self.parts.is_memory_locked).then(Problem::memory_not_locked));
                 }
                 let now = clock::now();
                 self.sum_counters();
@@ -153,6 +156,7 @@ impl Controller {
             own_guardian: self.reports.problems(now, Service::Guardian),
             failing_hooks: self.reports.problems(now, Service::Hooks).unwrap_or_default(),
             counters: &self.counters,
+            failed_requests: self.parts.server.failed_requests(),
             shortage: self.disk_shortage.as_deref(),
             disk: &self.parts.storage.metrics,
             commits: self.commits.totals(),

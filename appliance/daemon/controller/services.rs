@@ -3,7 +3,7 @@
 
 use crate::daemon::api::refusal;
 use holdfast_api::{
-    AddressHookReport, Done, FailureKind, Problem, ResponseKind, Service, ServiceReport,
+    AddressHookReport, Done, FailureCode, Problem, ResponseKind, Service, ServiceReport,
 };
 use holdfast_cluster::Epoch;
 use holdfast_member::{AddressHook, Input};
@@ -29,7 +29,7 @@ impl ServiceReports {
             let next_action =
                 "restart holdfastd, so that it runs the same release as the helper service";
             let message = "holdfastd received a status report from a Holdfast helper service that this release does not know";
-            return refusal(FailureKind::Usage, message, next_action);
+            return refusal(FailureCode::Unsupported, message, next_action);
         };
         report.problems.truncate(PROBLEMS_MAX);
         self.0.insert(service, (now.plus_ms(REPORT_VALID_MS), report.problems));

@@ -1,13 +1,17 @@
 //! Passes the shared configuration between the member, operators and the threads that parse it.
 
+use super::change_queue::Step;
 use super::reload::FILE_EDITS_REQUEST;
 use super::{Controller, ControllerError};
 use crate::common::audit::Caller;
 use crate::common::clock;
 use crate::daemon::api::{Access, refusal};
-use crate::daemon::settings::{Job, TaskResult, Translated};
-use holdfast_api::{ChangeSettings, FailureKind, SettingsPlan};
-use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply, SettingsRequest};
+use crate::daemon::settings::{ChangeBody, Job, QueuedChange, TaskResult, Translated};
+use holdfast_api::{ChangeSettings, Failure, FailureCode, ResponseKind, SettingsPlan};
+use holdfast_member::limits::SETTINGS_INLINE_MAX;
+use holdfast_member::{
+    Discarded, Input, OperatorRequest, ReadingPurpose, SettingsReply, SettingsRequest,
+};
 use std::sync::Arc;
 
 impl Controller {
@@ -27,15 +31,19 @@ impl Controller {
                 return self.handle(Input::Operator { id, request });
             }
             Translated::Change(Err(why)) => refusal(
-                FailureKind::Usage,
+                FailureCode::ConfigInvalid,
                 &why,
                 "correct the configuration and try again; nothing was changed",
             ),
+            Translated::Conflict(why) => {
+                ResponseKind::Failure(Failure::try_again(FailureCode::ConfigConflict, &why))
+            }
             Translated::Shown(frame) => {
                 self.parts.server.answer_with_frame(clock::now(), id, frame);
                 return Ok(());
             }
         };
+        self.end_change(id);
         self.parts.server.answer(clock::now(), id, answer);
         Ok(())
     }
@@ -77,17 +85,61 @@ impl Controller {
 
     /// Starts an operator's change of the cluster-wide configuration.
     pub(super) fn change_settings(&mut self, id: u64, change: ChangeSettings) {
+        // The member previews a few edits against whatever revision is current, so no other change
+        // can overtake them.
+        let is_small = !change.whole
+            && change.back_to.is_none()
+            && change.settings.len() <= SETTINGS_INLINE_MAX;
+        if !(change.plan && is_small) {
+            return self.queue_change(id, ChangeBody::Decoded(change));
+        }
         let settings = Arc::clone(self.parts.member.state().settings());
         let caller = self.parts.server.caller_of_request(id);
         self.translate(id, Job::By(caller, Box::new(Job::Change(change, settings))));
     }
 
-    /// Starts an operator's configuration change whose request is so large that a background thread
-    /// must decode it.
-    pub(super) fn decode_large_request(&mut self, id: u64, bytes: Vec<u8>) {
+    /// Starts an operator's configuration change, or lets it wait for the changes before it.
+    pub(super) fn queue_change(&mut self, id: u64, body: ChangeBody) {
+        let base = Arc::clone(self.parts.member.state().settings());
+        if let Some(change) =
+            self.changes.push(clock::now(), id, Arc::new(QueuedChange { body, base }))
+        {
+            self.attempt_change(id, change);
+        }
+    }
+
+    /// Starts the configuration change whose turn has come, or refuses one that has waited too long.
+    pub(super) fn advance_changes(&mut self) {
+        let is_busy = self.parts.member.state().settings().proposal().is_some();
+        let (id, failure) = match self.changes.poll(clock::now(), is_busy) {
+            None => return,
+            Some(Step::Attempt(id, change)) if self.parts.server.is_awaited(id) => {
+                return self.attempt_change(id, change);
+            }
+            Some(Step::Attempt(id, _)) => {
+                let why = "the client disconnected while the change waited for its turn";
+                (id, Failure::of(FailureCode::Interrupted, why, ""))
+            }
+            Some(Step::Overdue(id)) => {
+                (id, Failure::temporary("another configuration change is in progress"))
+            }
+            Some(Step::Unanswered(id)) => return self.end_change(id),
+        };
+        self.end_change(id);
+        self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
+    }
+
+    fn attempt_change(&mut self, id: u64, change: Arc<QueuedChange>) {
         let settings = Arc::clone(self.parts.member.state().settings());
         let caller = self.parts.server.caller_of_request(id);
-        self.translate(id, Job::By(caller, Box::new(Job::Decode(bytes, settings))));
+        self.translate(id, Job::By(caller, Box::new(Job::Attempt(change, settings))));
+    }
+
+    /// Takes the request `id` out of the queue of configuration changes, if it is there.
+    pub(super) fn end_change(&mut self, id: u64) {
+        if let Some(change) = self.changes.remove(id) {
+            self.parts.storage.discard(Discarded::new("a configuration change", change));
+        }
     }
 
     /// Starts applying the edits in this member's configuration file to the cluster-wide
@@ -131,7 +183,8 @@ impl Controller {
         };
         if !self.parts.settings.translator.submit(id, job, secret, access_of) {
             let why = "too many requests to show or change the configuration are waiting";
-            let answer = refusal(FailureKind::Degraded, why, "try again in a moment");
+            let answer = refusal(FailureCode::Busy, why, "try again in a moment");
+            self.end_change(id);
             self.parts.server.answer(clock::now(), id, answer);
         }
     }

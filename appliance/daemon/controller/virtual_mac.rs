@@ -7,7 +7,7 @@
 
 use crate::common::log;
 use crate::config::Config;
-use holdfast_api::Problem;
+use holdfast_api::{Problem, ProblemCode};
 use holdfast_datapath::VirtualRouter;
 use holdfast_packet::{MacAddr, Nanos, Side, ethernet, probe};
 
@@ -25,9 +25,6 @@ const ROUND_MS: u64 = 200;
 const VERDICT_MS: u64 = 300_000;
 /// The number of times that a verdict is lengthened, which gives about 21 hours.
 const LENGTHENINGS_MAX: u32 = 4;
-
-const NEXT_ACTION: &str = "allow the port and its switch to use that address (for an SR-IOV virtual \
-    function, set `spoofchk off` and `trust on`), and then restart the member";
 
 /// The probes from the virtual MAC address on the outside and the inside network.
 #[derive(Debug)]
@@ -97,7 +94,11 @@ impl VirtualMacWatch {
         } else if !std::mem::replace(&mut rounds.is_answered, true) {
             rounds.lost = rounds.lost.saturating_add(1);
             if rounds.lost > ROUNDS_LOST && !std::mem::replace(&mut rounds.is_blocked, true) {
-                log::warn!("{}; {NEXT_ACTION}", describe(side, mac));
+                log::warn!(
+                    "{}; {}",
+                    describe(side, mac),
+                    ProblemCode::VirtualMacBlocked.next_action()
+                );
             }
         }
         is_virtual
@@ -122,7 +123,7 @@ impl VirtualMacWatch {
     pub(super) fn problems(&self) -> impl Iterator<Item = Problem> {
         let blocked = Side::ALL.into_iter().filter(|side| self.is_blocked(*side));
         let described = blocked.filter_map(|side| Some(describe(side, self.mac?)));
-        described.map(|what| Problem { what, next_action: NEXT_ACTION.to_owned() })
+        described.map(Problem::virtual_mac_blocked)
     }
 }
 

@@ -25,10 +25,28 @@ use std::time::Duration;
 
 /// The number of requests to show or change the configuration that may be queued for each control
 /// socket. Each of the socket's clients has at most one open request.
-const JOBS_MAX: usize = 64;
+const JOBS_MAX: usize = 128;
 /// The number of settings for which the thread that hides secrets in the configuration pauses one
 /// millisecond after a job. The pause is at least one millisecond.
 const SETTINGS_PER_MS: usize = 256;
+
+/// An operator's configuration change, which is kept until it has had its turn.
+#[derive(Debug)]
+pub struct QueuedChange {
+    /// The request.
+    pub body: ChangeBody,
+    /// The configuration at the time when the request arrived.
+    pub base: Arc<Settings>,
+}
+
+/// A request to change the configuration.
+#[derive(Debug)]
+pub enum ChangeBody {
+    /// A request that the controller has decoded.
+    Decoded(api::ChangeSettings),
+    /// A request that is too large to decode on the controller's thread.
+    Encoded(Vec<u8>),
+}
 
 /// An operator's request to show or change the cluster-wide configuration, in which secrets must be
 /// hidden or restored.
@@ -48,9 +66,9 @@ pub enum Job {
     /// Parse an operator's configuration change, and replace each digest that stands for a secret
     /// by that secret from the given current settings.
     Change(api::ChangeSettings, Arc<Settings>),
-    /// A job that decodes a large request to change the configuration, and then processes it like
-    /// [`Job::Change`].
-    Decode(Vec<u8>, Arc<Settings>),
+    /// A job that processes a change whose turn has come like [`Job::Change`], unless it would undo
+    /// a change that was made while it waited.
+    Attempt(Arc<QueuedChange>, Arc<Settings>),
     /// A job that computes the edits for a configuration change whose secrets are already in clear
     /// text.
     Prepare(SettingsRequest, Arc<Settings>),
@@ -68,6 +86,9 @@ pub enum Translated {
     /// The operator's configuration change with its secrets restored and its summary for the audit
     /// log, or the reason why the request is invalid.
     Change(Result<(SettingsRequest, Changes), String>),
+
+    /// The reason why a change that has waited is no longer made.
+    Conflict(String),
 }
 
 /// A queued request to show or change the configuration, with its request ID and the cluster's HMAC
@@ -172,15 +193,25 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             let params = released.and_then(|()| settings_request(change, &settings, keys));
             (Translated::Change(params.and_then(|request| prepare(request, &settings))), size)
         }
-        Job::Decode(bytes, settings) => {
-            match api::Request::decode(bytes.as_slice()).ok().and_then(|request| request.kind) {
-                Some(api::RequestKind::ChangeSettings(change)) => {
-                    translate(Job::Change(change, settings), keys)
+        Job::Attempt(queued, settings) => {
+            let change = match &queued.body {
+                ChangeBody::Decoded(change) => change.clone(),
+                ChangeBody::Encoded(bytes) => {
+                    match api::Request::decode(&**bytes).map(|it| it.kind) {
+                        Ok(Some(api::RequestKind::ChangeSettings(change))) => change,
+                        _ => {
+                            let why = "only a change of the configuration may be this large";
+                            return (Translated::Change(Err(why.to_owned())), 0);
+                        }
+                    }
                 }
-                _ => {
-                    let why = "only a change of the configuration may be this large";
-                    (Translated::Change(Err(why.to_owned())), 0)
+            };
+            match overwritten(&change, &queued.base, &settings) {
+                Some(what) => {
+                    let why = format!("someone else changed {what} while this change waited");
+                    (Translated::Conflict(why), 0)
                 }
+                None => translate(Job::Change(change, settings), keys),
             }
         }
         Job::By(caller, job) => {
@@ -198,6 +229,25 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             (Translated::Change(Ok((request, changes))), 0)
         }
     }
+}
+
+/// Names what `change` would overwrite of the edits since `base`. A client edits an entry by sending
+/// all of it back, so a waiting `user passwd` would otherwise revive a user who was just removed.
+fn overwritten(change: &api::ChangeSettings, base: &Settings, now: &Settings) -> Option<String> {
+    // A whole file is meant to replace everything, and the member checks an expected revision.
+    let is_exempt = change.plan || change.whole || change.if_revision.is_some();
+    if is_exempt || base.generation() == now.generation() {
+        return None;
+    }
+    if change.back_to.is_some() {
+        return Some("the configuration".to_owned());
+    }
+    let mut names = change.settings.iter().map(|it| it.name.as_str());
+    let is_edited = |name: &&str| {
+        let [before, after] = [base, now].map(|it| it.active().get(*name).map(|it| it.text()));
+        before != after
+    };
+    names.find(is_edited).map(shown_name)
 }
 
 /// Computes the edits of a client's request, and refuses those that name a file. A setting that an
@@ -222,6 +272,9 @@ fn prepare(
 mod tests {
     use super::*;
     use crossbeam::channel::unbounded;
+    use holdfast_cluster::{
+        ChangeMetadata, Command, Epoch, Incarnation, MemberId, Owner, SettingsCommand, State,
+    };
 
     /// The ID of the test's only configuration request on the operator's control socket. All other
     /// requests are on the read-only control socket.
@@ -258,5 +311,33 @@ mod tests {
     fn queued_configuration_requests_of_disconnected_clients_are_dropped() {
         let (refused, results) = run(0..=1_000, |id, newest| id == newest, 2);
         assert_eq!((refused, results), (vec![], vec![0, 1_000]));
+    }
+
+    #[test]
+    fn waiting_change_is_refused_only_if_it_would_undo_a_change_made_meanwhile() {
+        let mut state = State::new();
+        let owner = Owner { member: MemberId(1), incarnation: Incarnation(1), epoch: Epoch(1) };
+        state.apply(1, &Command::TakeOwnership { owner });
+        let base = Arc::clone(state.settings());
+        let edits = base.edits_for(&[("user.ann".into(), Some(b"a = 1"[..].into()))], |_| true);
+        let metadata = ChangeMetadata::default();
+        let command = SettingsCommand::Propose { generation: 1, edits, is_last: true, metadata };
+        state.apply(2, &Command::Settings { owner, command });
+        state.apply(3, &Command::Settings { owner, command: SettingsCommand::Activate(1) });
+        let edit = |name: &str| api::ChangeSettings {
+            settings: vec![api::Setting { name: name.to_owned(), rank: 0, text: None }],
+            ..Default::default()
+        };
+        let keys = DigestKeys { cluster: None, own: [0; 32][..].into(), legacy_seed: 0 };
+        let conflicts = |change| {
+            let queued =
+                QueuedChange { body: ChangeBody::Decoded(change), base: Arc::clone(&base) };
+            let job = Job::Attempt(Arc::new(queued), Arc::clone(state.settings()));
+            matches!(translate(job, &keys).0, Translated::Conflict(_))
+        };
+        assert!(conflicts(edit("user.ann")));
+        assert!(conflicts(api::ChangeSettings { back_to: Some(0), ..Default::default() }));
+        assert!(!conflicts(edit("user.bob")));
+        assert!(!conflicts(api::ChangeSettings { whole: true, ..edit("user.ann") }));
     }
 }

@@ -39,17 +39,7 @@ impl CloneCheck {
             Ok(_) => None,
         };
         let Some(obstacle) = obstacle else { return log.map_or(Self::Unchecked, Self::Log) };
-        Self::Silent(Problem {
-            what: format!(
-                "the guardian does not report crashes: this virtual machine {obstacle}, so the guardian cannot detect \
-                 whether the machine was cloned"
-            ),
-            next_action: "give the virtual machine a generation ID device and let the guardian read /dev/kmsg; or, if \
-                the \
-                machine is never cloned with its memory, set WITHOUT_CLONE_DETECTION=report in \
-                /etc/default/holdfast-guardian and restart holdfast-guardian"
-                .to_owned(),
-        })
+        Self::Silent(Problem::guardian_cannot_detect_clones(obstacle))
     }
 
     /// Reads the new records of the kernel log. Returns whether a daemon crash before this call may
@@ -59,12 +49,7 @@ impl CloneCheck {
         match log.reports_rollback() {
             Ok(false) => return true,
             Ok(true) => {
-                *self = Self::Silent(Problem {
-                    what: "the guardian does not report crashes: this virtual machine was cloned or restored from a \
-                        snapshot"
-                        .to_owned(),
-                    next_action: "restart holdfastd".to_owned(),
-                });
+                *self = Self::Silent(Problem::guardian_cloned());
             }
             // The notice may have been among records that were overwritten. That matters only if
             // the daemon has just died: a daemon that is still alive has read the notice itself,

@@ -20,6 +20,7 @@
 //! * Each request gets one response, in order, on the same connection.
 //! * A frame is at most [`FRAME_BYTES_MAX`] bytes long. A longer frame closes the connection.
 //! * Fields are only ever added, and tags are never reused.
+//! * The wording of a [`Problem`] or a [`Failure`] may change, but its code does not.
 //! * `serde_json` renders every message with stable `snake_case` names. Numbers with more than 53
 //!   significant bits (SPIs) are rendered as hexadecimal strings.
 //!
@@ -46,18 +47,23 @@
 
 mod client;
 mod events;
+mod failures;
 mod frame;
 #[rustfmt::skip]
 mod generated;
 mod messages;
 mod names;
+mod problems;
+mod released;
 mod status;
 
 pub use client::*;
 pub use events::*;
+pub use failures::FailureCode;
 pub use frame::*;
 pub use generated::request::Kind as RequestKind;
 pub use generated::response::Kind as ResponseKind;
 pub use generated::*;
 pub use messages::*;
 pub use names::Named;
+pub use problems::ProblemCode;

@@ -1,6 +1,6 @@
-//! The access level of each request, and the failures with which a member can answer.
+//! The access level of each request.
 
-use crate::{Failure, FailureKind, RequestKind, SettingsRequest};
+use crate::{RequestKind, SettingsRequest};
 
 /// The access level of a management API request, which also determines how long its response may
 /// take.
@@ -70,48 +70,6 @@ impl RequestKind {
     #[must_use]
     pub const fn only_reads(&self) -> bool {
         matches!(self.access_level(), AccessLevel::Read)
-    }
-}
-
-/// The suggested fix in the response to a request that failed temporarily. Cluster members of other
-/// releases compare this text, so it must not change.
-const TRY_AGAIN: &str = "try again in a moment";
-
-impl Failure {
-    /// Creates a management API error response with a description and a suggested fix.
-    #[must_use]
-    pub fn new(kind: FailureKind, message: &str, next_action: &str) -> Self {
-        Self { kind: kind.into(), message: message.to_owned(), next_action: next_action.to_owned() }
-    }
-
-    /// Creates the error response for a request whose fields are invalid.
-    #[must_use]
-    pub fn invalid(message: &str) -> Self {
-        let next_action =
-            "check the arguments, and use `holdfast` from the same release as holdfastd";
-        Self::new(FailureKind::Usage, message, next_action)
-    }
-
-    /// Creates the error response for a request that may succeed if it is repeated soon.
-    #[must_use]
-    pub fn temporary(message: &str) -> Self {
-        Self::new(FailureKind::Degraded, message, TRY_AGAIN)
-    }
-
-    /// Returns whether the command may take effect although it got this error response, for example
-    /// because the active node changed before the result was known.
-    #[must_use]
-    pub fn may_take_effect(&self) -> bool {
-        // An owner's refusal reaches other members only as text.
-        self.message.contains(", but may still take effect")
-            || self.next_action.contains("whether the change took effect")
-    }
-
-    /// Returns whether the failed management API request may succeed if it is repeated soon.
-    #[must_use]
-    pub fn is_temporary(&self) -> bool {
-        // An owner's refusal reaches other members without its kind.
-        self.next_action == TRY_AGAIN
     }
 }
 

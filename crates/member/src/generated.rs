@@ -394,6 +394,9 @@ pub struct SettingsAnswer {
     /// The suggested fix, if the request was refused.
     #[prost(string, optional, tag = "4")]
     pub next_action: ::core::option::Option<::prost::alloc::string::String>,
+    /// The encoded `Failure` of the API, if the request was refused. Earlier releases omit it.
+    #[prost(bytes = "vec", optional, tag = "5")]
+    pub failure: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// One part of a forwarded configuration request.
 #[derive(Eq)]

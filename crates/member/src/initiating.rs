@@ -24,11 +24,12 @@ use crate::sas::renewals::mix;
 pub use connection::InitiatorState;
 use connection::{ConnectionInitiator, Step};
 use duplicates::Action;
-use holdfast_api::{Failure, FailureKind};
+use holdfast_api::{Failure, FailureCode};
 use holdfast_ike::{Ike, PeerAddress, Refusal, Start, SubnetPair};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::{Nanos, udp};
 pub use names::LOOKUP_TIMEOUT_MS;
+use names::LookupFailure;
 pub use pairs::PeerAnswer;
 use problems::{Problems, describe_missing};
 use std::collections::{BTreeMap, BTreeSet};
@@ -172,6 +173,7 @@ impl Initiator {
         for waiting in std::mem::take(&mut self.waiting) {
             out.refuse_failed(
                 waiting.operator,
+                FailureCode::Interrupted,
                 "the owner changed before the connection was established",
             );
         }
@@ -211,7 +213,8 @@ impl Initiator {
             }
             let seen = ike.connection_state(name);
             if entry.names.pending.as_ref().is_some_and(|(_, until)| *until <= now) {
-                let silence = Err("the resolver did not answer in time".to_owned());
+                let silence =
+                    Err(LookupFailure::of_resolver("the resolver did not answer in time"));
                 end_lookup(&mut cx.out, now, name, entry, silence);
             }
             if let Some(ike) = entry.unannounced.take_if(|_| seen.has_child) {
@@ -274,8 +277,11 @@ impl Initiator {
                 && let (Some(traffic), Some(known)) =
                     (&cx.config.traffic, cx.config.connection(&name))
             {
-                let found = outcome.as_ref().map_err(String::clone);
-                let usable = found.and_then(|found| names::usable_addresses(traffic, known, found));
+                let found = outcome.as_ref().map_err(|it| LookupFailure::of_resolver(it));
+                let usable = found.and_then(|found| {
+                    names::usable_addresses(traffic, known, found)
+                        .map_err(|reason| LookupFailure { reason, is_answered: true })
+                });
                 if entry.names.pending.as_ref().is_some_and(|(pending, _)| pending == host) {
                     end_lookup(&mut cx.out, now, &name, entry, usable);
                 } else if let Ok(addresses) = usable {
@@ -409,13 +415,13 @@ impl Initiator {
         if let Some(shard) = known.and_then(|known| other_shard_of(&cx.config, known)) {
             let message = format!("connection {name:?} belongs to shard {shard}");
             let next_action = format!("run the command with `--shard {shard}`");
-            return Failure::new(FailureKind::Usage, &message, &next_action);
+            return Failure::of(FailureCode::NotApplicable, &message, &next_action);
         }
         if known.is_some() {
             let message =
                 format!("connection {name:?} cannot be initiated because it has no peer address");
-            return Failure::new(
-                FailureKind::Usage,
+            return Failure::of(
+                FailureCode::NotApplicable,
                 &message,
                 "set `remote_addresses` in the connection",
             );
@@ -428,7 +434,7 @@ impl Initiator {
             names => format!("these connections can be initiated: {}", names.join(", ")),
         };
         let message = format!("there is no connection {name:?} to start");
-        Failure::new(FailureKind::Usage, &message, &next_action)
+        Failure::of(FailureCode::NotFound, &message, &next_action)
     }
 
     /// Answers each operator request to initiate a connection once it has succeeded, failed or
@@ -437,7 +443,11 @@ impl Initiator {
         for waiting in std::mem::take(&mut self.waiting) {
             let StartRequest { operator, connection, until } = &waiting;
             let Some(entry) = self.connections.get(connection) else {
-                out.refuse_failed(*operator, "the connection was removed from the configuration");
+                out.refuse_failed(
+                    *operator,
+                    FailureCode::InitiationFailed,
+                    "the connection was removed from the configuration",
+                );
                 continue;
             };
             if entry.is_up() && !entry.is_requested() || *until <= now {
@@ -450,7 +460,7 @@ impl Initiator {
                     .as_ref()
                     .and_then(|it| names.failures.get_key_value(it))
                 {
-                    Some((host, reason)) => format!("cannot resolve {host}: {reason}"),
+                    Some((host, it)) => format!("cannot resolve {host}: {}", it.reason),
                     None => describe_missing(entry),
                 };
                 let message = format!("could not initiate connection {connection}: {reason}");
@@ -462,7 +472,7 @@ impl Initiator {
                         "check the peer's log; docs/peers.md lists the options that must match on both sides"
                     }
                 };
-                out.refuse(*operator, FailureKind::Failed, &message, next_action);
+                out.refuse(*operator, FailureCode::InitiationFailed, &message, next_action);
             } else {
                 self.due = self.due.min(*until);
                 self.waiting.push(waiting);
@@ -537,7 +547,7 @@ fn end_lookup(
     now: Nanos,
     name: &str,
     entry: &mut ConnectionInitiator,
-    outcome: Result<Vec<IpAddr>, String>,
+    outcome: Result<Vec<IpAddr>, LookupFailure>,
 ) {
     if let Some((host, reason)) = entry.end_lookup(now, outcome) {
         let (address, reason) = (PeerAddress::Name(host), format!("DNS lookup failed: {reason}"));

@@ -20,6 +20,7 @@ use crate::generated::{NatAck, NatMappings};
 use crate::member::Member;
 use crate::replacement::Subscriber;
 use granting::Granting;
+use holdfast_api::Problem;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::NatCursor;
 use holdfast_packet::Nanos;
@@ -118,14 +119,14 @@ impl Nat {
     }
 
     /// Reports a recent lack of ports that the operator should fix.
-    pub(crate) fn problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         if let Some(problem) = self.serving.as_ref().and_then(|it| it.granting.problem(now)) {
-            add(problem.what, &problem.next_action);
+            add(problem);
         }
     }
 
     /// Returns the notice that a peer has recently used up its own share of ports.
-    pub(crate) fn notice(&self, now: Nanos) -> Option<holdfast_api::Problem> {
+    pub(crate) fn notice(&self, now: Nanos) -> Option<Problem> {
         self.serving.as_ref()?.granting.notice(now)
     }
 }

@@ -31,7 +31,7 @@ use crate::settings::request::SettingsRequest;
 use changes::Change;
 use explain::PendingExplanation;
 use flow_list::FlowPage;
-use holdfast_api::{Done, Failure, FailureKind, RequestKind, ResponseKind, StoreList};
+use holdfast_api::{Done, Failure, FailureCode, RequestKind, ResponseKind, StoreList};
 use holdfast_cluster::{Command, InvitationCommand, MemberCommand, MemberId, RevocationCommand};
 use holdfast_packet::Nanos;
 use sa_change::SaChangeRequest;
@@ -299,14 +299,14 @@ impl Outputs {
     }
 
     /// Refuses the operator request `id`, with a reason and a suggested fix.
-    pub(crate) fn refuse(&mut self, id: u64, kind: FailureKind, message: &str, next_action: &str) {
-        self.reply(id, OperatorReply::Refused(Failure::new(kind, message, next_action)));
+    pub(crate) fn refuse(&mut self, id: u64, code: FailureCode, message: &str, next_action: &str) {
+        self.reply(id, OperatorReply::Refused(Failure::of(code, message, next_action)));
     }
 
     /// Reports that an operator's request failed, typically because the owner changed.
-    pub(crate) fn refuse_failed(&mut self, operator: u64, why: &str) {
+    pub(crate) fn refuse_failed(&mut self, operator: u64, code: FailureCode, why: &str) {
         let next_action = "run `holdfast cluster status` to see which member is the owner now";
-        self.refuse(operator, FailureKind::Failed, why, next_action);
+        self.refuse(operator, code, why, next_action);
     }
 }
 
@@ -325,6 +325,6 @@ impl Context {
             }
         };
         let message = "only the owner can run this command, and this member is not the owner";
-        Failure::new(FailureKind::NotOwner, message, &next_action)
+        Failure::of(FailureCode::NotOwner, message, &next_action)
     }
 }

@@ -38,7 +38,7 @@ use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
 use apply::Sweep;
 use change::{Edited, Parts};
-use holdfast_api::{Done, Failure, FailureKind};
+use holdfast_api::{Done, Failure, FailureCode};
 use holdfast_cluster::{
     ChangeMetadata, Command, MemberId, Mutation, SettingMap, Settings, SettingsCommand, level,
     mutated,
@@ -103,14 +103,7 @@ impl Requester {
                 out.reply(operator, OperatorReply::Refused(failure));
             }
             (Self::Member(to, number), outcome) => {
-                let (operation, text, next_action) = match outcome {
-                    Ok(done) => (done.operation, done.text, None),
-                    Err(failure) => (0, failure.message, Some(failure.next_action)),
-                };
-                out.send(
-                    to,
-                    &MemberMessage::SettingsAnswer { number, operation, text, next_action },
-                );
+                out.send(to, &MemberMessage::SettingsAnswer { number, outcome });
             }
             (Self::Nobody, Ok(_)) => {}
             (Self::Nobody, Err(failure)) => {
@@ -600,7 +593,10 @@ impl Keeper {
     /// Checks that this member can propose a configuration change now.
     fn check_change(&self, cx: &Context, parts: &Parts) -> Result<(), Failure> {
         if cx.ownership.owner().is_none() {
-            return Err(Failure::temporary("this member is not the owner"));
+            return Err(Failure::try_again(
+                FailureCode::Unavailable,
+                "this member is not the owner",
+            ));
         }
         let settings = cx.replica.state().settings();
         if settings.proposal().is_some() || self.change.is_some() {
@@ -617,11 +613,13 @@ impl Keeper {
             (cx.config.option_above)(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
         });
         if let Some((name, needed)) = written.next() {
-            return Err(Failure {
-                kind: FailureKind::Degraded.into(),
-                message: format!("{name} needs feature level {needed}, and the cluster is at feature level {level}"),
-                next_action: "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out".to_owned(),
-            });
+            return Err(Failure::of(
+                FailureCode::FeatureLevel,
+                &format!(
+                    "{name} needs feature level {needed}, and the cluster is at feature level {level}"
+                ),
+                "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out",
+            ));
         }
         Ok(())
     }
@@ -645,7 +643,9 @@ impl Keeper {
             && let Some(change) = self.change.take()
         {
             let why = format!("the cluster cannot accept a change right now: {error}");
-            change.requester.answer(&mut cx.out, Err(Failure::temporary(&why)));
+            change
+                .requester
+                .answer(&mut cx.out, Err(Failure::try_again(FailureCode::Unavailable, &why)));
         }
     }
 
@@ -672,9 +672,10 @@ impl Keeper {
                 self.change = Some(Change { requester, generation, reason: None, parts: None })
             }
             Err(error) => {
-                let refused = Failure::temporary(&format!(
-                    "the cluster cannot accept a change right now: {error}"
-                ));
+                let refused = Failure::try_again(
+                    FailureCode::Unavailable,
+                    &format!("the cluster cannot accept a change right now: {error}"),
+                );
                 requester.answer(&mut cx.out, Err(refused));
             }
         }
@@ -701,20 +702,19 @@ impl Keeper {
             }),
             (SettingsCommand::Withdraw(it), None) if *it == generation => {
                 let reason = change.reason.clone().unwrap_or_default();
-                Err(Failure {
-                    kind: FailureKind::Failed.into(),
-                    message: format!("nothing has changed: {reason}"),
-                    next_action:
-                        "fix the configuration or the member named in the message, then try again"
-                            .to_owned(),
-                })
+                Err(Failure::of(
+                    FailureCode::ConfigRejected,
+                    &format!("nothing has changed: {reason}"),
+                    "fix the configuration or the member named in the message, then try again",
+                ))
             }
             (
                 SettingsCommand::Propose { generation: it, .. } | SettingsCommand::Confirm(it),
                 Some(why),
-            ) if *it == generation => Err(Failure::temporary(&why)),
+            ) if *it == generation => Err(Failure::try_again(FailureCode::ConfigCancelled, &why)),
             // A rollback also cancels any proposal based on the rolled-back revision.
-            (SettingsCommand::Revert { .. }, None) => Err(Failure::temporary(
+            (SettingsCommand::Revert { .. }, None) => Err(Failure::try_again(
+                FailureCode::ConfigCancelled,
                 "this change was cancelled, because the revision on which it was based was not confirmed in time and was rolled back",
             )),
             _ => return,
@@ -728,13 +728,11 @@ impl Keeper {
     /// The next owner decides the proposal's outcome.
     pub(crate) fn forget_change(&mut self, cx: &mut Context) {
         if let Some(change) = self.change.take() {
-            let refused = Failure {
-                kind: FailureKind::Failed.into(),
-                message: "the owner changed while the configuration change was in progress"
-                    .to_owned(),
-                next_action: "run `holdfast config log` to see whether the change took effect"
-                    .to_owned(),
-            };
+            let refused = Failure::of(
+                FailureCode::OutcomeUnknown,
+                "the owner changed while the configuration change was in progress",
+                "run `holdfast config log` to see whether the change took effect",
+            );
             change.end(&mut cx.out, Err(refused));
         }
     }

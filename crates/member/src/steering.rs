@@ -135,9 +135,6 @@ impl SteeringCheck {
     /// Returns the notice for `holdfast status`, if steering has failed recently.
     pub(crate) fn notice(&self, now: Nanos) -> Option<Problem> {
         let (_, most_ms) = MISDIRECTED_MS;
-        self.failed.filter(|at| now.ms_since(*at) <= most_ms).map(|_| Problem {
-            what: "the outside NIC delivers ESP packets to the wrong workers, although its driver accepted the steering settings, which reduces throughput".to_owned(),
-            next_action: "update the NIC's firmware and driver, and check that peers do not send fragmented ESP".to_owned(),
-        })
+        self.failed.filter(|at| now.ms_since(*at) <= most_ms).map(|_| Problem::steering_failed())
     }
 }

@@ -36,6 +36,7 @@ use crate::succession::health::report::HealthReport;
 use crate::succession::membership::StorageFailure;
 use crate::succession::messages::{Fitness, MemberMessage, StatusExtension, StatusMessage};
 use crate::succession::other_members::OtherMembers;
+use holdfast_api::Problem;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::PortMacs;
 use holdfast_packet::{Nanos, Side};
@@ -369,6 +370,13 @@ impl Succession {
         self.unable_reason(cx, now, id).or_else(|| unfit().map(|fitness| fitness.to_string()))
     }
 
+    /// Returns whether a member would be ready to take over if it had the owner's `[addresses]`.
+    fn only_addresses_differ(&self, cx: &Context, now: Nanos, id: MemberId) -> bool {
+        let fitness = self.reported_fitness(cx, now, id);
+        fitness.is_some_and(|it| it.addresses_differ && it.faults.is_empty())
+            && self.unable_reason(cx, now, id).is_none()
+    }
+
     /// Returns the reason why a member does not follow the leader's log, or `None` if it does.
     fn log_obstacle(&self, cx: &Context, now: Nanos, id: MemberId) -> Option<&'static str> {
         let (own, status) = (cx.config.id, cx.replica.status());
@@ -565,8 +573,8 @@ impl Member {
         }
         let mut worst = None;
         if self.cx.is_owner() {
-            let mut add = |what: String, _: &str| {
-                worst.get_or_insert(what);
+            let mut add = |problem: Problem| {
+                worst.get_or_insert(problem.what);
             };
             crate::operator::status::lease_problems(&self.cx, &self.succession, now, &mut add);
             for side in Side::ALL {
@@ -644,8 +652,8 @@ impl Member {
             Some(MemberMessage::SettingsPart { number, place, part }) => {
                 self.settings.on_forwarded_part(&mut self.cx, now, from, number, place, &part);
             }
-            Some(MemberMessage::SettingsAnswer { number, operation, text, next_action }) => {
-                self.settings.on_answer(&mut self.cx.out, number, operation, text, next_action);
+            Some(MemberMessage::SettingsAnswer { number, outcome }) => {
+                self.settings.on_answer(&mut self.cx.out, number, outcome);
             }
             Some(MemberMessage::Echo { sent, digests, faults }) => {
                 self.succession.others.echoed(now, from, sent, faults);

@@ -240,6 +240,7 @@ fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
     }
     Err(Fault {
         exit: Exit::Degraded,
+        refusal: None,
         message: format!(
             "these members or targets are not known to have a certificate from the new CA: {}",
             left.join(", ")

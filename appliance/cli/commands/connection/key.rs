@@ -42,6 +42,7 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     if settings.revision == 0 {
         return Err(Fault {
             exit: Exit::Degraded,
+            refusal: None,
             message: "there is no cluster-wide configuration yet, because the members have not yet confirmed that their configuration files match".into(),
             next_action: "run `holdfast status` to see what differs".to_owned(),
         });

@@ -297,17 +297,9 @@ impl Runner {
         let problem = |(program, hook): (&PathBuf, &Hook)| {
             let name = program.file_name()?.display();
             if let Some(refusal) = &hook.refusal {
-                return Some(Problem {
-                    what: format!("hook {name} is refused: {refusal}"),
-                    next_action: "check the hook's content, then run `chown -h root` and `chmod go-w` on that path".to_owned(),
-                });
+                return Some(Problem::hook_refused(name, refusal));
             }
-            Some(Problem {
-                what: format!("hook {name} fails: {}", hook.queue.failure()?),
-                next_action:
-                    "see `journalctl -u holdfast-hooks`; the hook is retried until it exits with 0"
-                        .to_owned(),
-            })
+            Some(Problem::hook_failed(name, hook.queue.failure()?))
         };
         self.hooks.iter().filter_map(problem).collect()
     }

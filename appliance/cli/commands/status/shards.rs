@@ -78,10 +78,7 @@ fn problems(replies: &[Reply]) -> Vec<Problem> {
     let all = replies.iter().flat_map(|(shard, reply)| {
         let problems = match reply {
             Ok(status) => status.problems.clone(),
-            Err(fault) => vec![Problem {
-                what: fault.message.clone(),
-                next_action: format!("check `systemctl status {}`", daemon_unit(*shard)),
-            }],
+            Err(fault) => vec![Problem::shard_unreachable(&fault.message, daemon_unit(*shard))],
         };
         problems.into_iter().map(|problem| (*shard, problem))
     });
@@ -107,10 +104,7 @@ fn imbalance(first: &Status, replies: &[Reply]) -> Vec<Problem> {
     let advice = members().map(|it| it.member).filter_map(|id| {
         let shards = owned(id);
         let spare = *shards.get(least + 1)?;
-        Some(Problem {
-            what: format!("the load is uneven: member {id} owns {}, and member {idle} has room", named(shards)),
-            next_action: format!("wait for the failback, or run `holdfast switchover --shard {spare} --to {idle}` on member {id}"),
-        })
+        Some(Problem::shards_uneven(id, named(shards), idle, spare))
     });
     advice.collect()
 }

@@ -2,8 +2,9 @@
 
 use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::Kind;
-use holdfast_api::{ClusterStatus, Health, MemberInfo, ServiceTarget, Target};
+use holdfast_api::{ClusterStatus, Health, MemberInfo, Problem, ServiceTarget, Target};
 use prometheus_client::registry::Unit;
+use std::collections::BTreeMap;
 
 /// The series of one metric family: the values of the family's labels, in their order, and the
 /// value of the metric.
@@ -77,6 +78,24 @@ pub(super) const FAMILIES: &[Family] = &[
     gauge("problems", "Number of problems that `holdfast status` reports on this member.", |it| {
         single(it.status.problems.len() as f64)
     }),
+    gauge(
+        "problems_by_code",
+        "Number of problems with this code that `holdfast status` reports. Absent if there is none.",
+        |it| by_code(&it.status.problems),
+    )
+    .labels(&["code"]),
+    gauge(
+        "notices_by_code",
+        "Number of notices with this code that `holdfast status` reports. Absent if there is none.",
+        |it| by_code(&it.status.notices),
+    )
+    .labels(&["code"]),
+    counter(
+        "failed_requests",
+        "Requests on the control sockets that failed with this code.",
+        |it| { let counts = it.status.failed_requests.iter(); counts.map(|it| (vec![it.reason.clone()], it.count as f64)).collect() },
+    )
+    .labels(&["code"]),
     gauge(
         "owner",
         "1 if this member is the owner (the active member, which serves the common address), \
@@ -477,6 +496,15 @@ fn by_crl(sample: &Sample, value: impl Fn(&holdfast_api::Crl) -> Option<f64>) ->
     let mut seen = std::collections::BTreeSet::new();
     let crls = sample.status.crls.iter().filter(|it| seen.insert((&it.ca, &it.url)));
     crls.filter_map(|it| Some((vec![it.ca.clone(), it.url.clone()], value(it)?))).collect()
+}
+
+fn by_code(problems: &[Problem]) -> Series {
+    let mut counts = BTreeMap::new();
+    for problem in problems {
+        let code = if problem.code.is_empty() { "unknown" } else { &problem.code };
+        *counts.entry(vec![code.to_owned()]).or_default() += 1.0;
+    }
+    counts.into_iter().collect()
 }
 
 fn truth(value: bool) -> f64 {

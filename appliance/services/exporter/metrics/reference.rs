@@ -5,7 +5,8 @@ use crate::common::reference_pages::{cell, check};
 use crate::common::sample::{CHILD_SAS_MAX, Connection, GROUPS_MAX, Sample};
 use crate::common::stats::{Counter, Kind};
 use holdfast_api::{
-    BalancedService, ClusterStatus, DropReason, MemberInfo, Refusal, Role, ServiceTarget, Target,
+    BalancedService, ClusterStatus, DropReason, MemberInfo, Problem, Refusal, Role, ServiceTarget,
+    Target,
 };
 use holdfast_datapath::Metric;
 
@@ -57,6 +58,7 @@ statistics file next to the daemon's socket, it omits the byte and packet counte
 | Label | Values |
 |---|---|
 | `ca` | The name of a `[[ca]]` in the configuration. |
+| `code` | The [code of a problem or failure](codes.md), or `unknown` if it is from another release. |
 | `connection` | The name of an IKE connection in the configuration. |
 | `counter` | The name of a worker counter from the table below. |
 | `group` | The name of a group of connected peers. Only the {GROUPS_MAX} largest groups are exported. |
@@ -90,6 +92,9 @@ fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
     let mut sample = Sample::default();
     sample.status.role = Role::Owner.into();
     sample.status.replay_wait_us = Some(1);
+    sample.status.problems = vec![Problem::member_behind(2), Problem::member_behind(3)];
+    sample.status.notices.push(Problem::default());
+    sample.status.failed_requests.push(Refusal::default());
     sample.status.cluster = Some(ClusterStatus {
         members: vec![MemberInfo {
             round_trip_us: Some(1),
@@ -116,6 +121,8 @@ fn prometheus_scrape_has_the_documented_metric_names_and_labels() {
         value: 1,
     }));
     let text = super::text(Ok(&sample));
+    assert!(text.contains("holdfast_problems_by_code{code=\"member_behind\"} 2"), "{text}");
+    assert!(text.contains("holdfast_notices_by_code{code=\"unknown\"} 1"), "{text}");
     for family in FAMILIES {
         let name = series_name(family);
         let line = text.lines().find(|line| line.split([' ', '{']).next() == Some(name.as_str()));

@@ -311,6 +311,16 @@ pub struct Failure {
     /// The suggested fix for the failed request; may be empty.
     #[prost(string, tag = "3")]
     pub next_action: ::prost::alloc::string::String,
+    /// The stable code from docs/codes.md; empty from an earlier release.
+    #[prost(string, tag = "4")]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub code: ::prost::alloc::string::String,
+    /// Whether the request changed nothing, and may succeed if it is repeated soon.
+    #[prost(bool, tag = "5")]
+    pub retryable: bool,
+    /// Whether the request may still take effect.
+    #[prost(bool, tag = "6")]
+    pub outcome_unknown: bool,
 }
 /// The response to an operator's command that succeeded.
 #[derive(Eq)]

@@ -104,6 +104,14 @@ pub struct Problem {
     /// The action that the operator should take to fix the reported health problem.
     #[prost(string, tag = "2")]
     pub next_action: ::prost::alloc::string::String,
+    /// The stable code from docs/codes.md; empty from an earlier release.
+    #[prost(string, tag = "3")]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub code: ::prost::alloc::string::String,
+    /// The ID, name or address of the object concerned, such as a member or a target; may be empty.
+    #[prost(string, tag = "4")]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub subject: ::prost::alloc::string::String,
 }
 /// A summary of the state of a member and its cluster.
 #[derive(Eq)]
@@ -245,6 +253,10 @@ pub struct Status {
     #[prost(message, optional, tag = "230")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: ::core::option::Option<ShardStatus>,
+    /// The numbers of failed requests since the daemon started. Each reason is the code of a `Failure`.
+    #[prost(message, repeated, tag = "280")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_requests: ::prost::alloc::vec::Vec<Refusal>,
 }
 /// The place of a cluster in a system of shards.
 #[derive(Copy)]

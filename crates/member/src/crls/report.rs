@@ -4,7 +4,7 @@ use super::deltas::configured_url;
 use super::{CrlKeeper, Transfer};
 use crate::context::Context;
 use crate::plural::counted;
-use holdfast_api::{Crl, Done, Failure, FailureKind, Problem};
+use holdfast_api::{Crl, Done, Failure, FailureCode, Problem};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 
@@ -51,19 +51,15 @@ impl CrlKeeper {
     /// Returns a notice for each configured base CRL that announces a delta CRL which is neither
     /// configured nor downloaded.
     pub(crate) fn notices(&self) -> impl Iterator<Item = Problem> {
-        const FIX: &str =
-            "append the delta CRL to crl_file, or add the URL of the base CRL to crl_url";
         let issuers = self.stores.iter().flat_map(|store| store.issuers_without_delta());
-        issuers.collect::<BTreeSet<_>>().into_iter().map(|issuer| Problem {
-            what: format!(
-                "the CRL of {issuer:?} in crl_file may be outdated: its delta CRL is missing"
-            ),
-            next_action: FIX.to_owned(),
-        })
+        issuers
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .map(|issuer| Problem::delta_crl_missing(format_args!("{issuer:?}")))
     }
 
     /// Reports as problems the CRL URLs whose last download failed, or that have no CRL yet.
-    pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn problems(&self, cx: &Context, add: &mut impl FnMut(Problem)) {
         for (name, schedule) in &self.urls {
             let (ca, has_crl) = (&schedule.source.ca, self.in_use(name).is_some());
             let (url, kind) =
@@ -74,19 +70,13 @@ impl CrlKeeper {
                     false => "no CRL has been downloaded from this URL yet",
                 };
                 let reason = &failure.reason;
-                add(
-                    format!("cannot update the {kind} of CA {ca} from {url}: {reason}; {kept}"),
-                    failure.remedy,
-                );
+                add(Problem::crl_update_failed(kind, ca, url, reason, kept, failure.remedy));
             } else if !has_crl {
                 let next_action = match self.may_change(cx) {
                     true => "run `holdfast crl list` on the owner to see the state of the download",
                     false => NOT_SHARED,
                 };
-                add(
-                    format!("the {kind} of CA {ca} has not been downloaded from {url} yet"),
-                    next_action,
-                );
+                add(Problem::crl_not_downloaded(kind, ca, url, next_action));
             }
         }
     }
@@ -96,11 +86,15 @@ impl CrlKeeper {
         cx.require_owner()?;
         if self.urls.is_empty() {
             let next_action = "set crl_url in a [[ca]] section";
-            return Err(Failure::new(FailureKind::Usage, "no CA has a crl_url", next_action));
+            return Err(Failure::of(
+                FailureCode::NotApplicable,
+                "no CA has a crl_url",
+                next_action,
+            ));
         }
         if !self.may_change(cx) {
             let message = "the owner cannot download CRLs at present";
-            return Err(Failure::new(FailureKind::Degraded, message, NOT_SHARED));
+            return Err(Failure::of(FailureCode::ConfigUnavailable, message, NOT_SHARED));
         }
         for schedule in self.urls.values_mut() {
             (schedule.is_requested, schedule.due) = (true, schedule.due.min(now));

@@ -117,12 +117,7 @@ impl LevelNeeds {
                 list += &format!(" and {} more", rest.len());
             }
             let count = counted(names.len(), "connection");
-            Problem {
-                what: format!(
-                    "the peers of {count} ({list}) are refused until the cluster is at feature level {needed}; it is at level {level}"
-                ),
-                next_action: "finish the upgrade of all members (see `holdfast cluster status`), and check feature_level_max in their files".to_owned(),
-            }
+            Problem::connections_need_level(count, list, needed, level)
         })
     }
 }

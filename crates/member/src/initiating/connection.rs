@@ -13,7 +13,7 @@
 //! An attempt at a DNS name begins with a lookup, and fails once all the name's addresses have.
 
 use super::duplicates::Duplicates;
-use super::names::{LOOKUP_TIMEOUT_MS, Names};
+use super::names::{LOOKUP_TIMEOUT_MS, LookupFailure, Names};
 use super::pairs::{MissingPairs, PeerAnswer};
 use crate::Connection;
 use crate::limits;
@@ -430,7 +430,7 @@ impl ConnectionInitiator {
     pub(super) fn end_lookup(
         &mut self,
         now: Nanos,
-        outcome: Result<Vec<IpAddr>, String>,
+        outcome: Result<Vec<IpAddr>, LookupFailure>,
     ) -> Option<(String, String)> {
         let (name, _) = self.names.pending.take()?;
         match outcome {
@@ -440,12 +440,13 @@ impl ConnectionInitiator {
                 self.state = InitiatorState::Down { next: Some(now) };
                 None
             }
-            Err(reason) => {
+            Err(failure) => {
+                let reason = failure.reason.clone();
                 self.requested_attempts = self.requested_attempts.saturating_sub(1);
                 self.wait(now);
                 self.names.last_failed = Some(name.clone());
-                let before = self.names.failures.insert(name.clone(), reason.clone());
-                (before.as_ref() != Some(&reason)).then_some((name, reason))
+                let before = self.names.failures.insert(name.clone(), failure);
+                before.is_none_or(|it| it.reason != reason).then_some((name, reason))
             }
         }
     }
@@ -776,7 +777,7 @@ mod tests {
         initiator.addresses.insert(0, PeerAddress::Name(host.to_owned()));
         initiator.request_start(now);
         initiator.begin_lookup(now, host.to_owned());
-        initiator.end_lookup(now, Err("too slow".to_owned()));
+        initiator.end_lookup(now, Err(LookupFailure::of_resolver("too slow")));
         assert!(initiator.initiates(now, NOTHING));
         initiator.begun(now);
         initiator.use_late_answer(now, host, vec![IpAddr::from([192, 0, 2, 9])]);

@@ -25,24 +25,33 @@ pub(super) struct Names {
     /// to, then the untried ones.
     pub(super) addresses: VecDeque<IpAddr>,
     /// The failure reason for each of the peer's DNS names whose last lookup failed.
-    pub(super) failures: BTreeMap<String, String>,
+    pub(super) failures: BTreeMap<String, LookupFailure>,
     /// The peer's DNS name whose failed lookup ended the last attempt to initiate the connection;
     /// `None` if the attempt got past the lookup.
     pub(super) last_failed: Option<String>,
 }
 
-/// Returns whether a lookup failed because the resolver gave no answer about the name. The standard
-/// library passes on only the text of a `getaddrinfo` error, which differs between glibc and musl.
-pub(super) fn is_resolver_failure(reason: &str) -> bool {
-    const ANSWERS: [&str; 5] = [
-        // The reasons of `usable_addresses`.
-        "the name ",
-        "Name or service not known",
-        "No address associated with hostname",
-        "Name does not resolve",
-        "Name has no usable address",
-    ];
-    !ANSWERS.iter().any(|answer| reason.starts_with(answer))
+/// The reason why a DNS name gave no address for a peer.
+#[derive(Debug, Clone)]
+pub(super) struct LookupFailure {
+    pub(super) reason: String,
+    /// Whether the resolver gave an answer about the name.
+    pub(super) is_answered: bool,
+}
+
+impl LookupFailure {
+    /// Classifies the resolver's error. The standard library passes on only the text of a
+    /// `getaddrinfo` error, which differs between glibc and musl.
+    pub(super) fn of_resolver(reason: &str) -> Self {
+        const ANSWERS: [&str; 4] = [
+            "Name or service not known",
+            "No address associated with hostname",
+            "Name does not resolve",
+            "Name has no usable address",
+        ];
+        let is_answered = ANSWERS.iter().any(|answer| reason.starts_with(answer));
+        Self { reason: reason.to_owned(), is_answered }
+    }
 }
 
 /// Returns the addresses in a DNS answer at which `connection` can have a peer, in their order.

@@ -4,7 +4,7 @@
 
 use super::Initiator;
 use super::connection::ConnectionInitiator;
-use super::names::is_resolver_failure;
+use super::names::LookupFailure;
 use crate::context::Context;
 use crate::ike::refused_peers::RefusedPeerReply;
 use crate::limits;
@@ -54,7 +54,7 @@ impl Problems {
         let is_unresolved =
             entry.is_some_and(|it| it.start != Start::Never && !it.names.failures.is_empty());
         let is_unanswered = is_unresolved
-            && entry.is_some_and(|it| it.names.failures.values().any(|it| is_resolver_failure(it)));
+            && entry.is_some_and(|it| it.names.failures.values().any(|it| !it.is_answered));
         let is_duplicated = entry.is_some_and(|it| it.duplicates.kept().is_some());
         for (names, applies) in [
             (&mut self.unknown, is_unresolved && !is_unanswered),
@@ -80,14 +80,11 @@ impl Initiator {
     }
 
     /// Reports that the owner's resolver fails, so that no connection to a named peer can start.
-    pub(crate) fn resolver_problem(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn resolver_problem(&self, cx: &Context, add: &mut impl FnMut(Problem)) {
         if cx.is_owner()
             && let Some(what) = self.describe_unresolved(&self.problems.unanswered)
         {
-            add(
-                what,
-                "check the DNS servers in /etc/resolv.conf, and run `getent ahosts NAME` on this member",
-            );
+            add(Problem::resolver_failed(what));
         }
     }
 
@@ -95,7 +92,7 @@ impl Initiator {
     fn describe_unresolved(&self, connections: &BTreeSet<String>) -> Option<String> {
         let name = connections.first()?;
         let failures = self.connections.get(name)?.names.failures.iter();
-        let (host, reason) = failures.min_by_key(|(_, reason)| !is_resolver_failure(reason))?;
+        let (host, LookupFailure { reason, .. }) = failures.min_by_key(|(_, it)| it.is_answered)?;
         let more = match connections.len().saturating_sub(1) {
             0 => String::new(),
             more => format!(" (and the names of {})", counted(more, "more connection")),
@@ -111,18 +108,14 @@ impl Initiator {
         }
         let lacking = &self.problems.lacking;
         let shown = lacking.iter().take(limits::INITIATORS_SHOWN).filter_map(|name| {
-            Some(format!("connection {name} has {}", describe_missing(self.connections.get(name)?)))
+            Some(Problem::child_sa_missing(name, describe_missing(self.connections.get(name)?)))
         });
         let more = lacking.len().saturating_sub(limits::INITIATORS_SHOWN);
-        let more = (more > 0)
-            .then(|| format!("Child SAs are missing in {}", counted(more, "more connection")));
-        let next_action = "see `holdfast connection list`; check that the peer is reachable, and compare its subnets and proposals with the connection's";
+        let more =
+            (more > 0).then(|| Problem::more_child_sas_missing(counted(more, "more connection")));
         let mut notices = Vec::new();
-        let mut add = |what, next_action: &str| {
-            notices.push(Problem { what, next_action: next_action.to_owned() });
-        };
-        self.unknown_and_duplicated(&mut add);
-        shown.chain(more).for_each(|what| add(what, next_action));
+        self.unknown_and_duplicated(&mut |notice| notices.push(notice));
+        notices.extend(shown.chain(more));
         notices
     }
 
@@ -150,26 +143,19 @@ impl Initiator {
 
     /// Reports the peers whose names have no usable address, and the connections that keep duplicate
     /// IKE SAs.
-    fn unknown_and_duplicated(&self, add: &mut impl FnMut(String, &str)) {
+    fn unknown_and_duplicated(&self, add: &mut impl FnMut(Problem)) {
         let Problems { unknown, duplicated, .. } = &self.problems;
         if let Some(what) = self.describe_unresolved(unknown) {
-            add(
-                what,
-                "check the name in `remote_addresses`, and run `getent ahosts NAME` on this member",
-            );
+            add(Problem::peer_name_unknown(what));
         }
-        let next_action = "traffic is not affected; to have one IKE SA, stop the peer from initiating after a Delete (strongSwan: close_action) and close one with `holdfast sa close`";
         for name in duplicated.iter().take(limits::INITIATORS_SHOWN) {
             if let Some(count) = self.connections.get(name).and_then(|it| it.duplicates.kept()) {
-                let what = format!(
-                    "connection {name} keeps {count} IKE SAs instead of one, because its peer initiates again whenever the gateway closes a duplicate"
-                );
-                add(what, next_action);
+                add(Problem::duplicate_ike_sas(name, count));
             }
         }
         if let more @ 1.. = duplicated.len().saturating_sub(limits::INITIATORS_SHOWN) {
             let more = counted(more, "more connection");
-            add(format!("the gateway keeps duplicate IKE SAs for {more}"), next_action);
+            add(Problem::more_duplicate_ike_sas(more));
         }
     }
 }

@@ -61,7 +61,7 @@ pub const DECODING_STEPS: usize = 1;
 
 /// The maximum number of concurrent previews of configuration changes. Each holds a copy of the
 /// configuration.
-pub const PLANS_MAX: usize = 32;
+pub const PLANS_MAX: usize = 64;
 
 /// The maximum number of messages into which a configuration request from another member may be
 /// split: enough to replace the largest configuration with messages that are half full.

@@ -14,19 +14,14 @@ impl Marks {
         is_measured.then(|| if self.is_only_voter() { 0 } else { self.wait_us })
     }
 
-    pub(crate) fn problems(&self, cx: &Context, now: Nanos, add: &mut impl FnMut(String, &str)) {
-        let advice = "if this lasts, check the management network and the members' CPU load";
+    pub(crate) fn problems(&self, cx: &Context, now: Nanos, add: &mut impl FnMut(Problem)) {
         let is_stalled = now.ms_since(self.progress_at) >= limits::MARKS_LOST_MS;
         match self.phase {
             Phase::Reading { .. } | Phase::Adopting => {
-                add(
-                    "the new owner is still reading the inbound sequence numbers".to_owned(),
-                    advice,
-                );
+                add(Problem::marks_loading());
             }
             Phase::Leading(_) if is_stalled => {
-                let what = "inbound traffic has stopped, because no majority confirms its sequence numbers";
-                add(what.to_owned(), advice);
+                add(Problem::marks_stalled());
             }
             Phase::Idle | Phase::Leading(_) => {}
         }
@@ -34,18 +29,15 @@ impl Marks {
             return;
         }
         for member in cx.replica.unregistered_voters() {
-            let what = format!(
-                "member {member} is not registered yet: it has no copy of the inbound sequence numbers"
-            );
-            add(what, "start that member if it is down; otherwise check the management network");
+            add(Problem::member_not_registered(member));
         }
     }
 
     pub(crate) fn notice(&self, now: Nanos) -> Option<Problem> {
         let is_lasting = |since: &Nanos| now.ms_since(*since) >= limits::MARK_WAIT_LASTING_MS;
-        self.slow_since.filter(is_lasting).filter(|_| !self.is_only_voter()).map(|_| Problem {
-            what: format!("inbound packets wait {} ms for a majority of the members", self.wait_us.div_ceil(1_000)),
-            next_action: "keep a majority of the members close together, or set `replay_sync = false` for sites that accept a rekey after a crash".to_owned(),
-        })
+        self.slow_since
+            .filter(is_lasting)
+            .filter(|_| !self.is_only_voter())
+            .map(|_| Problem::marks_slow(self.wait_us.div_ceil(1_000)))
     }
 }

@@ -269,18 +269,17 @@ impl Granting {
     }
 
     pub(super) fn problem(&self, now: Nanos) -> Option<Problem> {
-        self.report(Lack::Address, now, "add an address to `nat.addresses`, or widen `nat.host_ports` if the address is this machine's own")
+        self.report(Lack::Address, now).map(Problem::nat_ports_exhausted)
     }
 
     /// Returns the report of a peer that is at its own limit, which does not affect other peers.
     pub(super) fn notice(&self, now: Nanos) -> Option<Problem> {
-        self.report(Lack::Share, now, "find out why the peer has so many flows; with more `nat.addresses` or wider `nat.host_ports`, the shares are larger")
+        self.report(Lack::Share, now).map(Problem::nat_share_exhausted)
     }
 
-    fn report(&self, lack: Lack, now: Nanos, next_action: &str) -> Option<Problem> {
+    fn report(&self, lack: Lack, now: Nanos) -> Option<String> {
         let refused = self.refused[lack as usize].as_ref();
-        let what = refused.filter(|it| now.ms_since(it.at) < LACK_MS)?.event.to_string();
-        Some(Problem { what, next_action: next_action.to_owned() })
+        refused.filter(|it| now.ms_since(it.at) < LACK_MS).map(|it| it.event.to_string())
     }
 }
 

@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::networks::Networks;
+use holdfast_api::Problem;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use std::fmt;
 use std::net::IpAddr;
@@ -232,19 +233,18 @@ impl Networks {
         &self,
         cx: &Context,
         now: Nanos,
-        add: &mut impl FnMut(String, &str),
+        add: &mut impl FnMut(Problem),
     ) {
         let conflicts = [Side::Inside, Side::Outside].into_iter().flat_map(|side| {
             let contested = self.of(side).in_conflict(now);
             contested.filter_map(move |address| self.conflict(cx, now, side, address))
         });
         for conflict in conflicts.take(limits::CONFLICTS_SHOWN) {
-            let next_action = if conflict.is_other_silent {
-                "start the host that stopped answering; or, if the address has moved on purpose to the host that now gets the traffic, announce the address from that host (arping -U)"
-            } else {
-                "remove the address, or proxy ARP for it, from the wrong host; on a host with two NICs in this network set arp_ignore=1"
+            let problem = match conflict.is_other_silent {
+                true => Problem::address_taken_over(&conflict),
+                false => Problem::address_conflict(&conflict),
             };
-            add(conflict.to_string(), next_action);
+            add(problem.about(conflict.address));
         }
     }
 }

@@ -64,14 +64,9 @@ impl Context {
         let own = self.config.traffic.as_ref()?.own_endpoint().filter(|_| self.is_owner())?;
         let mut children = self.replica.state().children().take(limits::STATUS_CHILDREN_MAX);
         let common = self.config.address(Side::Outside);
-        children.any(|it| it.parameters.local == own).then(|| Problem {
-            what: format!(
-                "peers connect to this machine's own address {own}, which does not float"
-            ),
-            next_action: format!(
-                "point the public address at {common}, unless a hook moves it in a failover"
-            ),
-        })
+        children
+            .any(|it| it.parameters.local == own)
+            .then(|| Problem::peers_use_own_address(own, common))
     }
 
     /// Returns whether a switchover would cut off the peers, because a sample of them all connect to
@@ -142,17 +137,12 @@ impl Succession {
     }
 
     /// Reports a common address that cannot float, in a cluster of several members.
-    pub(crate) fn fixed_address_problem(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn fixed_address_problem(&self, cx: &Context, add: &mut impl FnMut(Problem)) {
         if let Some(id) = self.machine_with_common(cx)
             && cx.replica.configuration().members().len() > 1
         {
             let common = cx.config.address(Side::Outside);
-            add(
-                format!(
-                    "the common address {common} belongs to the machine of member {id}, so it cannot float and no other member can take over"
-                ),
-                crate::Fault::ForeignAddress.next_action(),
-            );
+            add(Problem::common_address_fixed(common, id));
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::networks::Networks;
 use crate::networks::network::broadcast_frame;
 use crate::networks::tables::TablesKeeper;
 use crate::succession::messages::Neighbour;
+use holdfast_api::Problem;
 use holdfast_datapath::{PinnedPeers, ShardTable};
 use holdfast_ike::PeerAddress;
 use holdfast_packet::{MacAddr, Nanos, Side, arp};
@@ -262,30 +263,15 @@ impl Networks {
     }
 
     /// Reports the owner's problems with other shards.
-    pub(crate) fn shard_problems(
-        &self,
-        cx: &Context,
-        now: Nanos,
-        add: &mut impl FnMut(String, &str),
-    ) {
+    pub(crate) fn shard_problems(&self, cx: &Context, now: Nanos, add: &mut impl FnMut(Problem)) {
         let Some(shards) = cx.config.several_shards().filter(|_| cx.is_owner()) else { return };
         for (number, address) in shards.others() {
             if self.shards.is_silent(now, address.into()) {
-                add(
-                    format!(
-                        "shard {number} ({address}) does not answer ARP, so its packets that arrive at this shard are lost"
-                    ),
-                    "start that shard's daemons, and check that the outside ports of all shards are on the same network",
-                );
+                add(Problem::shard_silent(number, address));
             }
         }
         if let Some(percent) = self.shards.forwarded_percent.filter(|_| shards.ecmp) {
-            add(
-                format!(
-                    "{percent}% of the packets that the router sends to this shard belong to other shards and must be forwarded"
-                ),
-                "make the router's ECMP hash use only IP addresses and not ports, the protocol or the IPv6 flow label, and let the peers of pinned connections connect to their shard's own outside address",
-            );
+            add(Problem::shard_misrouted(percent));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::targets::changeable_target;
 use crate::member::Member;
-use holdfast_api::{Failure, FailureKind};
+use holdfast_api::{Failure, FailureCode};
 use holdfast_cluster::Command;
 use holdfast_packet::Nanos;
 
@@ -17,12 +17,12 @@ impl Member {
         let target = changeable_target(&self.cx, name)?;
         if !self.cx.replica.state().has_agent(target) {
             let message = format!("the cluster knows of no agent on target {name}");
-            return Err(Failure::new(FailureKind::Failed, &message, "check the target's name"));
+            return Err(Failure::of(FailureCode::NoMatch, &message, "check the target's name"));
         }
         if self.is_agent_connected(now, target) {
             let message = format!("the agent on target {name} is still connected");
             let next_action = "run `systemctl disable --now holdfast-target` on the target first";
-            return Err(Failure::new(FailureKind::Failed, &message, next_action));
+            return Err(Failure::of(FailureCode::Refused, &message, next_action));
         }
         let command = Command::SetAgent { target, installed: false };
         let text = format!("the cluster no longer expects an agent on target {name}");

@@ -3,7 +3,7 @@
 use crate::event::neighbor;
 use crate::member::Member;
 use crate::plural::counted;
-use holdfast_api::{BgpList, BgpListRequest, Done, Failure, FailureKind, Problem, ResetBgp};
+use holdfast_api::{BgpList, BgpListRequest, Done, Failure, FailureCode, Problem, ResetBgp};
 use holdfast_packet::Nanos;
 
 /// The maximum number of sessions on a page, which keeps the controller's turn short.
@@ -32,7 +32,7 @@ impl Member {
         let ids: Vec<u64> = named.map(|(id, _)| id).collect();
         if ids.is_empty() {
             let message = format!("no BGP session of {name:?} matches");
-            return Err(Failure::new(FailureKind::Usage, &message, "run `holdfast bgp list`"));
+            return Err(Failure::of(FailureCode::NotFound, &message, "run `holdfast bgp list`"));
         }
         for id in &ids {
             self.reset_bgp(now, *id);
@@ -42,15 +42,12 @@ impl Member {
     }
 
     /// Reports the inside neighbors without a session, which cannot route replies to the peers.
-    pub(super) fn bgp_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    pub(super) fn bgp_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         if self.cx.config.bgp().is_none_or(|it| it.inside_neighbors.is_empty()) {
             return;
         }
         for (_, it) in self.bgp_down(now).filter(|(_, it)| it.inside) {
-            add(
-                format!("the BGP session with inside neighbor {} is down: {}", it.name, it.reason),
-                "check that the router has the cluster's inside address as an eBGP neighbor",
-            );
+            add(Problem::bgp_inside_down(&it.name, &it.reason));
         }
     }
 
@@ -59,29 +56,16 @@ impl Member {
     pub(super) fn bgp_notices(&self, now: Nanos) -> Vec<Problem> {
         let Some(totals) = self.routing_status() else { return Vec::new() };
         let mut notices = Vec::new();
-        let mut add = |what, next_action: &str| {
-            notices.push(Problem { what, next_action: next_action.to_owned() });
-        };
+        let mut add = |problem| notices.push(problem);
         let mut down = self.bgp_down(now).filter(|(_, it)| !it.inside);
         for (_, it) in down.by_ref().take(NOTICES_MAX) {
-            add(
-                format!(
-                    "tunnel up, BGP down for {}: {}",
-                    neighbor(&it.name, &it.peer_id),
-                    it.reason
-                ),
-                "compare the link addresses, AS numbers and BGP password with those of the peer",
-            );
+            add(Problem::bgp_peer_down(neighbor(&it.name, &it.peer_id), &it.reason).about(&it.name));
         }
         if down.next().is_some() {
-            let what = format!("{} BGP sessions are down in total", totals.bgp_down);
-            add(what, "run `holdfast bgp list --where state=down`");
+            add(Problem::more_bgp_down(totals.bgp_down));
         }
         if let count @ 1.. = totals.bgp_over_limit {
-            add(
-                format!("a limit keeps out prefixes of {}", counted(count, "BGP session")),
-                "run `holdfast bgp list`, then raise `max_prefixes` or let the peer aggregate",
-            );
+            add(Problem::bgp_prefix_limit(counted(count, "BGP session")));
         }
         notices
     }

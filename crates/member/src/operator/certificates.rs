@@ -3,51 +3,41 @@
 
 use crate::config::{MemberConfig, Traffic};
 use crate::plural::counted;
+use holdfast_api::Problem;
 use holdfast_ike::Identity;
 use holdfast_pki::expires_soon;
 use std::collections::BTreeSet;
 
 const DAY_S: u64 = 24 * 3_600;
 const EXPIRED: &str = "has expired";
-const RENEW_CA: &str =
-    "put the renewed CA certificate into its [[ca]] section and run `holdfast config apply FILE`";
-const RENEW_CRL: &str = "put the CA's current CRL into its [[ca]] section and run `holdfast config apply FILE`, or publish the CRL at its crl_url; until then, new logins with that CA's certificates are refused";
-const RENEW_DELTA: &str = "put the CA's current delta CRL into crl_file and run `holdfast config apply FILE`, or see `holdfast crl list` for its download; until then, later revocations are unknown";
 
 /// Reports the certificates and CRLs that have expired or expire soon. `now` is in Unix seconds.
-pub(super) fn certificate_problems(
-    config: &MemberConfig,
-    now: u64,
-    add: &mut impl FnMut(String, &str),
-) {
+pub(super) fn certificate_problems(config: &MemberConfig, now: u64, add: &mut impl FnMut(Problem)) {
     let Some(Traffic { ike, lookups, .. }) = &config.traffic else { return };
     for credential in &ike.credentials {
         if expires_soon(credential.validity(), now) {
             let left = ending(now, credential.validity().1);
             let name = credential.names().first().map(Identity::from);
             let name = name.map_or_else(String::new, |name| format!(" for {name}"));
-            add(
-                format!("the gateway's certificate{name} {left}"),
-                "run `holdfast credential renew` or, for your own certificate, `holdfast credential replace`",
-            );
+            add(Problem::gateway_certificate_expiring(name, left));
         }
     }
     let (mut reported, mut crl_problems) = (BTreeSet::new(), BTreeSet::new());
     for (connection, trust) in &lookups.trusts {
         for problem in trust.problems().into_iter().filter(|it| crl_problems.insert(it.clone())) {
-            add(format!("connection {connection}: {problem}"), problem.remedy());
+            add(Problem::crl_unusable(connection, &problem, problem.remedy()));
         }
         let (_, crl) = trust.expiry_times();
         // Warn only after expiry, because a new CRL is normally issued shortly before.
         let crl = crl.filter(|end| *end < now).map(|_| EXPIRED.to_owned());
-        let ends = [
-            ("a CA certificate", trust.near_expiry(now).map(|end| ending(now, end)), RENEW_CA),
-            ("a revocation list (CRL)", crl, RENEW_CRL),
-            ("a delta CRL", trust.has_expired_delta(now).then(|| EXPIRED.to_owned()), RENEW_DELTA),
+        let ends: [(_, fn(_, _) -> Problem); 3] = [
+            (trust.near_expiry(now).map(|end| ending(now, end)), Problem::ca_expiring),
+            (crl, Problem::crl_expired),
+            (trust.has_expired_delta(now).then(|| EXPIRED.to_owned()), Problem::delta_crl_expired),
         ];
-        for (what, left, next_action) in ends {
-            if let Some(left) = left.filter(|left| reported.insert((what, left.clone()))) {
-                add(format!("{what} of connection {connection} {left}"), next_action);
+        for (kind, (left, problem)) in ends.into_iter().enumerate() {
+            if let Some(left) = left.filter(|left| reported.insert((kind, left.clone()))) {
+                add(problem(connection, left));
             }
         }
     }

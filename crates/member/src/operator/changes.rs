@@ -3,7 +3,7 @@
 use crate::context::Outputs;
 use crate::limits;
 use crate::operator::{Operations, OperatorReply};
-use holdfast_api::{Done, FailureKind};
+use holdfast_api::{Done, FailureCode};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 
@@ -33,7 +33,7 @@ impl Operations {
             let message = format!("the cluster refused the change \"{}\"", change.text);
             out.refuse(
                 change.operator,
-                FailureKind::Failed,
+                FailureCode::Refused,
                 &message,
                 "see this member's log for the reason",
             );
@@ -54,7 +54,7 @@ impl Operations {
                 format!("the leader changed before the change \"{}\" was committed", change.text);
             out.refuse(
                 change.operator,
-                FailureKind::Failed,
+                FailureCode::OutcomeUnknown,
                 &message,
                 "check whether the change took effect; if not, run the command again on the new owner",
             );
@@ -69,7 +69,7 @@ impl Operations {
             );
             let next_action =
                 "run `holdfast cluster status` and check that a majority of members is connected";
-            out.refuse(change.operator, FailureKind::Failed, &message, next_action);
+            out.refuse(change.operator, FailureCode::OutcomeUnknown, &message, next_action);
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::event::HandoverCause;
 use crate::member::Member;
 use crate::operator::Operations;
-use holdfast_api::{ChangeMembers, Failure, FailureKind};
+use holdfast_api::{ChangeMembers, Failure, FailureCode};
 use holdfast_cluster::{Command, MemberCommand, MemberId, MemberRecord};
 use holdfast_packet::Nanos;
 use holdfast_replica::{MemberProgress, ProposeError};
@@ -20,18 +20,21 @@ impl Member {
         self.cx.require_owner()?;
         if to == Some(self.cx.config.id) {
             let message = "this member is already the owner";
-            return Err(Failure::new(FailureKind::Usage, message, "name another member"));
+            return Err(Failure::of(FailureCode::NotApplicable, message, "name another member"));
         }
-        let degraded = |message: &str, fix: &str| Failure::new(FailureKind::Degraded, message, fix);
         if self.succession.is_handing_over() {
             let message = "a switchover is already in progress";
-            return Err(degraded(message, "wait for the switchover to finish"));
+            return Err(Failure::of(
+                FailureCode::InProgress,
+                message,
+                "wait for the switchover to finish",
+            ));
         }
         let next_action = "check `holdfast cluster status`, and try again when the standby is connected, up to date and healthy";
         let to = self
             .succession
             .successor(&self.cx, now, to)
-            .map_err(|message| degraded(&message, next_action))?;
+            .map_err(|message| Failure::of(FailureCode::MembersNotReady, &message, next_action))?;
         self.begin_handover(now, to, HandoverCause::Operator, Some(operator));
         Ok(())
     }
@@ -63,7 +66,7 @@ impl Operations {
         };
         if let Err(message) = refusal_of(cx, add.as_ref().map(|(id, _)| *id), remove) {
             let next_action = "run `holdfast cluster status` to see the members and any membership change in progress";
-            return Err(Failure::new(FailureKind::Usage, &message, next_action));
+            return Err(Failure::of(FailureCode::NotApplicable, &message, next_action));
         }
         if let Some(leaving) = remove.filter(|_| !request.force && cx.replica.is_leader()) {
             check_majority_without(cx, leaving, add.as_ref().map(|(_, record)| record))?;
@@ -81,8 +84,8 @@ impl Operations {
     ) -> Result<(), Failure> {
         if cx.replica.is_leader() && cx.replica.state().membership().change().is_none() {
             let message = "no membership change is in progress";
-            return Err(Failure::new(
-                FailureKind::Failed,
+            return Err(Failure::of(
+                FailureCode::NoMatch,
                 message,
                 "run `holdfast cluster status` to see the members",
             ));
@@ -106,7 +109,7 @@ impl Operations {
                     "the release of member {id} is still on trial, and the member could not rejoin after an automatic rollback"
                 );
                 let next_action = "wait for the end of the trial; `holdfast system status` on that member shows it";
-                return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+                return Err(Failure::of(FailureCode::InProgress, &message, next_action));
             }
             let command = Command::Members(MemberCommand::RaiseLevel(level));
             let text = format!("the cluster is now at feature level {level}");
@@ -117,13 +120,13 @@ impl Operations {
             let message = "some members have not reported their feature level";
             let next_action =
                 "start or remove the missing members first; `holdfast cluster status` lists them";
-            return Err(Failure::new(FailureKind::Degraded, message, next_action));
+            return Err(Failure::of(FailureCode::MembersNotReady, message, next_action));
         }
         let message = format!(
             "there is no upgrade to finalize: the cluster is at feature level {level}, the highest that all members support"
         );
         let next_action = "run `holdfast cluster status` to see each member's release";
-        Err(Failure::new(FailureKind::Usage, &message, next_action))
+        Err(Failure::of(FailureCode::NotApplicable, &message, next_action))
     }
 
     pub(super) fn propose_for(
@@ -145,14 +148,14 @@ impl Operations {
                 self.await_change(now, operator, id, text);
                 Ok(())
             }
-            Err(error @ ProposeError::Level { .. }) => Err(Failure::new(
-                FailureKind::Degraded,
+            Err(error @ ProposeError::Level { .. }) => Err(Failure::of(
+                FailureCode::FeatureLevel,
                 &error.to_string(),
                 "upgrade and start every member, then try again",
             )),
             Err(error) => {
                 let message = format!("the cluster cannot accept a change right now: {error}");
-                Err(Failure::temporary(&message))
+                Err(Failure::try_again(FailureCode::Unavailable, &message))
             }
         }
     }
@@ -173,7 +176,7 @@ pub(super) fn check_majority_without(
         && members.iter().all(|it| it.id == leaving || it.witness)
     {
         let message = format!("member {leaving} is the last member that can be the owner");
-        return Err(Failure::new(FailureKind::Failed, &message, "add another member first"));
+        return Err(Failure::of(FailureCode::Refused, &message, "add another member first"));
     }
     let is_up = |id| members.iter().any(|member| member.id == id && member.active);
     // Removing a member that is down leaves the others better off.
@@ -199,7 +202,7 @@ pub(super) fn check_majority_without(
         "check the ID; first start, replace or remove member {}, or repeat the command with --force",
         first_down.id
     );
-    Err(Failure::new(FailureKind::Degraded, &message, &next_action))
+    Err(Failure::of(FailureCode::MembersNotReady, &message, &next_action))
 }
 
 /// Checks a cluster membership change in advance for the errors with which the Raft log would

@@ -13,7 +13,7 @@ use crate::networks::tables::TablesKeeper;
 use crate::operator::Operations;
 use crate::operator::sa_list::child_sa;
 use crate::operator::targets::TargetReply;
-use holdfast_api::{ChildSa, ExplainRequest, Failure, FailureKind, ResponseKind, Step};
+use holdfast_api::{ChildSa, ExplainRequest, Failure, FailureCode, ResponseKind, Step};
 use holdfast_cluster::TargetId;
 use holdfast_datapath::{Explanation, WorkerCommand};
 use holdfast_ike::IkeSpi;
@@ -178,7 +178,7 @@ impl Operations {
             (IpAddr::V6(_), None) => {
                 let message = "this cluster has no IPv6 service address";
                 let next_action = "specify an IPv4 flow";
-                return Err(Failure::new(FailureKind::Usage, message, next_action));
+                return Err(Failure::of(FailureCode::NotApplicable, message, next_action));
             }
             (IpAddr::V4(_), _) => addresses.service.into(),
         };
@@ -191,7 +191,7 @@ impl Operations {
                 "the source and the destination have different IP versions",
                 "specify two IPv4 addresses or two IPv6 addresses",
             );
-            return Err(Failure::new(FailureKind::Usage, message, next_action));
+            return Err(Failure::of(FailureCode::InvalidRequest, message, next_action));
         };
         let sa = tables.policy(&flow.reversed());
         let pairs = sa.map(|sa| tables.pairs_like(cx.replica.state(), sa)).unwrap_or_default();
@@ -217,7 +217,7 @@ impl Operations {
             let workers: Vec<String> = silent.map(u32::to_string).collect();
             let message = format!("worker {} did not answer in time", workers.join(" and worker "));
             let next_action = "run `holdfast status` to see whether a worker has stopped polling";
-            out.refuse(operator, FailureKind::Degraded, &message, next_action);
+            out.refuse(operator, FailureCode::WorkerTimeout, &message, next_action);
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::operator::{Operations, OperatorReply};
 use crate::succession::messages::MemberMessage;
-use holdfast_api::{Done, Failure, FailureKind};
+use holdfast_api::{Done, Failure, FailureCode};
 use holdfast_cluster::{
     CaHistory, Command, MemberCommand, MemberId, RevocationCommand, Revoked, level,
 };
@@ -38,7 +38,7 @@ impl Operations {
                 "revocations need feature level {needed}, and the cluster is at level {level}"
             );
             let next_action = "finish the upgrade, or replace the cluster's CA instead";
-            return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+            return Err(Failure::of(FailureCode::FeatureLevel, &message, next_action));
         }
         let leader = cx.replica.leader().filter(|_| !cx.config.is_witness());
         let leader = leader.ok_or_else(|| cx.not_owner())?;
@@ -51,7 +51,7 @@ impl Operations {
             let message = format!("there is no {}", name_of(&revocation));
             let next_action =
                 "check the ID or the name; to revoke a certificate that is not in use, add --force";
-            return Err(Failure::new(FailureKind::Usage, &message, next_action));
+            return Err(Failure::of(FailureCode::NotFound, &message, next_action));
         }
         if self.revoking.len() >= limits::OPERATOR_PENDING_MAX {
             return Err(Failure::temporary("too many revocations are in progress"));
@@ -83,7 +83,7 @@ impl Operations {
                 let message = "the revocation was not committed in time, but may still take effect";
                 let next_action =
                     "run the command again; if the owner is compromised, switch it off first";
-                cx.out.refuse(it.operator, FailureKind::Failed, message, next_action);
+                cx.out.refuse(it.operator, FailureCode::OutcomeUnknown, message, next_action);
             } else {
                 return true;
             }
@@ -155,7 +155,7 @@ fn propose(
             let message = "another membership change is in progress";
             let next_action =
                 "wait for that change, or end it with `holdfast cluster cancel` on the owner";
-            return Err(Failure::new(FailureKind::Degraded, message, next_action));
+            return Err(Failure::of(FailureCode::InProgress, message, next_action));
         }
         let next_action = "first start or remove the members that are down, or add another member";
         check_majority_without(cx, id, None)
@@ -172,8 +172,8 @@ fn propose(
             let message = format!(
                 "this member is not connected to member {member}, which would be locked out"
             );
-            return Err(Failure::new(
-                FailureKind::Degraded,
+            return Err(Failure::of(
+                FailureCode::MembersNotReady,
                 &message,
                 "run the command on the owner",
             ));
@@ -182,6 +182,9 @@ fn propose(
     let command =
         Command::Members(MemberCommand::Revocation(RevocationCommand::Revoke(revocation)));
     cx.replica.propose(now, &command).map(drop).map_err(|error| {
-        Failure::temporary(&format!("the cluster cannot accept a change right now: {error}"))
+        Failure::try_again(
+            FailureCode::Unavailable,
+            &format!("the cluster cannot accept a change right now: {error}"),
+        )
     })
 }

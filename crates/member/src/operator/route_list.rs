@@ -2,7 +2,7 @@
 
 use crate::member::Member;
 use crate::routing::{RouteStatus, RouteView, TunnelId};
-use holdfast_api::{Failure, FailureKind, Route, RouteList, RouteListRequest};
+use holdfast_api::{Failure, FailureCode, Route, RouteList, RouteListRequest};
 use holdfast_cluster::BgpPath;
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ impl Member {
         {
             let message = format!("there is no route-based connection {name:?}");
             let next_action = "run `holdfast config show`, and look for the option `routing`";
-            return Err(Failure::new(FailureKind::Usage, &message, next_action));
+            return Err(Failure::of(FailureCode::NotFound, &message, next_action));
         }
         page(request, |after| self.tables.routing.routes_after(after).next(), |it| self.route(it))
     }
@@ -33,8 +33,8 @@ impl Member {
     pub(super) fn require_routes(&self) -> Result<(), Failure> {
         if self.cx.config.is_witness() {
             let message = "a witness has no routes and no BGP sessions";
-            return Err(Failure::new(
-                FailureKind::Usage,
+            return Err(Failure::of(
+                FailureCode::Unsupported,
                 message,
                 "run the command on another member",
             ));

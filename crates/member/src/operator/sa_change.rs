@@ -9,7 +9,7 @@ use crate::member::Member;
 use crate::operator::Operations;
 use crate::sas::renewals::Subject;
 use crate::scheduler::{Budget, Walk};
-use holdfast_api::{ChangeSas, ChangedSas, Failure, FailureKind, ResponseKind, SaChange};
+use holdfast_api::{ChangeSas, ChangedSas, Failure, FailureCode, ResponseKind, SaChange};
 use holdfast_cluster::IkeSpi;
 use holdfast_eap::UserName;
 use holdfast_ike::{Ike, IkeSaSummary};
@@ -155,6 +155,7 @@ impl SaChangeRequest {
             if let Some(operator) = self.operator {
                 cx.out.refuse_failed(
                     operator,
+                    FailureCode::Interrupted,
                     "the owner changed before any SA was closed or rekeyed",
                 );
             }
@@ -219,7 +220,7 @@ impl SaChangeRequest {
                     others.join(", ")
                 ),
             };
-            return out.refuse(operator, FailureKind::Failed, &message, &next_action);
+            return out.refuse(operator, FailureCode::NoMatch, &message, &next_action);
         }
         let (ike_sas, child_sas) = (self.found.0 as u64, self.found.1 as u64);
         let changed = ChangedSas { change: self.change.into(), ike_sas, child_sas };
@@ -270,7 +271,7 @@ impl Operations {
         if !is_ready || self.sa_changes.len() >= limits::SA_COMMANDS_MAX {
             let message = "the owner is busy with a failover, a switchover or other requests to close or rekey SAs";
             let next_action = "try again in a moment; `holdfast status` shows the progress";
-            return Err(Failure::new(FailureKind::Degraded, message, next_action));
+            return Err(Failure::of(FailureCode::Busy, message, next_action));
         }
         self.sa_changes.push(SaChangeRequest {
             change,

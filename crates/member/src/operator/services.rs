@@ -9,7 +9,7 @@ use crate::operator::targets::TargetReply;
 use crate::plural::counted;
 use crate::{Backend, Check, ServiceConfig};
 use holdfast_api::{
-    BalancedService, Failure, FailureKind, ServiceDrain, ServiceList, ServiceListRequest,
+    BalancedService, Failure, FailureCode, Problem, ServiceDrain, ServiceList, ServiceListRequest,
     ServiceTarget,
 };
 use holdfast_cluster::{Command, TargetId};
@@ -105,17 +105,16 @@ impl Member {
         &self,
         now: Nanos,
         targets: &[TargetReply],
-        add: &mut impl FnMut(String, &str),
+        add: &mut impl FnMut(Problem),
     ) {
         let hosts: Hosts<'_> = targets.iter().map(|it| (it.id, it)).collect();
         let services = self.cx.config.services();
         let default = self.default_states(&hosts);
         if !default.is_empty() && !default.iter().any(|it| it.gets_new_flows) {
-            let fix = "start a target, or return a drained target to service with `holdfast target undrain NAME`";
             if services.is_empty() {
-                add("no target accepts new flows".to_owned(), fix);
+                add(Problem::no_target());
             } else {
-                add("no target of the default service accepts new flows".to_owned(), fix);
+                add(Problem::default_service_down());
             }
         }
         let (mut dead, mut failing) = (Vec::new(), Vec::new());
@@ -127,20 +126,15 @@ impl Member {
             let failed = states.iter().filter(|it| it.host.up && it.passes_check == Some(false));
             failing.extend(failed.map(|it| (&it.host.name, &service.name)));
         }
-        let look = "run `holdfast service list`, then start or undrain a target of the service";
         for service in dead.iter().take(limits::SERVICE_PROBLEMS_SHOWN) {
-            add(format!("service {service} has no healthy target"), look);
+            add(Problem::service_down(service));
         }
         for (target, service) in failing.iter().take(limits::SERVICE_PROBLEMS_SHOWN) {
-            add(
-                format!("target {target} fails the health check of service {service}"),
-                "look for event=\"check\" in this member's log to see why the check fails",
-            );
+            add(Problem::service_check_failed(target, service));
         }
         let hidden = |all: usize| all.saturating_sub(limits::SERVICE_PROBLEMS_SHOWN);
         if let more @ 1.. = hidden(dead.len()) + hidden(failing.len()) {
-            let what = format!("the services have {}", counted(more, "further problem"));
-            add(what, "run `holdfast service list`");
+            add(Problem::more_service_problems(counted(more, "further problem")));
         }
     }
 
@@ -295,10 +289,11 @@ impl Operations {
 fn find_backend(cx: &Context, request: &ServiceDrain) -> Result<Backend, Failure> {
     let ServiceDrain { service, target, .. } = request;
     let services = cx.config.services();
-    let usage = |message: String, fix: &str| Failure::new(FailureKind::Usage, &message, fix);
+    let usage = |message: String, fix: &str| Failure::of(FailureCode::NotFound, &message, fix);
     if service == DEFAULT {
-        return Err(usage(
-            "a target cannot be drained in the default service alone".to_owned(),
+        return Err(Failure::of(
+            FailureCode::NotApplicable,
+            "a target cannot be drained in the default service alone",
             "drain the whole target with `holdfast target drain`, or set its option default_service to false",
         ));
     }

@@ -316,66 +316,42 @@ impl Member {
     /// Returns the problems that `holdfast status` reports, worst first.
     fn problems(&self, now: Nanos) -> Vec<Problem> {
         let mut problems = Vec::new();
-        let mut add = |what: String, next_action: &str| {
-            problems.push(Problem { what, next_action: next_action.to_owned() });
-        };
+        let mut add = |problem| problems.push(problem);
         lease_problems(&self.cx, &self.succession, now, &mut add);
         for side in Side::ALL.into_iter().filter(|side| !self.succession.is_port_up(*side)) {
-            add(
-                format!("the {} port has no link", side.name()),
-                "check the cable, the switch port and the NIC driver",
-            );
+            add(Problem::port_down(side.name()));
         }
         for worker in self.succession.stalled_workers() {
-            add(
-                format!("worker {worker} has stopped polling"),
-                "check whether another process uses the worker's CPU, then restart this member",
-            );
+            add(Problem::worker_stalled(worker));
         }
         let own = self.cx.config.id;
         let configuration = self.cx.replica.configuration();
         if configuration.is_empty() {
-            add(
-                "this member is waiting to join and has not heard from the cluster yet".to_owned(),
-                "run `holdfast cluster add` or `holdfast cluster replace` on the owner, and check the members' addresses",
-            );
+            add(Problem::waiting_to_join());
         } else if !configuration.voters.contains(&own) && !configuration.learners.contains(&own) {
-            add(
-                "this member was removed from the cluster".to_owned(),
-                "stop the daemon on this member",
-            );
+            add(Problem::member_removed());
         }
         self.succession.fixed_address_problem(&self.cx, &mut add);
         self.succession.health_problems(&self.cx, &self.targets, now, self.own_fitness(), &mut add);
-        if let Some(problem) = self.succession.readiness(&self.cx, now).problem() {
-            add(problem.what, &problem.next_action);
-        }
-        for what in self.succession.configuration_problems(&self.cx, now) {
-            add(
-                what,
-                "run `holdfast config apply FILE` to give all members the same configuration; a change of `timing` or [addresses] also needs a restart",
-            );
-        }
+        self.succession.readiness(&self.cx, now).problem().into_iter().for_each(&mut add);
+        self.succession.configuration_problems(&self.cx, now).into_iter().for_each(&mut add);
         settings_problems(&self.cx, &self.settings, &mut add);
         if let Some(what) = crate::exposure::remaining(self.state()) {
-            add(what, "wait; `holdfast cluster revoke ID` shows the progress and the result");
+            add(Problem::revocation_recovery(what));
         }
         self.traffic_problems(now, &mut add);
         // Only the owner knows all that is wrong with the traffic, and a witness knows none of it.
         if let Some((owner, what)) = self.succession.problem_of_owner(&self.cx, now)
             && problems.is_empty()
         {
-            problems.push(Problem {
-                what: format!("the owner reports: {what}"),
-                next_action: format!("run `holdfast status` on member {owner}"),
-            });
+            problems.push(Problem::owner_problem(what, owner));
         }
         problems
     }
 
     /// Reports the reasons, other than the members' health, why the cluster does not serve all that
     /// is configured.
-    pub(crate) fn traffic_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn traffic_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         self.succession.hook_problem(&self.cx, add);
         self.target_problems(now, add);
         self.agent_problems(now, add);
@@ -384,10 +360,7 @@ impl Member {
         self.networks.shard_problems(&self.cx, now, add);
         if !self.sas.are_loaded() {
             let left = counted(self.sas.left_to_load(), "SA");
-            add(
-                format!("the new owner still has {left} to load from the replicated state"),
-                "no action is needed; wait for loading to finish",
-            );
+            add(Problem::sas_loading(left));
         }
         self.initiator.resolver_problem(&self.cx, add);
         self.crls.problems(&self.cx, add);
@@ -396,7 +369,7 @@ impl Member {
         self.marks.problems(&self.cx, now, add);
     }
 
-    fn target_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    fn target_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         // A member whose inside port has failed would blame the targets for its own fault.
         if self.cx.config.is_witness() || !self.succession.hears_neighbours(Side::Inside) {
             return;
@@ -404,27 +377,18 @@ impl Member {
         let targets = self.target_replies(now);
         self.service_problems(now, &targets, add);
         if self.tables.retention().fails_open() {
-            add(FAILING_OPEN.to_owned(), "fix the services, or the health check if it is wrong");
+            add(Problem::failing_open(FAILING_OPEN));
         }
         self.networks.conflict_problems(&self.cx, now, add);
         self.targets.flow_table_problems(now, add);
         let configured = self.cx.config.targets().iter();
         for (target, config) in targets.iter().zip(configured).filter(|(target, _)| !target.up) {
             if config.needs_agent() && !self.targets.shows_life(target.id) {
-                add(
-                    format!(
-                        "target {} ({}) is behind a router, and is down because its agent is not connected",
-                        target.name, target.address
-                    ),
-                    "start the target and its agent, or check the management network",
-                );
+                add(Problem::routed_target_down(&target.name, target.address));
                 continue;
             }
             let question = if target.address.is_ipv6() { "ND" } else { "ARP" };
-            add(
-                format!("target {} ({}) does not answer {question}", target.name, target.address),
-                "start the target, or check the inside network",
-            );
+            add(Problem::target_down(&target.name, target.address, question));
         }
         for target in &targets {
             notice_problems(target, add);
@@ -462,52 +426,29 @@ fn level_needs(cx: &Context) -> Option<&LevelNeeds> {
     cx.replica.state().owner().and(cx.config.lookups()).map(|it| &it.level_needs)
 }
 
-fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(String, &str)) {
+fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(Problem)) {
     if let Some(problem) = keeper.problem() {
-        let what = format!("this member cannot use the cluster's configuration: {problem}");
-        add(
-            what,
-            "fix the cluster-wide configuration, or fix this member's local file and restart the member",
-        );
+        add(Problem::config_unusable(problem));
     }
     for problem in level_needs(cx).into_iter().flat_map(|it| it.problems(cx.level())) {
-        add(problem.what, &problem.next_action);
+        add(problem);
     }
     let settings = cx.replica.state().settings();
     if settings.on_trial_s() == Some(ChangeMetadata::UNTIL_CONFIRMED)
         && let Some(latest) = settings.revisions().next_back()
     {
-        add(
-            format!(
-                "the cluster-wide configuration is not confirmed yet: {}",
-                latest.metadata.note
-            ),
-            "run `holdfast config confirm` to keep this configuration on all members, or `holdfast config apply FILE` to replace it",
-        );
+        add(Problem::config_unconfirmed(&latest.metadata.note));
     }
     let sections = keeper.at_next_start();
     if !sections.is_empty() {
-        let what = format!(
-            "{} changed, but this member uses the previous values until it is restarted",
-            sections.join(" and ")
-        );
-        add(
-            what,
-            "restart the standbys one by one, then run `holdfast switchover` and restart the previous owner",
-        );
+        add(Problem::config_needs_restart(sections.join(" and ")));
     }
 }
 
 /// Reports the SAs whose packets the cluster drops although their peers work.
-fn replay_problem(sas: &Sas, add: &mut impl FnMut(String, &str)) {
+fn replay_problem(sas: &Sas, add: &mut impl FnMut(Problem)) {
     if let count @ 1.. = sas.renewal_counts().ambiguous {
-        add(
-            format!(
-                "packets of {} are dropped as possible replays after the failover (policy \"strict\")",
-                counted(count, "Child SA")
-            ),
-            "no action is needed; traffic resumes when the peer's sequence numbers pass those that the previous owner may have accepted",
-        );
+        add(Problem::possible_replays(counted(count, "Child SA")));
     }
 }
 
@@ -515,53 +456,25 @@ fn replay_problem(sas: &Sas, add: &mut impl FnMut(String, &str)) {
 /// peer that is down must not make them problems.
 fn renewal_notices(sas: &Sas) -> impl Iterator<Item = Problem> {
     let counts = sas.renewal_counts();
-    let notices = [
-        (
-            counts.failed,
-            "could not be",
-            "find the affected peers with `holdfast sa list`, and check their logs",
-        ),
-        (
-            counts.waiting.saturating_add(counts.renewing),
-            "must still be",
-            "no action is needed; wait for rekeying to finish",
-        ),
-    ];
-    notices.into_iter().filter(|(count, ..)| *count > 0).map(|(count, state, next_action)| {
-        Problem {
-            what: format!("{} {state} rekeyed after the failover", counted(count, "Child SA")),
-            next_action: next_action.to_owned(),
-        }
-    })
+    let any = |count| (count > 0).then(|| counted(count, "Child SA"));
+    let pending = any(counts.waiting.saturating_add(counts.renewing)).map(Problem::rekey_pending);
+    any(counts.failed).map(Problem::rekey_failed).into_iter().chain(pending)
 }
 
-fn notice_problems(target: &TargetReply, add: &mut impl FnMut(String, &str)) {
+fn notice_problems(target: &TargetReply, add: &mut impl FnMut(Problem)) {
     let name = &target.name;
-    let look_there = "run `holdfast-target status` on the target";
     if target.overdue {
         let flows = counted(target.connections, "flow");
-        add(
-            format!(
-                "target {name} ({flows}) has not acknowledged the owner: its agent has not answered the announcement of the current owner"
-            ),
-            look_there,
-        );
+        add(Problem::target_unacknowledged(name, flows));
     }
     if let NoticeState::Refused { known } = target.notice {
-        add(
-            format!(
-                "target {name} refuses this member as the owner, because its agent has already acknowledged the owner with epoch {known}"
-            ),
-            "run `holdfast cluster status` on the other members to see which member is the owner",
-        );
+        add(Problem::target_refuses_owner(name, known));
     }
     if target.serves == Some(false) {
-        let what = format!("target {name} fails its health check");
-        add(what, "look for event=\"check\" in this member's log to see why the check fails");
+        add(Problem::target_check_failed(name));
     }
     if target.report.is_some_and(|report| !report.healthy) {
-        let what = "the target's services do not answer, or that the target has no route for replies to the peers";
-        add(format!("the agent on target {name} reports that {what}"), look_there);
+        add(Problem::agent_unhealthy(name));
     }
 }
 
@@ -571,22 +484,19 @@ pub(crate) fn lease_problems(
     cx: &Context,
     succession: &Succession,
     now: Nanos,
-    add: &mut impl FnMut(String, &str),
+    add: &mut impl FnMut(Problem),
 ) {
     let distance = succession.distance_advice(cx, now);
     let or = |advice: &str| distance.clone().unwrap_or_else(|| String::from(advice));
     let connect = "check the management network: a majority of members must be connected";
     let leads = cx.replica.is_leader() && !cx.replica.is_witness(cx.config.id);
     if cx.is_owner() && !cx.is_active_owner(now) {
-        add("the owner has no ownership lease and forwards no traffic".to_owned(), &or(connect));
+        add(Problem::owner_without_lease(or(connect)));
     } else if leads && cx.replica.lease_until(now).is_none() {
-        add(
-            "this member is the leader but cannot get the ownership lease".to_owned(),
-            &or(connect),
-        );
+        add(Problem::leader_without_lease(or(connect)));
     }
     if cx.replica.leader().is_none() {
-        add("the cluster has no leader".to_owned(), &or("start enough members for a majority"));
+        add(Problem::no_leader(or("start enough members for a majority")));
     }
     if !cx.replica.is_leader() {
         return;
@@ -604,12 +514,7 @@ pub(crate) fn lease_problems(
     let has_culprit = standbys.iter().any(is_far);
     for standby in standbys.into_iter().filter(|id| !has_culprit || is_far(id)) {
         if let Some(reason) = succession.too_far_to_own(cx, now, standby, Some(own)) {
-            add(
-                format!(
-                    "member {standby} could not keep the ownership lease if it took over in a failover: {reason}"
-                ),
-                LATENCY_ADVICE,
-            );
+            add(Problem::standby_too_far(standby, reason, LATENCY_ADVICE));
         }
     }
 }

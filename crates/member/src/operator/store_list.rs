@@ -7,7 +7,7 @@ use crate::operator::sa_list::{SaQuery, first};
 use crate::operator::{Operations, OperatorReply};
 use crate::succession::readiness::TakeoverReadiness;
 use holdfast_api::{
-    Failure, FailureKind, Ownership, RecordKind, RecordReadiness, Refusal, SaListRequest,
+    Failure, FailureCode, Ownership, RecordKind, RecordReadiness, Refusal, SaListRequest,
     StoreList, StoreListRequest, StoreRecord,
 };
 use holdfast_cluster::{HoldKind, IkeSpi, Readiness, RecordOwnership, State};
@@ -30,7 +30,7 @@ impl Operations {
                 "this cluster stores no SAs for the address {address}: SAs are stored under the main common address"
             );
             let next_action = format!("omit --address, or use --address {common}");
-            return Err(Failure::new(FailureKind::Usage, &message, &next_action));
+            return Err(Failure::of(FailureCode::NotFound, &message, &next_action));
         }
         let (query, state, status) = (query_of(request), cx.replica.state(), cx.replica.status());
         let (ike_sas, more_ike_sas) = first(state.ike_sas_after(query.after_ike), query.page());

@@ -5,7 +5,7 @@ use crate::member::Member;
 use crate::networks::balancing::BackendStatus;
 use crate::operator::Operations;
 use crate::{Delivery, NoticeState, OpenFlows, TargetReport};
-use holdfast_api::{Failure, FailureKind, TargetDrain, TargetSet};
+use holdfast_api::{Failure, FailureCode, TargetDrain, TargetSet};
 use holdfast_cluster::limits::DRAINING_TARGETS_MAX;
 use holdfast_cluster::{Command, MemberId, TargetId, level};
 use holdfast_packet::{MacAddr, Nanos};
@@ -142,7 +142,7 @@ impl Operations {
                 cx.level()
             );
             let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or drain without --deadline";
-            return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+            return Err(Failure::of(FailureCode::FeatureLevel, &message, next_action));
         }
         let command = Command::DrainUntil { target, unix_s: unix_s.saturating_add(in_s.into()) };
         let text = format!(
@@ -161,8 +161,8 @@ impl Operations {
     ) -> Result<(), Failure> {
         let is_undrain = matches!(command, Command::SetTarget { draining: false, .. });
         if !is_undrain && cx.replica.state().draining().len() >= DRAINING_TARGETS_MAX {
-            return Err(Failure::new(
-                FailureKind::Failed,
+            return Err(Failure::of(
+                FailureCode::Refused,
                 &format!("at most {DRAINING_TARGETS_MAX} drains can exist at the same time"),
                 "end other drains, or drain whole targets instead of draining them in each service",
             ));
@@ -178,7 +178,7 @@ pub(super) fn changeable_target(cx: &Context, name: &str) -> Result<TargetId, Fa
         let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
         let next_action = format!("use one of: {}", names.join(", "));
         let message = format!("there is no target {name:?}");
-        return Err(Failure::new(FailureKind::Usage, &message, &next_action));
+        return Err(Failure::of(FailureCode::NotFound, &message, &next_action));
     };
     if cx.replica.is_leader() { Ok(target.id) } else { Err(cx.not_owner()) }
 }

@@ -7,7 +7,7 @@ use super::request::{RequestedSettings, SettingsRequest};
 use crate::context::Outputs;
 use crate::io::{Discarded, Output};
 use crate::limits;
-use holdfast_api::{Failure, FailureKind, SettingChange, SettingChangeKind};
+use holdfast_api::{Failure, FailureCode, SettingChange, SettingChangeKind};
 use holdfast_cluster::limits::SettingsLimits;
 use holdfast_cluster::{ChangeMetadata, SettingEdit, SettingMap, Settings, SettingsCommand, level};
 use holdfast_crypto::SecretBytes;
@@ -79,7 +79,7 @@ impl PreparedChange {
                     let message =
                         format!("revision {generation} is not in the configuration history");
                     let next_action = "run `holdfast config log` to see the available revisions";
-                    Failure::new(FailureKind::Usage, &message, next_action)
+                    Failure::of(FailureCode::NotFound, &message, next_action)
                 });
                 (edits, false, Some(generation))
             }
@@ -129,7 +129,7 @@ impl Edited {
                 level::NAT
             );
             let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or keep one target";
-            return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+            return Err(Failure::of(FailureCode::FeatureLevel, &message, next_action));
         }
         let Some(excess) = excess(level) else { return Ok(()) };
         let message = format!(
@@ -137,13 +137,13 @@ impl Edited {
             level::SERVICES
         );
         let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or make the configuration smaller";
-        Err(Failure::new(FailureKind::Degraded, &message, next_action))
+        Err(Failure::of(FailureCode::FeatureLevel, &message, next_action))
     }
 }
 
 fn too_large(excess: &str) -> Failure {
     let next_action = "make the configuration smaller; docs/capacity.md lists the limits";
-    Failure::new(FailureKind::Usage, &format!("nothing has changed: {excess}"), next_action)
+    Failure::of(FailureCode::ConfigTooLarge, &format!("nothing has changed: {excess}"), next_action)
 }
 
 /// A configuration change that is proposed, or forwarded to the owner, one part at a time.

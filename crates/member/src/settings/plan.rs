@@ -14,7 +14,7 @@ use crate::limits;
 use crate::scheduler::Budget;
 use crate::settings::ReadingPurpose;
 use holdfast_api::{
-    EndingSas, Failure, FailureKind, MovingPeers, ResponseKind, SettingChange, SettingsPlan,
+    EndingSas, Failure, FailureCode, MovingPeers, ResponseKind, SettingChange, SettingsPlan,
 };
 use holdfast_cluster::{IkeSpi, SettingMap, State};
 use holdfast_ike::{Verdict, identity_of};
@@ -155,7 +155,7 @@ impl Plans {
             Ok(prepared) => prepared,
             Err(problem) => {
                 let next_action = "fix the configuration; nothing was changed";
-                return cx.out.refuse(operator, FailureKind::Usage, &problem, next_action);
+                return cx.out.refuse(operator, FailureCode::ConfigInvalid, &problem, next_action);
             }
         };
         let Some(mut preview) = prepared.preview.take() else { return };
@@ -186,7 +186,7 @@ impl Plans {
             Ok(false) => return,
             Err(problem) => {
                 let next_action = "nothing was changed; apply the configuration again afterwards";
-                cx.out.refuse(count.operator, FailureKind::Failed, &problem, next_action);
+                cx.out.refuse(count.operator, FailureCode::ConfigRejected, &problem, next_action);
                 let refused =
                     Discarded::new("a previewed configuration", self.counting.pop_front());
                 return cx.out.push(Output::Discard(refused));

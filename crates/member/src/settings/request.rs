@@ -8,7 +8,7 @@ use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::operator::OperatorReply;
 use crate::succession::messages::MemberMessage;
-use holdfast_api::{Done, Failure, FailureKind};
+use holdfast_api::{Done, Failure, FailureCode, FailureKind};
 use holdfast_cluster::{
     ChangeMetadata, Command, MemberId, Owner, SettingEdit, SettingMap, Settings, SettingsCommand,
     level,
@@ -260,7 +260,7 @@ impl Keeper {
             let message =
                 format!("revision {} is not waiting for confirmation", settings.generation());
             let next_action = "see `holdfast config log`";
-            return Err(Failure::new(FailureKind::Usage, &message, next_action));
+            return Err(Failure::of(FailureCode::NotApplicable, &message, next_action));
         }
         let command = SettingsCommand::Confirm(settings.generation());
         self.submit(cx, now, operator, command, String::new())
@@ -318,7 +318,8 @@ impl Keeper {
             Ok(Command::Settings { command, .. }) => self.execute(cx, now, requester, command),
             _ => requester.answer(
                 &mut cx.out,
-                Err(Failure::temporary(
+                Err(Failure::try_again(
+                    FailureCode::Unavailable,
                     "the owner cannot decode the forwarded configuration change",
                 )),
             ),
@@ -343,7 +344,8 @@ impl Keeper {
         else {
             return requester.answer(
                 &mut cx.out,
-                Err(Failure::temporary(
+                Err(Failure::try_again(
+                    FailureCode::Unavailable,
                     "the owner cannot decode the forwarded configuration change",
                 )),
             );
@@ -351,7 +353,8 @@ impl Keeper {
         if place as usize >= limits::SETTINGS_PARTS_MAX {
             return requester.answer(
                 &mut cx.out,
-                Err(Failure::temporary(
+                Err(Failure::try_again(
+                    FailureCode::Unavailable,
                     "the configuration change is too large to forward to the owner",
                 )),
             );
@@ -388,20 +391,18 @@ impl Keeper {
         &mut self,
         out: &mut Outputs,
         number: u64,
-        operation: u64,
-        text: String,
-        next_action: Option<String>,
+        outcome: Result<Done, Failure>,
     ) {
         let Some(waiting) = self.forwarded.waiting.get_mut(&number) else { return };
         let operator = waiting.operator;
-        match next_action {
-            None => waiting.done = Some(Done { operation, text: text + &waiting.remark }),
-            Some(next_action) => {
+        match outcome {
+            Ok(done) => waiting.done = Some(Done { text: done.text + &waiting.remark, ..done }),
+            Err(mut failure) => {
                 self.forwarded.waiting.remove(&number);
-                // The answer does not carry the kind, which decides the exit code.
-                let failure = Failure::new(FailureKind::Failed, &text, &next_action);
-                let failure =
-                    if failure.is_temporary() { Failure::temporary(&text) } else { failure };
+                // Scripts know these exit codes from releases whose answers did not carry the kind.
+                if !failure.is_temporary() {
+                    failure.set_kind(FailureKind::Failed);
+                }
                 out.reply(operator, OperatorReply::Refused(failure));
             }
         }
@@ -426,7 +427,7 @@ impl Keeper {
             }
             let next_action = "run `holdfast config log` to see whether the change took effect";
             let message = "the owner did not answer in time";
-            cx.out.refuse(operator, FailureKind::Failed, message, next_action);
+            cx.out.refuse(operator, FailureCode::OutcomeUnknown, message, next_action);
         }
     }
 }
@@ -449,12 +450,13 @@ fn check_revision(expected: Option<u64>, settings: &Settings) -> Result<(), Fail
         "nothing has changed: the configuration is at revision {current}, not at revision {expected}"
     );
     let next_action = "run `holdfast config log` to see the other changes, and start again from the current revision";
-    Err(Failure::new(FailureKind::Failed, &message, next_action))
+    Err(Failure::of(FailureCode::RevisionMismatch, &message, next_action))
 }
 
 /// Checks that the cluster-wide configuration can be changed now.
 fn check_changeable(cx: &Context, is_whole: bool) -> Result<(), Failure> {
-    let refused = |message, next_action| Failure::new(FailureKind::Degraded, message, next_action);
+    let refused =
+        |message, next_action| Failure::of(FailureCode::ConfigUnavailable, message, next_action);
     if cx.config.is_witness() {
         return Err(refused(
             "a witness does not use the cluster-wide configuration",
@@ -523,14 +525,16 @@ fn effect_on_trial(
 fn leading_owner(cx: &Context) -> Result<Owner, Failure> {
     let owner = cx.replica.state().owner();
     let leader = owner.filter(|owner| cx.replica.leader() == Some(owner.member));
-    leader.ok_or_else(|| Failure::temporary("the cluster has no owner at the moment"))
+    leader.ok_or_else(|| {
+        Failure::try_again(FailureCode::Unavailable, "the cluster has no owner at the moment")
+    })
 }
 
 /// Encodes a command that changes the configuration, for a message to the owner (active node).
 fn encoded(owner: Owner, command: SettingsCommand) -> Result<SecretBytes, Failure> {
     let bytes = Command::Settings { owner, command }.encode().map_err(|_| {
-        Failure::new(
-            FailureKind::Usage,
+        Failure::of(
+            FailureCode::ConfigTooLarge,
             "an entry of the configuration is too large to replicate",
             "make the configuration smaller; docs/capacity.md lists the limits",
         )

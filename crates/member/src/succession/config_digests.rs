@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::limits;
 use crate::plural::counted;
 use crate::succession::Succession;
+use holdfast_api::Problem;
 use holdfast_cluster::{MemberId, level};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::TunnelRules;
@@ -127,7 +128,7 @@ pub(crate) struct ConfigComparison {
 /// The result of comparing another member's configuration with this member's.
 #[derive(Debug, Clone)]
 struct Compared {
-    differences: Vec<String>,
+    differences: Vec<Problem>,
     lacking: Option<Vec<String>>,
 }
 
@@ -162,7 +163,8 @@ impl ConfigComparison {
             let ((_, here), (_, there)) =
                 self.own.list(section.number()).zip(other.list(section.number()))?;
             let is_part = there.iter().all(|(name, digest)| here.get(name) == Some(digest));
-            is_part.then(|| self.own.compare(other, id, section))
+            let differences = is_part.then(|| self.own.compare(other, id, section))?;
+            Some(differences.into_iter().map(|it| it.what).collect())
         });
         let lacking: Option<Vec<Vec<String>>> = lacking.collect();
         lacking.map(|all| all.concat())
@@ -225,7 +227,7 @@ impl ConfigComparison {
     }
 
     /// Returns human-readable differences between another member's configuration and this member's.
-    fn differences(&self, id: MemberId) -> Vec<String> {
+    fn differences(&self, id: MemberId) -> Vec<Problem> {
         let Some(other) = self.others.get(&id) else { return Vec::new() };
         let sections = Section::WRITTEN.into_iter();
         let differing = sections.filter(|it| self.own.differs_from(other, it.number()));
@@ -361,18 +363,17 @@ impl ConfigDigests {
         alike && both(section).is_some_and(|(here, there)| here != there)
     }
 
-    fn compare(&self, other: &Self, id: MemberId, section: Section) -> Vec<String> {
+    fn compare(&self, other: &Self, id: MemberId, section: Section) -> Vec<Problem> {
         let (number, entry) = (section.number(), section.entry());
         let Some(((_, here), (_, there))) = self.list(number).zip(other.list(number)) else {
-            return vec![format!("{} differs between member {id} and this member", section.name())];
+            return vec![Problem::config_differs(section.name(), id)];
         };
         let named = |name: &str| match name.strip_prefix(SERVICE_KEY) {
             Some(service) => format!("service {service}"),
             None => format!("{entry} {name}"),
         };
-        let is_missing = format!("is missing from the configuration of member {id}");
-        let is_extra = format!("is configured on member {id} but not on this member");
-        let differs = format!("differs between member {id} and this member");
+        let [is_missing, is_extra, differs]: [fn(String, MemberId) -> Problem; 3] =
+            [Problem::config_entry_missing, Problem::config_entry_extra, Problem::config_differs];
         let lacks = here.keys().filter(|name| !there.contains_key(*name));
         let more = there.keys().filter(|name| !here.contains_key(*name));
         let other =
@@ -382,12 +383,11 @@ impl ConfigDigests {
             .chain(more.map(|name| (name, &is_extra)))
             .chain(other.map(|(name, _)| (name, &differs)));
         let shown = found.by_ref().take(limits::DIFFERENCES_SHOWN);
-        let mut all: Vec<String> =
-            shown.map(|(name, how)| format!("{} {how}", named(name))).collect();
+        let mut all: Vec<_> = shown.map(|(name, problem)| problem(named(name), id)).collect();
         let further = found.count();
         if further > 0 {
             let further = counted(further, "more difference");
-            all.push(format!("member {id} has {further} in {}", section.name()));
+            all.push(Problem::more_config_differences(id, further, section.name()));
         }
         all
     }
@@ -425,7 +425,7 @@ impl Succession {
     }
 
     /// Returns the differences between the running members' configurations and this member's.
-    pub(crate) fn configuration_problems(&self, cx: &Context, now: Nanos) -> Vec<String> {
+    pub(crate) fn configuration_problems(&self, cx: &Context, now: Nanos) -> Vec<Problem> {
         let members = cx.replica.configuration().members().into_iter();
         let heard = members.filter(|id| self.others.round_trip_ns(now, *id).is_some());
         let compared = heard.filter_map(|id| self.configs.compared.get(&id));

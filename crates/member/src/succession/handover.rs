@@ -36,6 +36,7 @@ use crate::sas::Sas;
 use crate::succession::Succession;
 use crate::succession::messages::{Fitness, MemberMessage};
 use crate::succession::other_members::OtherMembers;
+use holdfast_api::FailureCode;
 use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
 use holdfast_cluster::{Command, MemberId, Owner, SettleItem, Settlement, level};
 use holdfast_datapath::{PortMacs, WorkerCommand};
@@ -67,6 +68,8 @@ pub(crate) enum Abort {
     /// The switchover fails without any recovery: the workers and the Raft leadership stay as they
     /// are.
     Fail(String),
+    /// The switchover is no longer awaited, but a standby may still become the owner.
+    Late(String),
 }
 
 /// A switchover in which this member is the old owner.
@@ -361,7 +364,7 @@ impl Succession {
                 // Another member was elected and may be about to become the owner.
                 let until = handover.began.plus_ms(limits::HANDOVER_TIMEOUT_MS);
                 if now >= until {
-                    return Err(Abort::Fail("no member became the new owner in time; the switchover is late, but may still take effect".to_owned()));
+                    return Err(Abort::Late("no member became the new owner in time; the switchover is late, but may still take effect".to_owned()));
                 }
                 handover.until = until;
             }
@@ -597,12 +600,16 @@ impl Member {
         if matches!(abort, Abort::Resume(_)) {
             self.cx.out.command_all(|| WorkerCommand::Serve);
         }
-        let (Abort::Resume(why) | Abort::Reclaim(why) | Abort::Fail(why)) = &abort;
+        let (Abort::Resume(why) | Abort::Reclaim(why) | Abort::Fail(why) | Abort::Late(why)) =
+            &abort;
         self.succession.failed_successor = Some(handover.to);
         self.succession.failed_handovers = self.succession.failed_handovers.saturating_add(1);
         self.cx.out.event(MemberEvent::HandoverFailed { to: handover.to, reason: why.clone() });
         if let Some(operator) = handover.operator {
-            self.cx.out.refuse_failed(operator, why);
+            let is_late = matches!(abort, Abort::Late(_));
+            let code =
+                if is_late { FailureCode::OutcomeUnknown } else { FailureCode::SwitchoverFailed };
+            self.cx.out.refuse_failed(operator, code, why);
         }
         for (side, frame) in handover.punted {
             self.on_punt(now, side, &frame);

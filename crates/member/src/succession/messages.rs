@@ -24,7 +24,7 @@ use crate::succession::config_digests::{Digests, Entries};
 use crate::succession::health::fault::{Fault, Faults};
 use crate::succession::health::report::HealthReport;
 use crate::targets::placement::{ListRequest, Part};
-use holdfast_api::Failure;
+use holdfast_api::{Done, Failure};
 use holdfast_cluster::{Incarnation, MemberId, Revoked};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::PortMacs;
@@ -138,14 +138,8 @@ pub(crate) enum MemberMessage {
     SettingsAnswer {
         /// The number of the forwarded configuration request that this message answers.
         number: u64,
-        /// The configuration revision that the forwarded configuration request produced; 0 for
-        /// none.
-        operation: u64,
-        /// A description of the change that a forwarded configuration request made, or the reason
-        /// why the request was refused.
-        text: String,
-        /// The suggested remedy, if the forwarded configuration request was refused.
-        next_action: Option<String>,
+        /// The resulting revision, or the reason why the request was refused.
+        outcome: Result<Done, Failure>,
     },
 }
 
@@ -367,12 +361,16 @@ impl MemberMessage {
                 index: *place,
                 part: part.as_bytes().to_vec(),
             }),
-            Self::SettingsAnswer { number, operation, text, next_action } => {
+            Self::SettingsAnswer { number, outcome } => {
+                let failure = outcome.as_ref().err();
                 Body::SettingsAnswer(wire::SettingsAnswer {
                     number: *number,
-                    operation: *operation,
-                    text: text.clone(),
-                    next_action: next_action.clone(),
+                    operation: outcome.as_ref().map_or(0, |done| done.operation),
+                    text: outcome
+                        .as_ref()
+                        .map_or_else(|it| it.message.clone(), |it| it.text.clone()),
+                    next_action: failure.map(|it| it.next_action.clone()),
+                    failure: failure.map(Failure::encode_to_vec),
                 })
             }
         };
@@ -433,8 +431,13 @@ impl MemberMessage {
                 Self::SettingsPart { number, place, part: SecretBytes::new(part) }
             }
             Body::SettingsAnswer(wire) => {
-                let wire::SettingsAnswer { number, operation, text, next_action } = wire;
-                Self::SettingsAnswer { number, operation, text, next_action }
+                let wire::SettingsAnswer { number, operation, text, next_action, failure } = wire;
+                let outcome = match (failure, next_action) {
+                    (Some(failure), _) => Err(Failure::decode(&*failure).ok()?),
+                    (None, Some(fix)) => Err(Failure::of_released_owner(&text, &fix)),
+                    (None, None) => Ok(Done { operation, text }),
+                };
+                Self::SettingsAnswer { number, outcome }
             }
         })
     }
@@ -607,6 +610,18 @@ mod tests {
             assert!(MemberMessage::recognises(&bytes));
             assert_eq!(MemberMessage::decode(&bytes), Some(message));
         }
+    }
+
+    #[test]
+    fn refused_configuration_change_is_understood_in_both_directions_during_an_upgrade() {
+        let busy = Failure::temporary("another configuration change is in progress");
+        let answer = MemberMessage::SettingsAnswer { number: 7, outcome: Err(busy) };
+        let mut released = wire::Message::decode(&answer.encode()[1..]).unwrap();
+        let Some(Body::SettingsAnswer(fields)) = &mut released.body else { panic!() };
+        assert!(fields.failure.take().is_some());
+        assert_eq!(fields.next_action.as_deref(), Some("try again in a moment"));
+        let bytes = [vec![FIRST_BYTE], released.encode_to_vec()].concat();
+        assert_eq!(MemberMessage::decode(&bytes), Some(answer));
     }
 
     #[test]

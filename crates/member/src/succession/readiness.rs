@@ -24,14 +24,6 @@ use holdfast_packet::{Nanos, Side};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-const PAIR: &str = "the cluster has only two members, so a planned switchover is possible, but an automatic failover is not";
-const PAIR_ADVICE: &str = "add a witness on a third machine with `holdfast cluster invite --witness`; until then, run `holdfast cluster promote` on the standby if the owner fails";
-const ONE_FULL: &str = "the cluster has only one full member, and a witness cannot take over";
-const ONE_FULL_ADVICE: &str = "add a full member with `holdfast cluster invite`";
-const SHARED_ADVICE: &str =
-    "move one of the members that share an IP address to a machine of its own";
-const ADVICE: &str = "repair the members and the management links that the problem names; see `holdfast cluster status`";
-
 /// The members that are lost together.
 type Lost = BTreeSet<MemberId>;
 
@@ -96,13 +88,12 @@ impl Readiness<'_> {
     /// Returns the problem if the loss of one machine would stop the cluster. The owner's machine
     /// is examined first, and only one machine is named, because the cause is usually the same.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        let problem = |what, advice: &str| Some(Problem { what, next_action: advice.to_owned() });
         let (members, leader) = (self.members(), self.cx.replica.leader()?);
         let full = members.iter().filter(|id| !self.cx.replica.is_witness(**id)).count();
         match (members.len(), full) {
             (0 | 1, _) => return None,
-            (_, 1) => return problem(ONE_FULL.to_owned(), ONE_FULL_ADVICE),
-            (2, _) => return problem(PAIR.to_owned(), PAIR_ADVICE),
+            (_, 1) => return Some(Problem::one_full_member()),
+            (2, _) => return Some(Problem::two_members()),
             _ => {}
         }
         let (id, machine, lack) = std::iter::once(leader).chain(members).find_map(|id| {
@@ -110,31 +101,32 @@ impl Readiness<'_> {
             let lack = self.survivors(&machine).lack()?;
             Some((id, machine, lack))
         })?;
-        let lost = named(&machine);
         if machine.len() > 1 {
-            let what =
-                format!("{lost} share a machine, whose loss would stop the cluster ({lack})");
-            problem(what, SHARED_ADVICE)
+            Some(Problem::shared_machine(named(&machine), lack))
         } else if id == leader {
-            // A witness does not know the common address. The Ansible role expects one word here.
+            // A witness does not know the common address.
             let address = match self.cx.config.is_witness() {
                 true => "ownership".to_owned(),
                 false => self.cx.config.address(Side::Outside).to_string(),
             };
-            problem(format!("no standby is ready to take over {address} ({lack})"), ADVICE)
+            let is_standby = |it: &MemberId| *it != leader && !self.cx.replica.is_witness(*it);
+            let mut standbys = self.members().into_iter().filter(is_standby);
+            Some(
+                match standbys
+                    .all(|it| self.succession.only_addresses_differ(self.cx, self.now, it))
+                {
+                    true => Problem::standby_addresses_differ(address, lack),
+                    false => Problem::no_standby_ready(address, lack),
+                },
+            )
         } else {
-            problem(format!("the loss of {lost} would stop the cluster ({lack})"), ADVICE)
+            Some(Problem::member_indispensable(id, lack))
         }
     }
 
     /// Returns the notice that a cluster of one has no redundancy.
     pub(crate) fn notice(&self) -> Option<Problem> {
-        (self.members().len() == 1).then(|| Problem {
-            what: "the cluster has only one member, and so no redundancy".to_owned(),
-            next_action:
-                "add two members, or a member and a witness, with `holdfast cluster invite`"
-                    .to_owned(),
-        })
+        (self.members().len() == 1).then(Problem::no_redundancy)
     }
 
     /// Returns the reason why a member may not be stopped for maintenance, or `None` if it may. An

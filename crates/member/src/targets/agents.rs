@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::limits;
 use crate::member::Member;
 use crate::targets::Targets;
+use holdfast_api::Problem;
 use holdfast_cluster::{Command, MemberId, TargetId, level};
 use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
@@ -95,17 +96,12 @@ impl Member {
     }
 
     /// Reports each recorded agent that is not connected to every member.
-    pub(crate) fn agent_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn agent_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         let state = self.cx.replica.state();
         let recorded = self.cx.config.targets().iter().filter(|it| state.has_agent(it.id));
         for TargetConfig { id, name, .. } in recorded {
             if !self.is_agent_connected(now, *id) {
-                add(
-                    format!("the agent on target {name} is not connected to any member"),
-                    &format!(
-                        "run `holdfast-target status` on the target; if the agent was uninstalled on purpose, run `holdfast target forget-agent {name}` on the owner"
-                    ),
-                );
+                add(Problem::agent_not_connected(name));
                 continue;
             }
             let others =
@@ -113,10 +109,7 @@ impl Member {
             let own = (!self.targets.has_joined(*id)).then_some(self.cx.config.id);
             let lacking: BTreeSet<MemberId> = others.map(|(member, _)| member).chain(own).collect();
             for member in lacking {
-                add(
-                    format!("the agent on target {name} is not connected to member {member}"),
-                    "run `holdfast-target status` on the target, and upgrade the agent if it does not know that member; check `listen` in the member's [targets], and its firewall",
-                );
+                add(Problem::agent_partly_connected(name, member));
             }
         }
     }

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::targets::Targets;
+use holdfast_api::Problem;
 use holdfast_packet::Nanos;
 
 /// The recent overflows of this member's flow tables.
@@ -24,17 +25,10 @@ impl Targets {
         }
     }
 
-    pub(crate) fn flow_table_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn flow_table_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         let ago_ms = self.overflows.last.map(|last| now.ms_since(last));
         if let Some(ago_ms) = ago_ms.filter(|ago_ms| *ago_ms < limits::FLOW_TABLE_PROBLEM_MS) {
-            add(
-                format!(
-                    "the flow table is full: the entry of an established TCP flow was evicted {} s ago, and a drain or a change \
-                     of the targets may reset that flow",
-                    ago_ms / 1_000
-                ),
-                "raise `flows` in [dpdk] and restart the members one by one; `holdfast flow list` shows which flows fill the table",
-            );
+            add(Problem::flow_table_full(ago_ms / 1_000));
         }
     }
 }

@@ -123,6 +123,16 @@ fn other_address(config: &mut MemberConfig) {
 }
 
 #[test]
+fn standbys_whose_only_fault_is_another_cluster_vip_have_their_own_problem_code() {
+    let mut world = edited(Setup::default(), &[(TWO, other_address), (THREE, other_address)]);
+    let code = |world: &mut World| status(world, ONE).cluster.failover_problem.unwrap().code;
+    assert_eq!(code(&mut world), "standby_addresses_differ");
+    world.kill(THREE);
+    world.run_for_ms(5_000);
+    assert_eq!(code(&mut world), "no_standby_ready");
+}
+
+#[test]
 fn standby_configured_with_a_different_cluster_vip_is_passed_over_in_handover_and_failover() {
     for seed in seeds(5) {
         let mut world = edited(Setup { seed, ..Setup::default() }, &[(TWO, other_address)]);

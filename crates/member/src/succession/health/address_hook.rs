@@ -13,6 +13,7 @@ use super::fault::{Fault, Faults};
 use crate::context::Context;
 use crate::member::Member;
 use crate::succession::Succession;
+use holdfast_api::Problem;
 use holdfast_cluster::Epoch;
 use holdfast_packet::Nanos;
 use std::net::IpAddr;
@@ -81,12 +82,9 @@ impl Succession {
     }
 
     /// Reports that the network does not send the traffic to this owner yet.
-    pub(crate) fn hook_problem(&self, cx: &Context, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn hook_problem(&self, cx: &Context, add: &mut impl FnMut(Problem)) {
         if let Some(address) = self.unmoved_addresses(cx).first() {
-            add(
-                format!("the hook has not yet moved {address} to the owner"),
-                "wait for the hook, or see `journalctl -u holdfast-hooks` on the owner",
-            );
+            add(Problem::address_not_moved(address));
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The faults that make a member unhealthy although its process runs and its links are up.
 
+use holdfast_api::Problem;
+use holdfast_cluster::MemberId;
 use holdfast_packet::Side;
 use std::fmt;
 
@@ -89,39 +91,24 @@ impl Fault {
         )
     }
 
-    /// Returns the suggested remedy for this health fault of a cluster member.
-    #[must_use]
-    pub const fn next_action(self) -> &'static str {
+    /// Returns the problem that `holdfast status` reports for a member with this fault.
+    pub(crate) fn problem(self, member: MemberId) -> Problem {
         match self {
-            Self::Silent(_) => "check the member's switch port, VLAN and NIC on that network",
-            Self::HostsSilent(_) => "check the uplink and the filters of the member's switch",
-            Self::LargeFramesLost(_) => "check the MTU of the member's switch port",
-            Self::Lossy(_) => "check the member's cable, transceiver and switch port for errors",
-            Self::Queue(_) => {
-                "check the NIC's driver messages and flow control, then restart the member"
-            }
-            Self::Disk => "check the disk that holds the member's data_dir",
-            Self::Commits | Self::Lease => {
-                "check the member's replication link for delay, loss and a wrong MTU"
-            }
-            Self::Bgp => "check the routing daemon on the member and on its router",
-            Self::Checks => {
-                "look for event=\"check\" in the member's log, and check its firewall and its routes to the targets (a target behind a router needs one)"
-            }
-            Self::Descriptors => "raise the member's limit on open files (LimitNOFILE)",
-            Self::ForeignAddress => {
-                "set `addresses.common` and any `nat.addresses` to unused addresses with `holdfast config apply FILE`"
-            }
-            Self::NoHook => {
-                "install /etc/holdfast/hooks.d/move-address on the member, and start holdfast-hooks"
-            }
-            Self::HookFailed => {
-                "see `journalctl -u holdfast-hooks` on the member; after the fix, restart a standby or wait 5 minutes"
-            }
-            Self::NoLogKey => {
-                "start another full member that has run before; if none is left, see `holdfast cluster force-quorum --help`"
-            }
-            Self::Agents => "check `listen` in the member's [targets], and its firewall",
+            Self::Silent(_) => Problem::member_probes_unanswered(member, self),
+            Self::HostsSilent(_) => Problem::member_hosts_unreachable(member, self),
+            Self::LargeFramesLost(_) => Problem::member_loses_large_frames(member, self),
+            Self::Lossy(_) => Problem::member_loses_frames(member, self),
+            Self::Queue(_) => Problem::member_queue_stalled(member, self),
+            Self::Disk => Problem::member_disk_stalled(member, self),
+            Self::Commits | Self::Lease => Problem::member_replication_failed(member, self),
+            Self::Bgp => Problem::member_bgp_down(member, self),
+            Self::Checks => Problem::member_checks_failed(member, self),
+            Self::Descriptors => Problem::member_out_of_descriptors(member, self),
+            Self::ForeignAddress => Problem::member_cannot_use_address(member, self),
+            Self::NoHook => Problem::member_without_hook(member, self),
+            Self::HookFailed => Problem::member_hook_failed(member, self),
+            Self::NoLogKey => Problem::member_without_log_key(member, self),
+            Self::Agents => Problem::member_without_agents(member, self),
         }
     }
 }

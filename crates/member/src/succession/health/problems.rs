@@ -7,6 +7,7 @@ use crate::limits;
 use crate::succession::Succession;
 use crate::succession::messages::Fitness;
 use crate::targets::Targets;
+use holdfast_api::Problem;
 use holdfast_cluster::MemberId;
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ impl Succession {
         targets: &Targets,
         now: Nanos,
         own: Fitness,
-        add: &mut impl FnMut(String, &str),
+        add: &mut impl FnMut(Problem),
     ) {
         let mut explained = BTreeSet::new();
         for member in cx.replica.configuration().members() {
@@ -43,12 +44,7 @@ impl Succession {
         }
         let minutes = limits::LOSSES_REMEMBERED_MS / 60_000;
         for (member, times) in lost {
-            add(
-                format!(
-                    "member {member} was lost from the cluster {times} times in the last {minutes} minutes"
-                ),
-                "look for crashes in that member's log, and check its replication link",
-            );
+            add(Problem::member_unstable(member, times, minutes));
         }
     }
 
@@ -61,28 +57,20 @@ impl Succession {
         targets: &Targets,
         now: Nanos,
         explained: &BTreeSet<MemberId>,
-        add: &mut impl FnMut(String, &str),
+        add: &mut impl FnMut(Problem),
     ) {
         let (health, status) = (&self.health, cx.replica.status());
         let inactive =
             status.members.iter().filter(|member| !member.active).map(|member| member.id);
         let absent: BTreeSet<_> = inactive.chain(health.losses.gone()).collect();
         for member in absent.difference(explained) {
-            add(
-                format!("member {member} is not connected"),
-                "start that member, or check that its management address is reachable",
-            );
+            add(Problem::member_not_connected(member));
         }
         let own_report = self.health.report(cx, targets, &self.others, now);
         let of_leader = self.others.reports(now).find(|(id, _)| Some(*id) == status.leader);
         let lagging = &of_leader.map_or(&own_report, |(_, report)| report).lagging;
         for member in lagging.iter().filter(|id| !explained.contains(id) && !absent.contains(id)) {
-            add(
-                format!(
-                    "member {member} is behind: it is not storing the replicated log entries that the leader sends"
-                ),
-                "check that member's disk, and check its replication link for loss and a wrong MTU",
-            );
+            add(Problem::member_behind(member));
         }
     }
 
@@ -93,7 +81,7 @@ impl Succession {
         cx: &Context,
         now: Nanos,
         side: Side,
-        add: &mut impl FnMut(String, &str),
+        add: &mut impl FnMut(Problem),
     ) {
         if self.health.probed_side(side) != side {
             return;
@@ -114,17 +102,11 @@ impl Succession {
             return;
         }
         if reach.expects_members() && is_silent_for_all(Scope::All) {
-            let what = format!("no member gets a reply to its probes on the {name} network");
-            add(what, "check the switch and the VLAN of that network");
+            add(Problem::network_silent(name));
         } else if has_gateway && is_silent_for_all(Scope::Hosts) {
-            add(
-                "the outside gateway does not answer any member".to_owned(),
-                "check the gateway and its link",
-            );
+            add(Problem::gateway_silent());
         } else if reach.members_answer() && is_silent_for_all(Scope::Large) {
-            let what =
-                format!("full-size frames do not pass between members on the {name} network");
-            add(what, "check the MTU of the members' switch ports");
+            add(Problem::network_drops_large_frames(name));
         }
     }
 }
@@ -134,28 +116,20 @@ fn member_problems(
     member: MemberId,
     faults: Faults,
     fitness: Option<Fitness>,
-    add: &mut impl FnMut(String, &str),
+    add: &mut impl FnMut(Problem),
 ) {
-    let mut unhealthy =
-        |cause: String, action| add(format!("member {member} is unhealthy: {cause}"), action);
     for fault in faults.iter() {
-        unhealthy(fault.to_string(), fault.next_action());
+        add(fault.problem(member));
     }
     if faults.has_unknown() {
-        let cause = "it runs a newer release and reports a fault that this release does not know"
-            .to_owned();
-        unhealthy(cause, "run `holdfast status` on that member");
+        add(Problem::member_unknown_fault(member));
     }
     // A member reports its own links and workers in more detail.
     let Some(fitness) = fitness.filter(|_| member != cx.config.id) else { return };
     for side in Side::ALL.into_iter().filter(|side| !fitness.is_up(*side)) {
-        let cause = format!("its {} port has no link", side.name());
-        unhealthy(cause, "check that member's cable, switch port and NIC driver");
+        add(Problem::member_port_down(member, side.name()));
     }
     if fitness.stalled_workers > 0 {
-        unhealthy(
-            "a worker has stopped polling".to_owned(),
-            "check whether another process uses the worker's CPU, then restart that member",
-        );
+        add(Problem::member_worker_stalled(member));
     }
 }

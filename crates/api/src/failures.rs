@@ -1,0 +1,196 @@
+//! The codes of the failures with which a member can answer. A released code never changes its
+//! meaning.
+
+use crate::released::{self, TRY_AGAIN};
+use crate::{Failure, FailureKind};
+
+/// Whether a failed request should be repeated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retry {
+    /// The request fails again until its cause is fixed.
+    No,
+    /// The request changed nothing, and may succeed soon.
+    Later,
+    /// The request may still take effect.
+    Unknown,
+}
+
+macro_rules! failures {
+    ($($(#[doc = $description:literal])+ $variant:ident = $name:literal, $kind:ident, $retry:expr;)*) => {
+        /// The cause of a failed request, for programs.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum FailureCode {
+            $($(#[doc = $description])+ $variant,)*
+        }
+
+        impl FailureCode {
+            /// Every code of this release.
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            /// Returns the code as it appears in JSON and in metrics.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+
+            /// Returns the explanation for the reference page.
+            #[must_use]
+            pub const fn description(self) -> &'static str {
+                match self { $(Self::$variant => concat!($($description),+).trim_ascii_start(),)* }
+            }
+
+            const fn class(self) -> (FailureKind, Retry) {
+                match self { $(Self::$variant => (FailureKind::$kind, $retry),)* }
+            }
+        }
+    };
+}
+
+failures! {
+    /// The request has an invalid argument.
+    InvalidRequest = "invalid_request", Usage, Retry::No;
+    /// This release, or a witness, does not support the request.
+    Unsupported = "unsupported", Usage, Retry::No;
+    /// The request names something that does not exist.
+    NotFound = "not_found", Usage, Retry::No;
+    /// The request does not apply to the cluster's present state or configuration.
+    NotApplicable = "not_applicable", Usage, Retry::No;
+    /// The user has read-only access.
+    PermissionDenied = "permission_denied", Usage, Retry::No;
+    /// The resulting configuration has an error.
+    ConfigInvalid = "config_invalid", Usage, Retry::No;
+    /// The resulting configuration exceeds a limit.
+    ConfigTooLarge = "config_too_large", Usage, Retry::No;
+    /// Only the owner can carry out the request.
+    NotOwner = "not_owner", NotOwner, Retry::No;
+    /// Other requests or changes are in progress.
+    Busy = "busy", Degraded, Retry::Later;
+    /// The cluster has no owner that can accept the change at the moment.
+    Unavailable = "unavailable", Degraded, Retry::Later;
+    /// Another change edited the same entry while this change waited. Read the entry again first.
+    ConfigConflict = "config_conflict", Degraded, Retry::Later;
+    /// The cluster did not record the change, or rolled back the revision on which it was based.
+    ConfigCancelled = "config_cancelled", Degraded, Retry::Later;
+    /// This member has no cluster-wide configuration that it can use.
+    ConfigUnavailable = "config_unavailable", Degraded, Retry::No;
+    /// The request needs a higher feature level.
+    FeatureLevel = "feature_level", Degraded, Retry::No;
+    /// Another switchover, membership change or capture, or the trial of a release, must end first.
+    InProgress = "in_progress", Degraded, Retry::No;
+    /// Members that the request needs are not connected or not healthy.
+    MembersNotReady = "members_not_ready", Degraded, Retry::No;
+    /// A worker thread did not answer in time.
+    WorkerTimeout = "worker_timeout", Degraded, Retry::No;
+    /// The request needs an audit record, which cannot be written.
+    AuditUnavailable = "audit_unavailable", Degraded, Retry::No;
+    /// The configuration is not at the revision that the request expects.
+    RevisionMismatch = "revision_mismatch", Failed, Retry::No;
+    /// A member cannot use the resulting configuration.
+    ConfigRejected = "config_rejected", Failed, Retry::No;
+    /// The member's configuration file or certificate files were not applied.
+    ReloadFailed = "reload_failed", Failed, Retry::No;
+    /// There is no such SA, agent or membership change.
+    NoMatch = "no_match", Failed, Retry::No;
+    /// The cluster refused the change, because of a limit or because something is still needed.
+    Refused = "refused", Failed, Retry::No;
+    /// The connection could not be established.
+    InitiationFailed = "initiation_failed", Failed, Retry::No;
+    /// The switchover did not complete as requested.
+    SwitchoverFailed = "switchover_failed", Failed, Retry::No;
+    /// The owner changed, or the client disconnected, before the request was carried out.
+    Interrupted = "interrupted", Failed, Retry::No;
+    /// The member is still waiting for a prerequisite.
+    NotStarted = "not_started", Failed, Retry::No;
+    /// The request had no result in time, or the owner changed. It may still take effect.
+    OutcomeUnknown = "outcome_unknown", Failed, Retry::Unknown;
+    /// The daemon could not produce the response.
+    Internal = "internal", Failed, Retry::No;
+}
+
+impl Failure {
+    /// Creates an error response with a description and a suggested fix.
+    #[must_use]
+    pub fn of(code: FailureCode, message: &str, next_action: &str) -> Self {
+        let (kind, retry) = code.class();
+        Self {
+            code: code.name().to_owned(),
+            retryable: retry == Retry::Later,
+            outcome_unknown: retry == Retry::Unknown,
+            ..Self::new(kind, message, next_action)
+        }
+    }
+
+    /// Creates an error response without a code, as earlier releases send it. A member uses
+    /// [`Self::of`].
+    #[must_use]
+    pub fn new(kind: FailureKind, message: &str, next_action: &str) -> Self {
+        let (message, next_action) = (message.to_owned(), next_action.to_owned());
+        Self { kind: kind.into(), message, next_action, ..Self::default() }
+    }
+
+    /// Creates the error response for a request whose fields are invalid.
+    #[must_use]
+    pub fn invalid(message: &str) -> Self {
+        let next_action =
+            "check the arguments, and use `holdfast` from the same release as holdfastd";
+        Self::of(FailureCode::InvalidRequest, message, next_action)
+    }
+
+    /// Creates the error response for a request that must wait for other requests.
+    #[must_use]
+    pub fn temporary(message: &str) -> Self {
+        Self::try_again(FailureCode::Busy, message)
+    }
+
+    /// Creates an error response whose suggested fix is to repeat the request.
+    #[must_use]
+    pub fn try_again(code: FailureCode, message: &str) -> Self {
+        Self::of(code, message, TRY_AGAIN)
+    }
+
+    /// Returns the code, unless the failure is from another release and this one cannot tell it.
+    #[must_use]
+    pub fn known_code(&self) -> Option<FailureCode> {
+        if self.code.is_empty() {
+            return released::failure_code(&self.message, &self.next_action);
+        }
+        FailureCode::ALL.iter().copied().find(|code| code.name() == self.code)
+    }
+
+    /// Returns whether the command may take effect although it got this error response, for example
+    /// because the active node changed before the result was known.
+    #[must_use]
+    pub fn may_take_effect(&self) -> bool {
+        self.outcome_unknown || self.retry() == Some(Retry::Unknown)
+    }
+
+    /// Returns whether the failed management API request may succeed if it is repeated soon.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        self.retryable || self.retry() == Some(Retry::Later)
+    }
+
+    fn retry(&self) -> Option<Retry> {
+        self.known_code().map(|code| code.class().1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_decides_on_retries_and_outcomes_whatever_the_wording() {
+        let verdict = |it: Failure| (it.is_temporary(), it.may_take_effect());
+        let misleading = "there is no target \", but may still take effect\"";
+        assert_eq!(
+            verdict(Failure::of(FailureCode::NotFound, misleading, TRY_AGAIN)),
+            (false, false)
+        );
+        assert_eq!(verdict(Failure::of(FailureCode::Busy, "", "")), (true, false));
+        assert_eq!(verdict(Failure::of(FailureCode::OutcomeUnknown, "", "")), (false, true));
+        let newer = Failure { code: "of_a_newer_release".into(), ..Failure::temporary("") };
+        assert_eq!((newer.known_code(), verdict(newer)), (None, (true, false)));
+    }
+}
