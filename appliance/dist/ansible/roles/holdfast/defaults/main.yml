@@ -15,4 +15,5 @@ holdfast_deb_dir: ""
 holdfast_deb_key: ""
 
 holdfast_wait_s: 300
+holdfast_ignored_codes: []
 holdfast_ignored_problems: []

@@ -22,4 +22,7 @@
     loop_var: holdfast_member
   when: >-
     (hostvars[holdfast_member].holdfast_needs_upgrade if holdfast_upgrading
-    else holdfast_status[holdfast_member].problems | selectattr('what', 'search', holdfast_restart_problem) | list != [])
+    else holdfast_status[holdfast_member].problems | selectattr('code', 'defined')
+    | selectattr('code', 'in', holdfast_restart_codes) | list != []
+    or holdfast_status[holdfast_member].problems | rejectattr('code', 'defined')
+    | selectattr('what', 'search', holdfast_restart_sentence) | list != [])

@@ -5,13 +5,17 @@ holdfast_retries: "{{ holdfast_wait_s | int // holdfast_poll_s + 1 }}"
 holdfast_apt_install: [env, LC_ALL=C, DEBIAN_FRONTEND=noninteractive, apt-get, install, --yes, --quiet, --no-remove,
                        --option, "DPkg::Lock::Timeout={{ holdfast_wait_s }}"]
 # These problems in `holdfast status` ask for a restart of the member that reports them.
-holdfast_restart_problem: (take effect after a restart|uses the previous values until it is restarted)$
+holdfast_restart_codes: [config_needs_restart, file_needs_restart]
 # These problems last until every member has restarted, so they must not prevent a restart. A switchover accepts a
 # standby whose only fault is that it already uses the new [addresses].
-holdfast_expected_problems:
-  - "{{ holdfast_restart_problem }}"
+holdfast_expected_codes: "{{ holdfast_restart_codes + ['config_differs', 'standby_addresses_differ'] }}"
+# Releases before 0.2.0 report the same problems without codes, in these words.
+holdfast_restart_sentence: (take effect after a restart|uses the previous values until it is restarted)$
+holdfast_expected_sentences:
+  - "{{ holdfast_restart_sentence }}"
   - differs between member [0-9]+ and this member$
   - '^no standby is ready to take over \S+ \((member [0-9]+: \[addresses\] differ from the owner''s(; )?)+\)$'
-holdfast_harmless_problem: "{{ (holdfast_expected_problems + holdfast_ignored_problems) | join('|') }}"
+# The pattern (?!) matches nothing, whereas an empty pattern would match everything.
+holdfast_ignored_sentence: "{{ (holdfast_ignored_problems + ['(?!)']) | join('|') }}"
 # This pattern matches a [[shard]] entry in a member's file.
 holdfast_shard_entry: '^\s*(\[\[\s*shard\s*\]\]|shard\s*=\s*\[)'
