@@ -173,6 +173,12 @@ pub enum ReplicaError {
         /// The member of the other cluster.
         other: MemberId,
     },
+    /// A leader that has never committed an entry contradicts this member's committed log.
+    #[error(
+        "member {0} leads a new, empty cluster, so this member may have the last copy of the data; to \
+         keep the data, stop the other members and run `holdfast cluster force-quorum` here"
+    )]
+    EmptyLeader(MemberId),
     /// A committed Raft log entry cannot be read, most likely because a newer release wrote it.
     #[error("cannot read entry {index} of the replicated log: {error}")]
     Entry {

@@ -12,14 +12,16 @@
 //! ```
 //!
 //! The others may have no majority without this member. It therefore still votes, and the leader
-//! sends a snapshot without committing anything first. If the leader has never committed an entry,
-//! that is a snapshot of the empty state.
+//! sends a snapshot without committing anything first.
+//!
+//! A leader that has never committed an entry has no snapshot. Its voters have lost their data, so
+//! this member may have the last copy. It halts and leaves the choice to the operator.
 
 use crate::config::raft_config;
 use crate::output::{HardState, SnapshotImage};
-use crate::store::{LogStore, configuration_from_raft, configuration_to_raft};
+use crate::store::{LogStore, configuration_from_raft};
 use crate::{Replica, ReplicaError};
-use holdfast_cluster::State;
+use holdfast_cluster::MemberId;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use raft::{Raft, RawNode};
 
@@ -68,7 +70,11 @@ impl Replica {
                 let mut places = std::iter::once((message.index, message.log_term)).chain(entries);
                 if let Some((index, _)) = places.find(|(index, term)| self.conflicts(*index, *term))
                 {
-                    self.snapshot_request.make(&mut self.node.raft, message.term, index);
+                    if message.commit == 0 {
+                        self.halt(ReplicaError::EmptyLeader(MemberId(message.from)));
+                    } else {
+                        self.snapshot_request.make(&mut self.node.raft, message.term, index);
+                    }
                 }
             }
             MessageType::MsgAppendResponse if self.is_leader() => self.limit_request(message),
@@ -87,7 +93,7 @@ impl Replica {
     /// Lowers a diverged follower's snapshot request to this leader's commit index, and forgets the
     /// later entries that the follower has acknowledged, because it will discard them.
     fn limit_request(&mut self, response: &mut Message) {
-        let committed = self.node.raft.raft_log.committed;
+        let committed = self.node.raft.raft_log.committed.max(1);
         if response.request_snapshot != raft::INVALID_INDEX
             && let Some(progress) = self.node.raft.mut_prs().get_mut(response.from)
         {
@@ -95,24 +101,7 @@ impl Replica {
             // Heartbeats in flight may make the follower commit up to `matched`.
             response.request_snapshot =
                 response.request_snapshot.clamp(progress.matched, committed);
-            if committed == 0 {
-                // raft-rs now sees no request, and continues with the first entry.
-                progress.become_probe();
-                self.send_empty_snapshot(response.from);
-            }
         }
-    }
-
-    /// Sends the state before the first entry. raft-rs would panic if the store returned it. If the
-    /// message is lost, the follower repeats its request.
-    fn send_empty_snapshot(&mut self, to: u64) {
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgSnapshot);
-        (message.from, message.to, message.term) = (self.config.id.0, to, self.term());
-        let snapshot = message.mut_snapshot();
-        snapshot.data = State::new().snapshot().to_vec().into();
-        snapshot.mut_metadata().set_conf_state(configuration_to_raft(&self.configuration));
-        self.node.raft.msgs.push(message);
     }
 
     /// Limits the answer to the snapshot at `index` to the entries that the snapshot covers.

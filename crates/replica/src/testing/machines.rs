@@ -47,8 +47,8 @@ impl Network {
         self.disk_restored = true;
     }
 
-    /// Returns whether a simulated member halted because it was removed or found a duplicate of
-    /// itself.
+    /// Returns whether a simulated member halted because it was removed, or found a duplicate of
+    /// itself or an empty leader.
     #[must_use]
     pub fn has_ended(&self, id: MemberId) -> bool {
         self.node(id).ended

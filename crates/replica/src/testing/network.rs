@@ -30,7 +30,7 @@ pub(super) struct Node {
     pub(super) stalled_until: u64,
     /// Whether the simulated member was added to the running cluster.
     pub(super) joins: bool,
-    /// Whether the member halted because it was removed or found a duplicate of itself.
+    /// Whether the member halted because it was removed, or found a duplicate or an empty leader.
     pub(super) ended: bool,
     /// The cluster members' addresses in this simulated member's configuration file, where they
     /// differ from the defaults.
@@ -467,7 +467,11 @@ impl Network {
             }
             Output::RoleChanged { .. } | Output::LeaseUntil(_) => {}
             Output::Discard(_) => {}
-            Output::Halted(ReplicaError::Removed(_) | ReplicaError::StartedElsewhere(_)) => {
+            Output::Halted(
+                ReplicaError::Removed(_)
+                | ReplicaError::StartedElsewhere(_)
+                | ReplicaError::EmptyLeader(_),
+            ) => {
                 let node = self.node_mut(id);
                 (node.running, node.ended) = (None, true);
             }

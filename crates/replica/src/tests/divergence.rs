@@ -4,7 +4,7 @@
 use super::{drain, others, settled};
 use crate::testing::{Conditions, ConnectionConditions, Disk, Network};
 use crate::{Compaction, Continuity, Lane, Replica};
-use holdfast_cluster::MemberId;
+use holdfast_cluster::{MemberId, TargetId};
 use raft::eraftpb::{Message, MessageType};
 use raft::{Progress, Storage};
 
@@ -159,9 +159,11 @@ fn conflict_that_first_shows_in_a_snapshot_replaces_the_history() {
 }
 
 #[test]
-fn diverged_member_follows_a_leader_that_has_never_committed_an_entry() {
+fn member_halts_and_keeps_its_data_if_its_leader_has_never_committed_an_entry() {
     for seed in 0..12 {
         let (mut network, former) = settled(seed, Conditions::default());
+        network.propose(former, &drain(1)).unwrap();
+        network.run_for_ms(20);
         let emptied = others(&network, former);
         network.isolate(former);
         emptied.iter().for_each(|id| network.crash(*id));
@@ -175,17 +177,13 @@ fn diverged_member_follows_a_leader_that_has_never_committed_an_entry() {
         let place = leader(&network).unwrap();
         network.crash(emptied[1 - place]);
         network.heal();
-        if seed % 3 == 1 {
-            network.run_until("a snapshot", 2_000, |it| it.snapshots_on_the_way() > 0);
-            network.lose_snapshots_on_the_way();
-        }
-        network.run_until("the state is replaced", 2_000, |it| it.replaced(former) > 0);
-        assert_eq!(replica(&network, former).state().applied(), 0, "seed {seed}");
-        if seed % 3 == 2 {
-            network.crash(former);
-            network.start(former);
-        }
-        assert_both_serve(&mut network, [emptied[place], former]);
+        network.run_until("the member halts", 2_000, |it| it.has_ended(former));
+        network.crash(emptied[place]);
+        network.run_for_ms(100);
+        network.force_quorum(former);
+        network.start(former);
+        assert_eq!(network.run_until_owned(), former);
+        assert!(replica(&network, former).state().is_draining(TargetId(1)), "seed {seed}");
     }
 }
 
@@ -256,7 +254,8 @@ fn snapshot_request_ends_when_the_next_leader_has_the_members_history() {
 fn diverge_late(network: &mut Network, leader: MemberId, follower: MemberId) {
     let replica = network.replica_mut(follower).unwrap();
     let term = replica.term();
-    let mut append = Message { term, index: 1, log_term: term + 1, ..Message::default() };
+    let mut append =
+        Message { term, index: 1, log_term: term + 1, commit: 1, ..Message::default() };
     append.set_msg_type(MessageType::MsgAppend);
     replica.handle_divergence(&mut append);
     network.stall_connection(leader, follower, Lane::Append, 100_000);
