@@ -59,7 +59,7 @@ const SOCKETS: usize = 2;
 
 /// The maximum number of clients of each control socket: enough for a monitoring system and
 /// for a tool that runs dozens of commands in parallel.
-const CLIENTS_MAX: usize = 64;
+pub(super) const CLIENTS_MAX: usize = 64;
 
 /// The percentage of the controller thread's time for serving control socket clients that have full
 /// access.

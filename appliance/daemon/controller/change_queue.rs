@@ -24,6 +24,9 @@ const PAUSE_MS_MAX: u64 = 20;
 /// The shortest pause, which limits the rate of attempts.
 const PAUSE_MS_MIN: u64 = 5;
 
+/// The number of changes in the queue, which leaves room on the control socket for other commands.
+const CHANGES_MAX: usize = crate::daemon::api::CLIENTS_MAX - 8;
+
 /// The changes that are not answered yet. Each client of the control socket has at most one.
 #[derive(Debug)]
 pub(super) struct ChangeQueue<T> {
@@ -75,6 +78,10 @@ impl<T> Entry<T> {
 impl<T: Clone> ChangeQueue<T> {
     pub(super) const fn new() -> Self {
         Self { entries: VecDeque::new() }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.entries.len() >= CHANGES_MAX
     }
 
     /// Adds a change, and returns it if it is to be submitted at once.

@@ -157,7 +157,7 @@ impl Controller {
                 "the configuration reload has not finished in time, but may still take effect";
             let why = problem.as_ref().map_or(late, |problem| &problem.what);
             let next_action = "this member keeps retrying; check the result with `holdfast status`";
-            let answer = refusal(reload_failure(problem.is_none()), why, next_action);
+            let answer = refusal(FailureCode::OutcomeUnknown, why, next_action);
             self.parts.server.answer(now, waiter.request_id, answer);
         }
         if retry_at.is_some_and(|due| due <= now) {
@@ -264,7 +264,12 @@ impl Controller {
             return self.finish_reload(Err(problem));
         }
         log::info!(event = "configuration", "{}", problem.what);
-        self.file_edits.schedule_retry();
+        if refused.known_code() == Some(FailureCode::Busy) && !self.file_edits.waiters.is_empty() {
+            // An operator waits, and a backoff would miss the short gaps between queued changes.
+            self.file_edits.retry_at = Some(clock::now());
+        } else {
+            self.file_edits.schedule_retry();
+        }
         // A member that has just started often finds no owner or no revision yet. `status` already
         // reports that.
         let is_early = refused.is_temporary() || refused.kind() == FailureKind::Degraded;
@@ -272,7 +277,11 @@ impl Controller {
             return;
         }
         if !refused.is_temporary() {
-            let code = reload_failure(refused.may_take_effect());
+            let code = if refused.may_take_effect() {
+                FailureCode::OutcomeUnknown
+            } else {
+                FailureCode::ReloadFailed
+            };
             self.answer_waiters(&refusal(code, &problem.what, &problem.next_action));
         }
         self.file_edits.refusal = Some(problem);
@@ -312,10 +321,6 @@ impl Controller {
         let of_file = [refusal.clone(), held, restart_needed(at_next_start), certificates];
         of_file.into_iter().flatten().chain(faults.iter().cloned())
     }
-}
-
-const fn reload_failure(may_take_effect: bool) -> FailureCode {
-    if may_take_effect { FailureCode::OutcomeUnknown } else { FailureCode::ReloadFailed }
 }
 
 fn restart_needed(sections: &[String]) -> Option<Problem> {

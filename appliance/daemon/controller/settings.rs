@@ -35,9 +35,11 @@ impl Controller {
                 &why,
                 "correct the configuration and try again; nothing was changed",
             ),
-            Translated::Conflict(why) => {
-                ResponseKind::Failure(Failure::try_again(FailureCode::ConfigConflict, &why))
-            }
+            Translated::Conflict(why) => ResponseKind::Failure(Failure::of(
+                FailureCode::ConfigConflict,
+                &why,
+                "see `holdfast config log`, then run the command again",
+            )),
             Translated::Shown(frame) => {
                 self.parts.server.answer_with_frame(clock::now(), id, frame);
                 return Ok(());
@@ -100,6 +102,11 @@ impl Controller {
 
     /// Starts an operator's configuration change, or lets it wait for the changes before it.
     pub(super) fn queue_change(&mut self, id: u64, body: ChangeBody) {
+        if self.changes.is_full() {
+            self.parts.storage.discard(Discarded::new("a configuration change", body));
+            let failure = Failure::temporary("too many configuration changes are waiting");
+            return self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
+        }
         let base = Arc::clone(self.parts.member.state().settings());
         if let Some(change) =
             self.changes.push(clock::now(), id, Arc::new(QueuedChange { body, base }))

@@ -16,9 +16,10 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::Settings;
 use holdfast_crypto::SecretBytes;
+use holdfast_eap::normal_name;
 use holdfast_member::{SettingsReply, SettingsRequest};
 use prost::Message;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -234,18 +235,28 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
 /// Names what `change` would overwrite of the edits since `base`. A client edits an entry by sending
 /// all of it back, so a waiting `user passwd` would otherwise revive a user who was just removed.
 fn overwritten(change: &api::ChangeSettings, base: &Settings, now: &Settings) -> Option<String> {
-    // A whole file is meant to replace everything, and the member checks an expected revision.
-    let is_exempt = change.plan || change.whole || change.if_revision.is_some();
+    // The member checks an expected revision.
+    let is_exempt = change.plan || change.if_revision.is_some();
     if is_exempt || base.generation() == now.generation() {
         return None;
     }
-    if change.back_to.is_some() {
+    // A permanent change would confirm a trial that its author cannot have seen.
+    let ends_trial = change.confirm_within_s == 0 && now.first_on_trial().is_some();
+    if change.back_to.is_some() || ends_trial {
         return Some("the configuration".to_owned());
     }
+    // A whole file is meant to replace everything.
+    if change.whole {
+        return None;
+    }
+    let user = |name: &str| name.strip_prefix("user.").map(normal_name);
+    let added =
+        now.active().with_prefix("user.").filter(|(name, _)| base.active().get(*name).is_none());
+    let added: BTreeSet<String> = added.filter_map(|(name, _)| user(name)).collect();
     let mut names = change.settings.iter().map(|it| it.name.as_str());
     let is_edited = |name: &&str| {
         let [before, after] = [base, now].map(|it| it.active().get(*name).map(|it| it.text()));
-        before != after
+        before != after || user(name).is_some_and(|it| added.contains(&it))
     };
     names.find(is_edited).map(shown_name)
 }
@@ -336,8 +347,16 @@ mod tests {
             matches!(translate(job, &keys).0, Translated::Conflict(_))
         };
         assert!(conflicts(edit("user.ann")));
+        assert!(conflicts(edit("user.Ann")));
         assert!(conflicts(api::ChangeSettings { back_to: Some(0), ..Default::default() }));
         assert!(!conflicts(edit("user.bob")));
         assert!(!conflicts(api::ChangeSettings { whole: true, ..edit("user.ann") }));
+
+        let edits = state.settings().edits_for(&[("user.ann".into(), None)], |_| true);
+        let metadata = ChangeMetadata { confirm_within_s: 60, ..ChangeMetadata::default() };
+        let command = SettingsCommand::Propose { generation: 2, edits, is_last: true, metadata };
+        state.apply(4, &Command::Settings { owner, command });
+        state.apply(5, &Command::Settings { owner, command: SettingsCommand::Activate(2) });
+        assert!(overwritten(&edit("user.bob"), &base, state.settings()).is_some(), "a trial began");
     }
 }

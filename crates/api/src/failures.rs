@@ -68,8 +68,8 @@ failures! {
     Busy = "busy", Degraded, Retry::Later;
     /// The cluster has no owner that can accept the change at the moment.
     Unavailable = "unavailable", Degraded, Retry::Later;
-    /// Another change edited the same entry while this change waited. Read the entry again first.
-    ConfigConflict = "config_conflict", Degraded, Retry::Later;
+    /// Another change edited the same entry, or began a trial, while this change waited.
+    ConfigConflict = "config_conflict", Degraded, Retry::No;
     /// The cluster did not record the change, or rolled back the revision on which it was based.
     ConfigCancelled = "config_cancelled", Degraded, Retry::Later;
     /// This member has no cluster-wide configuration that it can use.

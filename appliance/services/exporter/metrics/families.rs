@@ -2,7 +2,9 @@
 
 use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::Kind;
-use holdfast_api::{ClusterStatus, Health, MemberInfo, Problem, ServiceTarget, Target};
+use holdfast_api::{
+    ClusterStatus, FailureCode, Health, MemberInfo, Problem, ServiceTarget, Target,
+};
 use prometheus_client::registry::Unit;
 use std::collections::BTreeMap;
 
@@ -93,7 +95,11 @@ pub(super) const FAMILIES: &[Family] = &[
     counter(
         "failed_requests",
         "Requests on the control sockets that failed with this code.",
-        |it| { let counts = it.status.failed_requests.iter(); counts.map(|it| (vec![it.reason.clone()], it.count as f64)).collect() },
+        |it| { // Without the zeros, `increase` would miss the first failure.
+let zeros = FailureCode::ALL.iter().map(|code| (code.name(), 0));
+let counts = it.status.failed_requests.iter().map(|it| (it.reason.as_str(), it.count));
+let all: BTreeMap<&str, u64> = zeros.chain(counts).collect();
+all.into_iter().map(|(code, count)| (vec![code.to_owned()], count as f64)).collect() },
     )
     .labels(&["code"]),
     gauge(
