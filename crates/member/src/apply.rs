@@ -29,6 +29,7 @@ impl Member {
                 self.relinquish(now, LossCause::Superseded);
                 self.cx.ownership.note_owner(now);
                 self.reload_records(now);
+                self.cx.budget.fill_turn(self.cx.replica.state().children().len());
             }
             ReplicaOutput::RoleChanged { role, term, leader } => {
                 self.cx.out.event(MemberEvent::LeaderChanged { term, leader });

@@ -190,6 +190,9 @@ impl Initiator {
     ) {
         self.reviewed = now;
         self.due = now.plus_ms(limits::INITIATE_PAUSE_MS);
+        let all = cx.config.connections().len();
+        let outdated = self.outdated_from.map_or(0, |from| all.saturating_sub(from));
+        cx.budget.spend(outdated.min(limits::INITIATORS_PER_ROUND));
         self.update_some(now, &cx.config);
         if !is_ike_ready || cx.level_may_rise(now) {
             return;
@@ -254,7 +257,8 @@ impl Initiator {
             let next = entry.due().map(|due| due.max(now.plus_ms(limits::INITIATE_PAUSE_MS)));
             due = due.min(next.unwrap_or(due));
         }
-        cx.budget.spend(cost);
+        let initiating = begun * limits::INITIATORS_PER_ROUND / limits::INITIATIONS_PER_ROUND;
+        cx.budget.spend(usize::max(cost, initiating));
         self.review = rest.next().and(last).map(|last| (last.clone(), due));
         removed.iter().for_each(|name| drop(self.connections.remove(name)));
         if self.review.is_none() && self.outdated_from.is_none() {

@@ -199,7 +199,11 @@ impl Member {
     /// Returns whether a task is due that a worker's request for sequence numbers can affect.
     pub(crate) fn is_sa_task_due(&self) -> bool {
         let earliest = &mut Earliest { member: self, includes_owner_tasks: true, due: Nanos::MAX };
-        tasks::of_sas(earliest);
+        tasks::grants(earliest);
+        // A refused walk stays due, and would only be refused again at every request.
+        if !self.cx.budget.has_waiting() {
+            tasks::sa_walks(earliest);
+        }
         earliest.due <= self.now()
     }
 }

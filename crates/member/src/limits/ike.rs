@@ -28,14 +28,14 @@ pub const SESSION_COUNT_INTERVAL_MS: u64 = 10_000;
 
 /// The number of Child SAs that one step of counting the bytes of VPN sessions reads, and the
 /// number of sessions that it reports.
-pub const SESSIONS_PER_STEP: usize = 256;
+pub const SESSIONS_PER_STEP: usize = 128;
 
 /// The number of VPN sessions that one step logs after an upgrade or a change of prefix maps. Each
 /// rewrites the record of an IKE SA.
 pub const SESSION_REPORTS_PER_STEP: usize = 8;
 
 /// The time between two steps of counting the bytes of VPN sessions. A pass over 100,000 Child SAs
-/// takes four seconds.
+/// takes eight seconds.
 pub const SESSION_STEP_MS: u64 = 10;
 
 /// The time for which the VPN session log waits for a worker's byte counters.

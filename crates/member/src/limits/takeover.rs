@@ -63,8 +63,8 @@ pub const LOAD_CHILDREN_PER_ROUND: usize = 512;
 /// are loaded in several batches.
 pub const LOAD_CHILDREN_SMALL: usize = 1;
 
-/// The longest pause between the batches in which a new owner loads SAs. A pause normally equals
-/// the previous batch's duration, but a descheduled controller should not lose that time twice.
+/// The longest pause between the batches in which a new owner loads SAs. A pause grows with the
+/// previous batch's duration, but a descheduled controller should not lose that time again.
 pub const LOAD_PAUSE_MS_MAX: u64 = 5;
 
 /// The longest time for which a successor's workers hold frames during a switchover. TCP has

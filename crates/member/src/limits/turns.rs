@@ -9,3 +9,7 @@ pub const TURN_FULL_WORK: usize = BATCH_WORK / 2;
 /// The budget of a turn. It covers the work before the last batch, that batch, and half a batch for
 /// finishing the last IKE SA or BGP session.
 pub const TURN_WORK_MAX: usize = TURN_FULL_WORK + BATCH_WORK + BATCH_WORK / 2;
+
+/// The number of Child SAs up to which a configuration change reaches all tables at once, even in a
+/// full turn.
+pub const CHANGED_AT_ONCE_MAX: usize = 64;

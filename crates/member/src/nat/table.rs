@@ -121,7 +121,7 @@ impl NatKeeper {
     pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State, budget: &mut Budget) {
         self.options = Options::of(config).unwrap_or_default();
         self.sweep = (self.options.is_on || !self.peers.is_empty()).then_some(None);
-        if self.review_due().is_some() && budget.admit(Walk::Nat) {
+        if self.review_due().is_some() && budget.admit_first(Walk::Nat, state.children().len()) {
             self.review(state, budget);
         }
     }

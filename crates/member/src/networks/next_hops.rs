@@ -41,6 +41,9 @@ impl Networks {
 
     /// Looks at the next batch of Child SAs.
     pub(crate) fn review_next_hops(&mut self, cx: &mut Context, now: Nanos) {
+        if cx.config.is_witness() {
+            return self.finish_next_hops(cx, now);
+        }
         for child in cx.replica.state().children_after(self.next_hop_review.after) {
             if cx.budget.is_spent() {
                 return;

@@ -188,7 +188,7 @@ impl TablesKeeper {
     pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State, budget: &mut Budget) {
         self.configured = config.lookups().map(|it| it.tables.clone()).unwrap_or_default();
         // With few SAs, the first batch completes the change before the tables are published.
-        let is_admitted = budget.admit(Walk::Policies);
+        let is_admitted = budget.admit_first(Walk::Policies, state.children().len());
         if !self.configured.to_reorder.is_empty() {
             self.begin_reordering(state);
             if is_admitted {

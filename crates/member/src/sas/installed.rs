@@ -26,6 +26,9 @@ const PAUSE: Pause = Pause {
     most_ms: limits::WARM_PAUSE_MS_MAX,
 };
 
+/// The pause while a takeover waits for the installation.
+const URGENT_PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
+
 #[derive(Debug)]
 struct Pair {
     id: SaId,
@@ -96,10 +99,9 @@ impl Installed {
     pub(crate) fn step(&mut self, cx: &mut Context, tables: &TablesKeeper, now: Nanos) -> bool {
         let is_urgent = cx.ownership.claim().is_some();
         let (most, pause) = match is_urgent {
-            true => (
-                small(limits::LOAD_CHILDREN_PER_ROUND, limits::LOAD_CHILDREN_SMALL),
-                super::loading::PAUSE,
-            ),
+            true => {
+                (small(limits::LOAD_CHILDREN_PER_ROUND, limits::LOAD_CHILDREN_SMALL), URGENT_PAUSE)
+            }
             false => (limits::WARM_CHILDREN_PER_ROUND, PAUSE),
         };
         let is_due = self.slices.has_rested(now, pause) && !self.waiting.is_empty();

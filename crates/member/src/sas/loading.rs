@@ -17,6 +17,8 @@ use std::collections::{BTreeSet, VecDeque};
 /// The SAs that remain to be reviewed or restored after a takeover.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Loading {
+    /// The number of SAs, until they are [listed](Self::list).
+    unlisted: usize,
     /// The Child SAs to review.
     children: VecDeque<Spi>,
     /// The Child SAs that were loaded early after a failover and must be skipped in the `children`
@@ -32,17 +34,23 @@ pub(crate) struct Loading {
     slices: Slices,
 }
 
-/// The pause between batches of SAs that are loaded after a failover. It leaves half of the control
-/// thread's time for messages, and for the workers where they share its core.
-pub(super) const PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
+/// The pause between batches of SAs that are loaded after a failover. It leaves three quarters of the
+/// control thread's time for messages, and for the workers where they share its core.
+const PAUSE: Pause = Pause { times: 3, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
 
 impl Loading {
     /// Schedules all replicated SAs.
     pub(crate) fn everything(state: &State) -> Self {
-        let children = state.children().map(|child| child.parameters.inbound_spi).collect();
-        let mut loading = Self { children, ..Self::default() };
-        loading.reload_ike_sas(state);
-        loading
+        Self { unlisted: state.children().len() + state.ike_sas().len(), ..Self::default() }
+    }
+
+    /// Fills the queues at their first use, so that the takeover does not wait for it. No SA is created
+    /// until then, because IKE has none and takes no logins.
+    pub(crate) fn list(&mut self, state: &State) {
+        if std::mem::take(&mut self.unlisted) > 0 {
+            self.children = state.children().map(|child| child.parameters.inbound_spi).collect();
+            self.reload_ike_sas(state);
+        }
     }
 
     /// Schedules all recorded IKE SAs for loading or reloading.
@@ -53,7 +61,7 @@ impl Loading {
 
     /// Returns whether all SAs are loaded after a failover.
     pub(crate) fn is_done(&self) -> bool {
-        self.children.is_empty() && self.ike_sas.is_empty()
+        self.unlisted == 0 && self.children.is_empty() && self.ike_sas.is_empty()
     }
 
     /// Marks a Child SA as loaded ahead of its turn after a failover. Returns whether it was still
@@ -91,7 +99,7 @@ impl Loading {
     pub(crate) fn left(&self) -> usize {
         let children = self.children.len().saturating_sub(self.loaded.len());
         let ike_sas = self.ike_sas.len().saturating_sub(self.loaded_ike_sas.len());
-        children.saturating_add(ike_sas)
+        children.saturating_add(ike_sas).max(self.unlisted)
     }
 
     /// Returns the Child SAs of the next batch to load after a failover. No SA is returned twice.
@@ -191,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn loading_sas_after_failover_takes_at_most_half_of_the_control_threads_time() {
+    fn loading_sas_after_failover_takes_a_quarter_of_the_control_threads_time() {
         let children = (256..100_000).map(spi).collect();
         let mut loading = Loading { children, ..Loading::default() };
         let (mut now, mut slices_us, mut messages_us) = (Nanos::from_secs(10), 0, 0);
@@ -200,15 +208,22 @@ mod tests {
             // Messages arrive continuously, and each one checks whether a slice is due.
             let (spent_us, sum_us) = if loading.begin_slice(now) {
                 loading.next_children();
-                (2_000, &mut slices_us)
+                (1_000, &mut slices_us)
             } else {
                 (100, &mut messages_us)
             };
             *sum_us += spent_us;
             now = now.plus_us(spent_us);
         }
-        assert!(messages_us + 2_000 >= slices_us, "{slices_us} us of {}", now.since(start) / 1_000);
-        assert!(messages_us <= slices_us + slices_us / 10, "loading gets about half of the time");
+        assert!(
+            messages_us + 3_000 >= 3 * slices_us,
+            "{slices_us} us of {}",
+            now.since(start) / 1_000
+        );
+        assert!(
+            messages_us <= 3 * slices_us + slices_us / 10,
+            "loading gets about a quarter of the time"
+        );
     }
 
     #[test]

@@ -33,6 +33,7 @@ impl Sas {
         self.is_planned = is_planned;
         self.renewals = Renewals::begin(seed);
         self.loading = Loading::everything(cx.replica.state());
+        cx.budget.fill_turn(cx.replica.state().children().len());
         self.adoption = Adoption::takeover(now, cx.replica.state());
     }
 
@@ -90,6 +91,7 @@ impl Sas {
         now: Nanos,
         spi: Spi,
     ) {
+        self.loading.list(cx.replica.state());
         if self.loading.take(spi) {
             self.load_children(cx, tables, now, &[spi]);
         }
@@ -112,6 +114,7 @@ impl Sas {
         {
             return;
         }
+        self.loading.list(cx.replica.state());
         let slice = self.loading.next_children();
         cx.budget.spend(slice.len());
         self.load_children(cx, tables, now, &slice);

@@ -3,6 +3,8 @@
 //! A walk asks to be admitted before each batch, and is charged for the steps that it takes. A walk
 //! that is refused stays due, so the next turn follows at once. It then gets a whole batch, because
 //! a part of one before each of its pauses would slow it down without bound.
+//!
+//! A takeover and a snapshot pass over all SAs at once, so they [fill](Budget::fill_turn) their turn.
 
 use crate::limits::{self, BATCH_WORK, TURN_FULL_WORK};
 use std::collections::VecDeque;
@@ -59,11 +61,11 @@ impl Walk {
             Self::Renewals => limits::RENEWALS_PER_ROUND_MAX,
             Self::Adoption => limits::ADOPTED_PER_BATCH,
             Self::OldSas => limits::REKEYED_PER_ROUND,
-            Self::Initiator => limits::INITIATORS_PER_ROUND,
             Self::Sweep | Self::Plans | Self::ShardCheck | Self::ExposedSas | Self::SaChanges => {
                 limits::SWEEP_STEPS
             }
             // A batch of these walks has two parts of equal size.
+            Self::Initiator => 2 * limits::INITIATORS_PER_ROUND,
             Self::Loading => 2 * limits::LOAD_CHILDREN_PER_ROUND,
             Self::Exemptions => 2 * limits::EXEMPTIONS_PER_ROUND,
             Self::Sessions => 2 * limits::SESSIONS_PER_STEP,
@@ -112,6 +114,28 @@ impl Budget {
             None => self.waiting.push_back(Waiting { walk, has_asked: true }),
         }
         false
+    }
+
+    /// Returns whether `walk` may do its first batch over `sas` Child SAs now. Few SAs do not wait.
+    #[must_use]
+    pub(crate) fn admit_first(&mut self, walk: Walk, sas: usize) -> bool {
+        if sas > limits::CHANGED_AT_ONCE_MAX {
+            return self.admit(walk);
+        }
+        (self.walk, self.batch_work) = (walk, 0);
+        true
+    }
+
+    /// Keeps further batches out of a turn that passes over all of `sas` Child SAs, if they are many.
+    pub(crate) fn fill_turn(&mut self, sas: usize) {
+        if sas > limits::LOAD_CHILDREN_PER_ROUND {
+            self.turn_work = self.turn_work.max(TURN_FULL_WORK);
+        }
+    }
+
+    /// Returns whether a walk waits for a later turn.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// Charges steps to the batch that was admitted last.

@@ -145,7 +145,8 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
         |m| m.targets.stale_drains_due(),
         |m, now| m.targets.end_stale_drains(&mut m.cx, now, m.settings.used()),
     );
-    grants_and_adoption(tasks);
+    grants(tasks);
+    adoption(tasks);
     tasks.walk(
         Walk::Nat,
         Always,
@@ -200,13 +201,13 @@ fn settings(tasks: &mut impl Tasks) {
     tasks.watch(Unlocked, |m| m.settings.due(), Member::advance_settings);
 }
 
-/// Selects the owner's tasks for its SAs. Each of them also belongs to a stage.
-pub(super) fn of_sas(tasks: &mut impl Tasks) {
+/// Selects the owner's walks over its SAs. Each of them also belongs to a stage.
+pub(super) fn sa_walks(tasks: &mut impl Tasks) {
     loading(tasks);
     exemptions(tasks);
     renewals(tasks);
     sessions(tasks);
-    grants_and_adoption(tasks);
+    adoption(tasks);
 }
 
 fn loading(tasks: &mut impl Tasks) {
@@ -233,8 +234,11 @@ fn sessions(tasks: &mut impl Tasks) {
     );
 }
 
-fn grants_and_adoption(tasks: &mut impl Tasks) {
+pub(super) fn grants(tasks: &mut impl Tasks) {
     tasks.timer(Granting, |m| m.sas.grants_due(), |m, now| m.sas.propose_grants(&mut m.cx, now));
+}
+
+fn adoption(tasks: &mut impl Tasks) {
     tasks.watch(Granting, never, |m, now| m.sas.note_store_current(&mut m.cx, now));
     tasks.walk(
         Walk::Adoption,
