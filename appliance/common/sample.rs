@@ -7,6 +7,7 @@ use holdfast_api::{
     EventCursor, RequestKind, ResponseKind, Role, SaListRequest, ServiceListRequest,
     SettingsRequest, Status, StatusRequest, Traffic,
 };
+use holdfast_options::{daemon::connection, stored};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -269,8 +270,8 @@ fn configured(client: &mut Client) -> Result<BTreeMap<String, bool>, ClientError
 
 fn name_and_pool(setting: &holdfast_api::Setting) -> Option<(String, bool)> {
     let name = setting.name.strip_prefix("connection.")?;
-    let options = toml::from_str::<toml::Table>(setting.text.as_deref().unwrap_or_default());
-    Some((name.to_owned(), options.is_ok_and(|options| options.contains_key("pool"))))
+    let text = setting.text.as_deref().unwrap_or_default();
+    Some((name.to_owned(), stored::find(text, connection::POOL).is_some()))
 }
 
 /// Returns whether an event is part of a failover or a switchover.

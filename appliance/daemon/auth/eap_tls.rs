@@ -103,7 +103,7 @@ impl TlsServer {
 
     /// Returns whether the peers of a connection log in with EAP-TLS.
     #[must_use]
-    pub const fn serves(connection: &Connection) -> bool {
+    pub fn serves(connection: &Connection) -> bool {
         matches!(connection.remote_auth, RemoteAuth::EapTls(_))
     }
 
