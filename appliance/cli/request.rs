@@ -134,7 +134,7 @@ pub(super) fn unexpected_response() -> Fault {
     )
 }
 
-fn refused(failure: Failure) -> Fault {
+pub(super) fn refused(failure: Failure) -> Fault {
     let exit = match FailureKind::try_from(failure.kind) {
         Ok(FailureKind::Usage) => Exit::Usage,
         Ok(FailureKind::Degraded) => Exit::Degraded,

@@ -1,6 +1,8 @@
 //! Reads and edits the cluster-wide configuration, for `holdfast config`, `connection`, `target`
 //! and `user`.
 
+pub(super) mod first_read;
+
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::render::{duration, escape};
 use crate::cli::request::{DaemonClient, unexpected_response};
@@ -254,7 +256,11 @@ fn readable(settings: Settings) -> Result<Settings, Fault> {
 }
 
 pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
-    fetch_any(socket, with_keys).and_then(readable)
+    let settings = fetch_any(socket, with_keys).and_then(readable)?;
+    if !with_keys {
+        first_read::note(socket, None, &settings);
+    }
+    Ok(settings)
 }
 
 /// Fetches the configuration like [`fetch`], but also from a witness, which knows no texts.
@@ -271,7 +277,9 @@ pub(super) fn fetch_any(socket: &Path, with_keys: bool) -> Result<Settings, Faul
 pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
     let request = RequestKind::FindSettings(FindSettings { names: names.to_vec() });
     match DaemonClient::connect(socket)?.ask(request) {
-        Ok(ResponseKind::Settings(settings)) => readable(*settings),
+        Ok(ResponseKind::Settings(settings)) => {
+            readable(*settings).inspect(|it| first_read::note(socket, Some(names), it))
+        }
         _ => fetch(socket, false),
     }
 }
@@ -284,7 +292,11 @@ pub(super) fn fetch_entry(socket: &Path, list: &str, name: &str) -> Result<Setti
 }
 
 pub(super) fn send_change(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
-    match DaemonClient::connect_for_change(socket)?.ask(kind)? {
+    let mut daemon = DaemonClient::connect_for_change(socket)?;
+    if let RequestKind::ChangeSettings(change) = &kind {
+        first_read::verify(&mut daemon, socket, change)?;
+    }
+    match daemon.ask(kind)? {
         ResponseKind::Done(done) => Ok(done),
         _ => Err(unexpected_response()),
     }

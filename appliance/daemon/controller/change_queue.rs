@@ -8,6 +8,7 @@
 //! submits, and the pause halves with each turn that it has lost. Without that, the owner, which
 //! learns first that a change has ended, would always win.
 
+use holdfast_api::FailureCode;
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 
@@ -39,6 +40,7 @@ struct Entry<T> {
     change: T,
     arrived: Nanos,
     pause_ms: u64,
+    has_waited: bool,
     stage: Stage,
 }
 
@@ -88,13 +90,28 @@ impl<T: Clone> ChangeQueue<T> {
     pub(super) fn push(&mut self, now: Nanos, id: u64, change: T) -> Option<T> {
         let first = self.entries.is_empty().then(|| change.clone());
         let stage = if first.is_some() { Stage::Submitted } else { Stage::Blocked };
-        self.entries.push_back(Entry { id, change, arrived: now, pause_ms: PAUSE_MS_MAX, stage });
+        self.entries.push_back(Entry {
+            id,
+            change,
+            arrived: now,
+            pause_ms: PAUSE_MS_MAX,
+            has_waited: false,
+            stage,
+        });
         first
     }
 
-    /// Lets a change that was refused as busy wait again. Returns false for any other request.
-    pub(super) fn retry(&mut self, id: u64) -> bool {
-        self.entries.front_mut().filter(|it| it.id == id).map(Entry::lose_turn).is_some()
+    /// Lets a change that was refused with `code` wait again, if that may help, and returns whether
+    /// it does. A change that has waited also outlasts a failover, whereas a new one reports at once
+    /// that the cluster has no owner.
+    pub(super) fn retry(&mut self, id: u64, code: Option<FailureCode>) -> bool {
+        let Some(first) = self.entries.front_mut().filter(|it| it.id == id) else { return false };
+        let waits = code == Some(FailureCode::Busy)
+            || first.has_waited && code == Some(FailureCode::Unavailable);
+        if waits {
+            first.lose_turn();
+        }
+        waits
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<T> {
@@ -120,6 +137,7 @@ impl<T: Clone> ChangeQueue<T> {
             Stage::PausedUntil(_) if is_busy => first.lose_turn(),
             Stage::PausedUntil(end) if end <= now => {
                 first.stage = Stage::Submitted;
+                first.has_waited = true;
                 return Some(Step::Attempt(first.id, first.change.clone()));
             }
             Stage::Blocked | Stage::PausedUntil(_) | Stage::Submitted => {}
@@ -138,6 +156,8 @@ impl<T: Clone> ChangeQueue<T> {
 mod tests {
     use super::*;
 
+    const BUSY: Option<FailureCode> = Some(FailureCode::Busy);
+
     fn queue_of_three() -> ChangeQueue<()> {
         let mut queue = ChangeQueue::new();
         assert_eq!([1, 2, 3].map(|id| queue.push(Nanos::ZERO, id, ())), [Some(()), None, None]);
@@ -147,7 +167,7 @@ mod tests {
     #[test]
     fn changes_are_submitted_in_order_and_a_refused_one_keeps_its_place() {
         let (mut queue, mut now) = (queue_of_three(), Nanos::ZERO);
-        assert!(queue.retry(1) && !queue.retry(9));
+        assert!(queue.retry(1, BUSY) && !queue.retry(9, BUSY));
         assert_eq!((queue.poll(now, true), queue.deadline()), (None, None));
         for id in 1..=3 {
             assert_eq!(queue.poll(now, false), None);
@@ -159,9 +179,20 @@ mod tests {
     }
 
     #[test]
+    fn only_a_change_that_has_waited_is_repeated_while_there_is_no_owner() {
+        let mut queue = queue_of_three();
+        assert!(!queue.retry(1, Some(FailureCode::Unavailable)));
+        queue.remove(1);
+        assert_eq!(queue.poll(Nanos::ZERO, false), None);
+        assert_eq!(queue.poll(Nanos::from_ms(PAUSE_MS_MAX), false), Some(Step::Attempt(2, ())));
+        assert!(!queue.retry(2, Some(FailureCode::OutcomeUnknown)));
+        assert!(queue.retry(2, Some(FailureCode::Unavailable)));
+    }
+
+    #[test]
     fn members_with_waiting_changes_take_turns_although_the_first_wins_every_tie() {
         let mut queues = [(); 3].map(|()| queue_of_three());
-        assert!(queues.iter_mut().all(|it| it.retry(1)));
+        assert!(queues.iter_mut().all(|it| it.retry(1, BUSY)));
         let (mut now, mut winners) = (Nanos::ZERO, Vec::new());
         for _ in 0..9 {
             assert!(queues.iter_mut().all(|it| it.poll(now, false).is_none()));

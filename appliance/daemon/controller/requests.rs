@@ -7,7 +7,7 @@ use crate::common::clock;
 use crate::common::transport::Refusal;
 use crate::daemon::api::{Context, parse_capture, reply};
 use crate::daemon::settings::ChangeBody;
-use holdfast_api::{Failure, FailureCode, Problem, RequestKind, ResponseKind, Service};
+use holdfast_api::{Failure, Problem, RequestKind, ResponseKind, Service};
 use holdfast_member::{Input, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -19,6 +19,9 @@ const LARGE_PLAN_LINES: usize = 1_024;
 impl Controller {
     pub(super) fn handle_requests(&mut self) -> Result<(), ControllerError> {
         while let Some((id, request)) = self.parts.server.poll_request() {
+            if matches!(request, RequestKind::FindSettings(_)) {
+                self.note_read(id);
+            }
             match request {
                 RequestKind::Capture(request) => {
                     let answer = match parse_capture(&request) {
@@ -74,8 +77,9 @@ impl Controller {
             let _timed_out = waiting.try_send(answer);
             return;
         }
-        let is_busy = matches!(&answer, OperatorReply::Refused(it) if it.known_code() == Some(FailureCode::Busy));
-        if is_busy && self.changes.retry(id) {
+        if let OperatorReply::Refused(failure) = &answer
+            && self.changes.retry(id, failure.known_code())
+        {
             return;
         }
         self.end_change(id);

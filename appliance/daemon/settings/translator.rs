@@ -9,6 +9,7 @@
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
 use crate::common::audit::Caller;
+use crate::common::conflicts::entry_key;
 use crate::config::shared::{refuse_file_names, shown_name, to_released_spelling};
 use crate::daemon::api::audit::Changes;
 use crate::daemon::api::{Access, DigestKeys, frame, settings_request, shown_settings};
@@ -16,7 +17,6 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::Settings;
 use holdfast_crypto::SecretBytes;
-use holdfast_eap::normal_name;
 use holdfast_member::{SettingsReply, SettingsRequest};
 use prost::Message;
 use std::collections::{BTreeSet, VecDeque};
@@ -36,7 +36,7 @@ const SETTINGS_PER_MS: usize = 256;
 pub struct QueuedChange {
     /// The request.
     pub body: ChangeBody,
-    /// The configuration at the time when the request arrived.
+    /// The configuration that the client last read entries of, or else that at the arrival.
     pub base: Arc<Settings>,
 }
 
@@ -88,7 +88,7 @@ pub enum Translated {
     /// log, or the reason why the request is invalid.
     Change(Result<(SettingsRequest, Changes), String>),
 
-    /// The reason why a change that has waited is no longer made.
+    /// The name of what the change would overwrite of someone else's change.
     Conflict(String),
 }
 
@@ -208,10 +208,7 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
                 }
             };
             match overwritten(&change, &queued.base, &settings) {
-                Some(what) => {
-                    let why = format!("someone else changed {what} while this change waited");
-                    (Translated::Conflict(why), 0)
-                }
+                Some(what) => (Translated::Conflict(what), 0),
                 None => translate(Job::Change(change, settings), keys),
             }
         }
@@ -249,14 +246,13 @@ fn overwritten(change: &api::ChangeSettings, base: &Settings, now: &Settings) ->
     if change.whole {
         return None;
     }
-    let user = |name: &str| name.strip_prefix("user.").map(normal_name);
     let added =
         now.active().with_prefix("user.").filter(|(name, _)| base.active().get(*name).is_none());
-    let added: BTreeSet<String> = added.filter_map(|(name, _)| user(name)).collect();
+    let added: BTreeSet<String> = added.map(|(name, _)| entry_key(name)).collect();
     let mut names = change.settings.iter().map(|it| it.name.as_str());
     let is_edited = |name: &&str| {
         let [before, after] = [base, now].map(|it| it.active().get(*name).map(|it| it.text()));
-        before != after || user(name).is_some_and(|it| added.contains(&it))
+        before != after || added.contains(&entry_key(name))
     };
     names.find(is_edited).map(shown_name)
 }

@@ -70,3 +70,51 @@ fn fifty_parallel_user_add_commands_on_three_members_all_succeed() {
     let counted = serde_json::json!({ "reason": "revision_mismatch", "count": 1 });
     assert!(failed.as_array().unwrap().contains(&counted), "{failed}");
 }
+
+#[test]
+fn change_that_is_based_on_an_outdated_entry_is_refused() {
+    use holdfast_api::{ChangeSettings, FindSettings};
+    let cluster = Cluster::started(182);
+    let owner = cluster.wait_for_owner(&[1, 2, 3]);
+    cluster.wait_for_revision(1);
+    let socket = cluster.path(&format!("socket-{owner}"));
+    let file = cluster.path("password");
+    fs::write(&file, "hush hush\n").unwrap();
+    let run = |words: &[&str]| {
+        let (code, output) = cluster.run_cli(owner, words);
+        assert_eq!(code, Some(0), "{output}");
+    };
+    let add = |name: &str| run(&["user", "add", name, "--password-file", file.to_str().unwrap()]);
+    // A command reads the password after the entry, so an emptied pipe shows that it has the entry.
+    let interrupted = |verb: &str, name: &str, meanwhile: &dyn Fn()| {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(b"another one\n").unwrap();
+        let mut command = Command::new(CLI);
+        command.arg("--socket").arg(&socket).args(["user", verb, name]);
+        let mut child = command.stdin(reader.try_clone().unwrap()).spawn().unwrap();
+        cluster.wait("the password to be read", || {
+            (rustix::io::ioctl_fionread(&reader).unwrap() == 0).then_some(())
+        });
+        meanwhile();
+        drop(writer);
+        child.wait().unwrap().code()
+    };
+    assert_eq!(interrupted("add", "Ann", &|| add("ann")), Some(3));
+    assert_eq!(interrupted("passwd", "ann", &|| add("bob")), Some(0));
+    assert_eq!(interrupted("add", "twin", &|| add("twin")), Some(3));
+    assert_eq!(interrupted("passwd", "ann", &|| run(&["user", "remove", "ann"])), Some(3));
+
+    // The daemon covers the time between a connection's read and its change.
+    let mut client = Client::connect(&socket, TIMEOUT).unwrap();
+    let find = RequestKind::FindSettings(FindSettings { names: vec!["user.bob".to_owned()] });
+    let ResponseKind::Settings(read) = client.call(find).unwrap() else { panic!("no settings") };
+    run(&["user", "remove", "bob"]);
+    let change = ChangeSettings { settings: read.settings, ..ChangeSettings::default() };
+    let answer = client.call(RequestKind::ChangeSettings(change)).unwrap();
+    assert!(
+        matches!(&answer, ResponseKind::Failure(it) if it.code == "config_conflict"),
+        "{answer:?}"
+    );
+    let users = cluster.run_json(owner, &["user", "list"]).unwrap();
+    assert_eq!(users["users"], serde_json::json!([{ "name": "twin" }]));
+}
