@@ -140,6 +140,8 @@ pub(crate) fn has_sites(plan: &Plan) -> bool {
 pub(crate) fn run_sites(plan: &Plan, tell: bool) -> Outcome {
     let mut plan = plan.with_peers_of(Setup { peers: 2, esn: plan.setup.esn, ..Setup::default() });
     (plan.setup.level_max, plan.setup.replay_sync) = (u32::MAX, true);
+    // A new owner spreads the periodic checks over their interval, so one may come at any time.
+    plan.setup.dpd = false;
     plan.faults.retain(|fault| !causes_ike(&fault.action));
     let mut run = match World::new(plan.setup.clone()) {
         Ok(world) => Run::new(&plan, world),

@@ -98,6 +98,8 @@ pub struct Setup {
     pub child_lifetime_packets: u64,
     /// The lifetime of a Child SA in bytes of inner packets, or 0 for no limit.
     pub child_lifetime_bytes: u64,
+    /// Whether the cluster checks its peers periodically (DPD).
+    pub dpd: bool,
     /// The policy that a new owner applies to the SAs that it takes over.
     pub policy: TakeoverPolicy,
     /// Whether inbound packets wait until a majority has their sequence numbers.
@@ -220,6 +222,7 @@ impl Default for Setup {
             esn: true,
             child_lifetime_packets: 0,
             child_lifetime_bytes: 0,
+            dpd: true,
             policy: TakeoverPolicy::Renew,
             replay_sync: true,
             succession: SuccessionPolicy::default(),
@@ -407,6 +410,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
     connection.esn = if setup.esn { EsnPolicy::Require } else { EsnPolicy::Never };
     connection.child_lifetime_packets = setup.child_lifetime_packets;
     connection.child_lifetime_bytes = setup.child_lifetime_bytes;
+    connection.liveness_s = connection.liveness_s.filter(|_| setup.dpd);
     connection.policy = setup.policy;
     connection.replay_sync = setup.replay_sync;
     let mut ike = IkeConfig::new(COMMON, Identity::Ipv4(COMMON)).map(Connection::from);
