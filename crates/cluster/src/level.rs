@@ -16,7 +16,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = MARKS;
+pub const LEVEL: u32 = MACHINE;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -50,6 +50,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (ROUTING, "route-based tunnels, BGP, traffic between tunnels, an MTU for each connection"),
         (CONTAINMENT, "`cluster revoke`, witnesses without keys, post-quantum replication, PPKs"),
         (MARKS, "failovers and restarts without rekeys, replay_sync"),
+        (MACHINE, "addresses that follow the machine, access to its other networks"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -165,3 +166,7 @@ pub const CONTAINMENT: u32 = 25;
 /// The cluster feature level from which members replicate inbound sequence numbers in memory, and a
 /// leader ends a joint configuration explicitly. See [`crate::MemberCommand::UseMarks`].
 pub const MARKS: u32 = 26;
+
+/// The cluster feature level from which the configuration can refer to the addresses and networks
+/// of a member's machine.
+pub const MACHINE: u32 = 27;

@@ -304,7 +304,7 @@ fn crash_at_any_moment_of_the_rise_to_marks_retires_no_keys_and_admits_no_replay
             connected(Setup { level_max: level::MARKS - 1, ..Setup::default() });
         set_traffic(&mut world, Some(500));
         world.raise_level();
-        wait_for_state(&mut world, owner, |state| state.membership().level() == level::MARKS);
+        wait_for_state(&mut world, owner, |state| state.membership().level() >= level::MARKS);
         world.run_for_us(us);
         let used_marks = member(&world, owner).state().membership().uses_marks();
         world.kill(owner);
