@@ -734,6 +734,7 @@ fn child_from_wire(
     let settled = child.settled.map(settled_from_wire).transpose()?.map(Box::new);
     Ok(ChildRecord {
         fixed: fixed_digest(&parameters),
+        esn: parameters.esn,
         parameters: Arc::new(parameters),
         ike: IkeSpi(child.ike),
         outbound_start: child.outbound_start,

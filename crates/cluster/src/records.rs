@@ -102,6 +102,9 @@ pub struct ChildRecord {
     /// The Child SA's keys, SPIs, traffic selectors and addresses, shared by all copies of the
     /// record. Only the peer's address and encapsulation ever change.
     pub parameters: Arc<ChildSaParameters>,
+    /// A copy of the parameters' `esn`. A takeover passes over all records, and reading their
+    /// parameters would add a cache miss for each.
+    pub esn: bool,
     /// The IKE SA to which the Child SA belongs.
     pub ike: IkeSpi,
     /// The first outbound ESP sequence number granted to the current owner (active node).
@@ -216,6 +219,7 @@ impl ChildRecord {
         let first = 1;
         Self {
             parameters,
+            esn,
             ike,
             outbound_start: first,
             outbound_high: numbers::begin_outbound(first, 0, esn),
@@ -249,7 +253,7 @@ impl ChildRecord {
         if self.has_retired_keys() {
             return;
         }
-        let esn = self.parameters.esn;
+        let esn = self.esn;
         // A fast SA needs numbers for the packets of the switchover as well as for the next commit.
         let first = numbers::begin_outbound(0, self.outbound_reserve, esn);
         let is_fast = uses_marks
@@ -284,7 +288,7 @@ impl ChildRecord {
     /// Makes the Child SA's keys permanently unusable by marking every ESP sequence number as used,
     /// in both directions and for all future owners.
     pub(crate) fn retire_keys(&mut self) {
-        let end = numbers::last_number(self.parameters.esn).saturating_add(1);
+        let end = numbers::last_number(self.esn).saturating_add(1);
         (self.outbound_start, self.outbound_high) = (end, end);
         self.is_exempt = false;
         self.floor = self.horizon;
@@ -297,7 +301,7 @@ impl ChildRecord {
     /// SA carries no traffic and must be replaced.
     #[must_use]
     pub fn has_retired_keys(&self) -> bool {
-        let end = numbers::last_number(self.parameters.esn).saturating_add(1);
+        let end = numbers::last_number(self.esn).saturating_add(1);
         // A usable SA always has some inbound numbers above its floor, unless they are exhausted.
         self.outbound_start == end && self.floor == self.horizon
     }
@@ -306,7 +310,7 @@ impl ChildRecord {
     /// accepted any sequence number.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        self.has_retired_keys() || self.floor == numbers::last_number(self.parameters.esn)
+        self.has_retired_keys() || self.floor == numbers::last_number(self.esn)
     }
 
     /// Adds ESP sequence numbers to those that a new Child SA starts with. No worker may have the
@@ -318,7 +322,7 @@ impl ChildRecord {
         outbound: u32,
         level: u32,
     ) {
-        let esn = self.parameters.esn;
+        let esn = self.esn;
         let first = numbers::begin_horizon(0, kind, esn);
         self.horizon = numbers::extend_horizon(first, inbound.into(), esn, level);
         self.horizon_kind = kind;
@@ -331,7 +335,7 @@ impl ChildRecord {
     /// sequence numbers are exhausted. `level` is the cluster's feature level.
     pub(crate) fn grant(&mut self, item: GrantItem, level: u32) -> Result<Effect, Refusal> {
         let GrantItem { spi, direction, packets, bytes } = item;
-        let esn = self.parameters.esn;
+        let esn = self.esn;
         let exhausted = Refusal::SequenceSpaceExhausted { spi, direction };
         if self.has_retired_keys() {
             return Err(exhausted);

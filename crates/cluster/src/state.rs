@@ -719,6 +719,15 @@ impl State {
         self.children.after(inbound_spi).map(|(_, child)| child)
     }
 
+    /// Returns the same Child SAs with their inbound SPIs, which is quicker than reading each SPI
+    /// from the parameters.
+    pub fn children_with_spis_after(
+        &self,
+        inbound_spi: Option<Spi>,
+    ) -> impl Iterator<Item = (Spi, &ChildRecord)> {
+        self.children.after(inbound_spi)
+    }
+
     /// Returns the Child SA with this inbound SPI.
     #[must_use]
     pub fn child(&self, inbound_spi: Spi) -> Option<&ChildRecord> {

@@ -350,12 +350,16 @@ impl MemberConfig {
 
     /// Returns a connection's volume lifetime for each direction of a Child SA.
     pub(crate) fn volume_lifetime(&self, connection: &str) -> VolumeLifetime {
-        self.connection(connection).map_or(VolumeLifetime { packets: 0, bytes: 0 }, |known| {
-            VolumeLifetime {
-                packets: known.child_lifetime_packets,
-                bytes: known.child_lifetime_bytes,
-            }
+        self.connection(connection).map_or(VolumeLifetime::NONE, |known| VolumeLifetime {
+            packets: known.child_lifetime_packets,
+            bytes: known.child_lifetime_bytes,
         })
+    }
+
+    /// Returns whether any connection limits the volume of its SAs.
+    pub(crate) fn has_volume_lifetimes(&self) -> bool {
+        let mut connections = self.lookups().into_iter().flat_map(|it| &it.connections);
+        connections.any(|it| it.child_lifetime_packets > 0 || it.child_lifetime_bytes > 0)
     }
 
     /// Returns an IKE connection's policy for taking over its SAs in a failover, or the default if

@@ -11,9 +11,9 @@ use crate::limits;
 use crate::member::Member;
 use crate::ownership::failure_cause::Suspicion;
 use crate::sas::renewals::mix;
+use crate::sas::resumption::Resumption;
 use holdfast_cluster::{Command, MemberId, Owner};
 use holdfast_datapath::WorkerCommand;
-use holdfast_ipsec::SaId;
 use holdfast_packet::Nanos;
 use holdfast_replica::Continuity;
 
@@ -170,9 +170,10 @@ impl Member {
                 if let (Some(previous), Some(until)) = (applied, lease)
                     && !self.succession.is_common_foreign(&self.cx)
                     && self.sas.finish_installing(&mut self.cx, &self.tables, now)
-                    && let Some(marks) = self.marks.take_adopted()
+                    && let Some(resumption) =
+                        self.sas.take_resumption(&mut self.cx, self.marks.take_adopted())
                 {
-                    self.take_ownership(now, owner, previous, until, &marks);
+                    self.take_ownership(now, owner, previous, until, resumption);
                 }
             }
             OwnershipState::Owning { owner, lapsed } => {
@@ -200,14 +201,14 @@ impl Member {
         owner: Owner,
         previous: Option<Owner>,
         until: Nanos,
-        marks: &[(SaId, u64)],
+        resumption: Resumption,
     ) {
         self.cx.ownership.stance = OwnershipState::Owning { owner, lapsed: false };
         self.succession.stop_relaying();
         let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
         let is_planned = self.succession.is_switchover_from(now, previous);
         self.sas.begin_takeover(&mut self.cx, &mut self.ike, now, seed, is_planned);
-        self.sas.resume(&mut self.cx, marks, |sa| self.marks.forget(sa));
+        resumption.deleted.iter().for_each(|sa| self.marks.forget(*sa));
         self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
         self.tables.suspend_outdated_rules(self.settings.used(), self.cx.replica.state());
         let (weights, inherited) = self.targets.inherit_connections(&self.cx, now);
@@ -219,7 +220,8 @@ impl Member {
             inherited,
         );
         self.nat.begin_ownership(&mut self.cx, &mut self.tables.nat, now);
-        self.cx.restart.begin_ownership(owner, marks);
+        self.cx.restart.begin_ownership(owner, &resumption.marks);
+        self.sas.resume(&mut self.cx, resumption);
         self.publish(now);
         self.cx.ownership.publish_lease(&mut self.cx.out, until);
         // This must follow the lease, because workers without a lease would drop the frames they

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   every full member:  records --> installed --> workers
-//!   takeover:           records, marks --> workers; then loading, adoption
+//!   takeover:           records, marks --> resumption --> workers; then loading, adoption
 //!   owner:              grants, exemptions, volume, dpd, accounting, session_log, unknown_spi
 //!   ambiguous, old or retired SAs --> renewals --> IKE
 //! ```
@@ -21,6 +21,7 @@ pub(crate) mod loading;
 pub(crate) mod renewal_exchanges;
 pub(crate) mod renewals;
 pub(crate) mod reservation;
+pub(crate) mod resumption;
 pub(crate) mod session_log;
 pub(crate) mod slices;
 pub(crate) mod steps;
@@ -45,6 +46,7 @@ use crate::sas::horizons::Horizons;
 use crate::sas::installed::Installed;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
+use crate::sas::resumption::Resumption;
 use crate::sas::session_log::SessionCounter;
 use crate::sas::steps::{Step, saturating_u32};
 use crate::sas::unknown_spi::UnknownSpis;
@@ -65,6 +67,7 @@ pub(crate) struct Sas {
     loading: Loading,
     adoption: Adoption,
     installed: Installed,
+    resumption: Option<Resumption>,
     grants: Grants,
     volumes: Volumes,
     inbound_counts: InboundCounts,

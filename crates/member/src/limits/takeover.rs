@@ -55,6 +55,12 @@ pub const REESTABLISH_MS: (u64, u64) = (0, 1_000);
 /// The window after a takeover in which idle SAs are rekeyed, spread evenly by jitter.
 pub const IDLE_RENEWAL_MS: (u64, u64) = (60_000, 360_000);
 
+/// The number of Child SAs whose sequence numbers a new owner lists in one batch.
+pub const RESUMED_PER_BATCH: usize = 4_096;
+
+/// The number of Child SAs that take as long to list as one whose volume lifetime is looked up.
+pub const RESUME_WITH_LIFETIME_STEPS: usize = 4;
+
 /// The number of Child SAs loaded per batch after a failover. A batch takes 1 to 2 ms, so no
 /// heartbeat is late.
 pub const LOAD_CHILDREN_PER_ROUND: usize = 512;

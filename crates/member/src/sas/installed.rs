@@ -19,6 +19,7 @@ use holdfast_ipsec::{
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
+use std::ops::Bound;
 
 const PAUSE: Pause = Pause {
     times: limits::WARM_PAUSE_TIMES,
@@ -64,9 +65,10 @@ impl Installed {
         self.waiting.push_back(spi);
     }
 
-    /// Returns the recorded SAs on the workers, in the order of their SPIs.
-    pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = SaId> {
-        self.pairs.values().map(|pair| pair.id)
+    /// Returns the recorded SAs on the workers whose SPIs are greater than `spi`, in that order.
+    pub(crate) fn ids_after(&self, spi: Option<Spi>) -> impl Iterator<Item = SaId> {
+        let start = spi.map_or(Bound::Unbounded, Bound::Excluded);
+        self.pairs.range((start, Bound::Unbounded)).map(|(_, pair)| pair.id)
     }
 
     pub(crate) fn contains(&self, sa: SaId) -> bool {

@@ -48,7 +48,7 @@ impl Loading {
     /// until then, because IKE has none and takes no logins.
     pub(crate) fn list(&mut self, state: &State) {
         if std::mem::take(&mut self.unlisted) > 0 {
-            self.children = state.children().map(|child| child.parameters.inbound_spi).collect();
+            self.children = state.children_with_spis_after(None).map(|(spi, _)| spi).collect();
             self.reload_ike_sas(state);
         }
     }

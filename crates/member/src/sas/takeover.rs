@@ -11,11 +11,12 @@ use crate::sas::accounting::Accounts;
 use crate::sas::adoption::Adoption;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Inherited, Renewals};
+use crate::sas::resumption::Resumption;
 use crate::scheduler::Walk;
-use holdfast_cluster::{HorizonKind, Mutation, mutated, numbers};
-use holdfast_datapath::{Resumed, WorkerCommand};
+use holdfast_cluster::HorizonKind;
+use holdfast_datapath::WorkerCommand;
 use holdfast_ike::{Ike, IkeError, TakeoverPolicy};
-use holdfast_ipsec::{SaId, Spi};
+use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::sync::Arc;
 
@@ -33,53 +34,15 @@ impl Sas {
         self.is_planned = is_planned;
         self.renewals = Renewals::begin(seed);
         self.loading = Loading::everything(cx.replica.state());
+        // The first packets must not wait for a batch of the loading.
         cx.budget.fill_turn(cx.replica.state().children().len());
         self.adoption = Adoption::takeover(now, cx.replica.state());
     }
 
-    /// Gives the workers the sequence numbers of all SAs, which must be installed. `marks` is sorted,
-    /// and those of deleted SAs are passed to `forget`.
-    pub(crate) fn resume(
-        &mut self,
-        cx: &mut Context,
-        marks: &[(SaId, u64)],
-        mut forget: impl FnMut(SaId),
-    ) {
-        let state = cx.replica.state();
-        let (mut marks, mut ids) =
-            (marks.iter().copied().peekable(), self.installed.ids().peekable());
-        let mut sas = Vec::with_capacity(state.children().len());
-        for child in state.children() {
-            let spi = child.parameters.inbound_spi;
-            while ids.next_if(|id| id.spi() < Some(spi)).is_some() {}
-            let Some(id) = ids.next_if(|id| id.spi() == Some(spi)) else { continue };
-            while let Some((deleted, _)) = marks.next_if(|(sa, _)| *sa < id) {
-                forget(deleted);
-            }
-            let mark =
-                marks.next_if(|(sa, _)| *sa == id).filter(|_| state.membership().uses_marks());
-            let mark = mark
-                .map_or(0, |(_, mark)| mark.saturating_sub(mutated(Mutation::MarkOneShort).into()));
-            let last = numbers::last_number(child.parameters.esn);
-            // A window near the peer's numbers lets even a cut-off SA recognize its packets.
-            let mark = if child.floor == last { mark } else { mark.max(child.edge.right_edge) };
-            let floor = if child.is_cut_off() { last } else { child.floor };
-            let is_ambiguous = floor > 0 && mark <= floor;
-            self.ambiguous.extend(is_ambiguous.then_some(spi));
-            let life = cx.config.volume_lifetime(connection_of(child, state));
-            let allowance = life.allowance(&self.volumes.begin(child, life, mark));
-            let reports_use = is_ambiguous || !state.is_known_to_peer(child);
-            sas.push(Resumed {
-                id: spi,
-                floor,
-                mark,
-                allowance,
-                reports_use,
-                outbound: child.outbound(),
-            });
-        }
-        marks.for_each(|(deleted, _)| forget(deleted));
-        let (term, sas) = (cx.replica.term(), Arc::new(sas));
+    /// Gives the workers the sequence numbers of all SAs.
+    pub(crate) fn resume(&mut self, cx: &mut Context, resumption: Resumption) {
+        (self.ambiguous, self.volumes) = (resumption.ambiguous, resumption.volumes);
+        let (term, sas) = (cx.replica.term(), Arc::new(resumption.sas));
         cx.out.command_all(|| WorkerCommand::Resume { term, sas: Arc::clone(&sas) });
     }
 
@@ -217,6 +180,6 @@ impl Sas {
 
     /// Forgets the marks of a term that has ended.
     pub(crate) fn end_claim(&mut self) {
-        self.horizons = Default::default();
+        (self.horizons, self.resumption) = Default::default();
     }
 }

@@ -97,6 +97,8 @@ impl Usage {
 }
 
 impl VolumeLifetime {
+    pub(crate) const NONE: Self = Self { packets: 0, bytes: 0 };
+
     /// Returns how many packets fit into a share of both an SA's packet lifetime and its byte
     /// lifetime. `part` computes that share from a lifetime and the amount already used.
     fn packets(self, carried: &Usage, part: impl Fn(u64, u64) -> u64) -> u64 {

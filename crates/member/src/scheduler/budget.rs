@@ -15,6 +15,8 @@ pub enum Walk {
     /// The installation of Child SAs on a standby's workers.
     #[default]
     Installation,
+    /// The listing of the Child SAs' sequence numbers for a new owner's workers.
+    Resumption,
     /// The loading of SAs after a takeover.
     Loading,
     /// The rekeys after a takeover.
@@ -58,6 +60,7 @@ impl Walk {
     const fn steps_per_batch(self) -> usize {
         match self {
             Self::Installation => limits::LOAD_CHILDREN_PER_ROUND,
+            Self::Resumption => limits::RESUMED_PER_BATCH,
             Self::Renewals => limits::RENEWALS_PER_ROUND_MAX,
             Self::Adoption => limits::ADOPTED_PER_BATCH,
             Self::OldSas => limits::REKEYED_PER_ROUND,

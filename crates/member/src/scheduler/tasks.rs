@@ -18,6 +18,12 @@ const fn never(_: &Member) -> Option<Nanos> {
 
 /// Declares the tasks that run only at a timeout, after the inputs that arrived earlier.
 pub(super) fn timers(tasks: &mut impl Tasks) {
+    tasks.walk(
+        Walk::Resumption,
+        Always,
+        |m| m.sas.resumption_due(),
+        |m, _| m.sas.continue_resumption(&mut m.cx),
+    );
     tasks.timer(IkeServes, |m| m.ike.poll_timeout(), |m, now| m.ike.handle_timeout(now));
     tasks.timer(
         Active,

@@ -30,7 +30,7 @@ use std::sync::Arc;
 /// threads can read them.
 #[derive(Debug, Default)]
 pub struct Lookups {
-    pub(super) connections: Vec<Connection>,
+    pub(crate) connections: Vec<Connection>,
     pub(super) users: BTreeMap<String, PasswordHash>,
     pub(super) index: Index,
     /// The indices of the on-demand connections, which matching traffic initiates.

@@ -87,7 +87,11 @@ fn node_that_stops_being_active_keeps_its_sas_dormant_and_is_ready_at_once() {
 
 /// Returns a test member that has just become the owner (active node).
 fn new_owner(now: &mut Nanos) -> Member {
-    let mut member = Member::new(config(), full_disk(), [3; 32], *now).unwrap();
+    new_owner_with(full_disk(), now)
+}
+
+fn new_owner_with(disk: Recovered, now: &mut Nanos) -> Member {
+    let mut member = Member::new(config(), disk, [3; 32], *now).unwrap();
     while member.cx.ownership.owner().is_none() {
         for command in carry_out_for_workers(&mut member, *now) {
             assert!(!matches!(command, WorkerCommand::Serve), "nothing to serve yet");
@@ -480,4 +484,18 @@ fn walks_after_a_snapshot_share_one_budget_across_the_inputs_of_a_turn_and_all_f
     }
     assert!(now < Nanos::from_ms(1_100), "{now:?}");
     assert!(work(&member).turn_work_max <= limits::TURN_WORK_MAX);
+}
+
+#[test]
+fn failover_lists_the_numbers_of_many_sas_within_the_budget_of_each_turn() {
+    let sas = 3 * limits::RESUMED_PER_BATCH as u32 + 1;
+    let mut member = new_owner_with(disk_with(sas), &mut Nanos::from_secs(1));
+    let counts = member.cx.budget.counts();
+    assert!(counts.steps[&Walk::Resumption] >= sas as usize);
+    assert!(counts.turn_work_max <= limits::TURN_WORK_MAX, "{}", counts.turn_work_max);
+    let listed = worker_commands(&mut member).into_iter().find_map(|command| match command {
+        WorkerCommand::Resume { sas, .. } => Some(sas),
+        _ => None,
+    });
+    assert!(listed.unwrap().iter().map(|sa| sa.id.get()).eq(FIRST_SPI..FIRST_SPI + sas));
 }

@@ -1,0 +1,126 @@
+//! Lists the sequence numbers with which a new owner's workers continue the installed SAs.
+//!
+//! The first packet waits for this list. It is therefore made from three sequences that are sorted
+//! alike, without following a pointer or searching for anything that most SAs do not need. Its
+//! batches have no pause between them.
+
+use crate::context::Context;
+use crate::limits;
+use crate::networks::access::connection_of;
+use crate::sas::Sas;
+use crate::sas::installed::Installed;
+use crate::sas::volume::{VolumeLifetime, Volumes};
+use crate::scheduler::Walk;
+use holdfast_cluster::{Mutation, mutated, numbers, small};
+use holdfast_datapath::Resumed;
+use holdfast_ipsec::{SaId, Spi};
+use holdfast_marks::Marks;
+use holdfast_packet::Nanos;
+use std::collections::BTreeSet;
+
+/// The list for the workers, and what the controller learns while making it.
+#[derive(Debug, Default)]
+pub(crate) struct Resumption {
+    /// The adopted marks, sorted.
+    pub(crate) marks: Marks,
+    /// The SAs that have a mark, but no record any more.
+    pub(crate) deleted: Vec<SaId>,
+    pub(super) sas: Vec<Resumed>,
+    pub(super) ambiguous: BTreeSet<Spi>,
+    pub(super) volumes: Volumes,
+    /// The index of the log entry whose state is being listed.
+    applied: u64,
+    has_lifetimes: bool,
+    last_listed: Option<Spi>,
+    next_mark: usize,
+    is_complete: bool,
+}
+
+impl Resumption {
+    fn begin(cx: &mut Context, installed: &Installed, marks: Marks) -> Self {
+        let (applied, count) = (cx.replica.state().applied(), cx.replica.state().children().len());
+        let (sas, has_lifetimes) = (Vec::with_capacity(count), cx.config.has_volume_lifetimes());
+        let mut begun = Self { marks, sas, applied, has_lifetimes, ..Self::default() };
+        if cx.budget.admit_first(Walk::Resumption, count) {
+            begun.list_some(cx, installed);
+        }
+        begun
+    }
+
+    /// Returns an SA's mark, or 0. The SAs must be asked for in ascending order.
+    fn mark_of(&mut self, id: SaId) -> u64 {
+        while let Some(&(sa, mark)) = self.marks.get(self.next_mark).filter(|(sa, _)| *sa <= id) {
+            self.next_mark += 1;
+            if sa == id {
+                return mark.saturating_sub(mutated(Mutation::MarkOneShort).into());
+            }
+            self.deleted.push(sa);
+        }
+        0
+    }
+
+    fn list_some(&mut self, cx: &mut Context, installed: &Installed) {
+        let (state, uses_marks) =
+            (cx.replica.state(), cx.replica.state().membership().uses_marks());
+        let cost = if self.has_lifetimes { limits::RESUME_WITH_LIFETIME_STEPS } else { 1 };
+        let most = small(limits::RESUMED_PER_BATCH / cost, limits::LOAD_CHILDREN_SMALL);
+        let mut ids = installed.ids_after(self.last_listed).peekable();
+        let (mut children, mut steps) = (state.children_with_spis_after(self.last_listed), 0);
+        for (spi, child) in children.by_ref().take(most) {
+            (self.last_listed, steps) = (Some(spi), steps + cost);
+            while ids.next_if(|id| id.spi() < Some(spi)).is_some() {}
+            let Some(id) = ids.next_if(|id| id.spi() == Some(spi)) else { continue };
+            let mark = Some(self.mark_of(id)).filter(|_| uses_marks).unwrap_or(0);
+            let last = numbers::last_number(child.esn);
+            // A window near the peer's numbers lets even a cut-off SA recognize its packets.
+            let mark = if child.floor == last { mark } else { mark.max(child.edge.right_edge) };
+            let floor = if child.is_cut_off() { last } else { child.floor };
+            let is_ambiguous = floor > 0 && mark <= floor;
+            self.ambiguous.extend(is_ambiguous.then_some(spi));
+            let life = match self.has_lifetimes {
+                true => cx.config.volume_lifetime(connection_of(child, state)),
+                false => VolumeLifetime::NONE,
+            };
+            self.sas.push(Resumed {
+                id: spi,
+                floor,
+                mark,
+                allowance: life.allowance(&self.volumes.begin(child, life, mark)),
+                reports_use: is_ambiguous || !state.is_known_to_peer(child),
+                outbound: child.outbound(),
+            });
+        }
+        cx.budget.spend(steps);
+        self.is_complete = children.next().is_none();
+        if self.is_complete {
+            self.deleted.extend(self.marks.iter().skip(self.next_mark).map(|(sa, _)| *sa));
+        }
+    }
+}
+
+impl Sas {
+    /// Returns the list once it is complete, and begins it when the marks are `adopted`. All SAs must
+    /// be installed.
+    pub(crate) fn take_resumption(
+        &mut self,
+        cx: &mut Context,
+        adopted: Option<Marks>,
+    ) -> Option<Resumption> {
+        // A leader that is not the owner yet proposes few entries, so starting again is rare.
+        let outdated = self.resumption.take_if(|it| it.applied != cx.replica.state().applied());
+        if let Some(marks) = adopted.or(outdated.map(|it| it.marks)) {
+            self.resumption = Some(Resumption::begin(cx, &self.installed, marks));
+        }
+        self.resumption.take_if(|it| it.is_complete)
+    }
+
+    pub(crate) fn resumption_due(&self) -> Option<Nanos> {
+        self.resumption.as_ref().filter(|it| !it.is_complete).map(|_| Nanos::ZERO)
+    }
+
+    pub(crate) fn continue_resumption(&mut self, cx: &mut Context) {
+        if let Some(resumption) = &mut self.resumption {
+            resumption.list_some(cx, &self.installed);
+        }
+    }
+}
