@@ -4,9 +4,9 @@ use holdfast_ipsec::Spi;
 
 use crate::EndReason;
 use crate::codec::{Chain, Delete, NotifyType, PayloadType};
-use crate::context::{Outbox, SaContext};
+use crate::context::SaContext;
 use crate::exchanges::message::Message;
-use crate::sa::{Fate, IkeSa, Pending, SaTable, Task};
+use crate::sa::{Fate, IkeSa, Pending, Task};
 
 impl IkeSa {
     pub(crate) fn answer_informational(
@@ -37,7 +37,7 @@ impl IkeSa {
         let mut answered = Vec::new();
         for delete in &contents.deletes {
             if let Delete::Esp(spis) = delete {
-                let paired = spis.iter().filter_map(|spi| self.peer_deletes(cx.out, cx.sas, *spi));
+                let paired = spis.iter().filter_map(|spi| self.peer_deletes(cx, *spi));
                 answered.extend(paired.map(Spi::get));
             }
         }
@@ -53,9 +53,10 @@ impl IkeSa {
     /// Removes a Child SA that the peer deletes, and returns the SPI to list in the response.
     /// Returns `None` if our own Delete for the same SA is outstanding, because the SA must not be
     /// deleted twice (RFC 7296 section 1.4.1).
-    fn peer_deletes(&mut self, out: &mut Outbox, sas: &mut SaTable, spi: u32) -> Option<Spi> {
+    fn peer_deletes(&mut self, cx: &mut SaContext<'_>, spi: u32) -> Option<Spi> {
         let inbound = self.child_by_outbound(spi)?;
-        self.remove_child(out, sas, inbound);
+        self.undo_peer_rekey(cx, inbound);
+        self.remove_child(cx.out, cx.sas, inbound);
         self.tasks.remove(&Task::CloseChild(inbound));
         let crossing =
             matches!(self.pending(), Some(Pending::CloseChildren(ours)) if ours.contains(&inbound));

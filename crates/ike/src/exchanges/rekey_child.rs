@@ -10,7 +10,6 @@ use crate::codec::{
     emit_selectors, parse_selectors,
 };
 use crate::context::{Outbox, SaContext};
-use crate::exchanges::create_child::mark_replaced;
 use crate::exchanges::follow_up_child::yield_to_peer_rekey;
 use crate::exchanges::init::draw_nonce;
 use crate::exchanges::open_child::refusal_of;
@@ -210,8 +209,8 @@ impl IkeSa {
                 } else if is_closing(self, old) {
                     let replacements = [Some(inbound), competing.map(|peers| peers.made)];
                     close_with_replacements(self, old, replacements);
-                } else if competing.is_some_and(|peers| lowest < peers.lowest) {
-                    mark_replaced(cx.now, self, old);
+                } else if let Some(peers) = competing.filter(|peers| lowest < peers.lowest) {
+                    yield_to_peer_rekey(cx.now, self, old, peers.made);
                     close(self, inbound);
                 } else {
                     close(self, old);
@@ -318,6 +317,20 @@ impl IkeSa {
             child.rekey_at = Some(at);
             child.group_retries = 0;
             out.outcomes.push_back(Outcome::ChildNotRekeyed(spi));
+        }
+    }
+
+    /// Handles the peer's deletion of the Child SA `made`. If that was to replace an SA which still
+    /// exists, the peer will not delete the old SA, so it needs another rekey. The peer may have lost a
+    /// collision with a request that a stale record lacks, or have failed to install the new SA.
+    pub(crate) fn undo_peer_rekey(&mut self, cx: &mut SaContext<'_>, made: Spi) {
+        let in_use = self.children.get(&made).filter(|it| it.phase == ChildPhase::Installed);
+        let Some(old) = in_use.and_then(|it| it.replaces) else { return };
+        if let Some(child) =
+            self.children.get_mut(&old).filter(|it| it.phase == ChildPhase::Replaced)
+        {
+            child.phase = ChildPhase::Installed;
+            self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_TEMPORARY_MS));
         }
     }
 

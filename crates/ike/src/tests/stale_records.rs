@@ -109,6 +109,25 @@ fn a_restored_child_sa_that_the_peer_no_longer_has_is_replaced() {
 }
 
 #[test]
+fn child_sa_is_rekeyed_although_the_peer_lost_a_collision_with_a_forgotten_request() {
+    let mut lost_collisions = 0;
+    for seed in 8_600..8_612 {
+        let mut pair = connected(seed);
+        let (copy, old, now) = (pair.committed.clone(), the_child(&pair), pair.now);
+        let theirs = pair.client.children().next().unwrap().inbound_spi;
+        pair.gateway.rekey_child(now, old).unwrap();
+        pair.client.ike().rekey_child(now, theirs).unwrap();
+        pair.collect();
+        put_back(&mut pair, copy);
+        pair.run_ms(20_000);
+        assert_ne!(the_child(&pair), old, "seed {seed}");
+        lost_collisions +=
+            usize::from(outcomes(&mut pair).contains(&Outcome::ChildNotRekeyed(old)));
+    }
+    assert!(lost_collisions > 0);
+}
+
+#[test]
 fn child_sa_that_a_stale_record_lacks_is_deleted_even_after_an_ike_sa_rekey() {
     let mut pair = connected(865);
     let copy = pair.committed.clone();
