@@ -581,6 +581,8 @@ pub enum HandoverCause {
     /// This member's health probes have never been answered on this network, while another member's
     /// are.
     Unverified(Side),
+    /// This member cannot use the cluster's configuration, and another member can.
+    ConfigUnusable,
 }
 
 /// Names a BGP neighbor in a message. Only inside neighbors have no `peer_id`.

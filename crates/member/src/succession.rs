@@ -728,18 +728,29 @@ impl Member {
         let (cx, succession) = (&self.cx, &self.succession);
         let healthier = succession.healthier_member(cx, &self.networks, now, || self.own_fitness());
         let takeback = || Some((succession.preferred_successor(cx, now)?, HandoverCause::Takeback));
+        // Such an owner blocks the connections whose access rules it does not know.
+        let outdated = || {
+            let may_retry =
+                succession.failed_handovers == 0 || now >= succession.next_optional_handover;
+            let gives_way = !self.settings.is_usable() && may_retry && !cx.are_peers_tied_here();
+            let to = gives_way.then(|| succession.successor(cx, now, None))?.ok()?;
+            succession
+                .unfit_reason(cx, now, to)
+                .is_none()
+                .then_some((to, HandoverCause::ConfigUnusable))
+        };
         let leaving = || {
             let to = cx.replica.must_hand_over().then(|| succession.successor(cx, now, None))?;
             Some((to.ok()?, HandoverCause::Operator))
         };
-        if let Some((to, cause)) = healthier.or_else(leaving).or_else(takeback) {
+        if let Some((to, cause)) = healthier.or_else(leaving).or_else(outdated).or_else(takeback) {
+            let backoff_ms = limits::UNFIT_RETRY_MS
+                << self.succession.failed_handovers.min(limits::UNFIT_DOUBLINGS_MAX);
             let pause_ms = match cause {
                 HandoverCause::Takeback => self.succession.hold_down_ms(&self.cx),
                 // Each attempt interrupts the traffic that still passes despite the fault.
-                HandoverCause::Unhealthy(fault) if fault.is_partial() => {
-                    limits::UNFIT_RETRY_MS
-                        << self.succession.failed_handovers.min(limits::UNFIT_DOUBLINGS_MAX)
-                }
+                HandoverCause::Unhealthy(fault) if fault.is_partial() => backoff_ms,
+                HandoverCause::ConfigUnusable => backoff_ms,
                 _ => limits::UNFIT_RETRY_MS,
             };
             // The long pause must not delay the handover of an owner that stops serving altogether.

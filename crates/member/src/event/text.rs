@@ -287,6 +287,9 @@ impl fmt::Display for HandoverCause {
                 f.write_str("this member cannot write the replicated log to disk")
             }
             Self::Unhealthy(fault) => write!(f, "{fault}"),
+            Self::ConfigUnusable => {
+                f.write_str("this member cannot use the cluster's configuration")
+            }
             Self::Unverified(side) => {
                 write!(f, "no host on the {} network has ever answered this member", side.name())
             }

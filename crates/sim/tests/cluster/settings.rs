@@ -104,6 +104,24 @@ fn config_change_is_refused_if_one_member_cannot_use_it() {
 }
 
 #[test]
+fn owner_that_cannot_use_the_configuration_gives_way_to_a_member_that_can() {
+    let mut world = connected(Setup { witnesses: 1, shared_settings: true, ..Setup::default() });
+    world.run_for_ms(1_000);
+    let (able, refusing) = (owner(&world), others(&world)[0]);
+    world.kill(refusing);
+    world.run_for_ms(3_000);
+    let reply = change(&mut world, able, edit(&format!("refused.{refusing}"), Some("1")));
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    world.restart(refusing, false).unwrap();
+    world.run_for_ms(1_000);
+    world.kill(able);
+    world.run_until(TIMEOUT_MS, |it| it.owner() == Some(refusing)).expect("the only candidate");
+    world.restart(able, false).unwrap();
+    world.run_until(TIMEOUT_MS, |it| it.owner() == Some(able)).expect("a switchover");
+    assert_invariants(&mut world);
+}
+
+#[test]
 fn narrowing_or_removing_a_connection_closes_only_the_affected_sas() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let at = others(&world)[0];
