@@ -2,7 +2,7 @@
 
 use crate::plan::{Action, Plan};
 use crate::run::{LIVENESS_MS, Outcome, Run};
-use crate::world::{Login, Peer, Setup, World};
+use crate::world::{Login, Network, Peer, Setup, World};
 use holdfast_ike::testing::RekeyRefusal;
 use holdfast_member::OperatorRequest;
 use holdfast_packet::Nanos;
@@ -143,6 +143,12 @@ pub(crate) fn run_sites(plan: &Plan, tell: bool) -> Outcome {
     // A new owner spreads the periodic checks over their interval, so one may come at any time.
     plan.setup.dpd = false;
     plan.faults.retain(|fault| !causes_ike(&fault.action));
+    // The gateway tells a peer about a packet whose SPI was corrupted.
+    for fault in &mut plan.faults {
+        if let Action::Weather(Network::Outside, weather) = &mut fault.action {
+            weather.corrupt_per_mille = 0;
+        }
+    }
     let mut run = match World::new(plan.setup.clone()) {
         Ok(world) => Run::new(&plan, world),
         Err(error) => return Outcome::failed(format!("the world cannot begin: {error}")),
