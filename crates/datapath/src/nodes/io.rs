@@ -107,26 +107,26 @@ impl<P: Port> Queue<P> {
     fn drop_refused(&mut self, counters: &Counters) -> u64 {
         let bytes = byte_count(&self.outgoing);
         if !self.retries {
-            self.drop_all(counters);
+            self.count_refused(self.outgoing.len() as u64, counters);
+            self.outgoing.clear();
         }
         bytes
     }
 
     #[cold]
-    fn drop_all(&mut self, counters: &Counters) {
-        let frames = self.outgoing.len() as u64;
+    fn count_refused(&self, frames: u64, counters: &Counters) {
         counters.drop_packets(DropReason::TxFull, frames);
         if let Some(side) = self.side {
             counters.add(Metric::tx_refused(side), frames);
         }
-        self.outgoing.clear();
     }
 
     /// Queues a frame for transmission just after an attempt to flush the queue. If the queue is
-    /// still full, first drops the frames in it, which the port has refused.
+    /// still full, the frame, which may be an announcement, replaces the last one that waits for a retry.
     fn push_after_flush(&mut self, frame: P::Buf, counters: &Counters) {
         if self.outgoing.is_full() {
-            self.drop_all(counters);
+            self.outgoing.pop();
+            self.count_refused(1, counters);
         }
         self.outgoing.push(frame);
     }

@@ -46,6 +46,16 @@ fn frames_held_during_switchover_wait_for_room_in_the_transmit_ring() {
 }
 
 #[test]
+fn frame_that_finds_the_retry_queue_full_pushes_out_only_one_frame() {
+    let mut bench = new_owner();
+    bench.worker.port_mut(Side::Outside).limit_tx(0);
+    bench.poll();
+    bench.command(WorkerCommand::Transmit { side: Side::Outside, frame: vec![0; 60].into() });
+    bench.poll();
+    assert_eq!(bench.dropped(DropReason::TxFull), 1);
+}
+
+#[test]
 fn frames_held_during_switchover_are_dropped_when_the_port_stays_blocked() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Outside).limit_tx(0);
