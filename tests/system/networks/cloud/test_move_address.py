@@ -85,6 +85,9 @@ class Answers(http.server.BaseHTTPRequestHandler):
             return self.say(401, "AuthFailure")
         if cloud.refusals:
             return self.say(*cloud.refusals.pop(0))
+        if "DryRun" in order:
+            is_known = order["Action"] != "AssignPrivateIpAddresses"
+            return self.say(412, "DryRunOperation") if is_known else self.say(400, "UnknownParameter")
         if order["Action"] == "ReplaceRoute":
             cloud.others[f"{order['RouteTableId']} {order['DestinationCidrBlock']}"] = order["NetworkInterfaceId"]
         elif order["Action"] == "AssociateAddress":
@@ -187,6 +190,21 @@ class Moves(unittest.TestCase):
         self.assertEqual(run(cloud, statuses=(status,), more=f"inside_interface = {INSIDE}")[0], 0)
         self.assertEqual((cloud.holder, cloud.others), (OWN, {FURTHER: OWN, INSIDE_ADDRESS: INSIDE}))
         self.assertEqual(cloud.orders[-1]["PrivateIpAddress.1"], ADDRESS, "the others did not wait for it")
+
+    def test_a_standby_checks_its_interface_and_the_api_and_moves_nothing(self) -> None:
+        zones, denied = "route_tables = rtb-a\nelastic_ip = eipalloc-1", [(403, "UnauthorizedOperation")]
+        for more, refusals, fault in [
+            ("", [], ""),
+            (zones, [], ""),
+            ("", denied, ""),
+            (zones, denied, "IAM role"),
+            ("", [(401, "AuthFailure")], "AuthFailure"),
+            (f"interface = {OTHER}", [], "not an interface of this instance"),
+        ]:
+            cloud = Cloud(refusals)
+            code, said = run(cloud, "standby_check", ({"role": "standby"},), more)
+            self.assertEqual((code, cloud.holder, cloud.others), (int(bool(fault)), OTHER, {}), said)
+            self.assertIn(fault, said)
 
     def test_requests_are_signed_as_the_api_wants_it(self):
         loader = importlib.machinery.SourceFileLoader("hook", HOOK)
