@@ -148,6 +148,11 @@ fn gateway(
     let is_moved_by_hook = arguments.floating.by_hook().unwrap_or(false);
     if let Some(floating) = floating {
         floating::check(floating, is_moved_by_hook, &uplink, host)?;
+        if floating.is_private() && !uplink.network.contains(floating) {
+            notes.push(format!(
+                "{floating} is outside this machine's subnet, and clouds such as AWS give such an address no internet access; for a split tunnel, see docs/cloud.md"
+            ));
+        }
     }
     let root = Path::new("/");
     let dns = choose::dns(&arguments.dns, root, notes)?;
@@ -290,7 +295,8 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
   Configuration     {file}
 
 Next steps:
-1. Open UDP ports 500 and 4500 and ESP (IP protocol 50) to {common}, where {public} must lead.
+1. Open UDP ports 500 and 4500 and ESP (IP protocol 50) to {common}.
+   Clients connect to {public}. A NAT router in between must forward these ports.
    Open TCP port {port} only for machines that will join this cluster.
 2. Add a user: holdfast user add alice --profile apple
 3. Back up {directory}, which holds the private keys. After each change, such as a new user,

@@ -2,9 +2,10 @@
 
 use crate::cli::answer::{Answer, Exit, Outcome, config_error};
 use crate::cli::render::{escape, escape_lines};
+use crate::cli::settings::{as_map, find};
 use crate::common::plural::counted;
 use crate::common::preflight::{self, Checked};
-use crate::config::{Config, ConfigError, Problem, Warning};
+use crate::config::{Config, ConfigError, Problem, Topic, Warning};
 use serde_json::json;
 use std::fmt::{Display, Write};
 use std::path::Path;
@@ -16,7 +17,7 @@ const FINDINGS_SHOWN: usize = 100;
 /// Reports a configuration file's errors and warnings, and the checks that could not be run on this
 /// machine.
 pub(super) fn run(path: &Path) -> Outcome {
-    let Checked { config, findings, unchecked } = match check_all_shards(path) {
+    let Checked { config, mut findings, unchecked } = match check_all_shards(path) {
         Ok(checked) => checked,
         Err(ConfigError::Invalid { problems, .. }) => {
             let value = verdict(path, &problems, &[]);
@@ -24,6 +25,10 @@ pub(super) fn run(path: &Path) -> Outcome {
         }
         Err(error @ ConfigError::Unreadable { .. }) => return Err(config_error(&error)),
     };
+    let is_about_users = |it: &Warning| it.topic == Some(Topic::MissingUser);
+    if findings.iter().any(is_about_users) && has_users_only_in_cluster(&config) {
+        findings.retain(|it| !is_about_users(it));
+    }
     let (faults, warnings): (Vec<&Warning>, Vec<&Warning>) =
         findings.iter().partition(|finding| finding.is_fault);
     let problems = |all: &[&Warning]| all.iter().map(|it| it.problem.clone()).collect::<Vec<_>>();
@@ -77,6 +82,14 @@ fn check_all_shards(path: &Path) -> Result<Checked<Config>, ConfigError> {
         checked.findings.append(&mut warnings);
     }
     Ok(checked)
+}
+
+/// Returns whether the file has no users, but its running member has some from `holdfast user add`.
+fn has_users_only_in_cluster(config: &Config) -> bool {
+    const USERS: &str = "user.";
+    config.traffic.as_ref().is_some_and(|it| it.users.is_empty())
+        && find(&config.member.socket, &[USERS.to_owned()])
+            .is_ok_and(|it| as_map(&it).keys().any(|name| name.starts_with(USERS)))
 }
 
 fn lines(path: &Path, findings: &[impl Display]) -> String {
