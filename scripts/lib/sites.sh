@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # The manual's procedures as tests (tests/system/sites). Sourced by scripts/test, never run.
 
-SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" openssl python3)
+SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" "${DNS_PACKAGES[@]}"
+  conntrack curl openssl python3)
 CONTAINER_PACKAGES=(mmdebstrap systemd-container)
 # The package's dependencies, because a container reaches no mirror, and what the sites themselves run there.
 CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl

@@ -12,9 +12,11 @@ import secrets
 import shutil
 from typing import Any
 
-from harness.clients import Client, Download, start_web_server
+from harness.clients import Client, Download, fetch, start_web_server
 from harness.failure import eventually, expect
+from harness.honesty import expect_if_ok
 from harness.manual import Manual
+from harness.router import set_rules
 from harness.site import Machine, Site, say
 from lab import COMMON, CONFIG, GATEWAY_CERTIFICATE, NEW, PORTS, TIMING
 
@@ -126,8 +128,13 @@ class Vpn:
             site.add_network(network)
         router = site.add_machine("router", {"outside": "198.51.100.1", "internet": "203.0.113.1"})
         router.run("sysctl -q -w net.ipv4.ip_forward=1")
+        set_rules(router, "eth1", opened="udp dport { 500, 4500 }")
+        self.visitor = Client(site.add_machine("visitor", {"outside": "198.51.100.7"}), "lab", COMMON)
+        self.visitor.machine.run("ip address add 10.77.0.5/32 dev lo")
+        manual.after_step = self.check_step
         self.web, self.vpc = site.add_machine("web1", {"inside": WEB}), site.add_machine("vpc", {"vpc": VPC})
         self.web.run("ip route add 10.48.0.0/12 via 192.0.2.100")
+        self.web.run(f"ip route add 10.77.0.0/16 via 192.0.2.100; ip address add {COMMON}/32 dev lo")
         for server in self.web, self.vpc:
             start_web_server(server, str(HTTP))
         self.endpoints = [Endpoint(site, 1, "203.0.113.9"), Endpoint(site, 2, "203.0.113.77")]
@@ -135,6 +142,11 @@ class Vpn:
             site.add_machine(f"m{it}", {"management": f"10.99.0.{it}", "outside": None, "inside": None}, NEW)
             for it in (1, 2, 3)
         ]
+
+    def check_step(self) -> None:
+        """Checks the members' own traffic, and that a new login reaches web1 if the status is OK."""
+        self.members[0].run("\n".join(f"ping -n -c 1 -w 10 {it.ports['management']}" for it in self.members))
+        expect_if_ok(self.members, lambda _: self.visitor.visit(fetch(COMMON, HTTP)))
 
     def owner(self) -> Machine:
         def find() -> Machine:
@@ -189,6 +201,7 @@ def build(site: Site, manual: Manual) -> Vpn:
         f"holdfast cluster new lab {members} --common {COMMON}/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 "
         f"--ports {PORTS} --target web1={WEB} --connection road=10.77.0.0/16"
     )
+    vpn.visitor.configure(m1.file("lab/peers/road/swanctl.conf").read_text())
     for member in vpn.members:
         m1.add_options(f"lab/{member.name}/holdfast.toml", OPTIONS)
         m1.run(f"scp -r lab/{member.name}/. {member.name}:/etc/holdfast")

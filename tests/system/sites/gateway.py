@@ -1,22 +1,30 @@
 """The surroundings of the gateways that docs/start.md, lan.md and cloud.md set up.
 
     laptop --+                      +-- vm1, vm2, vm3: containers with systemd and the package
-             +-- internet - router -+
+    visitor -+-- internet - router -+
     far -----+                      +-- web
 
 No host knows about Holdfast, all offloads are at their defaults, and `far` has no route to private addresses.
+The laptop keeps its tunnel, whereas the visitor logs in again after every step.
 """
 
 import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
-from harness.clients import Client, Download, start_web_server, traffic
+from harness.clients import Client, Download, eap_secret, fetch, start_web_server, traffic
 from harness.container import Container
 from harness.failure import eventually, expect
+from harness.honesty import expect_if_ok
 from harness.manual import Manual, Procedure
+from harness.router import NAME, set_rules, start_dns_server
 from harness.site import Machine, Site, say
 
 START = "start.md"
 PUBLIC, LAPTOP, FAR = "203.0.113.10", "198.51.100.7", "192.0.2.80"
+VISITOR = "198.51.100.8"
+# The router's ports towards the internet.
+UPLINKS = "eth0, eth1"
 HTTP, SSH, CLUSTER = 80, 22, 7000
 PASSWORD = "of no value 1"
 DEGRADED = 3
@@ -51,34 +59,79 @@ def one_to_one_nat(address: str) -> str:
 
 
 class Gateway:
-    def __init__(self, site: Site, manual: Manual, machines: list[str], web: str) -> None:
-        """`machines` and `web` are addresses. The router connects their /24 networks."""
+    is_full_tunnel = True
+
+    def __init__(
+        self, site: Site, manual: Manual, machines: list[str], web: str, link_of: Callable[[str], str] = network_of
+    ) -> None:
+        """`machines` and `web` are addresses. The router connects their /24 networks.
+
+        `link_of` names the switch of a machine.
+        """
         self.site, self.manual, self.web_address = site, manual, web
-        ports: dict[str, str | None] = {network_of(it): router_of(it) for it in [LAPTOP, FAR, *machines, web]}
+        ports: dict[str, str | None] = {network_of(it): router_of(it) for it in [LAPTOP, FAR]}
+        ports |= {link_of(it): router_of(it) for it in machines} | {network_of(web): router_of(web)}
         for network in ports:
             site.add_network(network)
         self.router = site.add_host("router", ports, "sysctl -q -w net.ipv4.ip_forward=1")
+        start_dns_server(self.router, FAR)
         self.web = self.add_host("web", web, route="default")
-        self.far = self.add_host("far", FAR, route=PUBLIC)
-        self.laptop = self.add_host("laptop", LAPTOP, route=PUBLIC)
-        self.laptop.append("/etc/hosts", f"{PUBLIC} vpn.example.org")
-        self.client = Client(self.laptop, "people", web)
+        self.far = self.add_host("far", FAR, route="203.0.113.0/24")
+        self.client, self.visitor = self.add_client("laptop", LAPTOP), self.add_client("visitor", VISITOR)
+        self.laptop = self.client.machine
         for server in self.web, self.far:
             start_web_server(server, str(HTTP))
         self.machines = [
-            Container(site, f"vm{number}", {network_of(it): it}, router_of(it))
+            Container(site, f"vm{number}", {link_of(it): it}, router_of(it))
             for number, it in enumerate(machines, 1)
         ]
         # The connections that stand for an administrator's SSH sessions, to each running machine.
         self.sessions: dict[Container, Download] = {}
         self.downloads: list[Download] = []
+        self.is_router_change_pending = False
+        manual.after_step = self.check_step
+
+    def add_client(self, name: str, address: str) -> Client:
+        machine = self.add_host(name, address, route=PUBLIC)
+        machine.append("/etc/hosts", f"{PUBLIC} vpn.example.org")
+        return Client(machine, "people", self.web_address)
 
     def add_host(self, name: str, address: str, route: str) -> Machine:
         ports: dict[str, str | None] = {network_of(address): address}
         return self.site.add_host(name, ports, f"ip route add {route} via {router_of(address)}")
 
     def set_router_rules(self, chains: str) -> None:
-        self.router.run(f"nft -f - <<END\nflush ruleset\ntable ip router {{ {chains}\n}}\nEND")
+        set_rules(self.router, UPLINKS, chains)
+
+    @contextmanager
+    def router_change_pending(self) -> Iterator[None]:
+        """Marks the steps during which the router still leads to the wrong address, which no gateway can know."""
+        self.is_router_change_pending = True
+        yield
+        self.is_router_change_pending = False
+        self.check_step()
+
+    def servers(self) -> dict[str, str]:
+        """Returns the names and addresses of the servers that users reach through the tunnel."""
+        return {"web": self.web_address} | ({"far": FAR} if self.is_full_tunnel else {})
+
+    def check_step(self) -> None:
+        """Checks each machine's own traffic, and that a new login works if the status is OK."""
+        for machine, session in self.sessions.items():
+            session.expect_progress()
+            machine.run(fetch(self.web_address, HTTP))
+            if not self.is_router_change_pending:
+                machine.run(fetch(NAME, HTTP))
+        if not self.is_router_change_pending:
+            expect_if_ok(self.sessions, self.visit)
+
+    def visit(self, member: Machine) -> None:
+        ca = self.visitor.machine.file("/etc/swanctl/x509ca/visitor-ca.pem")
+        if not ca.exists():
+            member.run(f"echo {PASSWORD} | holdfast user add visitor --profile strongswan")
+            shutil.copy(member.file(ca.name), ca)
+            self.visitor.configure(member.file("visitor.conf").read_text() + eap_secret("visitor", PASSWORD))
+        self.visitor.visit("\n".join(fetch(it, HTTP) for it in self.servers().values()))
 
     def boot(self, machine: Container) -> None:
         machine.boot()
@@ -121,7 +174,7 @@ class Gateway:
         invitation.finish()
 
     def start_downloads(self) -> None:
-        self.downloads = [Download(self.laptop, self.web_address, HTTP, "web"), Download(self.laptop, FAR, HTTP, "far")]
+        self.downloads = [Download(self.laptop, address, HTTP, name) for name, address in self.servers().items()]
 
     def end_downloads(self) -> None:
         while self.downloads:
@@ -148,7 +201,8 @@ class Gateway:
         for download in self.downloads:
             download.expect_progress()
         self.expect_sessions()
-        for server, expected in (self.web_address, nat_address), (FAR, PUBLIC):
+        for server in self.servers().values():
+            expected = PUBLIC if server == FAR else nat_address
             source, _ = self.exchange(server, HTTP)
             expect(source == expected, f"{server} sees the laptop as {source} instead of {expected}")
         self.client.expect_same_tunnel()

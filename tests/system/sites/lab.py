@@ -3,8 +3,9 @@
 The lab knows which machines are members, and checks what an operator and the users would see.
 """
 
-from harness.clients import Client, Download, start_web_server
+from harness.clients import Client, Download, eap_secret, fetch, start_web_server
 from harness.failure import eventually, expect
+from harness.honesty import expect_if_ok
 from harness.manual import Manual
 from harness.site import Machine, Site, say
 
@@ -47,6 +48,10 @@ local_ts = ["{SERVICE}/32"]
 
 [[user]]
 name = "bob"
+password = "{PASSWORD}"
+
+[[user]]
+name = "visitor"
 password = "{PASSWORD}"
 
 [[service]]
@@ -98,6 +103,9 @@ class Lab:
         self.members: dict[int, Machine] = {}
         self.clients: list[Client] = []
         self.download: Download | None = None
+        # The client that logs in again after every step.
+        self.visitor: Client | None = None
+        manual.after_step = self.check_step
         for network in "management", "second", "outside", "inside":
             site.add_network(network)
         self.workstation = site.add_machine("admin", {"management": "10.99.0.30"}, NEW)
@@ -130,15 +138,28 @@ class Lab:
         """Connects the peer `road` with its key, and the user bob with his password."""
         road = self.site.add_machine("road", {"outside": "198.51.100.7"})
         road.run("ip address add 10.77.0.5/32 dev lo")
-        laptop = self.site.add_machine("laptop", {"outside": "198.51.100.8"})
-        self.clients = [Client(road, "lab", COMMON), Client(laptop, "people", SERVICE)]
+        self.clients = [Client(road, "lab", COMMON), self.add_client("laptop", "198.51.100.8", "bob")]
         self.clients[0].configure(self.workstation.file("lab/peers/road/swanctl.conf").read_text())
-        profile = f"--for strongswan --user bob --server {COMMON} --output people.conf"
-        self.owner().run(f"holdfast client profile people {profile}")
-        self.workstation.run("scp company.pem laptop:/etc/swanctl/x509ca/")
-        secret = f'secrets {{\n eap-bob {{\n id = bob\n secret = "{PASSWORD}"\n }}\n}}'
-        self.clients[1].configure(self.owner().file("people.conf").read_text() + secret)
         self.reconnect_clients()
+
+    def add_client(self, name: str, address: str, user: str) -> Client:
+        client, owner = Client(self.site.add_machine(name, {"outside": address}), "people", SERVICE), self.owner()
+        owner.run(f"holdfast client profile people --for strongswan --user {user} --server {COMMON} --output {user}.conf")
+        self.workstation.run(f"scp company.pem {name}:/etc/swanctl/x509ca/")
+        client.configure(owner.file(f"{user}.conf").read_text() + eap_secret(user, PASSWORD))
+        return client
+
+    def check_step(self) -> None:
+        """Checks the members' own traffic, and that a new login reaches a service if the status is OK."""
+        pings = [f"ping -n -c 1 -w 10 {it.ports['management']}" for it in self.members.values()]
+        self.workstation.run("\n".join(pings))
+        # Until their agents have first joined, the targets have no route for replies.
+        if self.clients:
+            expect_if_ok(self.members.values(), self.visit)
+
+    def visit(self, _: Machine) -> None:
+        self.visitor = self.visitor or self.add_client("visitor", "198.51.100.9", "visitor")
+        self.visitor.visit(fetch(SERVICE, FILES))
 
     def reconnect_clients(self) -> None:
         """Logs the clients in, and starts the download that must survive from here on."""

@@ -11,23 +11,22 @@ from gateway import (
     expect_driver,
     wait_for_owner,
 )
+from harness.advice import advice
 from harness.failure import eventually, expect
 from harness.manual import Manual
+from harness.router import clear_states
 from harness.site import Site
 
 PAGE = "lan.md"
 FIRST, FLOATING = "10.0.1.10", "10.0.1.100"
-# A veth interface refuses XDP if its peer has this MTU, so the daemon must fall back to af_packet.
-JUMBO_MTU = 9000
 
 
 def forward_ports(lab: Gateway, address: str) -> None:
-    """Forwards IKE's ports without state, so that a change applies at once, and masquerades the rest."""
+    """Forwards IKE's ports, and masquerades the LAN. Flows that the router knows keep their previous address."""
     lab.set_router_rules(f"""
       chain ports {{
-        type filter hook prerouting priority raw
-        ip daddr {PUBLIC} udp dport {{ 500, 4500 }} ip daddr set {address} notrack
-        ip saddr {address} ip daddr != 10.0.0.0/8 udp sport {{ 500, 4500 }} ip saddr set {PUBLIC} notrack
+        type nat hook prerouting priority dstnat
+        ip daddr {PUBLIC} udp dport {{ 500, 4500 }} dnat to {address}
       }}
       chain out {{
         type nat hook postrouting priority srcnat
@@ -39,13 +38,33 @@ def build(site: Site, manual: Manual) -> Gateway:
     lab = Gateway(site, manual, [FIRST, "10.0.1.11", "10.0.1.12"], web="10.0.1.20")
     forward_ports(lab, FIRST)
     vm1 = lab.machines[0]
-    vm1.switch_mtu = JUMBO_MTU
     lab.install(vm1)
     manual.follow(START, "Create the gateway").run(vm1, "holdfast init")
+    vm1.add_options("/etc/holdfast/holdfast.toml", '[outside]\ndriver = "af_xdp"')
+    vm1.run("holdfast host allow-sharing; systemctl restart holdfastd")
+    lab.wait_until_ok()
     lab.connect()
+    findings = vm1.run("holdfast config check /etc/holdfast/holdfast.toml")
+    expect("nobody can log in" not in findings, findings)
     lab.expect_service(FIRST)
-    expect_driver(vm1, "af_packet")
+    expect_driver(vm1, "af_xdp")
     return lab
+
+
+def move_tunnels(lab: Gateway) -> None:
+    """Moves a tunnel that is busy, and would therefore create a cleared state of the router again."""
+    # These downloads use the first machine's own address, which cannot fail over.
+    lab.end_downloads()
+    lab.start_downloads()
+    vm1 = lab.machines[0]
+    steps = lab.manual.follow(PAGE, "Move the tunnels to the floating address")
+    with advice(vm1, "peers_use_own_address", cured_on=lab.machines[:2]) as action, lab.router_change_pending():
+        forward_ports(lab, action.names(FLOATING))
+        steps.run(vm1, action.names("holdfast switchover"))
+        clear_states(lab.router)
+        lab.expect_service(FLOATING)
+        steps.run(lab.machines[1], "holdfast switchover --to")
+    lab.expect_service(FLOATING)
 
 
 def grow(lab: Gateway) -> None:
@@ -53,8 +72,8 @@ def grow(lab: Gateway) -> None:
     lab.install(vm2)
     lab.join(lab.manual.follow(PAGE, "Add a standby"), vm2)
     lab.expect_service(FLOATING)
-    forward_ports(lab, FLOATING)
-    lab.expect_service(FLOATING)
+    expect_driver(vm2, "af_packet")
+    move_tunnels(lab)
     lab.boot(vm3)
     vm3.run(ALLOW_REAL_TIME)
     shutil.copy(next(vm3.debian.glob("holdfast-witness_*.deb")), vm3.file("."))
@@ -66,9 +85,6 @@ def grow(lab: Gateway) -> None:
     steps.run(vm1, "holdfast status")
     for machine in lab.machines:
         machine.expect_confined("holdfastd")
-    # These downloads use the first machine's own address, which cannot fail over.
-    lab.end_downloads()
-    lab.start_downloads()
     lab.expect_only_services_reachable()
 
 

@@ -1,14 +1,19 @@
 """Runs the manual's procedures on sites of emulated machines. Start it with `./scripts/test sites`.
 
 A site is a module with `PARTS`, which run in order on one cluster, and `build`, which starts that
-cluster. After a complete run, every command block of the pages in `PAGES` must have passed.
+cluster. Each site has its own process and namespaces, so several run side by side.
+After a complete run, every command block of the pages in `PAGES` must have passed.
 """
 
 import argparse
+import json
 import os
 import signal
+import subprocess
 import sys
+import tempfile
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import ansible_role
@@ -20,16 +25,28 @@ import lifecycle
 import packages
 import upgrade
 import vm
+import zones
 from harness.failure import Failure
 from harness.manual import Manual
 from harness.site import REPOSITORY, Site, say
 from lab import NEW, OLD
 
-SITES = {"vm": vm, "lan": lan, "cloud": cloud, "aws": aws, "lifecycle": lifecycle, "upgrade": upgrade}
+# The longest sites come first, so that all end at about the same time.
+SITES = {
+    "lifecycle": lifecycle,
+    "vm": vm,
+    "upgrade": upgrade,
+    "cloud": cloud,
+    "lan": lan,
+    "zones": zones,
+    "aws": aws,
+}
+# A site mostly waits, but members that get too little CPU time lose their lease.
+JOBS = len(os.sched_getaffinity(0)) + 1
 # The sites that follow no page, and run only when they are named.
 TRIALS = {"packages": packages, "ansible": ansible_role, "container": entry_point}
 # The sites that install the Debian package in containers, with their pages.
-PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md"}
+PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md", "zones": "cloud.md"}
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
 PAGES = [*PACKAGED.values(), "configure.md", "operate.md", "routing.md", "upgrade.md"]
 FURTHER_SECTIONS = [("services.md", "Drain a target for maintenance")]
@@ -45,6 +62,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("site", nargs="?", choices=SITES | TRIALS, help="run only this site")
     parser.add_argument("parts", nargs="*", help="run only these parts, and those that they need")
     parser.add_argument("--hold", action="store_true", help="keep a failed site until Ctrl-C")
+    parser.add_argument("--jobs", type=int, default=JOBS, help="how many sites run at the same time")
+    parser.add_argument("--passed", type=Path, help="where one site records the blocks that have passed")
     parser.add_argument("--programs", type=Path, required=True, help="the programs to test")
     parser.add_argument("--previous", type=Path, help="the programs to upgrade from")
     parser.add_argument("--debian", type=Path, help="the system and the package for containers")
@@ -99,24 +118,50 @@ def check_coverage(manual: Manual, pages: set[str]) -> bool:
     return not untested
 
 
+def run_in_own_process(name: str, manual: Manual) -> bool:
+    """Runs a site, prints its lines under its name, and marks the blocks that it has passed."""
+    with tempfile.NamedTemporaryFile("r") as passed:
+        words = [sys.executable, "-B", sys.argv[0], name, *sys.argv[1:], "--passed", passed.name]
+        with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as site:
+            for line in site.stdout or []:
+                print(f"{name:10}{line}", end="", flush=True)
+        blocks = manual.blocks()
+        for index in json.loads(passed.read() or "[]"):
+            blocks[index].has_passed = True
+    return site.returncode == 0
+
+
+def run_all(manual: Manual, arguments: argparse.Namespace) -> bool:
+    # The sites end with this process, which must therefore not wait for them after Ctrl-C.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    left_out = {} if arguments.debian else PACKAGED
+    for name in left_out:
+        say(f"Site {name} is left out, because it {NEEDS_DEBIAN}")
+    with ThreadPoolExecutor(max(arguments.jobs, 1)) as pool:
+        runs = {it: pool.submit(run_in_own_process, it, manual) for it in SITES if it not in left_out}
+    failed = [name for name, run in runs.items() if not run.result()]
+    if failed:
+        say(f"FAILED: {', '.join(failed)}")
+    return not failed and check_coverage(manual, {*PAGES} - {*left_out.values()})
+
+
 def main() -> int:
     arguments = parse_arguments()
+    manual = Manual(REPOSITORY / "docs")
+    if not arguments.site:
+        return int(not run_all(manual, arguments))
     if "SITE_PID" not in os.environ:
-        # The sites run in namespaces that end with this process, however it ends.
+        # The site runs in namespaces that end with this process, however it ends.
         unshare = "setpriv --pdeathsig KILL unshare --cgroup --net --mount --pid --fork --kill-child --mount-proc"
         environment = os.environ | {"SITE_PID": str(os.getpid())}
         os.execvpe("setpriv", [*unshare.split(), sys.executable, "-B", *sys.argv], environment)
     # Process 1 receives only the signals that it handles.
     for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
         signal.signal(number, lambda received, _: sys.exit(128 + received))
-    manual = Manual(REPOSITORY / "docs")
-    if arguments.site:
-        return int(not run_site(arguments.site, manual, arguments))
-    left_out = {} if arguments.debian else PACKAGED
-    for name in left_out:
-        say(f"Site {name} is left out, because it {NEEDS_DEBIAN}")
-    failed = [it for it in SITES if it not in left_out and not run_site(it, manual, arguments)]
-    return int(bool(failed) or not check_coverage(manual, {*PAGES} - {*left_out.values()}))
+    has_passed = run_site(arguments.site, manual, arguments)
+    if arguments.passed:
+        arguments.passed.write_text(json.dumps([at for at, it in enumerate(manual.blocks()) if it.has_passed]))
+    return int(not has_passed)
 
 
 if __name__ == "__main__":

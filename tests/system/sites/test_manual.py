@@ -5,7 +5,8 @@ import unittest
 from pathlib import Path
 from typing import cast
 
-from harness.failure import Failure
+from harness.failure import Failure, expect
+from harness.honesty import expect_if_ok
 from harness.manual import Manual
 from harness.site import Machine
 
@@ -52,6 +53,8 @@ class Printer:
     def finish(self, *_: object) -> str:
         return self.text
 
+    run = finish
+
 
 def printing(text: str) -> Machine:
     return cast(Machine, Printer(text))
@@ -84,6 +87,14 @@ class ManualTest(unittest.TestCase):
             self.assertRaises(Failure, self.steps.run, printing(output), "#")
         self.assertRaises(Failure, self.steps.run, printing("farewell"), "leave")
         self.assertEqual(self.untested(), 2)
+
+    def test_a_step_fails_if_the_status_is_ok_although_a_new_login_fails(self) -> None:
+        members = [printing("DEGRADED")]
+        self.manual.after_step = lambda: expect_if_ok(members, lambda _: expect(False, "no login"))
+        self.steps.run(printing("bye"), "leave")
+        members.append(printing("OK"))
+        self.assertRaises(Failure, self.steps.run, printing("bye"), "leave")
+        self.assertRaises(Failure, self.steps.run_quoted, printing(""), "bye")
 
     def test_blocks_must_run_in_the_order_of_the_page(self) -> None:
         self.steps.run(printing("bye"), "leave")

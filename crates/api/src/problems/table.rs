@@ -208,7 +208,7 @@ problems! {
         "wait for the hook, or see `journalctl -u holdfast-hooks` on the owner";
     PeersUseOwnAddress = peers_use_own_address(address, common) about address:
         "peers connect to this machine's own address {address}, which does not float",
-        "point the public address at {common}, unless a hook moves it in a failover";
+        "point the public address at {common}, unless a hook moves it in a failover; behind a NAT router, then run `holdfast switchover` and clear the router's NAT states";
     CommonAddressFixed = common_address_fixed(address, member) about address:
         "the common address {address} belongs to the machine of member {member}, so it cannot float and no other member can take over",
         "set `addresses.common` and any `nat.addresses` to unused addresses with `holdfast config apply FILE`";

@@ -43,6 +43,15 @@ def traffic(machine: Machine) -> str:
     return "/usr/bin/python3 -IS traffic.py"
 
 
+def fetch(address: str, port: int) -> str:
+    """Returns a command that makes one request to a web server, at less cost than traffic.py."""
+    return f"timeout 10 bash -ec 'exec 3<>/dev/tcp/{address}/{port}; echo GET / >&3; grep 200 <&3'"
+
+
+def eap_secret(user: str, password: str) -> str:
+    return f'secrets {{\n eap-{user} {{\n id = {user}\n secret = "{password}"\n }}\n}}'
+
+
 def start_web_server(machine: Machine, ports: str) -> None:
     """Starts a web server now and at each boot."""
     log = ROOT / "machines" / machine.name / "web.log"
@@ -79,6 +88,13 @@ class Client:
         self.machine.run(f"swanctl --terminate --ike {self.tunnel} --force", codes=(0, 1))
         self.machine.run(f"swanctl --initiate --child {self.tunnel} --timeout 60")
         self.logins_expected = self.logins()
+
+    def visit(self, script: str) -> None:
+        """Logs in, runs a script, and logs out."""
+        try:
+            self.machine.run(f"swanctl --initiate --child {self.tunnel} --timeout 30\n{script}")
+        finally:
+            self.machine.run(f"swanctl --terminate --ike {self.tunnel} --force --timeout 10", codes=(0, 1))
 
     def expect_same_tunnel(self) -> None:
         """Checks that the client still has the SAs of its last login, or their rekeyed successors."""

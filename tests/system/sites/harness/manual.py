@@ -7,6 +7,7 @@ following "The output starts with `...`" or "contains `...`". In either, `...` s
 
 import re
 import textwrap
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -88,25 +89,27 @@ class Step:
     block: Block
     shown: list[str]
     is_as_written: bool
+    afterwards: Callable[[], None]
 
     def finish(self, codes: tuple[int, ...] = (0,), timeout_s: float = TIMEOUT_S) -> str:
         output = self.job.finish(codes, timeout_s)
         line = missing_line(self.shown, output)
         expect(line is None, f"{self.job.what}\ndid not print `{line}`, as the page says:\n{output}")
         self.block.has_passed |= self.is_as_written
+        self.afterwards()
         return output
 
 
 class Procedure:
     """One pass through a section, whose blocks must run in the order of the page."""
 
-    def __init__(self, section: Section, instead: dict[str, str]) -> None:
-        self.section, self.instead = section, instead
+    def __init__(self, manual: "Manual", section: Section, instead: dict[str, str]) -> None:
+        self.manual, self.section, self.instead = manual, section, instead
         self.reached = 0
 
     def again(self, instead: dict[str, str]) -> "Procedure":
         """Returns a pass that continues from here with other example values."""
-        other = Procedure(self.section, self.instead | instead)
+        other = Procedure(self.manual, self.section, self.instead | instead)
         other.reached = self.reached
         return other
 
@@ -122,7 +125,7 @@ class Procedure:
         say(f"    {machine.name}# " + commands.replace("\n", "\n" + " " * 14))
         job = machine.start(replaced(commands, placeholders))
         shown = [replaced(line, self.instead) for line in block.shown]
-        return Step(job, block, shown, is_as_written=commands == block.commands)
+        return Step(job, block, shown, is_as_written=commands == block.commands, afterwards=self.manual.after_step)
 
     def run(self, machine: Machine, beginning: str, **placeholders: str) -> str:
         return self.start(machine, beginning, **placeholders).finish()
@@ -134,7 +137,9 @@ class Procedure:
 
     def run_quoted(self, machine: Machine, command: str) -> str:
         say(f"    {machine.name}# {self.quote(command)}")
-        return machine.run(self.quote(command))
+        output = machine.run(self.quote(command))
+        self.manual.after_step()
+        return output
 
     def file(self, language: str) -> str:
         return replaced(self.section.files[language], self.instead)
@@ -144,6 +149,11 @@ class Manual:
     def __init__(self, directory: Path) -> None:
         pages = sorted(directory.glob("*.md"))
         self.sections = [it for page in pages for it in parse(page.name, page.read_text())]
+        # The site's check of what must hold after every step of every procedure.
+        self.after_step: Callable[[], None] = lambda: None
+
+    def blocks(self) -> list[Block]:
+        return [block for section in self.sections for block in section.blocks]
 
     def section(self, page: str, heading: str) -> Section:
         found = [it for it in self.sections if (it.page, it.heading) == (page, heading)]
@@ -157,7 +167,7 @@ class Manual:
         that it changes does not count as tested.
         """
         say(f"  {page}: {heading}")
-        return Procedure(self.section(page, heading), instead or {})
+        return Procedure(self, self.section(page, heading), instead or {})
 
     def untested(self, sections: list[Section], exempt: tuple[str, ...]) -> list[str]:
         """Describes each block that has not passed as it is written, unless it begins as `exempt`."""

@@ -96,7 +96,6 @@ class Machine:
         self.init: subprocess.Popen[bytes] | None = None
         # A port that DPDK has to itself needs finished frames, as on a real wire.
         self.has_offloads = False
-        self.switch_mtu = 1500
         self.create_disk()
 
     def create_disk(self) -> None:
@@ -142,7 +141,7 @@ class Machine:
         """Creates the machine's ports in the network namespace of a process."""
         for index, network in enumerate(self.ports):
             shell(
-                f"ip link add {self.cable(network)} mtu {self.switch_mtu} master {network} up type veth "
+                f"ip link add {self.cable(network)} master {network} up type veth "
                 f"peer name eth{index} address {self.mac(index)} netns {pid}"
             )
 

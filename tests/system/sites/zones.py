@@ -1,0 +1,43 @@
+"""The last section of docs/cloud.md: three zones, with a routed floating address and a split tunnel."""
+
+from gateway import FAR
+from harness.cloud_api import ALLOCATION, ROUTE_TABLE
+from harness.container import Container
+from harness.manual import Manual
+from harness.router import start_dns_server
+from harness.site import Site
+from vpc import PAGE, WEB, Cloud, failover
+
+HEADING = "Several availability zones"
+FLOATING = "10.255.0.1"
+
+
+class Zones(Cloud):
+    is_full_tunnel = False
+
+    def install(self, machine: Container) -> None:
+        super().install(machine)
+        self.manual.follow(PAGE, HEADING).run(machine, "cat", TABLES=ROUTE_TABLE, ALLOCATION=ALLOCATION)
+
+
+def build(site: Site, manual: Manual) -> Cloud:
+    lab = Zones(site, manual, ["10.0.1.10", "10.0.2.10", "10.0.3.10"], FLOATING)
+    vm1 = lab.machines[0]
+    start_dns_server(lab.web, FAR)
+    for machine in lab.machines:
+        lab.console("ModifyNetworkInterfaceAttribute", machine, {"SourceDestCheck.Value": "false"})
+    # These refusals are the reasons for the page's choices.
+    invalid, table = "InvalidParameterValue", {"RouteTableId": ROUTE_TABLE}
+    lab.console("AssignPrivateIpAddresses", lab.machines[1], {"PrivateIpAddress.1": "10.0.1.100"}, invalid)
+    lab.console("CreateRoute", vm1, table | {"DestinationCidrBlock": "10.0.9.100/32"}, invalid)
+    lab.console("AssociateAddress", vm1, {"AllocationId": ALLOCATION, "PrivateIpAddress": FLOATING}, invalid)
+    lab.console("ReplaceRoute", vm1, table | {"DestinationCidrBlock": f"{FLOATING}/32"}, invalid)
+    lab.console("CreateRoute", vm1, table | {"DestinationCidrBlock": f"{FLOATING}/32"})
+    lab.install(vm1)
+    manual.follow(PAGE, HEADING).run(vm1, "holdfast init", DNS_SERVER=WEB)
+    lab.grow()
+    return lab
+
+
+PARTS = [failover]
+NEEDS: dict[object, list[object]] = {}
