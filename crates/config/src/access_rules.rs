@@ -137,7 +137,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         default: config.addresses.services().collect(),
     };
     let (mut total, mut search) = (0, hidden::Search::new());
-    let own = [config.inside.address.map(IpAddr::V4), config.inside.address_ipv6.map(IpAddr::V6)];
+    let closed = config.inside.address.filter(|_| config.inside.shared_interface().is_none());
+    let own = [closed.map(IpAddr::V4), config.inside.address_ipv6.map(IpAddr::V6)];
     for (connection, offset) in config.connections.iter().zip(places) {
         let mut servers = connection.pool.iter().flat_map(|pool| &pool.dns);
         if let Some(server) = servers.find(|server| own.contains(&Some(**server))) {
