@@ -18,6 +18,7 @@ pub(crate) mod listening;
 pub mod log;
 pub mod opener;
 pub mod os;
+pub(crate) mod peer_blocks;
 pub mod pki;
 pub mod port_losses;
 pub mod preflight;

@@ -652,6 +652,9 @@ impl Controller {
             return Ok(());
         }
         self.parts.workers.poll_ports();
+        if let Some(routes) = self.parts.workers.take_machine_routes() {
+            self.parts.member.set_machine_routes(routes);
+        }
         if self.parts.workers.any_port_lost() && !self.port_lost {
             log::warn!(
                 event = "port_lost",

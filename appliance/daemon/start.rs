@@ -410,6 +410,7 @@ fn start_workers(
         return Ok(WorkerSet::default());
     };
     let options = WorkerOptions {
+        blocks_file: Some(crate::common::peer_blocks::path(&config.member.data_dir)),
         outside: traffic.outside.clone(),
         inside: traffic.inside.clone(),
         local: traffic.local.clone(),

@@ -77,6 +77,8 @@ pub struct WorkerOptions {
     /// The configuration of the link to a backend server that runs on this same host, if there is
     /// one.
     pub local: Option<config::Local>,
+    /// The file in which a shared interface saves its blocking routes for the next boot.
+    pub blocks_file: Option<std::path::PathBuf>,
     /// The local UDP port for UDP-encapsulated ESP (NAT-T).
     pub nat_traversal_port: u16,
     /// The cluster's virtual addresses, which the NIC ports must receive frames for.
@@ -323,6 +325,11 @@ impl WorkerSet {
     /// Adds or removes the routes from this machine to the peers, if an interface is shared.
     pub fn set_owner(&mut self, is_owner: bool) {
         self.claims.iter_mut().for_each(|claims| claims.set_owner(is_owner));
+    }
+
+    /// Returns the machine's routes if they have changed since the last call.
+    pub fn take_machine_routes(&self) -> Option<Arc<holdfast_datapath::MachineRoutes>> {
+        self.claims.iter().find_map(ClaimsThread::take_routes)
     }
 
     /// Wakes all worker threads, so that they notice a new ownership lease immediately.

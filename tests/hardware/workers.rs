@@ -71,6 +71,7 @@ fn two_data_plane_workers_run_on_the_queues_of_the_same_dpdk_ports() {
             locks: None,
             marks: mark_cells(queues),
             wake_marks: Arc::new(|| {}),
+            blocks_file: None,
             timing: Timing::RELAXED,
             wake: Arc::new(|| {}),
         };
@@ -109,6 +110,7 @@ fn sleeping_idle_worker_is_not_reported_as_stuck() {
             locks: None,
             marks: mark_cells(1),
             wake_marks: Arc::new(|| {}),
+            blocks_file: None,
             timing: Timing::FAST,
             wake: Arc::new(|| {}),
         };
@@ -138,6 +140,7 @@ fn two_af_xdp_ports_have_enough_buffers_to_start() {
             locks: None,
             marks: mark_cells(1),
             wake_marks: Arc::new(|| {}),
+            blocks_file: None,
             timing: Timing::RELAXED,
             wake: Arc::new(|| {}),
         };
@@ -166,6 +169,7 @@ fn assert_replies_only_with_lease() {
         locks: None,
         marks: mark_cells(1),
         wake_marks: Arc::new(|| {}),
+        blocks_file: None,
         timing: Timing::RELAXED,
         wake: Arc::new(move || {
             let _ = wake.send(());

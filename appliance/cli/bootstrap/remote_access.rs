@@ -1,7 +1,7 @@
 //! Generates the sections and files of a remote access gateway on one shared interface.
 
 use super::member::{explained, shared_interface};
-use crate::cli::host_setup::network::Uplink;
+use crate::cli::host_setup::network::{Uplink, other_networks};
 use crate::common::pki::gateway_ca::{GatewayCredential, KEY_FILE};
 use crate::config::Prefix;
 use std::fmt::Write;
@@ -38,6 +38,11 @@ impl RemoteAccess {
         self.floating.unwrap_or(self.uplink.address)
     }
 
+    pub(in crate::cli) fn other_networks(&self) -> Vec<String> {
+        let Uplink { interface, address, router, .. } = &self.uplink;
+        other_networks(interface, *address, *router).iter().map(ToString::to_string).collect()
+    }
+
     /// Returns the names and contents of the gateway's certificate and key files.
     pub(super) fn files(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let GatewayCredential { chain, key, ca_key } = &self.credential;
@@ -68,6 +73,12 @@ impl RemoteAccess {
         if self.is_moved_by_hook {
             explained(&mut text, "moved_by = \"hook\"", "A script in hooks.d moves the address.");
         }
+        text += "\n[nat]\n";
+        explained(
+            &mut text,
+            "machine_networks = true",
+            "Users reach this machine's other networks.",
+        );
         let (public, pool) = (Value::from(self.public.as_str()), self.pool);
         let dns = Value::from(self.dns.iter().map(ToString::to_string).collect::<Vec<_>>());
         let _ = write!(

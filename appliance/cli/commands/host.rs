@@ -7,7 +7,7 @@ use crate::cli::shards::{configs, one_config};
 use crate::common::handover::{self, User};
 use crate::common::opener::{self, OpenerArguments};
 use crate::common::programs::examples;
-use crate::common::socket_access;
+use crate::common::{peer_blocks, socket_access};
 use clap::Subcommand;
 use serde_json::json;
 use std::io::{self, ErrorKind};
@@ -19,7 +19,8 @@ pub(super) enum HostCommand {
     /// Reserve hugepages and bind the configured NICs to DPDK.
     ///
     /// Run this command as root before holdfastd starts. It changes nothing on a host that is
-    /// already prepared.
+    /// already prepared. With a shared interface, it restores the routes that keep packets for
+    /// peers from leaving unencrypted.
     #[command(after_help = examples!["holdfast host prepare --dry-run", "holdfast host prepare"])]
     Prepare {
         /// This member's configuration file.
@@ -122,6 +123,7 @@ pub(super) fn run(command: HostCommand, shard: Option<u8>) -> Outcome {
 /// steps.
 fn prepare(file: &Path, shard: Option<u8>, dry_run: bool, skip_missing: bool) -> Outcome {
     let shards = configs(file, shard)?;
+    let unblocked: Vec<_> = shards.iter().filter(|_| !dry_run).filter_map(restore_blocks).collect();
     let root = Path::new("/");
     let skipped = if skip_missing { host_setup::missing_nics(&shards, root) } else { Vec::new() };
     let steps = host_setup::plan(&shards, root, &skipped).map_err(|error| refused(&error))?;
@@ -137,6 +139,7 @@ fn prepare(file: &Path, shard: Option<u8>, dry_run: bool, skip_missing: bool) ->
     let value = json!({ "file": file, "done": !dry_run, "steps": lines });
     let mut answer = Answer::new(text, &value)?;
     answer.notes = host_setup::missing_firmware(&shards, root);
+    answer.notes.extend(unblocked);
     let absence = |nic| format!("there is no PCI device {nic}; holdfastd waits for it");
     answer.notes.extend(skipped.iter().map(absence));
     if shard.is_none() && shards.iter().any(|it| usize::from(it.shard_count()) > shards.len()) {
@@ -148,6 +151,14 @@ fn prepare(file: &Path, shard: Option<u8>, dry_run: bool, skip_missing: bool) ->
         answer.notes.extend(host_setup::missing_hugepages(&shards, root));
     }
     Ok(if answer.notes.is_empty() { answer } else { answer.with_exit(Exit::Degraded) })
+}
+
+/// Restores the routes that block packets for peers, and returns a note if that fails.
+fn restore_blocks(config: &crate::config::Config) -> Option<String> {
+    config.traffic.as_ref()?.inside.shared_interface()?;
+    let file = peer_blocks::path(&config.member.data_dir);
+    let error = peer_blocks::restore(&file).err()?;
+    Some(format!("cannot restore the routes in {}: {error}; start holdfastd", file.display()))
 }
 
 fn refused(error: &HostError) -> Fault {

@@ -117,6 +117,7 @@ pub(super) fn run(arguments: &InitArguments) -> Outcome {
         "network": network.to_string(), "router": router, "floating": gateway.floating,
         "dns": gateway.dns, "pool": gateway.pool.to_string(), "timing": gateway.timing,
         "file": path.to_string_lossy(), "configuration": *text,
+        "other_networks": gateway.other_networks(),
         "written": !arguments.dry_run, "started": starts,
     });
     let shown = if arguments.dry_run { text.to_string() } else { summary(&gateway, arguments) };
@@ -274,6 +275,10 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
         (Some(it), true) => format!("{it}, moved by a hook"),
         (Some(it), false) => format!("{it}, announced with ARP"),
     };
+    let others = match gateway.other_networks().join(", ") {
+        all if all.is_empty() => "none".to_owned(),
+        all => format!("{all}, open to users as far as this machine's firewall allows"),
+    };
     let certificate = match gateway.credential.ca_key {
         Some(_) => {
             format!("valid for {CERTIFICATE_DAYS} days; renew it with `holdfast credential renew`")
@@ -287,6 +292,7 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
 
   Interface         {interface}, {address}/{length}, shared with the kernel
   Router            {router}
+  Other networks    {others}
   Floating address  {floating}
   DNS servers       {dns}
   Pool              {pool}, translated to {common}

@@ -139,6 +139,22 @@ impl Chain {
         }
     }
 
+    /// Returns the advice to forward the flows from `interface` and their replies.
+    pub(super) fn remedy_for_forwarding(&self, interface: &str) -> String {
+        let Self { tool, table, name, .. } = self;
+        let replies = match self.manager() {
+            "ufw" => return format!("ufw route allow in on {interface}"),
+            "firewalld" => return self.remedy(interface, None),
+            "nftables" => format!(
+                "insert rule {table} {name} oifname {interface} ct state established,related accept"
+            ),
+            _ => format!(
+                "-t {table} -I {name} -o {interface} -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT"
+            ),
+        };
+        format!("{}; do the same with `{tool} {replies}`", self.remedy(interface, None))
+    }
+
     /// Returns the advice to accept a TCP port, or else everything from `interface`.
     pub(super) fn remedy(&self, interface: &str, port: Option<u16>) -> String {
         let Self { tool, table, name, .. } = self;

@@ -4,7 +4,8 @@ use crate::cli::answer::Fault;
 use crate::cli::render::escape;
 use crate::common::child_output::collect;
 use crate::config::Prefix;
-use holdfast_netdev::PEER_METRICS;
+use holdfast_netdev::{HOST_INTERFACE, MachineNetworks, PEER_METRICS, netlink};
+use holdfast_packet::route::{MachineRoute, NextHop};
 use serde::Deserialize;
 use std::io;
 use std::net::Ipv4Addr;
@@ -38,6 +39,24 @@ pub(in crate::cli) fn is_routable(address: Ipv4Addr) -> bool {
 /// Returns whether two prefixes have an address in common.
 pub(in crate::cli) fn overlap(one: Prefix, other: Prefix) -> bool {
     one.contains(other.address()) || other.contains(one.address())
+}
+
+/// Returns the networks that the machine with the address `own` on `interface` reaches, other than
+/// its own subnet and those behind its default `router`.
+pub(in crate::cli) fn other_networks(
+    interface: &str,
+    own: Ipv4Addr,
+    router: Option<Ipv4Addr>,
+) -> Vec<MachineRoute> {
+    let networks = netlink::index_of(interface).and_then(|it| MachineNetworks::read(it, own));
+    let mut routes = networks.unwrap_or_default().routes;
+    routes.retain(|it| match it.next_hop {
+        NextHop::Kernel => true,
+        NextHop::OnLink => !it.contains(own) && it.span() > 0,
+        NextHop::Router(other) => Some(other) != router,
+        NextHop::Local | NextHop::Closed => false,
+    });
+    routes
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -133,7 +152,7 @@ impl HostNetwork {
         let routed = self.routes.iter().filter(|it| !PEER_METRICS.contains(&it.metric));
         let routed = routed.filter_map(|it| Some((it.dst.parse().ok()?, &*it.dev)));
         // VPN clients override the default route with its two halves.
-        own.chain(routed).filter(|(network, _)| network.length() > 1)
+        own.chain(routed).filter(|(network, name)| network.length() > 1 && *name != HOST_INTERFACE)
     }
 
     /// Describes the interface `wanted`, or else the Ethernet interface of the best default route.

@@ -5,11 +5,12 @@
 
 use super::doctor::{Finding, Verdict, finding, passed};
 use super::firewall::{Firewall, Probe, port_range};
-use super::network::{HostNetwork, output_of};
+use super::network::{HostNetwork, other_networks, output_of};
 use crate::cli::commands::hooks::has_address_hook;
 use crate::config::{Config, MovedBy, Traffic};
 use holdfast_ipsec::AddressRange;
 use holdfast_netdev::HOST_INTERFACE;
+use holdfast_packet::route::NextHop;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -274,6 +275,16 @@ impl Checks<'_> {
             );
             all.push((Verdict::Advice, what, chain.remedy(HOST_INTERFACE, None)));
         }
+        let mut others = other_networks(self.interface, self.address, None);
+        others.retain(|it| {
+            it.next_hop == NextHop::Kernel && self.traffic.addresses.nat.machine_networks
+        });
+        all.extend(others.iter().find_map(|route| {
+            let probe = Probe { destination: Some(route.network), ..of_peer };
+            let chain = firewall.dropping(&["forward"], &probe)?;
+            let what = format!("{chain} blocks peers from {route}");
+            Some((Verdict::Advice, what, chain.remedy_for_forwarding(HOST_INTERFACE)))
+        }));
         let source = Some(self.traffic.addresses.common);
         let to_peer = |port| Probe { source, destination: None, ..self.probe("udp", port) };
         if let Some(chain) =

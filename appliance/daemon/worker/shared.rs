@@ -1,6 +1,7 @@
 //! Ports on an interface that is shared with the kernel.
 
 mod claims;
+mod routes;
 
 pub(super) use claims::ClaimsThread;
 
@@ -60,8 +61,8 @@ pub(super) fn open(
     let driver = if obstacle.is_some() { "af_packet" } else { "af_xdp" };
     let reason = obstacle.as_deref().unwrap_or("the interface's driver supports XDP");
     log::info!(reason, "{name} is shared with the kernel through {driver}");
-    let claims =
-        ClaimsThread::start(name.to_owned(), sides, keeper).map_err(WorkerError::Thread)?;
+    let claims = ClaimsThread::start(name.to_owned(), sides, plan.blocks_file.clone(), keeper)
+        .map_err(WorkerError::Thread)?;
     Ok((interface, queues, claims))
 }
 

@@ -33,8 +33,9 @@ pub(super) fn read(s: Section<'_, '_>, places: &mut Offsets) -> NatConfig {
     let addresses = s.get(options::ADDRESSES, addresses).value;
     let host_ports = s.declared(options::HOST_PORTS, host_ports);
     let host_ports = host_ports.map_or(NatConfig::default().host_ports, |at| at.value);
+    let machine_networks = s.flag(options::MACHINE_NETWORKS);
     s.finish();
-    NatConfig { addresses, host_ports }
+    NatConfig { addresses, machine_networks, host_ports }
 }
 
 fn addresses(value: &DeValue<'_>) -> Result<Vec<Ipv4Addr>, String> {

@@ -9,14 +9,21 @@
 //! that a packet's source belongs to the peer that sent it, except for an ICMP error, which they judge
 //! by its quote. An error needs no reply, so it never adds a route.
 
+mod blocks;
+mod forwarding;
+mod netfilter;
+mod networks;
 mod routes;
 mod rules;
 
+pub use blocks::restore_blocks;
+pub use networks::MachineNetworks;
 pub(crate) use routes::HOST_LIFETIME;
 pub use routes::{PEER_METRICS, Peers, remove_peer_routes};
 
 use crate::queue::{LONG_BYTES, count, disguise_error};
 use crate::{Losses, device, sockets};
+use forwarding::Forwarding;
 use holdfast_packet::virtio::HEADER_LEN;
 use holdfast_packet::{icmp, ipv4};
 use routes::Routes;
@@ -89,6 +96,7 @@ fn source_of(packet: &[u8]) -> Option<Ipv4Addr> {
 #[derive(Debug)]
 pub(crate) struct HostLink {
     pub(crate) port: Arc<HostPort>,
+    pub(crate) forwarding: Forwarding,
     routes: Arc<Mutex<Routes>>,
     from_workers: UnixDatagram,
     thread: Option<JoinHandle<()>>,
@@ -116,7 +124,8 @@ impl HostLink {
                 .name("holdfast-peers".into())
                 .spawn(move || admit(&socket, &port, &routes))?
         };
-        Ok(Self { port, routes, from_workers, thread: Some(thread) })
+        let forwarding = Forwarding::new(own, index, shared);
+        Ok(Self { port, forwarding, routes, from_workers, thread: Some(thread) })
     }
 
     pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {

@@ -9,6 +9,7 @@ use crate::netlink::Route;
 use crate::port_guard::PortGuard;
 use crate::sockets::{self, Socket};
 use crate::{Claims, Interface, cannot, netlink};
+use holdfast_packet::route::MachineRoute;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
@@ -80,6 +81,16 @@ impl Keeper {
         self.applied.as_ref().and(self.guard.as_ref()).map(|it| it.attachment.descriptor.as_fd())
     }
 
+    /// Returns the machine's routes that peers can follow, the widest first.
+    pub fn machine_routes(&self) -> &[MachineRoute] {
+        self.host.as_ref().map_or(&[], |it| &it.forwarding.routes)
+    }
+
+    /// Returns the text for [`restore_blocks`](crate::restore_blocks), once claims are applied.
+    pub fn blocks(&self) -> Option<String> {
+        self.host.as_ref()?.routes().blocks.clone()
+    }
+
     /// Applies `claims`. Call this when they change, and about once a second, because the machine's
     /// addresses and sockets change too. It can block for a long time.
     ///
@@ -91,9 +102,12 @@ impl Keeper {
         let sockets = sockets::all();
         let filtered =
             self.update_filter(claims, &sockets).map_err(cannot("update the packet filter"));
+        // The device loses its routes with its last address, so the routes come second.
+        let opened = self.host.as_mut().map_or(Ok(()), |it| it.forwarding.review(&claims.peers));
+        let opened = opened.map_err(cannot("let peers reach the machine's other networks"));
         let routed =
             self.host.as_ref().map_or(Ok(()), |it| it.routes().review(&claims.peers, &sockets));
-        let routed = routed.map_err(cannot("update the machine's routes to peers"));
+        let routed = routed.map_err(cannot("update the machine's routes to peers")).and(opened);
         let step = "add nat.host_ports to net.ipv4.ip_local_reserved_ports";
         filtered.and(routed).and(reserved.map_err(cannot(step)))
     }

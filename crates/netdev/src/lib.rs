@@ -47,7 +47,9 @@ mod xdp;
 
 pub use claims::{Claims, Network};
 pub use cluster_ports::refuse_peers;
-pub use host_link::{HOST_INTERFACE, PEER_METRICS, Peers, remove_peer_routes};
+pub use host_link::{
+    HOST_INTERFACE, MachineNetworks, PEER_METRICS, Peers, remove_peer_routes, restore_blocks,
+};
 pub use interface::{Interface, Losses, Options};
 pub use keeper::Keeper;
 pub use port_guard::remove_port_guards;

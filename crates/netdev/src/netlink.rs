@@ -40,7 +40,7 @@ pub(crate) fn attribute(message: &[u8], head_len: usize, kind: u16) -> Option<&[
     loop {
         let len = usize::from(half_at(rest, 0));
         let value = rest.get(4..len)?;
-        if half_at(rest, 2) == kind {
+        if half_at(rest, 2) & libc::NLA_TYPE_MASK as u16 == kind {
             return Some(value);
         }
         rest = rest.get(len.next_multiple_of(4)..)?;
@@ -57,8 +57,16 @@ pub(crate) fn message(kind: u16, flags: u16, head: &[u8], attributes: &[(u16, &[
 
 /// Sends a request, and returns the messages of the answer without their headers.
 pub(crate) fn exchange(request: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-    // The default protocol is `NETLINK_ROUTE`, and the default destination is the kernel.
-    let kernel = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    exchange_with(None, request)
+}
+
+/// Works like [`exchange`] for any netlink protocol. The default is `NETLINK_ROUTE`.
+pub(crate) fn exchange_with(
+    protocol: Option<rustix::net::Protocol>,
+    request: &[u8],
+) -> io::Result<Vec<Vec<u8>>> {
+    let kernel =
+        socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
     // This makes the kernel filter a dump. Only kernels that cannot share an interface lack it.
     let _ = set_option(&kernel, libc::SOL_NETLINK, libc::NETLINK_GET_STRICT_CHK, &words(&[1]));
     send(&kernel, request, SendFlags::empty())?;
@@ -87,6 +95,12 @@ pub(crate) fn exchange(request: &[u8]) -> io::Result<Vec<Vec<u8>>> {
 /// Fails if the interface does not exist.
 pub fn index_of(interface: &str) -> io::Result<u32> {
     Link::named(interface).map(|link| link.index())
+}
+
+/// Returns the name of an interface.
+pub(crate) fn name_of(index: u32) -> io::Result<String> {
+    let socket = socket_with(AddressFamily::INET, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    Ok(rustix::net::netdevice::index_to_name(socket, index)?)
 }
 
 /// Adds an address with its prefix length to an interface. If the interface has the address and

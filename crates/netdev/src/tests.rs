@@ -2,6 +2,7 @@
 
 mod host;
 mod linux_6_1;
+mod networks;
 
 use super::*;
 use crate::ingress::Ingress;

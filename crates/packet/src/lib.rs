@@ -74,6 +74,7 @@ mod port;
 pub mod port_translation;
 pub mod probe;
 pub mod rewrite;
+pub mod route;
 pub mod tcp;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -1,16 +1,18 @@
 //! Makes the filter and the routes of a shared interface follow the workers' tables. A thread does
 //! this, because the kernel can take longer than a lease lasts.
 
+use super::routes::RoutePublisher;
 use crate::common::log;
 use crate::daemon::platform::descriptor_store::{self, PORT_GUARD};
 use holdfast_bgp::{LOCAL_PORTS, PORT};
-use holdfast_datapath::{HostTable, Tables};
+use holdfast_datapath::{HostTable, MachineRoutes, Tables};
 use holdfast_ipsec::AddressRange;
 use holdfast_netdev::{Claims, Keeper, Network, Peers};
 use holdfast_packet::Side;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -94,6 +96,8 @@ impl Facts {
             _ => None,
         });
         claims.peers = Peers {
+            reach_networks: self.host.routes.is_some(),
+            pools: networks.pools.iter().filter_map(subnet_of).collect(),
             networks: networks.remote.iter().filter(is_remote).flat_map(prefixes).collect(),
             configured: networks.remote.iter().flat_map(prefixes).collect(),
             excluded: machines.iter().chain(&self.routers).copied().chain(floating).collect(),
@@ -102,6 +106,14 @@ impl Facts {
         };
         claims
     }
+}
+
+/// Returns the IPv4 prefix whose host addresses are exactly `range`.
+fn subnet_of(range: &AddressRange) -> Option<Network> {
+    let AddressRange::V4(first, _) = range else { return None };
+    let network = IpAddr::V4(first.to_bits().checked_sub(1)?.into());
+    let mut prefixes = Network::covering(network, range.span() + 2);
+    prefixes.next().filter(|_| prefixes.next().is_none())
 }
 
 #[derive(Debug)]
@@ -115,6 +127,7 @@ enum Change {
 #[derive(Debug)]
 pub(in crate::daemon::worker) struct ClaimsThread {
     changes: Sender<Change>,
+    routes: Receiver<Arc<MachineRoutes>>,
     facts: Facts,
     is_owner: bool,
     thread: Option<JoinHandle<()>>,
@@ -124,12 +137,14 @@ impl ClaimsThread {
     pub(super) fn start(
         interface: String,
         sides: &'static [Side],
+        blocks_file: Option<PathBuf>,
         keeper: Keeper,
     ) -> io::Result<Self> {
         let (changes, received) = channel();
+        let (publisher, routes) = RoutePublisher::new(blocks_file);
         let thread = thread::Builder::new().name("holdfast-claims".into());
-        let thread = thread.spawn(move || run(&interface, sides, keeper, &received))?;
-        Ok(Self { changes, facts: Facts::default(), is_owner: false, thread: Some(thread) })
+        let thread = thread.spawn(move || run(&interface, sides, publisher, keeper, &received))?;
+        Ok(Self { changes, routes, facts: Facts::default(), is_owner: false, thread: Some(thread) })
     }
 
     /// Passes on the changes in newly published tables. Never blocks.
@@ -151,6 +166,11 @@ impl ClaimsThread {
         }
     }
 
+    /// Returns the machine's routes if they have changed. Never blocks.
+    pub(in crate::daemon::worker) fn take_routes(&self) -> Option<Arc<MachineRoutes>> {
+        self.routes.try_recv().ok()
+    }
+
     fn send(&self, change: Change) {
         // The send fails only if the thread has panicked.
         let _ = self.changes.send(change);
@@ -164,7 +184,13 @@ impl Drop for ClaimsThread {
     }
 }
 
-fn run(interface: &str, sides: &[Side], mut keeper: Keeper, changes: &Receiver<Change>) {
+fn run(
+    interface: &str,
+    sides: &[Side],
+    mut publisher: RoutePublisher,
+    mut keeper: Keeper,
+    changes: &Receiver<Change>,
+) {
     let (mut facts, mut claims) = (None, None);
     let (mut is_owner, mut is_guard_stored, mut reported) = (false, false, None);
     loop {
@@ -192,6 +218,7 @@ fn run(interface: &str, sides: &[Side], mut keeper: Keeper, changes: &Receiver<C
                 Err(cause) => error = Some(format!("cannot pass a filter to systemd: {cause}")),
             }
         }
+        let error = error.or(publisher.publish(&keeper).err());
         if let Some(error) = error.as_ref().filter(|_| error != reported) {
             log::warn!(interface, "{error}; Holdfast tries again every second");
         }
@@ -227,6 +254,7 @@ mod tests {
         let network = |n| AddressRange::V4([10, n, 0, 0].into(), [10, n, 0, 255].into());
         let half = AddressRange::V4([128, 0, 0, 0].into(), [255; 4].into());
         let networks = Arc::new(ConnectionNetworks {
+            pools: vec![network(1), AddressRange::V4([10, 3, 0, 1].into(), [10, 3, 0, 254].into())],
             local: vec![(0, network(0)), (1, network(9))],
             remote: vec![(0, network(0)), (0, network(1)), (0, half), (1, network(3))],
         });
@@ -237,6 +265,7 @@ mod tests {
         let Claims { networks, peers, .. } = facts.claims(&Side::ALL, false);
         assert_eq!((networks.len(), peers.configured.len()), (5, 4));
         assert!(Network::covering(network(1).first(), 255).eq(peers.networks));
+        assert!(Network::covering(network(3).first(), 255).eq(peers.pools));
         assert_eq!(
             (peers.excluded, peers.owner.map(IpAddr::V4)),
             (vec![member, inside], Some(inside))

@@ -119,7 +119,10 @@ impl<P: Port> Nodes<P> {
             target: target.map(|backend| backend.id),
             onward: onward.and_then(Result::ok),
             is_nat_exempt: match (sa.and_then(|sa| tables.nat.peer(sa.spi)), flow) {
-                (Some(peer), Flow::V4(flow)) => tables.is_nat_exempt(&peer, *flow),
+                (Some(peer), Flow::V4(flow)) => {
+                    tables.is_nat_exempt(&peer, *flow)
+                        || tables.neighbour_for(&Flow::V4(*flow), destination) == Ok(None)
+                }
                 _ => false,
             },
             via: if is_served || onward.is_some() {

@@ -1,9 +1,12 @@
 //! The tables of a member that shares an interface with its machine's kernel.
 
+use crate::control::range_map::RangeMap;
+use crate::control::routes::is_forwarded;
 use crate::control::tables::Tables;
-use holdfast_ipsec::AddressRange;
+use holdfast_ipsec::{AddressRange, DropReason};
 use holdfast_packet::Flow;
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
+use holdfast_packet::route::{MachineRoute, NextHop};
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -28,6 +31,8 @@ pub struct HostTable {
     pub nat_addresses: Vec<Ipv4Addr>,
     /// Whether a hook moves the floating addresses, as in a cloud.
     pub is_moved_by_hook: bool,
+    /// The routes of this member's machine, if peers may follow them.
+    pub routes: Option<Arc<MachineRoutes>>,
     /// The NAT ports on a machine's own address.
     pub host_ports: Option<RangeInclusive<u16>>,
 }
@@ -39,18 +44,84 @@ pub struct ConnectionNetworks {
     pub remote: Vec<(usize, AddressRange)>,
     /// The local networks of the connections in tunnel mode, except those that learn their routes.
     pub local: Vec<(usize, AddressRange)>,
+    /// The ranges that pools lease.
+    pub pools: Vec<AddressRange>,
+}
+
+/// A machine's routes, prepared for lookups.
+#[derive(Debug, Default)]
+pub struct MachineRoutes {
+    routes: Vec<MachineRoute>,
+    /// The index of the narrowest route to each address.
+    map: RangeMap<u32, 16>,
+}
+
+impl PartialEq for MachineRoutes {
+    fn eq(&self, other: &Self) -> bool {
+        self.routes == other.routes
+    }
+}
+
+impl Eq for MachineRoutes {}
+
+impl MachineRoutes {
+    /// Builds the lookup table.
+    #[must_use]
+    pub fn new(mut routes: Vec<MachineRoute>) -> Self {
+        routes.sort_by_key(|it| it.length);
+        let mut map = RangeMap::default();
+        for (index, route) in (0..).zip(&routes) {
+            let first = route.network.to_bits();
+            map.set((first.into(), (first | route.span()).into()), index);
+        }
+        Self { routes, map }
+    }
 }
 
 impl Tables {
-    /// Returns whether a peer's flow leads to a cluster port of a member's machine, or to a cloud's
-    /// metadata service.
+    /// Returns the next hop of a peer's flow if the machine decides it. The machine's own address
+    /// stands for its kernel.
+    ///
+    /// # Errors
+    /// [`DropReason::NotForUs`] for a cluster port of a member's machine, a cloud's metadata service
+    /// and a closed route.
     #[inline]
-    pub(crate) fn is_closed(&self, flow: &Flow) -> bool {
-        self.host.as_ref().is_some_and(|host| {
-            let (address, port) = (flow.addresses().1, flow.ports().1);
-            let is_cluster = host.cluster_ports.contains(&port) && host.machines.contains(&address);
-            let is_metadata = METADATA_SERVICES.iter().any(|it| *it == address) && port != PORT_DNS;
-            (is_cluster || is_metadata) && matches!(flow.protocol(), PROTOCOL_TCP | PROTOCOL_UDP)
-        })
+    pub(crate) fn machine_hop(
+        &self,
+        host: &HostTable,
+        flow: &Flow,
+        destination: IpAddr,
+    ) -> Result<Option<Ipv4Addr>, DropReason> {
+        let (address, port) = (flow.addresses().1, flow.ports().1);
+        let route = host.routes.as_ref().and_then(|it| self.machine_route(it, destination));
+        let is_cluster = host.cluster_ports.contains(&port)
+            && (host.machines.contains(&address) || route == Some(NextHop::Local));
+        let is_metadata = METADATA_SERVICES.iter().any(|it| *it == address) && port != PORT_DNS;
+        if (is_cluster || is_metadata) && matches!(flow.protocol(), PROTOCOL_TCP | PROTOCOL_UDP) {
+            return Err(DropReason::NotForUs);
+        }
+        let own = self.member.host_address();
+        match (route, destination) {
+            (Some(NextHop::Closed), _) => Err(DropReason::NotForUs),
+            (Some(NextHop::Local | NextHop::Kernel), _) => Ok(own),
+            (Some(NextHop::OnLink), IpAddr::V4(host)) => Ok(Some(host)),
+            (Some(NextHop::Router(router)), _) if !self.is_own(router.into()) => Ok(Some(router)),
+            _ => Ok(own.filter(|own| *own == destination)),
+        }
+    }
+
+    /// Returns the machine's route to an address, if the route is narrower than the inside network
+    /// and the peers' networks that contain the address.
+    fn machine_route(&self, all: &MachineRoutes, to: IpAddr) -> Option<NextHop> {
+        let IpAddr::V4(address) = to else { return None };
+        let route = all.routes.get(all.map.get(address.to_bits()) as usize)?;
+        let is_taken = self
+            .inside_routes
+            .hosts
+            .is_some_and(|it| it.length >= route.length && it.contains(to))
+            || self.access.book().peer_width(to).is_some_and(|it| it <= u128::from(route.span()))
+            || self.is_own(to)
+            || self.nat.has_address(address);
+        (!is_taken && is_forwarded(to)).then_some(route.next_hop)
     }
 }

@@ -96,6 +96,21 @@ impl Tables {
         self.inside_routes.next_hop(destination)
     }
 
+    /// Returns the neighbour that gets a peer's routed flow, or `None` if the machine's kernel does.
+    #[inline(always)]
+    pub(crate) fn neighbour_for(
+        &self,
+        flow: &Flow,
+        destination: IpAddr,
+    ) -> Result<Option<Ipv4Addr>, DropReason> {
+        if let Some(host) = &self.host
+            && let Some(hop) = self.machine_hop(host, flow, destination)?
+        {
+            return Ok(Some(hop).filter(|it| Some(*it) != self.member.host_address()));
+        }
+        self.inside_hop(destination).map(Some)
+    }
+
     /// Returns the next hop for a peer's flow that is not for a service address, and the hop's MAC
     /// address if it is known. A shared port passes frames for its own MAC address to the kernel.
     pub(crate) fn route_of(
@@ -103,13 +118,10 @@ impl Tables {
         flow: &Flow,
         destination: IpAddr,
     ) -> Result<(Ipv4Addr, Option<MacAddr>), DropReason> {
-        if self.is_closed(flow) {
-            return Err(DropReason::NotForUs);
-        }
-        if let Some(host) = self.member.host_address().filter(|host| *host == destination) {
-            return Ok((host, Some(self.port_mac(Side::Inside))));
-        }
-        let hop = self.inside_hop(destination)?;
+        let Some(hop) = self.neighbour_for(flow, destination)? else {
+            let own = self.member.host_address().ok_or(DropReason::NoRoute)?;
+            return Ok((own, Some(self.port_mac(Side::Inside))));
+        };
         Ok((hop, self.inside_routes.neighbours.get(&hop.into()).copied()))
     }
 
@@ -142,7 +154,7 @@ impl Tables {
 
     /// Returns whether `address` is the cluster's inside address, a common address (cluster VIP) or
     /// a member's own inside address.
-    fn is_own(&self, address: IpAddr) -> bool {
+    pub(super) fn is_own(&self, address: IpAddr) -> bool {
         self.is_inside_address(address)
             || self.is_common(address)
             || self.member.has(Side::Inside, address)
@@ -153,7 +165,7 @@ impl Tables {
 
 /// Returns whether routers forward packets to `address`: it is unicast, and not local to a host or
 /// link (RFC 1812, 5.3.7; RFC 4291, 2.5.3, 2.5.6).
-fn is_forwarded(address: IpAddr) -> bool {
+pub(super) fn is_forwarded(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
             let [network, ..] = address.octets();

@@ -150,10 +150,7 @@ impl Tables {
     /// Returns the Ethernet header for packets that are routed to `destination`.
     #[inline(always)]
     fn link_to(&self, destination: Ipv4Addr, connection: PackedFlow) -> Option<[u8; HEADER_LEN]> {
-        if self.is_closed(&Flow::V4(connection.key())) {
-            return None;
-        }
-        let hop = self.inside_hop(destination.into()).ok()?;
+        let hop = self.neighbour_for(&Flow::V4(connection.key()), destination.into()).ok()??;
         Some(link(self, *self.inside_routes.neighbours.get(&hop.into())?, TYPE_IPV4))
     }
 }

@@ -5,6 +5,7 @@ use super::bench::*;
 use super::ipv6::{self as v6, OWN};
 use crate::{DropReason, Metric, Prefix, WorkerEvent};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Selectors, TrafficSelector};
+use holdfast_packet::route::{MachineRoute, NextHop};
 use holdfast_packet::{MacAddr, Side, frame, icmp, icmpv6, ipv4, ipv6, tcp};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -207,12 +208,32 @@ fn peers_reach_the_members_machines_on_a_shared_interface_but_not_the_cluster_po
     (bench.tables.member.v4, bench.tables.member.is_shared) = ([Some(own); 2], [true; 2]);
     bench.tables.inside_routes.members = vec![HOST.into()];
     let (machines, cluster_ports) = (vec![own.into(), HOST.into()], vec![7_000]);
+    let routes = [
+        ([172, 17, 0, 1], 32, NextHop::Local),
+        ([172, 17, 0, 0], 16, NextHop::Kernel),
+        ([172, 17, 8, 0], 24, NextHop::Router(HOST)),
+        ([172, 17, 9, 0], 24, NextHop::Closed),
+        ([192, 0, 0, 0], 16, NextHop::Kernel),
+        ([169, 0, 0, 0], 8, NextHop::Kernel),
+        ([100, 64, 0, 0], 10, NextHop::Kernel),
+    ]
+    .map(|(network, length, next_hop)| MachineRoute {
+        network: network.into(),
+        length,
+        next_hop,
+    });
+    let routes = Some(crate::MachineRoutes::new(routes.into()).into());
     bench.tables.host =
-        Some(Box::new(crate::HostTable { machines, cluster_ports, ..Default::default() }));
+        Some(Box::new(crate::HostTable { routes, machines, cluster_ports, ..Default::default() }));
     open(&mut bench, true, true);
     for (to, port, hop) in [
         (own, 22, Some(bench.tables.inside_mac)),
         (own, 7_000, None),
+        (Ipv4Addr::new(172, 17, 0, 1), 22, Some(bench.tables.inside_mac)),
+        (Ipv4Addr::new(172, 17, 0, 1), 7_000, None),
+        (Ipv4Addr::new(172, 17, 0, 2), 7_000, Some(bench.tables.inside_mac)),
+        (Ipv4Addr::new(172, 17, 8, 2), 22, Some(HOST_MAC)),
+        (Ipv4Addr::new(172, 17, 9, 2), 22, None),
         (HOST, 22, Some(HOST_MAC)),
         (HOST, 7_000, None),
         (BEYOND, 7_000, Some(GATEWAY_MAC)),

@@ -8,6 +8,8 @@ use std::ops::RangeInclusive;
 pub struct NatConfig {
     /// The addresses to which peers are translated. An empty list stands for the inside address.
     pub addresses: Vec<Ipv4Addr>,
+    /// Whether peers reach the other networks of the owner's machine.
+    pub machine_networks: bool,
     /// The ports and ICMP identifiers that are used on an address that is a machine's own.
     pub host_ports: RangeInclusive<u16>,
 }
@@ -15,7 +17,7 @@ pub struct NatConfig {
 impl Default for NatConfig {
     fn default() -> Self {
         // Linux takes its own ephemeral ports from 32768 to 60999.
-        Self { addresses: Vec::new(), host_ports: 61_000..=u16::MAX }
+        Self { addresses: Vec::new(), machine_networks: false, host_ports: 61_000..=u16::MAX }
     }
 }
 

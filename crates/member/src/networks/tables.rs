@@ -66,6 +66,7 @@ pub(crate) struct TablesKeeper {
     policies: Spd<SaRef>,
     /// The routes, which take the place of security policies for route-based connections.
     pub(crate) routing: Routing,
+    machine_routes: Arc<holdfast_datapath::MachineRoutes>,
     spi_mask: u32,
     /// The [creation rank](age_of) of the newest Child SA that has a security policy.
     newest: u64,
@@ -157,6 +158,7 @@ impl TablesKeeper {
         Self {
             spread: BTreeMap::new(),
             policies: own_policies(config),
+            machine_routes: Arc::default(),
             routing,
             spi_mask: config.spi_mask(),
             newest: 0,
@@ -660,7 +662,7 @@ impl TablesKeeper {
             tunnel: *tunnel,
             members: succession.other_port_macs(),
             member: *own,
-            host: host::table(cx, &self.configured, succession),
+            host: host::table(cx, &self.configured, &self.machine_routes, succession),
             ike_spis: self.ike_spis.clone(),
             nat: self.nat.publish(),
             shards: networks.shards.table(config),

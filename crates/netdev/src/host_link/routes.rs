@@ -4,18 +4,20 @@
 //!   1. to a host that has reached the machine through a tunnel  -->  tunnel
 //!   2. TCP from a listening port                                -->  the machine's own routes
 //!   3. to a configured network of a peer                        -->  tunnel
+//!   4. forwarded from the shared interface to any peer          -->  dropped
 //! ```
 //!
 //! A server such as SSH therefore answers the way the request came, however wide a peer's network is.
 //! "Tunnel" is the first of these routes that exists: into the TUN device, through the owner, and
 //! unreachable. The last two outlive the process, so that no packet for a peer leaves in clear.
 
-use super::rules::{HOSTS, NETWORKS, Rule};
-use super::{KnownHosts, ORIGIN};
+use super::rules::{HOSTS, NETWORKS, Rule, TRANSIT};
+use super::{KnownHosts, ORIGIN, blocks, forwarding, netfilter};
 use crate::Network;
-use crate::netlink::Route;
+use crate::netlink::{Route, name_of};
 use crate::sockets::Socket;
 use holdfast_packet::ipv4::PROTOCOL_TCP;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,7 +27,7 @@ use std::time::{Duration, Instant};
 
 /// The metrics by which the routes to peers can be told from all others.
 pub const PEER_METRICS: Range<u32> = 0x48_4600..0x48_4604;
-const MAIN: u32 = libc::RT_TABLE_MAIN as u32;
+pub(super) const MAIN: u32 = libc::RT_TABLE_MAIN as u32;
 
 /// The limit on hosts with a route. Beyond it, a new host replaces the oldest one without a socket.
 const HOSTS_MAX: usize = 4_096;
@@ -33,6 +35,8 @@ const HOSTS_MAX: usize = 4_096;
 pub(crate) const HOST_LIFETIME: Duration = Duration::from_secs(300);
 /// The limit on the listening ports that get a rule. The lowest ones do.
 const LISTENERS_MAX: usize = 256;
+/// The longest prefix of a route that only summarizes other networks, among which peers may be.
+const SUMMARY_LENGTH: u8 = 8;
 
 /// The peers to which the machine sends through their tunnels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,12 +51,21 @@ pub struct Peers {
     pub is_owner: bool,
     /// The owner's address, if another member can be the owner and is on the same segment.
     pub owner: Option<Ipv4Addr>,
+    /// Whether peers reach the machine's other networks.
+    pub reach_networks: bool,
+    /// The pools that lease a whole prefix apart from its first and last address.
+    pub pools: BTreeSet<Network>,
 }
 
 impl Peers {
-    /// Returns whether `host` can be the address of a peer.
-    fn may_have(&self, host: Ipv4Addr) -> bool {
-        covers(&self.configured, host) && !self.excluded.contains(&host.into())
+    /// Returns whether `host` can be the address of a peer. It cannot if it is in one of the machine's
+    /// `subnets` that is narrower than the peer's network.
+    fn may_have(&self, host: Ipv4Addr, subnets: &BTreeSet<Network>) -> bool {
+        let around = Network::from(IpAddr::V4(host)).supernets();
+        let narrowest =
+            around.filter(|it| self.configured.contains(it) || subnets.contains(it)).last();
+        narrowest.is_some_and(|it| self.configured.contains(&it))
+            && !self.excluded.contains(&host.into())
     }
 }
 
@@ -73,6 +86,10 @@ pub(crate) struct Routes {
     tun: u32,
     shared: u32,
     peers: Option<Peers>,
+    /// The destinations of the machine's own routes that do not lead to the gateway.
+    subnets: BTreeSet<Network>,
+    /// The text that restores the blocking routes of the last review.
+    pub(crate) blocks: Option<String>,
     hosts: BTreeMap<Ipv4Addr, Host>,
     known: Arc<KnownHosts>,
 }
@@ -90,7 +107,16 @@ impl Routes {
             IpAddr::V6(_) => None,
         };
         let hosts = Route::all_in(HOSTS)?.into_iter().filter(is_ours).filter_map(host).collect();
-        Ok(Self { own, tun, shared, peers: None, hosts, known })
+        Ok(Self {
+            own,
+            tun,
+            shared,
+            peers: None,
+            subnets: BTreeSet::new(),
+            blocks: None,
+            hosts,
+            known,
+        })
     }
 
     fn to_tunnel(&self, table: u32, to: Network) -> impl Iterator<Item = Route> {
@@ -128,7 +154,9 @@ impl Routes {
 
     /// Routes the replies to a host into its tunnel, and returns whether that has succeeded.
     pub(super) fn learn(&mut self, host: Ipv4Addr) -> bool {
-        if host == self.own || self.peers.as_ref().is_none_or(|it| !it.may_have(host)) {
+        if host == self.own
+            || self.peers.as_ref().is_none_or(|it| !it.may_have(host, &self.subnets))
+        {
             return false;
         }
         if !self.hosts.contains_key(&host) {
@@ -156,15 +184,19 @@ impl Routes {
     }
 
     /// Forgets the hosts that no connection contains, and the hosts that have been silent for too
-    /// long and have no socket.
+    /// long and have neither a socket nor a forwarded flow.
     pub(crate) fn expire(&mut self, now: Instant, sockets: &[Socket]) {
         let connected: BTreeSet<_> = sockets.iter().map(|it| it.remote).collect();
         let mut expired = Vec::new();
+        let may_forward = self.peers.as_ref().is_some_and(|it| it.reach_networks);
+        let masqueraded = LazyCell::new(netfilter::masqueraded_hosts);
         for (&address, host) in &mut self.hosts {
             host.has_socket = connected.contains(&address);
-            if self.peers.as_ref().is_some_and(|it| !it.may_have(address)) {
+            if self.peers.as_ref().is_some_and(|it| !it.may_have(address, &self.subnets)) {
                 expired.push(address);
-            } else if host.has_socket {
+            } else if host.has_socket
+                || may_forward && now >= host.seen + HOST_LIFETIME && masqueraded.contains(&address)
+            {
                 host.seen = now;
             } else if now >= host.seen + HOST_LIFETIME {
                 expired.push(address);
@@ -178,16 +210,28 @@ impl Routes {
 
     /// Brings the kernel's routes and rules in line with `peers`, whoever has changed them.
     pub(crate) fn review(&mut self, peers: &Peers, sockets: &[Socket]) -> io::Result<()> {
-        self.peers = Some(peers.clone());
-        self.expire(Instant::now(), sockets);
         let (installed, of_machine) = installed()?;
-        let kept = of_machine
-            .iter()
-            .map(|it| it.to)
-            .chain(peers.excluded.iter().copied().map(Network::from));
-        let kept = kept.filter(|it| it.supernets().any(|wider| peers.networks.contains(&wider)));
-        let mut routes: BTreeSet<_> =
-            kept.map(|to| route(NETWORKS, to, 0, libc::RTN_THROW)).collect();
+        self.peers = Some(peers.clone());
+        let subnets = of_machine.iter().filter(|it| {
+            it.kind == libc::RTN_UNICAST
+                && it.interface != self.tun
+                && it
+                    .gateway
+                    .is_none_or(|_| it.gateway != peers.owner && it.to.length > SUMMARY_LENGTH)
+        });
+        self.subnets = subnets.map(|it| it.to).filter(|it| it.length > 1).collect();
+        self.expire(Instant::now(), sockets);
+        let kept = of_machine.iter().map(|it| it.to).filter(|it| it.length > 0);
+        let kept = kept.chain(peers.excluded.iter().copied().map(Network::from));
+        let mut routes = BTreeSet::new();
+        for (table, networks) in [(NETWORKS, &peers.networks), (TRANSIT, &peers.configured)] {
+            let kept =
+                kept.clone().filter(|it| it.supernets().any(|wider| networks.contains(&wider)));
+            routes.extend(kept.map(|to| route(table, to, 0, libc::RTN_THROW)));
+        }
+        // The kernel gets these packets only while the daemon is down. An error would end connections.
+        let transit = peers.configured.iter().filter(|it| it.address.is_ipv4());
+        routes.extend(transit.map(|to| route(TRANSIT, *to, 3, libc::RTN_BLACKHOLE)));
         routes.extend(peers.networks.iter().flat_map(|to| self.to_tunnel(NETWORKS, *to)));
         routes.extend(self.hosts.keys().flat_map(|host| self.to_host(*host)));
 
@@ -200,8 +244,12 @@ impl Routes {
         let ports: BTreeSet<_> =
             listeners.map(|it| it.local.port()).filter(|it| *it < u16::MAX).collect();
         let rules = ports.into_iter().take(LISTENERS_MAX).map(Rule::Skip);
+        let rules = rules.chain([Rule::Transit(name_of(self.shared)?)]);
         let rules = rules.chain([Rule::End, Rule::Lookup(HOSTS), Rule::Lookup(NETWORKS)]).collect();
-        let ruled = reconcile(&Rule::installed()?, &rules, Rule::set);
+        self.blocks = Some(blocks::text(&routes, &rules));
+        let mut present = Rule::installed()?;
+        present.retain(|it| !matches!(it, Rule::Guard(_)));
+        let ruled = reconcile(&present, &rules, Rule::set);
         ruled.and(reconcile(&installed, &routes, Route::set))
     }
 }
@@ -211,27 +259,33 @@ impl Routes {
 /// # Errors
 /// Returns the kernel's refusal.
 pub fn remove_peer_routes() -> io::Result<()> {
+    forwarding::remove()?;
     reconcile(&installed()?.0, &BTreeSet::new(), Route::set)?;
     reconcile(&Rule::installed()?, &BTreeSet::new(), Rule::set)
 }
 
-const fn route(table: u32, to: Network, rank: u32, kind: u8) -> Route {
+pub(super) const fn route(table: u32, to: Network, rank: u32, kind: u8) -> Route {
     let metric = PEER_METRICS.start + rank;
     Route { metric, table, to, protocol: ORIGIN, kind, interface: 0, gateway: None, source: None }
 }
 
-fn is_ours(route: &Route) -> bool {
+pub(super) fn is_ours(route: &Route) -> bool {
     PEER_METRICS.contains(&route.metric)
 }
 
 /// Returns the installed routes to peers, and the machine's own routes.
 fn installed() -> io::Result<(BTreeSet<Route>, BTreeSet<Route>)> {
-    let all = [Route::all_in(HOSTS)?, Route::all_in(NETWORKS)?, Route::all_in(MAIN)?];
+    let all = [
+        Route::all_in(HOSTS)?,
+        Route::all_in(NETWORKS)?,
+        Route::all_in(TRANSIT)?,
+        Route::all_in(MAIN)?,
+    ];
     Ok(all.into_iter().flatten().partition(is_ours))
 }
 
 /// Adds what is missing and then removes the rest. Returns the first error after trying everything.
-fn reconcile<T: Ord>(
+pub(super) fn reconcile<T: Ord>(
     installed: &BTreeSet<T>,
     wanted: &BTreeSet<T>,
     set: impl Fn(&T, bool) -> io::Result<()>,

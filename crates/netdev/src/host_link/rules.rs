@@ -12,12 +12,17 @@ pub(super) const HOSTS: u32 = 846;
 const SKIP: u32 = 847;
 pub(super) const NETWORKS: u32 = 848;
 const END: u32 = 849;
+const GUARD: u32 = 850;
+/// This rule comes just before the main table's, so that the machine's policy routing keeps working.
+pub(super) const TRANSIT: u32 = 32_700;
 
 /// The constants of `linux/fib_rules.h`.
 const HEAD_LEN: usize = 12;
 const ACTION_LOOKUP: u8 = 1;
 const ACTION_GOTO: u8 = 2;
 const ACTION_NONE: u8 = 3;
+const ACTION_BLACKHOLE: u8 = 6;
+const FRA_IIFNAME: u16 = 3;
 const FRA_GOTO: u16 = 4;
 const FRA_PRIORITY: u16 = 6;
 const FRA_TABLE: u16 = 15;
@@ -26,7 +31,7 @@ const FRA_IP_PROTO: u16 = 22;
 const FRA_SPORT_RANGE: u16 = 23;
 
 /// A rule. Exceptions sort first, so that they are added first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
     /// The place at which the machine's own rules continue.
     End,
@@ -34,6 +39,10 @@ pub(super) enum Rule {
     /// filter would not look at ports.
     Skip(u16),
     Lookup(u32),
+    /// Drops the packets from this interface that are neither for the machine nor for a peer.
+    Guard(String),
+    /// Applies the table [`TRANSIT`] to the packets that the kernel forwards from this interface.
+    Transit(String),
 }
 
 const fn head(action: u8) -> [u8; HEAD_LEN] {
@@ -46,18 +55,23 @@ impl Rule {
             Self::End => (ACTION_NONE, END, 0),
             Self::Skip(port) => (ACTION_GOTO, SKIP, port),
             Self::Lookup(table) => (ACTION_LOOKUP, table, 0),
+            Self::Guard(_) => (ACTION_BLACKHOLE, GUARD, 0),
+            Self::Transit(_) => (ACTION_LOOKUP, TRANSIT, 0),
         };
         let ([priority, end], ports) =
             ([priority, END].map(u32::to_ne_bytes), [port.to_ne_bytes(); 2]);
         let mut attributes = vec![(FRA_PRIORITY, &priority[..]), (FRA_PROTOCOL, &[super::ORIGIN])];
         match self {
-            Self::End => {}
+            Self::End | Self::Guard(_) => {}
             Self::Skip(_) => attributes.extend([
                 (FRA_GOTO, &end[..]),
                 (FRA_IP_PROTO, &[PROTOCOL_TCP]),
                 (FRA_SPORT_RANGE, ports.as_flattened()),
             ]),
-            Self::Lookup(_) => attributes.push((FRA_TABLE, &priority)),
+            Self::Lookup(_) | Self::Transit(_) => attributes.push((FRA_TABLE, &priority)),
+        }
+        if let Self::Guard(name) | Self::Transit(name) = self {
+            attributes.push((FRA_IIFNAME, name.as_bytes()));
         }
         let (kind, flags) =
             if is_wanted { (libc::RTM_NEWRULE, CREATE_IF_MISSING) } else { (libc::RTM_DELRULE, 0) };
@@ -67,9 +81,12 @@ impl Rule {
     pub(super) fn installed() -> io::Result<BTreeSet<Self>> {
         let parse = |message: &Vec<u8>| {
             let get = |kind| attribute(message, HEAD_LEN, kind).unwrap_or_default();
+            let name = || String::from_utf8_lossy(get(FRA_IIFNAME)).replace('\0', "");
             match word_at(get(FRA_PRIORITY), 0) {
                 _ if get(FRA_PROTOCOL) != [super::ORIGIN] => None,
                 END => Some(Self::End),
+                GUARD => Some(Self::Guard(name())),
+                TRANSIT => Some(Self::Transit(name())),
                 SKIP => Some(Self::Skip(half_at(get(FRA_SPORT_RANGE), 0))),
                 table @ (HOSTS | NETWORKS) => Some(Self::Lookup(table)),
                 _ => None,

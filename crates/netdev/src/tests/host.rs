@@ -25,13 +25,13 @@ fn expect_route(flow: &str, expected: &str) {
 }
 
 impl Site {
-    fn send(&mut self, packet: &[u8]) {
+    pub(super) fn send(&mut self, packet: &[u8]) {
         let frame = HeapBuf::from_frame(&self.framed(packet));
         assert_eq!(self.queues[0].send(&mut ArrayVec::from_iter([frame])), 1);
     }
 
     /// Sends the machine a datagram from a tunnel, and expects the reply there.
-    fn visit(&mut self, peer: Ipv4Addr) {
+    pub(super) fn visit(&mut self, peer: Ipv4Addr) {
         let server = listen(53);
         self.send(&frame::udp_packet(peer, 9, OWN, 53, b"hello"));
         assert_eq!(server.recv_from(&mut [0; 64]).unwrap().1.ip(), peer);
@@ -39,7 +39,7 @@ impl Site {
         assert_eq!(self.received().len(), 1);
     }
 
-    fn set_peers(&mut self, peers: Peers) {
+    pub(super) fn set_peers(&mut self, peers: Peers) {
         self.keeper.apply(&Claims { peers, ..claims() }).unwrap();
     }
 }
@@ -168,4 +168,42 @@ fn cluster_listener_ignores_a_peer_but_no_other_listener_does() {
         site.deliver([0; 10], &site.framed(&syn(NEIGHBOUR, OWN, 7_000)));
         assert_eq!([FAR, NEIGHBOUR].map(has_answered), [!refuses, true]);
     }
+}
+
+#[test]
+fn peer_with_a_wide_network_takes_no_route_from_the_machines_neighbours() {
+    let mut site = site();
+    sh("ip route add 172.17.0.0/16 via 192.0.2.20");
+    let mut peers = claims().peers;
+    peers.configured.extend(Network::covering([192, 0, 2, 128].into(), 63));
+    site.set_peers(peers);
+    for source in [NEIGHBOUR, [172, 17, 0, 2].into()] {
+        site.send(&frame::udp_packet(source, 9, OWN, 53, b"overlap"));
+    }
+    site.visit([192, 0, 2, 129].into());
+    expect_route("192.0.2.20", "dev eth0");
+    expect_route("172.17.0.2", "dev eth0");
+}
+
+#[test]
+fn packets_for_peers_are_blocked_after_a_stop_and_a_boot_but_ssh_is_answered() {
+    let mut site = site();
+    let _ssh = TcpListener::bind("0.0.0.0:22").unwrap();
+    sh("echo 1 > /proc/sys/net/ipv4/ip_forward; ip route add 10.77.5.0/24 via 192.0.2.1");
+    site.set_peers(claims().peers);
+    let saved = site.keeper.blocks().unwrap();
+    drop(site);
+    let forwarded = || {
+        ["198.51.100.7", "10.77.0.1 ipproto tcp sport 22", "10.77.5.1"].map(|to| {
+            sh(&format!("ip route get {to} from {NEIGHBOUR} iif eth0 || true")).contains(ROUTER)
+        })
+    };
+    assert_eq!(forwarded(), [false, false, true]);
+    remove_peer_routes().unwrap();
+    restore_blocks(&format!("{saved}local-block 10.")).unwrap_err();
+    assert_eq!(forwarded(), [true; 3]);
+    restore_blocks(&saved).unwrap();
+    assert_eq!(forwarded(), [false, false, true]);
+    expect_route("10.77.0.1", NOWHERE);
+    expect_route("10.77.0.1 ipproto tcp sport 22", ROUTER);
 }

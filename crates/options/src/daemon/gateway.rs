@@ -230,6 +230,13 @@ section! {
         default: Derived("the inside address"), level: Since(23), content: Public, access: Neutral,
         change: Immediate;
 
+    /// On a shared interface, lets peers reach the networks to which the owner's machine has routes,
+    /// such as a second NIC or containers. `holdfast init` enables it. See
+    /// [networks](networks.md#reaching-the-machines-other-networks).
+    MACHINE_NETWORKS => name: "machine_networks", aliases: &[], kind: Boolean, values: "",
+        default: Flag(false), level: Since(27), content: Public, access: Destinations,
+        change: Immediate;
+
     /// The ports and ICMP identifiers that are used if a NAT address is a machine's own address.
     /// The other ports stay with the kernel.
     HOST_PORTS => name: "host_ports", aliases: &[], kind: Text,

@@ -1,17 +1,26 @@
 //! Builds the workers' table for an interface that is shared with the kernel.
 
 use super::ConnectionTables;
-use crate::Connection;
 use crate::context::Context;
 use crate::succession::Succession;
-use holdfast_datapath::{ConnectionNetworks, HostTable};
+use crate::{Connection, Member};
+use holdfast_datapath::{ConnectionNetworks, HostTable, MachineRoutes};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+
+impl Member {
+    /// Replaces the routes of this member's machine, which peers follow with `nat.machine_networks`.
+    pub fn set_machine_routes(&mut self, routes: Arc<MachineRoutes>) {
+        self.tables.machine_routes = routes;
+        self.tables.mark_changed();
+    }
+}
 
 pub(super) fn networks_of(connections: &[Connection]) -> ConnectionNetworks {
     let mut networks = ConnectionNetworks::default();
     for (index, connection) in connections.iter().enumerate() {
         networks.remote.extend(connection.remote_ranges().map(|(range, _)| (index, range)));
+        networks.pools.extend(connection.pool.iter().flat_map(|it| it.ranges.iter().copied()));
         if !connection.transport && connection.bgp().is_none() {
             networks.local.extend(connection.inside_ts().iter().map(|it| (index, it.addresses)));
         }
@@ -23,6 +32,7 @@ pub(super) fn networks_of(connections: &[Connection]) -> ConnectionNetworks {
 pub(super) fn table(
     cx: &Context,
     configured: &ConnectionTables,
+    routes: &Arc<MachineRoutes>,
     succession: &Succession,
 ) -> Option<Box<HostTable>> {
     let traffic = cx.config.traffic.as_ref().filter(|it| it.own.is_shared.contains(&true))?;
@@ -37,7 +47,9 @@ pub(super) fn table(
     machines.extend(traffic.own.v4.into_iter().flatten().map(IpAddr::V4));
     cluster_ports.sort_unstable();
     cluster_ports.dedup();
+    let is_open = traffic.addresses.nat.machine_networks && traffic.own.host_address().is_some();
     Some(Box::new(HostTable {
+        routes: is_open.then(|| Arc::clone(routes)),
         machines,
         cluster_ports,
         networks: Arc::clone(&configured.networks),

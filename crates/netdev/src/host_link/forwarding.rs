@@ -1,0 +1,169 @@
+//! Lets the kernel forward between peers and the machine's other networks, and for nobody else.
+//!
+//! Replies need IP forwarding on the interface at which they arrive. Where that was off, two guards
+//! come first: nftables passes only replies to peers, and a routing rule passes only packets for
+//! peers. A firewall's reload removes the first, and a network manager may remove the second. The
+//! rule also tells the next process which interfaces to restore.
+
+use super::networks::MachineNetworks;
+use super::routes::reconcile;
+use super::rules::Rule;
+use super::{HOST_INTERFACE, netfilter};
+use crate::netlink::{CREATE_OR_REPLACE, addresses, encode, exchange, index_of, message, name_of};
+use crate::sys::words;
+use crate::{Network, Peers, cannot};
+use holdfast_packet::route::{MachineRoute, NextHop};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::{fs, io};
+
+/// The constants of `linux/if_link.h`, `linux/ip.h` and `linux/if_addr.h`.
+const IFLA_INET_CONF: u16 = 1;
+const CONF_FORWARDING: u16 = 1;
+const CONF_ACCEPT_SOURCE_ROUTE: u16 = 9;
+const IFA_FLAGS: u16 = 8;
+const NO_PREFIX_ROUTE: u32 = 0x200;
+
+/// The limit on the interfaces whose forwarding is turned on, whose rules must fit one transaction.
+const GUARDED_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(crate) struct Forwarding {
+    own: Ipv4Addr,
+    tun: u32,
+    shared: u32,
+    /// The guarded interfaces, if this process has installed the nftables table.
+    table: Option<BTreeSet<String>>,
+    /// The addresses that this process has given to the TUN device.
+    subnets: BTreeSet<Network>,
+    /// The routes that peers can follow now.
+    pub(crate) routes: Vec<MachineRoute>,
+}
+
+impl Forwarding {
+    pub(super) const fn new(own: Ipv4Addr, tun: u32, shared: u32) -> Self {
+        Self { own, tun, shared, table: None, subnets: BTreeSet::new(), routes: Vec::new() }
+    }
+
+    /// Follows the machine's routes, and repairs what others have changed.
+    pub(crate) fn review(&mut self, peers: &Peers) -> io::Result<()> {
+        let networks = peers.reach_networks.then(|| MachineNetworks::read(self.shared, self.own));
+        let MachineNetworks { routes, interfaces } = networks.transpose()?.unwrap_or_default();
+        self.routes = routes;
+        let opened = self.open(&interfaces);
+        if self.table.is_none() {
+            let forwarded = self.routes.iter_mut().filter(|it| it.next_hop == NextHop::Kernel);
+            forwarded.for_each(|it| it.next_hop = NextHop::Closed);
+        }
+        opened.and(self.join_subnets(peers))
+    }
+
+    fn open(&mut self, interfaces: &BTreeSet<u32>) -> io::Result<()> {
+        let ruled = guarded()?;
+        let before: BTreeSet<_> =
+            ruled.iter().chain(self.table.iter().flatten()).cloned().collect();
+        if interfaces.is_empty() {
+            before.iter().try_for_each(|name| restore(name))?;
+            if self.table.is_some() || !before.is_empty() {
+                netfilter::remove()?;
+            }
+            self.table = None;
+            return Ok(());
+        }
+        // Whoever turns forwarding on for the whole machine, as Docker does, wants no guards.
+        let is_router = forwards("all");
+        let names = interfaces.iter().filter_map(|it| name_of(*it).ok());
+        let wanted: BTreeSet<_> = names
+            .filter(|it| !is_router && (before.contains(it) || !forwards(it)))
+            .take(GUARDED_MAX)
+            .collect();
+        before.difference(&wanted).try_for_each(|name| restore(name))?;
+        if self.table.as_ref() != Some(&wanted) || !netfilter::is_installed(&wanted) {
+            self.table = None;
+            netfilter::install(&wanted).map_err(cannot("add the nftables table `ip holdfast`"))?;
+            // A source route would lead around the access rules.
+            configure(self.tun, CONF_ACCEPT_SOURCE_ROUTE, false)?;
+            self.table = Some(wanted.clone());
+        }
+        wanted.difference(&ruled).try_for_each(|name| Rule::Guard(name.clone()).set(true))?;
+        let names = wanted.iter().map(String::as_str).chain([HOST_INTERFACE]);
+        names
+            .filter(|it| !forwards(it))
+            .try_for_each(|it| configure(index_of(it)?, CONF_FORWARDING, true))
+    }
+
+    /// Gives the TUN device the network address of each pool, because some servers, such as dnsmasq,
+    /// answer only the machine's subnets. In a pool within a real subnet, a host may have that address.
+    fn join_subnets(&mut self, peers: &Peers) -> io::Result<()> {
+        let is_free = |pool: &&Network| {
+            let IpAddr::V4(address) = pool.address else { return false };
+            !self.routes.iter().any(|it| it.next_hop == NextHop::OnLink && it.contains(address))
+        };
+        let wanted: BTreeSet<_> =
+            peers.pools.iter().filter(|_| peers.reach_networks).filter(is_free).copied().collect();
+        let present = addresses()?.into_iter().filter(|it| self.subnets.contains(it)).collect();
+        let outcome = reconcile(&present, &wanted, |pool, is_wanted| {
+            let IpAddr::V4(address) = pool.address else { return Ok(()) };
+            let head = [
+                [libc::AF_INET as u8, pool.length, 0, libc::RT_SCOPE_HOST],
+                self.tun.to_ne_bytes(),
+            ];
+            let attributes = [
+                (libc::IFA_LOCAL, &address.octets()[..]),
+                (IFA_FLAGS, &NO_PREFIX_ROUTE.to_ne_bytes()),
+            ];
+            let (kind, flags) = if is_wanted {
+                (libc::RTM_NEWADDR, CREATE_OR_REPLACE)
+            } else {
+                (libc::RTM_DELADDR, 0)
+            };
+            exchange(&message(kind, flags, head.as_flattened(), &attributes)).map(drop)
+        });
+        self.subnets = wanted;
+        outcome
+    }
+}
+
+impl Drop for Forwarding {
+    fn drop(&mut self) {
+        // The table stays, so that the kernel keeps translating the open flows after a restart.
+        if self.table.as_ref().is_some_and(|all| all.iter().all(|name| restore(name).is_ok())) {
+            let _ = netfilter::install(&BTreeSet::new());
+        }
+    }
+}
+
+/// Undoes what an earlier process has left.
+pub(super) fn remove() -> io::Result<()> {
+    guarded()?.iter().try_for_each(|name| restore(name))?;
+    if netfilter::rule_count() > 0 { netfilter::remove() } else { Ok(()) }
+}
+
+fn guarded() -> io::Result<BTreeSet<String>> {
+    let name = |rule| if let Rule::Guard(name) = rule { Some(name) } else { None };
+    Ok(Rule::installed()?.into_iter().filter_map(name).collect())
+}
+
+/// Gives an interface the machine's setting for forwarding again, and then removes its rule.
+fn restore(name: &str) -> io::Result<()> {
+    if forwards(name) && !forwards("all") {
+        configure(index_of(name)?, CONF_FORWARDING, false)?;
+    }
+    match Rule::Guard(name.to_owned()).set(false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        outcome => outcome,
+    }
+}
+
+fn forwards(name: &str) -> bool {
+    fs::read(format!("/proc/sys/net/ipv4/conf/{name}/forwarding")).is_ok_and(|it| it != b"0\n")
+}
+
+/// Changes an IPv4 setting of an interface. The unit's sandbox makes `/proc/sys` read-only.
+fn configure(interface: u32, setting: u16, is_on: bool) -> io::Result<()> {
+    let path = [setting, IFLA_INET_CONF, libc::AF_INET as u16];
+    let value =
+        path.into_iter().fold(words(&[is_on.into()]), |inner, kind| encode(&[(kind, &inner)]));
+    let head = words(&[0, interface, 0, 0]);
+    exchange(&message(libc::RTM_SETLINK, 0, &head, &[(libc::IFLA_AF_SPEC, &value)])).map(drop)
+}

@@ -1,0 +1,155 @@
+//! The nftables table for the machine's other networks. The daemon runs no programs, so it sends
+//! the equivalent of this:
+//!
+//! ```text
+//! table ip holdfast {
+//!   chain postrouting { iifname holdfast-host ct status & dnat == 0 masquerade }
+//!   chain forward {
+//!     iifname holdfast-host oifname holdfast-host drop
+//!     oifname holdfast-host ct direction reply accept
+//!     iifname GUARDED drop
+//!   }
+//! }
+//! ```
+//!
+//! The accept does not override the machine's own firewall, which has other tables. Attributes are
+//! listed in the order of their numbers in `linux/netfilter/nf_tables.h`.
+
+use super::HOST_INTERFACE;
+use crate::netlink::{DUMP, attribute, encode, exchange_with, message};
+use rustix::net::netlink::NETFILTER;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+
+const TABLE: &[u8] = b"holdfast\0";
+const POSTROUTING: &[u8] = b"postrouting\0";
+const FORWARD: &[u8] = b"forward\0";
+/// The priority after that of the machine's own source NAT, which therefore wins.
+const NAT_PRIORITY: i32 = 110;
+const FIXED_RULES: usize = 3;
+
+/// A `nfgenmsg` for IPv4.
+const HEAD: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
+const REGISTER: &[u8] = &libc::NFT_REG_1.to_be_bytes();
+const STATUS_DNAT: u32 = 0x20;
+const DIRECTION_REPLY: u8 = 1;
+const CONNTRACK_GET: u16 = 0x101;
+
+/// Encodes attributes with the types 1, 2 and so on, and leaves out the empty ones.
+fn fields(values: &[&[u8]]) -> Vec<u8> {
+    encode(&(1..).zip(values.iter().copied()).filter(|it| !it.1.is_empty()).collect::<Vec<_>>())
+}
+
+fn expression(name: &str, values: &[&[u8]]) -> Vec<u8> {
+    fields(&[&fields(&[format!("{name}\0").as_bytes(), &fields(values)])])
+}
+
+fn load(source: &str, key: i32) -> Vec<u8> {
+    expression(source, &[REGISTER, &key.to_be_bytes()])
+}
+
+fn equals(value: &[u8]) -> Vec<u8> {
+    expression("cmp", &[REGISTER, &libc::NFT_CMP_EQ.to_be_bytes(), &fields(&[value])])
+}
+
+fn interface(key: i32, name: &str) -> Vec<u8> {
+    let mut name = name.as_bytes().to_vec();
+    name.resize(libc::IFNAMSIZ, 0);
+    [load("meta", key), equals(&name)].concat()
+}
+
+fn verdict(code: i32) -> Vec<u8> {
+    let data = fields(&[&[], &fields(&[&code.to_be_bytes()])]);
+    expression("immediate", &[&libc::NFT_REG_VERDICT.to_be_bytes(), &data])
+}
+
+fn request(kind: i32, flags: i32, values: &[&[u8]]) -> Vec<u8> {
+    let kind = (libc::NFNL_SUBSYS_NFTABLES << 8) | kind;
+    message(kind as u16, flags as u16, &[&HEAD[..], &fields(values)].concat(), &[])
+}
+
+fn chain(name: &[u8], kind: &[u8], hook: i32, priority: i32) -> Vec<u8> {
+    let hook = fields(&[&hook.to_be_bytes(), &priority.to_be_bytes()]);
+    request(libc::NFT_MSG_NEWCHAIN, libc::NLM_F_CREATE, &[TABLE, &[], name, &hook, &[], &[], kind])
+}
+
+fn rule(chain: &[u8], expressions: &[Vec<u8>]) -> Vec<u8> {
+    let flags = libc::NLM_F_CREATE | libc::NLM_F_APPEND;
+    request(libc::NFT_MSG_NEWRULE, flags, &[TABLE, chain, &[], &expressions.concat()])
+}
+
+fn new_table() -> Vec<u8> {
+    request(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, &[TABLE])
+}
+
+/// Deletes the table if it exists and applies `requests`, in one transaction.
+fn replace(requests: Vec<Vec<u8>>) -> io::Result<()> {
+    let edge =
+        |kind: i32| message(kind as u16, 0, &[0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8], &[]);
+    let mut batch = vec![
+        edge(libc::NFNL_MSG_BATCH_BEGIN),
+        new_table(),
+        request(libc::NFT_MSG_DELTABLE, 0, &[TABLE]),
+    ];
+    batch.extend(requests);
+    let last = batch.len() - 1;
+    batch.push(edge(libc::NFNL_MSG_BATCH_END));
+    // Only the last request is acknowledged, so that the first answer is the outcome of all.
+    for (_, request) in batch.iter_mut().enumerate().filter(|(at, _)| *at != last) {
+        let flags = crate::sys::half_at(request, 6) & !(libc::NLM_F_ACK as u16);
+        request[6..8].copy_from_slice(&flags.to_ne_bytes());
+    }
+    exchange_with(Some(NETFILTER), &batch.concat()).map(drop)
+}
+
+pub(super) fn install(guarded: &BTreeSet<String>) -> io::Result<()> {
+    let from = |name: &str| interface(libc::NFT_META_IIFNAME, name);
+    let to_peer = || interface(libc::NFT_META_OIFNAME, HOST_INTERFACE);
+    let [mask, zero] = [STATUS_DNAT, 0].map(|it| fields(&[&it.to_ne_bytes()]));
+    let dnat = expression("bitwise", &[REGISTER, REGISTER, &4_u32.to_be_bytes(), &mask, &zero]);
+    // A container's published port keeps seeing the peer's address.
+    let is_direct = [load("ct", libc::NFT_CT_STATUS), dnat, equals(&[0; 4])].concat();
+    let is_reply = [load("ct", libc::NFT_CT_DIRECTION), equals(&[DIRECTION_REPLY])].concat();
+    let fixed: [_; FIXED_RULES] = [
+        rule(POSTROUTING, &[from(HOST_INTERFACE), is_direct, expression("masq", &[])]),
+        rule(FORWARD, &[from(HOST_INTERFACE), to_peer(), verdict(libc::NF_DROP)]),
+        rule(FORWARD, &[to_peer(), is_reply, verdict(libc::NF_ACCEPT)]),
+    ];
+    let mut requests = vec![
+        new_table(),
+        chain(POSTROUTING, b"nat\0", libc::NF_INET_POST_ROUTING, NAT_PRIORITY),
+        chain(FORWARD, b"filter\0", libc::NF_INET_FORWARD, 0),
+    ];
+    requests.extend(fixed);
+    requests.extend(guarded.iter().map(|it| rule(FORWARD, &[from(it), verdict(libc::NF_DROP)])));
+    replace(requests)
+}
+
+pub(super) fn remove() -> io::Result<()> {
+    replace(Vec::new())
+}
+
+/// Returns the number of rules in the table, which is 0 if the kernel has no nftables.
+pub(super) fn rule_count() -> usize {
+    let request = request(libc::NFT_MSG_GETRULE, libc::NLM_F_DUMP, &[TABLE]);
+    exchange_with(Some(NETFILTER), &request).map_or(0, |rules| rules.len())
+}
+
+pub(super) fn is_installed(guarded: &BTreeSet<String>) -> bool {
+    rule_count() == FIXED_RULES + guarded.len()
+}
+
+/// Returns the sources of the flows that the kernel masquerades.
+pub(super) fn masqueraded_hosts() -> BTreeSet<Ipv4Addr> {
+    let host = |flow: &Vec<u8>| {
+        // The original tuple and its source have the type 1; the reply and its destination have 2.
+        let [original, translated] = [1, 2].map(|kind| {
+            let addresses = attribute(attribute(flow, HEAD.len(), kind)?, 0, 1)?;
+            <[u8; 4]>::try_from(attribute(addresses, 0, kind)?).ok()
+        });
+        original.filter(|_| original != translated).map(Ipv4Addr::from)
+    };
+    let flows = exchange_with(Some(NETFILTER), &message(CONNTRACK_GET, DUMP, &HEAD, &[]));
+    flows.iter().flatten().filter_map(host).collect()
+}

@@ -1,0 +1,134 @@
+//! The traffic between peers and the machine's other networks.
+
+use super::*;
+use holdfast_packet::route::NextHop;
+use holdfast_packet::virtio::HEADER_LEN;
+use std::time::Instant;
+
+const SECOND: Ipv4Addr = Ipv4Addr::new(10, 114, 0, 2);
+const SERVER: Ipv4Addr = Ipv4Addr::new(10, 114, 0, 3);
+
+/// A machine that does not forward, with a second NIC whose other end is the test's.
+struct TwoNics {
+    site: Site,
+    nic: OwnedFd,
+}
+
+impl TwoNics {
+    fn new() -> Self {
+        let site = Site::new();
+        let (nic, _) = device::open("eth1", libc::IFF_TUN, 1_500).unwrap();
+        sh("echo 0 > /proc/sys/net/ipv4/ip_forward
+            ip address add 10.114.0.2/20 dev eth1; ip route add default via 192.0.2.1");
+        let mut machine = Self { site, nic };
+        machine.review(true);
+        machine.site.visit(PEER);
+        machine
+    }
+
+    fn review(&mut self, reach_networks: bool) {
+        let pools = [[10, 213, 0, 0], [192, 0, 2, 128]].into_iter();
+        let pools = pools.flat_map(|it| Network::covering(it.into(), 63)).collect();
+        self.site.set_peers(Peers { reach_networks, pools, ..claims().peers });
+    }
+
+    /// Sends a peer's datagram, and returns the source that the server sees.
+    fn request(&mut self, port: u16) -> Option<Ipv4Addr> {
+        self.site.send(&frame::udp_packet(PEER, port, SERVER, 53, b"request"));
+        let mut buffer = [0; 2_000];
+        loop {
+            let len = rustix::io::read(&self.nic, &mut buffer[..]).ok()?;
+            if let Ok(packet) = ipv4::View::parse(&buffer[HEADER_LEN..len]) {
+                return Some(packet.source());
+            }
+        }
+    }
+
+    /// Sends a datagram from the server, and returns whether it enters a tunnel.
+    fn reply(&mut self, to: Ipv4Addr, port: u16) -> bool {
+        let packet = frame::udp_packet(SERVER, 53, to, port, b"reply");
+        rustix::io::write(&self.nic, &[&[0; HEADER_LEN][..], &packet].concat()).unwrap();
+        self.site.received().iter().any(|it| it.ends_with(b"reply"))
+    }
+}
+
+fn server_has_route_to_router() -> bool {
+    sh("ip route get 203.0.113.9 from 10.114.0.3 iif eth1 || true").contains("via 192.0.2.1")
+}
+
+#[test]
+fn peer_reaches_a_second_nic_whose_hosts_gain_no_route() {
+    let mut machine = TwoNics::new();
+    assert_eq!(machine.request(4_000), Some(SECOND));
+    let later = Instant::now() + host_link::HOST_LIFETIME;
+    machine.site.keeper.host.as_ref().unwrap().routes().expire(later, &[]);
+    assert!(sh("ip route show table 846").contains("10.77.0.1"), "an idle flow keeps its route");
+    assert!(machine.reply(SECOND, 4_000));
+    assert!(!machine.reply(PEER, 4_001));
+    sh("nft flush ruleset");
+    assert!(!server_has_route_to_router());
+    machine.review(true);
+    assert_eq!(machine.request(4_002), Some(SECOND));
+    sh("nft 'table ip own { chain f { type filter hook forward priority 9; policy drop; }; }'");
+    assert_eq!(machine.request(4_003), None);
+}
+
+#[test]
+fn forwarding_that_the_operator_turns_on_later_works_and_stays() {
+    let mut machine = TwoNics::new();
+    sh("echo 1 > /proc/sys/net/ipv4/ip_forward");
+    machine.review(true);
+    assert!(server_has_route_to_router() && !sh("nft list ruleset").contains("eth1"));
+    assert_eq!(machine.request(4_000), Some(SECOND));
+    machine.review(false);
+    assert!(server_has_route_to_router());
+}
+
+#[test]
+fn forwarding_ends_with_the_option_with_the_daemon_and_on_request() {
+    let expect_untouched = || {
+        assert_eq!(sh("cat /proc/sys/net/ipv4/conf/eth1/forwarding"), "0\n");
+        assert!(!sh("ip rule; nft list ruleset").contains("eth1"));
+    };
+    let mut machine = TwoNics::new();
+    machine.review(false);
+    expect_untouched();
+    assert_eq!(sh("nft list ruleset; ip -4 address show holdfast-host"), "");
+    machine.review(true);
+    remove_peer_routes().unwrap();
+    expect_untouched();
+    machine.review(true);
+    drop(machine.site);
+    expect_untouched();
+}
+
+#[test]
+fn machine_joins_the_subnet_of_a_pool_outside_its_own_network() {
+    let _machine = TwoNics::new();
+    let addresses = sh("ip -4 address show holdfast-host");
+    assert!(addresses.contains("10.213.0.0/26") && !addresses.contains("192.0.2."), "{addresses}");
+}
+
+#[test]
+fn routes_that_appear_later_get_their_next_hops() {
+    let mut machine = TwoNics::new();
+    sh("ip link set lo up; ip address add 10.9.9.9/32 dev lo; ip address add 10.8.0.2/24 dev eth0
+        ip route add 10.2.0.0/24 via 192.0.2.20; ip route add 10.2.0.0/24 dev eth1 metric 9
+        ip route add 10.3.0.0/24 via 10.8.0.1; ip route add blackhole 10.4.0.0/24
+        ip route add 128.0.0.0/1 dev eth1");
+    machine.review(true);
+    for (to, expected) in [
+        ("192.0.2.0/24", Some(NextHop::OnLink)),
+        ("10.2.0.0/24", Some(NextHop::Router(NEIGHBOUR))),
+        ("10.3.0.0/24", Some(NextHop::Kernel)),
+        ("10.114.0.2/32", Some(NextHop::Local)),
+        ("10.114.15.255/32", Some(NextHop::Closed)),
+        ("10.9.9.9/32", Some(NextHop::Closed)),
+        ("10.4.0.0/24", Some(NextHop::Closed)),
+        ("10.77.0.1/32", None),
+        ("128.0.0.0/1", None),
+    ] {
+        let found = machine.site.keeper.machine_routes().iter().find(|it| it.to_string() == to);
+        assert_eq!(found.map(|it| it.next_hop), expected, "{to}");
+    }
+}
