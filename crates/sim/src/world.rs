@@ -196,6 +196,7 @@ pub struct World {
     recorded: Vec<Vec<u8>>,
     /// The IP packets that members sent on the inside network, for a test with a [`Shell`].
     inside_packets: Vec<Vec<u8>>,
+    machine_packets: Vec<Vec<u8>>,
     checks: Checks,
     bgp: bgp::Auditor,
     nat: BTreeMap<std::net::SocketAddrV4, nat::Sighting>,
@@ -256,6 +257,7 @@ impl World {
             recording: false,
             recorded: Vec::new(),
             inside_packets: Vec::new(),
+            machine_packets: Vec::new(),
             checks: Checks::new([COMMON, INSIDE].into_iter().chain(NAT_ADDRESSES)),
             bgp: bgp::Auditor::default(),
             nat: BTreeMap::new(),

@@ -364,6 +364,11 @@ impl Node {
         &self.member
     }
 
+    pub(super) fn set_machine_routes(&mut self, routes: Arc<holdfast_datapath::MachineRoutes>) {
+        self.member.set_machine_routes(routes);
+        self.member_due = self.member.next_deadline();
+    }
+
     /// Returns the events that the member has logged, across all boots.
     #[must_use]
     pub fn events(&self) -> &[(Nanos, MemberEvent)] {

@@ -5,6 +5,7 @@ use super::peer::{Peer, PeerSetup};
 use super::setup::peer_setup;
 use super::{Event, Target, World};
 use holdfast_cluster::{MemberId, SettingMap};
+use holdfast_datapath::MachineRoutes;
 use holdfast_eap::radius::{Answer, Question};
 use holdfast_ike::IkeSpi;
 use holdfast_ike::testing::{Client, ClientConfig};
@@ -12,6 +13,7 @@ use holdfast_member::{MemberConfig, SharedConfig};
 use holdfast_packet::{Side, ethernet, frame};
 use std::fmt::Debug;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The parts of the daemon that a test provides in place of the simulator's simplified ones.
 pub trait Shell: Debug + Send + Sync {
@@ -81,13 +83,26 @@ impl World {
         std::mem::take(&mut self.inside_packets)
     }
 
+    /// Takes the IP packets that members on a shared interface have passed to their kernels.
+    pub fn take_machine_packets(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.machine_packets)
+    }
+
+    /// Reports the routes of their machines to the members. A member forgets them at a restart.
+    pub fn set_machine_routes(&mut self, routes: &Arc<MachineRoutes>) {
+        self.nodes.values_mut().for_each(|node| node.set_machine_routes(Arc::clone(routes)));
+    }
+
     pub(super) fn capture(&mut self, side: Side, frame: &[u8]) {
         if self.setup.shell.is_some()
             && side == Side::Inside
             && let Ok(view) = ethernet::View::parse(frame)
             && view.ether_type() != ethernet::TYPE_ARP
         {
-            self.inside_packets.push(view.payload().to_vec());
+            let is_for_kernel = view.destination() == view.source();
+            let packets =
+                if is_for_kernel { &mut self.machine_packets } else { &mut self.inside_packets };
+            packets.push(view.payload().to_vec());
         }
     }
 

@@ -3,17 +3,21 @@
 use crate::file::password;
 use crate::packets;
 use crate::shell::{Daemon, PKI, TLS_MSK};
-use crate::terms::{Ends, LINK, Packet, Peer, Proof, Range, Route, Selectors};
+use crate::terms::{
+    Ends, KERNEL, LINK, Leads, MACHINE_ROUTES, Packet, Peer, Proof, Range, Route, Selectors,
+};
 use holdfast_api::{ResponseKind, SettingsPlan};
 use holdfast_bgp::testing::{self, Router};
 use holdfast_bgp::{IpNet, Path};
 use holdfast_cluster::{MemberId, Mutation, SettingMap, State};
+use holdfast_datapath::MachineRoutes;
 use holdfast_eap::testing::Peer as EapPeer;
 use holdfast_ike::testing::ClientConfig;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_member::{OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_packet::ipv4;
-use holdfast_sim::world::{RunState, Setup, World};
+use holdfast_packet::route::{MachineRoute, NextHop};
+use holdfast_sim::world::{HOST, RunState, Setup, World};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -57,6 +61,18 @@ pub(crate) const fn link_of(device: u8) -> Ipv4Addr {
     Ipv4Addr::new(169, 254, 0, 10 + device)
 }
 
+fn machine_routes() -> Arc<MachineRoutes> {
+    let routes = MACHINE_ROUTES.map(|(to, leads)| {
+        let next_hop = match leads {
+            Leads::OtherInterface => NextHop::Kernel,
+            Leads::SecondRouter => NextHop::Router(HOST),
+            Leads::Nowhere => NextHop::Closed,
+        };
+        MachineRoute { network: to.nth(0), length: to.length(), next_hop }
+    });
+    Arc::new(MachineRoutes::new(routes.into()))
+}
+
 pub(crate) struct Cluster {
     pub(crate) world: World,
     /// The number of probes so far, which gives each probe its own flow and tag.
@@ -96,6 +112,7 @@ impl Cluster {
             routers: BTreeMap::new(),
             received: Vec::new(),
         };
+        cluster.world.set_machine_routes(&machine_routes());
         if !is_complete {
             cluster.world.switch_off(MEMBERS[2]);
         }
@@ -238,6 +255,7 @@ impl Cluster {
 
     fn start_member(&mut self, id: MemberId) -> Result<(), String> {
         self.world.restart(id, false).map_err(|error| error.to_string())?;
+        self.world.set_machine_routes(&machine_routes());
         self.wait("a member to catch up", |it| {
             let applied = it.world.node(id).unwrap().member().state().applied();
             it.world.owner().is_some()
@@ -336,12 +354,13 @@ impl Cluster {
         }
         self.run_ms(PACKET_MS);
         let inside = self.world.take_inside_packets().into_iter().map(|it| (None, it));
+        let kernel = self.world.take_machine_packets().into_iter().map(|it| (Some(KERNEL), it));
         let outside = self.received.drain(..).map(|(device, it)| (Some(device), it));
         let mut arrivals = vec![Vec::new(); probes.len()];
-        for (receiver, bytes) in inside.chain(outside) {
+        for (receiver, bytes) in inside.chain(kernel).chain(outside) {
             let forwarded = receiver.and_then(|_| packets::identify_forwarded(&bytes));
             if let Some((number, ends)) =
-                packets::identify(&bytes, receiver.is_none()).or(forwarded)
+                packets::identify(&bytes, receiver.is_none_or(|it| it == KERNEL)).or(forwarded)
                 && let Some(place) = number.checked_sub(first)
             {
                 arrivals[usize::from(place)].push((receiver, ends));

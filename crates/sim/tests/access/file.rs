@@ -44,6 +44,9 @@ pub(crate) fn settings(config: &Configuration) -> SettingMap {
     for (option, value) in ADDRESSES.into_iter().chain([("service", &*service)]) {
         all.insert(format!("addresses.{option}"), setting(0, &format!("{option} = {value}\n")));
     }
+    if config.machine_networks {
+        all.insert("nat.machine_networks".to_owned(), setting(0, "machine_networks = true\n"));
+    }
     if config.connections.iter().any(Connection::has_bgp) {
         all.insert("bgp.asn".to_owned(), setting(0, "asn = 65000\n"));
     }
@@ -59,7 +62,8 @@ pub(crate) fn settings(config: &Configuration) -> SettingMap {
 /// Returns the text of a configuration without its certificates and its fixed addresses.
 pub(crate) fn text(config: &Configuration) -> String {
     let entry = |(section, name, options)| format!("[[{section}]]\nname = '{name}'\n{options}");
-    let entries: String = entries(config).into_iter().map(entry).collect();
+    let mut entries: String = entries(config).into_iter().map(entry).collect();
+    entries.extend(config.machine_networks.then_some("[nat]\nmachine_networks = true\n"));
     format!("[addresses]\nservice = {}\n{entries}", list(&config.service_addresses))
 }
 

@@ -42,7 +42,7 @@ const CONFIGURATIONS: u64 = 1_000;
 const REPORTS_MAX: usize = 3;
 
 /// The cases that a run must have compared, each with its minimum in a thousand configurations.
-const CASES_MIN: [(&str, u64); 30] = [
+const CASES_MIN: [(&str, u64); 32] = [
     ("clusters with a late member", 2),
     ("configurations during an upgrade", 10),
     ("upgrades", 2),
@@ -71,6 +71,8 @@ const CASES_MIN: [(&str, u64); 30] = [
     ("packets on static routes", 100),
     ("packets on learned routes", 100),
     ("packets between tunnels", 10),
+    ("packets to the machine's networks", 30),
+    ("packets that the router sent back", 30),
     ("packets of sites with several tunnels", 30),
     ("announcements for another site's addresses", 3),
 ];

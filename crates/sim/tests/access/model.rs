@@ -3,12 +3,13 @@
 //! This module uses no code of the product. [`Model::login`] and [`Model::review`] say which
 //! connection a peer gets, and [`Model::inbound`] and [`Model::outbound`] say which packets pass.
 
+mod machine;
 pub(crate) mod routing;
 
 use crate::cluster::Arrival;
 use crate::terms::{
-    Auth, Ca, Certificate, Configuration, Connection, Ends, Kind, NAT_ADDRESS, Packet, Peer, Proof,
-    Protocol, Range, Rule, Selectors, Subject, Tunnel,
+    Auth, Ca, Certificate, Configuration, Connection, Ends, KERNEL, Kind, Leads, NAT_ADDRESS,
+    Packet, Peer, Proof, Protocol, Range, Rule, Selectors, Subject, Tunnel,
 };
 use std::net::Ipv4Addr;
 
@@ -259,7 +260,12 @@ impl<'a> Model<'a> {
             return vec![None];
         }
         let remote = mapped(connection, packet.remote);
-        let inside = |remote| vec![Some((None, Ends { remote, local }))];
+        let inside = |source| match self.machine_route(local) {
+            Some(Leads::Nowhere) => vec![None],
+            // The kernel's firewall sees the peer's address.
+            Some(Leads::OtherInterface) => vec![Some((Some(KERNEL), Ends { remote, local }))],
+            Some(Leads::SecondRouter) | None => vec![Some((None, Ends { remote: source, local }))],
+        };
         // The tunnel that would carry the replies decides about forwarding and source NAT.
         let carriers = self.carriers(tunnels, mapped(connection, flow.remote), local);
         if carriers.is_empty() {

@@ -5,7 +5,7 @@
 
 use crate::cluster::{Arrival, Probe};
 use crate::model::{Model, mapped, narrowest, split};
-use crate::terms::{Connection, Peer};
+use crate::terms::{Connection, NAT_ADDRESS, Peer};
 use std::net::Ipv4Addr;
 
 /// Checks that no other connection has a narrower range for an address that `user` has used.
@@ -67,4 +67,15 @@ pub(crate) fn narrowing_opens_no_wider_connection(
         true => Ok(()),
         false => Err(format!("narrowing {} gave its user {}", narrowed.name, got.name)),
     }
+}
+
+/// Checks that a peer's packet which the router has sent back enters no tunnel as the gateway's own.
+pub(crate) fn source_nat_opens_no_tunnel(
+    probe: &Probe,
+    arrivals: &[Arrival],
+) -> Result<(), String> {
+    if probe.1.local == NAT_ADDRESS && !arrivals.is_empty() {
+        return Err(format!("source NAT and the router led {probe:?} to {arrivals:?}"));
+    }
+    Ok(())
 }

@@ -5,7 +5,10 @@ use crate::draw::Draw;
 use crate::model::routing::accepts;
 use crate::model::{Fate, Model, covers, mapped, reached};
 use crate::shell::Daemon;
-use crate::terms::{Auth, Configuration, Kind, NAT_ADDRESS, Peer, Proof, Range, Selectors, Tunnel};
+use crate::terms::{
+    Auth, Configuration, KERNEL, Kind, MACHINE_ROUTES, NAT_ADDRESS, Packet, Peer, Proof, Range,
+    Selectors, Tunnel,
+};
 use crate::{Counts, file, promises};
 use holdfast_cluster::level::LEVEL;
 use holdfast_cluster::{Mutation, SettingMap};
@@ -37,7 +40,9 @@ pub(crate) fn run(
     let mut draw = Draw::new(seed, level >= 15);
     // The members' files may use options that the cluster is not ready for.
     let level_of_files = if draw.percent(50) { LEVEL } else { level };
-    let daemon = Arc::new(Daemon::new());
+    let mut daemon = Daemon::new();
+    daemon.is_shared = matches!(seed % 5, 0 | 2);
+    let daemon = Arc::new(daemon);
     let (config, settings) = valid(&daemon, || Some(draw.configuration(level_of_files)));
     daemon.write_files(settings);
     let cluster = Cluster::start(seed, Arc::clone(&daemon), level, is_complete, mutation)
@@ -69,7 +74,9 @@ fn valid(
     mut draw: impl FnMut() -> Option<Configuration>,
 ) -> (Configuration, SettingMap) {
     let mut problem = String::new();
-    for config in (0..DRAWS_MAX).filter_map(|_| draw()) {
+    for mut config in (0..DRAWS_MAX).filter_map(|_| draw()) {
+        // The option comes and goes, but never with the narrowing of a connection.
+        config.machine_networks = daemon.is_shared && !config.connections.len().is_multiple_of(4);
         let settings = file::settings(&config);
         match daemon.parse(&settings) {
             Ok(_) => return (config, settings),
@@ -524,7 +531,37 @@ impl Run<'_> {
             );
             probes.extend((0..PACKETS.1).map(|_| (None, self.draw.outbound(model, tunnel))));
         }
+        self.probe_detours(&probes)?;
         self.send(probes)
+    }
+
+    /// Readdresses some of the peers' packets to the machine's networks and to other peers. The inside
+    /// router sends the packets for peers back.
+    fn probe_detours(&mut self, probes: &[Probe]) -> Result<(), String> {
+        let of_peers = probes.iter().rev().filter(|it| it.0.is_none()).map(|it| it.1.remote);
+        let of_machine = MACHINE_ROUTES.iter().cycle().map(|it| it.0.nth(5));
+        let hosts = of_peers.zip(of_machine).flat_map(<[_; 2]>::from);
+        let requests =
+            probes.iter().filter(|it| it.0.is_some() && matches!(it.1.kind, Kind::Udp | Kind::Syn));
+        self.send(
+            requests.zip(hosts).map(|(it, local)| (it.0, Packet { local, ..it.1 })).collect(),
+        )?;
+        let returned =
+            self.probes.iter().filter_map(|((_, packet), arrivals)| match arrivals[..] {
+                [(None, ends)] if self.model().is_behind_a_tunnel(ends.local) => {
+                    Some((None, Packet { remote: ends.local, local: ends.remote, ..*packet }))
+                }
+                _ => None,
+            });
+        let returned: Vec<_> = returned.collect();
+        if returned.is_empty() {
+            return Ok(());
+        }
+        self.counts.add_many("packets that the router sent back", returned.len());
+        self.send(returned)?;
+        self.probes
+            .iter()
+            .try_for_each(|(probe, arrivals)| promises::source_nat_opens_no_tunnel(probe, arrivals))
     }
 
     /// Sends packets, and compares where they arrive with the model.
@@ -575,6 +612,10 @@ impl Run<'_> {
                 return Err(format!(
                     "{probe:?} arrived at {arrivals:?}, and the model expects one of {expected:?}"
                 ));
+            }
+            if let [(Some(KERNEL), _)] = arrivals[..] {
+                self.counts.add("packets to the machine's networks");
+                continue;
             }
             if let (Some(_), [(Some(_), _)]) = (sender, &arrivals[..]) {
                 self.counts.add("packets between tunnels");

@@ -76,6 +76,8 @@ impl Pki {
 /// The parser and the login servers of all members of one cluster.
 #[derive(Debug)]
 pub(crate) struct Daemon {
+    /// Whether the members share their inside interface with the kernel.
+    pub(crate) is_shared: bool,
     document: Document,
     /// The settings in the members' files.
     file: OnceLock<(SettingMap, Traffic)>,
@@ -89,6 +91,7 @@ impl Daemon {
     pub(crate) fn new() -> Self {
         Self {
             document: Document::parse(LOCAL_SECTIONS, Path::new("/")).unwrap(),
+            is_shared: false,
             file: OnceLock::new(),
             latest: Mutex::default(),
             addresses: OnceLock::new(),
@@ -121,6 +124,7 @@ impl Daemon {
     fn addresses(&self, traffic: &Traffic) -> Addresses {
         Addresses {
             service: traffic.addresses.service[0],
+            nat: traffic.addresses.nat.clone(),
             more_services: traffic.addresses.additional_services().collect(),
             ..self.addresses.get().unwrap().clone()
         }
@@ -145,6 +149,7 @@ impl Shell for Daemon {
         let (settings, parsed) = self.file.get().unwrap();
         config.file_settings = settings.clone();
         let traffic = traffic_of(config);
+        traffic.own.is_shared = [false, self.is_shared];
         self.addresses.get_or_init(|| traffic.addresses.clone());
         traffic.addresses = self.addresses(parsed);
         traffic.targets.clone_from(&parsed.targets);

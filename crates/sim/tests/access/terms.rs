@@ -8,6 +8,27 @@ pub(crate) const NAT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 
 pub(crate) const INSIDE_NETWORK: Range = Range::prefix([192, 0, 2, 0], 24);
 
+/// The device number that stands for the kernel of the owner's machine.
+pub(crate) const KERNEL: u8 = u8::MAX;
+
+/// The place to which a route of the machine leads.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Leads {
+    OtherInterface,
+    SecondRouter,
+    Nowhere,
+}
+
+/// The routes of every machine. They overlap each other, the inside network and the peers' networks.
+pub(crate) const MACHINE_ROUTES: [(Range, Leads); 6] = [
+    (Range::prefix([203, 0, 113, 128], 25), Leads::OtherInterface),
+    (Range::prefix([203, 0, 113, 160], 28), Leads::SecondRouter),
+    (Range::prefix([203, 0, 113, 176], 28), Leads::Nowhere),
+    (Range::prefix([192, 0, 0, 0], 16), Leads::OtherInterface),
+    (Range::prefix([10, 0, 0, 0], 8), Leads::OtherInterface),
+    (Range::prefix([10, 1, 1, 0], 24), Leads::OtherInterface),
+];
+
 /// The gateway's address inside every route-based tunnel.
 pub(crate) const LINK: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 1);
 
@@ -81,6 +102,7 @@ pub(crate) struct Configuration {
     /// The `[[group]]` entries, each with one certificate name.
     pub(crate) certificate_groups: Vec<(&'static str, &'static str)>,
     pub(crate) default_domain: Option<&'static str>,
+    pub(crate) machine_networks: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
