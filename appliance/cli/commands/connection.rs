@@ -173,8 +173,8 @@ fn rows(socket: &Path) -> Result<Vec<ConnectionRow>, Fault> {
     let mut rows: BTreeMap<&str, (u64, ConnectionRow)> = BTreeMap::new();
     for setting in &settings.settings {
         if let Some(name) = setting.name.strip_prefix("connection.") {
-            let mut lines = setting.text.iter().flat_map(|text| stored::lines(text));
-            let former_key = lines.any(|line| !line.split_previous().0.is_empty());
+            let mut written = setting.text.iter().flat_map(|text| stored::parse(text));
+            let former_key = written.any(|it| !it.split_previous().0.is_empty());
             let access = Access::of(setting.text.as_deref().unwrap_or_default());
             let row = ConnectionRow {
                 name: name.to_owned(),

@@ -7,29 +7,24 @@ use super::{Shards, grouped};
 use crate::cli::render::{TERMINAL_COLUMNS, abbreviated_list, escape};
 use crate::cli::settings::fetch;
 use holdfast_api::{Problem, Setting, Settings};
-use holdfast_options::stored::Line;
+use holdfast_options::stored::{self, Statement};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns a line without the prefix of a previous key.
-fn as_current(line: &str) -> &str {
-    Line::of(line).split_previous().1.text
+/// Returns a statement without the prefix of a previous key.
+fn as_current<'a>(statement: &Statement<'a>) -> &'a str {
+    statement.split_previous().1.text
 }
 
-/// Returns the option's name if a line of the configuration has a digest in place of a secret.
-fn digest_option(line: &str) -> Option<&str> {
-    let line = Line::of(line);
-    line.digest_of().map(|_| line.name)
-}
-
-fn lines(settings: &[Setting]) -> impl Iterator<Item = &str> {
-    settings.iter().flat_map(|setting| setting.text.as_deref().unwrap_or_default().lines())
+fn statements(settings: &[Setting]) -> impl Iterator<Item = Statement<'_>> {
+    settings.iter().flat_map(|setting| stored::parse(setting.text.as_deref().unwrap_or_default()))
 }
 
 /// Replaces the digests that any shard has shown with their secrets. A digest that cannot be
 /// resolved stays, and a daemon that does not know it refuses the change.
 pub(in crate::cli) fn restore_secrets(shards: &Shards, desired: &mut [Setting]) {
     for (_, socket) in shards.sockets() {
-        if !lines(desired).any(|line| digest_option(line).is_some()) {
+        if !statements(desired).any(|it| it.digest_of().is_some()) {
             return;
         }
         let (Ok(shown), Ok(clear)) = (fetch(&socket, false), fetch(&socket, true)) else {
@@ -38,15 +33,15 @@ pub(in crate::cli) fn restore_secrets(shards: &Shards, desired: &mut [Setting]) 
         if shown.revision != clear.revision {
             continue;
         }
-        let pairs = lines(&shown.settings).zip(lines(&clear.settings));
+        let pairs = statements(&shown.settings).zip(statements(&clear.settings));
         let secrets: BTreeMap<_, _> = pairs
-            .filter(|(shown, _)| digest_option(shown).is_some())
-            .map(|(a, b)| (as_current(a), as_current(b)))
+            .filter(|(shown, _)| shown.digest_of().is_some())
+            .map(|(a, b)| (as_current(&a), as_current(&b)))
             .collect();
         for text in desired.iter_mut().filter_map(|setting| setting.text.as_mut()) {
-            let restored = text.split_inclusive('\n').map(|line| {
-                let digest = as_current(line).trim_end();
-                secrets.get(digest).map_or_else(|| line.to_owned(), |it| line.replace(digest, it))
+            let restored = stored::parse(text).flat_map(|it| {
+                let (prefix, rest) = it.split_previous();
+                [prefix, secrets.get(rest.text.trim_end()).copied().unwrap_or(rest.text), it.ending]
             });
             *text = restored.collect();
         }
@@ -54,16 +49,18 @@ pub(in crate::cli) fn restore_secrets(shards: &Shards, desired: &mut [Setting]) 
 }
 
 /// Returns the parts of a configuration that must be equal in all shards, each with its name.
-fn comparable(settings: &Settings) -> BTreeSet<(&str, Vec<&str>)> {
+fn comparable(settings: &Settings) -> BTreeSet<(&str, Vec<Cow<'_, str>>)> {
     let parts = settings.settings.iter().map(|setting| {
-        let lines = lines(std::slice::from_ref(setting));
-        (setting.name.as_str(), lines.map(|line| digest_option(line).unwrap_or(line)).collect())
+        let written = statements(std::slice::from_ref(setting));
+        let public =
+            written.map(|it| if it.digest_of().is_some() { it.name } else { it.text.into() });
+        (setting.name.as_str(), public.collect())
     });
     // The first connection that fits a peer wins, so the order matters, but the ranks do not.
     let mut connections: Vec<_> =
         settings.settings.iter().filter(|it| it.name.starts_with("connection.")).collect();
     connections.sort_by_key(|it| it.rank);
-    let order = connections.into_iter().map(|it| it.name.as_str()).collect();
+    let order = connections.into_iter().map(|it| Cow::from(&it.name)).collect();
     parts.chain([("the order of connections", order)]).collect()
 }
 

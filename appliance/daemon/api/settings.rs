@@ -10,7 +10,7 @@ use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_eap::normal_name;
 use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
-use holdfast_options::stored::{self, DIGEST_SUFFIX, Line};
+use holdfast_options::stored::{self, DIGEST_SUFFIX, Statement};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of bytes of the digest that is shown in place of a secret in the configuration.
@@ -34,7 +34,7 @@ pub struct DigestKeys {
 impl DigestKeys {
     /// Converts a configuration line that holds a secret, such as `psk = ...`, to the line with its
     /// digest that operators see instead. `name` is the setting that contains the line.
-    fn hide(&self, name: &str, line: &str) -> String {
+    fn hide(&self, name: &str, line: &Statement<'_>) -> String {
         hidden_by(self.cluster.as_ref().unwrap_or(&self.own), name, line)
     }
 
@@ -47,11 +47,12 @@ impl DigestKeys {
     ) -> BTreeMap<String, &'a str> {
         let mut lines = BTreeMap::new();
         for (name, setting) in settings {
-            for (_, line) in stored::lines(text_of(setting)).filter_map(key_line) {
+            for (_, line) in stored::parse(text_of(setting)).filter_map(|it| key_line(&it)) {
                 let secrets = self.cluster.iter().chain([&self.own]);
-                lines.extend(secrets.map(|secret| (hidden_by(secret, name, line), line)));
-                let legacy = hidden(line, &self.legacy_seed.to_be_bytes(), &[line.as_bytes()]);
-                lines.insert(legacy, line);
+                lines.extend(secrets.map(|secret| (hidden_by(secret, name, &line), line.text)));
+                let legacy =
+                    hidden(&line, &self.legacy_seed.to_be_bytes(), &[line.text.as_bytes()]);
+                lines.insert(legacy, line.text);
             }
         }
         lines
@@ -73,7 +74,7 @@ pub fn settings_request(
         let own = settings
             .active()
             .get(name)
-            .filter(|_| stored::lines(text).any(|it| it.digest_of().is_some()));
+            .filter(|_| stored::parse(text).any(|it| it.digest_of().is_some()));
         let own_keys = digests.lines(own.map(|setting| (name, setting)));
         with_keys(text, &own_keys).or_else(|| with_keys(text, &all_keys))
     };
@@ -109,39 +110,39 @@ pub fn settings_request(
 }
 
 /// Splits a line that has a secret into the prefix of a previous key, if any, and the rest.
-fn key_line(line: Line<'_>) -> Option<(&str, &str)> {
+fn key_line<'a>(line: &Statement<'a>) -> Option<(&'static str, Statement<'a>)> {
     let (prefix, rest) = line.split_previous();
-    line.secret().map(|_| (prefix, rest.text))
+    line.secret().map(|_| (prefix, rest))
 }
 
 /// Returns the line, such as `psk_digest = "..."`, that is shown in place of a configuration line
 /// with a secret. The digest is an HMAC of `covered` under `secret`. `line` must not have the
 /// `former_` prefix that marks a previous key.
-fn hidden(line: &str, secret: &[u8], covered: &[&[u8]]) -> String {
-    let shown = Line::of(line).secret().unwrap_or_default();
+fn hidden(line: &Statement<'_>, secret: &[u8], covered: &[&[u8]]) -> String {
+    let shown = line.secret().unwrap_or_default();
     let digest = PrfAlgorithm::HmacSha256.prf(secret, covered);
     let digest = digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default();
     format!("{shown}{DIGEST_SUFFIX} = \"{}\"", hex::encode(digest))
 }
 
-fn hidden_by(secret: &SecretBytes, name: &str, line: &str) -> String {
+fn hidden_by(secret: &SecretBytes, name: &str, line: &Statement<'_>) -> String {
     // The label keeps these digests apart from the keys for targets, which are derived from the
     // same secret.
     let length = (name.len() as u64).to_be_bytes();
-    let covered: [&[u8]; 4] = [b"holdfast digest", &length, name.as_bytes(), line.as_bytes()];
+    let covered: [&[u8]; 4] = [b"holdfast digest", &length, name.as_bytes(), line.text.as_bytes()];
     hidden(line, secret.as_bytes(), &covered)
 }
 
 fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
     let mut bytes = Vec::with_capacity(text.len().saturating_mul(2));
-    for line in text.split_inclusive('\n') {
-        let (prefix, rest) = Line::of(line).split_previous();
+    for line in stored::parse(text) {
+        let (prefix, rest) = line.split_previous();
         if rest.digest_of().is_some() {
             for part in [prefix, keys.get(rest.text.trim_end())?, "\n"] {
                 bytes.extend_from_slice(part.as_bytes());
             }
         } else {
-            bytes.extend_from_slice(line.as_bytes());
+            bytes.extend(line.text.bytes().chain(line.ending.bytes()));
         }
     }
     Some(SecretBytes::new(bytes))
@@ -150,9 +151,9 @@ fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
 /// Returns the configuration `text` with each secret replaced by its digest.
 fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
     let mut shown = String::with_capacity(text.len().saturating_add(1));
-    for line in stored::lines(text) {
-        match key_line(line) {
-            Some((prefix, line)) => shown.extend([prefix, &digests.hide(name, line)]),
+    for line in stored::parse(text) {
+        match key_line(&line) {
+            Some((prefix, line)) => shown.extend([prefix, &digests.hide(name, &line)]),
             None => shown.push_str(line.text),
         }
         shown.push('\n');
@@ -320,6 +321,16 @@ mod tests {
             assert!(!shown.contains("hush"), "{shown}");
             let restored = with_keys(&shown, &digests(1).lines(&only("entry", &text)));
             assert_eq!(restored, Some(text.as_bytes().into()), "{option}");
+        }
+    }
+
+    #[test]
+    fn secret_that_an_earlier_release_stored_in_another_layout_is_hidden_and_restored() {
+        for text in ["key = '''\nhush\nhush'''\n", "\"psk\" = 'hush'\n"] {
+            let shown = without_keys("entry", text, &digests(1));
+            assert!(!shown.contains("hush"), "{shown}");
+            let restored = with_keys(&shown, &digests(1).lines(&only("entry", text)));
+            assert_eq!(restored, Some(text.as_bytes().into()));
         }
     }
 

@@ -18,6 +18,7 @@ use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::PrfAlgorithm;
 use holdfast_options::stored;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
@@ -239,9 +240,9 @@ fn agree(one: &SettingMap, other: &SettingMap, name: &str) -> bool {
     one.get(name).zip(other.get(name)).is_some_and(|(one, other)| one.text() == other.text())
 }
 
-/// Returns the names of the options in a configuration setting, which has one line for each.
-fn options(setting: &Setting) -> BTreeSet<&str> {
-    stored::lines(text_of(setting)).map(|line| line.name).filter(|it| !it.is_empty()).collect()
+/// Returns the names of the options in a configuration setting.
+fn options(setting: &Setting) -> BTreeSet<Cow<'_, str>> {
+    stored::parse(text_of(setting)).map(|it| it.name).filter(|it| !it.is_empty()).collect()
 }
 
 #[cfg(test)]

@@ -1,17 +1,15 @@
 //! Finds the cluster feature level from which every member can parse a cluster-wide setting.
 
+use holdfast_options::stored::{self, Statement};
 use holdfast_options::{Declaration, Level, daemon};
-use toml::de::DeValue;
-use toml_parser::Source;
-use toml_parser::lexer::TokenKind;
 
 /// Returns an option or value in the setting `name` that a member at `level` could not parse, and
 /// the level that it needs.
 #[must_use]
 pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(String, u32)> {
     let (section, rest) = daemon::split(name)?;
-    let written = assignments(std::str::from_utf8(text).unwrap_or_default());
-    let written = || written.iter().filter_map(|(key, value)| Some((section.option(key)?, *value)));
+    let written: Vec<_> = stored::parse(std::str::from_utf8(text).unwrap_or_default()).collect();
+    let written = || written.iter().filter_map(|it| Some((section.option(&it.name)?, it)));
     written().find_map(|(option, value)| value_above(level, option, value)).or_else(|| {
         // An entry of a list, such as a connection, may have the same name as an option.
         let named = section.option(rest).filter(|_| !section.is_list);
@@ -22,35 +20,12 @@ pub fn option_above(level: u32, name: &str, text: &[u8]) -> Option<(String, u32)
 }
 
 /// Returns the description and level of a value that is newer than both its option and `level`.
-fn value_above(level: u32, option: &Declaration, value: &str) -> Option<(String, u32)> {
+fn value_above(level: u32, option: &Declaration, value: &Statement<'_>) -> Option<(String, u32)> {
     let Level::Extended(_, all) = option.level else { return None };
     all.iter().filter(|later| later.level > level).find_map(|later| {
-        let value = DeValue::parse(value).ok()?;
-        let items = value.get_ref().as_array().into_iter().flat_map(|it| it.iter());
-        let mut texts = items.chain([&value]).filter_map(|it| it.get_ref().as_str());
-        texts.any(later.is_used).then(|| (later.what.to_owned(), later.level))
+        let is_used = value.strings().iter().any(|it| (later.is_used)(it));
+        is_used.then(|| (later.what.to_owned(), later.level))
     })
-}
-
-/// Returns the options of a setting with their unparsed values. A full parse would copy the secrets
-/// and take longer on the thread that keeps the lease.
-fn assignments(text: &str) -> Vec<(&str, &str)> {
-    let (mut all, mut start, mut depth) = (Vec::new(), 0, 0_usize);
-    for token in Source::new(text).lex() {
-        match token.kind() {
-            TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => depth += 1,
-            TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket => {
-                depth = depth.saturating_sub(1)
-            }
-            TokenKind::Newline | TokenKind::Comment | TokenKind::Eof if depth == 0 => {
-                let pair = text.get(start..token.span().start()).and_then(|it| it.split_once('='));
-                all.extend(pair.map(|(option, value)| (option.trim(), value.trim())));
-                start = token.span().end();
-            }
-            _ => {}
-        }
-    }
-    all
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Summarizes what a stored connection or pool lets its peers reach, from the [`Access`] that each
 //! of its options declares.
 
-use crate::stored::{self, Line};
+use crate::stored::{self, Statement};
 use crate::{Access, Section};
 use ipnet::IpNet;
+use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The options of one connection or pool that decide which packets pass.
@@ -14,22 +15,18 @@ pub struct Reach<'a> {
     /// Whether IKE may negotiate any-to-any selectors for the entry.
     pub may_be_routed: bool,
     /// The name of the pool whose addresses the peers get.
-    pub pool: Option<&'a str>,
-    selectors: Vec<Line<'a>>,
-    ranges: Vec<Line<'a>>,
+    pub pool: Option<Cow<'a, str>>,
+    selectors: Vec<Statement<'a>>,
+    ranges: Vec<Statement<'a>>,
 }
 
 impl<'a> Reach<'a> {
     /// Parses the text of an entry of `section`. An unknown option is assumed to restrict the peers.
     #[must_use]
     pub fn of(section: &Section, text: &'a str) -> Self {
-        let (mut reach, mut access) = (Self::default(), Access::Neutral);
-        for line in stored::lines(text) {
-            // A line without a name continues the previous option.
-            if !line.name.is_empty() {
-                access = section.option(line.name).map_or(Access::RemoteMapping, |it| it.access);
-            }
-            match access {
+        let mut reach = Self::default();
+        for statement in stored::parse(text).filter(|it| !it.name.is_empty()) {
+            match section.option(&statement.name).map_or(Access::RemoteMapping, |it| it.access) {
                 Access::Neutral | Access::Admission => continue,
                 Access::Rules => {
                     reach.has_rules = true;
@@ -37,15 +34,15 @@ impl<'a> Reach<'a> {
                 }
                 Access::Destinations | Access::Selectors => {}
                 Access::Routing => reach.may_be_routed = true,
-                Access::Ranges => reach.ranges.push(line),
-                Access::Pool => reach.pool = reach.pool.or(line.strings().next()),
+                Access::Ranges => reach.ranges.push(statement.clone()),
+                Access::Pool => reach.pool = reach.pool.or(statement.strings().pop()),
                 Access::LocalMapping => reach.has_rules = true,
                 Access::RemoteMapping => {
                     reach.has_rules = true;
-                    reach.ranges.push(line);
+                    reach.ranges.push(statement.clone());
                 }
             }
-            reach.selectors.push(line);
+            reach.selectors.push(statement);
         }
         reach
     }
@@ -58,7 +55,7 @@ impl<'a> Reach<'a> {
 
     /// Returns the first and the last address of each range that the entry lists for its peers.
     pub fn ranges(&self) -> impl Iterator<Item = (IpAddr, IpAddr)> {
-        self.ranges.iter().flat_map(|line| line.strings()).filter_map(range)
+        self.ranges.iter().flat_map(Statement::strings).filter_map(|it| range(&it))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::daemon::{self, Forwarding, connection, pool};
 use crate::reach::Reach;
-use crate::stored::{Line, login_lines};
+use crate::stored::{Statement, login_lines, parse};
 use crate::{Access, Alias, Change, Content, Scope, agent};
 use std::collections::BTreeSet;
 
@@ -75,11 +75,11 @@ fixed = { 'a"b' = "10.2.0.1", "ü'\"\\" = "10.2.0.2" }"#;
 #[test]
 fn secrets_keep_the_released_names_of_their_digests() {
     for name in ["psk", "former_psk", "ppk", "key", "password", "bgp_password", "secret"] {
-        assert_eq!(Line::of(&format!("{name} = 'a'")).secret(), Some(name));
-        assert_eq!(Line::of(&format!("{name}_digest = 'a'")).digest_of(), Some(name));
+        assert_eq!(first(&format!("{name} = 'a'")).secret(), Some(name));
+        assert_eq!(first(&format!("{name}_digest = 'a'")).digest_of(), Some(name));
     }
-    assert_eq!(Line::of(" former_psk_octets='61'").secret(), Some("former_psk"));
-    assert_eq!(Line::of("ppk_id = 'psk = a'").secret(), None);
+    assert_eq!(first(" former_psk_octets='61'").secret(), Some("former_psk"));
+    assert_eq!(first("ppk_id = 'psk = a'").secret(), None);
 }
 
 #[test]
@@ -106,4 +106,21 @@ fn new_user_option_that_keeps_logins_has_a_new_feature_level() {
     let keeping = daemon::user::SECTION.options.iter().filter(|it| it.change != Change::Logout);
     let old: Vec<_> = keeping.filter(|it| it.since() <= 26).map(|it| it.name).collect();
     assert_eq!(old, ["groups"]);
+}
+
+fn first(text: &str) -> Statement<'_> {
+    parse(text).next().unwrap()
+}
+
+#[test]
+fn options_and_ranges_are_found_in_any_layout_that_toml_allows() {
+    let text = "psk = \"\"\"\nallow = 1\"\"\"\r\n# pool = 'a'\n\"remote\\u005fts\" = [ # '10.9.0.1'\n\"10.0.0.1-\\t10.0.0.9\"]";
+    assert_eq!(parse(text).map(|it| it.name).collect::<Vec<_>>(), ["psk", "", "remote_ts"]);
+    let reach = Reach::of(connection::SECTION, text);
+    let found: Vec<_> = reach.ranges().map(|(_, last)| last.to_string()).collect();
+    assert_eq!((found, reach.has_rules, reach.pool), (vec!["10.0.0.9".to_owned()], false, None));
+    let deep = format!("a = {}", "[".repeat(100_000));
+    for broken in (0..=text.len()).flat_map(|at| [&text[..at], &text[at..]]).chain([&*deep]) {
+        assert_eq!(parse(broken).flat_map(|it| [it.text, it.ending]).collect::<String>(), broken);
+    }
 }

@@ -112,8 +112,8 @@ pub(super) fn ensure(
             "omit --floating and --moved-by; `holdfast config show` lists both under [addresses]",
         ));
     };
-    let listed = stored::lines(text_of(&settings, "nat", "addresses").unwrap_or_default());
-    if listed.flat_map(stored::Line::strings).any(|it| it == own.to_string()) {
+    let listed = stored::parse(text_of(&settings, "nat", "addresses").unwrap_or_default());
+    if listed.flat_map(|it| it.strings()).any(|it| it == own.to_string()) {
         return Err(Fault::failure(
             format_args!("nat.addresses lists {own}, which cannot move to another member"),
             "remove that address or the whole option, and invite again",

@@ -109,8 +109,8 @@ fn wait(socket: &Path, screen: &mut Screen<'_>) -> Result<Recovery, Fault> {
 fn configured_secrets(socket: &Path) -> Result<Vec<String>, Fault> {
     let mut secrets = Vec::new();
     for setting in fetch(socket, false)?.settings {
-        let lines = setting.text.iter().flat_map(|text| stored::lines(text));
-        let options = lines.filter_map(stored::Line::digest_of);
+        let written = setting.text.iter().flat_map(|text| stored::parse(text));
+        let options = written.filter_map(|it| it.digest_of());
         secrets.extend(options.map(|option| format!("{}: {option}", setting.name)));
     }
     Ok(secrets)

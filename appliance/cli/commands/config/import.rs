@@ -7,7 +7,7 @@ use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use crate::convert::import::{self, Dialect, Import, ImportError, ImportOptions, Network};
 use clap::Args;
-use holdfast_options::stored::Line;
+use holdfast_options::stored;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
@@ -80,8 +80,9 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     let mut notes: Vec<String> =
         import.left_out.iter().map(|what| format!("not imported: {}", escape(what))).collect();
     let has_key = |line: &str| {
-        let line = Line::of(line.trim_start_matches("# "));
-        line.secret().is_some() && line.strings().next().is_some()
+        // An unusable connection is commented out, with its key.
+        let mut written = stored::parse(line.trim_start_matches("# "));
+        written.any(|it| it.secret().is_some() && !it.strings().is_empty())
     };
     if shows_keys && import.text.lines().any(has_key) {
         notes.push(

@@ -149,7 +149,7 @@ fn as_stored(name: &str, text: &str) -> Result<Option<String>, String> {
 
 /// Normalizes the settings in a configuration change for storage, whichever program sent them: the
 /// original names instead of newer aliases, and one `option = value` on each line. This matters
-/// because [`holdfast_options::stored`] parses the stored texts line by line.
+/// because earlier releases read the stored texts line by line.
 ///
 /// # Errors
 /// Returns a message if the request has both names of a setting or of an option, or if a

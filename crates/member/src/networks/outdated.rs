@@ -52,7 +52,7 @@ pub(super) fn connections(
             outdated.extend(id(name));
         }
         if differs {
-            let pool = now.pool.and_then(|pool| active.get(&format!("pool.{pool}")));
+            let pool = now.pool.as_ref().and_then(|pool| active.get(&format!("pool.{pool}")));
             ranges
                 .extend(reach(pool::SECTION, pool).ranges().chain(now.ranges()).filter_map(ranked));
         }

@@ -76,7 +76,7 @@ impl<'a> Validator<'a> {
             }
         };
         for (name, setting) in &settings {
-            if stored::lines(text_of(setting)).any(|line| line.digest_of().is_some()) {
+            if stored::parse(text_of(setting)).any(|it| it.digest_of().is_some()) {
                 let what = format!(
                     "--from {}: {name} contains only a digest (hash) of its key or password, not the secret itself",
                     file.display()
