@@ -3,7 +3,7 @@
 
 use super::aliases::{self, Alias};
 pub(super) use super::findings::Problems;
-use holdfast_options::{Declaration, Kind, Preset, Section as Declared};
+use holdfast_options::{Declaration, Kind, Preset, Section as Declared, Setter, Value};
 use std::cell::RefCell;
 use std::sync::LazyLock;
 use toml::Spanned;
@@ -202,12 +202,9 @@ impl<'p, 'i> Section<'p, 'i> {
         self.required(option, integer(option))
     }
 
-    /// Returns the value of an integer option, or of a boolean option as 0 or 1.
-    pub(super) fn scalar(&self, option: &Declaration) -> Option<u64> {
-        match option.kind {
-            Kind::Boolean => self.optional(option, flag).map(|at| at.value.into()),
-            _ => self.optional_number(option).map(|at| at.value),
-        }
+    /// Passes the value of an option to `set`, if it is present and of the declared kind.
+    pub(super) fn set_field(&self, option: &Declaration, set: Setter<'_>) {
+        self.optional(option, |value| set(of_kind(option, value)?));
     }
 
     /// Returns the meaning of an option's keyword, or of its declared default.
@@ -441,11 +438,7 @@ pub(super) fn word<T: Copy>(
     move |value| {
         let text = value.as_str().unwrap_or_default();
         let meaning = words.iter().find(|(word, _)| *word == text).map(|(_, meaning)| *meaning);
-        meaning.ok_or_else(|| {
-            let mut words: Vec<_> = words.iter().map(|(word, _)| format!("{word:?}")).collect();
-            let last = words.pop().unwrap_or_default();
-            format!("must be {} or {last}", words.join(", "))
-        })
+        meaning.ok_or_else(|| must_be_one_of(words.iter().map(|(word, _)| *word)))
     }
 }
 
@@ -475,5 +468,30 @@ pub(super) fn one_or_more<'i, T>(
             Err("must not be an empty list; add an entry, or remove the option".to_owned())
         }
         Some(_) => list(&item)(value),
+    }
+}
+
+fn must_be_one_of(words: impl Iterator<Item = &'static str>) -> String {
+    let mut words: Vec<_> = words.map(|word| format!("{word:?}")).collect();
+    let last = words.pop().unwrap_or_default();
+    format!("must be {} or {last}", words.join(", "))
+}
+
+/// Parses a value as the kind that its option declares.
+fn of_kind(option: &Declaration, value: &DeValue<'_>) -> Result<Value, String> {
+    let number = |it: &DeValue<'_>| integer(option)(it).map(Value::Number);
+    let string = |it: &DeValue<'_>| text(it).map(Value::Text);
+    match option.kind {
+        Kind::Boolean => flag(value).map(|it| Value::Number(it.into())),
+        Kind::IntegerOr(.., word) if value.as_str() == Some(word) => string(value),
+        Kind::Integer(..) | Kind::IntegerOr(..) | Kind::Volume(_) => number(value),
+        Kind::Integers(..) => list(number)(value).map(Value::List),
+        Kind::Keyword(words) if value.as_str().is_none_or(|it| !words.contains(&it)) => {
+            Err(must_be_one_of(words.iter().copied()))
+        }
+        Kind::Keyword(_) | Kind::Text | Kind::Pem => string(value),
+        Kind::Texts => list(string)(value).map(Value::List),
+        Kind::TextOrTexts => one_or_more(string)(value).map(Value::List),
+        Kind::BooleanOrTexts | Kind::List | Kind::Table => Err("needs a parser of its own".into()),
     }
 }

@@ -25,7 +25,9 @@ pub mod reach;
 pub mod stored;
 #[cfg(test)]
 mod tests;
+mod value;
 
 pub use declaration::{
     Access, Alias, Change, Content, Declaration, Kind, LaterValue, Level, Preset, Scope, Section,
 };
+pub use value::{Setter, Value};

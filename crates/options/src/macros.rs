@@ -33,11 +33,11 @@ macro_rules! section {
     };
 }
 
-/// Declares a struct with a field for each of the given boolean and integer options.
+/// Declares a struct with a field for each of the given options. Each type is a `Field`.
 macro_rules! values {
     ($(#[$meta:meta])* pub struct $name:ident { $($field:ident: $type:ty = $option:path,)+ }) => {
         $(#[$meta])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct $name {
             $(
                 #[doc = concat!("The value of the option `", stringify!($field), "`.")]
@@ -46,17 +46,16 @@ macro_rules! values {
         }
 
         // The field must be able to hold every value that the declaration allows.
-        $(const _: () = assert!($option.range().1 <= <$type as crate::macros::Scalar>::MAX);)+
+        $(const _: () = assert!($option.range().1 <= <$type as crate::value::Field>::MAX);)+
 
         impl $name {
-            /// Takes each option from `written`, in which `true` is 1, or else from its default.
-            pub fn read(written: impl Fn(&'static crate::Declaration) -> Option<u64>) -> Self {
-                use crate::macros::Scalar;
-                Self { $($field: Scalar::of(written($option).or($option.default.number()))),+ }
+            /// Lets `parse` set each option that is written. The others have their defaults.
+            pub fn read(parse: impl Fn(&crate::Declaration, crate::Setter<'_>)) -> Self {
+                Self { $($field: crate::value::read($option, &parse)),+ }
             }
 
             /// Returns the options that do not have their default values.
-            pub fn in_use(self) -> impl Iterator<Item = &'static crate::Declaration> {
+            pub fn in_use(&self) -> impl Iterator<Item = &'static crate::Declaration> {
                 let default = Self::default();
                 [$((self.$field != default.$field).then_some($option)),+].into_iter().flatten()
             }
@@ -64,45 +63,8 @@ macro_rules! values {
 
         impl Default for $name {
             fn default() -> Self {
-                Self::read(|_| None)
+                Self::read(|_, _| {})
             }
         }
     };
 }
-
-/// The type of a field in `values!`.
-pub(crate) trait Scalar {
-    const MAX: u64;
-
-    fn of(number: Option<u64>) -> Self;
-}
-
-impl Scalar for bool {
-    const MAX: u64 = 1;
-
-    fn of(number: Option<u64>) -> Self {
-        number == Some(1)
-    }
-}
-
-impl<T: Scalar> Scalar for Option<T> {
-    const MAX: u64 = T::MAX;
-
-    fn of(number: Option<u64>) -> Self {
-        number.map(|_| T::of(number))
-    }
-}
-
-macro_rules! integers {
-    ($($type:ty),+) => {$(
-        impl Scalar for $type {
-            const MAX: u64 = Self::MAX as u64;
-
-            fn of(number: Option<u64>) -> Self {
-                number.unwrap_or(0) as Self
-            }
-        }
-    )+};
-}
-
-integers!(u8, u16, u32);

@@ -3,7 +3,7 @@
 use crate::daemon::{self, Forwarding, connection, pool};
 use crate::reach::Reach;
 use crate::stored::{Statement, login_lines, parse};
-use crate::{Access, Alias, Change, Content, Scope, agent};
+use crate::{Access, Alias, Change, Content, Scope, Value, agent};
 use std::collections::BTreeSet;
 
 #[test]
@@ -91,10 +91,10 @@ fn lines_that_revoke_a_login_are_those_of_earlier_releases() {
 
 #[test]
 fn forwarding_option_is_in_use_only_if_it_differs_from_its_default() {
-    let read = Forwarding::read(|option| match option.name {
-        "tcp_mss" => Some(1_300),
-        "forward_to_peers" => Some(0),
-        _ => None,
+    let read = Forwarding::read(|option, set| match option.name {
+        "tcp_mss" => set(Value::Number(1_300)).unwrap(),
+        "forward_to_peers" => set(Value::Number(0)).unwrap(),
+        _ => {}
     });
     assert_eq!((read.tcp_mss, read.tunnel_mtu), (Some(1_300), None));
     assert_eq!(read.in_use().map(|it| it.name).collect::<Vec<_>>(), ["tcp_mss"]);

@@ -124,7 +124,7 @@ pub(super) fn connection(
         local_ts.map(|at| at.value).or_else(|| local_maps::default_selectors(&local_maps));
     let local_ts = local_ts.unwrap_or_else(|| service.selectors.clone());
     let (routing, ecmp, bgp) = routing::of_connection(&s, origin, &local_ts);
-    let forwarding = Forwarding::read(|option| s.scalar(option));
+    let forwarding = Forwarding::read(|option, set| s.set_field(option, set));
     s.finish();
     let Interpretations { psk, others: other_keys, .. } = keys?;
     let (local_auth, remote_auth) = auth?;

@@ -3,7 +3,7 @@
 use super::later::{DOMAIN_WILDCARD, ML_KEM_1024, ORDERED_RULE, PEER_NAME};
 
 values! {
-    /// The boolean and integer options for a connection's packets, which need no parser of their own.
+    /// The options for a connection's packets that need no parser of their own.
     ///
     /// A connection that uses one of them refuses its peers below the option's feature level, and
     /// cannot be combined with shards.
