@@ -1,9 +1,7 @@
 //! Reads and edits the cluster-wide configuration, for `holdfast config`, `connection`, `target`
 //! and `user`.
 
-pub(super) mod first_read;
-
-use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::render::{duration, escape};
 use crate::cli::request::{DaemonClient, unexpected_response};
 use crate::common::plural::counted;
@@ -60,10 +58,11 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
 }
 
 /// Returns the current options of a named configuration entry, such as a connection, or a TOML
-/// table with only the name if the entry does not exist.
-pub(super) fn entry_or_new(socket: &Path, list: &str, name: &str) -> Result<Table, Fault> {
+/// table with only the name if the entry does not exist, and the revision that was read.
+pub(super) fn entry_or_new(socket: &Path, list: &str, name: &str) -> Result<(Table, u64), Fault> {
     let named = Table::from_iter([("name".to_owned(), Value::from(name))]);
-    Ok(entry_of(&find(socket, &[format!("{list}.{name}")])?, list, name).unwrap_or(named))
+    let settings = find(socket, &[format!("{list}.{name}")])?;
+    Ok((entry_of(&settings, list, name).unwrap_or(named), settings.revision))
 }
 
 pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Result<(), Fault> {
@@ -103,16 +102,17 @@ pub(super) fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Re
 }
 
 /// Adds or replaces one named entry of the cluster-wide configuration, such as a connection or a
-/// target (backend server).
+/// target (backend server). Fails if the entry has changed since the revision `read`.
 pub(super) fn put(
     socket: &Path,
+    read: u64,
     list: &str,
     name: &str,
     entry: Table,
     trial: &ChangeOptions,
 ) -> Outcome {
     let name = format!("{list}.{name}");
-    let request = single_setting(name.clone(), Some(to_toml(&entry)));
+    let request = single_setting(Some(read), name.clone(), Some(to_toml(&entry)));
     change(socket, request, trial, &name)
 }
 
@@ -124,7 +124,7 @@ pub(super) fn is_applied(
     name: &str,
     entry: &Table,
 ) -> Result<bool, Fault> {
-    let request = single_setting(format!("{list}.{name}"), Some(to_toml(entry)));
+    let request = single_setting(None, format!("{list}.{name}"), Some(to_toml(entry)));
     Ok(preview(socket, request)?.changes.is_empty())
 }
 
@@ -134,14 +134,20 @@ pub(super) fn to_toml(entry: &Table) -> String {
 }
 
 pub(super) fn remove(socket: &Path, list: &str, name: &str, trial: &ChangeOptions) -> Outcome {
-    text_of(&fetch_entry(socket, list, name)?, list, name)?;
+    let settings = fetch_entry(socket, list, name)?;
+    text_of(&settings, list, name)?;
     let name = format!("{list}.{name}");
-    change(socket, single_setting(name.clone(), None), trial, &format!("remove {name}"))
+    let request = single_setting(Some(settings.revision), name.clone(), None);
+    change(socket, request, trial, &format!("remove {name}"))
 }
 
-pub(super) fn single_setting(name: String, text: Option<String>) -> ChangeSettings {
+pub(super) fn single_setting(
+    read_revision: Option<u64>,
+    name: String,
+    text: Option<String>,
+) -> ChangeSettings {
     let settings = vec![Setting { name, rank: 0, text }];
-    ChangeSettings { settings, ..ChangeSettings::default() }
+    ChangeSettings { settings, read_revision, ..ChangeSettings::default() }
 }
 
 /// Returns the options of a named configuration entry, with digests in place of its secrets. Fails
@@ -256,11 +262,7 @@ fn readable(settings: Settings) -> Result<Settings, Fault> {
 }
 
 pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
-    let settings = fetch_any(socket, with_keys).and_then(readable)?;
-    if !with_keys {
-        first_read::note(socket, None, &settings);
-    }
-    Ok(settings)
+    fetch_any(socket, with_keys).and_then(readable)
 }
 
 /// Fetches the configuration like [`fetch`], but also from a witness, which knows no texts.
@@ -277,10 +279,11 @@ pub(super) fn fetch_any(socket: &Path, with_keys: bool) -> Result<Settings, Faul
 pub(super) fn find(socket: &Path, names: &[String]) -> Result<Settings, Fault> {
     let request = RequestKind::FindSettings(FindSettings { names: names.to_vec() });
     match DaemonClient::connect(socket)?.ask(request) {
-        Ok(ResponseKind::Settings(settings)) => {
-            readable(*settings).inspect(|it| first_read::note(socket, Some(names), it))
-        }
-        _ => fetch(socket, false),
+        Ok(ResponseKind::Settings(settings)) => readable(*settings),
+        Ok(_) => Err(unexpected_response()),
+        // Only a daemon that does not know the request answers with a usage error.
+        Err(fault) if fault.exit == Exit::Usage => fetch(socket, false),
+        Err(fault) => Err(fault),
     }
 }
 
@@ -292,11 +295,7 @@ pub(super) fn fetch_entry(socket: &Path, list: &str, name: &str) -> Result<Setti
 }
 
 pub(super) fn send_change(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
-    let mut daemon = DaemonClient::connect_for_change(socket)?;
-    if let RequestKind::ChangeSettings(change) = &kind {
-        first_read::verify(&mut daemon, socket, change)?;
-    }
-    match daemon.ask(kind)? {
+    match DaemonClient::connect_for_change(socket)?.ask(kind)? {
         ResponseKind::Done(done) => Ok(done),
         _ => Err(unexpected_response()),
     }
@@ -421,7 +420,6 @@ pub(super) fn as_map(settings: &Settings) -> SettingMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::answer::Exit;
     use holdfast_api::{EndingSas, SettingChange};
 
     #[test]

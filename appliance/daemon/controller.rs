@@ -84,7 +84,6 @@ use mio::{Events, Token};
 use reload::FileEdits;
 use resources::ResourceWatch;
 use services::ServiceReports;
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -245,8 +244,6 @@ pub struct Controller {
     rollback: RollbackDetector,
     file_edits: FileEdits,
     changes: ChangeQueue<Arc<QueuedChange>>,
-    /// The configuration of which each client with full access has read entries since its last change.
-    settings_read: BTreeMap<u64, Arc<holdfast_cluster::Settings>>,
     certificates: CertificateReader,
     commits: CommitLatency,
     resources: ResourceWatch,
@@ -297,7 +294,6 @@ impl Controller {
             rollback: RollbackDetector::default(),
             file_edits: FileEdits::default(),
             changes: ChangeQueue::new(),
-            settings_read: BTreeMap::new(),
             certificates: CertificateReader::new(parts.transport.credentials().clone()),
             commits: CommitLatency::default(),
             resources: ResourceWatch::default(),
@@ -620,7 +616,6 @@ impl Controller {
             self.write_records(now);
             self.restore_log_level(now);
             self.retry_file_edits(now);
-            self.forget_reads(None);
             self.notify_service_manager(now);
             self.check_waits(now);
             self.follow_level();

@@ -110,7 +110,7 @@ pub(super) fn run(shards: &Shards, command: ConnectionCommand, screen: &mut Scre
         ConnectionCommand::Remove { name, trial } => remove(socket, "connection", &name, &trial),
         ConnectionCommand::Add(arguments) => {
             let key = arguments.psk_file.as_deref().map(read_key).transpose()?;
-            let mut entry = entry_or_new(socket, "connection", &arguments.name)?;
+            let (mut entry, read) = entry_or_new(socket, "connection", &arguments.name)?;
             let is_new = entry.keys().all(|option| option == "name");
             if is_new && (key.is_none() || arguments.remote_ts.is_empty()) {
                 return Err(Fault::usage(
@@ -129,7 +129,7 @@ pub(super) fn run(shards: &Shards, command: ConnectionCommand, screen: &mut Scre
                 entry.insert("remote_id".to_owned(), id.clone().into());
             }
             set_others("connection", &mut entry, &arguments.others)?;
-            put(socket, "connection", &arguments.name, entry, &arguments.trial)
+            put(socket, read, "connection", &arguments.name, entry, &arguments.trial)
         }
     }
 }

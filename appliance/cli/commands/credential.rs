@@ -99,7 +99,7 @@ fn replace(socket: &Path, arguments: &ReplaceArguments) -> Outcome {
     let passphrase_file = arguments.passphrase_file.as_deref();
     let new = entry(name, &arguments.certificate_file, &arguments.key_file, passphrase_file)?;
     let is_other_type = key_type(&old) != key_type(&new);
-    let mut answer = put(socket, LIST, name, new, trial)?;
+    let mut answer = put(socket, settings.revision, LIST, name, new, trial)?;
     if is_other_type {
         answer.notes.push(
             "warning: the new certificate has another type of key; generate and install Apple profiles again, because they name the type"
@@ -134,11 +134,12 @@ pub(super) fn entry(
 }
 
 fn renew(socket: &Path, name: &str, config: &Path, new_ca: bool) -> Outcome {
-    let mut entry = entry_of(&fetch_entry(socket, LIST, name)?, LIST, name)
-        .map_err(|fault| Fault::usage(fault.message, USE_A_NAME))?;
+    let settings = fetch_entry(socket, LIST, name)?;
+    let mut entry =
+        entry_of(&settings, LIST, name).map_err(|fault| Fault::usage(fault.message, USE_A_NAME))?;
     let old = entry.get("certificate").and_then(Value::as_str).unwrap_or_default();
     if new_ca {
-        return replace_ca(socket, name, config, old);
+        return replace_ca(socket, settings.revision, name, config, old);
     }
     let key_file = config.with_file_name(gateway_ca::KEY_FILE);
     let chain = gateway_ca::renew(old, &key_file, OffsetDateTime::now_utc()).map_err(|error| {
@@ -156,7 +157,7 @@ fn renew(socket: &Path, name: &str, config: &Path, new_ca: bool) -> Outcome {
         write(&file, &chain)?;
     }
     entry.insert("certificate".to_owned(), chain.into());
-    let mut answer = put(socket, LIST, name, entry, &ChangeOptions::default())?;
+    let mut answer = put(socket, settings.revision, LIST, name, entry, &ChangeOptions::default())?;
     let days = gateway_ca::CERTIFICATE_DAYS;
     answer.text +=
         &format!("\nThe new certificate is valid for {days} days. Clients need no change.");
@@ -166,7 +167,7 @@ fn renew(socket: &Path, name: &str, config: &Path, new_ca: bool) -> Outcome {
 /// Replaces the chain `old`, its key and its CA. The files are written first, so that the cluster
 /// never uses a CA whose key is not on disk. An interrupted run can be repeated, because it needs
 /// none of the previous keys.
-fn replace_ca(socket: &Path, name: &str, config: &Path, old: &str) -> Outcome {
+fn replace_ca(socket: &Path, read: u64, name: &str, config: &Path, old: &str) -> Outcome {
     let public = gateway_ca::public_name(old).ok_or_else(|| {
         Fault::failure(
             "the certificate in use was not created by `holdfast init`",
@@ -194,7 +195,7 @@ fn replace_ca(socket: &Path, name: &str, config: &Path, old: &str) -> Outcome {
                 .map(|(option, text)| (option.to_owned(), Value::from(text)))
                 .collect()
         };
-        put(socket, LIST, name, credential, &ChangeOptions::default())
+        put(socket, read, LIST, name, credential, &ChangeOptions::default())
     };
     let mut answer = install().map_err(|fault| Fault {
         next_action:

@@ -16,7 +16,7 @@ use super::{Arguments, Command, config};
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::lists::Screen;
 use crate::cli::request::{call, cluster_status, status};
-use crate::cli::settings::{find, first_read, reading_inputs_once};
+use crate::cli::settings::{find, reading_inputs_once};
 use crate::cli::shards::configuration::differences;
 use crate::cli::shards::{Shards, combine, needs_shard};
 use crate::common::sample::shard_count_on_disk;
@@ -206,7 +206,6 @@ impl Arguments {
         screen: &mut Screen<'_>,
         run_service: RunService,
     ) -> Outcome {
-        first_read::reset();
         if matches!(self.command, Command::Config(Config::Reload)) {
             self.socket = config::unit_socket(&self.socket).unwrap_or(self.socket);
         }

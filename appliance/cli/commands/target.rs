@@ -167,7 +167,7 @@ fn list(shards: &Shards, view: &ListOptions, width: Width) -> Outcome {
 
 /// Adds or updates a target (backend server).
 fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
-    let mut entry = entry_or_new(socket, "target", &target.name)?;
+    let (mut entry, read) = entry_or_new(socket, "target", &target.name)?;
     entry.insert("address".to_owned(), target.address.to_string().into());
     if let Some(weight) = target.weight {
         entry.insert("weight".to_owned(), i64::from(weight).into());
@@ -178,14 +178,15 @@ fn add_target(socket: &Path, target: &NewTarget) -> Outcome {
     let delivery = target.delivery.iter().map(|method| format!("delivery={method}"));
     let others: Vec<String> = delivery.chain(target.others.iter().cloned()).collect();
     set_others("target", &mut entry, &others)?;
-    put(socket, "target", &target.name, entry, &ChangeOptions::default())
+    put(socket, read, "target", &target.name, entry, &ChangeOptions::default())
 }
 
 /// Sets a backend server's load-balancing weight.
 fn set_weight(socket: &Path, name: &str, weight: u32) -> Outcome {
-    let mut entry = entry_of(&fetch_entry(socket, "target", name)?, "target", name)?;
+    let settings = fetch_entry(socket, "target", name)?;
+    let mut entry = entry_of(&settings, "target", name)?;
     entry.insert("weight".to_owned(), i64::from(weight).into());
-    put(socket, "target", name, entry, &ChangeOptions::default())
+    put(socket, settings.revision, "target", name, entry, &ChangeOptions::default())
 }
 
 /// Issues a backend server's certificate.

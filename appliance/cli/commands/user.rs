@@ -91,13 +91,14 @@ impl Devices {
     fn change(
         &self,
         socket: &Path,
+        read: u64,
         name: &str,
         entry: Option<&Table>,
         trial: &ChangeOptions,
     ) -> Outcome {
         let setting = format!("{LIST}.{name}");
         let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
-        let request = single_setting(setting, entry.map(to_toml));
+        let request = single_setting(Some(read), setting, entry.map(to_toml));
         let request = ChangeSettings { spares_users: self.keep_connected, ..request };
         change(socket, request, trial, &note)
     }
@@ -131,21 +132,21 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             let settings = fetch_entry(socket, LIST, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
             text_of(&settings, LIST, &name)?;
-            devices.change(socket, &name, None, &trial)
+            devices.change(socket, settings.revision, &name, None, &trial)
         }
         UserCommand::Groups { name, groups, trial, .. } => {
             let settings = fetch_entry(socket, LIST, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
             let entry = with_groups(entry_of(&settings, LIST, &name)?, groups);
-            put(socket, LIST, &name, entry, &trial)
+            put(socket, settings.revision, LIST, &name, entry, &trial)
         }
         UserCommand::Add {
             user: UserArguments { name, password_file, trial },
             groups,
             profile,
         } => {
-            if let Some(name) = spelling(names(&find(socket, &[format!("{LIST}.{name}")])?), &name)
-            {
+            let settings = find(socket, &[format!("{LIST}.{name}")])?;
+            if let Some(name) = spelling(names(&settings), &name) {
                 return Err(Fault::usage(
                     format!("user {name:?} already exists"),
                     "use `holdfast user passwd` to change the password, or `holdfast client profile` for another profile",
@@ -153,7 +154,7 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             }
             let profile = profile.prepare(socket, &name)?;
             let entry = new_entry(&name, groups, &password_file)?;
-            let add = || put(socket, LIST, &name, entry, &trial);
+            let add = || put(socket, settings.revision, LIST, &name, entry, &trial);
             match profile {
                 Some(profile) => profile.write_and(add),
                 None => add(),
@@ -164,7 +165,7 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             let name = spelling(names(&settings), &name).unwrap_or(name);
             let entry = entry_of(&settings, LIST, &name)?;
             let entry = with_password(entry, &password_file)?;
-            devices.change(socket, &name, Some(&entry), &trial)
+            devices.change(socket, settings.revision, &name, Some(&entry), &trial)
         }
     }
 }

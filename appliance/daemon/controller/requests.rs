@@ -19,9 +19,6 @@ const LARGE_PLAN_LINES: usize = 1_024;
 impl Controller {
     pub(super) fn handle_requests(&mut self) -> Result<(), ControllerError> {
         while let Some((id, request)) = self.parts.server.poll_request() {
-            if matches!(request, RequestKind::FindSettings(_)) {
-                self.note_read(id);
-            }
             match request {
                 RequestKind::Capture(request) => {
                     let answer = match parse_capture(&request) {

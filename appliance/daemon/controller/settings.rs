@@ -5,7 +5,6 @@ use super::reload::FILE_EDITS_REQUEST;
 use super::{Controller, ControllerError};
 use crate::common::audit::Caller;
 use crate::common::clock;
-use crate::common::conflicts::conflict;
 use crate::daemon::api::{Access, refusal};
 use crate::daemon::settings::{ChangeBody, Job, QueuedChange, TaskResult, Translated};
 use holdfast_api::{ChangeSettings, Failure, FailureCode, ResponseKind, SettingsPlan};
@@ -36,7 +35,11 @@ impl Controller {
                 &why,
                 "correct the configuration and try again; nothing was changed",
             ),
-            Translated::Conflict(what) => ResponseKind::Failure(conflict(&what)),
+            Translated::Conflict(what) => refusal(
+                FailureCode::ConfigConflict,
+                &format!("someone else changed {what} in the meantime"),
+                "see `holdfast config log`, then run the command again",
+            ),
             Translated::Shown(frame) => {
                 self.parts.server.answer_with_frame(clock::now(), id, frame);
                 return Ok(());
@@ -104,9 +107,7 @@ impl Controller {
             let failure = Failure::temporary("too many configuration changes are waiting");
             return self.parts.server.answer(clock::now(), id, ResponseKind::Failure(failure));
         }
-        let client = self.parts.server.client_of_request(id);
-        let read = client.and_then(|client| self.settings_read.remove(&client));
-        let base = read.unwrap_or_else(|| Arc::clone(self.parts.member.state().settings()));
+        let base = Arc::clone(self.parts.member.state().settings());
         if let Some(change) =
             self.changes.push(clock::now(), id, Arc::new(QueuedChange { body, base }))
         {
@@ -145,26 +146,6 @@ impl Controller {
     pub(super) fn end_change(&mut self, id: u64) {
         if let Some(change) = self.changes.remove(id) {
             self.parts.storage.discard(Discarded::new("a configuration change", change));
-        }
-    }
-
-    /// Notes the configuration that the request `id` reads as the base of its client's next change.
-    pub(super) fn note_read(&mut self, id: u64) {
-        let server = &self.parts.server;
-        let may_change = server.access_of_request(id) == Some(Access::Full);
-        let Some(client) = server.client_of_request(id).filter(|_| may_change) else { return };
-        self.forget_reads(Some(client));
-        self.settings_read.insert(client, Arc::clone(self.parts.member.state().settings()));
-    }
-
-    /// Forgets the configurations that `client` and the disconnected clients have read.
-    pub(super) fn forget_reads(&mut self, client: Option<u64>) {
-        let server = &self.parts.server;
-        let over = self
-            .settings_read
-            .extract_if(.., |it, _| Some(*it) == client || !server.is_connected(*it));
-        for (_, settings) in over {
-            self.parts.storage.discard(Discarded::new("a configuration", settings));
         }
     }
 

@@ -9,7 +9,6 @@
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
 use crate::common::audit::Caller;
-use crate::common::conflicts::entry_key;
 use crate::config::shared::{refuse_file_names, shown_name, to_released_spelling};
 use crate::daemon::api::audit::Changes;
 use crate::daemon::api::{Access, DigestKeys, frame, settings_request, shown_settings};
@@ -17,6 +16,7 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::Settings;
 use holdfast_crypto::SecretBytes;
+use holdfast_eap::normal_name;
 use holdfast_member::{SettingsReply, SettingsRequest};
 use prost::Message;
 use std::collections::{BTreeSet, VecDeque};
@@ -36,7 +36,7 @@ const SETTINGS_PER_MS: usize = 256;
 pub struct QueuedChange {
     /// The request.
     pub body: ChangeBody,
-    /// The configuration that the client last read entries of, or else that at the arrival.
+    /// The configuration at the time when the request arrived.
     pub base: Arc<Settings>,
 }
 
@@ -229,30 +229,38 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
     }
 }
 
-/// Names what `change` would overwrite of the edits since `base`. A client edits an entry by sending
-/// all of it back, so a waiting `user passwd` would otherwise revive a user who was just removed.
+/// Names what `change` would overwrite of the edits since its client's read, or else since its
+/// arrival at `base`. A client edits an entry by sending all of it back, so a waiting `user passwd`
+/// would otherwise revive a user who was just removed.
 fn overwritten(change: &api::ChangeSettings, base: &Settings, now: &Settings) -> Option<String> {
+    let read = change.read_revision.filter(|read| *read < base.generation());
+    let is_overtaken = base.generation() != now.generation();
     // The member checks an expected revision.
-    let is_exempt = change.plan || change.if_revision.is_some();
-    if is_exempt || base.generation() == now.generation() {
+    if change.plan || change.if_revision.is_some() || read.is_none() && !is_overtaken {
         return None;
     }
+    let everything = Some("the configuration".to_owned());
     // A permanent change would confirm a trial that its author cannot have seen.
     let ends_trial = change.confirm_within_s == 0 && now.first_on_trial().is_some();
     if change.back_to.is_some() || ends_trial {
-        return Some("the configuration".to_owned());
+        return everything;
     }
     // A whole file is meant to replace everything.
     if change.whole {
         return None;
     }
-    let added =
-        now.active().with_prefix("user.").filter(|(name, _)| base.active().get(*name).is_none());
-    let added: BTreeSet<String> = added.map(|(name, _)| entry_key(name)).collect();
+    // Anything may have changed since a revision that has left the history.
+    let Some(undo) = read.map_or(Some(Vec::new()), |it| base.rollback_edits(it)) else {
+        return everything;
+    };
+    let (before, now) = (&base.after(&undo), now.active());
+    let user = |name: &str| name.strip_prefix("user.").map(normal_name);
+    let added = now.with_prefix("user.").filter(|(name, _)| before.get(*name).is_none());
+    let added: BTreeSet<String> = added.filter_map(|(name, _)| user(name)).collect();
     let mut names = change.settings.iter().map(|it| it.name.as_str());
     let is_edited = |name: &&str| {
-        let [before, after] = [base, now].map(|it| it.active().get(*name).map(|it| it.text()));
-        before != after || added.contains(&entry_key(name))
+        let [before, after] = [before, now].map(|it| it.get(*name).map(|it| it.text()));
+        before != after || user(name).is_some_and(|it| added.contains(&it))
     };
     names.find(is_edited).map(shown_name)
 }
@@ -354,5 +362,22 @@ mod tests {
         state.apply(4, &Command::Settings { owner, command });
         state.apply(5, &Command::Settings { owner, command: SettingsCommand::Activate(2) });
         assert!(overwritten(&edit("user.bob"), &base, state.settings()).is_some(), "a trial began");
+
+        for generation in 3..=60 {
+            let texts = [(format!("user.u{generation}"), Some(b"a = 1"[..].into()))];
+            let (edits, metadata) =
+                (state.settings().edits_for(&texts, |_| true), ChangeMetadata::default());
+            let propose = SettingsCommand::Propose { generation, edits, is_last: true, metadata };
+            for command in [propose, SettingsCommand::Activate(generation)] {
+                state.apply(state.applied() + 1, &Command::Settings { owner, command });
+            }
+        }
+        let since = |read, name| {
+            let change = api::ChangeSettings { read_revision: Some(read), ..edit(name) };
+            overwritten(&change, state.settings(), state.settings())
+        };
+        assert_eq!(since(39, "user.U40").as_deref(), Some("user.U40"));
+        assert_eq!(since(40, "user.u40"), None);
+        assert_eq!(since(2, "user.u3").as_deref(), Some("the configuration"));
     }
 }

@@ -104,12 +104,16 @@ fn change_that_is_based_on_an_outdated_entry_is_refused() {
     assert_eq!(interrupted("add", "twin", &|| add("twin")), Some(3));
     assert_eq!(interrupted("passwd", "ann", &|| run(&["user", "remove", "ann"])), Some(3));
 
-    // The daemon covers the time between a connection's read and its change.
+    // Other clients of the socket get the same check.
     let mut client = Client::connect(&socket, TIMEOUT).unwrap();
     let find = RequestKind::FindSettings(FindSettings { names: vec!["user.bob".to_owned()] });
     let ResponseKind::Settings(read) = client.call(find).unwrap() else { panic!("no settings") };
     run(&["user", "remove", "bob"]);
-    let change = ChangeSettings { settings: read.settings, ..ChangeSettings::default() };
+    let change = ChangeSettings {
+        settings: read.settings,
+        read_revision: Some(read.revision),
+        ..ChangeSettings::default()
+    };
     let answer = client.call(RequestKind::ChangeSettings(change)).unwrap();
     assert!(
         matches!(&answer, ResponseKind::Failure(it) if it.code == "config_conflict"),

@@ -98,6 +98,7 @@ pub(super) fn ensure(
     }
     let socket = &config.member.socket;
     let settings = find(socket, &["addresses.", "nat."].map(str::to_owned))?;
+    let read_revision = Some(settings.revision);
     let value =
         |name| Some(entry_of(&settings, "addresses", name).ok()?.get(name)?.as_str()?.to_owned());
     let common = value("common").and_then(|it| it.parse().ok());
@@ -143,7 +144,7 @@ pub(super) fn ensure(
     if by_hook != was_by_hook {
         settings.push(setting("moved_by", by_hook.then(|| "hook".to_owned())));
     }
-    let request = ChangeSettings { settings, ..ChangeSettings::default() };
+    let request = ChangeSettings { settings, read_revision, ..ChangeSettings::default() };
     change(socket, request, &ChangeOptions::default(), &format!("floating address {address}"))?;
     Ok(vec![
         format!(

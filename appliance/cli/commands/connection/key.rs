@@ -48,20 +48,21 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
         });
     }
     let present = entry_of(&settings, "connection", name)?;
+    let store = |entry| put(socket, settings.revision, "connection", name, entry, trial);
     let Some(key) = key else {
-        return put(socket, "connection", name, without_previous(present), trial);
+        return store(without_previous(present));
     };
     let key = hex::encode(key);
     let replaced = with_key(present.clone(), &key);
     if *forget_former {
-        return put(socket, "connection", name, without_previous(replaced), trial);
+        return store(without_previous(replaced));
     }
     // Running the command twice with the same key must not drop the previous key, which peers still
     // use.
     if is_applied(socket, "connection", name, &replaced)? {
-        return put(socket, "connection", name, replaced, trial);
+        return store(replaced);
     }
-    let mut answer = put(socket, "connection", name, rotate_key(present, name, &key)?, trial)?;
+    let mut answer = store(rotate_key(present, name, &key)?)?;
     let note = "the previous key stays valid; once all peers use the new key, run:";
     answer
         .notes

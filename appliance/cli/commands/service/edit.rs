@@ -86,7 +86,8 @@ pub(super) fn add(settings: &Settings, new: &NewService) -> Result<Edit, Fault> 
     let entry = services.entry(new.name.clone()).or_default();
     new.write_to(entry)?;
     let summary = format!("service.{}", new.name);
-    let mut request = single_setting(summary.clone(), Some(to_toml(entry)));
+    let mut request =
+        single_setting(Some(settings.revision), summary.clone(), Some(to_toml(entry)));
     let mut after = default_targets(&targets, &services);
     if new.keep_in_default {
         for (name, target) in &targets {
@@ -119,7 +120,7 @@ pub(super) fn remove(settings: &Settings, name: &str) -> Result<Edit, Fault> {
     let before = default_targets(&targets, &services);
     services.remove(name);
     Ok(Edit {
-        request: single_setting(format!("service.{name}"), None),
+        request: single_setting(Some(settings.revision), format!("service.{name}"), None),
         summary: format!("remove service.{name}"),
         notes: notes(&before, &default_targets(&targets, &services)),
     })

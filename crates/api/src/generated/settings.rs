@@ -51,6 +51,10 @@ pub struct ChangeSettings {
     /// an older release ignores this field, and also omits `SettingsPlan.base_revision`.
     #[prost(uint64, optional, tag = "8")]
     pub if_revision: ::core::option::Option<u64>,
+    /// The revision from which the client read the entries that it edits. The change is refused if one
+    /// of them has changed since. A member of an older release ignores this field.
+    #[prost(uint64, optional, tag = "9")]
+    pub read_revision: ::core::option::Option<u64>,
 }
 /// One item of the cluster-wide configuration: an entry of a list, such as one connection, or one
 /// option of a section.
