@@ -99,6 +99,9 @@ struct Sending {
 #[derive(Debug)]
 struct Waiting {
     operator: u64,
+    owner: Owner,
+    /// The revision that the request would make, or `None` for a confirmation.
+    revision: Option<u64>,
     until: Nanos,
     /// The active node's answer to a forwarded configuration change, held back until the change is
     /// applied on this member, so that the operator's next request builds on it.
@@ -130,12 +133,20 @@ impl Forwarded {
 
     /// Notes that an operator waits for the active node's answer to a forwarded configuration
     /// request, and returns the request's number.
-    fn wait(&mut self, now: Nanos, operator: u64, remark: String) -> u64 {
+    fn wait(
+        &mut self,
+        now: Nanos,
+        operator: u64,
+        owner: Owner,
+        revision: Option<u64>,
+        remark: String,
+    ) -> u64 {
         // Do not restart from 0 after a restart, or a late answer could be matched to a new
         // request.
         self.last = self.last.saturating_add(1).max(now.0);
         let until = now.plus_ms(limits::SETTINGS_REQUEST_TIMEOUT_MS);
-        self.waiting.insert(self.last, Waiting { operator, until, done: None, remark });
+        self.waiting
+            .insert(self.last, Waiting { operator, owner, revision, until, done: None, remark });
         self.last
     }
 
@@ -242,7 +253,7 @@ impl Keeper {
             return self.submit(cx, now, operator, first, remark);
         }
         let owner = leading_owner(cx)?;
-        let number = self.forwarded.wait(now, operator, remark);
+        let number = self.forwarded.wait(now, operator, owner, Some(parts.generation), remark);
         let parts = Parts { taken: 0, ..parts };
         self.forwarded.sending = Some(Sending { number, owner, parts, next: (0, now) });
         Ok(())
@@ -281,8 +292,12 @@ impl Keeper {
             return Ok(());
         }
         let owner = leading_owner(cx)?;
+        let revision = match command {
+            SettingsCommand::Propose { generation, .. } => Some(generation),
+            _ => None,
+        };
         let order = encoded(owner, command)?;
-        let number = self.forwarded.wait(now, operator, remark);
+        let number = self.forwarded.wait(now, operator, owner, revision, remark);
         cx.out.send(owner.member, &MemberMessage::SettingsOrder { number, order });
         Ok(())
     }
@@ -409,24 +424,40 @@ impl Keeper {
     }
 
     /// Answers the operators whose forwarded configuration change has been applied on this member,
-    /// or whose request has timed out.
+    /// or whose request has timed out or lost its owner.
     pub(super) fn expire_forwarded(&mut self, cx: &mut Context, now: Nanos) {
-        let known = cx.replica.state().settings().generation();
+        let (settings, present) = (cx.replica.state().settings(), cx.replica.state().owner());
+        let (known, is_settled) = (settings.generation(), settings.proposal().is_none());
         let forwarded = &mut self.forwarded;
+        if let Some(sending) = forwarded.sending.take_if(|it| Some(it.owner) != present) {
+            sending.parts.discard(&mut cx.out);
+        }
         for expired in forwarded.partial.extract_if(.., |_, partial| partial.until <= now) {
             cx.out.push(Output::Discard(Discarded::new("configuration edits", expired)));
         }
         let over = forwarded.waiting.extract_if(.., |_, waiting| {
             let is_here = waiting.done.as_ref().is_some_and(|done| done.operation <= known);
-            is_here || waiting.until <= now
+            let is_orphaned = waiting.done.is_none() && Some(waiting.owner) != present;
+            is_here || is_orphaned || waiting.until <= now
         });
-        for (_, Waiting { operator, done, .. }) in over.collect::<Vec<_>>() {
+        for (_, Waiting { operator, done, owner, revision, .. }) in over.collect::<Vec<_>>() {
             if let Some(done) = done {
                 cx.out.reply(operator, OperatorReply::Done(done));
                 continue;
             }
+            // The log accepts nothing more from a member that has lost the ownership.
+            let is_replaced = present.is_some_and(|it| it.member != owner.member);
+            if is_replaced && is_settled && revision.is_some_and(|it| known < it) {
+                let message = "nothing has changed: the owner changed before it made the change";
+                let failure = Failure::try_again(FailureCode::Unavailable, message);
+                cx.out.reply(operator, OperatorReply::Refused(failure));
+                continue;
+            }
             let next_action = "run `holdfast config log` to see whether the change took effect";
-            let message = "the owner did not answer in time";
+            let message = match present == Some(owner) {
+                true => "the owner did not answer in time",
+                false => "the owner changed while the configuration change was in progress",
+            };
             cx.out.refuse(operator, FailureCode::OutcomeUnknown, message, next_action);
         }
     }

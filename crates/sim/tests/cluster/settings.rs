@@ -475,6 +475,20 @@ fn config_change_is_atomic_if_the_owner_dies_at_any_stage() {
 }
 
 #[test]
+fn change_that_is_forwarded_to_a_dead_owner_can_be_repeated_right_after_the_failover() {
+    let mut world = configured(Setup::default());
+    let (dead, standby, start) = (owner(&world), others(&world)[0], world.now());
+    world.kill(dead);
+    let reply = change(&mut world, standby, edit("target.t1", Some("7")));
+    let OperatorReply::Refused(failure) = reply else { panic!("{reply:?}") };
+    assert!(failure.retryable && failure.message.contains("the owner changed"), "{failure:?}");
+    assert!(world.now().ms_since(start) < 1_000);
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("a new owner");
+    let reply = change(&mut world, standby, edit("target.t1", Some("7")));
+    assert!(matches!(&reply, OperatorReply::Done(it) if it.operation == 2), "{reply:?}");
+}
+
+#[test]
 fn traffic_continues_and_members_converge_through_1000_config_changes() {
     let mut world = configured(Setup::default());
     let (start, away) = (world.now(), others(&world)[0]);
