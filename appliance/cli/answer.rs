@@ -1,7 +1,7 @@
 //! The result of a command: its output, error and exit code.
 
 use crate::config::ConfigError;
-use holdfast_api::Failure;
+use holdfast_api::{Failure, FailureCode, FailureKind};
 use serde::Serialize;
 use std::fmt;
 use std::io::ErrorKind;
@@ -102,24 +102,39 @@ pub(super) struct Fault {
     pub(super) message: String,
     /// The suggested fix that is printed below the error message. It may be empty.
     pub(super) next_action: String,
-    /// The daemon's response, if the daemon refused the command.
-    pub(super) refusal: Option<Box<Failure>>,
+    /// The code and the advice on retries. A daemon of an earlier release sends no code.
+    pub(super) cause: Box<Failure>,
 }
 
 impl Fault {
-    /// Creates an error with the exit code [`Exit::Failure`].
+    /// Creates an error with the exit code that belongs to `code`.
+    pub(super) fn of(
+        code: FailureCode,
+        message: impl fmt::Display,
+        next_action: impl Into<String>,
+    ) -> Self {
+        Self::caused_by(Failure::of(code, "", ""), message.to_string(), next_action.into())
+    }
+
+    /// Creates an error with the code and the exit code of `cause`.
+    pub(super) fn caused_by(cause: Failure, message: String, next_action: String) -> Self {
+        let exit = match FailureKind::try_from(cause.kind) {
+            Ok(FailureKind::Usage) => Exit::Usage,
+            Ok(FailureKind::Degraded) => Exit::Degraded,
+            Ok(FailureKind::NotOwner) => Exit::NotOwner,
+            Ok(FailureKind::Failed) | Err(_) => Exit::Failure,
+        };
+        Self { exit, message, next_action, cause: Box::new(cause) }
+    }
+
+    /// Creates an error with the exit code [`Exit::Failure`], for a cause without a code of its own.
     pub(super) fn failure(message: impl fmt::Display, next_action: impl Into<String>) -> Self {
-        Self {
-            exit: Exit::Failure,
-            message: message.to_string(),
-            next_action: next_action.into(),
-            refusal: None,
-        }
+        Self::of(FailureCode::CommandFailed, message, next_action)
     }
 
     /// Creates an error for an invalid command line, with the exit code [`Exit::Usage`].
     pub(super) fn usage(message: impl fmt::Display, next_action: impl Into<String>) -> Self {
-        Self { exit: Exit::Usage, ..Self::failure(message, next_action) }
+        Self::of(FailureCode::InvalidRequest, message, next_action)
     }
 
     /// Formats a CLI command's error as JSON, for `--json`.
@@ -128,10 +143,10 @@ impl Fault {
         let mut error = serde_json::json!({
             "error": { "kind": self.exit.name(), "message": message, "next_action": next_action }
         });
-        if let Some(refusal) = self.refusal.as_ref().filter(|it| !it.code.is_empty()) {
-            error["error"]["code"] = refusal.code.as_str().into();
-            error["error"]["retryable"] = refusal.retryable.into();
-            error["error"]["outcome_unknown"] = refusal.outcome_unknown.into();
+        if !self.cause.code.is_empty() {
+            error["error"]["code"] = self.cause.code.as_str().into();
+            error["error"]["retryable"] = self.cause.retryable.into();
+            error["error"]["outcome_unknown"] = self.cause.outcome_unknown.into();
         }
         format!("{error:#}")
     }
@@ -156,5 +171,9 @@ pub(super) fn config_error(error: &ConfigError) -> Fault {
         ConfigError::Unreadable { .. } => "check the path and its permissions",
         ConfigError::Invalid { .. } => "fix the file, then verify it with `holdfast config check`",
     };
-    Fault::failure(error, next_action)
+    let code = match error {
+        ConfigError::Unreadable { .. } => FailureCode::FileAccess,
+        ConfigError::Invalid { .. } => FailureCode::FileInvalid,
+    };
+    Fault::of(code, error, next_action)
 }

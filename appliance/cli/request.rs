@@ -1,10 +1,10 @@
 //! Requests to a cluster member's daemon over its control socket.
 
-use super::answer::{Answer, Exit, Fault, Outcome};
+use super::answer::{Answer, Fault, Outcome};
 use super::pages;
 use super::render;
 use holdfast_api::{
-    AccessLevel, Client, ClientError, ClusterStatus, ClusterStatusRequest, Failure, FailureKind,
+    AccessLevel, Client, ClientError, ClusterStatus, ClusterStatusRequest, Failure, FailureCode,
     RequestKind, ResponseKind, Status, StatusRequest,
 };
 use std::io::ErrorKind;
@@ -64,12 +64,13 @@ impl<'a> DaemonClient<'a> {
 
     fn with_timeout(socket: &'a Path, timeout: Duration) -> Result<Self, Fault> {
         let client = Client::connect(socket, timeout);
-        Ok(Self { client: client.map_err(|error| unreachable(error, socket))?, socket })
+        Ok(Self { client: client.map_err(|error| unreachable(error, socket, false))?, socket })
     }
 
     /// Sends a request to the daemon and waits for the response. A refusal is returned as an error.
     pub(super) fn ask(&mut self, kind: RequestKind) -> Result<ResponseKind, Fault> {
-        match self.client.call(kind).map_err(|error| unreachable(error, self.socket))? {
+        let is_change = kind.access_level() == AccessLevel::Change;
+        match self.client.call(kind).map_err(|error| unreachable(error, self.socket, is_change))? {
             ResponseKind::Failure(failure) => Err(refused(failure)),
             answer => Ok(answer),
         }
@@ -91,34 +92,41 @@ pub(super) fn call(socket: &Path, kind: RequestKind) -> Result<ResponseKind, Fau
     Err(unexpected_response())
 }
 
-fn unreachable(error: ClientError, socket: &Path) -> Fault {
+fn unreachable(error: ClientError, socket: &Path, is_change: bool) -> Fault {
+    let unanswered = if is_change { FailureCode::OutcomeUnknown } else { FailureCode::NoResponse };
     let path = socket.display();
     match error {
         ClientError::Connect { source, .. } => match source.kind() {
-            ErrorKind::NotFound => Fault::failure(
+            ErrorKind::NotFound => Fault::of(
+                FailureCode::DaemonUnreachable,
                 format_args!("the control socket {path} does not exist; is holdfastd running?"),
                 "start holdfastd, or give the path of its socket with --socket (member.socket in its \
                  configuration)",
             ),
-            ErrorKind::ConnectionRefused => Fault::failure(
+            ErrorKind::ConnectionRefused => Fault::of(
+                FailureCode::DaemonUnreachable,
                 format_args!("connection refused on {path}: holdfastd has exited"),
                 "check `journalctl -u holdfastd`, then start holdfastd",
             ),
-            ErrorKind::PermissionDenied => Fault::failure(
+            ErrorKind::PermissionDenied => Fault::of(
+                FailureCode::SocketDenied,
                 format_args!("permission denied for the control socket {path}"),
                 "run holdfast as root, or as a user in the group named by member.socket_group",
             ),
-            _ => Fault::failure(
+            _ => Fault::of(
+                FailureCode::DaemonUnreachable,
                 format_args!("cannot connect to {path}: {source}"),
                 "check the path given with --socket",
             ),
         },
         ClientError::Io(source) => match source.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => Fault::failure(
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => Fault::of(
+                unanswered,
                 format_args!("timed out waiting for a response from holdfastd on {path}"),
                 "check `journalctl -u holdfastd`; `holdfast counters` and `holdfast drop-reasons` work even if the daemon is stuck",
             ),
-            _ => Fault::failure(
+            _ => Fault::of(
+                unanswered,
                 format_args!("lost the connection to holdfastd on {path}: {source}"),
                 "check `journalctl -u holdfastd`",
             ),
@@ -128,20 +136,15 @@ fn unreachable(error: ClientError, socket: &Path) -> Fault {
 }
 
 pub(super) fn unexpected_response() -> Fault {
-    Fault::failure(
+    Fault::of(
+        FailureCode::ReleaseMismatch,
         "holdfastd sent an unexpected response",
         "use the same release of holdfast and holdfastd (see `holdfast --version`)",
     )
 }
 
-pub(super) fn refused(failure: Failure) -> Fault {
-    let exit = match FailureKind::try_from(failure.kind) {
-        Ok(FailureKind::Usage) => Exit::Usage,
-        Ok(FailureKind::Degraded) => Exit::Degraded,
-        Ok(FailureKind::NotOwner) => Exit::NotOwner,
-        Ok(FailureKind::Failed) | Err(_) => Exit::Failure,
-    };
+fn refused(failure: Failure) -> Fault {
     let (message, next_action) =
         (render::escape(&failure.message), render::escape(&failure.next_action));
-    Fault { exit, message, next_action, refusal: Some(Box::new(failure)) }
+    Fault::caused_by(failure, message, next_action)
 }

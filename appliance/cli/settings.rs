@@ -9,8 +9,8 @@ use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
-    ChangeSettings, Done, FindSettings, MovingPeers, RequestKind, ResponseKind, Setting,
-    SettingChangeKind, Settings, SettingsPlan, SettingsRequest,
+    ChangeSettings, Done, FailureCode, FindSettings, MovingPeers, RequestKind, ResponseKind,
+    Setting, SettingChangeKind, Settings, SettingsPlan, SettingsRequest,
 };
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;
@@ -177,7 +177,7 @@ pub(super) fn text_of<'s>(
         } else {
             format!("use one of the configured names: {}", escape(&names.join(", ")))
         };
-        Fault::usage(format!("there is no {list} {name:?}"), next_action)
+        Fault::of(FailureCode::NotFound, format!("there is no {list} {name:?}"), next_action)
     })
 }
 
@@ -229,7 +229,8 @@ pub(super) fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8
         false => files::read(file, max_bytes),
     });
     read.map_err(|error| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileAccess,
             format_args!("cannot read {}: {error}", file.display()),
             "check the path and its permissions",
         )
@@ -241,7 +242,8 @@ pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
     let bytes = read_secret(file)?;
     if bytes.trim_ascii().is_empty() {
         let what = format_args!("the key file {} is empty", file.display());
-        return Err(Fault::failure(
+        return Err(Fault::of(
+            FailureCode::FileInvalid,
             what,
             "put the pre-shared key in the file; nothing was changed",
         ));
@@ -254,11 +256,11 @@ fn readable(settings: Settings) -> Result<Settings, Fault> {
     if settings.settings.iter().all(|setting| setting.text.is_some()) {
         return Ok(settings);
     }
-    let fault = Fault::failure(
+    Err(Fault::of(
+        FailureCode::ConfigUnavailable,
         "a witness, or another member without the log key, cannot read the cluster-wide configuration",
         "run the command on the owner",
-    );
-    Err(Fault { exit: super::answer::Exit::Degraded, ..fault })
+    ))
 }
 
 pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
@@ -318,7 +320,8 @@ pub(super) fn change(
 ) -> Outcome {
     let plan = preview(socket, request.clone())?;
     if request.if_revision.is_some() && plan.base_revision.is_none() {
-        return Err(Fault::failure(
+        return Err(Fault::of(
+            FailureCode::ReleaseMismatch,
             "nothing has changed: this release of holdfastd does not support --if-revision",
             "upgrade and restart holdfastd on this member",
         ));

@@ -16,6 +16,7 @@ use super::request;
 use crate::common::sample::{reported_shard_count, shard_count_on_disk};
 use crate::config::shards::socket_of;
 use crate::config::{Config, SOCKET_DEFAULT};
+use holdfast_api::FailureCode;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::ops::{Deref, DerefMut, Range};
@@ -230,7 +231,7 @@ pub(super) fn missed(faults: &[(u8, Fault)]) -> Fault {
         Exit::NotOwner => "run the same command on each member named above",
         _ => "fix the cause, then run the command again to complete it",
     };
-    Fault { exit, ..Fault::failure(message, next_action) }
+    Fault { exit, ..Fault::of(FailureCode::ShardsFailed, message, next_action) }
 }
 
 fn with_missed(mut answer: Answer, faults: &[(u8, Fault)]) -> Answer {

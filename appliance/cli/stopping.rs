@@ -6,6 +6,7 @@
 
 use super::answer::Fault;
 use crate::common::plural::counted;
+use holdfast_api::FailureCode;
 use serde_json::Value;
 
 /// The texts in a cluster member's health status (`fitness`) that mean that it cannot store or
@@ -33,7 +34,11 @@ pub(super) fn may_stop(status: &Value, id: u64) -> Result<(), Fault> {
     });
     let Some(reason) = reason else { return Ok(()) };
     let message = format!("member {id} may not stop now: {reason}");
-    Err(Fault::failure(message, "fix what `holdfast status` reports, then try again"))
+    Err(Fault::of(
+        FailureCode::MemberNeeded,
+        message,
+        "fix what `holdfast status` reports, then try again",
+    ))
 }
 
 /// Splits the JSON of `holdfast status` into the status of each shard.

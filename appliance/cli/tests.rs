@@ -693,6 +693,7 @@ fn cli_reports_a_missing_or_dead_daemon_with_a_fix() {
     assert!(missing.stderr.contains("is holdfastd running?"));
     assert!(missing.stderr.contains("--socket"));
     assert_eq!(missing.json()["error"]["kind"], "failed");
+    assert_eq!(missing.json()["error"]["code"], "daemon_unreachable");
 
     drop(UnixListener::bind(&path).unwrap());
     assert!(ask(&path).stderr.contains("holdfastd has exited"));

@@ -15,8 +15,8 @@ use crate::common::programs::examples;
 use access::{Access, AccessArguments};
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    Dial, Dials, DialsRequest, MissingSubnets, RefusalsRequest, RequestKind, ResponseKind,
-    SaListRequest, StartConnection,
+    Dial, Dials, DialsRequest, FailureCode, MissingSubnets, RefusalsRequest, RequestKind,
+    ResponseKind, SaListRequest, StartConnection,
 };
 use holdfast_options::stored;
 use key::KeyArguments;
@@ -113,7 +113,8 @@ pub(super) fn run(shards: &Shards, command: ConnectionCommand, screen: &mut Scre
             let (mut entry, read) = entry_or_new(socket, "connection", &arguments.name)?;
             let is_new = entry.keys().all(|option| option == "name");
             if is_new && (key.is_none() || arguments.remote_ts.is_empty()) {
-                return Err(Fault::usage(
+                return Err(Fault::of(
+                    FailureCode::NotFound,
                     format!("there is no connection {:?} to update", arguments.name),
                     "correct the name, or give --remote-ts and --psk-file to add the connection",
                 ));

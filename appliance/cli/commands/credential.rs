@@ -1,6 +1,6 @@
 //! `holdfast credential`: renews or replaces the gateway's certificate on all members.
 
-use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::bootstrap::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::render::escape;
@@ -11,6 +11,7 @@ use crate::common::programs::examples;
 use crate::config::files::{CERTIFICATE_BYTES_MAX, read_text};
 use crate::config::shared::{Document, text_of};
 use clap::{Args, Subcommand};
+use holdfast_api::FailureCode;
 use holdfast_pki::CertificateInfo;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -90,11 +91,11 @@ fn replace(socket: &Path, arguments: &ReplaceArguments) -> Outcome {
         Err(fault) => return Err(Fault::usage(fault.message, USE_A_NAME)),
     };
     if *unattended && settings.revisions.iter().any(|it| it.confirm_within_s > 0) {
-        let fault = Fault::failure(
+        return Err(Fault::of(
+            FailureCode::InProgress,
             "a configuration change awaits confirmation, and replacing the credential would confirm it",
             "run `holdfast config confirm` or wait for the rollback, then try again",
-        );
-        return Err(Fault { exit: Exit::Degraded, ..fault });
+        ));
     }
     let passphrase_file = arguments.passphrase_file.as_deref();
     let new = entry(name, &arguments.certificate_file, &arguments.key_file, passphrase_file)?;
@@ -219,7 +220,8 @@ fn replace_ca(socket: &Path, read: u64, name: &str, config: &Path, old: &str) ->
 
 fn write(file: &Path, text: &str) -> Result<(), Fault> {
     durable::replace(file, &file.with_extension("new"), text.as_bytes(), 0o600).map_err(|error| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileAccess,
             format_args!("cannot write {}: {error}", file.display()),
             "run this command as root",
         )

@@ -45,9 +45,9 @@ count the entries. A word in braces stands for a value.
 {problems}
 ## Failures
 
-If the daemon refuses a command that has `--json`, the output's `error` has the fields `code`, `retryable` and
-`outcome_unknown`. `holdfast_failed_requests_total` counts these failures. An error has no code if the command finds it
-without the daemon, or if it combines the errors of several shards. If the owner refuses a configuration change that a standby
+If a command that has `--json` fails, the output's `error` has the fields `code`, `retryable` and `outcome_unknown`.
+`holdfast_failed_requests_total` counts the failures that the daemon reports.
+If the owner refuses a configuration change that a standby
 forwarded, and the failure is not retryable, the exit code is 1.
 
 | Code | Exit code | Retryable | Meaning |

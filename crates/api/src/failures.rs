@@ -1,4 +1,4 @@
-//! The codes of the failures with which a member can answer. A released code never changes its
+//! The codes of the failures of requests and commands. A released code never changes its
 //! meaning.
 
 use crate::released::{self, TRY_AGAIN};
@@ -106,6 +106,36 @@ failures! {
     OutcomeUnknown = "outcome_unknown", Failed, Retry::Unknown;
     /// The daemon could not produce the response.
     Internal = "internal", Failed, Retry::No;
+
+    // The codes from here on are those of the command line tool.
+    /// The command failed on this machine, for a reason without a code of its own.
+    CommandFailed = "command_failed", Failed, Retry::No;
+    /// The command cannot connect to the control socket.
+    DaemonUnreachable = "daemon_unreachable", Failed, Retry::No;
+    /// The user may not open the control socket.
+    SocketDenied = "socket_denied", Failed, Retry::No;
+    /// The daemon did not answer a query in time, or closed the connection.
+    NoResponse = "no_response", Failed, Retry::No;
+    /// The daemon's response does not fit this release of the command.
+    ReleaseMismatch = "release_mismatch", Failed, Retry::No;
+    /// A file cannot be read or written.
+    FileAccess = "file_access", Failed, Retry::No;
+    /// A file has invalid content.
+    FileInvalid = "file_invalid", Failed, Retry::No;
+    /// The cluster cannot do without the member at the moment.
+    MemberNeeded = "member_needed", Failed, Retry::No;
+    /// A command on another machine failed.
+    RemoteFailed = "remote_failed", Failed, Retry::No;
+    /// The command failed in some shards. The exit code is the lowest of theirs.
+    ShardsFailed = "shards_failed", Failed, Retry::No;
+}
+
+impl FailureCode {
+    /// Returns whether a daemon can answer with this code. The others arise in a command.
+    #[must_use]
+    pub const fn is_of_daemon(self) -> bool {
+        (self as u8) < Self::CommandFailed as u8
+    }
 }
 
 impl Failure {

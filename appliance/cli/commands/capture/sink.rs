@@ -1,6 +1,7 @@
 //! The output of a packet capture: a file or standard output.
 
 use crate::cli::answer::Fault;
+use holdfast_api::FailureCode;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -20,7 +21,8 @@ impl Sink<'_> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(path).map_err(|error| {
-            Fault::failure(
+            Fault::of(
+                FailureCode::FileAccess,
                 format_args!("cannot write {}: {error}", path.display()),
                 "choose another file with --write",
             )

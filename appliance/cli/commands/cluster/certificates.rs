@@ -2,7 +2,7 @@
 
 use super::NamedMember;
 use super::accept::Sponsor;
-use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::render::files_written;
 use crate::cli::request::{call, cluster_status, unexpected_response};
@@ -10,7 +10,7 @@ use crate::cli::shards::Shards;
 use crate::common::pki::{self, CredentialFiles, Credentials, PkiError};
 use crate::config::Config;
 use clap::Args;
-use holdfast_api::{RequestKind, ResponseKind, TakeCertificates};
+use holdfast_api::{FailureCode, RequestKind, ResponseKind, TakeCertificates};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -238,15 +238,13 @@ fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
     if left.is_empty() {
         return Ok(());
     }
-    Err(Fault {
-        exit: Exit::Degraded,
-        refusal: None,
-        message: format!(
+    Err(Fault::of(
+        FailureCode::MembersNotReady,
+        format!(
             "these members or targets are not known to have a certificate from the new CA: {}",
             left.join(", ")
         ),
-        next_action: "first run `holdfast cluster renew DIR` on each listed member, \
-                      and `holdfast-target renew DIR` on each listed target"
-            .to_owned(),
-    })
+        "first run `holdfast cluster renew DIR` on each listed member, \
+                      and `holdfast-target renew DIR` on each listed target",
+    ))
 }

@@ -20,6 +20,7 @@ use crate::cli::lists::Screen;
 use crate::cli::render::escape;
 use crate::cli::stopping::{may_stop, of_each_shard};
 use clap::Args;
+use holdfast_api::FailureCode;
 use remote::{LONG_TIMEOUT, Remote, SHORT_TIMEOUT};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -306,7 +307,8 @@ impl Upgrade<'_> {
         let system = (!is_package).then(|| remote.ask(SYSTEM_STATUS, SHORT_TIMEOUT)).transpose()?;
         system.as_ref().map_or(Ok(()), refuse_trial)?;
         let content = File::open(file).map_err(|error| {
-            Fault::failure(
+            Fault::of(
+                FailureCode::FileAccess,
                 format!("cannot read {}: {error}", file.display()),
                 "check that the file exists and is readable",
             )

@@ -7,11 +7,12 @@
 //! This command sees only the new key. The connection's existing keys are represented by their
 //! digests.
 
-use crate::cli::answer::{Exit, Fault, Outcome};
+use crate::cli::answer::{Fault, Outcome};
 use crate::cli::render::shell_word;
 use crate::cli::request::unexpected_response;
 use crate::cli::settings::{ChangeOptions, entry_of, fetch_entry, is_applied, put, read_key};
 use clap::Args;
+use holdfast_api::FailureCode;
 use std::path::{Path, PathBuf};
 use toml::Table;
 
@@ -40,12 +41,11 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Outcome {
     let key = psk_file.as_deref().map(read_key).transpose()?;
     let settings = fetch_entry(socket, "connection", name)?;
     if settings.revision == 0 {
-        return Err(Fault {
-            exit: Exit::Degraded,
-            refusal: None,
-            message: "there is no cluster-wide configuration yet, because the members have not yet confirmed that their configuration files match".into(),
-            next_action: "run `holdfast status` to see what differs".to_owned(),
-        });
+        return Err(Fault::of(
+            FailureCode::ConfigUnavailable,
+            "there is no cluster-wide configuration yet, because the members have not yet confirmed that their configuration files match",
+            "run `holdfast status` to see what differs",
+        ));
     }
     let present = entry_of(&settings, "connection", name)?;
     let store = |entry| put(socket, settings.revision, "connection", name, entry, trial);
@@ -103,6 +103,7 @@ fn rotate_key(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::answer::Exit;
 
     #[test]
     fn psk_rotation_keeps_the_previous_key_and_refuses_to_overwrite_it() {

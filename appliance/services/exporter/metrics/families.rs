@@ -95,11 +95,14 @@ pub(super) const FAMILIES: &[Family] = &[
     counter(
         "failed_requests",
         "Requests on the control sockets that failed with this code.",
-        |it| { // Without the zeros, `increase` would miss the first failure.
-let zeros = FailureCode::ALL.iter().map(|code| (code.name(), 0));
-let counts = it.status.failed_requests.iter().map(|it| (it.reason.as_str(), it.count));
-let all: BTreeMap<&str, u64> = zeros.chain(counts).collect();
-all.into_iter().map(|(code, count)| (vec![code.to_owned()], count as f64)).collect() },
+        |it| {
+            // Without the zeros, `increase` would miss the first failure.
+            let codes = FailureCode::ALL.iter().filter(|code| code.is_of_daemon());
+            let zeros = codes.map(|code| (code.name(), 0));
+            let counts = it.status.failed_requests.iter().map(|it| (it.reason.as_str(), it.count));
+            let all: BTreeMap<&str, u64> = zeros.chain(counts).collect();
+            all.into_iter().map(|(code, count)| (vec![code.to_owned()], count as f64)).collect()
+        },
     )
     .labels(&["code"]),
     gauge(

@@ -1,6 +1,7 @@
 //! Runs commands on a cluster member over SSH, each with a timeout.
 
 use crate::cli::answer::{Exit, Fault};
+use holdfast_api::FailureCode;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::process::{Command, Output, Stdio};
@@ -64,7 +65,8 @@ impl Remote<'_> {
         let mut words = self.ssh.split_whitespace();
         let failed = |detail: String| {
             let what = format!("`{command}` failed on {}: {detail}", self.login);
-            Fault::failure(
+            Fault::of(
+                FailureCode::RemoteFailed,
                 what,
                 "run the command over SSH yourself; the login must work without a prompt",
             )
