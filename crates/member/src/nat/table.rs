@@ -5,6 +5,7 @@ use crate::config::{Delivery, MemberConfig};
 use crate::context::Context;
 use crate::limits;
 use crate::networks::access::connection_of;
+use crate::replacement::Relisting;
 use crate::scheduler::{Budget, Walk};
 use crate::settings::prepare::Lookups;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
@@ -12,7 +13,7 @@ use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
 use holdfast_datapath::{NatBlock, NatPeer, NatTable};
 use holdfast_ipsec::Spi;
 use holdfast_packet::{Nanos, udp};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -98,7 +99,8 @@ pub(crate) struct NatKeeper {
     /// The blocks in the table by holder.
     installed: BTreeMap<u64, BTreeSet<NatBlock>>,
     /// The holders whose blocks may differ from the replicated state.
-    unreviewed: Vec<u64>,
+    unreviewed: VecDeque<u64>,
+    unlisted: Relisting<u64>,
     /// The last Child SA that a sweep after a configuration change has reached.
     sweep: Option<Option<Spi>>,
     review_due: Nanos,
@@ -128,8 +130,13 @@ impl NatKeeper {
 
     /// Starts to rebuild the blocks after the replicated state was replaced.
     pub(crate) fn reload(&mut self, state: &State) {
-        let present = state.nat().after(None).map(|holding| holding.holder);
-        self.unreviewed = present.chain(self.installed.keys().copied()).collect();
+        (self.unreviewed, self.unlisted) = (VecDeque::new(), Relisting::START);
+        self.list_some(state);
+    }
+
+    fn list_some(&mut self, state: &State) {
+        let holders = |last| state.nat().after(last).map(|holding| holding.holder);
+        self.unreviewed.extend(self.unlisted.next_batch(&self.installed, holders).concat());
     }
 
     pub(crate) fn review_due(&self) -> Option<Nanos> {
@@ -143,15 +150,19 @@ impl NatKeeper {
 
     /// Finishes the rebuild at once, because an owner must not use a block of an earlier holder.
     pub(super) fn review_rest(&mut self, state: &State) {
-        while let Some(holder) = self.unreviewed.pop() {
+        while !self.unlisted.is_done() {
+            self.list_some(state);
+        }
+        while let Some(holder) = self.unreviewed.pop_front() {
             self.on_ports_changed(holder, state);
         }
     }
 
     fn review(&mut self, state: &State, budget: &mut Budget) {
+        self.list_some(state);
         let mut blocks = 0;
         while blocks < BLOCKS_PER_REVIEW
-            && let Some(holder) = self.unreviewed.pop()
+            && let Some(holder) = self.unreviewed.pop_front()
         {
             // The first block of an address brings the address's index, which takes as long as a batch.
             let mut new = state.nat().of(holder).into_iter().flat_map(NatHolding::in_use);
@@ -340,7 +351,7 @@ impl NatKeeper {
 
     /// Returns whether the table's blocks are those of the replicated state.
     pub(super) fn is_complete(&self) -> bool {
-        self.unreviewed.is_empty()
+        self.unlisted.is_done() && self.unreviewed.is_empty()
     }
 
     pub(super) const fn index(&self) -> u64 {

@@ -18,7 +18,7 @@ use crate::networks::access::{Access, connection_of};
 use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
 use crate::networks::proxy::Proxied;
-use crate::replacement::{NewConfig, Subscriber};
+use crate::replacement::{NewConfig, Relisting, Subscriber};
 use crate::routing::Routing;
 use crate::scheduler::{Budget, Walk};
 use crate::succession::Succession;
@@ -92,6 +92,8 @@ pub(crate) struct TablesKeeper {
     spread: BTreeMap<Spi, (u64, SaRef)>,
     /// The Child SAs whose security policies may differ from the replicated SA records.
     unreviewed: VecDeque<Spi>,
+    /// The SAs that have yet to enter `unreviewed` and `ike_spis` after a snapshot.
+    unlisted: (Relisting<Spi>, Relisting<IkeSpi>),
     reordering: Option<Reordering>,
     review_due: Nanos,
     /// The load-balancing state from which the targets and services in the workers' tables are
@@ -173,6 +175,7 @@ impl TablesKeeper {
             access: Access::new(Arc::clone(&configured.rules)),
             configured,
             unreviewed: VecDeque::new(),
+            unlisted: Default::default(),
             reordering: None,
             review_due: Nanos::ZERO,
             balancer: Balancer::new(config),
@@ -505,14 +508,27 @@ impl TablesKeeper {
         self.routing.reload();
         self.nat.reload(state);
         self.balancer.reload();
-        self.ike_spis = state.ike_sas().map(|(spi, _)| spi.0).collect();
-        let present = state.children().map(|child| child.parameters.inbound_spi);
-        self.unreviewed = self.selectors.keys().copied().chain(present).collect();
+        (self.ike_spis, self.unreviewed) = Default::default();
+        self.unlisted = (Relisting::START, Relisting::START);
+        self.list_some(state);
+    }
+
+    fn list_some(&mut self, state: &State) {
+        let children = |last| state.children_after(last).map(|it| it.parameters.inbound_spi);
+        self.unreviewed.extend(self.unlisted.0.next_batch(&self.selectors, children).concat());
+        let ike_sas = |last| state.ike_sas_after(last).map(|(spi, _)| spi);
+        for spi in self.unlisted.1.next_batch(&BTreeMap::<_, ()>::new(), ike_sas).concat() {
+            self.ike_spis.set(spi.0, true);
+        }
+    }
+
+    const fn is_listed(&self) -> bool {
+        self.unlisted.0.is_done() && self.unlisted.1.is_done()
     }
 
     /// Returns whether the security policies match the replicated SA records.
     pub(crate) fn is_complete(&self) -> bool {
-        self.unreviewed.is_empty()
+        self.is_listed() && self.unreviewed.is_empty()
     }
 
     /// Returns when the next batch of security policies is due to be rebuilt or reordered.
@@ -531,6 +547,7 @@ impl TablesKeeper {
             return self.reorder_some(state, budget);
         }
         let dirty = self.dirty;
+        self.list_some(state);
         budget.spend(self.unreviewed.len().min(limits::REVIEW_POLICIES_PER_ROUND));
         self.review(limits::REVIEW_POLICIES_PER_ROUND, state, self.spi_mask);
         self.dirty = dirty || self.is_complete();
@@ -539,6 +556,10 @@ impl TablesKeeper {
     /// Rebuilds all outdated security policies from the replicated SA records at once instead of in
     /// batches, because they are needed now.
     pub(crate) fn reload_rest(&mut self, state: &State, mask: u32) {
+        while !self.is_listed() {
+            self.list_some(state);
+            self.dirty = true;
+        }
         self.review(usize::MAX, state, mask);
     }
 

@@ -8,9 +8,10 @@ use crate::context::Context;
 use crate::limits;
 use crate::networks::access::connection_of;
 use crate::networks::tables::TablesKeeper;
+use crate::replacement::Relisting;
 use crate::sas::slices::{Pause, Slices};
 use crate::scheduler::Walk;
-use holdfast_cluster::{ChildRecord, Mutation, mutated, small};
+use holdfast_cluster::{ChildRecord, Mutation, State, mutated, small};
 use holdfast_datapath::{Allowance, WorkerCommand};
 use holdfast_ipsec::{
     ConnectionId, FULL_SIZE_KEY_PAIRS_MAX, InboundSa, Limits, OutboundSa, SaId, SequenceRange, Spi,
@@ -48,6 +49,9 @@ pub(crate) struct Installed {
     leaving: BTreeSet<Spi>,
     /// The pairs to install, or to remove if they have no record.
     waiting: VecDeque<Spi>,
+    /// The pairs that have yet to enter `waiting` after a snapshot, and about how many they are.
+    listing: Relisting<Spi>,
+    unlisted: usize,
     slices: Slices,
 }
 
@@ -56,9 +60,20 @@ impl Installed {
     pub(crate) fn reload(&mut self, cx: &mut Context) {
         cx.out.command_all(|| WorkerCommand::StandBy);
         let state = cx.replica.state();
-        let deleted = self.pairs.keys().copied().filter(|spi| state.child(*spi).is_none());
-        self.waiting =
-            deleted.chain(state.children().map(|it| it.parameters.inbound_spi)).collect();
+        self.waiting.clear();
+        (self.listing, self.unlisted) = (Relisting::START, state.children().len());
+        self.list_some(state);
+    }
+
+    fn list_some(&mut self, state: &State) {
+        let recorded = |last| state.children_after(last).map(|it| it.parameters.inbound_spi);
+        let [old, new] = self.listing.next_batch(&self.pairs, recorded);
+        self.unlisted = self.unlisted.saturating_sub(new.len());
+        self.waiting.extend(old.into_iter().filter(|spi| state.child(*spi).is_none()).chain(new));
+    }
+
+    fn is_done(&self) -> bool {
+        self.listing.is_done() && self.waiting.is_empty()
     }
 
     pub(crate) fn schedule(&mut self, spi: Spi) {
@@ -89,11 +104,14 @@ impl Installed {
 
     /// Returns the number of pairs left to install, or 0 if they would not delay a takeover.
     pub(crate) fn left(&self) -> usize {
+        if !self.listing.is_done() {
+            return self.waiting.len() + self.unlisted.max(1);
+        }
         if self.waiting.len() > limits::WARM_CHILDREN_PER_ROUND { self.waiting.len() } else { 0 }
     }
 
     pub(crate) fn due(&self) -> Option<Nanos> {
-        (!self.waiting.is_empty()).then_some(self.slices.due())
+        (!self.is_done()).then_some(self.slices.due())
     }
 
     /// Installs the next batch if it is due, and returns whether all pairs are installed. A member
@@ -106,9 +124,10 @@ impl Installed {
             }
             false => (limits::WARM_CHILDREN_PER_ROUND, PAUSE),
         };
-        let is_due = self.slices.has_rested(now, pause) && !self.waiting.is_empty();
+        let is_due = self.slices.has_rested(now, pause) && !self.is_done();
         let is_admitted = is_due && cx.budget.admit(Walk::Installation);
         if is_admitted {
+            self.list_some(cx.replica.state());
             cx.budget.spend(most.min(self.waiting.len()));
         }
         // A takeover waits neither for a pause nor for the budget to install the last few pairs.
@@ -121,7 +140,7 @@ impl Installed {
                 }
             }
         }
-        self.waiting.is_empty()
+        self.is_done()
     }
 
     /// Installs a Child SA. The owner that has just created it passes its `allowance`, and the SA

@@ -4,7 +4,8 @@
 //! that is refused stays due, so the next turn follows at once. It then gets a whole batch, because
 //! a part of one before each of its pauses would slow it down without bound.
 //!
-//! A takeover and a snapshot pass over all SAs at once, so they [fill](Budget::fill_turn) their turn.
+//! A takeover and a snapshot begin several walks at once, so they
+//! [fill](Budget::fill_turn) their turn.
 
 use crate::limits::{self, BATCH_WORK, TURN_FULL_WORK};
 use std::collections::VecDeque;
