@@ -48,7 +48,7 @@ const WITHOUT_EQ: &str = "Request Response CancelMemberChange ChangeMembers Clus
 
 /// The serde options for the JSON output of the API, each with the fields that have it.
 const JSON_OPTIONS: &[(&str, &str)] = &[
-    ("skip", "Setting.rank"),
+    ("skip", "Setting.rank Revision.is_rollback"),
     (
         r#"serialize_with = "crate::names::spi""#,
         "ChildSa.inbound_spi ChildSa.outbound_spi StoreRecord.inbound_spi",
@@ -64,7 +64,7 @@ const JSON_OPTIONS: &[(&str, &str)] = &[
         MemberInfo.guardian_connected MemberInfo.guardian_problem MemberInfo.successor
         MemberInfo.stop_obstacle Dial.more_missing_subnets FlowList.flows_total Status.routing
         Status.shard Status.replay_wait_us Target.drain_deadline_s Target.open_flows
-        Target.open_flows_complete",
+        Target.open_flows_complete MemberInfo.healthy",
     ),
     (
         r#"skip_serializing_if = "Vec::is_empty""#,

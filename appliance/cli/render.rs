@@ -67,7 +67,7 @@ pub(super) fn shown_value<'a>(field: &str, value: &'a str) -> &'a str {
 pub(super) fn fitness(member: &MemberInfo) -> String {
     let health = shown_value("fitness", &member.fitness);
     match member.unready_sas {
-        Some(left) if member.fitness != "fit" => {
+        Some(left) if !member.is_healthy() => {
             format!("{health}, {} left to load", counted(left, "Child SA"))
         }
         _ if !member.unverified.is_empty() => {

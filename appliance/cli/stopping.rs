@@ -46,6 +46,11 @@ pub(super) fn of_each_shard(status: &Value) -> &[Value] {
     status["shards"].as_array().map_or(std::slice::from_ref(status), Vec::as_slice)
 }
 
+/// Returns [`holdfast_api::MemberInfo::is_healthy`] for a member in the JSON of `holdfast status`.
+pub(super) fn is_healthy(member: &Value) -> bool {
+    member["healthy"].as_bool().unwrap_or(member["fitness"] == "fit")
+}
+
 fn obstacle(status: &Value, id: u64) -> Option<String> {
     let cluster = &status["cluster"];
     let members = cluster["members"].as_array().map_or(&[][..], Vec::as_slice);
@@ -93,7 +98,7 @@ fn obstacle_of_earlier_release(
             excluded.concat()
         ));
     }
-    let can_serve = |member: &&Value| member["role"] == "owner" || member["fitness"] == "fit";
+    let can_serve = |member: &&Value| member["role"] == "owner" || is_healthy(member);
     let has_no_successor = stopping["role"] == "owner" && cluster["successors_ready"] == 0;
     (has_no_successor || !remaining.iter().any(can_serve))
         .then(|| "no other member could serve traffic while this member is stopped".to_owned())

@@ -9,11 +9,12 @@
 
 use crate::common::clock;
 use crossbeam::channel::{Receiver, Sender, bounded, select, unbounded};
-use holdfast_member::{Input, LOOKUP_TIMEOUT_MS};
+use dns_lookup::{LookupError, LookupErrorKind, lookup_host};
+use holdfast_member::{Input, LOOKUP_TIMEOUT_MS, LookupFailure};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 use std::thread::Builder;
 
 /// The maximum number of concurrent DNS lookups. Each needs a thread and a socket.
@@ -24,7 +25,7 @@ const THREADS_MAX: usize = 32;
 const WAITING_MAX: usize = 4_096;
 const BUSY: &str = "too many names are waiting to be resolved";
 
-type Outcome = Result<Vec<IpAddr>, String>;
+type Outcome = Result<Vec<IpAddr>, LookupFailure>;
 
 /// A request to resolve a peer's DNS name.
 #[derive(Debug)]
@@ -75,7 +76,8 @@ impl Resolver {
     pub fn resolve(&self, now: Nanos, name: String, has_failed: bool) {
         let lookup = Lookup { name, has_failed, until: now.plus_ms(LOOKUP_TIMEOUT_MS) };
         if let Err(refused) = self.lookups.try_send(lookup) {
-            let (name, outcome) = (refused.into_inner().name, Err(BUSY.to_owned()));
+            let (name, outcome) =
+                (refused.into_inner().name, Err(LookupFailure::of_resolver(BUSY)));
             let _sent = self.results.0.send(Input::NameResolved { name, outcome });
         }
     }
@@ -88,10 +90,14 @@ impl Resolver {
 }
 
 fn ask_system(name: &str) -> Outcome {
-    let found = (name, 0)
-        .to_socket_addrs()
-        .map_err(|error| error.to_string().replace("failed to lookup address information: ", ""))?;
-    Ok(found.map(|address| address.ip()).collect())
+    lookup_host(name).map(Iterator::collect).map_err(|error| failure_of(&error))
+}
+
+fn failure_of(error: &LookupError) -> LookupFailure {
+    LookupFailure {
+        reason: error.to_string().replace("failed to lookup address information: ", ""),
+        is_answered: matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData),
+    }
 }
 
 /// Starts a thread for each DNS lookup as the concurrency limits allow, until the [`Resolver`] is
@@ -113,7 +119,7 @@ fn dispatch(
                 let Ok(lookup) = lookup else { return };
                 let queue = &mut waiting[usize::from(lookup.has_failed)];
                 if queue.len() >= WAITING_MAX {
-                    report(lookup.name, Err(BUSY.to_owned()));
+                    report(lookup.name, Err(LookupFailure::of_resolver(BUSY)));
                 } else if names.insert(lookup.name.clone()) {
                     queue.push_back(lookup);
                 }
@@ -139,7 +145,7 @@ fn dispatch(
                     *running += 1;
                 } else {
                     names.remove(&name);
-                    report(name, Err(BUSY.to_owned()));
+                    report(name, Err(LookupFailure::of_resolver(BUSY)));
                 }
             }
         }
@@ -160,7 +166,7 @@ mod tests {
             }
             let _sent = started.send(name.to_owned());
             let _released = blocked.recv();
-            Err("no answer".to_owned())
+            Err(LookupFailure::of_resolver("no answer"))
         };
         let resolver = Resolver::start_with(resolve, || ()).unwrap();
         let now = clock::now();
@@ -174,5 +180,14 @@ mod tests {
         drop(release);
         assert_eq!(resolver.results.1.iter().take(101).count(), 101);
         assert_eq!(asked.try_iter().filter(|name| name == "slow.example").count(), 1);
+    }
+
+    #[test]
+    fn only_an_unknown_name_or_one_without_addresses_counts_as_an_answer_of_the_resolver() {
+        let codes = [libc::EAI_NONAME, libc::EAI_NODATA, libc::EAI_AGAIN, libc::EAI_FAIL];
+        assert_eq!(
+            codes.map(|it| failure_of(&LookupError::new(it)).is_answered),
+            [true, true, false, false]
+        );
     }
 }

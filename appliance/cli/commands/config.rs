@@ -27,9 +27,6 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// The beginning of the note of a revision that `holdfast config rollback` has made.
-const ROLLBACK: &str = "rollback to revision";
-
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigCommand {
     /// Check a configuration file and report each problem with its line number.
@@ -200,15 +197,14 @@ fn roll_back(shards: &Shards, revision: Option<u64>, trial: &ChangeOptions) -> O
     let socket = &shards.first();
     let before = fetch(socket, false)?;
     // Repeating a rollback that has missed a shard must not undo it in the others.
-    let is_rollback =
-        |it: &Revision| it.revision == before.revision && it.note.starts_with(ROLLBACK);
+    let is_rollback = |it: &Revision| it.revision == before.revision && it.was_rollback();
     let is_repeated =
         revision.is_none() && before.revisions.iter().any(is_rollback) && !are_known_equal(shards);
     let (mut first, mut note) = (None, "complete the rollback of shard 0".to_owned());
     if !is_repeated {
         let revision = revision.unwrap_or(before.revision.saturating_sub(1));
         let request = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
-        note = format!("{ROLLBACK} {revision}");
+        note = format!("rollback to revision {revision}");
         let mut trial = trial.clone();
         if shards.are_several() {
             note += " of shard 0";

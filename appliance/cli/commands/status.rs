@@ -299,7 +299,7 @@ fn cluster_line(cluster: &ClusterStatus) -> String {
 fn members(cluster: &ClusterStatus) -> String {
     let each = cluster.members.iter().map(|member| {
         let this = if member.this { " (this)" } else { "" };
-        let unfit = !matches!(member.fitness.as_str(), "" | "fit");
+        let unfit = !member.fitness.is_empty() && !member.is_healthy();
         let fitness =
             if unfit { format!(" ({})", escape(&fitness(member))) } else { String::new() };
         format!("{}: {}{this}{fitness}", member.member, role_name(member.role))

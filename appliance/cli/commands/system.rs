@@ -26,8 +26,6 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// The maximum number of retries of the check, after a system image is installed, that the cluster
 /// can do without this member while it reboots.
 const RETRIES_MAX: u32 = 15;
-/// The start of a warning, by which `holdfast cluster upgrade` finds it in an appliance's output.
-pub(super) const WARNING: &str = "warning: ";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SystemCommand {
@@ -95,7 +93,7 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
             if let (None, Ok(boot)) = (keyring, Boot::of_this_machine()) {
                 warning = check_downgrade(&boot, release)?;
             }
-            text.extend(warning.iter().map(|warning| format!("\n{WARNING}{warning}")));
+            text.extend(warning.iter().map(|warning| format!("\nwarning: {warning}")));
             Answer::new(text, &json!({ "release": release, "signer": signer, "warning": warning }))
         }
         SystemCommand::Upgrade { file, force } => {
@@ -104,7 +102,7 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
             report("verifying the system image");
             let image = verify(file, None)?;
             if let Some(warning) = check_downgrade(&boot, image.release())? {
-                report(&format!("{WARNING}{warning}"));
+                report(&format!("warning: {warning}"));
             }
             let status = request::status(socket);
             // This program may be newer than the running system, so the daemon's own level is
@@ -131,7 +129,7 @@ pub(super) fn run(socket: &Path, command: &SystemCommand, screen: &mut Screen<'_
             if boot.current().map_err(refused)?.tries.is_none()
                 && let Some(warning) = check_downgrade(&boot, &previous.release)?
             {
-                report(&format!("{WARNING}{warning}"));
+                report(&format!("warning: {warning}"));
             }
             // A daemon that does not run is of no use to the cluster, and is the usual reason for a
             // rollback.
@@ -243,7 +241,7 @@ fn may_roll_back(status: &Status) -> Result<(), Fault> {
 /// need not be able to take over, which also depends on the other members.
 fn serves(status: &Status) -> bool {
     let Some(cluster) = &status.cluster else { return false };
-    let is_fit = cluster.members.iter().any(|member| member.this && member.fitness == "fit");
+    let is_fit = cluster.members.iter().any(|member| member.this && member.is_healthy());
     match Role::try_from(status.role) {
         Ok(Role::Owner) => true,
         Ok(Role::Standby) => cluster.leader.is_some() && is_fit,

@@ -226,6 +226,7 @@ fn member(number: u64, role: Role) -> MemberInfo {
         guardian_problem: None,
         successor: None,
         stop_obstacle: None,
+        healthy: None,
     }
 }
 

@@ -198,6 +198,7 @@ pub fn shown_settings(
         unix_s: revision.metadata.unix_s,
         note: revision.metadata.note.clone(),
         author: revision.metadata.author.clone(),
+        is_rollback: revision.metadata.is_rollback,
         changed: revision.undo.keys().take_while(|_| only.is_none()).cloned().collect(),
         confirm_within_s: match on_trial {
             Some((first, within_s)) if revision.generation >= first => within_s,

@@ -363,6 +363,7 @@ fn member(
         connected,
         witness: reply.witness,
         fitness: reply.fitness.map(|fitness| fitness.to_string()).unwrap_or_default(),
+        healthy: Some(reply.fitness.is_some_and(|fitness| fitness.is_fit())),
         release: reply.version.as_ref().map(|(release, _)| release.clone()).unwrap_or_default(),
         level: reply.version.as_ref().map_or(0, |(_, level)| *level),
         round_trip_us: reply.round_trip_ns.map(|ns| ns / 1_000),

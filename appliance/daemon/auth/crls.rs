@@ -11,7 +11,7 @@ use crate::common::clock;
 use crate::config::files::{CERTIFICATE_BYTES_MAX, read};
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use holdfast_cluster::limits::CRL_BYTES_MAX;
-use holdfast_member::{CrlJob, CrlJobResult, CrlRequest};
+use holdfast_member::{CrlJob, CrlJobResult, CrlRequest, FetchError};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use std::io;
@@ -88,7 +88,7 @@ impl CrlThreads {
 }
 
 /// Downloads a CRL over HTTP or HTTPS, and returns the response body or the reason for the failure.
-fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, String> {
+fn fetch(request: &CrlRequest<'_>, timeout: Duration) -> Result<Vec<u8>, FetchError> {
     download(request.url, tls_config(request), timeout, Agent::new_with_config)
 }
 
@@ -101,7 +101,7 @@ pub fn download(
     tls: TlsConfig,
     timeout: Duration,
     agent: impl FnOnce(ureq::config::Config) -> Agent,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, FetchError> {
     let config = Agent::config_builder()
         .tls_config(tls)
         .proxy(None)
@@ -113,13 +113,15 @@ pub fn download(
     let response = agent(config.build()).get(url).call();
     let body = response
         .and_then(|it| it.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).read_to_vec());
-    body.map_err(reason_of)
+    body.map_err(|error| match error {
+        Error::StatusCode(status) => FetchError::Status(status),
+        other => FetchError::Transfer(reason_of(other)),
+    })
 }
 
 /// Returns the reason for a failed CRL download, for the operator.
 fn reason_of(error: Error) -> String {
     match error {
-        Error::StatusCode(status) => CrlRequest::status_reason(status),
         Error::Timeout(Timeout::Resolve) => {
             "DNS lookup failed: the resolver did not answer in time".to_owned()
         }
@@ -168,7 +170,7 @@ mod tests {
     }
 
     fn get(url: &str, ca_certificates: Vec<Vec<u8>>) -> Result<Vec<u8>, String> {
-        fetch(&CrlRequest { url, ca_certificates }, DOWNLOAD_TIMEOUT)
+        fetch(&CrlRequest { url, ca_certificates }, DOWNLOAD_TIMEOUT).map_err(|it| it.to_string())
     }
 
     #[test]
@@ -196,7 +198,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         let request = CrlRequest { url: &url, ca_certificates: Vec::new() };
-        let outcome = fetch(&request, Duration::from_millis(20));
+        let outcome = fetch(&request, Duration::from_millis(20)).map_err(|it| it.to_string());
         assert_eq!(outcome, Err("the server did not answer in time".to_owned()));
     }
 

@@ -40,6 +40,7 @@ pub(super) fn data(sample: &Result<Arc<Sample>, String>, history: &History) -> V
             "role": Role::try_from(it.role).map_or("unknown", Role::name),
             "this": it.this,
             "fitness": it.fitness,
+            "healthy": it.is_healthy(),
             "successor": it.successor,
             "release": it.release,
             "round_trip_us": it.round_trip_us,

@@ -1,6 +1,6 @@
 //! Recognises the sentences of the releases that send no codes. These texts are frozen.
 
-use crate::{Failure, FailureCode, ProblemCode};
+use crate::{Failure, FailureCode, MemberInfo, ProblemCode, Revision};
 
 /// The suggested fix by which those releases mark, and recognise, a temporary failure.
 pub(crate) const TRY_AGAIN: &str = "try again in a moment";
@@ -25,6 +25,22 @@ pub(crate) fn problem_code(what: &str) -> Option<ProblemCode> {
         .then_some(ProblemCode::MemoryNotLocked)
 }
 
+impl MemberInfo {
+    /// Returns whether the member reports that it can serve traffic, in any release.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.healthy.unwrap_or(self.fitness == "fit")
+    }
+}
+
+impl Revision {
+    /// Returns whether an operator's rollback made this revision, in any release.
+    #[must_use]
+    pub fn was_rollback(&self) -> bool {
+        self.is_rollback.unwrap_or_else(|| self.note.starts_with("rollback to revision"))
+    }
+}
+
 impl Failure {
     /// Converts the text with which an owner of an earlier release refused a configuration change.
     #[must_use]
@@ -36,7 +52,22 @@ impl Failure {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Failure, FailureKind};
+    use crate::{Failure, FailureKind, MemberInfo, Revision};
+
+    #[test]
+    fn wording_of_health_and_notes_counts_only_where_the_flag_is_absent() {
+        let flags = [None, Some(false), Some(true)];
+        for (fitness, note, by_text) in
+            [("fit", "rollback to revision 3", true), ("well", "undo", false)]
+        {
+            let member =
+                |healthy| MemberInfo { healthy, fitness: fitness.into(), ..Default::default() };
+            assert_eq!(flags.map(|it| member(it).is_healthy()), [by_text, false, true]);
+            let revision =
+                |is_rollback| Revision { is_rollback, note: note.into(), ..Default::default() };
+            assert_eq!(flags.map(|it| revision(it).was_rollback()), [by_text, false, true]);
+        }
+    }
 
     #[test]
     fn failures_of_a_released_daemon_are_recognised_by_their_sentences() {

@@ -11,7 +11,7 @@ impl Status {
         let own = members.into_iter().find(|member| member.this);
         // An earlier release does not say whether the member is a successor.
         let is_fit = |own: &crate::MemberInfo| {
-            self.child_sas_ready == self.child_sas_total && own.fitness == "fit"
+            self.child_sas_ready == self.child_sas_total && own.is_healthy()
         };
         self.role == i32::from(Role::Owner)
             || self.role == i32::from(Role::Standby)

@@ -168,6 +168,9 @@ pub struct ChangeMetadata {
     /// The local user who made the configuration change, and the member that received it. The text
     /// is empty for automatic changes, and below feature level [`crate::level::SESSION_LOG`].
     pub author: String,
+    /// Whether an operator's change restores an earlier revision. It is recorded from feature level
+    /// [`crate::level::MACHINE`] on.
+    pub is_rollback: Option<bool>,
 }
 
 impl ChangeMetadata {

@@ -43,6 +43,7 @@ fn fetch(input: &mut Input<'_>) -> Result<Vec<u8>, String> {
         Duration::from_secs(60),
         agent,
     )
+    .map_err(|error| error.to_string())
 }
 
 #[derive(Debug)]

@@ -14,7 +14,7 @@ mod report;
 mod schedule;
 
 pub(crate) use deltas::check_level;
-pub use job::{CrlJob, CrlJobResult, CrlRequest};
+pub use job::{CrlJob, CrlJobResult, CrlRequest, FetchError};
 
 use crate::context::Context;
 use crate::event::MemberEvent;

@@ -28,8 +28,7 @@ use holdfast_api::{Failure, FailureCode};
 use holdfast_ike::{Ike, PeerAddress, Refusal, Start, SubnetPair};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::{Nanos, udp};
-pub use names::LOOKUP_TIMEOUT_MS;
-use names::LookupFailure;
+pub use names::{LOOKUP_TIMEOUT_MS, LookupFailure};
 pub use pairs::PeerAnswer;
 use problems::{Problems, describe_missing};
 use std::collections::{BTreeMap, BTreeSet};
@@ -274,14 +273,14 @@ impl Initiator {
         cx: &mut Context,
         now: Nanos,
         host: &str,
-        outcome: &Result<Vec<IpAddr>, String>,
+        outcome: &Result<Vec<IpAddr>, LookupFailure>,
     ) {
         for name in self.lookups.remove(host).unwrap_or_default() {
             if let Some(entry) = self.connections.get_mut(&name)
                 && let (Some(traffic), Some(known)) =
                     (&cx.config.traffic, cx.config.connection(&name))
             {
-                let found = outcome.as_ref().map_err(|it| LookupFailure::of_resolver(it));
+                let found = outcome.as_ref().map_err(LookupFailure::clone);
                 let usable = found.and_then(|found| {
                     names::usable_addresses(traffic, known, found)
                         .map_err(|reason| LookupFailure { reason, is_answered: true })

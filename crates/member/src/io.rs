@@ -1,5 +1,6 @@
 //! The inputs and outputs of a member.
 
+use crate::initiating::LookupFailure;
 use crate::{
     Basis, MemberEvent, OperatorReply, OperatorRequest, OwnerAnnouncement, PreparedConfig,
     ReadingPurpose, Resources, TargetEvent,
@@ -133,7 +134,7 @@ pub enum Input {
         /// The DNS name.
         name: String,
         /// The IPv4 and IPv6 addresses of a peer's DNS name, or the reason why the lookup failed.
-        outcome: Result<Vec<IpAddr>, String>,
+        outcome: Result<Vec<IpAddr>, LookupFailure>,
     },
     /// Another thread has finished the public-key operation in [`Output::RunJob`].
     JobDone(holdfast_ike::JobResult),

@@ -161,11 +161,13 @@ pub use config::{
     MemberConfig, MovedBy, NatConfig, ServiceConfig, SharedConfig, SourceNat, SuccessionPolicy,
     Takeback, TargetConfig, Traffic,
 };
-pub use crls::{CrlJob, CrlJobResult, CrlRequest};
+pub use crls::{CrlJob, CrlJobResult, CrlRequest, FetchError};
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;
-pub use initiating::{InitiatorState, InitiatorStatus, LOOKUP_TIMEOUT_MS, PeerAnswer};
+pub use initiating::{
+    InitiatorState, InitiatorStatus, LOOKUP_TIMEOUT_MS, LookupFailure, PeerAnswer,
+};
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;

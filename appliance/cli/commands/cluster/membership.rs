@@ -118,7 +118,7 @@ pub(super) fn step(cluster: &ClusterStatus, new: Option<u64>) -> Option<String> 
     }
     let new = cluster.members.iter().find(|it| Some(it.member) == new && !it.witness)?;
     let how = if new.fitness.is_empty() { "no status received" } else { &fitness(new) };
-    (new.fitness != "fit").then(|| format!("member {} is not ready yet: {how}", new.member))
+    (!new.is_healthy()).then(|| format!("member {} is not ready yet: {how}", new.member))
 }
 
 #[cfg(test)]

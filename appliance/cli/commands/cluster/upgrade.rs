@@ -15,10 +15,9 @@
 mod remote;
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
-use crate::cli::commands::system::WARNING;
 use crate::cli::lists::Screen;
 use crate::cli::render::escape;
-use crate::cli::stopping::{may_stop, of_each_shard};
+use crate::cli::stopping::{is_healthy, may_stop, of_each_shard};
 use clap::Args;
 use holdfast_api::FailureCode;
 use remote::{LONG_TIMEOUT, Remote, SHORT_TIMEOUT};
@@ -88,7 +87,7 @@ fn is_back(status: &Value, started_before: u64) -> bool {
     let number = |key: &str| status.get(key).and_then(Value::as_u64);
     let members = status.pointer("/cluster/members").and_then(Value::as_array);
     let own = members.into_iter().flatten().find(|member| member["this"] == true);
-    let is_fit = own.is_some_and(|own| own["fitness"] == "fit" || own["witness"] == true);
+    let is_fit = own.is_some_and(|own| is_healthy(own) || own["witness"] == true);
     number("started_unix_ms").is_some_and(|started| started != started_before)
         && is_fit
         && status["cluster"]["leader"].is_u64()
@@ -385,9 +384,9 @@ fn verify_system(
     screen: &mut Screen<'_>,
 ) -> Result<(), Fault> {
     if status["verifies_signatures"] == true {
-        let output = remote.run(&format!("holdfast system verify {file}"), LONG_TIMEOUT)?;
-        for warning in output.lines().filter(|line| line.starts_with(WARNING)) {
-            let _closed = writeln!(screen.stderr, "holdfast: {}", escape(warning));
+        let verdict = remote.ask(&format!("holdfast system verify {file} --json"), LONG_TIMEOUT)?;
+        if let Some(warning) = verdict["warning"].as_str() {
+            let _closed = writeln!(screen.stderr, "holdfast: warning: {}", escape(warning));
         }
         return Ok(());
     }

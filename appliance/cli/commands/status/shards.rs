@@ -97,7 +97,7 @@ fn imbalance(first: &Status, replies: &[Reply]) -> Vec<Problem> {
         own.map(|(shard, _)| *shard).collect()
     };
     let members = || first.cluster.iter().flat_map(|cluster| &cluster.members);
-    let healthy = members().filter(|it| !it.witness && it.fitness == "fit");
+    let healthy = members().filter(|it| !it.witness && it.is_healthy());
     let Some((least, idle)) = healthy.map(|it| (owned(it.member).len(), it.member)).min() else {
         return Vec::new();
     };

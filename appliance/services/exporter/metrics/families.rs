@@ -310,7 +310,7 @@ pub(super) const FAMILIES: &[Family] = &[
         "member_fit",
         "1 if the labelled member reports that it is healthy and could serve traffic, otherwise \
          0. Witnesses are omitted.",
-        |it| by_member(it, |member| (!member.witness).then(|| truth(member.fitness == "fit"))),
+        |it| by_member(it, |member| (!member.witness).then(|| truth(member.is_healthy()))),
     )
     .labels(&["member"]),
     gauge(

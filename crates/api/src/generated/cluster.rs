@@ -182,6 +182,10 @@ pub struct MemberInfo {
     #[prost(string, optional, tag = "231")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_obstacle: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether the member reports that it can serve traffic; absent from earlier releases.
+    #[prost(bool, optional, tag = "240")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub healthy: ::core::option::Option<bool>,
 }
 /// A period during which one member owns the common address (cluster VIP).
 #[derive(Eq)]

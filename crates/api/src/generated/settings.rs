@@ -136,6 +136,10 @@ pub struct Revision {
     /// that is unknown or the change was automatic.
     #[prost(string, tag = "6")]
     pub author: ::prost::alloc::string::String,
+    /// Whether an operator's rollback made the revision; absent if that was not recorded.
+    #[prost(bool, optional, tag = "20")]
+    #[serde(skip)]
+    pub is_rollback: ::core::option::Option<bool>,
 }
 /// A preview of the effects of a configuration change.
 #[derive(Eq)]

@@ -106,6 +106,9 @@ pub struct ChangeMetadata {
     /// The local user who made the change, and the member that received it. Level 18.
     #[prost(string, tag = "180")]
     pub author: ::prost::alloc::string::String,
+    /// Whether an operator's change restores an earlier revision; absent below feature level 27.
+    #[prost(bool, optional, tag = "27")]
+    pub is_rollback: ::core::option::Option<bool>,
 }
 /// The rollback of an unconfirmed revision.
 #[derive(Eq)]

@@ -189,17 +189,47 @@ fn undo_from_wire(undo: Vec<wire::Setting>) -> Undo {
 }
 
 fn metadata_to_wire(metadata: &ChangeMetadata) -> wire::ChangeMetadata {
-    let ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked, author } =
-        metadata.clone();
-    wire::ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked, author }
+    let ChangeMetadata {
+        note,
+        unix_s,
+        confirm_within_s,
+        keep_connected,
+        is_tracked,
+        author,
+        is_rollback,
+    } = metadata.clone();
+    wire::ChangeMetadata {
+        note,
+        unix_s,
+        confirm_within_s,
+        keep_connected,
+        is_tracked,
+        author,
+        is_rollback,
+    }
 }
 
 fn metadata_from_wire(
     metadata: Option<wire::ChangeMetadata>,
 ) -> Result<ChangeMetadata, CodecError> {
-    let wire::ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked, author } =
-        metadata.ok_or(CodecError::Invalid("the description of a configuration change"))?;
-    Ok(ChangeMetadata { note, unix_s, confirm_within_s, keep_connected, is_tracked, author })
+    let wire::ChangeMetadata {
+        note,
+        unix_s,
+        confirm_within_s,
+        keep_connected,
+        is_tracked,
+        author,
+        is_rollback,
+    } = metadata.ok_or(CodecError::Invalid("the description of a configuration change"))?;
+    Ok(ChangeMetadata {
+        note,
+        unix_s,
+        confirm_within_s,
+        keep_connected,
+        is_tracked,
+        author,
+        is_rollback,
+    })
 }
 
 fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {

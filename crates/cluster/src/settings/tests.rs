@@ -45,6 +45,7 @@ impl Log {
             keep_connected: self.spares_users,
             is_tracked: self.is_tracked,
             author: "alice on member 1".to_owned(),
+            is_rollback: None,
         };
         self.apply(SettingsCommand::Propose {
             generation,

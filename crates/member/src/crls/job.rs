@@ -40,12 +40,15 @@ pub struct CrlRequest<'a> {
     pub ca_certificates: Vec<Vec<u8>>,
 }
 
-impl CrlRequest<'_> {
-    /// Returns the reason to report for a response with the HTTP error `status`.
-    #[must_use]
-    pub fn status_reason(status: u16) -> String {
-        format!("the server answered with HTTP status {status}")
-    }
+/// The reason why a [`CrlRequest`] gave no body.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FetchError {
+    /// The server answered with this HTTP error.
+    #[error("the server answered with HTTP status {0}")]
+    Status(u16),
+    /// The transfer failed, as this text describes.
+    #[error("{0}")]
+    Transfer(String),
 }
 
 /// The result of a [`CrlJob`].
@@ -162,7 +165,7 @@ impl CrlJob {
     pub fn run(
         self,
         unix_s: u64,
-        fetch: impl FnMut(&CrlRequest<'_>) -> Result<Vec<u8>, String>,
+        fetch: impl FnMut(&CrlRequest<'_>) -> Result<Vec<u8>, FetchError>,
     ) -> CrlJobResult {
         CrlJobResult(match self.0 {
             Work::Parse { known, crls } => Outcome::Parsed(known.update(&crls)),
@@ -181,7 +184,7 @@ impl DownloadPlan {
     fn run(
         &self,
         unix_s: u64,
-        mut fetch: impl FnMut(&CrlRequest<'_>) -> Result<Vec<u8>, String>,
+        mut fetch: impl FnMut(&CrlRequest<'_>) -> Result<Vec<u8>, FetchError>,
     ) -> Result<Download, DownloadFailure> {
         const UNREACHABLE: &str = "check crl_url, and that every member can resolve and reach the server from its host; then run `holdfast crl refresh`";
         const DELTA_UNREACHABLE: &str = "let every member reach this URL, or add another URL of the delta CRL to crl_url; then run `holdfast crl refresh`";
@@ -193,8 +196,11 @@ impl DownloadPlan {
                 CrlRequest { url, ca_certificates: self.cas.certificates_of_url(&self.url) };
             let body = fetch(&request).map_err(|reason| {
                 let has_plus = url.contains('+') || url.to_ascii_lowercase().contains("%2b");
-                let is_blocked = has_plus && reason == CrlRequest::status_reason(404);
-                DownloadFailure::new(&reason, if is_blocked { PLUS_BLOCKED } else { remedy })
+                let is_blocked = has_plus && reason == FetchError::Status(404);
+                DownloadFailure::new(
+                    &reason.to_string(),
+                    if is_blocked { PLUS_BLOCKED } else { remedy },
+                )
             });
             match body.and_then(|body| self.verify(unix_s, &body)) {
                 Ok(it)

@@ -32,25 +32,19 @@ pub(super) struct Names {
 }
 
 /// The reason why a DNS name gave no address for a peer.
-#[derive(Debug, Clone)]
-pub(super) struct LookupFailure {
-    pub(super) reason: String,
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LookupFailure {
+    /// The description for the operator.
+    pub reason: String,
     /// Whether the resolver gave an answer about the name.
-    pub(super) is_answered: bool,
+    pub is_answered: bool,
 }
 
 impl LookupFailure {
-    /// Classifies the resolver's error. The standard library passes on only the text of a
-    /// `getaddrinfo` error, which differs between glibc and musl.
-    pub(super) fn of_resolver(reason: &str) -> Self {
-        const ANSWERS: [&str; 4] = [
-            "Name or service not known",
-            "No address associated with hostname",
-            "Name does not resolve",
-            "Name has no usable address",
-        ];
-        let is_answered = ANSWERS.iter().any(|answer| reason.starts_with(answer));
-        Self { reason: reason.to_owned(), is_answered }
+    /// Creates the failure of a resolver that gave no answer about the name.
+    #[must_use]
+    pub fn of_resolver(reason: &str) -> Self {
+        Self { reason: reason.to_owned(), is_answered: false }
     }
 }
 

@@ -8,6 +8,7 @@
 use crate::Connection;
 use crate::config::MemberConfig;
 use crate::context::Context;
+use crate::initiating::LookupFailure;
 use crate::io::Output;
 use crate::networks::Networks;
 use crate::networks::network::broadcast_frame;
@@ -235,7 +236,7 @@ impl Networks {
         &mut self,
         cx: &Context,
         name: &str,
-        outcome: &Result<Vec<IpAddr>, String>,
+        outcome: &Result<Vec<IpAddr>, LookupFailure>,
     ) {
         if let Ok(found) = outcome
             && cx.config.several_shards().is_some()

@@ -198,6 +198,7 @@ impl Keeper {
             confirm_within_s,
             keep_connected: spares_users,
             is_tracked: false,
+            is_rollback: (cx.level() >= level::MACHINE).then_some(change.back_to.is_some()),
             author: author_at(cx, &request.author),
         };
         // If this member lags, the owner refuses the change because it names an outdated revision.

@@ -9,7 +9,7 @@ use super::peer::Peer;
 use super::traffic_of;
 use holdfast_cluster::{MemberId, Mutation, TargetId, mutated};
 use holdfast_member::{
-    Input, MemberConfig, MemberError, OperatorReply, OperatorRequest, TargetEvent,
+    FetchError, Input, MemberConfig, MemberError, OperatorReply, OperatorRequest, TargetEvent,
 };
 use holdfast_packet::{MacAddr, Side, arp, ethernet, frame};
 use std::net::Ipv4Addr;
@@ -154,7 +154,9 @@ impl World {
     /// Answers the CRL download that a member waits for with a body or an error. Returns false if
     /// the member waits for none.
     pub fn serve_crl(&mut self, id: MemberId, response: Result<&[u8], &str>) -> bool {
-        self.serve_crl_by_url(id, |_| response.map(<[u8]>::to_vec).map_err(str::to_owned))
+        self.serve_crl_by_url(id, |_| {
+            response.map(<[u8]>::to_vec).map_err(|it| FetchError::Transfer(it.to_owned()))
+        })
     }
 
     /// Answers the CRL download that a member waits for with the result of `server` for each URL.
@@ -162,7 +164,7 @@ impl World {
     pub fn serve_crl_by_url(
         &mut self,
         id: MemberId,
-        mut server: impl FnMut(&str) -> Result<Vec<u8>, String>,
+        mut server: impl FnMut(&str) -> Result<Vec<u8>, FetchError>,
     ) -> bool {
         let job = self.nodes.get_mut(&id).and_then(|node| node.crl_download.take());
         let Some(job) = job else { return false };

@@ -708,7 +708,7 @@ impl Node {
                 }
                 Output::RunCrlJob(job) if job.is_download() => self.crl_download = Some(job),
                 Output::RunCrlJob(job) => {
-                    self.on_parsed(Input::CrlJobDone(job.run(0, |_| Err(String::new()))));
+                    self.on_parsed(Input::CrlJobDone(job.run(0, |_| Ok(Vec::new()))));
                 }
                 Output::RunJob(job) => self.inbox.push_back(Input::JobDone(job.run())),
                 Output::Disconnected { ticket, outcome } => {

@@ -74,8 +74,12 @@ fn restart_all(world: &mut World) {
 
 /// Waits until the simulated owner (active node) requests the CRL, and answers with `response`.
 fn serve(world: &mut World, response: Result<&[u8], &str>) {
+    serve_with(world, |world, at| world.serve_crl(at, response));
+}
+
+fn serve_with(world: &mut World, answer: impl Fn(&mut World, MemberId) -> bool) {
     for _ in 0..TIMEOUT_MS {
-        if world.owner().is_some_and(|owner| world.serve_crl(owner, response)) {
+        if world.owner().is_some_and(|owner| answer(world, owner)) {
             return;
         }
         world.run_for_ms(1);

@@ -3,7 +3,7 @@
 use super::*;
 use holdfast_ike::{PeerAddress, Refusal, Start};
 use holdfast_ipsec::AddressRange;
-use holdfast_member::{Connection, Input, LOOKUP_TIMEOUT_MS, MemberConfig};
+use holdfast_member::{Connection, Input, LOOKUP_TIMEOUT_MS, LookupFailure, MemberConfig};
 use std::net::IpAddr;
 
 const NAME: &str = "site0.example";
@@ -145,14 +145,15 @@ fn peer_name_that_does_not_resolve_is_reported_and_delays_no_other_connection() 
 #[test]
 fn failed_resolver_is_a_problem_and_an_unknown_name_is_only_a_notice() {
     let mut world = named_peers(1);
-    let fail = |world: &mut World, lookup, reason: &str| {
+    let fail = |world: &mut World, lookup, reason: &str, is_answered| {
         await_lookup(world, lookup);
-        let (at, outcome) = (owner(world), Err(reason.to_owned()));
+        let (at, outcome) =
+            (owner(world), Err(LookupFailure { reason: reason.to_owned(), is_answered }));
         world.input(at, Input::NameResolved { name: NAME.to_owned(), outcome });
     };
-    fail(&mut world, 1, "Temporary failure in name resolution");
+    fail(&mut world, 1, "Temporary failure in name resolution", false);
     assert_eq!(dns_problems(&mut world).len(), 1);
-    fail(&mut world, 2, "Name or service not known");
+    fail(&mut world, 2, "Name or service not known", true);
     assert_eq!(dns_notices(&mut world).len(), 1);
 }
 

@@ -94,7 +94,7 @@ fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
         ("owner", "10.99.0.1"),
         ("handover", "0"),
         ("fails-after", "never"),
-        ("verified", "valid\nwarning: this is a downgrade\n"),
+        ("verified", r#"{"warning": "this is a downgrade"}"#),
         ("release", "new"),
         ("packaged", "new"),
         ("system", r#"{"systems": [{"state": "kept"}, {"state": "trial"}]}"#),

@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_cluster::level;
-use holdfast_member::CrlRequest;
+use holdfast_member::FetchError;
 use rcgen::SigningKey;
 
 const DELTA_URL: &str = "http://ca.example.org/ca+.crl";
@@ -61,7 +61,8 @@ fn publish(world: &mut World, files: &[(&str, &[u8])]) -> Vec<String> {
         world.serve_crl_by_url(owner(world), |url| {
             requested.push(url.to_owned());
             let file = files.iter().find(|(own, _)| *own == url);
-            file.map(|(_, body)| body.to_vec()).ok_or_else(|| "no route".to_owned())
+            file.map(|(_, body)| body.to_vec())
+                .ok_or_else(|| FetchError::Transfer("no route".to_owned()))
         });
         world.run_for_ms(20);
     }
@@ -222,7 +223,9 @@ fn status_404_for_a_url_with_a_plus_sign_names_the_iis_setting() {
     ] {
         let mut world = with_urls(use_crl_url, level::LEVEL);
         serve(&mut world, Ok(&base(1, 9, &[url])));
-        serve(&mut world, Err(&CrlRequest::status_reason(code)));
+        serve_with(&mut world, |world, at| {
+            world.serve_crl_by_url(at, |_| Err(FetchError::Status(code)))
+        });
         let at = owner(&world);
         let found = problems(&mut world, at);
         let (_, remedy) = found.iter().find(|(what, _)| what.contains(url)).unwrap();
