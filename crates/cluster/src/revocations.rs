@@ -11,9 +11,15 @@
 use crate::effect::{Effect, Refusal};
 use crate::wire::{CaHistory, Revocations, Revoked};
 use crate::{
-    IkeSpi, MemberId, RevocationCommand, SessionStep, State, StateChange, TargetId, limits,
+    IkeSpi, MemberId, RevocationCommand, SessionStep, State, StateChange, TargetId, level, limits,
 };
 use std::collections::BTreeMap;
+
+/// The number of IKE SAs that one log entry marks as exposed.
+const NUMBERED_PER_ENTRY: usize = 1_024;
+
+/// Stands for the exposure of an IKE SA that the numbering has not reached.
+const UNNUMBERED: u32 = u32::MAX;
 
 impl CaHistory {
     /// Adds the CAs that are new in `files`, and retires those that are older than every CA that
@@ -68,6 +74,12 @@ impl Revocations {
         self.revoked.retain(|it| it.target.is_some() || it.id != survivor.0);
     }
 
+    /// Returns an unused exposure, above those that a renewal gives out at once.
+    fn next_exposure(&mut self) -> u32 {
+        self.last_exposure = self.last_exposure.max(limits::IKE_SAS_MAX as u32).saturating_add(1);
+        self.last_exposure
+    }
+
     fn insert(&mut self, mut new: Revoked) {
         if let Some(old) = self.latest(&new).cloned() {
             // A target's GUE key depends on the time, so the time must change even if a clock is wrong.
@@ -96,10 +108,15 @@ impl State {
             && revocations.members().all(|member| self.membership.is_retired(member))
     }
 
-    /// Returns the number of IKE SAs that have an [exposure](crate::IkeRecord::exposure).
+    /// Returns the number of IKE SAs that have an [exposure](crate::IkeRecord::exposure), or are
+    /// about to get one.
     #[must_use]
-    pub const fn exposed_ike_sas(&self) -> usize {
-        self.exposed
+    pub fn exposed_ike_sas(&self) -> usize {
+        if self.revocations().unnumbered_from.is_some() {
+            self.ike_sas.len().max(1)
+        } else {
+            self.exposed
+        }
     }
 
     pub(crate) fn change_revocations(
@@ -120,6 +137,7 @@ impl State {
             RevocationCommand::Accept(accept) => self.membership.accept_key(index, accept)?,
             RevocationCommand::Rekeyed(done) if done.renewal == revocations.renewal => {
                 done.ike_sas.iter().for_each(|spi| self.set_exposure(IkeSpi(*spi), 0));
+                self.number_some();
             }
             RevocationCommand::Rekeyed(_) => {}
         }
@@ -157,24 +175,51 @@ impl State {
     /// Notes that the exposed secret is replaced, and numbers the IKE SAs that must be rekeyed.
     pub(crate) fn begin_renewal(&mut self) {
         let renewal = self.applied();
+        // Earlier releases number all SAs at once, and every member must reach the same state.
+        let is_paced =
+            self.membership.level() >= level::MACHINE && self.ike_sas.len() > NUMBERED_PER_ENTRY;
         let revocations = &mut self.membership.revocations;
         (revocations.is_secret_exposed, revocations.renewal) = (false, renewal);
         if self.exposed == 0 {
             (revocations.closed, revocations.closed_total) = (Vec::new(), 0);
+            revocations.last_exposure = 0;
+        }
+        revocations.unnumbered_from = is_paced.then_some(0);
+        if is_paced {
+            return self.number_some();
         }
         let mut numbers = 1..u32::MAX;
         self.ike_sas.update_all(|ike| ike.exposure = numbers.next().unwrap_or(u32::MAX));
         self.exposed = self.ike_sas.len();
     }
 
+    /// Numbers the next batch of exposed IKE SAs. An SA that is newer than the renewal may be among
+    /// them, which only costs a rekey.
+    fn number_some(&mut self) {
+        let Some(first) = self.revocations().unnumbered_from else { return };
+        let mut rest = self.ike_sas.after(first.checked_sub(1).map(IkeSpi));
+        let batch = rest.by_ref().take(NUMBERED_PER_ENTRY).filter(|(_, it)| it.exposure == 0);
+        let batch: Vec<IkeSpi> = batch.map(|(spi, _)| spi).collect();
+        self.membership.revocations.unnumbered_from = rest.map(|(spi, _)| spi.0).next();
+        self.exposed = self.exposed.saturating_add(batch.len());
+        for spi in batch {
+            let exposure = self.membership.revocations.next_exposure();
+            self.ike_sas.update(spi, |ike| ike.exposure = exposure);
+        }
+    }
+
     /// Returns the exposures of the IKE SAs whose sessions change. They must be read before the
     /// changes are applied, which may delete the records.
     pub(crate) fn exposures_in(&self, changes: &[StateChange]) -> BTreeMap<u64, u32> {
+        let is_ahead = |spi| self.revocations().unnumbered_from.is_some_and(|first| first <= spi);
         let exposure = |change: &StateChange| match change {
-            StateChange::Session(it) => Some((it.ike, self.ike_sa(IkeSpi(it.ike))?.exposure)),
+            StateChange::Session(it) => match self.ike_sa(IkeSpi(it.ike))?.exposure {
+                0 if is_ahead(it.ike) => Some((it.ike, UNNUMBERED)),
+                exposure => Some((it.ike, exposure)),
+            },
             _ => None,
         };
-        let changes = changes.iter().take_while(|_| self.exposed > 0);
+        let changes = changes.iter().take_while(|_| self.exposed_ike_sas() > 0);
         changes.filter_map(exposure).filter(|(_, exposure)| *exposure != 0).collect()
     }
 
@@ -189,6 +234,11 @@ impl State {
         let Some(&exposure) = exposures.get(&change.ike) else { return };
         match &change.step {
             Some(SessionStep::Rekeyed(new)) => {
+                // The numbering may already have passed the new SPI.
+                let exposure = match exposure {
+                    UNNUMBERED => self.membership.revocations.next_exposure(),
+                    known => known,
+                };
                 exposures.insert(*new, exposure);
                 self.set_exposure(IkeSpi(change.ike), 0);
                 self.set_exposure(IkeSpi(*new), exposure);

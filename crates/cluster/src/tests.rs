@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 mod encryption;
+mod exposure;
 mod large_grants;
 mod marks;
 mod records;

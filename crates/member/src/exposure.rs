@@ -115,6 +115,8 @@ pub(crate) struct ExposedSas {
     /// The IKE SAs that this pass has found to be done.
     done: Vec<u64>,
     after: Option<IkeSpi>,
+    /// The position of the numbering whose next batch is proposed, and the time to propose it again.
+    numbering: Option<(u64, Nanos)>,
     due: Nanos,
 }
 
@@ -138,6 +140,14 @@ impl ExposedSas {
             *self = Self { basis, ..Self::default() };
         }
         self.due = now.plus_ms(SWEEP_PAUSE_MS);
+        if let Some(first) = state.revocations().unnumbered_from {
+            // One entry at a time, so that no member applies many of them in one turn.
+            if self.numbering.is_none_or(|(proposed, again)| proposed != first || again <= now) {
+                self.numbering =
+                    self.propose_done(cx, now).then_some((first, now.plus_ms(RETRY_MS)));
+            }
+            return;
+        }
         if !is_ike_ready {
             return;
         }
@@ -162,11 +172,15 @@ impl ExposedSas {
             session.missed_passes <= MISSED_PASSES_MAX
         });
         if !self.done.is_empty() {
-            let rekeyed = Rekeyed { renewal, ike_sas: std::mem::take(&mut self.done) };
-            let command = MemberCommand::Revocation(RevocationCommand::Rekeyed(rekeyed));
             // The next pass repeats a lost proposal.
-            let _proposed = cx.replica.propose(now, &Command::Members(command));
+            self.propose_done(cx, now);
         }
+    }
+
+    fn propose_done(&mut self, cx: &mut Context, now: Nanos) -> bool {
+        let rekeyed = Rekeyed { renewal: self.basis.1, ike_sas: std::mem::take(&mut self.done) };
+        let command = MemberCommand::Revocation(RevocationCommand::Rekeyed(rekeyed));
+        cx.replica.propose(now, &Command::Members(command)).is_ok()
     }
 }
 

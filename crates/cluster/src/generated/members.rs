@@ -179,6 +179,13 @@ pub struct Revocations {
     /// The restricted CA, until it is retired.
     #[prost(message, optional, tag = "8")]
     pub restricted_ca: ::core::option::Option<RestrictedCa>,
+    /// The SPI from which on the IKE SAs are exposed but may have no `exposure` yet. Each `Rekeyed`
+    /// numbers a batch of them. Absent below feature level 27.
+    #[prost(uint64, optional, tag = "9")]
+    pub unnumbered_from: ::core::option::Option<u64>,
+    /// The last `exposure` that was given out in such batches.
+    #[prost(uint32, tag = "10")]
+    pub last_exposure: u32,
 }
 /// A change of an invitation.
 #[derive(Eq)]
