@@ -52,6 +52,8 @@ struct Cluster {
     sent: Vec<Datagram>,
     /// The outputs for the configuration parser and for a BGP neighbour.
     requests: Vec<(MemberId, Output)>,
+    /// Whether the peers only connect in preparation for a measurement, which takes shortcuts.
+    is_preparing: bool,
 }
 
 pub(crate) fn measure(peers: u32) -> Vec<Row> {
@@ -113,8 +115,14 @@ impl Cluster {
             }
         };
         let nodes = MEMBERS.into_iter().map(node).collect();
-        let mut cluster =
-            Self { now, nodes, messages: VecDeque::new(), sent: Vec::new(), requests: Vec::new() };
+        let mut cluster = Self {
+            now,
+            nodes,
+            messages: VecDeque::new(),
+            sent: Vec::new(),
+            requests: Vec::new(),
+            is_preparing: false,
+        };
         cluster.settle();
         cluster
     }
@@ -129,10 +137,14 @@ impl Cluster {
         group.iter_mut().for_each(|peer| peer.connect(self.now));
         while !group.iter().all(Peer::is_connected) {
             let frames: Vec<_> = group.iter_mut().flat_map(Peer::says).map(in_frame).collect();
-            for frame in frames {
-                let event = WorkerEvent::Punt { side: Side::Outside, frame };
+            for burst in frames.chunks(if self.is_preparing { AT_ONCE as usize } else { 1 }) {
+                let punts = burst
+                    .iter()
+                    .map(|it| WorkerEvent::Punt { side: Side::Outside, frame: it.clone() });
+                let inputs: Vec<_> =
+                    punts.map(|event| Input::Worker { worker: 0, event }).collect();
                 self.call(owner, |member, now| {
-                    member.handle(now, Input::Worker { worker: 0, event });
+                    inputs.into_iter().for_each(|it| member.handle(now, it))
                 });
             }
             self.settle();
@@ -185,6 +197,8 @@ impl Cluster {
     /// Runs `call` on a member and executes the member's outputs, including its disk writes.
     fn call(&mut self, id: MemberId, call: impl FnOnce(&mut Member, Nanos)) {
         let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) else { return };
+        // Reading this clock is a system call.
+        let cpu_ms: fn() -> f64 = if self.is_preparing { || 0.0 } else { cpu_ms };
         let begin = cpu_ms();
         call(&mut node.member, self.now);
         node.busy_ms += cpu_ms() - begin;
@@ -197,7 +211,9 @@ impl Cluster {
                     let number = batch.number;
                     // The storage thread does this work, so it is not timed: restoring a snapshot
                     // from the leader, and encoding this member's own snapshots.
-                    if let Some(checkpoint) = &batch.checkpoint {
+                    if let Some(checkpoint) =
+                        batch.checkpoint.as_ref().filter(|_| !self.is_preparing)
+                    {
                         checkpoint.snapshot.data.restore().expect("a leader's snapshot");
                         assert!(!checkpoint.snapshot.data.is_empty(), "it has content");
                     }

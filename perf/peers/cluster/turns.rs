@@ -121,10 +121,14 @@ pub(crate) fn measure(count: u32) -> Vec<Row> {
     let mut cluster =
         Cluster::new(|it| (it.ike.connections, it.bgp) = (connections(count), Some(BGP)));
     cluster.run_until(START);
+    cluster.is_preparing = true;
+    eprintln!("connecting {count} peers, each with a real handshake");
     for first in (0..count).step_by(AT_ONCE as usize) {
         cluster.connect((first..count.min(first + AT_ONCE)).map(Peer::new).collect());
     }
     cluster.connect(vec![Peer::new(SITE)]);
+    cluster.is_preparing = false;
+    eprintln!("connected after {:.0} s of CPU time", crate::cpu_ms() / 1e3);
     let site =
         cluster.nodes[0].member.state().children().find(|it| it.parameters.connection == "site");
     let (owner, tunnel) = (cluster.owner(), site.expect("a tunnel").parameters.inbound_spi);
