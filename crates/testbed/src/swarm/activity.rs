@@ -10,8 +10,7 @@ use crate::time::Timestamp;
 use crate::topology::COMMON;
 use holdfast_ipsec::{ChildSaParameters, InboundSa, OutboundSa, SequenceRange, Spi};
 use holdfast_packet::{HeapBuf, PacketBuf, frame, icmp};
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 /// The usual time between two packets of a tunnel, and Linux's shortest retransmission timeout.
@@ -59,6 +58,7 @@ struct Ping {
 struct Flow {
     pattern: Pattern,
     backs_off: bool,
+    start: Instant,
     sent: Instant,
     due: Instant,
     /// The time that the flow will wait for a reply to its next packet.
@@ -78,6 +78,7 @@ impl Flow {
         Self {
             pattern,
             backs_off,
+            start,
             sent: start,
             due: start,
             timeout: INTERVAL,
@@ -105,7 +106,9 @@ impl Flow {
         self.longest_gap = self.longest_gap.max(now - self.answered);
         self.replies += u32::from(std::mem::take(&mut self.is_waiting));
         (self.answered, self.timeout) = (now, INTERVAL);
-        self.due = self.sent + self.pattern.pause;
+        // Flows that lost their places in the cycle would bunch together, and overload the peers' thread.
+        let cycles = (self.sent - self.start).as_nanos() / self.pattern.pause.as_nanos();
+        self.due = self.start + self.pattern.pause * (cycles as u32 + 1);
     }
 
     fn take_ping(&mut self, sequence: u16) -> Option<Ping> {
@@ -132,18 +135,48 @@ pub struct SentPacket {
     esp: Vec<u8>,
 }
 
+/// The peers that may have to send, by millisecond. A heap of them would miss the cache at each level.
+#[derive(Debug, Default)]
+struct Schedule {
+    /// The time of the first slot.
+    first: Option<Instant>,
+    slots: VecDeque<Vec<usize>>,
+}
+
+impl Schedule {
+    const SLOT: Duration = Duration::from_millis(1);
+
+    fn push(&mut self, due: Instant, peer: usize) {
+        let wait = due.saturating_duration_since(*self.first.get_or_insert(due));
+        let slot = wait.as_nanos().div_ceil(Self::SLOT.as_nanos()) as usize;
+        self.slots.resize_with(self.slots.len().max(slot + 1), Vec::new);
+        self.slots[slot].push(peer);
+    }
+
+    fn pop(&mut self, now: Instant) -> Option<usize> {
+        while let Some(first) = self.first.as_mut().filter(|first| **first <= now) {
+            if let Some(peer) = self.slots.front_mut()?.pop() {
+                return Some(peer);
+            }
+            self.slots.pop_front();
+            *first += Self::SLOT;
+        }
+        None
+    }
+}
+
 /// The ESP traffic of all emulated peers.
 #[derive(Debug, Default)]
 pub struct Activity {
     /// Each peer's outbound SA, and the sequence number of its last ping.
-    outbound: BTreeMap<usize, (OutboundSa, u16)>,
+    outbound: Vec<Option<(OutboundSa, u16)>>,
     flows: Vec<Flow>,
     /// The inbound SAs by SPI and peer. Each peer chooses its own SPIs, so two may choose the same.
-    inbound: BTreeMap<(u32, usize), InboundSa>,
+    inbound: HashMap<u32, Vec<(usize, InboundSa)>>,
     /// The SPI of the inbound SA that each peer has deleted last.
     retired: BTreeMap<usize, Spi>,
     /// The times at which peers send. An entry is void unless its flow is still due at that time.
-    schedule: BinaryHeap<Reverse<(Instant, usize)>>,
+    schedule: Schedule,
     /// The number of flows that have carried traffic in this measurement.
     recovered: usize,
     /// A sample of the pings that end a tunnel's pause, at most one for each millisecond.
@@ -159,8 +192,9 @@ impl Activity {
     /// Makes `peer` send with `sa` from now on.
     pub(super) fn send_with(&mut self, peer: usize, sa: &ChildSaParameters) {
         let sa = OutboundSa::new(sa, SequenceRange::new(1, LAST_NUMBER));
-        let sequence = self.outbound.get(&peer).map_or(0, |(_, sequence)| *sequence);
-        self.outbound.insert(peer, (sa, sequence));
+        self.outbound.resize_with(self.outbound.len().max(peer + 1), || None);
+        let sequence = self.outbound[peer].as_ref().map_or(0, |(_, sequence)| *sequence);
+        self.outbound[peer] = Some((sa, sequence));
     }
 
     /// Starts the traffic of all peers. No peer may still be connecting.
@@ -171,26 +205,31 @@ impl Activity {
             // Multiples of the golden ratio spread the peers evenly over the pause, in mixed order.
             let start = now + pattern.pause.mul_f64((peer as f64 * 0.618_033_988_75).fract());
             self.flows.push(Flow::new(pattern, peer % 2 == 1 || pattern.pause > INTERVAL, start));
-            self.schedule.push(Reverse((start, peer)));
+            self.schedule.push(start, peer);
         }
     }
 
     /// Stops the traffic of all peers.
     pub fn stop(&mut self) {
         self.flows.clear();
-        self.schedule.clear();
+        self.schedule = Schedule::default();
         self.recovered = 0;
     }
 
     pub(super) fn add_inbound(&mut self, peer: usize, sa: &ChildSaParameters) {
-        let key = (sa.inbound_spi.get(), peer);
-        self.inbound.entry(key).or_insert_with(|| InboundSa::new(sa, 0, u64::MAX));
+        let sas = self.inbound.entry(sa.inbound_spi.get()).or_insert_with(|| Vec::with_capacity(1));
+        if sas.iter().all(|(known, _)| *known != peer) {
+            sas.push((peer, InboundSa::new(sa, 0, u64::MAX)));
+        }
     }
 
     /// Keeps a deleted SA until the peer's next deletion, for the packets that IKE has overtaken.
     pub(super) fn retire_inbound(&mut self, peer: usize, spi: Spi) {
-        if let Some(previous) = self.retired.insert(peer, spi) {
-            self.inbound.remove(&(previous.get(), peer));
+        if let Some(previous) = self.retired.insert(peer, spi)
+            && let Some(mut sas) = self.inbound.remove(&previous.get())
+        {
+            sas.retain(|(known, _)| *known != peer);
+            self.inbound.extend((!sas.is_empty()).then_some((previous.get(), sas)));
         }
     }
 
@@ -203,10 +242,9 @@ impl Activity {
             }
             send(packet.peer, &packet.esp);
         }
-        while let Some(&Reverse((due, peer))) = self.schedule.peek().filter(|it| it.0.0 <= now) {
-            self.schedule.pop();
-            let Some(flow) = self.flows.get_mut(peer).filter(|it| it.due == due) else { continue };
-            let Some((sa, last)) = self.outbound.get_mut(&peer) else { continue };
+        while let Some(peer) = self.schedule.pop(now) {
+            let Some(flow) = self.flows.get_mut(peer).filter(|it| it.due <= now) else { continue };
+            let Some(Some((sa, last))) = self.outbound.get_mut(peer) else { continue };
             let mut probe = None;
             if !flow.is_waiting && self.probed.is_none_or(|at| now - at >= PROBE_INTERVAL) {
                 (probe, self.probed) = (Some(self.probes.sent.len() as u32), Some(now));
@@ -229,7 +267,7 @@ impl Activity {
                     });
                 }
             }
-            self.schedule.push(Reverse((flow.due, peer)));
+            self.schedule.push(flow.due, peer);
         }
     }
 
@@ -262,8 +300,8 @@ impl Activity {
     /// Counts an ESP packet as a reply if it is authentic, is not a replay and holds an echo reply.
     pub(super) fn receive(&mut self, esp: &[u8], now: Instant) {
         let Some(spi) = esp.first_chunk().copied().map(u32::from_be_bytes) else { return };
-        let mut candidates = self.inbound.range_mut((spi, 0)..=(spi, usize::MAX));
-        let reply = candidates.find_map(|((_, peer), sa)| {
+        let mut candidates = self.inbound.get_mut(&spi).into_iter().flatten();
+        let reply = candidates.find_map(|(peer, sa)| {
             let mut packet = HeapBuf::from_frame(esp);
             let inner = sa.open(packet.bytes_mut()).ok()?.inner;
             let inner = holdfast_packet::ipv4::View::parse(packet.bytes().get(inner)?).ok()?;
@@ -280,7 +318,7 @@ impl Activity {
         flow.receive(now);
         self.recovered += usize::from(was_silent && flow.replies == RECOVERED_REPLIES);
         if flow.due != due {
-            self.schedule.push(Reverse((flow.due, peer)));
+            self.schedule.push(flow.due, peer);
         }
     }
 
@@ -353,12 +391,12 @@ mod tests {
     }
 
     #[test]
-    fn bursty_tunnel_retransmits_one_packet_and_pauses_after_the_reply() {
+    fn bursty_tunnel_retransmits_one_packet_and_keeps_its_place_in_the_cycle() {
         let start = Instant::now();
         let mut flow = Flow::new(Pattern::new(100_000, 8), true, start);
         assert_eq!((flow.send(start), flow.send(start + INTERVAL)), (8, 1));
         flow.receive(start + INTERVAL);
-        assert_eq!(flow.due - flow.answered, Duration::from_secs(16));
+        assert_eq!(flow.due - start, Duration::from_secs(16));
         assert_eq!(flow.send(flow.due), 8);
     }
 
