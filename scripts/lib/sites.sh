@@ -2,7 +2,7 @@
 # The manual's procedures as tests (tests/system/sites). Sourced by scripts/test, never run.
 
 SITE_PACKAGES=("${BUILD_PACKAGES[@]}" "${BED_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" "${DNS_PACKAGES[@]}"
-  conntrack curl openssl python3)
+  conntrack curl iputils-arping openssl python3 python3-cryptography)
 CONTAINER_PACKAGES=(mmdebstrap systemd-container)
 # The package's dependencies, because a container reaches no mirror, and what the sites themselves run there.
 CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-meta-bus,librte-meta-mempool,librte-meta-net,python3,curl
@@ -41,7 +41,7 @@ sites() {
     return
   fi
   build_for_sites
-  [[ ${1:-} =~ ^(aws|lifecycle|upgrade)$ ]] || HOLDFAST_COMPRESSION=none \
+  [[ ${1:-} =~ ^(aws|faults|lifecycle|upgrade)$ ]] || HOLDFAST_COMPRESSION=none \
     step "system and package for containers" prepare_containers "$TARGET/containers" "$CONTAINER_DEBIAN"
   if [ $# -gt 0 ]; then
     step "sites" run_sites "$@"

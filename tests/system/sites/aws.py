@@ -12,6 +12,7 @@ import secrets
 import shutil
 from typing import Any
 
+from harness.advice import advice
 from harness.clients import Client, Download, fetch, start_web_server
 from harness.failure import eventually, expect
 from harness.honesty import expect_if_ok
@@ -286,5 +287,18 @@ def failover(vpn: Vpn) -> None:
     wait_for_output(successor, "holdfast report -", '"prefix": "10.50.0.0/16"', '"bgp_established": 2', "uptime_s")
 
 
-PARTS = [other_examples, maintenance, failover]
+def faults(vpn: Vpn) -> None:
+    owner = vpn.owner()
+    owner.run("holdfast target drain web1")
+    with advice(owner, "no_target") as action:
+        action.run("holdfast target undrain NAME", NAME="web1")
+    owner.run("holdfast connection add aws-1 --set max_prefixes=1")
+    vpn.endpoints[0].configure("router bgp", "address-family ipv4 unicast", "network 10.51.0.0/16")
+    with advice(owner, "bgp_prefix_limit") as action:
+        action.run("holdfast bgp list", shows="limit")
+        owner.run(f"holdfast connection add aws-1 --set {action.names('max_prefixes')}=2")
+    wait_for_output(owner, "holdfast route list", "10.51.0.0/16")
+
+
+PARTS = [other_examples, maintenance, failover, faults]
 NEEDS: dict[Any, Any] = {}

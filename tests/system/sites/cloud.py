@@ -46,8 +46,8 @@ def standby(lab: Cloud) -> None:
     owner = wait_for_owner(*lab.machines)
     other = next(it for it in lab.machines if it is not owner)
     other.run(f"ip route add unreachable {API}; systemctl restart holdfast-hooks")
-    with advice(owner, "member_hook_unusable") as action:
-        action.run(JOURNAL, on=other, shows="VPC endpoint")
+    with advice(owner, "member_hook_unusable"), advice(other, "hook_failed") as action:
+        action.run(JOURNAL, shows="VPC endpoint")
         other.run(f"ip route del unreachable {API}")
     other.run("mv /etc/holdfast/hooks.d/move-address-aws .; systemctl stop holdfast-hooks")
     with advice(owner, "member_without_hook") as action:

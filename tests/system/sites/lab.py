@@ -96,6 +96,17 @@ listen = "10.99.0.{host}:7001"
 """
 
 
+def export(member: Machine) -> str:
+    member.run("rm -f changed.toml; holdfast config export changed.toml")
+    return member.file("changed.toml").read_text()
+
+
+def apply(member: Machine, configuration: str) -> None:
+    """Applies an edited copy of what `export` has returned."""
+    member.file("changed.toml").write_text(configuration)
+    member.run("holdfast config apply changed.toml")
+
+
 class Lab:
     def __init__(self, site: Site, manual: Manual) -> None:
         self.site, self.manual = site, manual

@@ -80,7 +80,9 @@ def grow(lab: Gateway) -> None:
     steps = lab.manual.follow(PAGE, "Add a witness")
     steps.run(vm3, "apt install")
     expect("librte" not in vm3.run("dpkg --status holdfast-witness"), "the witness's package needs DPDK")
-    lab.join(steps, vm3)
+    with advice(vm1, "two_members") as action:
+        action.names("`holdfast cluster invite --witness`")
+        lab.join(steps, vm3)
     lab.wait_until_ok()
     steps.run(vm1, "holdfast status")
     for machine in lab.machines:

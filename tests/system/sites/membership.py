@@ -1,5 +1,6 @@
 """The procedures that add, replace and remove members, and that connect agents."""
 
+from harness.advice import advice
 from harness.failure import eventually, expect
 from harness.manual import Procedure
 from harness.site import Machine
@@ -105,10 +106,12 @@ def add_by_hand(lab: Lab, member: int, replacing: int | None = None, is_witness:
         machine.file(CONFIG).write_text("\n[".join([sections[0], *kept]))
         machine.add_options(CONFIG, f"[member]\n{WITNESS}")
     steps.run(machine, "systemctl enable")
-    if replacing:
-        steps.run_quoted(lab.owner(), f"holdfast cluster replace {replacing} 4=10.99.0.4:7000 --wait")
-    else:
-        steps.run(lab.owner(), "holdfast cluster add")
+    with advice(machine, "waiting_to_join") as action:
+        if replacing:
+            command = action.names("holdfast cluster replace")
+            steps.run_quoted(lab.owner(), f"{command} {replacing} 4=10.99.0.4:7000 --wait")
+        else:
+            steps.run(lab.owner(), action.names("holdfast cluster add"))
     lab.members[member] = machine
     lab.check()
 

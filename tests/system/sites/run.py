@@ -20,6 +20,7 @@ import ansible_role
 import aws
 import cloud
 import entry_point
+import faults
 import lan
 import lifecycle
 import packages
@@ -35,6 +36,7 @@ from lab import NEW, OLD
 SITES = {
     "lifecycle": lifecycle,
     "vm": vm,
+    "faults": faults,
     "upgrade": upgrade,
     "cloud": cloud,
     "lan": lan,

@@ -84,7 +84,7 @@ problems! {
         "no action is needed; wait for rekeying to finish";
     ConfigDiffers = config_differs(setting, member) about member:
         "{setting} differs between member {member} and this member",
-        "run `holdfast config apply FILE` to give all members the same configuration; a change of `timing` or [addresses] also needs a restart";
+        "run `holdfast config apply FILE` to give all members the same configuration; set `timing` in each member's file; a change of `timing` or [addresses] also needs a restart";
     ConfigEntryMissing = config_entry_missing(setting, member) about member:
         "{setting} is missing from the configuration of member {member}",
         "run `holdfast config apply FILE` to give all members the same configuration; a change of `timing` or [addresses] also needs a restart";
@@ -109,7 +109,7 @@ problems! {
     /// No standby is ready, but only because their `[addresses]` differ from the owner's. A switchover is possible.
     StandbyAddressesDiffer = standby_addresses_differ(common, reason):
         "no standby is ready to take over {common} ({reason})",
-        "repair the members and the management links that the problem names; see `holdfast cluster status`";
+        "after a change of [addresses], run `holdfast switchover` and restart the previous owner; otherwise correct the standbys' files";
     MemberIndispensable = member_indispensable(member, reason) about member:
         "the loss of member {member} would stop the cluster ({reason})",
         "repair the members and the management links that the problem names; see `holdfast cluster status`";
@@ -352,7 +352,7 @@ problems! {
         "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md";
     ClusterCaExpiring = cluster_ca_expiring(days):
         "a CA certificate in ca.pem is valid for only {days}",
-        "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md";
+        "create a new CA and install it with `holdfast cluster renew`; see 'Replace the cluster CA' in docs/operate.md";
     DisconnectPortUnavailable = disconnect_port_unavailable(address, error) about address:
         "cannot listen for RADIUS Disconnect-Requests on {address}: {error}",
         "stop the program that uses this UDP port, or change disconnect_port in [[radius]]";

@@ -33,11 +33,12 @@ impl Marks {
         }
     }
 
-    pub(crate) fn notice(&self, now: Nanos) -> Option<Problem> {
+    pub(crate) fn notice(&self, cx: &Context, now: Nanos) -> Option<Problem> {
         let is_lasting = |since: &Nanos| now.ms_since(*since) >= limits::MARK_WAIT_LASTING_MS;
         self.slow_since
             .filter(is_lasting)
             .filter(|_| !self.is_only_voter())
+            .filter(|_| cx.config.connections().iter().any(|it| it.replay_sync))
             .map(|_| Problem::marks_slow(self.wait_us.div_ceil(1_000)))
     }
 }

@@ -306,7 +306,7 @@ impl Member {
             .chain(self.bgp_notices(now))
             .chain(renewal_notices(&self.sas))
             .chain(self.nat.notice(now))
-            .chain(self.marks.notice(now))
+            .chain(self.marks.notice(&self.cx, now))
             .chain(self.steering.notice(now))
             .chain(self.cx.own_endpoint_notice())
             .chain(self.succession.readiness(&self.cx, now).notice())

@@ -37,6 +37,7 @@ fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
     assert!(what.starts_with(start), "{reported:?}");
     assert!(what.ends_with("ms, and the ownership lease allows at most 19.7 ms"), "{reported:?}");
     assert!(action.contains("`timing`"), "{reported:?}");
+    assert_eq!(problems(&mut with_a_far_witness(Timing::RELAXED, 30_000, 1), ONE), []);
     let far = status(&mut world, TWO).cluster.members[2]
         .round_trip_ns
         .expect("the round-trip time is known");

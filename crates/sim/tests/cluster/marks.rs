@@ -173,12 +173,16 @@ fn no_packet_is_lost_while_both_followers_stop_for_100_ms() {
 #[test]
 fn status_shows_a_long_wait_and_suggests_the_exemption() {
     let timing = holdfast_replica::Timing::RELAXED;
-    let mut world = connected(Setup { timing, delay_us: 15_000, ..Setup::default() });
+    let mut world =
+        connected(Setup { timing, delay_us: 15_000, shared_settings: true, ..Setup::default() });
     send(&mut world, None, 7_000);
     let first = owner(&world);
     let reply = status(&mut world, first);
     assert!((30_000..40_000).contains(&reply.replay_wait_us.unwrap()), "{reply:?}");
     assert!(reply.notices.iter().any(|it| it.next_action.contains("replay_sync = false")));
+    settings::change(&mut world, first, settings::edit("replay.sync", Some("false")));
+    world.run_for_ms(1_000);
+    assert_eq!(status(&mut world, first).notices, []);
 }
 
 #[test]

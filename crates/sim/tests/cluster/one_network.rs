@@ -153,6 +153,16 @@ fn no_other_member_uses_a_common_address_that_is_a_machines_own() {
 }
 
 #[test]
+fn unused_common_address_cures_the_problems_of_a_machines_own() {
+    let mut world = serving(Site::new(MovedBy::Arp).without_floating_address(), [Missing; 3]);
+    assert_problem(&mut world, "so it cannot float");
+    set_common(&mut world, FLOATING);
+    site(&mut world).public_to = FLOATING;
+    world.run_for_ms(5_000);
+    assert_ok(&mut world);
+}
+
+#[test]
 fn removing_the_lost_machine_that_had_the_common_address_lets_the_others_serve() {
     let mut world = serving(Site::new(MovedBy::Arp).without_floating_address(), [Missing; 3]);
     world.switch_off(ONE);
@@ -294,6 +304,12 @@ fn owner_whose_hook_fails_gives_way_until_no_member_is_left() {
     assert_eq!(count(&world, |it| matches!(it, MemberEvent::HandoverDone { .. })), 4);
     run(&mut world, [Works; 3], 500);
     assert!(problems(&mut world, ONE).iter().all(|(what, _)| !what.contains("member 1 is")));
+    // The status advises a restart of the standbys.
+    for standby in [TWO, THREE] {
+        world.restart(standby, false).unwrap();
+        run(&mut world, [Works; 3], 2_000);
+    }
+    assert!(problems(&mut world, ONE).iter().all(|(what, _)| !what.contains("its hook")));
 }
 
 #[test]

@@ -226,6 +226,31 @@ fn peer_at_its_share_of_nat_ports_is_reported_and_leaves_ports_for_others() {
 }
 
 #[test]
+fn more_host_ports_or_nat_addresses_cure_a_shortage_of_nat_ports() {
+    let addresses = format!("{OWN} {}", NAT_ADDRESSES[0]);
+    for (ports, peers, code, option, value) in [
+        ("65472-65535", &[0, 1][..], "nat_ports_exhausted", "nat.addresses", &*addresses),
+        ("65024-65535", &[0], "nat_share_exhausted", "nat.host_ports", "10000-32767"),
+    ] {
+        let mut world = configured(Setup { members: 1, ..Setup::with_source_nat() });
+        let advice = |world: &mut World| {
+            let StatusReply { problems, notices, .. } = status(world, MemberId(1));
+            problems.into_iter().chain(notices).find(|it| it.code == code).map(|it| it.next_action)
+        };
+        set(&mut world, "nat.host_ports", ports);
+        set(&mut world, "nat.addresses", &OWN.to_string());
+        for _ in 0..8 {
+            try_to_open(&mut world, peers);
+        }
+        assert!(advice(&mut world).expect(code).contains(option));
+        set(&mut world, option, value);
+        world.run_for_ms(61_000);
+        assert_eq!(try_to_open(&mut world, peers).len(), 64 * peers.len());
+        assert_eq!(advice(&mut world), None);
+    }
+}
+
+#[test]
 fn nat_ports_of_a_departed_peer_go_to_a_waiting_peer_only_after_the_quarantine() {
     let mut world =
         configured(Setup { members: 1, small_numbers: true, ..Setup::with_source_nat() });

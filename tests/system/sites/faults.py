@@ -1,0 +1,270 @@
+"""Causes problems in the lab, and follows the NEXT ACTION that `holdfast status` gives for each of them.
+
+tests/next_actions.toml accounts for the advice that no site follows.
+"""
+
+from collections.abc import Callable
+
+import expiry
+import lifecycle
+import membership
+from harness.advice import advice
+from harness.clients import Client
+from harness.router import NAME, start_dns_server
+from lab import COMMON, CONFIG, NEW, PASSWORD, SHOP, Lab, apply, export
+
+RELOAD, RESTART = "holdfast config reload", "systemctl restart holdfastd"
+# More entries of one kind than the status lists one by one.
+MANY = 21
+BRANCH = "198.51.100.20"
+RESPONDER = f"""
+connections {{
+  hub {{
+    unique = never
+    local {{
+      auth = psk
+      id = %any
+    }}
+    remote {{
+      auth = psk
+    }}
+    children {{
+      hub {{
+        local_ts = 10.78.0.0/16
+        remote_ts = 0.0.0.0/0
+      }}
+    }}
+  }}
+}}
+secrets {{
+  ike {{
+    secret = "{PASSWORD} as a key"
+  }}
+}}
+"""
+HOLD_FLOWS = f"""ulimit -n 4096; python3 -IS -c 'import socket
+held = [socket.create_connection(("{COMMON}", {SHOP}), 30) for _ in range(1100)]'"""
+
+build = lifecycle.build
+
+
+def files(lab: Lab) -> None:
+    member = lab.owner()
+    whole = member.file(CONFIG).read_text()
+    member.run(f"echo '[[user' >>{CONFIG}; ! {RELOAD}")
+    with advice(member, "file_rejected") as action:
+        member.file(CONFIG).write_text(whole)
+        action.run(RELOAD)
+    member.run(f"cd /etc/holdfast; cp member-1.pem ~; echo >member-1.pem; ! {RELOAD}")
+    with advice(member, "certificate_files_rejected") as action:
+        member.run("cp member-1.pem /etc/holdfast")
+        action.run(RELOAD)
+    member.file(CONFIG).write_text(whole.rpartition("[[service]]")[0])
+    member.run(RESTART)
+    with advice(member, "file_incomplete") as action:
+        member.file(CONFIG).write_text(whole)
+        action.run(RELOAD)
+    lab.check()
+
+
+def hooks(lab: Lab) -> None:
+    member, hook = lab.owner(), "/etc/holdfast/hooks.d/notify"
+    member.run(f"install -D -m 777 -o holdfastd /bin/true {hook}; systemctl restart holdfast-hooks")
+    with advice(member, "hook_refused") as action:
+        member.run(f"{action.names('chown -h root')} {hook}; {action.names('chmod go-w')} {hook}")
+    member.run(f"rm {hook}")
+
+
+def resources(lab: Lab) -> None:
+    member, road = lab.owner(), lab.clients[0].machine
+    member.add_options(CONFIG, "[dpdk]\nflows = 1024")
+    member.run("""systemctl stop holdfastd; cd /var/lib; mv holdfast larger; mkdir holdfast
+        mount -t tmpfs -o size=11m tmpfs holdfast; cp -a larger/. holdfast; rm -r larger; systemctl start holdfastd""")
+    with advice(member, "disk_space_low") as action:
+        action.names("`member.data_dir`")
+        member.edit(CONFIG, '"/var/lib/holdfast"', '"/var/lib/larger"')
+        member.run("systemctl stop holdfastd; cp -a /var/lib/holdfast /var/lib/larger; systemctl start holdfastd")
+    lab.check()
+    road.run(HOLD_FLOWS)
+    with advice(member, "flow_table_full") as action:
+        action.run("holdfast flow list", shows="10.77.0.5")
+        member.edit(CONFIG, "flows = 1024", f"{action.names('flows')} = 16384")
+        member.run(RESTART)
+        lab.check()
+        road.run(HOLD_FLOWS)
+
+
+def descriptors(lab: Lab) -> None:
+    # This is the limit that LimitNOFILE sets.
+    limit = "setpriv --reuid=holdfastd --regid=holdfastd --clear-groups prlimit --pid $(pidof -s holdfastd) --nofile="
+    lab.make_owner(1)
+    lab.members[3].run(f"{limit}16:")
+    with advice(lab.members[1], "member_out_of_descriptors") as action:
+        action.names("LimitNOFILE")
+        lab.members[3].run(f"{limit}4096:")
+
+
+def radius(lab: Lab) -> None:
+    member = lab.owner()
+    before = export(member)
+    member.run("dnsmasq --conf-file=/dev/null --no-resolv --no-hosts --port=3799")
+    server = f'{before}\n[[radius]]\nname = "directory"\naddress = "10.99.0.30"\nsecret = "{PASSWORD} as a key"\n'
+    apply(member, f"{server}disconnect_port = 3799\n")
+    with advice(member, "disconnect_port_unavailable") as action:
+        apply(member, f"{server}{action.names('disconnect_port')} = 3800\n")
+    apply(member, before)
+
+
+def peers(lab: Lab) -> None:
+    member = lab.owner()
+    before = export(member)
+
+    def branches(address: str, count: int) -> str:
+        return before + "".join(
+            f'\n[[connection]]\nname = "branch-{it}"\nremote_id = "{it}.example.org"\nremote_addresses = ["{address}"]\n'
+            f'start = "now"\npsk = "{PASSWORD} as a key"\nremote_ts = ["10.78.{it}.0/24"]\n'
+            for it in range(count)
+        )
+
+    Client(lab.site.add_machine("branch", {"outside": BRANCH}), "hub", COMMON).configure(RESPONDER)
+    start_dns_server(lab.workstation, BRANCH)
+    member.file("/etc/resolv.conf").write_text("nameserver 10.99.0.11\n")
+    apply(member, branches("wrong.example.org", MANY))
+    with advice(member, "child_sa_missing", "more_child_sas_missing") as missing:
+        missing.run("holdfast connection list", shows="wrong.example.org")
+        with advice(member, "resolver_failed") as action:
+            member.file(action.names("/etc/resolv.conf")).write_text("nameserver 10.99.0.30\n")
+            action.run("getent ahosts NAME", NAME=NAME)
+        with advice(member, "peer_name_unknown") as action:
+            action.names("`remote_addresses`")
+            action.run("getent ahosts NAME", NAME=NAME)
+            apply(member, branches(NAME, MANY))
+    apply(member, before)
+
+
+def services(lab: Lab) -> None:
+    member, undrain = lab.owner(), "holdfast target undrain NAME"
+    before = export(member)
+    service = '\n[[service]]\nname = "port-{0}"\nprotocols = ["tcp"]\nports = [{0}]\ntargets = ["web1"]\n'
+    changed = before.replace('name = "web1"\n', 'name = "web1"\ndefault_service = true\n')
+    apply(member, changed + "".join(service.format(9000 + it) for it in range(MANY)))
+    member.run("holdfast target drain web1")
+    with advice(member, "service_down", "more_service_problems") as named, advice(member, "default_service_down") as it:
+        named.run("holdfast service list", shows="port-9020")
+        it.run(undrain, NAME="web1")
+    apply(member, before)
+
+
+def neighbors(lab: Lab) -> None:
+    member, (web1, web2) = lab.owner(), lab.targets
+    address = f"{web1.ports['inside']}/24 dev eth1"
+    web2.run(f"ip address add {web1.ports['inside']}/32 dev lo; sysctl -q -w net.ipv4.conf.all.arp_ignore=0")
+    with advice(member, "address_conflict") as action:
+        web2.run(f"sysctl -q -w net.ipv4.conf.all.{action.names('arp_ignore=1')}")
+    web2.run(f"ip address del {web1.ports['inside']}/32 dev lo; ip address add {address}")
+    web1.run("ip link set eth1 arp off")
+    with advice(member, "address_taken_over") as action:
+        web2.run(f"{action.names('arping -U')} -c 1 -I eth1 {web1.ports['inside']}")
+    web2.run(f"ip address del {address}")
+    web1.run(f"ip link set eth1 arp on; arping -U -c 1 -I eth1 {web1.ports['inside']}")
+    lab.check()
+
+
+def agents(lab: Lab) -> None:
+    member, web1, file = lab.owner(), lab.targets[0], "/etc/holdfast-target/target.toml"
+    web1.add_options(file, f'[health]\ntcp = ["{COMMON}:81"]')
+    web1.run("systemctl restart holdfast-target")
+    with advice(member, "agent_unhealthy") as action:
+        action.run("holdfast-target status", on=web1, shows=":81")
+        web1.edit(file, ":81", f":{SHOP}")
+        web1.run("systemctl restart holdfast-target")
+    web1.run("systemctl stop holdfast-target")
+    with advice(member, "agent_not_connected") as action:
+        action.run("holdfast target forget-agent web1")
+    web1.run("systemctl start holdfast-target")
+    lab.check()
+
+
+def grow(lab: Lab) -> None:
+    """Adds the witness 2 and member 3."""
+    first = lab.owner()
+    witness = lab.site.add_machine("m2", {"management": "10.99.0.2", "second": "10.98.0.2"}, NEW)
+    with advice(first, "no_redundancy") as action:
+        invitation = first.start(f"{action.names('holdfast cluster invite')} --witness")
+        witness.run(invitation.wait_for(r"holdfast join \S+\n")[0])
+        invitation.finish()
+        lab.members[2] = witness
+    with advice(first, "one_full_member") as action:
+        action.names("`holdfast cluster invite`")
+        membership.add(lab, 3, inviter=first)
+
+
+def standby(lab: Lab) -> None:
+    lab.make_owner(1)
+    owner, other = lab.members[1], lab.members[3]
+    whole = other.file(CONFIG).read_text()
+
+    def restart_with(text: str) -> None:
+        other.file(CONFIG).write_text(text)
+        other.run(RESTART)
+
+    other.run("systemctl stop holdfastd")
+    with advice(owner, "no_standby_ready") as action:
+        action.run("holdfast cluster status", shows="not connected")
+        lab.members[2].run("systemctl stop holdfastd")
+        with advice(owner, "no_leader") as majority:
+            majority.names("start enough members")
+            other.run("systemctl start holdfastd")
+        lab.members[2].run("systemctl start holdfastd")
+    lab.wait_for_status()
+    lab.make_owner(1)
+    restart_with(whole.replace("10.99.0.3:7001", "127.0.0.1:7001").replace("10.98.0.3:7000", "10.98.0.33:7000"))
+    with (
+        advice(owner, "member_without_agents", "agent_partly_connected") as listen,
+        advice(other, "second_link_unavailable") as link,
+    ):
+        listen.names("`listen`")
+        link.names("second_address")
+        restart_with(whole)
+    lab.wait_for_status()
+    restart_with(whole.replace('second_address = "10.98.0.3:7000"', "").replace('"relaxed"', '"default"'))
+    with advice(owner, "second_link_missing") as link, advice(owner, "config_differs") as timing:
+        link.names("set second_address")
+        timing.names("`timing` in each member's file")
+        restart_with(whole)
+    lab.check()
+
+
+def restarts(lab: Lab) -> None:
+    lab.make_owner(1)
+    owner, other = lab.members[1], lab.members[3]
+    apply(owner, export(owner).replace("[addresses]\n", "[addresses]\ninside_hosts = true\n"))
+    owner.add_options(CONFIG, "[dpdk]\nhugepages = 'off'")
+    owner.run(RELOAD, codes=(0, 3))
+    with advice(owner, "config_needs_restart", "file_needs_restart", cured_on=[owner, other]) as action:
+        other.run(RESTART)
+        with advice(owner, "standby_addresses_differ") as differ, advice(other, "owner_problem") as relayed:
+            relayed.run("holdfast status", on=owner, shows="restart")
+            differ.names("`holdfast switchover`")
+            action.run("holdfast switchover")
+            owner.run(RESTART)
+    lab.check()
+
+
+PARTS: list[Callable[[Lab], None]] = [
+    files,
+    hooks,
+    resources,
+    radius,
+    peers,
+    services,
+    neighbors,
+    agents,
+    expiry.peers_ca,
+    expiry.own_certificates,
+    grow,
+    descriptors,
+    standby,
+    restarts,
+]
+NEEDS = {descriptors: [grow], standby: [grow], restarts: [grow]}
