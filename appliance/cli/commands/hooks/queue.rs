@@ -3,6 +3,7 @@
 //!
 //! Each hook has two lanes. Ordinary events wait in order. Ownership is a state, so its lane holds
 //! only the event that names the current role, and that event is repeated until the hook succeeds.
+//! A hook that asks for `standby_check` gets a third lane for that event.
 
 use holdfast_api::Event;
 use holdfast_packet::Nanos;
@@ -15,13 +16,18 @@ pub(super) const WAITING_MAX: usize = 4_096;
 /// The first and the longest delay before a hook script that failed to handle a change of role is
 /// run again.
 const RETRY_MS: (u64, u64) = (1_000, 10_000);
+/// The event with which a standby's hook tests whether it would work.
+pub(super) const CHECK_EVENT: &str = "standby_check";
+/// The pause after a check that has failed, and after one that has passed.
+const CHECK_MS: (u64, u64) = (5_000, 60_000);
 
-/// One of the two event queues of a hook script: for changes of the node's role, or for all other
-/// events. Each runs one invocation at a time.
+/// One of the event queues of a hook script: for changes of the node's role, for checks, or for all
+/// other events. Each runs one invocation at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     Ownership,
     Ordinary,
+    Check,
 }
 
 /// Returns whether an event says that this member is the owner (active node), or `None` if the
@@ -85,6 +91,9 @@ pub(super) struct Queue {
     waiting: VecDeque<Arc<Event>>,
     runs_ordinary: bool,
     skipped: u64,
+    check: Call,
+    check_due: Nanos,
+    check_failure: Option<String>,
 }
 
 impl Queue {
@@ -164,11 +173,33 @@ impl Queue {
         Some((Lane::Ordinary, event))
     }
 
+    /// Returns the event for a check that is due. Without `is_wanted`, earlier checks no longer count.
+    pub(super) fn next_check(&mut self, now: Nanos, is_wanted: bool) -> Option<(Lane, Arc<Event>)> {
+        if !is_wanted {
+            (self.check_due, self.check_failure) = (Nanos::ZERO, None);
+            if self.check == Call::Current {
+                self.check = Call::Outdated;
+            }
+        }
+        (is_wanted && self.is_settled() && self.check == Call::Idle && self.check_due <= now).then(
+            || {
+                self.check = Call::Current;
+                (Lane::Check, Arc::new(Event { event: CHECK_EVENT.to_owned(), ..Event::default() }))
+            },
+        )
+    }
+
     /// Records that a hook script has exited, and schedules a retry if it failed to handle a change
     /// of role.
     pub(super) fn finish(&mut self, now: Nanos, lane: Lane, failure: Option<String>) {
         if lane == Lane::Ordinary {
             self.runs_ordinary = false;
+        } else if lane == Lane::Check {
+            if std::mem::take(&mut self.check) == Call::Current {
+                self.check_due =
+                    now.plus_ms(if failure.is_some() { CHECK_MS.0 } else { CHECK_MS.1 });
+                self.check_failure = failure;
+            }
         } else if std::mem::take(&mut self.call) == Call::Current {
             self.pending = self.pending.take().and_then(|pending| {
                 if failure.is_none() {
@@ -184,7 +215,7 @@ impl Queue {
     /// Returns the error of a hook script's last run for the node's current role (active or
     /// standby), or `None` if that run has not failed or a retry has succeeded.
     pub(super) fn failure(&self) -> Option<&str> {
-        self.pending.as_ref()?.failure.as_deref()
+        self.pending.as_ref().and_then(|it| it.failure.as_deref()).or(self.check_failure.as_deref())
     }
 
     /// Returns whether the hook script has succeeded for every change of role so far.

@@ -1,6 +1,6 @@
 //! Starts and kills the processes of hook scripts, as each script's event queue decides.
 
-use super::queue::{Lane, Queue, ownership};
+use super::queue::{CHECK_EVENT, Lane, Queue, ownership};
 use super::{log, programs, start, trust, watch};
 use crate::cli::commands::events::object;
 use crate::common::clock;
@@ -11,7 +11,7 @@ use holdfast_packet::Nanos;
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -36,6 +36,10 @@ const REVIEW_MS: u64 = 1_000;
 /// The beginning of the file names of the hooks that move the floating addresses. The failure of any
 /// other hook, such as one that sends mail, must not move the ownership.
 pub(super) const ADDRESS_HOOK: &str = "move-address";
+/// The line with which a hook asks for [`CHECK_EVENT`]. Any other hook might act on an unknown event.
+const CHECK_REQUEST: &[u8] = b"# holdfast: standby_check";
+/// The length of the beginning of a hook that is searched for that line.
+const HEADER_BYTES_MAX: u64 = 4_096;
 
 /// A message to the thread that starts and kills hook scripts.
 #[derive(Debug)]
@@ -114,6 +118,7 @@ struct Hook {
     is_removed: bool,
     /// The reason why the hook may not run, which is reported before any event needs the hook.
     refusal: Option<String>,
+    asks_for_checks: bool,
 }
 
 /// The runner that starts and kills the hook scripts of one directory as the daemon's events
@@ -247,12 +252,15 @@ impl Runner {
         let (is_confirmed, is_silent) =
             (answered_within(CONFIRMED_MS), !answered_within(SILENCE_MS));
         let limit_s = self.limit.as_secs();
+        let is_standby = self.role.as_deref().and_then(ownership) == Some(false);
         for (program, hook) in &mut self.hooks {
             if is_silent {
                 hook.queue.doubt_ownership();
             }
             for (lane, running) in &mut hook.running {
-                if *lane == Lane::Ownership && hook.queue.is_call_outdated() {
+                if *lane == Lane::Ownership && hook.queue.is_call_outdated()
+                    || *lane == Lane::Check && !is_standby
+                {
                     running.end(now, || {
                         "killed because the member's role (owner or standby) changed while the hook ran, or could not be confirmed"
                             .to_owned()
@@ -261,7 +269,12 @@ impl Runner {
                     running.end(now, || format!("timed out after {limit_s} s"));
                 }
             }
-            while let Some((lane, event)) = hook.queue.next(now, is_confirmed) {
+            let is_checked = is_standby && !is_silent && hook.asks_for_checks && !hook.is_removed;
+            while let Some((lane, event)) = hook
+                .queue
+                .next(now, is_confirmed)
+                .or_else(|| hook.queue.next_check(now, is_checked))
+            {
                 match spawn(program, &self.socket, &self.state, &event, lane, &self.inbox.0) {
                     Ok(child) => {
                         let deadline = now.plus_secs(limit_s);
@@ -282,6 +295,7 @@ impl Runner {
         for (program, hook) in &mut self.hooks {
             let refusal = trust::check(program).err().filter(|it| it.kind() != ErrorKind::NotFound);
             hook.refusal = refusal.map(|it| it.to_string());
+            hook.asks_for_checks = hook.refusal.is_none() && asks_for_checks(program);
             let skipped = hook.queue.take_skipped();
             if skipped > 0 {
                 log(&format!(
@@ -329,6 +343,13 @@ fn moves_addresses(program: &Path) -> bool {
     program.file_name().is_some_and(|name| name.to_string_lossy().starts_with(ADDRESS_HOOK))
 }
 
+fn asks_for_checks(program: &Path) -> bool {
+    let mut header = Vec::new();
+    let read = std::fs::File::open(program)
+        .and_then(|it| it.take(HEADER_BYTES_MAX).read_to_end(&mut header));
+    read.is_ok() && header.split(|it| *it == b'\n').any(|line| line.trim_ascii() == CHECK_REQUEST)
+}
+
 fn field<'a>(event: &'a Event, name: &str) -> &'a str {
     event.fields.get(name).map_or("", String::as_str)
 }
@@ -344,7 +365,8 @@ fn spawn(
     inbox: &Sender<Message>,
 ) -> io::Result<Child> {
     trust::check(program)?;
-    let role = ownership(event).map_or("", |owns| if owns { "owner" } else { "standby" });
+    let owns = ownership(event).or((event.event == CHECK_EVENT).then_some(false));
+    let role = owns.map_or("", |owns| if owns { "owner" } else { "standby" });
     let mut child = Command::new(program)
         .env("HOLDFAST_EVENT", &event.event)
         .env("HOLDFAST_EPOCH", event.epoch.to_string())

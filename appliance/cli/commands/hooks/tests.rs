@@ -290,6 +290,34 @@ fn address_hook_that_is_installed_late_gets_the_addresses_and_only_its_own_resul
 }
 
 #[test]
+fn only_a_hook_that_asks_is_checked_on_a_standby_and_a_failed_check_does_not_stop_a_takeover() {
+    let asks =
+        "# holdfast: standby_check\n[ $HOLDFAST_EVENT.$HOLDFAST_ROLE != standby_check.standby ]";
+    let released = "[ $HOLDFAST_EVENT != standby_check ] || touch checked";
+    let rig = Rig::start(&[("move-address", asks), ("move-address-old", released)], 3_600);
+    let mut reports =
+        std::iter::repeat_with(|| rig.reports.recv_timeout(TIMEOUT).unwrap()).take(20);
+    let report = reports.find(|it| !it.problems.is_empty()).unwrap();
+    assert!(report.problems[0].what.ends_with("event standby_check"), "{report:?}");
+    assert!(report.address_hook.unwrap().is_failing);
+    rig.emit(&["ownership_taken"]);
+    let moved = reports.filter_map(|it| it.address_hook).find(|it| it.moved_in_epoch.is_some());
+    assert!(!moved.unwrap().is_failing && !rig.directory.path().join("checked").exists());
+}
+
+#[test]
+fn failed_standby_check_is_repeated_sooner_and_counts_until_one_passes() {
+    let (mut queue, mut now) = (Queue::default(), NOW);
+    for (failure, pause_s) in [(Some("denied"), 5), (None, 60), (Some("denied"), 5)] {
+        assert!(queue.next_check(now, true).is_some() && queue.next_check(now, true).is_none());
+        queue.finish(now, Lane::Check, failure.map(str::to_owned));
+        now = now.plus_secs(pause_s);
+        assert!(queue.next_check(now.minus_ms(1), true).is_none());
+        assert_eq!(queue.failure(), failure);
+    }
+}
+
+#[test]
 fn hooks_get_the_state_again_when_the_floating_addresses_change() {
     let state = |all: &str| Event {
         fields: [("floating_addresses".into(), all.into())].into(),
