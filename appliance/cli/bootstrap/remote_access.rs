@@ -80,13 +80,16 @@ impl RemoteAccess {
             "Users reach this machine's other networks.",
         );
         let (public, pool) = (Value::from(self.public.as_str()), self.pool);
+        // One account must not be able to take the whole pool.
+        let devices = ((1_u64 << (32 - pool.length())) / 4).clamp(1, 10);
         let dns = Value::from(self.dns.iter().map(ToString::to_string).collect::<Vec<_>>());
         let _ = write!(
             text,
             "\n[ike]\nlocal_id = {public}\n\n\
              [[credential]]\nname = \"gateway\"\n\
              certificate_file = \"{CERTIFICATE_FILE}\"\nkey_file = \"{PRIVATE_KEY_FILE}\"\n\n\
-             [[pool]]\nname = \"people\"\naddresses = [\"{pool}\"]\ndns = {dns}\n\n\
+             [[pool]]\nname = \"people\"\naddresses = [\"{pool}\"]\ndns = {dns}\n\
+             devices_per_user = {devices}\n\n\
              [[connection]]\nname = \"people\"\npool = \"people\"\n"
         );
         explained(&mut text, "auth = \"eap\"", "Users log in with a name and a password.");
