@@ -558,6 +558,7 @@ fn addresses_of(traffic: &config::Traffic, shard: u8) -> Addresses {
         further_commons: additional.collect(),
         mapped_ports: addresses.mapped_ports.clone().into(),
         nat: addresses.nat.clone(),
+        probes: addresses.probes.clone(),
         shards: addresses.shards.clone().map(|all| Shards {
             own: shard,
             outside: all.outside,

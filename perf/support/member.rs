@@ -45,6 +45,7 @@ pub(crate) fn config() -> MemberConfig {
                 shards: None,
                 mapped_ports: std::sync::Arc::default(),
                 nat: holdfast_member::NatConfig::default(),
+                probes: holdfast_member::Probes::default(),
             },
             port_macs: PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, 1]),

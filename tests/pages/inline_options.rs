@@ -90,7 +90,8 @@ fn check(example: &str) -> Result<(), Vec<String>> {
     let mut objections = Vec::new();
     for section in file.keys() {
         let mut file = file.clone();
-        set(&mut file, section, &option);
+        // An example may name its section, as in `nat.host_ports`.
+        set(&mut file, section, option.get(section).and_then(Value::as_table).unwrap_or(&option));
         let found = faults(&file, sample == AGENT);
         if found.is_empty() {
             return Ok(());
@@ -121,6 +122,7 @@ fn checker_of_inline_options_finds_wrong_syntax_names_values_and_faults() {
     for (right, wrong) in [
         ("timing = 'relaxed'", "timing = relaxed"),
         ("mtu = 9000", "mut = 9000"),
+        ("addresses.path_tests = false", "bgp.path_tests = false"),
         ("require = true", "require = 1"),
         // The parser accepts this value, and only a later check objects.
         ("remote_id = '203.0.113.9'", "remote_id = '203.0.113.0/24'"),

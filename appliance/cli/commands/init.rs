@@ -250,16 +250,26 @@ fn start(socket: &Path, arguments: &InitArguments, notes: &mut Vec<String>) -> R
         notes.push("could not enable holdfastd; check that it starts at boot".to_owned());
     }
     notes.extend(floating::start_hooks(&arguments.config).err());
+    let conflict = |status: &holdfast_api::Status| {
+        let code = Some(holdfast_api::ProblemCode::AddressInUse);
+        status.problems.iter().find(|it| it.known_code() == code).map(|it| escape(&it.what))
+    };
     let step = || match (status(socket), find(socket, &[])) {
         (Err(fault), _) | (_, Err(fault)) => Some(fault.message),
         (Ok(status), Ok(settings))
-            if status.lease_left_us == 0 || settings.revisions.is_empty() =>
+            if status.lease_left_us == 0 && conflict(&status).is_none()
+                || settings.revisions.is_empty() =>
         {
             Some(status.problems.first().map_or("it has no owner yet", |it| &it.what).to_owned())
         }
         _ => None,
     };
-    wait(Duration::from_secs(arguments.timeout.into()), &mut |_| (), step).map_err(failed)
+    wait(Duration::from_secs(arguments.timeout.into()), &mut |_| (), step).map_err(failed)?;
+    let Some(what) = conflict(&status(socket)?) else { return Ok(()) };
+    let next_action = format!(
+        "free that address, and the gateway starts by itself; or correct `common` in {CONFIG_DEFAULT} (for an ARP proxy, add `conflict_probes = false` below it), and run `holdfast config reload`"
+    );
+    Err(Fault::failure(format_args!("the files are written, but {what}"), &next_action))
 }
 
 fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {

@@ -137,7 +137,10 @@ impl StatusScreen {
     }
 
     fn security_associations(&mut self, status: &Status) {
-        let not_ready: Vec<_> = status.child_sas.iter().filter(|sa| !sa.takeover_ready).collect();
+        // A notice already says that a single machine has no redundancy.
+        let is_alone = status.cluster.as_ref().is_some_and(|it| it.members.len() == 1);
+        let not_ready: Vec<_> =
+            status.child_sas.iter().filter(|sa| !sa.takeover_ready && !is_alone).collect();
         let listed = status.child_sas.len();
         let total = usize::try_from(status.child_sas_total).unwrap_or(usize::MAX);
         // A daemon of an earlier release reports no totals, so count the listed SAs.
@@ -145,8 +148,10 @@ impl StatusScreen {
             ready if total > 0 => (total, ready),
             _ => (listed, listed.saturating_sub(not_ready.len())),
         };
+        let readiness =
+            if is_alone { String::new() } else { format!(", {ready} ready for failover") };
         let summary = format!(
-            "{}, {}, {ready} ready for failover",
+            "{}, {}{readiness}",
             counted(status.ike_sas, "IKE SA"),
             counted(total, "Child SA"),
         );

@@ -164,7 +164,9 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
     reply.problems.extend(context.shortage.map(Problem::disk_space_low));
     reply.problems.extend(expiring_certificates(context));
     reply.problems.extend_from_slice(context.failing_hooks);
+    let blocked = Some(api::ProblemCode::AddressInUse);
     let health = match () {
+        () if reply.problems.iter().any(|it| it.known_code() == blocked) => Health::Failed,
         () if reply.cluster.leader.is_none() || reply.cluster.owner.is_none() => Health::Failed,
         () if !reply.problems.is_empty() => Health::Degraded,
         () => Health::Ok,

@@ -342,6 +342,8 @@ pub struct Addresses {
     pub mapped_ports: Vec<MappedPort>,
     /// The `[nat]` section: the addresses and ports of source NAT.
     pub nat: holdfast_member::NatConfig,
+    /// The settings of address conflict detection and of path tests.
+    pub probes: holdfast_member::Probes,
     /// The directly connected inside network.
     pub inside_prefix: Prefix,
     /// The directly connected IPv6 inside network. With `None`, every IPv6 address counts as
@@ -368,6 +370,7 @@ impl Addresses {
             additional_services_v6: Vec::new(),
             mapped_ports: Vec::new(),
             nat: holdfast_member::NatConfig::default(),
+            probes: holdfast_member::Probes::default(),
             shards: None,
             ..all.clone()
         };

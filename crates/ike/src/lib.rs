@@ -98,7 +98,7 @@ pub mod testing;
 mod tests;
 
 pub use addressing::local_end::LocalAddresses;
-pub use addressing::pool::AddressPool;
+pub use addressing::pool::{AddressPool, Vacancy};
 pub use addressing::rss::{EspKinds, EspSteering, RSS_KEY};
 pub use codec::IkeSpi;
 pub use diagnostics::counters::{IkeCounters, Refusal};

@@ -74,7 +74,7 @@ holdfast_packet::counter_enum! {
         TxFull, "tx_full", "The transmit queue of the network port is full.";
         HandoffFull, "handoff_full", "The queue to the worker thread that handles the packet's SA is full.";
         PuntFull, "punt_full", "The queue from the worker thread to the controller thread, which handles IKE and other control traffic, is full.";
-        RateLimited, "rate_limited", "The packet is an ICMP error about the path MTU, and its sender exceeded the per-sender share of the rate limit for such errors.";
+        RateLimited, "rate_limited", "The packet is an ICMP error about the path MTU or a reply to a path test, and its sender exceeded the per-sender share of the rate limit for such packets.";
         // The statistics segment stores the counters in this order, so add new reasons at the end.
         CutByPort, "cut_by_port", "The frame is shorter than its IPv4 header states, because the network port or a link before it truncated the frame.";
         NoRoute, "no_route", "The packet's destination is beyond the inside network, and no inside gateway is configured for it.";

@@ -3,11 +3,13 @@
 mod bgp;
 mod connection;
 mod nat;
+mod probes;
 mod service;
 
 pub use bgp::{BgpConfig, InsideNeighbor};
 pub use connection::{BgpPeering, Connection, SourceNat};
 pub use nat::NatConfig;
+pub use probes::Probes;
 pub use service::{Backend, ServiceConfig};
 
 use crate::sas::volume::VolumeLifetime;
@@ -400,6 +402,8 @@ pub struct Addresses {
     pub mapped_ports: Arc<[MappedPort]>,
     /// The addresses and ports of source NAT.
     pub nat: NatConfig,
+    /// The settings of address conflict detection and of path tests.
+    pub probes: Probes,
     /// The inside network, if peers may also reach hosts in it that are not targets.
     pub inside_hosts: Option<Prefix>,
     /// The inside router for traffic from peers to all other destinations.
@@ -470,6 +474,7 @@ impl Addresses {
         self.more_services = new.more_services;
         self.mapped_ports = new.mapped_ports;
         self.nat = new.nat;
+        self.probes = new.probes;
         if let Some((shards, new)) = self.shards.as_mut().zip(new.shards)
             && shards.own_addresses().eq(new.own_addresses())
         {
@@ -489,6 +494,7 @@ impl Addresses {
             more_services: Arc::default(),
             mapped_ports: Arc::default(),
             nat: NatConfig::default(),
+            probes: Probes::default(),
             // This shard's own addresses remain in `further_commons`.
             shards: None,
             ..self

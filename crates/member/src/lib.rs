@@ -158,8 +158,8 @@ mod workers;
 
 pub use config::{
     Addresses, Backend, BgpConfig, BgpPeering, Check, Connection, Delivery, InsideNeighbor,
-    MemberConfig, MovedBy, NatConfig, ServiceConfig, SharedConfig, SourceNat, SuccessionPolicy,
-    Takeback, TargetConfig, Traffic,
+    MemberConfig, MovedBy, NatConfig, Probes, ServiceConfig, SharedConfig, SourceNat,
+    SuccessionPolicy, Takeback, TargetConfig, Traffic,
 };
 pub use crls::{CrlJob, CrlJobResult, CrlRequest, FetchError};
 pub use error::MemberError;

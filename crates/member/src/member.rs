@@ -359,6 +359,7 @@ impl Member {
         fitness.faults.set(Fault::Bgp, false);
         // The same goes for the hook runner, and no wait makes a machine's own address float.
         fitness.faults.set(Fault::NoHook, false);
+        fitness.faults.set(Fault::HookUnusable, false);
         fitness.faults.set(Fault::ForeignAddress, false);
         self.knows_leader() && (self.cx.config.is_witness() || fitness.is_able())
     }

@@ -2,6 +2,7 @@
 //! tables.
 
 pub(crate) mod access;
+mod address_probes;
 pub(crate) mod announce;
 pub(crate) mod balancing;
 pub(crate) mod conflicts;
@@ -9,6 +10,7 @@ mod floating;
 pub(crate) mod frames;
 mod host_probes;
 mod identities;
+pub(crate) mod measurements;
 pub(crate) mod neighbours;
 pub(crate) mod network;
 mod next_hops;
@@ -17,6 +19,7 @@ pub(crate) mod paths;
 mod proxy;
 pub(crate) mod shards;
 pub(crate) mod tables;
+mod tied_tunnels;
 
 use crate::config::{Addresses, MemberConfig, TargetConfig};
 use crate::context::Context;
@@ -49,6 +52,9 @@ pub(crate) struct Networks {
     groups_due: Nanos,
     paths: Paths,
     shards: shards::OtherShards,
+    address_probes: address_probes::AddressProbes,
+    measurements: measurements::Measurements,
+    tied_tunnels: tied_tunnels::TiedTunnels,
 }
 
 impl Networks {
@@ -64,6 +70,9 @@ impl Networks {
             groups_due: now,
             paths: Paths::default(),
             shards: shards::OtherShards::default(),
+            address_probes: address_probes::AddressProbes::default(),
+            measurements: measurements::Measurements::default(),
+            tied_tunnels: tied_tunnels::TiedTunnels::default(),
         };
         networks.set_targets(now, config.targets());
         let Some(addresses) = config.addresses() else { return networks };
@@ -161,9 +170,11 @@ impl Networks {
         self.announcer = Some(Announcer::new(now));
     }
 
-    /// Stops announcing the floating addresses, and drops the frames that wait for a next hop.
+    /// Stops announcing and testing the floating addresses, and drops the frames that wait for a next hop.
     pub(crate) fn stop_announcing(&mut self) {
         self.announcer = None;
+        self.address_probes.outdate();
+        (self.measurements, self.tied_tunnels) = Default::default();
         for side in Side::ALL {
             self.on(side).drop_held();
         }
@@ -211,6 +222,8 @@ impl Networks {
 impl Subscriber for Networks {
     fn on_config_replaced(&mut self, cx: &mut Context, now: Nanos, _: &NewConfig<'_>) {
         self.follow_shards(&cx.config, now);
+        self.address_probes.outdate();
+        self.measurements.follow(cx);
         self.set_targets(now, cx.config.targets());
     }
 

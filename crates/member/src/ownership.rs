@@ -169,6 +169,7 @@ impl Member {
             OwnershipState::Claiming { owner, applied, .. } => {
                 if let (Some(previous), Some(until)) = (applied, lease)
                     && !self.succession.is_common_foreign(&self.cx)
+                    && self.networks.may_claim_addresses(&self.cx, now)
                     && self.sas.finish_installing(&mut self.cx, &self.tables, now)
                     && let Some(resumption) =
                         self.sas.take_resumption(&mut self.cx, self.marks.take_adopted())
@@ -228,6 +229,7 @@ impl Member {
         // buffered.
         self.cx.out.command_all(|| WorkerCommand::Serve);
         self.networks.begin_announcing(&mut self.cx, now);
+        self.networks.begin_ownership(now);
         self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.initiator.begin_ownership(&mut self.cx, now);
         self.targets.begin_ownership(now, owner.epoch);

@@ -154,6 +154,8 @@ pub(crate) struct Keeper {
     checking: Option<(u64, ShardCheck, Nanos)>,
     /// The other members' latest verdicts on whether they can use the proposed configuration.
     verdicts: BTreeMap<MemberId, Verdict>,
+    /// The leader's verdict on whether the proposed configuration's new addresses are unused.
+    probed: Verdict,
     change: Option<Change>,
     /// The proposed configuration's number, when the wait for the members to check it began, and
     /// whether its activation or withdrawal has been proposed.
@@ -197,6 +199,11 @@ impl Keeper {
         if before.as_ref() != self.verdicts.get(&from) {
             self.due = now;
         }
+    }
+
+    /// Records whether the new addresses of a proposed configuration are unused.
+    pub(crate) fn record_probes(&mut self, now: Nanos, verdict: Verdict) {
+        (self.probed, self.due) = (verdict, now);
     }
 
     /// Schedules an immediate check for pending configuration work, because the replicated
@@ -473,6 +480,12 @@ impl Keeper {
     ) -> Option<Result<(), String>> {
         if mutated(Mutation::SettingsUnread) {
             return Some(Ok(()));
+        }
+        if self.probed.proposal != proposal {
+            return None;
+        }
+        if !self.probed.problem.is_empty() {
+            return Some(Err(self.probed.problem.clone()));
         }
         let members = cx.replica.configuration().members();
         let mut is_waiting = None;

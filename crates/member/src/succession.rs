@@ -572,10 +572,12 @@ impl Member {
             return;
         }
         let mut worst = None;
+        let mut add = |problem: Problem| {
+            worst.get_or_insert(problem.what);
+        };
+        // A leader that a conflict keeps from serving is the owner in the log.
+        self.networks.address_problems(&self.cx, now, &mut add);
         if self.cx.is_owner() {
-            let mut add = |problem: Problem| {
-                worst.get_or_insert(problem.what);
-            };
             crate::operator::status::lease_problems(&self.cx, &self.succession, now, &mut add);
             for side in Side::ALL {
                 self.succession.network_problem(&self.cx, now, side, &mut add);

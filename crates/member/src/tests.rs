@@ -5,6 +5,7 @@ mod digests;
 mod held_back;
 mod listing;
 mod moved_sessions;
+mod probes;
 mod sa_changes;
 mod scale;
 mod service_commands;
@@ -76,6 +77,7 @@ fn config() -> MemberConfig {
                 shards: None,
                 mapped_ports: std::sync::Arc::default(),
                 nat: crate::NatConfig::default(),
+                probes: crate::Probes::default(),
                 outside_prefix: Prefix { address: COMMON.into(), length: 24 },
                 gateway: Some(Ipv4Addr::new(198, 51, 100, 1)),
             },

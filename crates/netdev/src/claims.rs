@@ -128,6 +128,9 @@ impl Claims {
                 set(Pattern::ports(own, protocol, port as u16, 16 - free), Verdict::Holdfast);
             }
         }
+        // The owner compares its path tests with pings and DNS queries from this address.
+        set(message(own, PROTOCOL_ICMP, icmp::TYPE_ECHO_REPLY), Verdict::Both);
+        set(Pattern::ports(own, PROTOCOL_UDP, udp::PORT_IKE, 16), Verdict::Both);
         for (protocol, port) in &machine.sockets {
             set(Pattern::ports(own, *protocol, *port, 16), Verdict::Kernel);
         }
@@ -137,12 +140,9 @@ impl Claims {
             for protocol in [PROTOCOL_TCP, PROTOCOL_UDP, PROTOCOL_ICMP] {
                 set(Pattern::early_fragments(own, protocol), Verdict::Both);
             }
-            for kind in [
-                icmp::TYPE_ECHO_REPLY,
-                icmp::TYPE_UNREACHABLE,
-                icmp::TYPE_TIME_EXCEEDED,
-                icmp::TYPE_PARAMETER_PROBLEM,
-            ] {
+            for kind in
+                [icmp::TYPE_UNREACHABLE, icmp::TYPE_TIME_EXCEEDED, icmp::TYPE_PARAMETER_PROBLEM]
+            {
                 set(message(own, PROTOCOL_ICMP, kind), Verdict::Both);
             }
         }

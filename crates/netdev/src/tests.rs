@@ -211,7 +211,9 @@ fn filter_takes_only_the_claimed_traffic_and_never_an_address_of_the_kernel() {
     site.keeper.apply(&Claims { networks, ..Claims::default() }).unwrap();
     let receivers = [OWN, [172, 17, 0, 2].into(), [10, 9, 9, 9].into()];
     let receivers = receivers.map(|to| site.receiver_of(&datagram(to, 500)));
-    assert_eq!(receivers, ["kernel", "kernel", "holdfast"]);
+    // The kernel keeps port 500, and the path tests get a copy of their DNS replies.
+    assert_eq!(receivers, ["both", "kernel", "holdfast"]);
+    assert_eq!([22, 4_500].map(|port| site.receiver_of(&datagram(OWN, port))), ["kernel"; 2]);
 }
 
 #[test]

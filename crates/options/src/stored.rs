@@ -95,6 +95,17 @@ impl<'a> Statement<'a> {
         all
     }
 
+    /// Returns whether the value is the boolean `false`.
+    #[must_use]
+    pub fn is_false(&self) -> bool {
+        let (source, mut is_false) = (Source::new(self.text), false);
+        visit(source, |event| {
+            is_false |= event.kind() == EventKind::Scalar
+                && source.get(event).is_some_and(|it| it.as_str() == "false");
+        });
+        is_false
+    }
+
     /// Returns the name for the digest, without [`DIGEST_SUFFIX`], if the statement has a secret.
     #[must_use]
     pub fn secret(&self) -> Option<&'static str> {

@@ -69,6 +69,7 @@ pub mod mld;
 pub mod napt;
 pub mod ndp;
 pub mod offload;
+pub mod path_test;
 pub mod pmtu;
 mod port;
 pub mod port_translation;

@@ -16,6 +16,18 @@ tests:
         eval_time: 2m
         exp_samples: []
 
+  - name: another host takes the floating address
+    interval: 15s
+    input_series:
+      - { series: 'up{job="holdfast", instance="m1"}', values: 1x12 }
+      - { series: 'holdfast_owner{job="holdfast", instance="m1"}', values: 1x12 }
+      - { series: 'holdfast_address_conflicts{job="holdfast", instance="m1"}', values: 0 1x11 }
+    promql_expr_test:
+      - expr: group by (alertname, cluster, member, target) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="HoldfastAddressConflict"}', value: 1 }
+
   - name: every daemon dies
     interval: 15s
     input_series:

@@ -69,6 +69,8 @@ def move_tunnels(lab: Gateway) -> None:
 
 def grow(lab: Gateway) -> None:
     vm1, vm2, vm3 = lab.machines
+    refusal = vm1.run(f"! holdfast cluster invite --floating {lab.web_address} 2>&1")
+    expect(f"{lab.web_address} is in use by the host with MAC address" in refusal, refusal)
     lab.install(vm2)
     lab.join(lab.manual.follow(PAGE, "Add a standby"), vm2)
     lab.expect_service(FLOATING)
@@ -113,5 +115,21 @@ def crash(lab: Gateway) -> None:
     lab.wait_until_ok()
 
 
-PARTS = [grow, failover, crash]
-NEEDS = {failover: [grow], crash: [grow]}
+def measure(lab: Gateway) -> None:
+    """Checks that the status finds a router and DNS server that drops only the users' packets."""
+    owner = wait_for_owner(*lab.machines)
+    rule = f"type filter hook input priority filter; ip saddr {FLOATING} drop;"
+    lab.router.run(f"nft 'table ip users {{ chain in {{ {rule} }}; }}'")
+
+    def expect_both() -> None:
+        problems = str(owner.ask("status")["problems"])
+        expect(all(f"{it} 10.0.1.1 does not answer {FLOATING}" in problems for it in ("router", "server")), problems)
+
+    eventually(expect_both)
+    lab.router.run("nft delete table ip users")
+    lab.wait_until_ok()
+    wait_for_owner(owner)
+
+
+PARTS = [grow, measure, failover, crash]
+NEEDS = {measure: [grow], failover: [grow], crash: [grow]}

@@ -4,6 +4,7 @@ use crate::cli::answer::Fault;
 use crate::cli::host_setup::network::{HostNetwork, Uplink, is_routable};
 use crate::cli::host_setup::sharing::{HOOKS_DIRECTORY, missing_hook};
 use crate::cli::render::escape;
+use crate::cli::request::status;
 use crate::cli::settings::{ChangeOptions, change, entry_of, find, text_of};
 use crate::common::joining::machine::ask;
 use crate::common::systemctl::enable_and_start;
@@ -104,13 +105,18 @@ pub(super) fn ensure(
     let common = value("common").and_then(|it| it.parse().ok());
     let was_by_hook = value("moved_by").is_some_and(|it| it == "hook");
     let mut by_hook = options.by_hook().unwrap_or(was_by_hook);
-    let Some((interface, own)) = own.filter(|it| Some(it.1) == common) else {
+    // A wrong address can be corrected until a second member depends on it.
+    let is_correction =
+        options.floating.is_some_and(|it| Some(it) != common || by_hook != was_by_hook)
+            && value("inside").is_none()
+            && status(socket)?.cluster.is_some_and(|it| it.members.len() == 1);
+    let Some((interface, own)) = own.filter(|it| Some(it.1) == common || is_correction) else {
         if options.floating.is_none_or(|it| Some(it) == common) && by_hook == was_by_hook {
             return Ok(Vec::new());
         }
         return Err(Fault::usage(
             "the cluster already has a floating address, which this command does not change",
-            "omit --floating and --moved-by; `holdfast config show` lists both under [addresses]",
+            "omit --floating and --moved-by; to change them, edit [addresses] with `holdfast config apply FILE`",
         ));
     };
     let listed = stored::parse(text_of(&settings, "nat", "addresses").unwrap_or_default());
@@ -145,10 +151,13 @@ pub(super) fn ensure(
         settings.push(setting("moved_by", by_hook.then(|| "hook".to_owned())));
     }
     let request = ChangeSettings { settings, read_revision, ..ChangeSettings::default() };
-    change(socket, request, &ChangeOptions::default(), &format!("floating address {address}"))?;
+    let previous = common.unwrap_or(own);
+    let prefix = if previous == own { "" } else { "corrected " };
+    let note = format!("{prefix}floating address {address}");
+    change(socket, request, &ChangeOptions::default(), &note)?;
     Ok(vec![
         format!(
-            "the floating address is now {address}; make the gateway's public name or address lead there instead of to {own}"
+            "the floating address is now {address}; make the gateway's public name or address lead there instead of to {previous}, and remove any AAAA record of this machine from that name"
         ),
         "tunnels stay up, but the flows that are open now will end when another member takes over"
             .to_owned(),

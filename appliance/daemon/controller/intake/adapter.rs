@@ -81,7 +81,7 @@ impl Work for Adapter<'_> {
             return Ok(false);
         };
         let event = class.event(frame);
-        if class != PuntClass::InsideBgp
+        if !matches!(class, PuntClass::InsideBgp | PuntClass::TestReply)
             && let WorkerEvent::Punt { side, frame } = &event
             && (controller.parts.kernel_ports.deliver(*side, frame)
                 || controller.virtual_mac.take_reply(*side, frame))

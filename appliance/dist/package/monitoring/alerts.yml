@@ -71,6 +71,13 @@ groups:
         annotations:
           summary: "Member {{ $labels.member }} is unhealthy or unreachable and cannot serve traffic"
           action: "Run `holdfast status` to see the cause"
+      - alert: HoldfastAddressConflict
+        expr: holdfast_address_conflicts{job="holdfast"} > 0
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "Another host has an address of the member on {{ $labels.instance }}"
+          action: "Run `holdfast status` on that member to see the address and the other host's MAC address"
       - alert: HoldfastUnwell
         expr: holdfast_healthy{job="holdfast"} == 0
         for: 5m

@@ -3,7 +3,7 @@
 use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::Kind;
 use holdfast_api::{
-    ClusterStatus, FailureCode, Health, MemberInfo, Problem, ServiceTarget, Target,
+    ClusterStatus, FailureCode, Health, MemberInfo, Problem, ProblemCode, ServiceTarget, Target,
 };
 use prometheus_client::registry::Unit;
 use std::collections::BTreeMap;
@@ -80,6 +80,11 @@ pub(super) const FAMILIES: &[Family] = &[
     gauge("problems", "Number of problems that `holdfast status` reports on this member.", |it| {
         single(it.status.problems.len() as f64)
     }),
+gauge("address_conflicts", "Number of this member's floating and own addresses that another host also has.", |it| {
+let conflicts = [ProblemCode::AddressInUse, ProblemCode::FloatingAddressConflict, ProblemCode::MemberAddressConflict];
+let codes = it.status.problems.iter().filter_map(Problem::known_code);
+single(codes.filter(|code| conflicts.contains(code)).count() as f64)
+}),
     gauge(
         "problems_by_code",
         "Number of problems with this code that `holdfast status` reports. Absent if there is none.",

@@ -272,6 +272,39 @@ problems! {
     AddressConflict = address_conflict(what):
         "{what}",
         "remove the address, or proxy ARP for it, from the wrong host; on a host with two NICs in this network set arp_ignore=1";
+    AddressProbing = address_probing(address) about address:
+        "this member is checking that no other host has {address}",
+        "no action is needed; the check takes less than a second once the port has a link";
+    AddressInUse = address_in_use(address, mac) about address:
+        "the gateway does not serve, because the host with MAC address {mac} has its address {address}",
+        "if that host is the current gateway, stop this member; otherwise change the address, or free it and restart holdfastd; for an ARP proxy, set `addresses.conflict_probes = false`";
+    FloatingAddressConflict = floating_address_conflict(address, mac) about address:
+        "the host with MAC address {mac} also has the floating address {address}",
+        "remove the address from that host; for an ARP proxy, set `addresses.conflict_probes = false`";
+    MemberAddressConflict = member_address_conflict(address, mac) about address:
+        "the host with MAC address {mac} has claimed the member's own address {address} within the last minute",
+        "give that host or the member another address";
+    PathFailed = path_failed(host, source):
+        "{host} does not answer {source}, which peers use, but answers the machine's own address",
+        "check the routes, NAT rules and filters for that address; if this is intended, set `addresses.path_tests = false`";
+    PathUnverified = path_unverified(hosts):
+        "the peers' path is unverified: every test is ignored or refused by {hosts}",
+        "check that host and its firewall; to stop the tests, set `addresses.path_tests = false`";
+    RouterUnresolved = router_unresolved(address) about address:
+        "the router {address} does not answer ARP, so peers reach nothing behind it",
+        "check the router, its address and its link";
+    RouterMissing = router_missing(destination) about destination:
+        "the gateway has no router, so peers do not reach {destination}",
+        "give the shared interface a default route through an IPv4 router, or name a router in the configuration";
+    PeersUseOwnIpv6 = peers_use_own_ipv6(address) about address:
+        "peers connect to this machine's own address {address}, which does not float",
+        "remove the AAAA record of the gateway's name, or point it at a floating IPv6 address; then let these peers reconnect";
+    PoolFull = pool_full(pool, first, last) about pool:
+        "pool {pool} ({first} to {last}) has no address left for a new user",
+        "add addresses to the pool, or disconnect devices";
+    MemberHookUnusable = member_hook_unusable(member, address) about member:
+        "member {member} is unhealthy: its hook could not move {address} in a failover",
+        "repair the hook on that member, whose status and hook log have the error";
     ShardSilent = shard_silent(shard, address) about shard:
         "shard {shard} ({address}) does not answer ARP, so its packets that arrive at this shard are lost",
         "start that shard's daemons, and check that the outside ports of all shards are on the same network";

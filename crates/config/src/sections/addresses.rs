@@ -3,11 +3,23 @@
 use super::{ADDRESS, ANY_ADDRESS, Offsets, from_str};
 use crate::additional_vips::{ADDITIONAL_VIP_SYNTAX, AdditionalVip};
 use crate::mapped_ports::mapped_port;
+use crate::pool::bounded_list;
+use crate::prefix_maps::is_unicast;
 use crate::read::{At, Section, flag, list, parsed, text};
 use crate::{Addresses, Prefix, check};
 use holdfast_datapath::{AddressesV6, OutsideV6};
+use holdfast_ipsec::AddressRange;
 use holdfast_options::daemon::addresses as options;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// The maximum number of hosts in `path_test_hosts`. Each is pinged from every NAT address.
+const TEST_HOSTS_MAX: usize = 8;
+
+fn test_host(value: &toml::de::DeValue<'_>) -> Result<Ipv4Addr, String> {
+    let host = parsed::<Ipv4Addr>(ADDRESS)(value)?;
+    let is_host = is_unicast(AddressRange::V4(host, host)) && !host.is_link_local();
+    is_host.then_some(host).ok_or_else(|| format!("{host} is not an address that peers can reach"))
+}
 
 pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     places.addresses = s.offset();
@@ -42,6 +54,11 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
     let inside_hosts =
         s.or(options::INSIDE_HOSTS, is_one_network || inside_gateway.is_some(), flag).value;
     let virtual_router = s.optional_number(options::VIRTUAL_ROUTER_ID);
+    let probes = holdfast_member::Probes {
+        conflicts: s.flag(options::CONFLICT_PROBES),
+        paths: s.flag(options::PATH_TESTS),
+        hosts: s.get(options::PATH_TEST_HOSTS, bounded_list(TEST_HOSTS_MAX, test_host)).value,
+    };
     let services = service.as_ref().map_or(0, |at| at.value.len());
     check::counts(services, additional_vips.len(), mapped_ports.len(), s.offset(), s.problems());
     let (service, service_ipv6) = by_version(service.map(|at| at.value));
@@ -68,6 +85,7 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
         mapped_ports,
         inside_prefix: inside_prefix?,
         nat: holdfast_member::NatConfig::default(),
+        probes,
         inside_prefix_v6: inside_prefix_v6.map(|at| at.value),
         inside_gateway,
         inside_hosts,

@@ -76,6 +76,13 @@ impl MachineRoutes {
         }
         Self { routes, map }
     }
+
+    /// Returns the narrowest route to `address`.
+    #[inline]
+    #[must_use]
+    pub fn to(&self, address: Ipv4Addr) -> Option<&MachineRoute> {
+        self.routes.get(self.map.get(address.to_bits()) as usize)
+    }
 }
 
 impl Tables {
@@ -114,7 +121,7 @@ impl Tables {
     /// and the peers' networks that contain the address.
     fn machine_route(&self, all: &MachineRoutes, to: IpAddr) -> Option<NextHop> {
         let IpAddr::V4(address) = to else { return None };
-        let route = all.routes.get(all.map.get(address.to_bits()) as usize)?;
+        let route = all.to(address)?;
         let is_taken = self
             .inside_routes
             .hosts

@@ -51,12 +51,14 @@ pub enum PuntClass {
     LinkBgp,
     /// Pings of link addresses, in the same form. A flood of them does not delay BGP.
     LinkIcmp,
+    /// Replies to the owner's path tests, from either port.
+    TestReply,
 }
 
 impl PuntClass {
     /// All classes of punted frames, in order of priority. If the controller has spent equal time
     /// on two classes, it serves the earlier one first.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::KnownNeighbour(Side::Outside),
         Self::KnownNeighbour(Side::Inside),
         Self::NeighbourReply(Side::Outside),
@@ -74,6 +76,7 @@ impl PuntClass {
         Self::InsideBgp,
         Self::LinkBgp,
         Self::LinkIcmp,
+        Self::TestReply,
     ];
 
     /// Returns the position of this class of punted frames in [`Self::ALL`].
@@ -92,6 +95,7 @@ impl PuntClass {
             Self::InsideBgp => 14,
             Self::LinkBgp => 15,
             Self::LinkIcmp => 16,
+            Self::TestReply => 17,
         }
     }
 
@@ -106,7 +110,7 @@ impl PuntClass {
             | Self::KernelRemote(side) => side,
             Self::IkeEstablished | Self::IkeInit | Self::IkeOther | Self::Icmp => Side::Outside,
             Self::LinkBgp | Self::LinkIcmp => Side::Outside,
-            Self::InsideBgp => Side::Inside,
+            Self::InsideBgp | Self::TestReply => Side::Inside,
         }
     }
 
@@ -136,6 +140,8 @@ impl PuntClass {
             // once.
             Self::IkeInit | Self::IkeOther => (20_000, 1_000, 4_096, 1_024, ike_divisor),
             Self::Icmp => (100, 100, 16, 1, 1),
+            // One router may answer a whole round of tests at once.
+            Self::TestReply => (500, 250, 512, 128, 1),
             Self::InsideBgp => (10_000, 5_000, 1_024, 256, 1),
             // After a failover, every spoke of a hub answers at once.
             Self::LinkBgp => (20_000, 2_000, 4_096, 128, 1),
@@ -158,7 +164,7 @@ impl PuntClass {
             Self::KernelOnLink(_) | Self::KernelRemote(_) => DropReason::KernelPortLimit,
             Self::IkeEstablished => DropReason::EstablishedIkeLimit,
             Self::IkeInit | Self::IkeOther => DropReason::NewIkeLimit,
-            Self::Icmp => DropReason::RateLimited,
+            Self::Icmp | Self::TestReply => DropReason::RateLimited,
             Self::InsideBgp | Self::LinkBgp | Self::LinkIcmp => DropReason::LinkLimit,
         }
     }

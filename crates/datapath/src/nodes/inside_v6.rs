@@ -116,9 +116,13 @@ impl<P: Port> Nodes<P> {
                 || context.tables.bgp_neighbours.contains(&target.into()));
         let is_leased =
             !is_advertisement && context.tables.inside_routes.leased.contains(target.into());
-        if target == own.inside || is_leased {
+        // A member probes a floating address before it has a lease, or the address.
+        let prober = ndp::link_local(context.tables.port_mac(Side::Inside));
+        let is_solicited =
+            matches!(message, ndp::Repr::Advertisement(it) if it.destination == prober);
+        if target == own.inside && !is_solicited || is_leased {
             context.announce_lease.refusal().map_or(Ok(()), Err)?;
-        } else if !is_member_mac && !is_answer {
+        } else if !is_member_mac && !is_answer && !is_solicited {
             return Err(DropReason::NdpIgnored);
         }
         let ndp::Repr::Solicitation(question) = message else {

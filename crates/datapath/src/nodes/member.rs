@@ -7,14 +7,17 @@ use holdfast_packet::ethernet::{self, TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::{PacketBuf, Port, Side, ipv4, ipv6, ndp};
 
 impl<P: Port> Nodes<P> {
-    /// Handles a packet addressed to this cluster member's own IP address, and returns any other
-    /// frame to the caller.
+    /// Handles a packet addressed to this cluster member's own IP address, or the reply to its path
+    /// test, and returns any other frame to the caller.
     pub(crate) fn for_this_member(
         &mut self,
         context: &Context<'_>,
         side: Side,
         buf: P::Buf,
     ) -> Option<P::Buf> {
+        if self.punt_test_reply(context, side, buf.bytes()) {
+            return None;
+        }
         if context.tables.member.is_empty() || !is_for_member(context, side, buf.bytes()) {
             return Some(buf);
         }

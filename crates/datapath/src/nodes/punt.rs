@@ -8,6 +8,7 @@ use crate::nodes::classify::{checked_packet, source_of};
 use crate::nodes::link::is_bgp;
 use crate::state::fair_share::Source;
 use crate::worker::{Context, Nodes};
+use holdfast_packet::path_test;
 use holdfast_packet::udp::{NatTraversal, PORT_IKE};
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, MacAddr, Port, Side, ethernet, ipv4, ipv6, udp};
 use std::net::IpAddr;
@@ -112,6 +113,22 @@ impl<P: Port> Nodes<P> {
         if self.punt(context, PuntClass::Icmp, address_levels(source_of(frame), 0), frame) {
             self.copy_to_shards(context, frame);
         }
+    }
+
+    /// Passes the controller a frame if it is the reply to a path test, and returns whether it is.
+    pub(crate) fn punt_test_reply(
+        &mut self,
+        context: &Context<'_>,
+        side: Side,
+        frame: &[u8],
+    ) -> bool {
+        let Some(reply) = path_test::Reply::of_frame(frame) else { return false };
+        let is_ours = ethernet::View::parse(frame)
+            .is_ok_and(|it| context.tables.receives(side, it.destination()));
+        if is_ours {
+            self.punt(context, PuntClass::TestReply, address_levels(reply.host.into(), 0), frame);
+        }
+        is_ours
     }
 
     /// Passes a frame to the controller. Returns false if the frame was dropped instead.

@@ -111,3 +111,23 @@ fn standby_exchanges_full_mtu_link_probes_and_accepts_replies_only_from_cluster_
     }
     assert_eq!(bench.dropped(DropReason::NotForUs), 2);
 }
+
+#[test]
+fn replies_to_path_tests_reach_the_controller_at_every_source_address() {
+    let mut bench = member();
+    let [outside, inside] = SIDES;
+    let unleased = Ipv4Addr::new(172, 31, 0, 9);
+    for ((side, mac), source) in [
+        (outside, bench.tables.common),
+        (outside, OWN[0]),
+        (inside, bench.tables.inside),
+        (inside, OWN[1]),
+        (inside, unleased),
+    ] {
+        let mut reply = holdfast_packet::path_test::ping(PEER, source, 7);
+        icmp::answer_echo(&mut reply[ipv4::HEADER_LEN..]);
+        bench.receive(side, &frame::ethernet_frame(mac, PEER_MAC, &reply));
+        bench.poll();
+        assert!(bench.ring.pop_punt(crate::PuntClass::TestReply).is_some(), "{source}");
+    }
+}

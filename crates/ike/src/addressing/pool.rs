@@ -34,6 +34,7 @@ use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
 use choice::Choice;
 
+pub use choice::Vacancy;
 pub use ranges::AddressPool;
 pub(crate) use table::Leases;
 

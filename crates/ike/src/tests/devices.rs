@@ -311,3 +311,18 @@ fn reauthentications_and_rekeys_do_not_count_towards_the_limit_of_devices_per_us
     assert_eq!(crowd.log_in(wishing(at(2), inner(42))), [inner(42)]);
     assert!(is_served(&crowd, 1), "there was room for both");
 }
+
+#[test]
+fn pool_is_exhausted_once_its_last_dynamic_address_is_leased() {
+    let ranges = vec![AddressRange::V4([10, 9, 0, 1].into(), [10, 9, 0, 2].into())];
+    let config = gateway(AddressPool { ranges, ..pool() });
+    let name = config.connections[0].name.clone();
+    let mut crowd = Crowd::new(config);
+    crowd.log_in(at(1));
+    let vacancy = crowd.gateway.pool_vacancy(&name);
+    assert_eq!(vacancy.exhausted, None);
+    assert_eq!(crowd.log_in(other_user(5)), [IpAddr::V4(vacancy.free.unwrap())]);
+    crowd.take_over();
+    let vacancy = crowd.gateway.pool_vacancy(&name);
+    assert_eq!((vacancy.free, vacancy.exhausted), (None, Some([inner(1), inner(2)])));
+}

@@ -96,3 +96,47 @@ pub const PATH_MTU_MIN: u16 = 576;
 
 /// The time after which a path MTU expires, because it may have increased (RFC 1191, 6.3).
 pub const PATH_MEMORY_MS: u64 = 600_000;
+
+/// The number of unanswered probes after which an address counts as unused (RFC 5227, 1.1).
+pub const ADDRESS_PROBES: u8 = 3;
+
+/// The time that a host gets to answer a probe for an address. The RFC's seconds would be added to
+/// every restart of a single gateway.
+pub const ADDRESS_PROBE_MS: u64 = 100;
+
+/// The interval at which an address is probed during a conflict, or before it is first claimed.
+pub const ADDRESS_RETRY_MS: u64 = 500;
+
+/// A blocked member waits for half as long as the other host has answered, up to this time, which
+/// covers a reboot of that host.
+pub const ADDRESS_HOLD_MAX_MS: u64 = 600_000;
+
+/// The interval at which the owner asks whether another host has silently taken one of its addresses.
+pub const ADDRESS_REVIEW_MS: u64 = 5_000;
+
+/// The interval between the owner's rounds of measurements, and the timeout of a path test.
+pub const MEASURE_MS: u64 = 1_000;
+
+/// The number of pools that are examined in one round. Each costs as much as a login's search.
+pub const POOLS_PER_ROUND: usize = 4;
+
+/// The number of Child SAs whose local address is examined in one round.
+pub const LOCAL_ENDS_PER_ROUND: usize = 2_048;
+
+/// The maximum number of tested paths, which bounds the packets of one round.
+pub const PATH_TESTS_MAX: usize = 64;
+
+/// The number of equal results in a row after which a path counts as failed or as unverified.
+pub const PATH_TEST_REPEATS: u8 = 3;
+
+/// The interval between pings on a path that has not failed.
+pub const PATH_PING_MS: u64 = 5_000;
+
+/// The same interval for DNS queries, which many servers log.
+pub const PATH_QUERY_MS: u64 = 15_000;
+
+/// The maximum number of paths, and of full pools, that `holdfast status` lists.
+pub const MEASUREMENTS_SHOWN: usize = 8;
+
+/// The maximum number of addresses that are probed for one option. No valid configuration has more.
+pub const PROBED_ADDRESSES_MAX: usize = 32;

@@ -58,24 +58,11 @@ impl Traffic {
 }
 
 impl Context {
-    /// Returns the notice that peers still reach the owner at its own address, which a failover does
-    /// not move. Only the Child SAs that a status lists are examined.
-    pub(crate) fn own_endpoint_notice(&self) -> Option<Problem> {
-        let own = self.config.traffic.as_ref()?.own_endpoint().filter(|_| self.is_owner())?;
-        let mut children = self.replica.state().children().take(limits::STATUS_CHILDREN_MAX);
-        let common = self.config.address(Side::Outside);
-        children
-            .any(|it| it.parameters.local == own)
-            .then(|| Problem::peers_use_own_address(own, common))
-    }
-
     /// Returns whether a switchover would cut off the peers, because a sample of them all connect to
     /// this member's own address and no hook would move them.
     pub(crate) fn are_peers_tied_here(&self) -> bool {
-        let own = self.config.traffic.as_ref().and_then(Traffic::own_endpoint);
-        let Some(own) = own.filter(|_| !self.is_moved_by_hook()) else { return false };
         let mut children = self.replica.state().children().take(limits::HEALTH_PEERS_LOOKED_AT);
-        children.len() > 0 && children.all(|it| it.parameters.local == own)
+        children.len() > 0 && children.all(|it| self.tie_of(it).is_some())
     }
 
     /// Returns whether a hook, and not ARP, moves the floating addresses.

@@ -3,6 +3,7 @@
 
 use crate::config::Addresses;
 use holdfast_ike::Datagram;
+use holdfast_packet::path_test;
 use holdfast_packet::pmtu::PacketTooBig;
 use holdfast_packet::{
     MacAddr, WireError, arp, ethernet, fragment, fragment_v6, frame, ipv4, ipv6, ndp, probe, udp,
@@ -24,6 +25,8 @@ pub(crate) enum Punted {
     Bgp(IpAddr, Vec<u8>),
     /// An ICMP "fragmentation needed" or "packet too big" message.
     TooNarrow(PacketTooBig),
+    /// The reply to a path test.
+    TestReply(path_test::Reply),
     /// A frame from a worker that is malformed or of no interest to the control plane.
     Other,
 }
@@ -34,6 +37,9 @@ impl Punted {
     /// [`Punted::Other`].
     pub(crate) fn parse(bytes: &[u8], addresses: &Addresses, esp_port: u16) -> Self {
         let Ok(view) = ethernet::View::parse(bytes) else { return Self::Other };
+        if let Some(reply) = path_test::Reply::of_frame(bytes) {
+            return Self::TestReply(reply);
+        }
         if matches!(view.ether_type(), ethernet::TYPE_IPV4 | ethernet::TYPE_IPV6)
             && let Some((source, _, ipv4::PROTOCOL_TCP, _)) = parse_ip(view.payload())
         {
@@ -224,6 +230,7 @@ mod tests {
             shards: None,
             mapped_ports: Arc::default(),
             nat: crate::NatConfig::default(),
+            probes: crate::Probes::default(),
         };
         (v4.into(), v6.into(), addresses)
     }

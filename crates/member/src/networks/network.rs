@@ -70,7 +70,12 @@ impl Member {
         // The neighbours on one port are neighbours of both sides.
         let is_one_port = traffic.is_one_port;
         let sides = Side::ALL.into_iter().filter(|it| is_one_port || *it == side);
-        match Punted::parse(frame, &traffic.addresses, traffic.ike.nat_traversal_port) {
+        let punted = Punted::parse(frame, &traffic.addresses, traffic.ike.nat_traversal_port);
+        if networks.take_probe_answer(cx, succession, now, side, &punted) {
+            return;
+        }
+        match punted {
+            Punted::TestReply(reply) => networks.measurements.on_reply(reply),
             Punted::Arp(packet) => {
                 sides.for_each(|side| networks.on_arp(cx, tables, succession, now, side, &packet))
             }
@@ -207,6 +212,7 @@ impl Networks {
         if !cx.is_active_owner(now) || cx.is_moved_by_hook() {
             return;
         }
+        self.address_probes.verify(now, address);
         if !self.defence.may_answer(now) {
             return;
         }
@@ -224,6 +230,7 @@ impl Networks {
         address: IpAddr,
         by: MacAddr,
     ) {
+        self.address_probes.note_own_conflict(now, address, by);
         if now >= self.next_conflict_report {
             self.next_conflict_report = now.plus_ms(limits::DUPLICATE_ADDRESS_REPORT_MS);
             cx.out.event(MemberEvent::AddressClaimed { side, address, by });
@@ -282,6 +289,8 @@ impl Networks {
         if cx.is_owner() || owner != Some(from) {
             return;
         }
+        // Only an owner with a lease sends this list.
+        self.address_probes.note_service();
         // A member in a different subnet has different neighbours.
         let reported =
             reported.into_iter().filter(|neighbour| cx.config.is_on_link(neighbour.side));

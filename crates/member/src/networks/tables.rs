@@ -66,7 +66,7 @@ pub(crate) struct TablesKeeper {
     policies: Spd<SaRef>,
     /// The routes, which take the place of security policies for route-based connections.
     pub(crate) routing: Routing,
-    machine_routes: Arc<holdfast_datapath::MachineRoutes>,
+    pub(super) machine_routes: Arc<holdfast_datapath::MachineRoutes>,
     spi_mask: u32,
     /// The [creation rank](age_of) of the newest Child SA that has a security policy.
     newest: u64,

@@ -268,6 +268,7 @@ pub(super) fn child_sa(
         Encapsulation::Udp { .. } => ", in UDP",
     };
     let continuity = if cx.is_owner() { sas.continuity(parameters.inbound_spi).name() } else { "" };
+    let tie = cx.tie_of(child);
     ChildSa {
         inbound_spi: parameters.inbound_spi.get(),
         outbound_spi: parameters.outbound_spi.get(),
@@ -281,8 +282,11 @@ pub(super) fn child_sa(
         outbound_granted_end: child.outbound_high,
         inbound_floor: child.floor,
         inbound_horizon: sas.inbound_limit(cx.replica.state(), child),
-        takeover_ready: readiness.ready,
-        takeover_reason: readiness.reason.clone(),
+        takeover_ready: readiness.ready && tie.is_none(),
+        takeover_reason: tie.map_or_else(
+            || readiness.reason.clone(),
+            |own| format!("the peer connects to {own}, which does not float"),
+        ),
         policy: cx.config.takeover_policy(connection).name().to_owned(),
         continuity: continuity.to_owned(),
         traffic: None,

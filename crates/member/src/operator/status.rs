@@ -186,6 +186,7 @@ impl Member {
         let member_address =
             self.cx.config.traffic.as_ref().and_then(|it| it.own.v4_on(Side::Outside));
         let (nat_ports, nat_ports_free) = self.tables.nat.port_counts(state);
+        let tied = self.networks.tied_problem(&self.cx).map_or(0, |(_, count)| count);
         StatusReply {
             member: self.cx.config.id,
             role: role(&self.cx, &self.succession, now),
@@ -221,8 +222,11 @@ impl Member {
             child_sas_total: state.children().len(),
             child_sas_exempt: state.exempt_children(),
             replay_wait_us: self.marks.wait_us(&self.cx),
-            // Readiness is the same for all SAs.
-            child_sas_ready: if readiness.ready { state.children().len() } else { 0 },
+            child_sas_ready: if readiness.ready {
+                state.children().len().saturating_sub(tied)
+            } else {
+                0
+            },
             targets: self.target_replies(now),
         }
     }
@@ -308,7 +312,8 @@ impl Member {
             .chain(self.nat.notice(now))
             .chain(self.marks.notice(&self.cx, now))
             .chain(self.steering.notice(now))
-            .chain(self.cx.own_endpoint_notice())
+            .chain(self.networks.tied_notice(&self.cx))
+            .chain(self.networks.unverified_notice())
             .chain(self.succession.readiness(&self.cx, now).notice())
             .collect()
     }
@@ -331,6 +336,7 @@ impl Member {
         } else if !configuration.voters.contains(&own) && !configuration.learners.contains(&own) {
             add(Problem::member_removed());
         }
+        self.networks.address_problems(&self.cx, now, &mut add);
         self.succession.fixed_address_problem(&self.cx, &mut add);
         self.succession.health_problems(&self.cx, &self.targets, now, self.own_fitness(), &mut add);
         self.succession.readiness(&self.cx, now).problem().into_iter().for_each(&mut add);
@@ -353,6 +359,7 @@ impl Member {
     /// is configured.
     pub(crate) fn traffic_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {
         self.succession.hook_problem(&self.cx, add);
+        self.networks.measured_problems(&self.cx, add);
         self.target_problems(now, add);
         self.agent_problems(now, add);
         self.nat.problems(now, add);
@@ -367,6 +374,9 @@ impl Member {
         certificate_problems(&self.cx.config, self.ike.unix_s(now), add);
         replay_problem(&self.sas, add);
         self.marks.problems(&self.cx, now, add);
+        if let Some((problem, _)) = self.networks.tied_problem(&self.cx) {
+            add(problem);
+        }
     }
 
     fn target_problems(&self, now: Nanos, add: &mut impl FnMut(Problem)) {

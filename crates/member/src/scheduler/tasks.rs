@@ -25,6 +25,7 @@ pub(super) fn timers(tasks: &mut impl Tasks) {
         |m, _| m.sas.continue_resumption(&mut m.cx),
     );
     tasks.timer(IkeServes, |m| m.ike.poll_timeout(), |m, now| m.ike.handle_timeout(now));
+    tasks.timer(Active, |m| Some(m.networks.measurements_due()), Member::measure);
     tasks.timer(
         Active,
         |m| m.networks.announcement_due(),
@@ -114,6 +115,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
     tasks.watch(Always, never, Member::advance_horizons);
     exemptions(tasks);
     tasks.watch(Always, |m| m.marks.due(), Member::advance_marks);
+    tasks.watch(Always, |m| m.networks.address_probes_due(), Member::probe_addresses);
     tasks.watch(Always, Member::claim_due, Member::advance_ownership);
     tasks.watch(Always, Member::handover_due, Member::advance_handover);
     // A batch is timed from one call to the next, so a call starts only one.

@@ -17,6 +17,7 @@ use crate::Connection;
 use crate::config::{MemberConfig, SharedConfig};
 use crate::context::Context;
 use crate::ike::compat::{LevelNeeds, login_rules, restrict_to_level};
+use crate::networks::measurements::Plan;
 use crate::networks::shards::Pins;
 use crate::networks::tables::ConnectionTables;
 use crate::succession::config_digests::{PeerDigests, connection_digests};
@@ -39,6 +40,8 @@ pub struct Lookups {
     pub(crate) tables: ConnectionTables,
     /// The shards that the pinned connections require for their peers.
     pub(crate) pins: Pins,
+    /// The pools that the owner watches, and the paths that it tests.
+    pub(crate) measurements: Plan,
     /// The feature levels that the connections need.
     pub(crate) level_needs: LevelNeeds,
     /// The distinct stores of the CAs that the connections trust.
@@ -79,6 +82,7 @@ impl Lookups {
             on_demand: on_demand.map(|(place, _)| place).collect(),
             tables: ConnectionTables::of(connections, workers),
             pins: Pins::of(connections),
+            measurements: Plan::of(connections),
             level_needs: LevelNeeds::of(connections),
         }
     }

@@ -199,7 +199,7 @@ const fn grace_period_ms(fault: Fault, cannot_run_checks: bool) -> Option<u64> {
         Fault::Agents => Some(limits::AGENT_FAULT_GRACE_MS),
         Fault::ForeignAddress | Fault::HookFailed => Some(0),
         // An owner that already has the addresses serves without its hook.
-        Fault::NoHook => None,
+        Fault::NoHook | Fault::HookUnusable => None,
         Fault::Disk | Fault::Commits | Fault::Lease | Fault::NoLogKey => None,
     }
 }

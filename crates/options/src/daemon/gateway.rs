@@ -118,6 +118,21 @@ section! {
     /// MAC address stays the same in a failover.
     VIRTUAL_ROUTER_ID => name: "virtual_router_id", aliases: &[], kind: Integer(1, 255), values: "",
         default: Unset, level: Original, content: Public, access: Neutral, change: Restart;
+
+    /// Checks that no other host has a floating address. Turn this off if an ARP proxy answers for
+    /// unused addresses. See [address conflicts](failover.md#address-conflicts).
+    CONFLICT_PROBES => name: "conflict_probes", aliases: &[], kind: Boolean, values: "",
+        default: Flag(true), level: Since(27), content: Public, access: Neutral, change: Immediate;
+
+    /// Lets the owner [test](monitor.md#path-tests) whether the router and the pools' DNS servers
+    /// answer the addresses that peers use.
+    PATH_TESTS => name: "path_tests", aliases: &[], kind: Boolean, values: "",
+        default: Flag(true), level: Since(27), content: Public, access: Neutral, change: Immediate;
+
+    /// Further hosts that the path tests ping, for example on the internet.
+    PATH_TEST_HOSTS => name: "path_test_hosts", aliases: &[], kind: Texts,
+        values: "at most 8 IPv4 addresses", default: Empty, level: Since(27), content: Public,
+        access: Neutral, change: Immediate;
 }
 
 section! {

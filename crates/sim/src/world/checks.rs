@@ -127,7 +127,8 @@ pub enum Violation {
         /// The number of the simulated client's request that was delivered twice.
         request: u64,
     },
-    /// A member sent cleartext, or a protocol other than ESP, IKE and ARP, on the outside network.
+    /// A member sent cleartext, or a protocol other than ESP, IKE, ARP and the test of a site's
+    /// router, on the outside network.
     ClearOutside {
         /// The simulation time at which the invariant was violated.
         at: Nanos,
@@ -484,7 +485,10 @@ impl Checks {
 
     fn outside(&mut self, at: Nanos, member: MemberId, sent: Sent, frame: &[u8]) {
         let clear = frame.windows(MARKER.len()).any(|window| window == MARKER);
-        if clear || matches!(sent.kind, Kind::Request { .. } | Kind::Other) {
+        if clear
+            || matches!(sent.kind, Kind::Request { .. } | Kind::Other)
+                && !super::site::is_router_test(frame)
+        {
             self.report(Violation::ClearOutside { at, member });
         }
         match sent.kind {

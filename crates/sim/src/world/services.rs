@@ -77,6 +77,10 @@ pub(super) fn add(
             shared.services.extend(service);
         } else if let ("addresses.common", Ok(common)) = (name.as_str(), text.parse()) {
             (addresses.common, addresses.inside) = (common, common);
+        } else if name == "addresses.conflict_probes" {
+            addresses.probes.conflicts = !text.ends_with("false");
+        } else if name == "addresses.path_tests" {
+            addresses.probes.paths = !text.ends_with("false");
         } else if name == "addresses.service" {
             addresses.more_services = text.split(' ').filter_map(|it| it.parse().ok()).collect();
         }

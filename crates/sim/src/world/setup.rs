@@ -478,6 +478,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                 shards: setup.shard.map(|own| super::shards_of(own, super::shards::SHARDS)),
                 mapped_ports: Arc::default(),
                 nat: holdfast_member::NatConfig::default(),
+                probes: holdfast_member::Probes::default(),
             },
             port_macs: PortMacs { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
             lookups: Arc::default(),

@@ -13,8 +13,8 @@ use super::setup::{COMMON, INSIDE, SERVICE};
 use super::{Attachment, Event, World};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::Prefix;
-use holdfast_member::{MemberConfig, MovedBy};
-use holdfast_packet::{MacAddr, Side, arp, ethernet, frame, ipv4, udp};
+use holdfast_member::{MemberConfig, MovedBy, Probes};
+use holdfast_packet::{MacAddr, Side, arp, ethernet, frame, icmp, ipv4, path_test, udp};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -35,6 +35,10 @@ pub struct Site {
     /// The number of frames that a member sent with another machine's address, or in a cloud to
     /// another member's MAC address.
     pub forbidden_frames: u64,
+    /// An address that another host on the LAN has, and that host's MAC address.
+    pub occupied: Option<(Ipv4Addr, MacAddr)>,
+    /// The source addresses whose pings the router ignores.
+    pub ignored: Vec<Ipv4Addr>,
     macs: BTreeMap<Attachment, MacAddr>,
 }
 
@@ -48,6 +52,8 @@ impl Site {
             public_to: FLOATING,
             holder: None,
             forbidden_frames: 0,
+            occupied: None,
+            ignored: Vec::new(),
             macs: BTreeMap::new(),
         }
     }
@@ -77,6 +83,7 @@ impl Site {
         (traffic.is_one_port, traffic.own.v4, traffic.ike.local) =
             (true, [Some(base); 2], self.common);
         let all = &mut traffic.addresses;
+        all.probes = Probes { conflicts: true, paths: true, hosts: Vec::new() };
         (all.common, all.inside, all.moved_by) = (self.common, self.common, self.moved_by);
         all.outside_prefix = Prefix { address: base.into(), length: 24 };
         (all.gateway, all.inside_gateway, all.inside_hosts) =
@@ -97,6 +104,12 @@ impl Site {
     }
 
     fn answer_arp(&mut self, from: Attachment, packet: &arp::Repr) -> Option<Vec<u8>> {
+        if packet.source.is_unspecified() {
+            // A cloud's network answers for every address.
+            let host = self.occupied.filter(|it| it.0 == packet.target).map(|it| it.1);
+            let mac = host.or((self.moved_by == MovedBy::Hook).then_some(ROUTER_MAC))?;
+            return Some(packet.reply(mac).frame(packet.source_mac).to_vec());
+        }
         if let Attachment::Member(id) = from {
             if !self.passes(id, packet.source) {
                 return None;
@@ -129,6 +142,20 @@ impl Site {
             return Some((side, *to, bytes.to_vec()));
         }
         let ip = ipv4::View::parse(link.payload()).ok()?;
+        if let Attachment::Member(id) = from
+            && is_router_test(bytes)
+        {
+            let mut message = ip.payload().to_vec();
+            icmp::answer_echo(&mut message);
+            let header = ipv4::Repr::new(ip.destination(), ip.source(), ipv4::PROTOCOL_ICMP, 0);
+            let reply = frame::ethernet_frame(
+                link.source(),
+                ROUTER_MAC,
+                &frame::ipv4_packet(&header, &message),
+            );
+            let is_answered = self.passes(id, ip.source()) && !self.ignored.contains(&ip.source());
+            return is_answered.then_some((side, from, reply));
+        }
         let translated = |source, destination| {
             let it = udp::View::parse(ip.payload()).ok()?;
             Some(frame::udp_packet(
@@ -161,6 +188,15 @@ impl Site {
         };
         Some((side, to, frame::ethernet_frame(*self.macs.get(&to)?, ROUTER_MAC, &packet)))
     }
+}
+
+/// Returns whether a frame is exactly a path test's ping to a site's router.
+pub(super) fn is_router_test(frame: &[u8]) -> bool {
+    let link = ethernet::View::parse(frame).ok().filter(|it| it.destination() == ROUTER_MAC);
+    let Some(Ok(ip)) = link.map(|it| ipv4::View::parse(it.payload())) else { return false };
+    let ping = |it: icmp::View<'_>| path_test::ping(ip.source(), ip.destination(), it.sequence());
+    ip.destination().octets()[3] == 1
+        && icmp::View::parse(ip.payload()).is_ok_and(|it| ping(it) == ip.bytes())
 }
 
 impl World {

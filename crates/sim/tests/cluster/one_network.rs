@@ -16,6 +16,7 @@ enum Hook {
     Hangs,
     Fails,
     Missing,
+    FailsCheck,
 }
 use Hook::{Fails, Hangs, Missing, Works};
 
@@ -39,6 +40,7 @@ fn run(world: &mut World, hooks: [Hook; 3], ms: u64) {
                     AddressHook::Moved(cluster.owner.unwrap().epoch, floating)
                 }
                 Fails if world.owner() == Some(id) => AddressHook::Failing,
+                Hook::FailsCheck => AddressHook::Failing,
                 _ => AddressHook::Installed,
             };
             world.input(id, Input::AddressHook(report));
@@ -202,15 +204,22 @@ fn tunnel_follows_the_public_address_to_the_new_floating_address_and_survives_a_
         world.peers_mut()[0].rekey(now);
         run(&mut world, hooks, 1_000);
         assert!(world.peers()[0].longest_silence_ms(since, world.now()) <= 20);
-        assert_ok(&mut world);
+        let reply = status(&mut world, ONE);
+        if moved_by == MovedBy::Hook {
+            assert_ok(&mut world);
+            assert!(reply.notices[0].what.contains("which does not float"));
+        } else {
+            assert_problem(&mut world, "192.0.2.201, which does not float");
+            assert_eq!((reply.child_sas_ready, reply.child_sas[0].takeover_ready), (0, false));
+        }
 
-        assert!(status(&mut world, ONE).notices[0].what.contains("which does not float"));
         let child_sa = world.peers()[0].sending();
         site(&mut world).public_to = FLOATING;
         run(&mut world, hooks, 600);
         assert_serves(&mut world);
         assert_eq!(world.peers()[0].sending(), child_sa, "some clients refuse a rekey");
         assert_eq!(status(&mut world, ONE).notices, []);
+        assert_eq!(problems(&mut world, ONE), []);
 
         world.switch_off(ONE);
         run(&mut world, hooks, 1_000);
@@ -323,4 +332,120 @@ fn member_without_a_hook_is_no_successor_but_keeps_the_addresses_that_it_has() {
     run(&mut world, [Missing, Missing, Works], 1_000);
     assert_eq!(owner(&world), THREE);
     assert_serves(&mut world);
+}
+
+const OTHER_HOST: holdfast_packet::MacAddr = holdfast_packet::MacAddr([2, 0, 0, 7, 7, 7]);
+
+fn turn_off(world: &mut World, option: &str) {
+    let request = edit(&format!("addresses.{option}"), Some(&format!("{option} = false")));
+    let reply = change(world, ONE, request);
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+}
+
+#[test]
+fn blocked_member_names_the_other_host_and_serves_after_the_override() {
+    for is_overridden in [false, true] {
+        let mut world = serving(Site::new(MovedBy::Arp), [Missing; 3]);
+        ALL.into_iter().for_each(|id| world.switch_off(id));
+        site(&mut world).occupied = Some((FLOATING, OTHER_HOST));
+        site(&mut world).holder = None;
+        ALL.into_iter().for_each(|id| world.restart(id, true).unwrap());
+        world.run_for_ms(3_000);
+        assert_problem(&mut world, "02:00:00:07:07:07 has its address 192.0.2.100");
+        // The next leader has a majority, but knows no more than the first.
+        let leader = status(&mut world, ONE).cluster.leader.unwrap();
+        world.kill(leader);
+        world.run_for_ms(500);
+        world.restart(leader, false).unwrap();
+        world.run_for_ms(1_000);
+        assert_eq!((world.owner(), site(&mut world).holder), (None, None));
+        if is_overridden {
+            turn_off(&mut world, "conflict_probes");
+        } else {
+            site(&mut world).occupied = None;
+        }
+        world.run_for_ms(4_000);
+        assert_serves(&mut world);
+    }
+}
+
+#[test]
+fn later_conflict_is_a_problem_until_it_ends_or_probes_are_turned_off() {
+    let mut world = serving(Site::new(MovedBy::Arp), [Missing; 3]);
+    for is_overridden in [false, true] {
+        site(&mut world).occupied = Some((FLOATING, OTHER_HOST));
+        world.run_for_ms(6_500);
+        assert_problem(&mut world, "02:00:00:07:07:07 also has the floating address 192.0.2.100");
+        if is_overridden {
+            turn_off(&mut world, "conflict_probes");
+        } else {
+            site(&mut world).occupied = None;
+        }
+        world.run_for_ms(1_500);
+        assert_ok(&mut world);
+    }
+}
+
+#[test]
+fn failover_does_not_wait_for_an_address_conflict() {
+    let mut world = serving(Site::new(MovedBy::Arp), [Missing; 3]);
+    world.run_for_ms(100);
+    site(&mut world).occupied = Some((FLOATING, OTHER_HOST));
+    assert_fast_failover(&mut world);
+}
+
+#[test]
+fn change_that_adds_another_hosts_address_is_refused_until_it_is_overridden() {
+    let mut world = serving(Site::new(MovedBy::Arp), [Missing; 3]);
+    site(&mut world).occupied = Some(([192, 0, 2, 20].into(), OTHER_HOST));
+    let add = |world: &mut World, name: &str, host: u8| {
+        let text = format!("{} = [\"192.0.2.{host}\"]\n", name.split_once('.').unwrap().1);
+        match change(world, TWO, edit(name, Some(&text))) {
+            OperatorReply::Refused(failure) => Some(failure.message),
+            _ => None,
+        }
+    };
+    for name in ["nat.addresses", "addresses.further_common"] {
+        let message = add(&mut world, name, 20).unwrap();
+        assert!(message.contains("192.0.2.20 is in use by the host with MAC address 02:00:00:07"));
+        assert_eq!(add(&mut world, name, 21), None);
+    }
+    let elsewhere = edit("addresses.further_common", Some("further_common = ['10.5.0.9/24']"));
+    let before = site(&mut world).occupied.replace(([10, 5, 0, 9].into(), OTHER_HOST));
+    assert!(matches!(change(&mut world, ONE, elsewhere), OperatorReply::Refused(_)));
+    site(&mut world).occupied = before;
+    turn_off(&mut world, "conflict_probes");
+    world.run_for_ms(100);
+    assert_eq!(add(&mut world, "addresses.further_common", 20), None);
+}
+
+#[test]
+fn path_that_fails_only_for_users_is_a_problem_and_moves_nothing() {
+    let mut world = serving(Site::new(MovedBy::Hook), [Works; 3]);
+    set_traffic(&mut world, false);
+    let own = site(&mut world).address_of(ONE);
+    site(&mut world).ignored = vec![FLOATING, own];
+    run(&mut world, [Works; 3], 9_000);
+    assert_ok(&mut world);
+    assert_eq!(status(&mut world, ONE).notices[0].code, "path_unverified");
+    site(&mut world).ignored = vec![FLOATING];
+    run(&mut world, [Works; 3], 10_000);
+    assert_problem(&mut world, "the router 10.0.1.1 does not answer 192.0.2.100");
+    turn_off(&mut world, "path_tests");
+    run(&mut world, [Works; 3], 1_500);
+    assert_ok(&mut world);
+    assert_eq!((owner(&world), status(&mut world, ONE).notices), (ONE, Vec::new()));
+}
+
+#[test]
+fn standby_whose_hook_fails_its_check_is_a_problem_everywhere_and_no_successor() {
+    let hooks = [Works, Hook::FailsCheck, Works];
+    let mut world = serving(Site::new(MovedBy::Hook), hooks);
+    assert_problem(&mut world, "member 2 is unhealthy: its hook could not move 192.0.2.100");
+    run(&mut world, [Works; 3], 600);
+    assert_ok(&mut world);
+    run(&mut world, hooks, 600);
+    world.switch_off(ONE);
+    run(&mut world, hooks, 1_000);
+    assert_eq!(owner(&world), THREE);
 }

@@ -7,17 +7,17 @@
 //! address of any silent client.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use holdfast_ipsec::{AddressRange, RangeWidths};
 
 use super::Login;
 use super::ranges::{Ranges, address_of, default_address_hash};
-use crate::IkeSpi;
 use crate::context::{SaContext, Settings};
 use crate::policy::config::Connection;
 use crate::sa::liveness::{Presence, ProbePass};
 use crate::sa::{IkeSa, SaTable};
+use crate::{Ike, IkeSpi};
 
 /// The number of unavailable address ranges that the search for a free pool address skips before it
 /// gives up. A run of consecutive leased addresses counts as one range, whatever its size, and so
@@ -252,5 +252,46 @@ impl SaTable {
             (next, last) = if end < last { (end + 1, last) } else { ranges.next()? };
         }
         None
+    }
+}
+
+/// The room that a pool has for a new user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Vacancy {
+    /// An IPv4 address that a new user could get.
+    pub free: Option<Ipv4Addr>,
+    /// The first and the last dynamic address of an IP version of which none is left.
+    pub exhausted: Option<[IpAddr; 2]>,
+}
+
+impl Ike {
+    /// Searches the pool of a connection as a login would.
+    #[must_use]
+    pub fn pool_vacancy(&self, connection: &str) -> Vacancy {
+        let (settings, sas, mut vacancy) = (&self.settings, &self.sas, Vacancy::default());
+        let Some(connection) = settings.connection(connection) else { return vacancy };
+        let Some(pool) = &connection.pool else { return vacancy };
+        let mut dynamic = Dynamic {
+            ranges: Ranges { is_v6: false, ends: Vec::new() },
+            fixed: pool.fixed.iter().map(|(_, address)| *address).collect(),
+            outranked: Outranked::of(settings, connection),
+        };
+        for is_v6 in [true, false] {
+            dynamic.ranges = pool.unreserved(is_v6);
+            match sas.first_free(settings, &dynamic) {
+                Some(IpAddr::V4(free)) => vacancy.free = Some(free),
+                // A pool with only fixed addresses never had room for anybody else.
+                None if sas
+                    .leases
+                    .within(&dynamic.ranges)
+                    .any(|it| !dynamic.fixed.contains(&it)) =>
+                {
+                    let last = dynamic.ranges.ends.last().map(|(_, it)| address_of(is_v6, *it));
+                    vacancy.exhausted = dynamic.ranges.first().zip(last).map(Into::into);
+                }
+                Some(IpAddr::V6(_)) | None => {}
+            }
+        }
+        vacancy
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   no hook reported ------------------------------> Fault::NoHook: not a successor
+//!   standby, the hook fails or is refused ---------> Fault::HookUnusable: not a successor
 //!   owner, the hook has not succeeded yet ---------> a status problem
 //!     and it has failed or is missing for a while -> Fault::HookFailed: the owner gives way
 //! ```
@@ -22,7 +23,7 @@ use std::net::IpAddr;
 const REPORT_VALID_MS: u64 = 7_000;
 /// The time for which an owner's hook may fail, which allows for two retries.
 const RETRIES_MS: u64 = 5_000;
-/// The time for which a member whose hook failed stays unhealthy as a standby, which cannot test
+/// The time for which a member whose hook failed stays unhealthy as a standby, which may not test
 /// its hook. If every member's hook fails, the ownership stays with the last one for this long.
 const FAILURE_REMEMBERED_MS: u64 = 300_000;
 
@@ -49,7 +50,7 @@ pub(super) struct HookWatch {
 
 impl Succession {
     /// Returns the floating addresses that this owner's hook has yet to move here.
-    pub(in crate::succession) fn unmoved_addresses(&self, cx: &Context) -> Vec<IpAddr> {
+    pub(crate) fn unmoved_addresses(&self, cx: &Context) -> Vec<IpAddr> {
         let Some(owner) = cx.ownership.owner().filter(|_| cx.is_moved_by_hook()) else {
             return Vec::new();
         };
@@ -76,6 +77,8 @@ impl Succession {
         }
         let mut faults = Faults::NONE;
         faults.set(Fault::NoHook, is_missing);
+        let is_unusable = needs_hook && !is_missing && watch.is_failing && !cx.is_owner();
+        faults.set(Fault::HookUnusable, is_unusable);
         faults.set(Fault::HookFailed, gives_up || now < watch.failed_until);
         faults.set(Fault::ForeignAddress, self.is_common_foreign(cx));
         faults

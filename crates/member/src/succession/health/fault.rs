@@ -4,6 +4,7 @@ use holdfast_api::Problem;
 use holdfast_cluster::MemberId;
 use holdfast_packet::Side;
 use std::fmt;
+use std::net::Ipv4Addr;
 
 /// One reason why a member cannot serve, or can serve only badly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,12 +45,14 @@ pub enum Fault {
     HookFailed,
     /// The member cannot decrypt the secrets in the log.
     NoLogKey,
+    /// The member is a standby, and its hook for the floating addresses is refused or fails.
+    HookUnusable,
 }
 
 impl Fault {
     /// All health faults of a cluster member. A fault's position is its bit in messages between
     /// members, so new ones go at the end.
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::Silent(Side::Outside),
         Self::Silent(Side::Inside),
         Self::HostsSilent(Side::Outside),
@@ -71,6 +74,7 @@ impl Fault {
         Self::NoHook,
         Self::HookFailed,
         Self::NoLogKey,
+        Self::HookUnusable,
     ];
 
     fn bit(self) -> u32 {
@@ -92,8 +96,12 @@ impl Fault {
     }
 
     /// Returns the problem that `holdfast status` reports for a member with this fault.
-    pub(crate) fn problem(self, member: MemberId) -> Problem {
+    pub(crate) fn problem(self, member: MemberId, common: Option<Ipv4Addr>) -> Problem {
         match self {
+            Self::HookUnusable => match common {
+                Some(common) => Problem::member_hook_unusable(member, common),
+                None => Problem::member_hook_unusable(member, "the floating addresses"),
+            },
             Self::Silent(_) => Problem::member_probes_unanswered(member, self),
             Self::HostsSilent(_) => Problem::member_hosts_unreachable(member, self),
             Self::LargeFramesLost(_) => Problem::member_loses_large_frames(member, self),
@@ -145,6 +153,7 @@ impl fmt::Display for Fault {
             }
             Self::NoHook => f.write_str("it runs no hook that moves the floating addresses"),
             Self::HookFailed => f.write_str("its hook did not move the floating addresses"),
+            Self::HookUnusable => f.write_str("its hook could not move the floating addresses"),
             Self::NoLogKey => f.write_str("it has not received the log key"),
             Self::Agents => f.write_str("a target's agent is connected only to other members"),
         }

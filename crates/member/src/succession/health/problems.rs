@@ -119,7 +119,7 @@ fn member_problems(
     add: &mut impl FnMut(Problem),
 ) {
     for fault in faults.iter() {
-        add(fault.problem(member));
+        add(fault.problem(member, cx.config.addresses().map(|it| it.common)));
     }
     if faults.has_unknown() {
         add(Problem::member_unknown_fault(member));

@@ -1,0 +1,359 @@
+//! Asks whether another host has one of the floating addresses (RFC 5227).
+//!
+//! ```text
+//!   a process that has not seen its cluster serve --> may not become the owner while a host answers
+//!   the leader, for a change with a new address ----> refuses the change if a host answers
+//!   the owner --------------------------------------> reports a problem while a host answers
+//! ```
+//!
+//! The first case covers a new cluster, an old disk and a restored backup. A majority proves nothing
+//! there, because it may be as old. A process that has seen an owner serve never waits.
+//!
+//! An answer has no effect at a feature level at which the operator could not turn the probes off.
+
+use super::Networks;
+use super::frames::Punted;
+use super::network::broadcast_frame;
+use crate::config::Traffic;
+use crate::context::Context;
+use crate::event::MemberEvent;
+use crate::limits;
+use crate::member::Member;
+use crate::settings::Verdict;
+use crate::succession::Succession;
+use holdfast_api::Problem;
+use holdfast_cluster::{SettingMap, level};
+use holdfast_options::daemon::{addresses as options, nat};
+use holdfast_options::{Declaration, stored};
+use holdfast_packet::{MacAddr, Nanos, Side, arp, ndp};
+use ipnet::IpNet;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    Unknown,
+    Unused,
+    UsedBy(MacAddr),
+}
+
+/// The probing of one address.
+#[derive(Debug, Clone, Copy)]
+struct Probe {
+    side: Side,
+    finding: Finding,
+    unanswered: u8,
+    /// The time that a blocked member lets pass after the other host's last answer. That host may be the
+    /// real gateway, which an old disk must not replace during a failover or a reboot.
+    hold_ms: u64,
+    answered: Nanos,
+    due: Nanos,
+}
+
+impl Probe {
+    const fn new(side: Side, finding: Finding, due: Nanos) -> Self {
+        Self { side, finding, unanswered: 0, hold_ms: 0, answered: Nanos::ZERO, due }
+    }
+
+    const fn user(&self) -> Option<MacAddr> {
+        if let Finding::UsedBy(mac) = self.finding { Some(mac) } else { None }
+    }
+
+    /// Sends a probe from the port's MAC address, and from no address that a neighbour could learn.
+    fn send(&mut self, cx: &mut Context, now: Nanos, address: IpAddr) {
+        let is_held = !cx.is_owner() && now.ms_since(self.answered) < self.hold_ms;
+        if self.unanswered >= limits::ADDRESS_PROBES && !is_held {
+            self.finding = Finding::Unused;
+        }
+        self.unanswered = self.unanswered.saturating_add(1);
+        self.due = now.plus_ms(match self.finding {
+            Finding::Unused if cx.is_owner() => limits::ADDRESS_REVIEW_MS,
+            Finding::Unused => limits::ADDRESS_RETRY_MS,
+            _ if self.unanswered > limits::ADDRESS_PROBES => limits::ADDRESS_RETRY_MS,
+            Finding::Unknown | Finding::UsedBy(_) => limits::ADDRESS_PROBE_MS,
+        });
+        let mac = cx.config.mac(self.side);
+        let frame = match address {
+            IpAddr::V4(address) => broadcast_frame(&arp::Repr::probe(mac, address)),
+            IpAddr::V6(address) => {
+                let question = ndp::Solicitation::new(mac, ndp::link_local(mac), address);
+                Box::from(question.frame(None, mac).as_slice())
+            }
+        };
+        cx.out.transmit(self.side, frame);
+    }
+}
+
+/// The addresses that this member probes.
+#[derive(Debug, Default)]
+pub(super) struct AddressProbes {
+    has_seen_service: bool,
+    /// Whether `configured` matches the configuration and this member's role.
+    is_current: bool,
+    configured: BTreeMap<IpAddr, Probe>,
+    /// The number of the proposed change that this leader has looked at.
+    proposal: Option<u64>,
+    /// The new addresses of that change, until it has a verdict.
+    proposed: BTreeMap<IpAddr, Probe>,
+    /// The last claim of another host to this member's own address, and its time.
+    own_conflict: Option<(IpAddr, MacAddr, Nanos)>,
+}
+
+impl AddressProbes {
+    pub(super) const fn outdate(&mut self) {
+        self.is_current = false;
+    }
+
+    /// Records that an owner of this cluster uses the addresses.
+    pub(super) const fn note_service(&mut self) {
+        (self.has_seen_service, self.is_current) = (true, false);
+    }
+
+    /// Probes an address that another host has announced. A previous owner's late announcement is
+    /// not a conflict, so only the answer counts.
+    pub(super) fn verify(&mut self, now: Nanos, address: IpAddr) {
+        if let Some(probe) = self.configured.get_mut(&address) {
+            probe.due = probe.due.min(now.plus_ms(limits::ADDRESS_PROBE_MS));
+        }
+    }
+
+    pub(super) const fn note_own_conflict(&mut self, now: Nanos, address: IpAddr, by: MacAddr) {
+        self.own_conflict = Some((address, by, now));
+    }
+
+    fn due(&self) -> Option<Nanos> {
+        self.configured.values().chain(self.proposed.values()).map(|it| it.due).min()
+    }
+
+    fn follow(&mut self, cx: &Context, succession: &Succession, now: Nanos) {
+        self.is_current = true;
+        let before = std::mem::take(&mut self.configured);
+        let Some(traffic) = &cx.config.traffic else { return };
+        let is_standby = self.has_seen_service && !cx.is_owner();
+        if is_standby || !traffic.addresses.probes.conflicts || cx.is_moved_by_hook() {
+            return;
+        }
+        let (finding, due) = match self.has_seen_service {
+            true => (Finding::Unused, now.plus_ms(limits::ADDRESS_RETRY_MS)),
+            false => (Finding::Unknown, now),
+        };
+        for address in succession.floating_addresses(cx) {
+            let new = traffic.link_of(address).map(|side| Probe::new(side, finding, due));
+            self.configured.extend(before.get(&address).copied().or(new).map(|it| (address, it)));
+        }
+    }
+
+    /// Returns why the proposed change is refused, an empty text if it is not, or `None` until that
+    /// is known.
+    fn objection(&self) -> Option<String> {
+        let used = self.proposed.iter().find_map(|(address, it)| Some((address, it.user()?)));
+        if let Some((address, mac)) = used {
+            return Some(format!(
+                "{address} is in use by the host with MAC address {mac}; choose an unused address, or set `addresses.conflict_probes = false` if that host is only an ARP proxy"
+            ));
+        }
+        self.proposed.values().all(|it| it.finding == Finding::Unused).then(String::new)
+    }
+}
+
+impl Traffic {
+    /// Returns the network on which a neighbour could have `address`, unless the address is routed.
+    fn link_of(&self, address: IpAddr) -> Option<Side> {
+        let all = &self.addresses;
+        let further = all.further_commons.iter().map(|it| it.prefix);
+        let mut outside =
+            further.chain([all.outside_prefix]).chain(all.outside_v6.map(|it| it.prefix));
+        if outside.any(|it| it.contains(address)) {
+            return Some(Side::Outside);
+        }
+        let is_inside = self.inside_networks.iter().any(|it| it.contains(address))
+            || address == all.inside && !all.is_one_network()
+            || all.v6.is_some_and(|it| address == it.inside);
+        is_inside.then_some(Side::Inside)
+    }
+}
+
+fn statement<'a>(
+    settings: &'a SettingMap,
+    section: &str,
+    option: &Declaration,
+) -> Option<stored::Statement<'a>> {
+    let setting = settings.get(&format!("{section}.{}", option.stored_name()))?;
+    stored::find(std::str::from_utf8(setting.text().as_bytes()).ok()?, option)
+}
+
+/// Returns the floating addresses in `settings` that are not routed, and their networks. The parsed
+/// configuration lacks the addresses and networks that wait for a restart.
+fn written_addresses(settings: &SettingMap, traffic: &Traffic) -> BTreeMap<IpAddr, Side> {
+    let strings = |section, option| {
+        statement(settings, section, option).map(|it| it.strings()).unwrap_or_default()
+    };
+    let mut found = BTreeMap::new();
+    for (section, option, side, network) in [
+        ("addresses", options::COMMON, Side::Outside, options::OUTSIDE_PREFIX),
+        ("addresses", options::COMMON_IPV6, Side::Outside, options::OUTSIDE_PREFIX_IPV6),
+        ("addresses", options::FURTHER_COMMON, Side::Outside, options::OUTSIDE_PREFIX),
+        ("addresses", options::INSIDE, Side::Inside, options::INSIDE_PREFIX),
+        ("addresses", options::INSIDE_IPV6, Side::Inside, options::INSIDE_PREFIX_IPV6),
+        ("nat", nat::ADDRESSES, Side::Inside, options::INSIDE_PREFIX),
+    ] {
+        let network = strings("addresses", network).first().and_then(|it| it.parse::<IpNet>().ok());
+        for text in strings(section, option).iter().take(limits::PROBED_ADDRESSES_MAX) {
+            let Some(Ok(address)) = text.split(['/', ' ']).next().map(str::parse::<IpAddr>) else {
+                continue;
+            };
+            // Without its prefix, an inside IPv6 network contains every address.
+            let is_on_link =
+                text.contains('/') || network.map_or(address.is_ipv6(), |it| it.contains(&address));
+            found.extend(
+                traffic.link_of(address).or(is_on_link.then_some(side)).map(|it| (address, it)),
+            );
+        }
+    }
+    found
+}
+
+/// Returns the probes for the addresses that the proposed change adds.
+fn proposed_probes(
+    cx: &Context,
+    succession: &Succession,
+    now: Nanos,
+) -> Option<BTreeMap<IpAddr, Probe>> {
+    let (traffic, settings) = (cx.config.traffic.as_ref()?, cx.replica.state().settings());
+    let proposed = settings.proposed()?;
+    let option = |it| statement(&proposed, "addresses", it);
+    // The other shards may already use an address that is new to this one.
+    if option(options::MOVED_BY).is_some_and(|it| it.strings() == ["hook"])
+        || option(options::CONFLICT_PROBES).is_some_and(|it| it.is_false())
+        || cx.config.shard().is_some_and(|it| it > 0)
+        || cx.level() < level::MACHINE
+    {
+        return None;
+    }
+    let mut known = succession.floating_addresses(cx);
+    known.extend(written_addresses(settings.active(), traffic).into_keys());
+    let mut new = written_addresses(&proposed, traffic);
+    // The addresses that a hook has moved so far were never probed.
+    new.retain(|it, _| cx.is_moved_by_hook() || !known.contains(it));
+    new.retain(|it, _| !matches!(it, IpAddr::V4(it) if succession.machine_with(cx, *it).is_some()));
+    Some(new.into_iter().map(|(it, side)| (it, Probe::new(side, Finding::Unknown, now))).collect())
+}
+
+impl Member {
+    /// Sends the probes that are due, and gives the verdict on a proposed change's new addresses.
+    pub(crate) fn probe_addresses(&mut self, now: Nanos) {
+        let Self { cx, networks, succession, settings, .. } = self;
+        let probes = &mut networks.address_probes;
+        let proposal =
+            cx.ownership.claim().and_then(|_| cx.replica.state().settings().proposal()?.number);
+        let is_new = std::mem::replace(&mut probes.proposal, proposal) != proposal;
+        if is_new {
+            probes.proposed =
+                proposal.and_then(|_| proposed_probes(cx, succession, now)).unwrap_or_default();
+        } else if probes.is_current && probes.due().is_none_or(|due| now < due) {
+            return;
+        }
+        probes.follow(cx, succession, now);
+        let needs_verdict = is_new || !probes.proposed.is_empty();
+        probes.proposed.retain(|_, it| succession.is_port_up(it.side));
+        let all = probes.configured.iter_mut().chain(&mut probes.proposed);
+        for (address, probe) in all.filter(|(_, it)| it.due <= now) {
+            if succession.is_port_up(probe.side) {
+                probe.send(cx, now, *address);
+            } else {
+                // After a boot, a NIC may take seconds to get its link.
+                let due = now.plus_ms(limits::ADDRESS_PROBE_MS);
+                *probe = Probe { finding: Finding::Unknown, unanswered: 0, due, ..*probe };
+            }
+        }
+        if needs_verdict && let Some((proposal, problem)) = proposal.zip(probes.objection()) {
+            probes.proposed.clear();
+            settings.record_probes(now, Verdict { proposal, problem });
+        }
+    }
+}
+
+impl Networks {
+    pub(crate) fn address_probes_due(&self) -> Option<Nanos> {
+        if self.address_probes.is_current { self.address_probes.due() } else { Some(Nanos::ZERO) }
+    }
+
+    /// Returns whether this member may use the floating addresses once it is elected.
+    pub(crate) fn may_claim_addresses(&self, cx: &Context, now: Nanos) -> bool {
+        let AddressProbes { has_seen_service, is_current, configured, .. } = &self.address_probes;
+        *has_seen_service
+            || cx.level() < level::MACHINE && !cx.level_may_rise(now)
+            || *is_current && configured.values().all(|it| it.finding == Finding::Unused)
+    }
+
+    /// Handles a frame if it answers a probe, and returns whether it does.
+    pub(super) fn take_probe_answer(
+        &mut self,
+        cx: &mut Context,
+        succession: &Succession,
+        now: Nanos,
+        side: Side,
+        frame: &Punted,
+    ) -> bool {
+        let (probes, own) = (&mut self.address_probes, cx.config.mac(side));
+        let (address, by) = match frame {
+            Punted::Arp(it)
+                if it.operation == arp::Operation::Reply
+                    && (it.target_mac == own || it.target.is_unspecified()) =>
+            {
+                (IpAddr::V4(it.source), Some(it.source_mac))
+            }
+            Punted::Neighbour(ndp::Repr::Advertisement(it)) if it.solicited => {
+                (IpAddr::V6(it.target), it.target_mac)
+            }
+            _ => return false,
+        };
+        let is_configured = probes.configured.contains_key(&address);
+        let probe = probes.configured.get_mut(&address).or(probes.proposed.get_mut(&address));
+        let Some((probe, by)) = probe.zip(by) else { return false };
+        let is_member =
+            succession.other_port_macs().iter().any(|it| by == it.outside || by == it.inside);
+        // The owner's second port may be on the same segment.
+        if cx.is_owner() && Side::ALL.into_iter().any(|it| cx.config.is_own_mac(it, by)) {
+            return true;
+        }
+        if is_member && cx.replica.leader().is_some_and(|it| it != cx.config.id) {
+            probes.note_service();
+            return true;
+        }
+        if is_configured && probe.user().is_none() && cx.is_owner() {
+            cx.out.event(MemberEvent::AddressClaimed { side, address, by });
+        }
+        let pause_ms = if is_configured { limits::ADDRESS_RETRY_MS } else { 0 };
+        let hold_ms = limits::ADDRESS_HOLD_MAX_MS.min(probe.hold_ms + limits::ADDRESS_RETRY_MS / 2);
+        let used = Probe::new(probe.side, Finding::UsedBy(by), now.plus_ms(pause_ms));
+        *probe = Probe { hold_ms, answered: now, ..used };
+        is_configured
+    }
+
+    /// Reports the addresses of this member that other hosts have.
+    pub(crate) fn address_problems(&self, cx: &Context, now: Nanos, add: &mut impl FnMut(Problem)) {
+        let probes = &self.address_probes;
+        let is_in_effect =
+            cx.ownership.claim().is_some() && (!cx.is_owner() || cx.level() >= level::MACHINE);
+        // After several answers, the standby of an owner that serves would have seen that service.
+        let follows_owner = !cx.is_owner()
+            && cx.replica.state().owner().is_some_and(|it| cx.replica.leader() == Some(it.member));
+        let blocks_owner = |it: &Probe| follows_owner && it.hold_ms > limits::ADDRESS_RETRY_MS;
+        let configured =
+            probes.configured.iter().filter(|(_, it)| is_in_effect || blocks_owner(it));
+        let problems = configured.filter_map(|(address, it)| match (it.finding, cx.is_owner()) {
+            (Finding::UsedBy(mac), true) => Some(Problem::floating_address_conflict(address, mac)),
+            (Finding::UsedBy(mac), false) => Some(Problem::address_in_use(address, mac)),
+            (Finding::Unknown, false) => Some(Problem::address_probing(address)),
+            (Finding::Unknown | Finding::Unused, _) => None,
+        });
+        problems.take(limits::CONFLICTS_SHOWN).for_each(&mut *add);
+        if let Some((address, mac, at)) = probes.own_conflict
+            && now.ms_since(at) < limits::DUPLICATE_ADDRESS_REPORT_MS
+            && cx.config.addresses().is_some_and(|it| it.probes.conflicts)
+        {
+            add(Problem::member_address_conflict(address, mac));
+        }
+    }
+}

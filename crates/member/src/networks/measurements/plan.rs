@@ -1,0 +1,104 @@
+//! Derives from the connections which pools to watch and which paths to test.
+
+use crate::Connection;
+use crate::config::SourceNat;
+use crate::limits;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+/// The span of a /8. A wider range stands for "anywhere", and so leads through the router.
+const NETWORK_SPAN_MAX: u128 = (1 << 24) - 1;
+
+/// The addresses that inside hosts see on the peers' packets.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    AnyNat,
+    Address(Ipv4Addr),
+    Pool(String),
+}
+
+/// The part of the measurements that depends on the connections. It is built with the other lookup
+/// tables, outside the time-critical thread.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// The name of each pool, and of a connection that uses the pool.
+    pub(super) pools: BTreeMap<String, String>,
+    /// The origins whose packets pass the inside router.
+    pub(super) routed: BTreeSet<Origin>,
+    /// Whether any of these origins has a full tunnel.
+    pub(super) has_full_tunnel: bool,
+    pub(super) dns: BTreeSet<(Origin, Ipv4Addr)>,
+}
+
+impl Plan {
+    pub(crate) fn of(connections: &[Connection]) -> Self {
+        let mut plan = Self::default();
+        connections.iter().for_each(|it| plan.add(it));
+        // A query for a server behind a tunnel must not leave in clear.
+        for (range, _) in connections.iter().flat_map(|it| it.remote_ranges()) {
+            plan.dns
+                .retain(|(_, it)| range.span() > NETWORK_SPAN_MAX || !range.contains((*it).into()));
+        }
+        plan
+    }
+
+    fn add(&mut self, connection: &Connection) {
+        let pool = connection.pool.as_ref();
+        self.pools.extend(pool.map(|it| (it.name.clone(), connection.name.clone())));
+        let origins: Vec<_> = match (&connection.source_nat, pool) {
+            (SourceNat::Any, _) => vec![Origin::AnyNat],
+            (SourceNat::Only(all), _) => all.iter().copied().map(Origin::Address).collect(),
+            // The owner answers ARP only for the leased addresses of an on-link pool.
+            (SourceNat::Off, Some(pool)) if pool.on_link.is_empty() => {
+                vec![Origin::Pool(pool.name.clone())]
+            }
+            (SourceNat::Off, _) => return,
+        };
+        let local = || connection.local_ts.iter().map(|it| it.addresses);
+        let is_full = connection.allow.is_none()
+            && local().any(|it| it.first().is_ipv4() && it.span() > NETWORK_SPAN_MAX);
+        let is_routed = is_full || connection.source_nat.is_on();
+        self.has_full_tunnel |= is_full;
+        for origin in origins {
+            for server in pool.iter().flat_map(|it| &it.dns) {
+                if let IpAddr::V4(address) = *server
+                    && local().any(|it| it.contains(*server))
+                    && connection.local_maps.is_empty()
+                    && self.dns.len() < limits::PATH_TESTS_MAX
+                {
+                    self.dns.insert((origin.clone(), address));
+                }
+            }
+            if is_routed && self.routed.len() < limits::PATH_TESTS_MAX {
+                self.routed.insert(origin);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_ike::AddressPool;
+    use holdfast_ipsec::TrafficSelector;
+
+    #[test]
+    fn only_dns_servers_that_users_reach_in_clear_are_tested_from_the_address_that_they_see() {
+        let [inside, remote, unreachable] =
+            [[10, 0, 0, 53], [10, 7, 0, 53], [192, 0, 2, 53]].map(Ipv4Addr::from);
+        let dns = [inside, remote, unreachable].map(IpAddr::V4).into();
+        let pool = AddressPool { name: "people".to_owned(), dns, ..AddressPool::default() };
+        let mut branch = Connection::new("branch", b"key"[..].into());
+        branch.remote_ts = vec![TrafficSelector::prefix([10, 7, 0, 0].into(), 16)];
+        let mut users = Connection::new("users", b"key"[..].into());
+        users.local_ts = vec![TrafficSelector::prefix([10, 0, 0, 0].into(), 8)];
+        users.pool = Some(pool.into());
+        let plan = Plan::of(&[branch.clone(), users.clone()]);
+        assert_eq!(Vec::from_iter(plan.dns), [(Origin::Pool("people".to_owned()), inside)]);
+        assert!(plan.routed.is_empty());
+        users.source_nat = SourceNat::Any;
+        let plan = Plan::of(&[branch, users]);
+        assert_eq!(Vec::from_iter(plan.dns), [(Origin::AnyNat, inside)]);
+        assert_eq!(Vec::from_iter(plan.routed), [Origin::AnyNat]);
+    }
+}

@@ -1,0 +1,183 @@
+//! Address conflicts and the owner's measurements, on a single member.
+
+use super::{config, next_moment};
+use crate::testing::COMMON;
+use crate::{Connection, Input, Member, MemberConfig, Output, Probes, SourceNat, Traffic};
+use holdfast_cluster::level;
+use holdfast_datapath::{OutsideV6, Prefix, WorkerCommand, WorkerEvent};
+use holdfast_ike::AddressPool;
+use holdfast_ipsec::{AddressRange, TrafficSelector};
+use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp, ipv4, ipv6, ndp};
+use holdfast_replica::Recovered;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+const HOST: MacAddr = MacAddr([2, 0, 0, 7, 7, 7]);
+const OWN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 10);
+const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+const DNS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 53);
+
+struct Lan {
+    member: Member,
+    now: Nanos,
+    /// The addresses for which a host answers ARP or neighbour discovery.
+    neighbours: Vec<IpAddr>,
+    /// The hosts that answer only the member's own address.
+    filtering: Vec<Ipv4Addr>,
+    /// The source and destination of every packet that the member has sent.
+    contacts: BTreeSet<[Ipv4Addr; 2]>,
+}
+
+impl Lan {
+    fn new(level_max: u32, edit: impl FnOnce(&mut Traffic)) -> Self {
+        let (mut config, now) = (MemberConfig { level_max, ..config() }, Nanos::from_secs(1));
+        let traffic = config.traffic.as_mut().unwrap();
+        let ranges = vec![AddressRange::V4([10, 9, 0, 1].into(), [10, 9, 0, 9].into())];
+        let pool = AddressPool {
+            name: "people".into(),
+            ranges,
+            dns: vec![DNS.into()],
+            ..AddressPool::default()
+        };
+        let mut users = Connection::new("people", b"key"[..].into());
+        users.local_ts = vec![TrafficSelector::prefix([0; 4].into(), 0)];
+        users.remote_ts = pool.selectors();
+        users.pool = Some(pool.into());
+        traffic.ike.connections.push(users);
+        traffic.own.v4 = [None, Some(OWN)];
+        traffic.addresses.inside_gateway = Some(ROUTER);
+        traffic.addresses.probes = Probes { conflicts: true, paths: true, hosts: Vec::new() };
+        edit(traffic);
+        let member = Member::new(config, Recovered::default(), [3; 32], now).unwrap();
+        Self {
+            member,
+            now,
+            neighbours: vec![ROUTER.into()],
+            filtering: Vec::new(),
+            contacts: BTreeSet::new(),
+        }
+    }
+
+    fn answer(&mut self, request: &[u8]) -> Option<Vec<u8>> {
+        let (to, packet) = (MacAddr(request[6..12].try_into().unwrap()), &request[14..]);
+        if let Ok(it) = arp::Repr::parse(packet) {
+            return self
+                .neighbours
+                .contains(&it.target.into())
+                .then(|| it.reply(HOST).frame(to).to_vec());
+        }
+        if let Ok(Ok(ndp::Repr::Solicitation(it))) =
+            ipv6::View::parse(packet).map(|it| ndp::Repr::parse(&it))
+        {
+            return self
+                .neighbours
+                .contains(&it.target.into())
+                .then(|| it.answer(HOST).frame(Some(to), HOST).to_vec());
+        }
+        let ip = ipv4::View::parse(packet).ok()?;
+        let (source, host, mut message) = (ip.source(), ip.destination(), ip.payload().to_vec());
+        self.contacts.insert([source, host]);
+        let is_filtered = source != OWN && self.filtering.contains(&host);
+        let reply = if ip.protocol() == ipv4::PROTOCOL_UDP {
+            message[10..12].copy_from_slice(&[0x81, if is_filtered { 5 } else { 0 }]);
+            frame::udp_packet(host, 53, source, 500, &message[8..])
+        } else if is_filtered {
+            return None;
+        } else {
+            icmp::answer_echo(&mut message);
+            frame::ipv4_packet(&ipv4::Repr::new(host, source, ipv4::PROTOCOL_ICMP, 0), &message)
+        };
+        Some(frame::ethernet_frame(to, HOST, &reply))
+    }
+
+    fn receive(&mut self, side: Side, frame: &[u8]) {
+        let event = WorkerEvent::Punt { side, frame: frame.into() };
+        self.member.handle(self.now, Input::Worker { worker: 0, event });
+    }
+
+    /// Runs the member, and returns the code and the subject of each problem.
+    fn run(&mut self, seconds: u64) -> Vec<String> {
+        let end = self.now.plus_secs(seconds);
+        while self.now < end {
+            self.now = next_moment(&self.member, self.now);
+            self.member.handle_timeout(self.now);
+            while let Some(output) = self.member.poll_output() {
+                match output {
+                    Output::Persist(it) => {
+                        self.member.handle(self.now, Input::Persisted(it.number))
+                    }
+                    Output::Worker { command: WorkerCommand::Transmit { side, frame }, .. } => {
+                        self.answer(&frame).iter().for_each(|it| self.receive(side, it));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        self.member
+            .status(self.now)
+            .problems
+            .iter()
+            .map(|it| format!("{} {}", it.code, it.subject))
+            .collect()
+    }
+}
+
+#[test]
+fn new_member_waits_for_an_ipv4_or_ipv6_address_that_another_host_has() {
+    let common: Ipv6Addr = "2001:db8::100".parse().unwrap();
+    let prefix = Prefix { address: common.into(), length: 64 };
+    for address in [IpAddr::V4(COMMON), common.into(), [192, 0, 2, 100].into()] {
+        let mut lan = Lan::new(level::LEVEL, |it| {
+            it.addresses.outside_v6 = Some(OutsideV6 { common, prefix, gateway: None })
+        });
+        lan.neighbours.push(address);
+        assert_eq!(lan.run(3), [format!("address_in_use {address}")]);
+        assert!(!lan.member.is_active_owner(lan.now));
+        lan.neighbours.pop();
+        assert_eq!(lan.run(1).len(), 1, "the other host may only be restarting");
+        assert!(lan.run(2).is_empty() && lan.member.is_active_owner(lan.now));
+    }
+}
+
+#[test]
+fn probes_have_no_effect_at_a_feature_level_that_cannot_turn_them_off() {
+    let mut lan = Lan::new(level::MACHINE - 1, |_| ());
+    lan.neighbours.push(COMMON.into());
+    assert_eq!(lan.run(3), [""; 0]);
+    assert!(lan.member.is_active_owner(lan.now) && lan.contacts.is_empty());
+}
+
+#[test]
+fn another_hosts_claim_to_the_members_own_address_is_a_problem() {
+    let mut lan = Lan::new(level::LEVEL, |_| ());
+    lan.receive(Side::Inside, &arp::Repr::announcement(HOST, OWN).frame(MacAddr::BROADCAST));
+    assert_eq!(lan.run(2), ["member_address_conflict 192.0.2.10"]);
+}
+
+#[test]
+fn paths_are_tested_from_the_users_address_and_reach_no_other_host() {
+    for (nat, source) in [(SourceNat::Off, [10, 9, 0, 1]), (SourceNat::Any, [192, 0, 2, 100])] {
+        let mut lan = Lan::new(level::LEVEL, |it| it.ike.connections[0].source_nat = nat);
+        let source = Ipv4Addr::from(source);
+        assert_eq!(lan.run(3), [""; 0]);
+        assert_eq!(lan.contacts, [[source, ROUTER], [source, DNS]].into());
+        lan.filtering = vec![ROUTER];
+        assert_eq!(lan.run(10), [""; 0], "the DNS server's answer shows that the router forwards");
+        lan.filtering = vec![ROUTER, DNS];
+        assert_eq!(lan.run(10), vec![format!("path_failed {source}"); 2]);
+        assert!(lan.member.is_active_owner(lan.now));
+        lan.filtering.clear();
+        assert_eq!(lan.run(2), [""; 0]);
+    }
+}
+
+#[test]
+fn full_tunnel_without_a_router_that_answers_arp_is_a_problem() {
+    let mut lan = Lan::new(level::LEVEL, |_| ());
+    lan.neighbours.clear();
+    assert_eq!(lan.run(6), ["router_unresolved 192.0.2.1"]);
+    let mut lan = Lan::new(level::LEVEL, |it| {
+        (it.addresses.inside_gateway, it.own.is_shared) = (None, [true; 2])
+    });
+    assert_eq!(lan.run(2), ["router_missing 203.0.113.53"]);
+}
