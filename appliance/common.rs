@@ -5,6 +5,7 @@ pub mod agent_protocol;
 pub mod audit;
 pub(crate) mod child_output;
 pub mod clock;
+pub(crate) mod conflicts;
 pub(crate) mod cpu;
 pub(crate) mod deadline;
 pub mod event_log;

@@ -5,10 +5,10 @@
 //! A file is often checked on another machine than its member's. Whatever is missing there is not a
 //! fault, but is reported as not checked.
 
-use crate::common::os;
 use crate::common::pki::{self, Credentials, PkiError};
 use crate::common::socket_access::find_group;
 use crate::common::store::{self, StoreError};
+use crate::common::{cpu, os};
 use crate::config::packet_memory::Demand;
 use crate::config::shared::Document;
 use crate::config::{self, AgentConfig, Config, ConfigError, Problems, Traffic, Warning};
@@ -269,6 +269,9 @@ impl<'t> Preflight<'t> {
                 self.device(["shard", option], device);
             }
             self.cpus(["shard", "cpus"], &entry.cpus, workers);
+        }
+        if let Some(what) = cpu::fault().filter(|_| self.is_intended_host) {
+            self.problems.fault(0, what, cpu::REMEDY);
         }
         if let Some(level) = traffic.dpdk.aead.filter(|level| !level.is_available()) {
             let what = format!(

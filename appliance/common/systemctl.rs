@@ -28,3 +28,35 @@ pub(crate) fn enable_and_start(unit: &str) -> Result<bool, String> {
     // The appliance has a read-only /etc, in which its units are already enabled.
     enabled.or_else(|_| systemctl(&["start", "--no-block", unit]).map(|()| false))
 }
+
+/// Returns how a unit's process ended, if the unit has failed or waits for its restart.
+pub(crate) fn failure(unit: &str) -> Option<String> {
+    let mut command = Command::new("systemctl");
+    command.args(["show", "--property=Result,ExecMainStatus", unit]).stdin(Stdio::null());
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().ok()?;
+    let output = super::child_output::collect(child).ok()?;
+    Some(format!("{unit} {}", ending(&String::from_utf8_lossy(&output.stdout))?))
+}
+
+fn ending(properties: &str) -> Option<String> {
+    let value = |name: &str| properties.lines().find_map(|it| it.strip_prefix(name));
+    Some(match (value("Result=")?, value("ExecMainStatus=")?) {
+        ("success", _) => return None,
+        ("signal" | "core-dump", "4") => "ran an instruction that this CPU lacks (SIGILL)".into(),
+        ("signal" | "core-dump", signal) => format!("was killed by signal {signal}"),
+        ("exit-code", code) => format!("exited with code {code}"),
+        (result, _) => format!("has failed ({result})"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn end_of_a_unit_is_described_only_if_it_failed() {
+        let ending = |result| super::ending(&format!("Result={result}\nExecMainStatus=4\n"));
+        assert_eq!((ending("success"), super::ending("")), (None, None));
+        assert!(ending("signal").unwrap().contains("SIGILL"));
+        assert_eq!(ending("exit-code").unwrap(), "exited with code 4");
+        assert_eq!(ending("oom-kill").unwrap(), "has failed (oom-kill)");
+    }
+}

@@ -8,11 +8,12 @@ use crate::cli::request::{self, call};
 use crate::cli::settings::{as_map, fetch};
 use crate::cli::shards::configuration::differences;
 use crate::cli::shards::{Shards, configs, daemon_unit, grouped};
-use crate::common::clock;
+use crate::common::{clock, cpu, systemctl};
 use crate::config::Config;
 use crate::config::shards::socket_of;
 use crate::config::shared::config_of;
 use holdfast_api::{Problem, ProblemCode, ResponseKind};
+use holdfast_crypto::Level;
 use serde_json::json;
 use std::path::Path;
 
@@ -46,6 +47,10 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
     }
     if let Some(config) = configs.first().filter(|it| sharing::applies_to(it)) {
         findings.extend(of_shared_interface(base, file, config));
+    }
+    if configs.iter().any(|it| !it.is_witness()) && !Level::Aesni.is_available() {
+        let what = "this CPU lacks AES-NI, PCLMULQDQ or AVX, so encryption is several times slower";
+        findings.push(finding("ciphers", Verdict::Advice, what, cpu::REMEDY));
     }
     if shards.numbers.len() > configs.len() {
         let what = format!(
@@ -120,6 +125,9 @@ fn of_member(socket: &Path, shard: u8) -> Vec<Finding> {
                 .filter(|it| it.known_code() == Some(ProblemCode::MemoryNotLocked));
             let advice = unlocked.map(|it| Finding { verdict: Verdict::Advice, ..of(it) });
             status.problems.iter().map(of).chain(well).chain(advice).collect()
+        }
+        _ if let Some(what) = systemctl::failure(&daemon_unit(shard)) => {
+            vec![finding("member", Verdict::Fault, what, "read the reason in the unit's journal")]
         }
         _ => vec![finding(
             "member",

@@ -4,6 +4,7 @@ use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::host_setup::{self, HostError, Step, drop_in};
 use crate::cli::shards::{configs, one_config};
+use crate::common::cpu;
 use crate::common::handover::{self, User};
 use crate::common::opener::{self, OpenerArguments};
 use crate::common::programs::examples;
@@ -125,6 +126,9 @@ fn prepare(file: &Path, shard: Option<u8>, dry_run: bool, skip_missing: bool) ->
     let shards = configs(file, shard)?;
     let unblocked: Vec<_> = shards.iter().filter(|_| !dry_run).filter_map(restore_blocks).collect();
     let root = Path::new("/");
+    if let Some(what) = cpu::fault().filter(|_| shards.iter().any(|it| !it.is_witness())) {
+        return Err(Fault::failure(what, cpu::REMEDY));
+    }
     let skipped = if skip_missing { host_setup::missing_nics(&shards, root) } else { Vec::new() };
     let steps = host_setup::plan(&shards, root, &skipped).map_err(|error| refused(&error))?;
     if !dry_run {

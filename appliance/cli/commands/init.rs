@@ -240,6 +240,7 @@ fn check(
 /// Starts the services, and waits until the member serves its first configuration.
 fn start(socket: &Path, arguments: &InitArguments, notes: &mut Vec<String>) -> Result<(), Fault> {
     let failed = |what: String| {
+        let what = systemctl::failure("holdfastd").unwrap_or(what);
         Fault::failure(
             format_args!("the files are written, but the gateway does not run: {}", escape(&what)),
             "check `journalctl -u holdfastd` and `holdfast doctor`, then run `systemctl enable --now holdfastd \

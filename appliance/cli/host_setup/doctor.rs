@@ -7,6 +7,7 @@
 use super::nics;
 use super::tuning::Tuning;
 use crate::cli::shards::daemon_unit;
+use crate::common::cpu;
 use crate::common::pki::{Credentials, Expiry};
 use crate::common::plural::counted;
 use crate::common::topology::{cpus_in, free_mb, used_by_daemon_mb};
@@ -192,6 +193,9 @@ fn nics_of(traffic: &Traffic, root: &Path, shard: u8, prepare: &str) -> Vec<Find
 
 fn processors(dpdk: &Dpdk, tuning: &Tuning<'_>, root: &Path, file: &Path) -> Finding {
     const CHECK: &str = "processors";
+    if let Some(what) = cpu::fault() {
+        return finding(CHECK, Verdict::Fault, what, cpu::REMEDY);
+    }
     let (online, isolated) = (cpus_in(root, "cpu/online"), cpus_in(root, "cpu/isolated"));
     let missing: Vec<String> =
         dpdk.cpus.iter().filter(|cpu| !online.contains(cpu)).map(usize::to_string).collect();
