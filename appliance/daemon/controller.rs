@@ -650,6 +650,8 @@ impl Controller {
         if let Some(routes) = self.parts.workers.take_machine_routes() {
             self.parts.member.set_machine_routes(routes);
         }
+        let reports = self.parts.workers.host_reports(&self.parts.tables.newest());
+        reports.into_iter().try_for_each(|it| self.handle(Input::HostReport(it)))?;
         if self.parts.workers.any_port_lost() && !self.port_lost {
             log::warn!(
                 event = "port_lost",

@@ -322,6 +322,11 @@ impl WorkerSet {
         self.claims.iter_mut().for_each(|claims| claims.follow(tables));
     }
 
+    /// Takes the new reports about the shared interfaces. `tables` are the newest published tables.
+    pub fn host_reports(&self, tables: &Tables) -> Vec<holdfast_member::HostReport> {
+        self.claims.iter().filter_map(|it| it.reports.take(&tables.nat)).collect()
+    }
+
     /// Adds or removes the routes from this machine to the peers, if an interface is shared.
     pub fn set_owner(&mut self, is_owner: bool) {
         self.claims.iter_mut().for_each(|claims| claims.set_owner(is_owner));

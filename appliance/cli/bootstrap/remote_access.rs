@@ -79,6 +79,8 @@ impl RemoteAccess {
             "machine_networks = true",
             "Users reach this machine's other networks.",
         );
+        let ports = format!("host_ports = \"{}\"", holdfast_member::NatConfig::WIDE_HOST_PORTS);
+        explained(&mut text, &ports, "The users' ports on this machine's own address.");
         let (public, pool) = (Value::from(self.public.as_str()), self.pool);
         // One account must not be able to take the whole pool.
         let devices = ((1_u64 << (32 - pool.length())) / 4).clamp(1, 10);

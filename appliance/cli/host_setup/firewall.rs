@@ -155,25 +155,44 @@ impl Chain {
         format!("{}; do the same with `{tool} {replies}`", self.remedy(interface, None))
     }
 
-    /// Returns the advice to accept a TCP port, or else everything from `interface`.
-    pub(super) fn remedy(&self, interface: &str, port: Option<u16>) -> String {
+    /// Returns the advice to accept a TCP port from some sources, or else everything from `interface`.
+    pub(super) fn remedy(&self, interface: &str, port: Option<(u16, &[String])>) -> String {
         let Self { tool, table, name, .. } = self;
-        let rule = match (self.manager(), port) {
-            ("ufw", Some(port)) => return format!("ufw allow {port}/tcp"),
-            ("ufw", None) => return format!("ufw allow in on {interface}"),
-            ("firewalld", _) => {
-                let trusted = || format!("--zone=trusted --add-interface={interface}");
-                let change = port.map_or_else(trusted, |it| format!("--add-port={it}/tcp"));
-                return format!("firewall-cmd --permanent {change} && firewall-cmd --reload");
+        let rule = |port: Option<(u16, &String)>| match (self.manager(), port) {
+            ("ufw", Some((port, from))) => {
+                format!("ufw allow from {from} to any port {port} proto tcp")
             }
-            ("nftables", Some(port)) => {
-                format!("insert rule {table} {name} tcp dport {port} accept")
+            ("ufw", None) => format!("ufw allow in on {interface}"),
+            ("firewalld", Some((port, from))) => format!(
+                "firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address={from} port port={port} protocol=tcp accept'"
+            ),
+            ("firewalld", None) => {
+                format!("firewall-cmd --permanent --zone=trusted --add-interface={interface}")
             }
-            ("nftables", None) => format!("insert rule {table} {name} iifname {interface} accept"),
-            (_, Some(port)) => format!("-t {table} -I {name} -p tcp --dport {port} -j ACCEPT"),
-            (_, None) => format!("-t {table} -I {name} -i {interface} -j ACCEPT"),
+            ("nftables", Some((port, from))) => {
+                format!("nft insert rule {table} {name} ip saddr {from} tcp dport {port} accept")
+            }
+            ("nftables", None) => {
+                format!("nft insert rule {table} {name} iifname {interface} accept")
+            }
+            (_, Some((port, from))) => {
+                format!("{tool} -t {table} -I {name} -s {from} -p tcp --dport {port} -j ACCEPT")
+            }
+            (_, None) => format!("{tool} -t {table} -I {name} -i {interface} -j ACCEPT"),
         };
-        format!("run `{tool} {rule}`, and add the rule to the firewall's saved configuration")
+        let commands = match port {
+            Some((port, sources)) => {
+                Vec::from_iter(sources.iter().map(|it| rule(Some((port, it))))).join(" && ")
+            }
+            None => rule(None),
+        };
+        match self.manager() {
+            "ufw" => commands,
+            "firewalld" => commands + " && firewall-cmd --reload",
+            _ => {
+                format!("run `{commands}`, and add the rule to the firewall's saved configuration")
+            }
+        }
     }
 }
 

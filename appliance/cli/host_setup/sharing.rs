@@ -4,12 +4,13 @@
 //! such as Docker's, do not matter. Rules for traffic to the machine itself do.
 
 use super::doctor::{Finding, Verdict, finding, passed};
-use super::firewall::{Firewall, Probe, port_range};
+use super::firewall::{Firewall, Probe};
 use super::network::{HostNetwork, other_networks, output_of};
 use crate::cli::commands::hooks::has_address_hook;
 use crate::config::{Config, MovedBy, Traffic};
+use holdfast_api::Problem;
 use holdfast_ipsec::AddressRange;
-use holdfast_netdev::HOST_INTERFACE;
+use holdfast_netdev::{HOST_INTERFACE, KernelPorts};
 use holdfast_packet::route::NextHop;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -50,8 +51,9 @@ pub(in crate::cli) fn examine(
     let traffic = running.map_or(own, |it| &it.traffic);
     let (checks, firewall) = (Checks { interface, address, traffic, host }, Firewall::read());
     let members = running.map_or(config.cluster.members.len(), |it| it.members);
-    let mut ports = checks.sockets();
-    ports.extend(checks.redirections(&firewall));
+    let mut open = Vec::new();
+    let mut ports = checks.sockets(&mut open);
+    ports.extend(checks.redirections(&firewall, open));
     ports.extend(checks.kernel_ports(running.is_some()));
     let mut findings = Vec::new();
     for (check, problems, otherwise) in [
@@ -176,7 +178,8 @@ impl Checks<'_> {
         all
     }
 
-    fn sockets(&self) -> Vec<Conflict> {
+    /// Checks the machine's listening sockets, and adds their ports to `open`.
+    fn sockets(&self, open: &mut Vec<u16>) -> Vec<Conflict> {
         let conflict = |line: &str| {
             let words: Vec<&str> = line.split_whitespace().collect();
             let (protocol, (bound, port)) = (*words.first()?, words.get(4)?.rsplit_once(':')?);
@@ -194,9 +197,8 @@ impl Checks<'_> {
                     "stop and disable the other IKE daemon, such as strongSwan or libreswan";
                 return Some((Verdict::Fault, what, remedy.to_owned()));
             }
-            self.nat_ports()
-                .filter(|it| it.contains(&port))
-                .map(|_| within_nat_ports(Verdict::Advice, &what))
+            open.push(port);
+            None
         };
         match output_of("ss", &["--no-header", "-lntup"]) {
             Ok(text) => text.lines().filter_map(conflict).collect(),
@@ -207,7 +209,8 @@ impl Checks<'_> {
         }
     }
 
-    fn redirections(&self, firewall: &Firewall) -> Vec<Conflict> {
+    /// Checks the forwarded ports. Source NAT skips those that are `open`, as Docker's are.
+    fn redirections(&self, firewall: &Firewall, mut open: Vec<u16>) -> Vec<Conflict> {
         let find = |protocol: &'static str, ports: &RangeInclusive<u16>| {
             let (chain, port) = firewall.redirecting(&self.probe(protocol, 0), ports)?;
             Some(format!("{chain} forwards {} port {port}", protocol.to_uppercase()))
@@ -216,19 +219,34 @@ impl Checks<'_> {
         let remedy = "remove that rule, or stop the container that publishes the port";
         let of_ike =
             of_ike.map(|what| (Verdict::Fault, what + ", which IKE needs", remedy.to_owned()));
-        let of_nat = ["tcp", "udp"].into_iter().filter_map(|it| find(it, self.nat_ports()?));
-        of_ike.chain(of_nat.map(|what| within_nat_ports(Verdict::Fault, &what))).collect()
+        let mut all: Vec<_> = of_ike.collect();
+        let Some(nat) = self.nat_ports() else { return all };
+        open.extend(KernelPorts::read().into_iter().flat_map(|it| it.divide(nat).services));
+        let unknown: Vec<u16> = nat.clone().filter(|it| !open.contains(it)).collect();
+        for protocol in ["tcp", "udp"] {
+            let mut runs = unknown.chunk_by(|port, next| port + 1 == *next);
+            if let Some(what) = runs.find_map(|it| find(protocol, &(it[0]..=it[it.len() - 1]))) {
+                let remedy = "add the port to net.ipv4.ip_local_reserved_ports, so that source NAT skips it, or keep a wide range out of nat.host_ports";
+                all.push((
+                    Verdict::Fault,
+                    what + ", which is within nat.host_ports",
+                    remedy.to_owned(),
+                ));
+            }
+        }
+        all
     }
 
     /// Checks that the kernel picks no port of source NAT for its own flows.
     fn kernel_ports(&self, is_running: bool) -> Option<Conflict> {
-        let read = |name| std::fs::read_to_string(Path::new("/proc/sys/net/ipv4").join(name)).ok();
-        let range = read("ip_local_port_range")?.split_whitespace().collect::<Vec<_>>().join("-");
-        let reserved: Vec<_> =
-            read("ip_local_reserved_ports")?.trim().split(',').filter_map(port_range).collect();
-        let nat = self.nat_ports()?;
-        port_range(&range)?
-            .find(|port| nat.contains(port) && !reserved.iter().any(|it| it.contains(port)))?;
+        let (nat, kernel) = (self.nat_ports()?, KernelPorts::read().ok()?);
+        let division = kernel.divide(nat);
+        if let Some(left) = division.shortage {
+            let Problem { what, next_action, .. } = Problem::kernel_ports_taken(self.address, left);
+            return Some((Verdict::Advice, what, next_action));
+        }
+        division.taken.difference(&kernel.reserved).next()?;
+        let range = format!("{}-{}", kernel.ephemeral.start(), kernel.ephemeral.end());
         let what = format!(
             "the kernel's port range {range} (net.ipv4.ip_local_port_range) overlaps nat.host_ports {}-{}",
             nat.start(),
@@ -265,7 +283,17 @@ impl Checks<'_> {
         {
             let verdict = if members > 1 { Verdict::Fault } else { Verdict::Advice };
             let what = format!("{chain} blocks TCP port {port}, so no other member can connect");
-            all.push((verdict, what, chain.remedy(interface, Some(port))));
+            // Only members need the port. Without any, the next one is probably a neighbor.
+            let others = config.cluster.members.iter().filter_map(|it| v4(it.address.ip()));
+            let mut sources: Vec<_> =
+                others.filter(|it| *it != address).map(|it| it.to_string()).collect();
+            if sources.is_empty() || sources.len() + 1 < members {
+                let networks =
+                    self.host.networks().map(|it| it.0).filter(|it| it.contains(address));
+                let own = networks.max_by_key(|it| it.length());
+                sources.push(own.map_or_else(|| address.to_string(), |it| it.to_string()));
+            }
+            all.push((verdict, what, chain.remedy(interface, Some((port, &sources)))));
         }
         let source = self.pools().next().map(|it| it.1);
         let of_peer = Probe { interface: HOST_INTERFACE, source, ..self.probe("tcp", ANY_PORT) };
@@ -299,9 +327,4 @@ impl Checks<'_> {
         }
         all
     }
-}
-
-fn within_nat_ports(verdict: Verdict, what: &str) -> Conflict {
-    let remedy = "move that service to another port, or change host_ports in [nat]";
-    (verdict, format!("{what}, which is within nat.host_ports"), remedy.to_owned())
 }

@@ -1,6 +1,7 @@
 //! Ports on an interface that is shared with the kernel.
 
 mod claims;
+mod report;
 mod routes;
 
 pub(super) use claims::ClaimsThread;
@@ -10,15 +11,13 @@ use crate::common::log;
 use crate::config::packet_memory::MTU_STANDARD;
 use crate::config::{self, Driver};
 use crate::daemon::platform::descriptor_store;
+use holdfast_api::Problem;
 use holdfast_dpdk_wrap::{Mbuf, Mempool, PortStatistics, QueuePair};
 use holdfast_netdev::{Interface, Options, Queue};
 use holdfast_packet::{ArrayVec, BURST, MacAddr, Port, Side};
+use report::Reporter;
 use std::path::Path;
 use std::{fs, io};
-
-/// The NIC drivers that keep their link while an XDP program is attached or removed. Nearly all others
-/// restart it, which would interrupt the machine's other traffic at each start and stop.
-const SEAMLESS_XDP: [&str; 2] = ["sfc", "virtio_net"];
 
 /// Opens the shared interface of `port`, which serves `sides`.
 pub(super) fn open(
@@ -50,32 +49,46 @@ pub(super) fn open(
     if descriptor_store::exists() && sides.contains(&Side::Inside) {
         keeper.guard_ports(&interface).map_err(failed)?;
     }
-    let obstacle = match port.driver {
-        _ if !sides.contains(&Side::Outside) => Some("the inside port receives no ESP".to_owned()),
-        Driver::AfPacket => Some("outside.driver selects it".to_owned()),
-        Driver::AfXdp => interface.attach_xdp(&mut queues).map(|()| None).map_err(failed)?,
-        Driver::Auto => obstacle_to_xdp(&Path::new("/sys/class/net").join(name))
-            .map(str::to_owned)
-            .or_else(|| interface.attach_xdp(&mut queues).err().map(|error| error.to_string())),
-    };
-    let driver = if obstacle.is_some() { "af_packet" } else { "af_xdp" };
-    let reason = obstacle.as_deref().unwrap_or("the interface's driver supports XDP");
-    log::info!(reason, "{name} is shared with the kernel through {driver}");
-    let claims = ClaimsThread::start(name.to_owned(), sides, plan.blocks_file.clone(), keeper)
-        .map_err(WorkerError::Thread)?;
+    let directory = Path::new("/sys/class/net").join(name);
+    let wants_xdp = port.driver == Driver::AfXdp && sides.contains(&Side::Outside);
+    let has_xdp = wants_xdp && !passes_xdp_down(&directory);
+    let notice = (has_xdp && has_driver(&directory, "virtio_net"))
+        .then(|| Problem::xdp_disables_offloads(name));
+    let (mut reporter, reports) = Reporter::new(sides, own, notice);
+    // This can reset the NIC, which must not happen to an owner.
+    reporter.turn_lro_off(name);
+    if has_xdp {
+        interface.attach_xdp(&mut queues).map_err(|error| {
+            let advice =
+                "many drivers refuse XDP, or refuse it at a large MTU, so remove outside.driver";
+            failed(io::Error::new(error.kind(), format!("{error}; {advice}")))
+        })?;
+    } else if wants_xdp {
+        log::warn!(
+            "outside.driver is ignored, because AF_XDP would miss the frames of the interfaces below {name}"
+        );
+    }
+    let driver = if has_xdp { "af_xdp" } else { "af_packet" };
+    log::info!("{name} is shared with the kernel through {driver}");
+    let claims = ClaimsThread::start(
+        name.to_owned(),
+        sides,
+        plan.blocks_file.clone(),
+        keeper,
+        (reporter, reports),
+    )
+    .map_err(WorkerError::Thread)?;
     Ok((interface, queues, claims))
 }
 
-/// Returns the reason not to try XDP on the interface with this sysfs directory.
-fn obstacle_to_xdp(interface: &Path) -> Option<&'static str> {
-    let driver = fs::read_link(interface.join("device/driver")).ok();
-    let is = |name| driver.as_ref().is_some_and(|it| it.ends_with(name));
-    // Both pass the program on to their ports, whose frames our sockets would reject.
-    if interface.join("bonding").exists() || is("hv_netvsc") {
-        return Some("AF_XDP would miss the frames of the interfaces below this one");
-    }
-    (driver.is_some() && !SEAMLESS_XDP.into_iter().any(is))
-        .then_some("XDP may reset this NIC's link")
+fn has_driver(interface: &Path, name: &str) -> bool {
+    fs::read_link(interface.join("device/driver")).is_ok_and(|it| it.ends_with(name))
+}
+
+/// Returns whether the interface with this sysfs directory passes an XDP program on to its ports, whose
+/// frames our sockets would reject.
+fn passes_xdp_down(interface: &Path) -> bool {
+    interface.join("bonding").exists() || has_driver(interface, "hv_netvsc")
 }
 
 pub(super) fn statistics(interface: &Interface) -> PortStatistics {
@@ -159,16 +172,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn xdp_is_not_tried_on_a_bond_or_where_it_would_reset_the_link() {
+    fn xdp_is_not_tried_on_a_bond_or_on_hyper_v() {
         let is_tried = |(directory, driver): (&str, &str)| {
             let interface = tempfile::tempdir().unwrap();
             let directory = interface.path().join(directory);
             fs::create_dir(&directory).unwrap();
             std::os::unix::fs::symlink(format!("../drivers/{driver}"), directory.join("driver"))
                 .unwrap();
-            obstacle_to_xdp(interface.path()).is_none()
+            !passes_xdp_down(interface.path())
         };
-        let cases = [("queues", ""), ("device", "virtio_net"), ("device", "ena"), ("bonding", "")];
+        let cases =
+            [("queues", ""), ("device", "virtio_net"), ("device", "hv_netvsc"), ("bonding", "")];
         assert_eq!(cases.map(is_tried), [true, true, false, false]);
     }
 }

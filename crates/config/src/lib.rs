@@ -441,10 +441,10 @@ pub struct Port {
 /// The method of receiving from an interface that is shared with the kernel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Driver {
-    /// AF_XDP where the interface allows it, and packet sockets otherwise.
+    /// Packet sockets, which leave the NIC and its offloads alone.
     #[default]
     Auto,
-    /// AF_XDP. The daemon does not start without it.
+    /// AF_XDP, except where it would miss frames. The daemon does not start if the NIC refuses it.
     AfXdp,
     /// Packet sockets only.
     AfPacket,

@@ -129,7 +129,9 @@ pub use control::tables::{
 };
 pub use control::versions::Versions;
 pub use holdfast_ipsec::DropReason;
-pub use nat::{NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage};
+pub use nat::{
+    NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, NatUsage, SkippedPorts,
+};
 pub use sharing::{CipherGroup, CipherJob};
 pub use state::flows::{FLOWS, FLOWS_LISTED_MAX, FlowInfo, OTHER_IDLE_S, TCP_IDLE_S, WAYS};
 pub use state::holding::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};

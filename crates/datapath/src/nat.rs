@@ -28,6 +28,7 @@ mod mapping;
 mod peers;
 mod ports;
 mod replication;
+mod skipped;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -36,4 +37,5 @@ pub use block::{NAT_BLOCK_PORTS, NatBlock};
 pub(crate) use many_to_one::SharedFragment;
 pub(crate) use ports::{PortQueue, Waiter};
 pub use replication::{NatCursor, NatRecord};
+pub use skipped::SkippedPorts;
 pub use table::{NatPeer, NatTable, NatUsage};

@@ -74,6 +74,8 @@ pub enum Input {
     /// A local health condition changed, such as a stuck NIC queue, a stalled disk or the BGP
     /// session.
     Resources(Resources),
+    /// The daemon has examined the ports and offloads of a shared interface.
+    HostReport(crate::HostReport),
     /// The hook runner has reported on the hooks that move the floating addresses.
     AddressHook(crate::AddressHook),
     /// The workers have just fallen behind with the frames of a port: too many arrived, or a worker

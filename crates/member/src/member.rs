@@ -61,6 +61,7 @@ pub struct Member {
     pub(crate) succession: Succession,
     pub(crate) networks: Networks,
     pub(crate) nat: Nat,
+    /// The latest report for each shared interface.
     pub(crate) speaker: Speaker,
     pub(crate) steering: SteeringCheck,
     pub(crate) targets: Targets,
@@ -222,6 +223,7 @@ impl Member {
                 self.succession.note_worker(worker, stalled)
             }
             Input::PortState { side, up } => self.succession.note_port(side, up),
+            Input::HostReport(report) => self.on_host_report(report),
             Input::Resources(resources) => {
                 self.succession.on_resources(&mut self.cx, now, resources)
             }

@@ -9,6 +9,7 @@ pub(crate) mod conflicts;
 mod floating;
 pub(crate) mod frames;
 mod host_probes;
+pub(crate) mod host_report;
 mod identities;
 pub(crate) mod measurements;
 pub(crate) mod neighbours;
@@ -51,6 +52,8 @@ pub(crate) struct Networks {
     /// The time of the next multicast group membership report.
     groups_due: Nanos,
     paths: Paths,
+    /// The latest report for each shared interface.
+    host_reports: Vec<host_report::HostReport>,
     shards: shards::OtherShards,
     address_probes: address_probes::AddressProbes,
     measurements: measurements::Measurements,
@@ -69,6 +72,7 @@ impl Networks {
             next_hop_review: NextHopReview::at(now.plus_ms(limits::NEXT_HOP_REVIEW_MS)),
             groups_due: now,
             paths: Paths::default(),
+            host_reports: Vec::new(),
             shards: shards::OtherShards::default(),
             address_probes: address_probes::AddressProbes::default(),
             measurements: measurements::Measurements::default(),

@@ -122,10 +122,12 @@ impl Claims {
         for address in &of_kernel {
             set(Pattern::network((*address).into()), Verdict::Kernel);
         }
-        let tcp = self.host_ports.iter().chain(&self.tcp_ports).map(|it| (PROTOCOL_TCP, it));
-        for (protocol, ports) in tcp.chain(self.host_ports.iter().map(|it| (PROTOCOL_UDP, it))) {
+        let nat =
+            |protocol| self.host_ports.iter().map(move |it| (protocol, it, Verdict::Translated));
+        let tcp = self.tcp_ports.iter().map(|it| (PROTOCOL_TCP, it, Verdict::Holdfast));
+        for (protocol, ports, verdict) in nat(PROTOCOL_TCP).chain(nat(PROTOCOL_UDP)).chain(tcp) {
             for (port, free) in blocks((*ports.start()).into(), (*ports.end()).into()) {
-                set(Pattern::ports(own, protocol, port as u16, 16 - free), Verdict::Holdfast);
+                set(Pattern::ports(own, protocol, port as u16, 16 - free), verdict);
             }
         }
         // The owner compares its path tests with pings and DNS queries from this address.

@@ -10,6 +10,7 @@ use crate::bpf::Register::{self, R0, R1, R2, R3, R4, R6, R7, R8, R9, Stack};
 use crate::bpf::Size::{U8, U16, U32, U64};
 use crate::bpf::Test::{Above, Differs, Equal};
 use crate::bpf::{Assembler, Helper};
+use crate::port_ages::{AGE_MAX, FIRST_UDP, PortAges};
 use crate::sys::bpf::{Hook, Map, MapKind, load};
 use holdfast_packet::ethernet::{TYPE_ARP, TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
@@ -18,6 +19,7 @@ use holdfast_packet::{MacAddr, probe};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 /// The limit on rules. The table takes memory only for those that exist.
 const RULES_MAX: u32 = 1 << 22;
@@ -32,6 +34,8 @@ pub(crate) enum Verdict {
     Holdfast,
     /// Holdfast, through AF_XDP if the frame is ESP.
     Tunnel,
+    /// Holdfast while the port is in use, and otherwise the kernel; see [`PortAges`].
+    Translated,
 }
 
 /// The packets that a rule matches: a prefix of these fields.
@@ -135,23 +139,25 @@ pub(crate) struct Filter {
     macs: Vec<MacAddr>,
     /// The index of the TAP device that gets the frames which must not enter a packet ring.
     tap: u32,
+    pub(crate) ages: Arc<PortAges>,
 }
 
 impl Filter {
     /// Creates a filter without rules for the frames that are sent to `macs`.
-    pub(crate) fn new(macs: Vec<MacAddr>, tap: u32) -> io::Result<Self> {
+    pub(crate) fn new(macs: Vec<MacAddr>, tap: u32, ages: Arc<PortAges>) -> io::Result<Self> {
         let rules = Map::new(MapKind::LongestPrefix, RULES_MAX)?;
         Ok(Self {
             rules,
             datagrams: Map::new(MapKind::LeastRecentlyUsed, DATAGRAMS_MAX)?,
             macs,
             tap,
+            ages,
         })
     }
 
     /// Creates another filter for the same frames.
     pub(crate) fn without_rules(&self) -> io::Result<Self> {
-        Self::new(self.macs.clone(), self.tap)
+        Self::new(self.macs.clone(), self.tap, Arc::clone(&self.ages))
     }
 
     /// Sets a rule, or removes it if `verdict` is `None`.
@@ -232,7 +238,16 @@ impl Filter {
 
         code.label("lookup").set(VERDICT, Verdict::Kernel as i32);
         code.map(R1, self.rules.number()).point(R2, KEY).call(Helper::MapLookup);
-        code.jump_if(R0, Equal, 0, "no rule").load(VERDICT, U32, R0, 0).label("no rule");
+        code.jump_if(R0, Equal, 0, "no rule").load(VERDICT, U32, R0, 0);
+
+        code.jump_if(VERDICT, Differs, Verdict::Translated as i32, "no rule");
+        code.load(R1, U16, Stack, KEY_PORT).load(R0, U8, Stack, KEY_PROTOCOL);
+        code.jump_if(R0, Equal, PROTOCOL_TCP.into(), "age").apply(R1, Add, FIRST_UDP.cast_signed());
+        code.label("age").store(VALUE, R1).set(VERDICT, Verdict::Kernel as i32);
+        code.map(R1, self.ages.map.number()).point(R2, VALUE).call(Helper::MapLookup);
+        code.jump_if(R0, Equal, 0, "no rule").load(R0, U32, R0, 0);
+        code.jump_if(R0, Above, AGE_MAX.cast_signed(), "no rule");
+        code.set(VERDICT, Verdict::Holdfast as i32).label("no rule");
 
         code.jump_if(FRAGMENT, Equal, 0, "whole").store(VALUE, VERDICT);
         code.map(R1, self.datagrams.number()).point(R2, DATAGRAM).point(R3, VALUE).set(R4, 0);

@@ -8,6 +8,7 @@ use crate::host_link::HostLink;
 use crate::ingress::Ingress;
 use crate::netlink::Link;
 use crate::packet_ring::{self, PacketRing};
+use crate::port_ages::PortAges;
 use crate::sys::{set_option, word_at};
 use crate::{Keeper, Queue, cannot, device, xdp};
 use holdfast_packet::MacAddr;
@@ -81,7 +82,9 @@ impl Interface {
         let index = link.index();
         let (tap, tap_index) = device::open(&format!("hf-gso{index}"), libc::IFF_TAP, mtu)?;
         let mut tap = Some(tap);
-        let filter = Filter::new([&[mac], &options.virtual_macs[..]].concat(), tap_index);
+        let macs = [&[mac], &options.virtual_macs[..]].concat();
+        let filter =
+            PortAges::new(options.own).and_then(|it| Filter::new(macs, tap_index, it.into()));
         let filter = Arc::new(filter.map_err(cannot("create a BPF map, which needs CAP_BPF"))?);
         let program = filter.for_sockets().map_err(cannot("load the socket filter"))?;
         let rings = PacketRing::open(index, &program, options.workers)
@@ -112,6 +115,7 @@ impl Interface {
             // With one reader, the host's packets stay in order.
             queue.from_host = queue.to_host.clone().filter(|_| queues.is_empty());
             queue.tap = tap.take();
+            queue.ages = options.reaches_host.then(|| Arc::clone(&filter.ages));
             queues.push(queue);
         }
         if options.all_multicast {

@@ -9,6 +9,7 @@ use crate::netlink::Route;
 use crate::port_guard::PortGuard;
 use crate::sockets::{self, Socket};
 use crate::{Claims, Interface, cannot, netlink};
+use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::route::MachineRoute;
 use std::collections::BTreeMap;
 use std::io;
@@ -89,6 +90,26 @@ impl Keeper {
     /// Returns the text for [`restore_blocks`](crate::restore_blocks), once claims are applied.
     pub fn blocks(&self) -> Option<String> {
         self.host.as_ref()?.routes().blocks.clone()
+    }
+
+    /// Returns the protocols and ports that NAT must leave to the machine.
+    pub fn machine_ports(&self) -> impl Iterator<Item = (u8, u16)> {
+        let division = &self.reservation.division;
+        let ports = division.kept.iter().chain(&division.services);
+        let sockets = self.applied.iter().flat_map(|it| it.1.sockets.iter().copied());
+        ports.flat_map(|port| [(PROTOCOL_TCP, *port), (PROTOCOL_UDP, *port)]).chain(sockets)
+    }
+
+    /// Returns the number of ephemeral ports that the kernel has left, if NAT asks for too many.
+    pub const fn port_shortage(&self) -> Option<usize> {
+        self.reservation.division.shortage
+    }
+
+    /// Returns a NAT port to the kernel once it was neither `mapped` nor sent from for a few calls.
+    pub fn release_unmapped_ports(&self, mapped: impl Iterator<Item = (u8, u16)>) {
+        if let Some(ports) = self.applied.as_ref().and_then(|it| it.0.host_ports.clone()) {
+            self.rules.filter.ages.advance(ports, mapped);
+        }
     }
 
     /// Applies `claims`. Call this when they change, and about once a second, because the machine's

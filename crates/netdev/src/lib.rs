@@ -19,8 +19,8 @@
 //! Merged frames other than TCP reach the queue from tc ingress, through a TAP device.
 //!
 //! DPDK's `net_af_packet` and `net_af_xdp` cannot do this: the first neither filters nor splits merged
-//! frames, and the second cannot give a frame to both the kernel and the application. XDP takes only
-//! ESP, because cleartext TCP is cheaper after GRO, and because XDP does not show whether a checksum
+//! frames, and the second cannot give a frame to both the kernel and the application. XDP is optional,
+//! and takes only ESP, because cleartext TCP is cheaper after GRO, and because XDP does not show whether a checksum
 //! is complete.
 //!
 //! The `unsafe` code is in `sys`, for system calls and shared rings that have no safe interface.
@@ -32,13 +32,16 @@ mod claims;
 mod cluster_ports;
 mod device;
 mod filter;
+mod forwarded_ports;
 mod host_link;
 mod host_ports;
 mod ingress;
 mod interface;
 mod keeper;
 pub mod netlink;
+mod offloads;
 mod packet_ring;
+mod port_ages;
 mod port_guard;
 mod queue;
 mod sockets;
@@ -50,8 +53,10 @@ pub use cluster_ports::refuse_peers;
 pub use host_link::{
     HOST_INTERFACE, MachineNetworks, PEER_METRICS, Peers, remove_peer_routes, restore_blocks,
 };
+pub use host_ports::{Division, KernelPorts};
 pub use interface::{Interface, Losses, Options};
 pub use keeper::Keeper;
+pub use offloads::Lro;
 pub use port_guard::remove_port_guards;
 pub use queue::Queue;
 

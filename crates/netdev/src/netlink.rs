@@ -36,15 +36,17 @@ pub(crate) fn encode(attributes: &[(u16, &[u8])]) -> Vec<u8> {
 
 /// Returns an attribute of a message whose fixed part has `head_len` bytes.
 pub(crate) fn attribute(message: &[u8], head_len: usize, kind: u16) -> Option<&[u8]> {
-    let mut rest = message.get(head_len..)?;
-    loop {
+    attributes(message.get(head_len..)?).find(|it| it.0 == kind).map(|it| it.1)
+}
+
+/// Returns the type and the value of each attribute in a list.
+pub(crate) fn attributes(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
         let len = usize::from(half_at(rest, 0));
-        let value = rest.get(4..len)?;
-        if half_at(rest, 2) & libc::NLA_TYPE_MASK as u16 == kind {
-            return Some(value);
-        }
-        rest = rest.get(len.next_multiple_of(4)..)?;
-    }
+        let next = (half_at(rest, 2) & libc::NLA_TYPE_MASK as u16, rest.get(4..len)?);
+        rest = rest.get(len.next_multiple_of(4)..).unwrap_or_default();
+        Some(next)
+    })
 }
 
 /// Builds a request from its fixed part `head` and its attributes.

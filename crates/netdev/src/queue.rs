@@ -6,6 +6,7 @@ use crate::Losses;
 use crate::cluster_ports::ClusterPorts;
 use crate::host_link::HostPort;
 use crate::packet_ring::{PacketRing, Slot};
+use crate::port_ages::PortAges;
 use crate::sys::send_batch;
 use crate::xdp::XdpSocket;
 use holdfast_packet::virtio::{HEADER_LEN, Headers, Merged, Offload, Run, Segment};
@@ -18,8 +19,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The size of the longest IPv6 packet with its virtio and Ethernet headers.
-pub(crate) const LONG_BYTES: usize = HEADER_LEN + ethernet::HEADER_LEN + 40 + u16::MAX as usize;
+/// The size of the longest merged packet (BIG TCP) with its virtio and Ethernet headers.
+pub(crate) const LONG_BYTES: usize = HEADER_LEN + ethernet::HEADER_LEN + 8 * u16::MAX as usize;
 
 /// A worker's receive and transmit queue on a shared interface.
 #[derive(Debug)]
@@ -27,6 +28,7 @@ pub struct Queue {
     ring: PacketRing,
     pub(crate) xdp: Vec<XdpSocket>,
     sender: OwnedFd,
+    pub(crate) ages: Option<Arc<PortAges>>,
     pub(crate) cluster_ports: Arc<ClusterPorts>,
     pub(crate) to_host: Option<Arc<HostPort>>,
     pub(crate) from_host: Option<Arc<HostPort>>,
@@ -106,6 +108,7 @@ impl Queue {
             ring,
             xdp,
             sender,
+            ages: None,
             cluster_ports,
             to_host,
             from_host,
@@ -189,6 +192,9 @@ impl Queue {
     /// which the socket has no room stay in `from`.
     pub fn send<B: PacketBuf>(&mut self, from: &mut ArrayVec<B, BURST>) -> usize {
         from.iter_mut().for_each(|frame| _ = self.cluster_ports.limit_ttl(frame.bytes_mut()));
+        if let Some(ages) = &self.ages {
+            from.iter().for_each(|frame| _ = ages.note_sent(frame.bytes()));
+        }
         let (mut sent, mut may_join) = (0, true);
         let host_of =
             |frame: &B| self.to_host.as_deref().filter(|_| frame.bytes().starts_with(&self.mac.0));

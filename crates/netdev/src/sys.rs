@@ -87,6 +87,29 @@ pub(crate) fn open_tun(name: &str, kind: c_int) -> io::Result<OwnedFd> {
     Ok(tun)
 }
 
+/// A request about an interface's offloads.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Ethtool {
+    GetFlags,
+    SetFlags(u32),
+}
+
+/// Sends a request of `linux/ethtool.h`, and returns the flags.
+pub(crate) fn ethtool(name: &str, request: Ethtool) -> io::Result<u32> {
+    let mut value: [u32; 2] = match request {
+        Ethtool::GetFlags => [0x25, 0],
+        Ethtool::SetFlags(flags) => [0x26, flags],
+    };
+    let socket = std::os::unix::net::UnixDatagram::unbound()?;
+    let mut request = [0_u8; size_of::<libc::ifreq>()];
+    request[..libc::IFNAMSIZ - 1].iter_mut().zip(name.bytes()).for_each(|(to, from)| *to = from);
+    let address = value.as_mut_ptr().expose_provenance().to_ne_bytes();
+    request[libc::IFNAMSIZ..][..address.len()].copy_from_slice(&address);
+    // SAFETY: both commands use one `ifreq`, and the two words of `value` to which it points.
+    checked(unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL, request.as_mut_ptr()) })?;
+    Ok(value[1])
+}
+
 /// Sends up to [`BURST`] messages with one system call, and returns how many were sent.
 pub(crate) fn send_batch<'a>(
     socket: &OwnedFd,
@@ -114,6 +137,8 @@ pub(crate) struct Mapping {
 
 // SAFETY: the mapping has one owner, and any thread may use and unmap it.
 unsafe impl Send for Mapping {}
+// SAFETY: a shared reference gives access only to atomic words.
+unsafe impl Sync for Mapping {}
 
 impl Mapping {
     /// Maps a socket's ring, which the offset selects, or anonymous memory.

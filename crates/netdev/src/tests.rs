@@ -3,6 +3,7 @@
 mod host;
 mod linux_6_1;
 mod networks;
+mod ports;
 
 use super::*;
 use crate::ingress::Ingress;

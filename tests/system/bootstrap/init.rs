@@ -256,6 +256,10 @@ fn init_writes_all_or_nothing_and_doctor_names_conflicts_with_the_host() {
     let advice = machine.expect("holdfast doctor", 0, &blocked);
     advice.split('`').filter(|it| it.starts_with("nft ")).for_each(|fix| drop(machine.run(fix)));
     machine.expect("holdfast doctor", 0, &is_open);
+    machine.run("nft 'table ip game { chain in { type nat hook prerouting priority -100; tcp dport 25565 dnat to 10.9.0.2; tcp dport 8000-10000 dnat to 10.9.0.3; }; }'");
+    machine.expect("holdfast doctor", 3, &["forwards TCP port 10000", "ip_local_reserved_ports"]);
+    machine.run("echo 10000 >/proc/sys/net/ipv4/ip_local_reserved_ports");
+    machine.expect("holdfast doctor", 0, &["ok      ports"]);
     machine.run(
         "nft 'table ip nat { chain in { type nat hook prerouting priority -100; udp dport 4500 dnat to 10.213.0.2; }; }'
         ip link add docker0 type bridge; ip address add 10.213.0.1/16 dev docker0

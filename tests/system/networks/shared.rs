@@ -22,12 +22,10 @@ fn shared_interfaces_and_single_ports_serve_and_fail_over() {
             "addr add 198.51.100.202/24 dev outside\naddr add 192.0.2.202/24 dev inside\n",
         )?;
         let inside = format!("[inside]\ndevice = \"{}", PORTS[1]);
-        let first = "outside\"\naddress = \"198.51.100.201\"";
+        let first = "outside\"\naddress = \"198.51.100.201\"\ndriver = \"af_xdp\"";
         change_settings(cluster, 1, &[(PORTS[0], first), (&inside, "")])?;
-        let second = [
-            "outside\"\naddress = \"198.51.100.202\"\ndriver = \"af_packet\"",
-            "inside\"\naddress = \"192.0.2.202\"",
-        ];
+        let second =
+            ["outside\"\naddress = \"198.51.100.202\"", "inside\"\naddress = \"192.0.2.202\""];
         crate::change_ports(cluster, 2, second)?;
         change_settings(cluster, 3, &[(&inside, "")])?;
         cluster.set_driver(Driver::AfPacket);

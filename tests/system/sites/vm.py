@@ -217,5 +217,32 @@ def firewall(lab: OneMachine) -> None:
     lab.exchange(OWN, SSH)
 
 
-PARTS = [check, access, renew, restart, restore, stop, firewall]
+def hugepages(lab: OneMachine) -> None:
+    """The daemon counts a free hugepage that it then cannot get. It starts anyway, and keeps its SAs."""
+    before, pool = child_sas(lab), f"{HUGEPAGES}/hugepages-1048576kB"
+    lab.vm.run(f"install -d {pool}; cd {pool}; echo 1 >free_hugepages; echo 0 >resv_hugepages; chmod a+r *")
+    replace_daemon(lab, "systemctl restart holdfastd")
+    lab.vm.run(f"rm -r {pool}; journalctl --unit holdfastd | grep 'starts again with ordinary memory'")
+    lab.expect_service(OWN)
+    expect(child_sas(lab) == before, "the tunnel was rekeyed")
+
+
+def ports(lab: OneMachine) -> None:
+    """The machine can use the ports of source NAT, and keeps ports of its own if NAT asks for all."""
+    file, usual, everything = "/etc/holdfast/holdfast.toml", "10000-29999", "10000-65535"
+    eventually(lambda: lab.vm.run(f"curl --silent --fail --max-time 0.5 --local-port 20000-20400 http://{WEB}"))
+    # A service opens a port that the laptop has a mapping for.
+    port = int(lab.exchange(WEB, HTTP)[1])
+    lab.vm.run(f"systemd-run --unit late --same-dir {traffic(lab.vm)} serve late {port}")
+    eventually(lambda: expect(all(is_open(it, OWN, port) for it in (lab.web, lab.laptop)), f"port {port} is closed"))
+    lab.vm.edit(file, usual, everything)
+    lab.vm.run("systemctl stop late; holdfast config reload")
+    with advice(lab.vm, "kernel_ports_taken") as action:
+        lab.vm.run(f"curl --silent --fail http://{FAR}")
+        lab.vm.edit(file, everything, action.names(usual))
+        lab.vm.run("holdfast config reload")
+    lab.expect_service(OWN)
+
+
+PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, follow, ipv6, firewall]
 NEEDS: dict[object, list[object]] = {}

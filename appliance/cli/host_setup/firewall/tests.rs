@@ -33,8 +33,14 @@ fn ufw_blocks_a_port_unless_a_rule_may_accept_it() {
              -A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n\
              -A INPUT -j ufw-user-input\n-A ufw-user-input {rule}\nCOMMIT\n"
         ));
-        let remedy = rules.dropping(&["input"], &CLUSTER).map(|it| it.remedy("eth0", Some(7000)));
-        assert_eq!(remedy.as_deref(), is_blocked.then_some("ufw allow 7000/tcp"), "{rule}");
+        let remedy = rules
+            .dropping(&["input"], &CLUSTER)
+            .map(|it| it.remedy("eth0", Some((7000, &["10.0.1.11".to_owned()]))));
+        assert_eq!(
+            remedy.as_deref(),
+            is_blocked.then_some("ufw allow from 10.0.1.11 to any port 7000 proto tcp"),
+            "{rule}"
+        );
     }
 }
 

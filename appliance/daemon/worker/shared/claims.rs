@@ -1,6 +1,7 @@
 //! Makes the filter and the routes of a shared interface follow the workers' tables. A thread does
 //! this, because the kernel can take longer than a lease lasts.
 
+use super::report::{Reporter, Reports};
 use super::routes::RoutePublisher;
 use crate::common::log;
 use crate::daemon::platform::descriptor_store::{self, PORT_GUARD};
@@ -130,6 +131,7 @@ pub(in crate::daemon::worker) struct ClaimsThread {
     routes: Receiver<Arc<MachineRoutes>>,
     facts: Facts,
     is_owner: bool,
+    pub(in crate::daemon::worker) reports: Reports,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -139,12 +141,21 @@ impl ClaimsThread {
         sides: &'static [Side],
         blocks_file: Option<PathBuf>,
         keeper: Keeper,
+        (reporter, reports): (Reporter, Reports),
     ) -> io::Result<Self> {
         let (changes, received) = channel();
         let (publisher, routes) = RoutePublisher::new(blocks_file);
         let thread = thread::Builder::new().name("holdfast-claims".into());
-        let thread = thread.spawn(move || run(&interface, sides, publisher, keeper, &received))?;
-        Ok(Self { changes, routes, facts: Facts::default(), is_owner: false, thread: Some(thread) })
+        let thread =
+            thread.spawn(move || run(&interface, sides, publisher, keeper, reporter, &received))?;
+        Ok(Self {
+            changes,
+            routes,
+            facts: Facts::default(),
+            is_owner: false,
+            reports,
+            thread: Some(thread),
+        })
     }
 
     /// Passes on the changes in newly published tables. Never blocks.
@@ -189,6 +200,7 @@ fn run(
     sides: &[Side],
     mut publisher: RoutePublisher,
     mut keeper: Keeper,
+    mut reporter: Reporter,
     changes: &Receiver<Change>,
 ) {
     let (mut facts, mut claims) = (None, None);
@@ -223,6 +235,7 @@ fn run(
             log::warn!(interface, "{error}; Holdfast tries again every second");
         }
         reported = error;
+        reporter.round(interface, &keeper, is_owner);
     }
 }
 

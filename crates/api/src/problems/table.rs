@@ -259,7 +259,16 @@ problems! {
     /// The NAT addresses have no free ports.
     NatPortsExhausted = nat_ports_exhausted(what):
         "{what}",
-        "add an address to `nat.addresses`, or widen `nat.host_ports` if the address is this machine's own";
+        "add an address to `nat.addresses`, or widen `nat.host_ports` to 10000-29999 if the address is this machine's own";
+    KernelPortsTaken = kernel_ports_taken(address, count) about address:
+        "nat.host_ports leaves this machine only {count} ports for its own connections from {address}",
+        "set `nat.host_ports` to a range outside net.ipv4.ip_local_port_range, usually 10000-29999";
+    LroEnabled = lro_enabled(interface) about interface:
+        "{interface} refuses to turn off large receive offload (LRO), so downloads through tunnels can stall",
+        "turn off LRO or receive segment coalescing in the hypervisor, or use another NIC model";
+    XdpDisablesOffloads = xdp_disables_offloads(interface) about interface:
+        "AF_XDP turns off this machine's receive offloads on {interface}, and blocks its jumbo frames",
+        "remove `outside.driver`, and restart holdfastd before you raise the MTU";
     /// A peer has used up its share of the NAT ports.
     NatShareExhausted = nat_share_exhausted(what):
         "{what}",

@@ -5,6 +5,7 @@
 
 use crate::nat::block::{Block, NAT_BLOCK_PORTS, Occupancy, PORTS, Ports, Slot, ones};
 use crate::nat::mapping::{Endpoint, Key, Others, Protocol, Purpose, State};
+use crate::nat::skipped::SkippedPorts;
 use crate::nat::table::NatUsage;
 use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, PackedFlow, tcp};
@@ -42,6 +43,7 @@ pub(super) struct Address {
     hints: Arc<[AtomicU32]>,
     blocks: Arc<[Option<Assigned>; BLOCKS]>,
     holdings: Arc<BTreeMap<u64, Arc<Holding>>>,
+    pub(super) skipped: Arc<SkippedPorts>,
     /// A bit for each block that has changes to replicate.
     pub(super) changed: Arc<[AtomicU64; BLOCKS / u64::BITS as usize]>,
 }
@@ -61,13 +63,14 @@ pub(super) fn prefetch_all<'a, T: 'a>(values: impl Iterator<Item = &'a T>) {
 }
 
 impl Address {
-    pub(super) fn new(address: Ipv4Addr, seed: u64) -> Self {
+    pub(super) fn new(address: Ipv4Addr, seed: u64, skipped: Arc<SkippedPorts>) -> Self {
         Self {
             address,
             seed,
             hints: (0..HINTS + PROBES_MAX).map(|_| AtomicU32::new(0)).collect(),
             blocks: Arc::new([const { None }; BLOCKS]),
             holdings: Arc::default(),
+            skipped,
             changed: Arc::default(),
         }
     }
@@ -103,10 +106,16 @@ impl Address {
     }
 
     pub(super) fn usage(&self, holder: u64) -> NatUsage {
-        self.holdings.get(&holder).map_or_else(NatUsage::default, |holding| NatUsage {
+        let Some(holding) = self.holdings.get(&holder) else { return NatUsage::default() };
+        let mut used = holding.occupancy.each_ref().map(|it| it.used.load(Relaxed));
+        for (_, skipped) in self.skipped.0.iter().filter(|it| self.holder_of(*it.0) == Some(holder))
+        {
+            used.iter_mut().zip(skipped).for_each(|(used, bits)| *used += bits.count_ones());
+        }
+        NatUsage {
             ports: (holding.blocks.len() * PORTS) as u32,
-            used: holding.occupancy.iter().map(|it| it.used.load(Relaxed)).max().unwrap_or(0),
-        })
+            used: used.into_iter().max().unwrap_or(0),
+        }
     }
 
     #[inline(always)]
@@ -173,7 +182,8 @@ impl Address {
         let start = search_from.load(Relaxed).min(blocks.len());
         let new = (start..blocks.len()).chain(0..start).find_map(|at| {
             let first = *blocks.get(at)?;
-            let offset = self.port(key.protocol, first)?.ports().take(random)?;
+            let skipped = self.skipped.in_block(key.protocol, first);
+            let offset = self.port(key.protocol, first)?.ports().take(random, skipped)?;
             search_from.store(at, Relaxed);
             self.port(key.protocol, first | offset)
         })?;
@@ -208,6 +218,11 @@ impl<'a> Mapped<'a> {
     #[inline(always)]
     const fn offset(self) -> usize {
         self.port as usize % PORTS
+    }
+
+    pub(super) fn is_skipped(self) -> bool {
+        let first = self.port - self.port % NAT_BLOCK_PORTS;
+        self.address.skipped.in_block(self.protocol, first) >> self.offset() & 1 == 1
     }
 
     /// Returns the address and port that remote endpoints see.
@@ -406,7 +421,11 @@ impl<'a> Mapped<'a> {
     /// Removes the mapping if it has timed out. A packet that passes meanwhile keeps it.
     pub(super) fn expire(self, now_s: u32, is_scarce: bool) {
         let (state, active_at) = (self.state(), &self.ports().active_at[self.offset()]);
-        if state != state.idle() {
+        if self.is_skipped() {
+            // The machine gets this port's replies now, so the endpoint needs another port.
+            self.clear();
+            self.mark_changed();
+        } else if state != state.idle() {
             active_at.store(now_s, Relaxed);
             self.replace(state, state.idle());
         } else if state != State::FREE

@@ -45,10 +45,10 @@ pub(super) struct Ports {
 
 impl Ports {
     /// Takes a free port, which `random` selects, and returns its offset in the block.
-    pub(super) fn take(&self, random: u32) -> Option<u16> {
+    pub(super) fn take(&self, random: u32, skipped: u64) -> Option<u16> {
         let start = random % u64::BITS;
         for _ in 0..PORTS {
-            let free = Some(!self.taken.load(Relaxed)).filter(|free| *free != 0)?;
+            let free = Some(!self.taken.load(Relaxed) & !skipped).filter(|free| *free != 0)?;
             let offset = (free.rotate_right(start).trailing_zeros() + start) % u64::BITS;
             if self.taken.fetch_or(1 << offset, Acquire) & 1 << offset == 0 {
                 return Some(offset as u16);

@@ -253,7 +253,8 @@ impl<P: Port> Nodes<P> {
         };
         let peer = tables.translated_peer(spi, connection);
         let is_hairpin = connection.protocol() != ipv4::PROTOCOL_ICMP
-            && tables.nat.has_port(flow.key().dst, connection.key().dst_port);
+            && tables.nat.has_port(flow.key().dst, connection.key().dst_port)
+            && !tables.nat.is_for_machine(connection);
         let link = if is_hairpin {
             Some(link(tables, tables.inside_mac, TYPE_IPV4))
         } else {

@@ -2,7 +2,9 @@
 
 use crate::nat::address::{Address, Mapped};
 use crate::nat::block::{NatBlock, PORTS};
+use crate::nat::mapping::State;
 use crate::nat::peers::Peers;
+use crate::nat::skipped::SkippedPorts;
 use holdfast_ipsec::Spi;
 use holdfast_packet::PackedFlow;
 use std::collections::BTreeSet;
@@ -31,7 +33,7 @@ pub struct NatPeer {
 pub struct NatUsage {
     /// The number of ports in the blocks.
     pub ports: u32,
-    /// The number of mappings of the protocol that has the most.
+    /// The number of mappings and skipped ports of the protocol that has the most.
     pub used: u32,
 }
 
@@ -55,6 +57,8 @@ pub struct NatTable {
     /// partner, and may mean another host on the inside network.
     inside: Arc<BTreeSet<Ipv4Addr>>,
     seed: u64,
+    /// The machine's own address, with the ports that the machine uses.
+    machine: Option<(Ipv4Addr, Arc<SkippedPorts>)>,
 }
 
 impl fmt::Debug for NatTable {
@@ -78,6 +82,35 @@ impl NatTable {
     /// this before the first block is added. Members need not agree on it.
     pub const fn set_seed(&mut self, seed: u64) {
         self.seed = seed;
+    }
+
+    /// Leaves `ports` of the machine's own address to the machine. Their mappings end when they are next
+    /// checked for expiry.
+    pub fn skip(&mut self, own: Ipv4Addr, ports: &Arc<SkippedPorts>) {
+        self.machine = Some((own, Arc::clone(ports)));
+        let addresses = Arc::make_mut(&mut self.addresses).iter_mut().flatten();
+        addresses.filter(|it| it.address == own).for_each(|it| it.skipped = Arc::clone(ports));
+    }
+
+    /// Returns the ports that the machine uses, if `address` is its own.
+    #[must_use]
+    pub fn skipped(&self, address: Ipv4Addr) -> Option<&Arc<SkippedPorts>> {
+        self.machine.as_ref().filter(|it| it.0 == address).map(|it| &it.1)
+    }
+
+    /// Returns whether a flow to a port in a peer's block is for the machine itself.
+    pub(super) fn is_for_machine(&self, flow: PackedFlow) -> bool {
+        self.skipped(flow.key().dst).is_some()
+            && self
+                .destination_of(flow)
+                .is_none_or(|it| it.is_skipped() || it.state() == State::FREE)
+    }
+
+    /// Returns the protocol and the port of each mapping on an address.
+    pub fn mapped_ports(&self, address: Ipv4Addr) -> impl Iterator<Item = (u8, u16)> {
+        let blocks = self.blocks().filter(move |(block, _)| block.address == address);
+        let mappings = blocks.flat_map(|(block, _)| self.mappings(block));
+        mappings.map(|it| (it.protocol.number(), it.external().port()))
     }
 
     /// Returns whether any packet may need translation.
@@ -109,7 +142,8 @@ impl NatTable {
     /// its mappings.
     pub fn add_block(&mut self, block: NatBlock, holder: u64) {
         if self.address(block.address).is_none() {
-            self.rebuild(Some(Address::new(block.address, self.seed)));
+            let skipped = self.skipped(block.address).cloned().unwrap_or_default();
+            self.rebuild(Some(Address::new(block.address, self.seed, skipped)));
         }
         self.assign(block, Some(holder));
     }

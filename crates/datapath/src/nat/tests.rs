@@ -1,7 +1,7 @@
 //! Tests of the mappings under real threads. Other tests run the workers one after another.
 
 use super::mapping::{Key, Purpose};
-use super::{NAT_BLOCK_PORTS, NatBlock, NatCursor, NatRecord, NatTable};
+use super::{NAT_BLOCK_PORTS, NatBlock, NatCursor, NatRecord, NatTable, SkippedPorts};
 use holdfast_packet::{Nanos, PackedFlow, ipv4};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -70,4 +70,27 @@ fn concurrent_mapping_and_expiry_leak_no_nat_port_and_reach_the_standby() {
     assert!(owner.is_idle(BLOCK) && standby.is_idle(BLOCK));
     let ports: BTreeSet<_> = (0..=u8::MAX).filter_map(|port| send(&owner, &key(port))).collect();
     assert_eq!(ports.len(), usize::from(NAT_BLOCK_PORTS));
+}
+
+#[test]
+fn port_that_the_machine_opens_leads_to_the_machine_and_moves_only_its_own_flow() {
+    let mut table = table();
+    let ports = |table: &NatTable| [1, 2].map(|it| send(table, &key(it)).unwrap());
+    assert_eq!(ports(&table), [1_024, 1_025]);
+    let opened = [(ipv4::PROTOCOL_UDP, 1_024), (ipv4::PROTOCOL_TCP, 1_025)];
+    table.skip(ADDRESS, &SkippedPorts::new(opened).into());
+    let to = |low| PackedFlow::new([10, 0, 0, 2, 192, 0, 2, 9], ipv4::PROTOCOL_UDP, [9, 9, 4, low]);
+    assert_eq!([0, 1, 2].map(|low| table.is_for_machine(to(low))), [true, false, true]);
+    table.expire(&mut NatCursor::default(), Nanos(0), 1);
+    assert_eq!(ports(&table), [1_026, 1_025]);
+    assert!(table.mapped_ports(ADDRESS).eq([1_025, 1_026].map(|it| (ipv4::PROTOCOL_UDP, it))));
+}
+
+#[test]
+fn udp_port_that_azure_reserves_is_never_used() {
+    let mut table = NatTable::default();
+    table.add_block(NatBlock { first_port: 65_280, ..BLOCK }, HOLDER);
+    let ports: BTreeSet<_> = (0..100).filter_map(|port| send(&table, &key(port))).collect();
+    assert_eq!((ports.len(), ports.contains(&65_330)), (63, false));
+    assert_eq!(table.usage(HOLDER, ADDRESS).used, 64);
 }

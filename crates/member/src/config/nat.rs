@@ -22,6 +22,10 @@ impl Default for NatConfig {
 }
 
 impl NatConfig {
+    /// The `host_ports` of a new gateway, which lie between most services and Kubernetes' node ports.
+    /// The default stays narrower, so that an upgrade takes no further ports.
+    pub const WIDE_HOST_PORTS: &str = "10000-29999";
+
     /// Returns the NAT addresses of a cluster whose inside address is `inside`.
     #[must_use]
     pub fn addresses_or<'a>(&'a self, inside: &'a Ipv4Addr) -> &'a [Ipv4Addr] {

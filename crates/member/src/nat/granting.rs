@@ -29,8 +29,15 @@ const ENTRY_PAUSE_MS: u64 = 2;
 /// memory for each block while it applies the entry.
 const BLOCKS_PER_ENTRY: u32 = 32;
 
-/// The maximum number of blocks by which a peer grows at once. Below that, its ports double.
+/// The maximum number of blocks by which a peer grows at once.
 const GROWTH_BLOCKS_MAX: u32 = 32;
+
+/// The number of free blocks, half of an address, from which a growing peer's ports double. With
+/// fewer, the spare ports of early peers would be missing for later ones.
+const PLENTY_BLOCKS: u32 = 512;
+
+/// The number of free ports below which a peer grows while blocks are not plentiful.
+const SCARCE_SPARE_PORTS: u32 = 16;
 
 /// The maximum number of waiting requests. Workers repeat a request that is dropped.
 const REQUESTS_MAX: usize = 16_384;
@@ -247,7 +254,11 @@ impl Granting {
             // A peer keeps room to grow. An idle peer gives up its last block if others need it.
             let keeps_room =
                 is_current && (usage.used > 0 || free > usable.count() / RESERVE_ONE_IN);
-            let needed = if keeps_room { 2 * usage.used + u32::from(NAT_BLOCK_PORTS) } else { 0 };
+            let room = match free {
+                PLENTY_BLOCKS.. => usage.used + u32::from(NAT_BLOCK_PORTS),
+                _ => 2 * SCARCE_SPARE_PORTS,
+            };
+            let needed = if keeps_room { usage.used + room } else { 0 };
             let mut surplus = usage.ports.saturating_sub(needed) / u32::from(NAT_BLOCK_PORTS);
             for it in blocks.iter_mut().rev().filter(|it| it.address == bits && !it.is_retired) {
                 let is_idle = || keeper.table().is_idle(block(address, it.first_block));
@@ -306,7 +317,10 @@ fn grow(
         keeper.choices(connection).max_by_key(|it| allocator.free(*it, keeper.usable(*it)).count())
     })?;
     let usage = keeper.table().usage(holder, address);
-    if usage.ports > 0 && !usage.is_low() {
+    let is_scarce = allocator.free(address, keeper.usable(address)).count() < PLENTY_BLOCKS;
+    let is_low =
+        if is_scarce { usage.used + SCARCE_SPARE_PORTS > usage.ports } else { usage.is_low() };
+    if usage.ports > 0 && !is_low {
         return None;
     }
     let held = state.nat().of(holder);
@@ -321,7 +335,9 @@ fn grow(
     if !is_revived {
         // A quarter of the list is left for the ranges that retiring splits.
         let room = (NAT_RANGES_MAX * 3 / 4).saturating_sub(ranges.len()) as u32;
-        let more = (usage.ports / u32::from(NAT_BLOCK_PORTS)).min(GROWTH_BLOCKS_MAX).min(room);
+        let count = usage.ports / u32::from(NAT_BLOCK_PORTS);
+        let more =
+            if is_scarce { count.div_ceil(4) } else { count }.min(GROWTH_BLOCKS_MAX).min(room);
         let more = (usage.ports > 0).then_some(more);
         match allocator.take(Wish { user, address, usable, more }) {
             Ok(numbers) => blocks.extend(numbers.into_iter().map(|first_block| PortRange {

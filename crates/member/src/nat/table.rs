@@ -10,7 +10,7 @@ use crate::scheduler::{Budget, Walk};
 use crate::settings::prepare::Lookups;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
 use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
-use holdfast_datapath::{NatBlock, NatPeer, NatTable};
+use holdfast_datapath::{NatBlock, NatPeer, NatTable, SkippedPorts};
 use holdfast_ipsec::Spi;
 use holdfast_packet::{Nanos, udp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -91,6 +91,8 @@ pub(crate) struct NatKeeper {
     table: NatTable,
     options: Options,
     is_witness: bool,
+    /// The blocks of the machine's own address whose ports the machine uses up.
+    skipped_blocks: BlockSet,
     peers: BTreeMap<Spi, NatPeer>,
     /// The Child SAs of each holder.
     tunnels: BTreeMap<u64, Vec<Spi>>,
@@ -137,6 +139,17 @@ impl NatKeeper {
     fn list_some(&mut self, state: &State) {
         let holders = |last| state.nat().after(last).map(|holding| holding.holder);
         self.unreviewed.extend(self.unlisted.next_batch(&self.installed, holders).concat());
+    }
+
+    /// Leaves the ports that the machine uses on its own address to the machine.
+    pub(crate) fn skip(&mut self, own: Ipv4Addr, ports: &Arc<SkippedPorts>) {
+        if self.table.skipped(own) != Some(ports) {
+            self.table.skip(own, ports);
+            (self.skipped_blocks, self.is_changed) = (BlockSet::default(), true);
+            for first in ports.whole_blocks() {
+                self.skipped_blocks.set((first / NAT_BLOCK_PORTS).into(), true);
+            }
+        }
     }
 
     pub(crate) fn review_due(&self) -> Option<Nanos> {
@@ -324,7 +337,11 @@ impl NatKeeper {
     /// Returns the blocks of an address that peers may get.
     pub(super) fn usable(&self, address: Ipv4Addr) -> BlockSet {
         let is_own = self.options.own.contains(&Some(address));
-        if is_own { self.options.host_blocks } else { self.options.blocks }
+        if is_own {
+            self.options.host_blocks.without(&self.skipped_blocks)
+        } else {
+            self.options.blocks
+        }
     }
 
     /// Returns the number of ports of all NAT addresses, and the number of those that are free.

@@ -310,6 +310,7 @@ impl Member {
             .chain(self.bgp_notices(now))
             .chain(renewal_notices(&self.sas))
             .chain(self.nat.notice(now))
+            .chain(self.networks.host_reports().flat_map(|it| it.notices.clone()))
             .chain(self.marks.notice(&self.cx, now))
             .chain(self.steering.notice(now))
             .chain(self.networks.tied_notice(&self.cx))
@@ -363,6 +364,7 @@ impl Member {
         self.target_problems(now, add);
         self.agent_problems(now, add);
         self.nat.problems(now, add);
+        self.networks.host_reports().flat_map(|it| it.problems.clone()).for_each(&mut *add);
         self.bgp_problems(now, add);
         self.networks.shard_problems(&self.cx, now, add);
         if !self.sas.are_loaded() {

@@ -1,6 +1,6 @@
 //! The `bpf` system call: maps, programs and links. The numbers are those of `linux/bpf.h`.
 
-use super::{checked, number, words};
+use super::{Mapping, checked, number, words};
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
@@ -9,6 +9,9 @@ const MAP_UPDATE: u32 = 2;
 const MAP_DELETE: u32 = 3;
 const PROGRAM_LOAD: u32 = 5;
 const LINK_CREATE: u32 = 28;
+
+const GROWS_ON_DEMAND: u32 = 1;
+const CAN_BE_MAPPED: u32 = 1 << 10;
 
 /// The log level at which the verifier writes errors and statistics, but no instructions.
 const LOG_ERRORS: u32 = 4;
@@ -38,6 +41,7 @@ fn address_of<T>(value: *const T) -> [u8; 8] {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MapKind {
+    SharedArray = 2,
     Programs = 3,
     LeastRecentlyUsed = 9,
     LongestPrefix = 11,
@@ -52,14 +56,23 @@ pub(crate) struct Map<const KEY: usize>(OwnedFd);
 
 impl<const KEY: usize> Map<KEY> {
     pub(crate) fn new(kind: MapKind, entries_max: u32) -> io::Result<Self> {
-        let grows_on_demand = u32::from(kind == MapKind::LongestPrefix);
-        let attributes = words(&[kind as u32, KEY as u32, 4, entries_max, grows_on_demand]);
+        let flags = match kind {
+            MapKind::LongestPrefix => GROWS_ON_DEMAND,
+            MapKind::SharedArray => CAN_BE_MAPPED,
+            _ => 0,
+        };
+        let attributes = words(&[kind as u32, KEY as u32, 4, entries_max, flags]);
         // SAFETY: the command has no addresses, and returns a descriptor.
         unsafe { create(MAP_CREATE, &attributes) }.map(Self)
     }
 
     pub(crate) fn into_descriptor(self) -> OwnedFd {
         self.0
+    }
+
+    /// Maps the entries of a [`MapKind::SharedArray`] into this process.
+    pub(crate) fn share(&self, len: usize) -> io::Result<Mapping> {
+        Mapping::new(Some((&self.0, 0)), len)
     }
 
     pub(crate) fn number(&self) -> u32 {

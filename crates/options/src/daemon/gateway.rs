@@ -253,7 +253,7 @@ section! {
         change: Immediate;
 
     /// The ports and ICMP identifiers that are used if a NAT address is a machine's own address.
-    /// The other ports stay with the kernel.
+    /// Ports that the machine uses are skipped. `holdfast init` sets `"10000-29999"`.
     HOST_PORTS => name: "host_ports", aliases: &[], kind: Text,
         values: "at least 128 ports, from 1024 up", default: Word("61000-65535"), level: Since(23),
         content: Public, access: Neutral, change: Immediate;

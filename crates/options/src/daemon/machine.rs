@@ -154,8 +154,8 @@ section! {
         values: "interface name, PCI address or virtual device", default: Required, level: Original,
         content: Public, access: Neutral, change: Restart;
 
-    /// How ESP is received from a shared interface. `"auto"` uses AF_XDP where that does not
-    /// restart the link.
+    /// How ESP is received from a shared interface. `"auto"` uses packet sockets. `"af_xdp"` can
+    /// restart the link and turn off offloads.
     DRIVER => name: "driver", aliases: &[], kind: Keyword(&["auto", "af_xdp", "af_packet"]),
         values: "", default: Word("auto"), level: Original, content: Public, access: Neutral,
         change: Restart;

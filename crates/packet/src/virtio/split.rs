@@ -28,7 +28,7 @@ impl Layer {
         let v6 = |_| {
             ipv6::View::parse(packet).map(|it| (it.headers_len(), it.total_len(), it.protocol()))
         };
-        let (headers_len, len, protocol) = v4.or_else(v6).ok()?;
+        let (headers_len, len, protocol) = big_tcp(packet).or_else(|| v4.or_else(v6).ok())?;
         Some(Self { start, headers_len, end: start + len, protocol })
     }
 
@@ -54,6 +54,17 @@ impl Layer {
         complete(payload, at);
         Some(())
     }
+}
+
+/// Returns the length of the IP header, the total length and the protocol of a merged TCP segment that
+/// is too long for its length field, which Linux then sets to zero (BIG TCP).
+fn big_tcp(packet: &[u8]) -> Option<(usize, usize, u8)> {
+    let header_len = match packet {
+        [0x45, _, 0, 0, _, _, _, _, _, PROTOCOL_TCP, ..] => ipv4::HEADER_LEN,
+        [0x60..=0x6f, _, _, _, 0, 0, PROTOCOL_TCP, ..] => ipv6::HEADER_LEN,
+        _ => return None,
+    };
+    (packet.len() > u16::MAX.into()).then_some((header_len, packet.len(), PROTOCOL_TCP))
 }
 
 /// The layout of a merged frame, and the next packet to take from it.
@@ -114,5 +125,30 @@ impl Merged {
     /// Moves on to the following packet, if there is one.
     pub fn advanced(&self) -> Option<Self> {
         Some(Self { index: self.index + 1, ..*self }).filter(|next| next.offset() < self.packet.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::virtio::Segment;
+
+    #[test]
+    fn big_tcp_frame_is_split_into_intact_segments() {
+        let data: Vec<u8> = (0..200_000).map(|at| (at % 251) as u8).collect();
+        let ip = [0x45, 0, 0, 0, 0, 0, 0x40, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
+        let tcp = [0, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9, 0x50, 0x10, 1, 0, 0, 0, 0, 0];
+        let frame = [&[0; 14][..], &ip, &tcp, &data].concat();
+        let header = [0x0101, 54, 1_400, 34, 16].map(u16::to_ne_bytes);
+        let offload = Offload::parse(header.as_flattened().try_into().unwrap());
+        let mut received = Vec::new();
+        for next in std::iter::successors(Merged::parse(offload, &frame), Merged::advanced) {
+            let mut packet = vec![0; next.next_len()];
+            next.write_next(&frame, &mut packet);
+            let segment = Segment::parse(&packet[14..]).unwrap();
+            assert!(segment.is_intact());
+            received.extend_from_slice(segment.payload);
+        }
+        assert!(received == data);
     }
 }

@@ -229,16 +229,20 @@ fn peer_at_its_share_of_nat_ports_is_reported_and_leaves_ports_for_others() {
 fn more_host_ports_or_nat_addresses_cure_a_shortage_of_nat_ports() {
     let addresses = format!("{OWN} {}", NAT_ADDRESSES[0]);
     for (ports, peers, code, option, value) in [
-        ("65472-65535", &[0, 1][..], "nat_ports_exhausted", "nat.addresses", &*addresses),
-        ("65024-65535", &[0], "nat_share_exhausted", "nat.host_ports", "10000-32767"),
+        // Peer 0 stays on the address on which it has ports, so only wider ports help it.
+        ("65472-65535", &[1, 2][..], "nat_ports_exhausted", "nat.addresses", &*addresses),
+        ("65472-65535", &[0, 1], "nat_ports_exhausted", "nat.host_ports", "10000-29999"),
+        ("65024-65535", &[0], "nat_share_exhausted", "nat.host_ports", "10000-29999"),
     ] {
         let mut world = configured(Setup { members: 1, ..Setup::with_source_nat() });
         let advice = |world: &mut World| {
             let StatusReply { problems, notices, .. } = status(world, MemberId(1));
             problems.into_iter().chain(notices).find(|it| it.code == code).map(|it| it.next_action)
         };
+        set_traffic(&mut world, &[0, 1, 2], None);
         set(&mut world, "nat.host_ports", ports);
         set(&mut world, "nat.addresses", &OWN.to_string());
+        send(&mut world, &[0]);
         for _ in 0..8 {
             try_to_open(&mut world, peers);
         }
@@ -299,7 +303,7 @@ fn simulator_reports_a_reply_that_reaches_the_wrong_peer_through_a_port_granted_
         ..Setup::with_source_nat()
     });
     set(&mut world, "nat.addresses", &NAT_ADDRESSES[0].to_string());
-    let flows: Flows = (0..2).flat_map(|_| open(&mut world)).collect();
+    let mut flows: Flows = (0..2).flat_map(|_| open(&mut world)).collect();
     crash_owner(&mut world);
     world.run_for_ms(1_000);
     let is_caught = |world: &World| {
@@ -307,6 +311,7 @@ fn simulator_reports_a_reply_that_reaches_the_wrong_peer_through_a_port_granted_
     };
     // Only the first few violations are kept, so the replies follow the first shared port.
     for peer in [0, 1, 2].repeat(8) {
+        flows.extend(world.nat_flows(Nanos::ZERO));
         world.peers_mut()[peer].new_flows();
         set_traffic(&mut world, &[peer], Some(500));
         let is_shared = world.run_until(40, |world| !world.checks().violations().is_empty());
@@ -362,4 +367,44 @@ fn existing_flows_leave_a_nat_address_that_their_connection_may_no_longer_use() 
     assert_eq!(world.broken_nat_flows(&flows), 2 * 64);
     assert_eq!(addresses(&send(&mut world, &[0, 1, 2])), [kept]);
     assert_invariants(&mut world);
+}
+
+#[test]
+fn new_gateway_serves_its_whole_pool_and_skips_the_ports_of_its_machine() {
+    for (peers, each) in [(250, 30), (250, 45), (50, 200)] {
+        let setup = Setup { members: 1, peers, shared_settings: true, ..Setup::with_source_nat() };
+        let mut world = world(setup);
+        world.run_until(TIMEOUT_MS, |world| all_use(world, 1)).expect("the first revision");
+        set(&mut world, "nat.host_ports", holdfast_member::NatConfig::WIDE_HOST_PORTS);
+        set(&mut world, "nat.addresses", &OWN.to_string());
+        let is_machines = |port: &u16| port.is_multiple_of(100) || (10_200..10_500).contains(port);
+        let used = (10_000..32_768).filter(is_machines).flat_map(|port| [(6, port), (17, port)]);
+        let report = holdfast_member::HostReport {
+            side: holdfast_packet::Side::Inside,
+            address: OWN,
+            ports: holdfast_datapath::SkippedPorts::new(used).into(),
+            problems: Vec::new(),
+            notices: Vec::new(),
+        };
+        world.input(MemberId(1), holdfast_member::Input::HostReport(report));
+        // Each user is busy before the next one logs in.
+        for peer in 0..world.peers().len() {
+            let now = world.now();
+            world.peers_mut()[peer].connect(now);
+            world.run_until(TIMEOUT_MS, |it| it.peers()[peer].is_connected()).expect("a login");
+            world.run_for_ms(10);
+            set_traffic(&mut world, &[peer], Some(500));
+            for _ in 0..each {
+                world.peers_mut()[peer].new_flows();
+                world.run_for_us(500);
+            }
+            set_traffic(&mut world, &[peer], None);
+        }
+        world.run_for_ms(50);
+        assert!(world.peers().iter().all(|peer| peer.unanswered_since(Nanos::ZERO) == 0));
+        let flows = world.nat_flows(Nanos::ZERO);
+        assert!(flows.len() >= world.peers().len() * each, "{} flows", flows.len());
+        assert!(!flows.keys().any(|it| is_machines(&it.port())));
+        assert_invariants(&mut world);
+    }
 }

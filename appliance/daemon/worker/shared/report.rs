@@ -1,0 +1,89 @@
+//! The exchange between an interface's thread and the controller about the machine's ports and offloads.
+//!
+//! The thread sends a report in each round, and the controller answers with its newest NAT table. One
+//! of each can wait, and neither side blocks.
+
+use crate::common::log;
+use holdfast_api::Problem;
+use holdfast_datapath::{NatTable, SkippedPorts};
+use holdfast_member::HostReport;
+use holdfast_netdev::{Keeper, Lro};
+use holdfast_packet::Side;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+/// The rounds after the start for which a member that is not the owner keeps all NAT ports claimed.
+const RESTORE_ROUNDS: u8 = 15;
+
+/// The controller's end.
+#[derive(Debug)]
+pub(in crate::daemon::worker) struct Reports {
+    reports: Receiver<HostReport>,
+    tables: SyncSender<NatTable>,
+}
+
+impl Reports {
+    /// Takes the waiting report, and answers it.
+    pub(in crate::daemon::worker) fn take(&self, table: &NatTable) -> Option<HostReport> {
+        self.reports.try_recv().ok().inspect(|_| _ = self.tables.try_send(table.clone()))
+    }
+}
+
+/// The thread's end.
+#[derive(Debug)]
+pub(super) struct Reporter {
+    reports: SyncSender<HostReport>,
+    tables: Receiver<NatTable>,
+    side: Side,
+    own: Ipv4Addr,
+    lro: Lro,
+    rounds: u8,
+    driver_notice: Option<Problem>,
+}
+
+impl Reporter {
+    pub(super) fn new(
+        sides: &[Side],
+        own: Ipv4Addr,
+        driver_notice: Option<Problem>,
+    ) -> (Self, Reports) {
+        let ((to_controller, reports), (to_thread, tables)) = (sync_channel(1), sync_channel(1));
+        let side = if sides.contains(&Side::Inside) { Side::Inside } else { Side::Outside };
+        let lro = Lro::default();
+        (
+            Self { reports: to_controller, tables, side, own, lro, rounds: 0, driver_notice },
+            Reports { reports, tables: to_thread },
+        )
+    }
+
+    /// Turns LRO off if the interface receives cleartext.
+    pub(super) fn turn_lro_off(&mut self, interface: &str) {
+        if self.side == Side::Inside {
+            for name in self.lro.turn_off(interface) {
+                log::info!(
+                    "turned off large receive offload (LRO) on {name}, because its frames cannot be forwarded"
+                );
+            }
+        }
+    }
+
+    /// Ends a round in which `keeper` has applied the claims.
+    pub(super) fn round(&mut self, interface: &str, keeper: &Keeper, is_owner: bool) {
+        self.turn_lro_off(interface);
+        // The previous process's mappings return only when the ownership begins.
+        self.rounds = if is_owner { u8::MAX } else { self.rounds.saturating_add(1) };
+        if let Some(table) = self.tables.try_recv().ok().filter(|_| self.rounds > RESTORE_ROUNDS) {
+            keeper.release_unmapped_ports(table.mapped_ports(self.own));
+        }
+        let shortage =
+            keeper.port_shortage().map(|left| Problem::kernel_ports_taken(self.own, left));
+        let _ = self.reports.try_send(HostReport {
+            side: self.side,
+            address: self.own,
+            ports: Arc::new(SkippedPorts::new(keeper.machine_ports())),
+            problems: self.lro.refusing.iter().map(Problem::lro_enabled).collect(),
+            notices: shortage.into_iter().chain(self.driver_notice.clone()).collect(),
+        });
+    }
+}

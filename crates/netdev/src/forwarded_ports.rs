@@ -1,0 +1,107 @@
+//! The ports that the machine's firewall forwards (DNAT), for which no socket exists.
+//!
+//! The rules are those of nftables, which include iptables' rules on Debian. Conditions other than the
+//! destination port are ignored, because NAT loses little by skipping a port too many. The numbers are
+//! those of `linux/netfilter/nf_tables.h`.
+
+use crate::netlink::{DUMP, attribute, attributes, exchange_with, message};
+use crate::sys::half_at;
+use rustix::net::netlink::NETFILTER;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+const GET_RULES: u16 = 0xa07;
+const GET_ELEMENTS: u16 = 0xa0d;
+const GET_GENERATION: u16 = 0xa10;
+const HEAD_LEN: usize = 4;
+/// The header, offset and length with which a rule loads the destination port.
+const DESTINATION_PORT: [Option<u32>; 3] = [Some(2); 3];
+/// The widest range that counts. A wider one could take all ports from NAT, so the operator must decide.
+const RANGE_PORTS_MAX: usize = 1_024;
+
+/// The forwarded ports of one generation of the rules.
+#[derive(Debug, Default)]
+pub(crate) struct ForwardedPorts {
+    generation: Option<u32>,
+    ports: BTreeSet<u16>,
+}
+
+impl ForwardedPorts {
+    /// Returns the ports, and reads the rules only if they have changed.
+    pub(crate) fn current(&mut self) -> &BTreeSet<u16> {
+        let generation =
+            ask(GET_GENERATION, 0, 0, &[]).first().and_then(|it| number(it.get(HEAD_LEN..)?, 1));
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            let rules = ask(GET_RULES, DUMP, 0, &[]);
+            let ranges = rules.iter().filter_map(|rule| forwarded_by(rule)).flatten();
+            self.ports = ranges.filter(|it| it.len() <= RANGE_PORTS_MAX).flatten().collect();
+        }
+        &self.ports
+    }
+}
+
+/// Returns the kernel's answer, which is empty if it has no nftables.
+fn ask(kind: u16, flags: u16, family: u8, about: &[(u16, &[u8])]) -> Vec<Vec<u8>> {
+    exchange_with(Some(NETFILTER), &message(kind, flags, &[family, 0, 0, 0], about))
+        .unwrap_or_default()
+}
+
+fn number(fields: &[u8], kind: u16) -> Option<u32> {
+    Some(u32::from_be_bytes(*attribute(fields, 0, kind)?.first_chunk()?))
+}
+
+fn port(fields: &[u8], kind: u16) -> Option<u16> {
+    Some(u16::from_be_bytes(*attribute(attribute(fields, 0, kind)?, 0, 1)?.first_chunk()?))
+}
+
+/// Returns the destination ports that a rule names, if it translates the destination.
+fn forwarded_by(rule: &[u8]) -> Option<Vec<RangeInclusive<u16>>> {
+    let (mut ranges, mut is_port, mut first) = (Vec::new(), false, 0);
+    for (_, expression) in attributes(attribute(rule, HEAD_LEN, 4)?) {
+        let fields = attribute(expression, 0, 2).unwrap_or_default();
+        let field = |kind| attribute(fields, 0, kind).unwrap_or_default();
+        match (attribute(expression, 0, 1)?, field(1)) {
+            (b"payload\0", _) => {
+                is_port = [2, 3, 4].map(|it| number(fields, it)) == DESTINATION_PORT
+            }
+            (b"cmp\0", _) if is_port => {
+                match (number(fields, 2)?.cast_signed(), port(fields, 3)?) {
+                    (libc::NFT_CMP_EQ, only) => ranges.push(only..=only),
+                    (libc::NFT_CMP_GTE, lowest) => first = lowest,
+                    (libc::NFT_CMP_LTE, last) => ranges.push(first..=last),
+                    _ => {}
+                }
+            }
+            (b"range\0", _) if is_port => ranges.push(port(fields, 3)?..=port(fields, 4)?),
+            (b"lookup\0", set) if is_port => ranges.extend(elements(rule, set)?),
+            // In `xt_tcp` and `xt_udp`, the destination ports follow the source ports.
+            (b"match\0", b"tcp\0" | b"udp\0") => {
+                ranges.push(half_at(field(3), 4)..=half_at(field(3), 6))
+            }
+            (b"nat\0", [0, 0, 0, 1])
+            | (b"redir\0", _)
+            | (b"target\0", b"DNAT\0" | b"REDIRECT\0") => return Some(ranges),
+            _ => is_port = false,
+        }
+    }
+    None
+}
+
+/// Returns the ports in a set or a map of a rule's table.
+fn elements(rule: &[u8], set: &[u8]) -> Option<Vec<RangeInclusive<u16>>> {
+    let parts =
+        ask(GET_ELEMENTS, DUMP, *rule.first()?, &[(1, attribute(rule, HEAD_LEN, 1)?), (2, set)]);
+    let all = parts.iter().filter_map(|it| attribute(it, HEAD_LEN, 3)).flat_map(attributes);
+    // An element with flag 1 is the first port after a range.
+    let keys: BTreeSet<_> =
+        all.filter_map(|(_, it)| Some((port(it, 1)?, number(it, 3) != Some(1)))).collect();
+    let mut ranges = Vec::new();
+    for (key, is_start) in keys {
+        if is_start {
+            ranges.push(key..=key);
+        } else if let Some(range) = ranges.last_mut() {
+            *range = *range.start()..=key.saturating_sub(1);
+        }
+    }
+    Some(ranges)
+}

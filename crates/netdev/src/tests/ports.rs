@@ -1,0 +1,66 @@
+//! Tests of the ports that source NAT shares with the machine.
+
+use super::*;
+
+#[test]
+fn nat_port_is_taken_from_the_kernel_from_its_first_packet_until_its_mapping_ends() {
+    let mut site = Site::new();
+    site.keeper.guard_ports(&site.interface).unwrap();
+    site.keeper.apply(&claims()).unwrap();
+    let age = |site: &Site, mapped: &[(u8, u16)]| {
+        for _ in 0..=port_ages::AGE_MAX {
+            site.keeper.release_unmapped_ports(mapped.iter().copied());
+        }
+    };
+    let receivers = |site: &mut Site| {
+        [datagram(OWN, 61_001), datagram(OWN, 61_002), syn(NEIGHBOUR, OWN, 61_001)]
+            .map(|packet| site.receiver_of(&packet))
+    };
+    age(&site, &[]);
+    assert_eq!(receivers(&mut site), ["kernel"; 3]);
+    let request = frame::udp_packet(OWN, 61_001, NEIGHBOUR, 9, b"hello");
+    let request = frame::ethernet_frame(NEIGHBOUR_MAC, site.interface.mac(), &request);
+    site.queues[0].send(&mut ArrayVec::from_iter([HeapBuf::from_frame(&request)]));
+    assert_eq!(receivers(&mut site), ["holdfast", "kernel", "kernel"]);
+    age(&site, &[(ipv4::PROTOCOL_UDP, 61_001), (ipv4::PROTOCOL_ICMP, 61_002)]);
+    assert_eq!(receivers(&mut site), ["holdfast", "kernel", "kernel"]);
+    age(&site, &[(ipv4::PROTOCOL_TCP, 61_001)]);
+    assert_eq!(receivers(&mut site), ["kernel", "kernel", "holdfast"]);
+}
+
+#[test]
+fn kernel_keeps_ports_if_nat_asks_for_all_even_after_a_crash_left_all_reserved() {
+    let mut site = Site::new();
+    sh("echo 20000,32768-60999 > /proc/sys/net/ipv4/ip_local_reserved_ports");
+    assert!(UdpSocket::bind((OWN, 0)).is_err());
+    let _server = listen(20_002);
+    site.keeper.apply(&Claims { host_ports: Some(10_000..=u16::MAX), ..claims() }).unwrap();
+    assert_eq!(site.keeper.port_shortage(), Some(4_096));
+    let chosen = listen(0).local_addr().unwrap().port();
+    let is_skipped = |port| site.keeper.machine_ports().any(|it| it == (ipv4::PROTOCOL_UDP, port));
+    assert_eq!([chosen, 20_000, 20_001, 20_002].map(is_skipped), [true, true, false, true]);
+    site.keeper.apply(&Claims { host_ports: Some(10_000..=32_767), ..claims() }).unwrap();
+    assert_eq!(site.keeper.port_shortage(), None);
+}
+
+#[test]
+fn ports_that_the_firewall_forwards_are_skipped_while_their_rules_exist() {
+    let mut site = Site::new();
+    let mut skipped_after = |script| {
+        sh(script);
+        site.keeper.apply(&claims()).unwrap();
+        let tcp = site.keeper.machine_ports().filter(|it| it.0 == ipv4::PROTOCOL_TCP);
+        Vec::from_iter(tcp.map(|it| it.1 - 62_000))
+    };
+    let rules = "nft 'table ip own { chain in {
+        type nat hook prerouting priority -100
+        tcp dport 62001 iifname eth0 counter dnat to 10.9.0.2:80
+        udp dport 62010-62012 redirect to 53
+        tcp dport { 62020, 62030-62031 } dnat to 10.9.0.2
+        dnat to tcp dport map { 62040 : 10.9.0.3 }
+        tcp dport 62050 accept
+        tcp sport 62060 dnat to 10.9.0.2
+        tcp dport 1024-65000 dnat to 10.9.0.4; }; }'";
+    assert_eq!(skipped_after(rules), [1, 10, 11, 12, 20, 30, 31, 40]);
+    assert!(skipped_after("nft delete table ip own").is_empty());
+}
