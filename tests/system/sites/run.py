@@ -21,6 +21,7 @@ import aws
 import cloud
 import entry_point
 import faults
+import guest
 import lan
 import lifecycle
 import packages
@@ -45,8 +46,8 @@ SITES = {
 }
 # A site mostly waits, but members that get too little CPU time lose their lease.
 JOBS = len(os.sched_getaffinity(0)) + 1
-# The sites that follow no page, and run only when they are named.
-TRIALS = {"packages": packages, "ansible": ansible_role, "container": entry_point}
+# The sites that run only when they are named.
+TRIALS = {"packages": packages, "ansible": ansible_role, "container": entry_point, "guest": guest}
 # The sites that install the Debian package in containers, with their pages.
 PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md", "zones": "cloud.md"}
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"

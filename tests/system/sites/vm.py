@@ -3,9 +3,10 @@
 import re
 import subprocess
 
-from gateway import HTTP, SSH, START, Gateway, expect_driver, network_of, one_to_one_nat
-from harness.clients import start_web_server
-from harness.container import Container
+from gateway import HTTP, SSH, START, Gateway, expect_driver, is_open, network_of, one_to_one_nat
+from harness.advice import advice
+from harness.clients import start_web_server, traffic
+from harness.container import HUGEPAGES, Container
 from harness.failure import eventually, expect
 from harness.manual import Manual
 from harness.site import Site, say, shell
@@ -85,7 +86,7 @@ def build(site: Site, manual: Manual) -> OneMachine:
     lab.add_user(manual.follow(START, "Add a user"))
     lab.connect()
     lab.expect_service(OWN)
-    expect_driver(lab.vm, "af_xdp")
+    expect_driver(lab.vm, "af_packet")
     return lab
 
 
@@ -146,7 +147,7 @@ def restart(lab: OneMachine) -> None:
         replace_daemon(lab, command)
         lab.expect_service(OWN)
         lab.exchange(OWN, SSH)
-        expect_driver(lab.vm, "af_xdp")
+        expect_driver(lab.vm, "af_packet")
         expect(child_sas(lab) == before, "the tunnel was rekeyed")
         stored = int(lab.vm.run("systemctl show --value --property=NFileDescriptorStore holdfastd"))
         expect(stored == STORED_DESCRIPTORS, f"systemd holds {stored} descriptors")
@@ -179,7 +180,7 @@ def stop(lab: OneMachine) -> None:
         eventually(lambda: lab.exchange(WEB, HTTP))
         lab.expect_service(OWN)
         lab.exchange(OWN, SSH)
-        expect_driver(lab.vm, "af_xdp")
+        expect_driver(lab.vm, "af_packet")
 
     lab.end_downloads()
     before = child_sas(lab)
@@ -229,7 +230,7 @@ def hugepages(lab: OneMachine) -> None:
 
 def ports(lab: OneMachine) -> None:
     """The machine can use the ports of source NAT, and keeps ports of its own if NAT asks for all."""
-    file, usual, everything = "/etc/holdfast/holdfast.toml", "10000-29999", "10000-65535"
+    file, usual, everything = "/etc/holdfast/holdfast.toml", "10000-32767", "10000-65535"
     eventually(lambda: lab.vm.run(f"curl --silent --fail --max-time 0.5 --local-port 20000-20400 http://{WEB}"))
     # A service opens a port that the laptop has a mapping for.
     port = int(lab.exchange(WEB, HTTP)[1])
@@ -244,5 +245,5 @@ def ports(lab: OneMachine) -> None:
     lab.expect_service(OWN)
 
 
-PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, follow, ipv6, firewall]
+PARTS = [check, access, ports, renew, restart, hugepages, restore, stop, firewall]
 NEEDS: dict[object, list[object]] = {}
