@@ -62,7 +62,15 @@ pub(crate) fn take_passed_descriptors() -> Vec<(String, OwnedFd)> {
         is_open.then(|| (name.to_owned(), unsafe { OwnedFd::from_raw_fd(fd) }))
     };
     let count = variable("LISTEN_FDS").parse().unwrap_or(0);
-    variable("LISTEN_FDNAMES").split(':').zip(FIRST..).take(count).filter_map(own).collect()
+    // An empty name stands for a gap between the numbers.
+    let names = variable("LISTEN_FDNAMES");
+    names
+        .split(':')
+        .zip(FIRST..)
+        .take(count)
+        .filter(|it| !it.0.is_empty())
+        .filter_map(own)
+        .collect()
 }
 
 /// Counters in a memory-mapped file that other processes can read.

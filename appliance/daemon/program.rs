@@ -3,9 +3,11 @@
 use crate::common::log::{self, Log};
 use crate::common::os::{disable_malloc_fastbins, forbid_core_dumps};
 use crate::common::programs::{DaemonArguments, FAILURE, USAGE};
+use crate::daemon::platform::descriptor_store;
 use crate::daemon::{settings, start, worker};
 use clap::Parser;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 /// Runs the member that the command line names. Without `workers`, it must be a witness.
 #[must_use]
@@ -37,12 +39,29 @@ pub fn main(workers: Option<worker::Start>) -> ExitCode {
     }
     match start::run(config, &arguments.config, log.control.clone(), workers) {
         Ok(()) => ExitCode::SUCCESS,
+        // DPDK can start only once in a program.
+        Err(start::DaemonError::Workers(error))
+            if matches!(error.downcast_ref(), Some(worker::WorkerError::HugepagesLost)) =>
+        {
+            log::warn!("{error}; holdfastd starts again with ordinary memory");
+            drop(log);
+            start_again(&[(worker::WITHOUT_HUGEPAGES, "1")])
+        }
         Err(error) => {
             log::error!("{error}");
             log.write_raw_line(&format!("holdfastd: {error}"));
             ExitCode::from(if error.is_permanent() { arguments.final_code } else { FAILURE })
         }
     }
+}
+
+/// Replaces this process with a new daemon that has further environment variables.
+fn start_again(variables: &[(&str, &str)]) -> ExitCode {
+    let mut words = std::env::args_os();
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command.args(words).envs(variables.iter().copied());
+    let error = descriptor_store::pass_on(&mut command).err().unwrap_or_else(|| command.exec());
+    exit_with_error(&format_args!("cannot start again: {error}"), FAILURE)
 }
 
 /// Prints the error to standard error and returns `code` as the exit code.

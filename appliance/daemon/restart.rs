@@ -50,7 +50,7 @@ impl KeptMemory {
             if traffic.inside.shared_interface().is_none() {
                 descriptor_store::replace(PORT_GUARD, None)?;
             }
-            let file = descriptor_store::take(MEMORY).map_or_else(store_new, |it| Ok(it.into()))?;
+            let file = descriptor_store::get(MEMORY).map_or_else(store_new, |it| Ok(it.into()))?;
             Self::of(&file, traffic.outside.queues.into(), |first| KernelLog::open(Some(first)))
         };
         open().inspect_err(|error| log::warn!(%error, "cannot keep memory for the next start; if this member is the only voter, a restart of holdfastd will rekey all tunnels")).ok()

@@ -140,6 +140,9 @@ pub enum WorkerError {
     /// The packet pool does not fit into the configured memory.
     #[error(transparent)]
     TooLittleMemory(#[from] TooLittleMemory),
+    /// The hugepages that were counted as free could not be allocated.
+    #[error("DPDK did not get its hugepages, because another program took them or a limit applies")]
+    HugepagesLost,
     /// A worker cannot be pinned to its CPU.
     #[error(
         "dpdk.cpus lists CPU {cpu}, which does not exist or is not available to this process; choose another CPU"
@@ -207,6 +210,9 @@ pub type Start = fn(&WorkerOptions, &mut TablesPublisher) -> Result<WorkerSet, S
 
 /// A [`WorkerError`] without its type, because printing one needs DPDK.
 pub type StartError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The environment variable with which the daemon starts again after [`WorkerError::HugepagesLost`].
+pub(super) const WITHOUT_HUGEPAGES: &str = "HOLDFAST_WITHOUT_HUGEPAGES";
 
 /// The controller thread's rings, wake signals and watchdog for one packet-processing worker.
 #[derive(Debug)]

@@ -7,7 +7,8 @@ use crate::common::os::take_passed_descriptors;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::process::Command;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
@@ -27,19 +28,41 @@ pub(crate) fn exists() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Takes this process's copy of a descriptor that an earlier process stored. The store keeps its own.
-pub(crate) fn take(name: &str) -> Option<OwnedFd> {
-    PASSED.lock().ok()?.extract_if(.., |(it, _)| it == name).last().map(|(_, passed)| passed)
+/// Returns a copy of a stored descriptor.
+pub(crate) fn get(name: &str) -> Option<OwnedFd> {
+    PASSED.lock().ok()?.iter().rfind(|(it, _)| it == name)?.1.try_clone().ok()
+}
+
+/// Passes the stored descriptors on to a program that replaces this process, as systemd would.
+pub(crate) fn pass_on(command: &mut Command) -> io::Result<()> {
+    let mut names = vec![String::new(); 3];
+    for (name, descriptor) in PASSED.lock().iter().flat_map(|all| all.iter()) {
+        rustix::io::fcntl_setfd(descriptor, rustix::io::FdFlags::empty())?;
+        let number = descriptor.as_raw_fd() as usize;
+        names.resize(names.len().max(number + 1), String::new());
+        names[number].clone_from(name);
+    }
+    // The list begins after the standard streams.
+    let names = &names[3..];
+    command.env("LISTEN_PID", std::process::id().to_string());
+    command.env("LISTEN_FDS", names.len().to_string()).env("LISTEN_FDNAMES", names.join(":"));
+    Ok(())
 }
 
 /// Removes the descriptor that an earlier process stored under `name`, and stores `new` instead.
 pub(crate) fn replace(name: &str, new: Option<BorrowedFd<'_>>) -> io::Result<()> {
-    if PASSED.lock().is_ok_and(|all| all.iter().any(|(it, _)| it == name)) {
+    let mut stored = PASSED.lock().map_err(|_| io::ErrorKind::Other)?;
+    if stored.iter().any(|(it, _)| it == name) {
         send(&format!("FDSTOREREMOVE=1\nFDNAME={name}"), &[])?;
-        drop(take(name));
+        stored.retain(|(it, _)| it != name);
     }
-    // systemd would close a descriptor for which `poll` reports an error, as it does for a BPF map.
-    new.map_or(Ok(()), |new| send(&format!("FDSTORE=1\nFDPOLL=0\nFDNAME={name}"), &[new]))
+    if let Some(new) = new {
+        let copy = new.try_clone_to_owned()?;
+        // systemd would close a descriptor for which `poll` reports an error, as it does for a BPF map.
+        send(&format!("FDSTORE=1\nFDPOLL=0\nFDNAME={name}"), &[new])?;
+        stored.push((name.to_owned(), copy));
+    }
+    Ok(())
 }
 
 fn send(message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {

@@ -2,6 +2,7 @@
 //! compromise.
 
 use super::affinity::on_all_nodes;
+use super::{WITHOUT_HUGEPAGES, WorkerError};
 use crate::common::log;
 use crate::common::topology;
 use crate::config;
@@ -34,9 +35,12 @@ impl Pools {
         demand: &Demand<'_>,
         dpdk: &config::Dpdk,
         devices: Vec<Device>,
-    ) -> Result<Self, DpdkError> {
+    ) -> Result<Self, WorkerError> {
         let root = Path::new("/");
-        let allocate = || demand.allocate(root, |node| topology::free_mb(root, node));
+        let were_lost = std::env::var_os(WITHOUT_HUGEPAGES).is_some();
+        let allocate = || {
+            demand.allocate(root, |node| if were_lost { 0 } else { topology::free_mb(root, node) })
+        };
         let turn = (allocate().pages != Pages::Small).then(HugepageTurn::wait);
         let mut allocation = allocate();
         let has_nics = !demand.nics().is_empty();
@@ -64,7 +68,16 @@ impl Pools {
             ..EalConfig::new(devices, file_prefix)
         };
         let start = || Eal::start_in_turn(&config, turn);
-        let eal = if config.node_memory_mb.is_empty() { start() } else { on_all_nodes(start) }?;
+        let eal = if config.node_memory_mb.is_empty() { start() } else { on_all_nodes(start) };
+        let eal = eal.map_err(|error| match error {
+            DpdkError::Refused { errno, .. }
+                if allocation.pages != Pages::Small
+                    && matches!(errno.0, libc::EACCES | libc::ENOMEM) =>
+            {
+                WorkerError::HugepagesLost
+            }
+            other => other.into(),
+        })?;
         // Another process may have taken the hugepages since they were counted.
         if !eal.has_hugepages() {
             allocation.pages = Pages::Small;
