@@ -80,6 +80,15 @@ impl Ownership {
         }
     }
 
+    /// Returns this member's ownership once the log has it, even if the member cannot serve yet. That
+    /// suffices to change the configuration, which may be the very reason why nobody can serve.
+    pub(crate) const fn recorded(&self) -> Option<Owner> {
+        match self.stance {
+            OwnershipState::Claiming { owner, applied: Some(_), .. } => Some(owner),
+            _ => self.owner(),
+        }
+    }
+
     /// Returns the identity and epoch under which this member is, or claims to become, the owner
     /// (active node). Returns `None` on a standby.
     pub(crate) const fn claim(&self) -> Option<Owner> {

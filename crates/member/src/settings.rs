@@ -289,7 +289,7 @@ impl Member {
 
     /// Advances the configuration change in progress on the owner.
     pub(crate) fn advance_settings(&mut self, now: Nanos) {
-        let Some(owner) = self.cx.ownership.owner() else {
+        let Some(owner) = self.cx.ownership.recorded() else {
             (self.settings.proposal, self.settings.trial) = (None, None);
             return;
         };
@@ -605,7 +605,7 @@ impl Keeper {
 
     /// Checks that this member can propose a configuration change now.
     fn check_change(&self, cx: &Context, parts: &Parts) -> Result<(), Failure> {
-        if cx.ownership.owner().is_none() {
+        if cx.ownership.recorded().is_none() {
             return Err(Failure::try_again(
                 FailureCode::Unavailable,
                 "this member is not the owner",
@@ -641,7 +641,9 @@ impl Keeper {
     /// batch is applied, so that a large change neither fills the log's queue nor delays a sequence
     /// number reservation by more than one batch.
     fn propose_part(&mut self, cx: &mut Context, now: Nanos) {
-        let Some((change, owner)) = self.change.as_mut().zip(cx.ownership.owner()) else { return };
+        let Some((change, owner)) = self.change.as_mut().zip(cx.ownership.recorded()) else {
+            return;
+        };
         let applied = cx.replica.state().settings().proposal().map_or(0, |it| it.edit_count());
         let Some(mut parts) = change.parts.take_if(|parts| parts.taken <= applied) else { return };
         let command = parts.take(cx.level());
@@ -672,7 +674,7 @@ impl Keeper {
         command: SettingsCommand,
     ) {
         let (SettingsCommand::Confirm(generation), Some(owner), None) =
-            (&command, cx.ownership.owner(), &self.change)
+            (&command, cx.ownership.recorded(), &self.change)
         else {
             return requester.answer(
                 &mut cx.out,

@@ -242,7 +242,7 @@ impl Keeper {
         let remark = remark.unwrap_or_default();
         let mut parts =
             Parts::new(generation.saturating_add(1), Arc::clone(&edited.edits), metadata);
-        if cx.is_owner() {
+        if cx.ownership.recorded().is_some() {
             self.begin_change(cx, now, Requester::Operator(operator, remark), parts);
             return Ok(());
         }
@@ -288,7 +288,7 @@ impl Keeper {
         command: SettingsCommand,
         remark: String,
     ) -> Result<(), Failure> {
-        if cx.is_owner() {
+        if cx.ownership.recorded().is_some() {
             self.execute(cx, now, Requester::Operator(operator, remark), command);
             return Ok(());
         }

@@ -182,6 +182,37 @@ fn removing_the_lost_machine_that_had_the_common_address_lets_the_others_serve()
 }
 
 #[test]
+fn configuration_can_be_changed_on_any_member_while_nobody_can_serve() {
+    for asked in [TWO, THREE] {
+        let mut world = serving(Site::new(MovedBy::Arp).without_floating_address(), [Missing; 3]);
+        world.switch_off(ONE);
+        world.run_for_ms(2_000);
+        assert_eq!(world.owner(), None);
+        let reply =
+            change(&mut world, asked, edit("addresses.common", Some(&FLOATING.to_string())));
+        assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+        site(&mut world).public_to = FLOATING;
+        world.run_for_ms(3_000);
+        assert_serves(&mut world);
+    }
+}
+
+#[test]
+fn trial_that_leaves_nobody_able_to_serve_is_rolled_back() {
+    let mut world = serving(Site::new(MovedBy::Arp), [Missing; 3]);
+    world.switch_off(THREE);
+    world.run_for_ms(2_000);
+    let lost = site(&mut world).address_of(THREE).to_string();
+    let mut trial = edit("addresses.common", Some(&lost));
+    trial.confirm_within_s = 3;
+    change(&mut world, ONE, trial);
+    world.run_for_ms(2_000);
+    assert_eq!(world.owner(), None);
+    world.run_for_ms(4_000);
+    assert_serves(&mut world);
+}
+
+#[test]
 fn ownership_returns_to_the_machine_whose_address_becomes_the_common_address() {
     let mut world = grown(MovedBy::Arp);
     world.run_for_ms(1_000);
