@@ -89,6 +89,7 @@ pub struct Membership {
     pub(crate) change: Option<MemberChange>,
     pub(crate) processes: BTreeMap<MemberId, ProcessIdentity>,
     pub(crate) uses_marks: bool,
+    pub(crate) reconfigurations: u64,
     pub(crate) invitations: Invitations,
     pub(crate) revocations: crate::Revocations,
 }
@@ -104,6 +105,13 @@ impl Membership {
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
+    }
+
+    /// Returns how often the Raft configuration has changed since [`level::MACHINE`]. Of two members
+    /// that each believe to have the only vote, the one with the lower number has an old disk.
+    #[must_use]
+    pub fn reconfigurations(&self) -> u64 {
+        self.reconfigurations
     }
 
     /// Returns the Raft configuration (voters and learners), once it is recorded.
@@ -336,6 +344,9 @@ impl Membership {
             self.retired.insert(member);
         }
         self.configuration = Some(configuration);
+        if self.level >= level::MACHINE {
+            self.reconfigurations = self.reconfigurations.saturating_add(1);
+        }
         vec![Effect::MembersChanged]
     }
 

@@ -301,6 +301,7 @@ mod tests {
                 deaths: vec![Death { member: 3, process: 78 }],
                 supports_crash_reports: true,
                 skips_terms: true,
+                reconfigurations: 4,
                 second_address: "10.98.0.1:7000".to_owned(),
                 agent_address: "10.99.0.1:7001".to_owned(),
                 preference: 9,

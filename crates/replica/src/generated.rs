@@ -52,6 +52,9 @@ pub struct MemberInfo {
     /// Whether the member's release may still be rolled back automatically.
     #[prost(bool, tag = "251")]
     pub is_on_trial: bool,
+    /// The number of changes of the Raft configuration since level 27.
+    #[prost(uint64, tag = "270")]
+    pub reconfigurations: u64,
 }
 /// A member's new address, which is not in the log yet.
 #[derive(Eq)]

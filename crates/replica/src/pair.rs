@@ -13,9 +13,13 @@
 //!
 //! A member whose disk is restored from before a switchover believes that it still has the only
 //! vote, and no election would show the mistake. A starting voter therefore first asks the other
-//! member with a pre-vote. If that member leads, the voter hears its heartbeats instead.
+//! member with a pre-vote. If that member leads, the voter hears its heartbeats instead. If the two
+//! meet only later, both have elected themselves. The history with more changes of the Raft
+//! configuration then continues, whichever member has the higher term.
 
 use crate::Replica;
+use crate::envelope::Envelope;
+use crate::output::EntryKind;
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_packet::Nanos;
 use raft::eraftpb::{Message, MessageType};
@@ -111,6 +115,12 @@ impl Replica {
             self.send_pre_vote(now, partner);
             return true;
         }
+        // A disk from before the cluster grew knows no partner, but hears the leader too.
+        if self.leader_heard().is_some_and(|(id, at)| {
+            !self.state.membership().is_retired(id) && now.ms_since(at) < PARTNER_WAIT_MS
+        }) {
+            return true;
+        }
         // No other voter could tell this member that it has already led in these terms (see
         // `terms`).
         if self.term() < self.config.term_floor {
@@ -118,6 +128,37 @@ impl Replica {
         }
         // The member must not elect itself before its log is on disk.
         self.writes.are_pending()
+    }
+
+    /// Returns whether the only voter drops a message that would make it follow an older history. A
+    /// leader also outbids the message's term.
+    ///
+    /// Whoever has got the vote from this member has applied more changes of the configuration. A
+    /// leader with fewer has elected itself from an old disk.
+    pub(crate) fn defends_history(&mut self, now: Nanos, envelope: &Envelope) -> bool {
+        let deposes = match envelope.message.get_msg_type() {
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => false,
+            MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot => {
+                envelope.term >= self.term()
+            }
+            _ => envelope.term > self.term(),
+        };
+        let own = self.state.membership().reconfigurations();
+        if !deposes || own == 0 || !self.is_sole_voter() {
+            return false;
+        }
+        // The sender's next heartbeat or pre-vote brings its number.
+        let info = self.peers.info(envelope.from).filter(|it| it.process == envelope.process);
+        let Some(theirs) = info.map(|it| it.reconfigurations) else { return true };
+        // The election must follow at once, or both members could win the same term.
+        if theirs < own
+            && !self.writes.are_pending()
+            && self.skip_terms(now, envelope.term.saturating_add(1))
+        {
+            let _elected = self.node.campaign();
+            self.drive(now);
+        }
+        theirs < own
     }
 
     /// Makes a learner whose leader is silent forget that leader, and look for the voters.

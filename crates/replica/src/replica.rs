@@ -400,6 +400,7 @@ impl Replica {
             public_key: self.advertised_key().to_vec(),
             supports_crash_reports: true,
             skips_terms: true,
+            reconfigurations: self.state.membership().reconfigurations(),
         }
     }
 

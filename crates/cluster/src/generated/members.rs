@@ -361,6 +361,9 @@ pub struct Membership {
     /// Level 26: whether marks in memory have replaced the inbound horizons.
     #[prost(bool, tag = "260")]
     pub uses_marks: bool,
+    /// The number of changes of the Raft configuration since level 27.
+    #[prost(uint64, tag = "270")]
+    pub reconfigurations: u64,
 }
 /// The Raft configuration, as member IDs.
 #[derive(Eq)]

@@ -114,6 +114,7 @@ impl Membership {
         Some(wire::Membership {
             level: self.level,
             uses_marks: self.uses_marks,
+            reconfigurations: self.reconfigurations,
             generation: self.generation,
             configuration: self.configuration.as_ref().map(|known| wire::Configuration {
                 voters: ids(&known.voters),
@@ -140,6 +141,7 @@ impl Membership {
         Self {
             level: wire.level,
             uses_marks: wire.uses_marks,
+            reconfigurations: wire.reconfigurations,
             generation: wire.generation,
             configuration: wire.configuration.map(|known| Configuration {
                 voters: set(known.voters),

@@ -42,7 +42,7 @@ impl Replica {
             self.peers.learn(from, info);
             self.announce_others();
         }
-        if self.must_ignore(now, &envelope.message) {
+        if self.must_ignore(now, &envelope.message) || self.defends_history(now, &envelope) {
             return Ok(());
         }
         if let Some(error) = self.lost_log(&envelope.message) {

@@ -220,3 +220,38 @@ fn founder_of_a_pair_that_lost_its_disk_halts_when_the_standby_looks_for_it() {
     let Some(Some(Output::Halted(error))) = last else { panic!("the founder runs on") };
     assert_eq!(error, ReplicaError::SecondCluster { other: standby });
 }
+
+#[test]
+fn restored_member_that_has_elected_itself_does_not_replace_the_state_of_the_pair() {
+    for seed in 0..10 {
+        let (mut network, restored, owner) = pair(seed);
+        let backup = network.disk_mut(restored).clone();
+        switch_over(&mut network, restored, owner);
+        network.propose(owner, &drain(7)).unwrap();
+        network.crash(restored);
+        network.restore_disk(restored, backup);
+        network.isolate(restored);
+        network.forgive_lease_overlaps();
+        network.start(restored);
+        network.run_for_ms(3_000);
+        // A daemon takes its first term from the clock.
+        network.with_replica(restored, |it, now| assert!(it.skip_terms(now, it.term() + 1_000)));
+        // The owner runs throughout, restarts before the members meet, or starts just then.
+        if seed % 3 > 0 {
+            network.crash(owner);
+        }
+        if seed % 3 == 1 {
+            network.start(owner);
+        }
+        network.run_for_ms(3_000);
+        network.heal();
+        if seed % 3 == 2 {
+            network.start(owner);
+        }
+        network.run_for_ms(4_000);
+        assert_eq!(network.lease_holders(), [owner], "seed {seed}");
+        for member in [owner, restored] {
+            assert_eq!(network.replica(member).unwrap().state().draining().len(), 1, "seed {seed}");
+        }
+    }
+}
