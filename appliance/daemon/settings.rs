@@ -127,6 +127,8 @@ pub struct Findings {
     pub at_next_start: Vec<String>,
     /// A warning if, after the `edits`, the connections with `groups` are not in the file's order.
     pub order_warning: Option<String>,
+    /// Whether the `edits` make this machine's own address the common address.
+    pub ends_floating: bool,
 }
 
 /// The cluster-wide sections of a member's configuration file, as read at one moment.
@@ -462,7 +464,7 @@ fn find_file_edits(
         let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
         format!(
             "this member's configuration file changes settings that were also changed cluster-wide since the daemon \
-             last read the file ({}); copy their current values from `holdfast config show` into the file, or make the change with `holdfast config apply`",
+             last read the file ({}); copy their current values from `holdfast config show` into the file, reload it, and then repeat the edit",
             in_one_line(names.iter().map(String::as_str))
         )
     })?;
@@ -475,7 +477,12 @@ fn find_file_edits(
     let version = Version { settings: file.clone(), held };
     let held = &version.held;
     let held = (!held.is_empty()).then(|| in_one_line(held.iter().map(String::as_str)));
-    Ok(Findings { edits, removals, held, version, at_next_start, order_warning })
+    let ends_floating = edits.iter().any(|(name, _)| name == "addresses.common")
+        && config
+            .traffic
+            .as_ref()
+            .is_some_and(|it| it.outside.address == Some(it.addresses.common));
+    Ok(Findings { edits, removals, held, version, at_next_start, order_warning, ends_floating })
 }
 
 /// Returns a warning if, after `edits`, two connections with `groups` are not in the file's order.

@@ -186,6 +186,13 @@ impl Controller {
     pub(super) fn handle_findings(&mut self, findings: Result<Findings, String>) {
         let Stage::Reading(purpose) = self.file_edits.stage else { return };
         self.file_edits.stage = Stage::Idle;
+        let records = self.parts.member.state().membership().records();
+        let has_standby = records.filter(|(_, it)| !it.witness).count() > 1;
+        let findings = findings.and_then(|findings| {
+if !(findings.ends_floating && has_standby) { return Ok(findings); }
+self.parts.storage.discard(Discarded::new("a file's settings", findings));
+Err("addresses.common is this machine's own address, as before the cluster grew; copy [addresses] from `holdfast config show`".to_owned())
+});
         match findings {
             Ok(findings) => self.submit_edits(purpose, findings),
             Err(problem) => {
@@ -201,7 +208,8 @@ impl Controller {
     }
 
     fn submit_edits(&mut self, purpose: Purpose, findings: Findings) {
-        let Findings { edits, removals, held, version, at_next_start, order_warning } = findings;
+        let Findings { edits, removals, held, version, at_next_start, order_warning, .. } =
+            findings;
         let file = &mut self.file_edits;
         if let Some(held) = held.as_deref().filter(|_| held != file.held) {
             log::warn!(event = "configuration", "{}", Problem::file_incomplete(held).what);

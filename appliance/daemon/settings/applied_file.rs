@@ -6,16 +6,16 @@
 //!     no:  ignore it, whatever the cluster uses by now
 //!     yes: does the cluster still have the value that it had then?
 //!            yes: an edit; apply it to all members
-//!            no:  a conflict; an operator must resolve it
+//!            no:  merge the options; an option that both have changed is a conflict
 //! ```
 
 use super::{Edits, Names};
 use crate::common::durable;
 use crate::config::files::{CONFIG_BYTES_MAX, read_text};
-use crate::config::shared::{Document, text_of};
+use crate::config::shared::{Document, setting, text_of};
 use crate::config::text;
 use holdfast_cluster::{Setting, SettingMap};
-use holdfast_crypto::PrfAlgorithm;
+use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_options::stored;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::path::{Path, PathBuf};
+use toml::{Table, Value};
 use zeroize::Zeroizing;
 
 /// The name of the file in the data directory that records the last applied configuration file. It
@@ -43,6 +44,10 @@ struct Record {
     /// The digest of each setting's cluster-wide value when it was last applied from the
     /// configuration file. `None` while the cluster has no replicated configuration.
     in_force: Option<Digests>,
+    /// The digests of the options of those settings in `file` that the cluster has changed since, by
+    /// the setting's digest.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    options: BTreeMap<String, Digests>,
 }
 
 /// The record of the settings in the member's configuration file, as they were last applied.
@@ -96,7 +101,8 @@ impl AppliedFile {
     pub(super) fn removals(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Names {
         let is_removal = |name: &String| {
             let Some(after) = file.get(name).map(options) else { return true };
-            let before = in_force.and_then(|all| all.get(name)).map(options);
+            let applied = self.applied_options(name).map(|it| it.keys().map(Into::into).collect());
+            let before = applied.or_else(|| in_force.and_then(|all| all.get(name)).map(options));
             before.is_some_and(|before| after.len() < before.len() && after.is_subset(&before))
         };
         let edits = self.all_edits(file, in_force);
@@ -107,7 +113,7 @@ impl AppliedFile {
     /// the `held` settings, whose removal waits for an operator.
     ///
     /// # Errors
-    /// Returns the names of edited settings that were also changed cluster-wide, because neither
+    /// Returns the names of settings with an edit that cannot be merged, because neither
     /// change may undo the other.
     pub(super) fn edits_of(
         &self,
@@ -119,13 +125,69 @@ impl AppliedFile {
         all.retain(|(name, _)| !held.contains(name));
         let Some((record, in_force)) = self.record.as_ref().zip(in_force) else { return Ok(all) };
         let then = record.in_force.as_ref();
-        let is_overtaken = |name: &&String| {
-            let now = in_force.get(*name).map(|it| self.digest(it));
-            then.is_some_and(|then| then.get(*name) != now.as_ref())
+        let is_overtaken = |name: &String| {
+            let now = in_force.get(name).map(|it| self.digest(it));
+            then.is_some_and(|then| then.get(name) != now.as_ref())
         };
-        let names = all.iter().map(|(name, _)| name);
-        let overtaken: Vec<String> = names.filter(is_overtaken).cloned().collect();
-        if overtaken.is_empty() { Ok(all) } else { Err(overtaken) }
+        let mut conflicts = Vec::new();
+        for (name, to) in all.iter_mut().filter(|(name, _)| is_overtaken(name)) {
+            *to = self.merged(name, file, in_force);
+            conflicts.extend(to.is_none().then(|| name.clone()));
+        }
+        all.retain(|(name, to)| in_force.get(name).map(Setting::text) != to.as_ref());
+        if conflicts.is_empty() { Ok(all) } else { Err(conflicts) }
+    }
+
+    fn applied_options(&self, name: &str) -> Option<&Digests> {
+        self.record.as_ref().and_then(|it| it.options.get(it.file.get(name)?))
+    }
+
+    /// Returns the cluster's setting with the options that were edited in the file, unless the
+    /// cluster has changed one of them too.
+    fn merged(&self, name: &str, file: &SettingMap, in_force: &SettingMap) -> Option<SecretBytes> {
+        let applied = self.applied_options(name)?;
+        let table = |all: &SettingMap| text_of(all.get(name)?).parse::<Table>().ok();
+        let (mut edited, mut merged) = (table(file)?, table(in_force)?);
+        let [of_file, of_cluster] = [&edited, &merged].map(|it| self.option_digests(it));
+        for option in BTreeSet::from_iter(applied.keys().chain(of_file.keys())) {
+            let [base, ours, theirs] = [applied, &of_file, &of_cluster].map(|it| it.get(option));
+            match edited.remove(option) {
+                _ if ours == base || ours == theirs => {}
+                _ if theirs != base => return None,
+                Some(value) => drop(merged.insert(option.clone(), value)),
+                None => drop(merged.remove(option)),
+            }
+        }
+        Some(setting(0, merged).text().clone())
+    }
+
+    fn option_digests(&self, options: &Table) -> Digests {
+        let digest = |(name, value): (&String, &Value)| {
+            (
+                name.clone(),
+                self.digest(&setting(0, Table::from_iter([(name.clone(), value.clone())]))),
+            )
+        };
+        options.iter().map(digest).collect()
+    }
+
+    /// Records the options of the unedited settings that differ from the cluster's, so that a later
+    /// edit can be merged.
+    fn note_options(&self, record: &mut Record, file: &SettingMap, in_force: &SettingMap) {
+        let mut known = std::mem::take(&mut record.options);
+        for (name, setting) in file
+            .iter()
+            .filter(|(name, _)| in_force.contains_key(*name) && !agree(file, in_force, name))
+        {
+            let Some(applied) = record.file.get(name) else { continue };
+            let options = known.remove(applied).or_else(|| {
+                let table = text_of(setting).parse::<Table>().ok();
+                table
+                    .filter(|_| *applied == self.digest(setting))
+                    .map(|it| self.option_digests(&it))
+            });
+            record.options.extend(options.map(|it| (applied.clone(), it)));
+        }
     }
 
     /// Records that the cluster has applied the configuration file's edits, except for the `held`
@@ -147,7 +209,7 @@ impl AppliedFile {
                 let alike = all.iter().filter(says);
                 alike.map(|(name, it)| (name.clone(), self.digest(it))).collect()
             });
-            return self.save(Record { file: digests, in_force });
+            return self.save(Record { file: digests, in_force, ..Record::default() });
         };
         digests.retain(|name, _| !held.contains(name));
         let waiting = record.file.iter().filter(|(name, _)| held.contains(*name));
@@ -161,6 +223,7 @@ impl AppliedFile {
                 .retain(|name, _| digests.contains_key(name) || !record.file.contains_key(name));
         }
         record.file = digests;
+        in_force.into_iter().for_each(|it| self.note_options(&mut record, file, it));
         self.save(record)
     }
 
@@ -176,6 +239,7 @@ impl AppliedFile {
             known.insert(name, digest);
         }
         record.file.retain(|name, _| file.contains_key(name) || in_force.contains_key(name));
+        self.note_options(&mut record, file, in_force);
         self.save(record)
     }
 
@@ -193,7 +257,18 @@ impl AppliedFile {
                 && !last.in_force.differences(in_force).iter().any(is_affected)
         });
         let file = match unaffected {
-            Some(last) => last.file,
+            Some(last) => {
+                let is_first_change = |name: &&String| {
+                    last.file.settings().contains_key(*name) && self.applied_options(name).is_none()
+                };
+                if last.in_force.differences(in_force).iter().any(is_first_change)
+                    && let Some(mut record) = self.record.clone()
+                {
+                    self.note_options(&mut record, last.file.settings(), in_force);
+                    self.save(record)?;
+                }
+                last.file
+            }
             None => {
                 let directory = path.parent().unwrap_or(Path::new("."));
                 let Ok(file) = Document::parse(&text, directory) else { return Ok(()) };
@@ -346,6 +421,29 @@ mod tests {
             record.edits_of(&edited, Some(&replaced), NONE).is_err(),
             "the file is as old as before"
         );
+    }
+
+    #[test]
+    fn file_edit_is_merged_with_a_cluster_wide_change_of_other_options() {
+        let dir = tempfile::tempdir().unwrap();
+        let entry = |options: &str| file(&[("c", &(options.replace(", ", "\n") + "\n"))]);
+        let mut record = AppliedFile::load(dir.path(), 7);
+        let first = entry("a = 1, b = 1");
+        record.mark_applied(&first, Some(&first), NONE).unwrap();
+        let mut in_force = entry("a = 1, b = 2, deny = 1");
+        record.follow(&first, &in_force).unwrap();
+        for (edited, is_removal, merged) in
+            [("a = 2, b = 1", false, "a = 2, b = 2, deny = 1"), ("b = 1", true, "b = 2, deny = 1")]
+        {
+            let (mut record, edited) = (AppliedFile::load(dir.path(), 7), entry(edited));
+            assert!(record.edits_of(&entry("a = 1, b = 3"), Some(&in_force), NONE).is_err());
+            assert_eq!(record.removals(&edited, Some(&in_force)).contains("c"), is_removal);
+            let edits = record.edits_of(&edited, Some(&in_force), NONE).unwrap();
+            in_force = entry(merged);
+            assert_eq!(edits, [("c".to_owned(), Some(in_force["c"].text().clone()))]);
+            record.mark_applied(&edited, Some(&in_force), NONE).unwrap();
+            assert_eq!(record.edits_of(&edited, Some(&in_force), NONE), Ok(vec![]));
+        }
     }
 
     #[test]

@@ -431,7 +431,7 @@ problems! {
         "correct the certificate and key files named in [cluster], then run `holdfast config reload`";
     FileIncomplete = file_incomplete(settings):
         "this member's configuration file lacks all or part of these settings, which remain in effect: {settings}",
-        "if the file is incomplete, restore it first; then run `holdfast config reload` (or `holdfast config apply FILE`), which deletes the settings that are still missing from the file on all members";
+        "if the file is incomplete, restore it first; then run `holdfast config reload`, which deletes the settings that are still missing from the file on all members";
     FileNeedsRestart = file_needs_restart(sections):
         "the changes to {sections} in this member's configuration file take effect after a restart",
         "restart this member; if it is the owner, run `holdfast switchover` first";
