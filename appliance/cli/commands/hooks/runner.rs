@@ -354,6 +354,13 @@ fn field<'a>(event: &'a Event, name: &str) -> &'a str {
     event.fields.get(name).map_or("", String::as_str)
 }
 
+/// Returns only the IP addresses in a field. Hooks run as root and pass the words on to commands,
+/// whereas the daemon that supplies the field is not privileged.
+pub(super) fn addresses(event: &Event, name: &str) -> String {
+    let words = field(event, name).split_whitespace();
+    words.filter(|it| it.parse::<std::net::IpAddr>().is_ok()).collect::<Vec<_>>().join(" ")
+}
+
 /// Starts a hook script in a new process group, with a thread that writes its input and reports its
 /// exit.
 fn spawn(
@@ -372,8 +379,8 @@ fn spawn(
         .env("HOLDFAST_EPOCH", event.epoch.to_string())
         .env("HOLDFAST_SOCKET", socket)
         .env("HOLDFAST_ROLE", role)
-        .env("HOLDFAST_ADDRESSES", field(state, "floating_addresses"))
-        .env("HOLDFAST_MEMBER_ADDRESS", field(state, "member_address"))
+        .env("HOLDFAST_ADDRESSES", addresses(state, "floating_addresses"))
+        .env("HOLDFAST_MEMBER_ADDRESS", addresses(state, "member_address"))
         .stdin(Stdio::piped())
         .process_group(0)
         .spawn()?;

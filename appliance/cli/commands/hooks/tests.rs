@@ -434,3 +434,10 @@ fn writable_hook_is_reported_and_runs_only_after_its_mode_is_corrected() {
     chmod(&hook, 0o755);
     assert_eq!(lines.recv_timeout(TIMEOUT).unwrap(), "755");
 }
+
+#[test]
+fn hook_variables_contain_only_ip_addresses() {
+    let fields = [("all".into(), "10.0.1.9 --help * 10.0.1.8;x\n2001:db8::1".into())].into();
+    let event = Event { fields, ..Event::default() };
+    assert_eq!(runner::addresses(&event, "all"), "10.0.1.9 2001:db8::1");
+}
