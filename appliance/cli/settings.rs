@@ -223,6 +223,16 @@ pub(super) fn read_password(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
         .map_err(|what| Fault::failure(what, "run the command again; nothing was changed"))
 }
 
+/// Generates a password of 100 bits, which is the same for every shard.
+pub(super) fn generate_password() -> Result<Zeroizing<Vec<u8>>, Fault> {
+    const LETTERS: usize = 20;
+    let generate = || {
+        let key = super::bootstrap::generate_psk().map_err(io::Error::other)?;
+        Ok(Zeroizing::new(key.bytes().take(LETTERS).collect()))
+    };
+    read_once(Path::new(""), generate).map_err(|what| Fault::failure(what, "try again"))
+}
+
 pub(super) fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, Fault> {
     let read = read_once(file, || match file == Path::new("-") {
         true => files::read_stream(io::stdin(), max_bytes),

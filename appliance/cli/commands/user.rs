@@ -9,8 +9,8 @@ use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
-    ChangeOptions, change, entry_of, fetch, fetch_entry, find, is_applied, put, read_password,
-    single_setting, text_of, to_toml,
+    ChangeOptions, change, entry_of, fetch, fetch_entry, find, generate_password, is_applied, put,
+    read_password, single_setting, text_of, to_toml,
 };
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -24,6 +24,8 @@ use toml::{Table, Value};
 use zeroize::Zeroizing;
 
 const LIST: &str = "user";
+/// The length below which a password gets a warning. Guesses from many sources are only delayed.
+const PASSWORD_CHARS_ADVISED: usize = 10;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
@@ -112,6 +114,9 @@ pub(super) struct UserArguments {
     /// a terminal, and otherwise reads standard input.
     #[arg(long, value_name = "FILE", default_value = "-")]
     password_file: PathBuf,
+    /// Generate a random password, and print it.
+    #[arg(long, conflicts_with = "password_file")]
+    generate_password: bool,
     #[command(flatten)]
     trial: ChangeOptions,
 }
@@ -140,11 +145,8 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             let entry = with_groups(entry_of(&settings, LIST, &name)?, groups);
             put(socket, settings.revision, LIST, &name, entry, &trial)
         }
-        UserCommand::Add {
-            user: UserArguments { name, password_file, trial },
-            groups,
-            profile,
-        } => {
+        UserCommand::Add { user, groups, profile } => {
+            let (name, trial) = (user.name.clone(), user.trial.clone());
             let settings = find(socket, &[format!("{LIST}.{name}")])?;
             if let Some(name) = spelling(names(&settings), &name) {
                 return Err(Fault::usage(
@@ -153,19 +155,24 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
                 ));
             }
             let profile = profile.prepare(socket, &name)?;
-            let entry = new_entry(&name, groups, &password_file)?;
+            let password = user.password()?;
+            let entry = new_entry(&name, groups, &password);
             let add = || put(socket, settings.revision, LIST, &name, entry, &trial);
-            match profile {
+            let answer = match profile {
                 Some(profile) => profile.write_and(add),
                 None => add(),
-            }
+            };
+            user.report(answer?, &password)
         }
-        UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
+        UserCommand::Passwd { user, devices } => {
+            let (name, trial) = (user.name.clone(), user.trial.clone());
             let settings = fetch_entry(socket, LIST, &name)?;
             let name = spelling(names(&settings), &name).unwrap_or(name);
             let entry = entry_of(&settings, LIST, &name)?;
-            let entry = with_password(entry, &password_file)?;
-            devices.change(socket, settings.revision, &name, Some(&entry), &trial)
+            let password = user.password()?;
+            let entry = with_password(entry, &password);
+            let answer = devices.change(socket, settings.revision, &name, Some(&entry), &trial)?;
+            user.report(answer, &password)
         }
     }
 }
@@ -174,14 +181,14 @@ impl UserCommand {
     /// Returns whether the user that this command adds exists with the same password and groups.
     pub(super) fn is_added(&self, socket: &Path) -> Result<bool, Fault> {
         let Self::Add { user, groups, .. } = self else { return Ok(false) };
-        let entry = new_entry(&user.name, groups.clone(), &user.password_file)?;
+        let entry = new_entry(&user.name, groups.clone(), &user.password()?);
         is_applied(socket, LIST, &user.name, &entry)
     }
 }
 
-fn new_entry(name: &str, groups: Vec<String>, password_file: &Path) -> Result<Table, Fault> {
+fn new_entry(name: &str, groups: Vec<String>, password: &str) -> Table {
     let entry = Table::from_iter([("name".to_owned(), Value::from(name))]);
-    with_password(with_groups(entry, groups), password_file)
+    with_password(with_groups(entry, groups), password)
 }
 
 fn names(settings: &Settings) -> impl Iterator<Item = &str> {
@@ -210,17 +217,38 @@ fn groups_in(text: &str) -> Vec<String> {
     groups.and_then(|groups| groups.try_into().ok()).unwrap_or_default()
 }
 
-fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
-    let bytes: Zeroizing<Vec<u8>> = read_password(file)?;
-    let password = only_line(&bytes).map_err(|what| {
-        Fault::failure(
-            format_args!("{}: {what}", file.display()),
-            "give the password as one line of text; nothing was changed",
-        )
-    })?;
+fn with_password(mut entry: Table, password: &str) -> Table {
     entry.remove("password_digest");
-    entry.insert("password".to_owned(), Value::from(password.as_str()));
-    Ok(entry)
+    entry.insert("password".to_owned(), Value::from(password));
+    entry
+}
+
+impl UserArguments {
+    fn password(&self) -> Result<Zeroizing<String>, Fault> {
+        let file = &self.password_file;
+        let bytes = if self.generate_password { generate_password() } else { read_password(file) }?;
+        only_line(&bytes).map_err(|what| {
+            Fault::failure(
+                format_args!("{}: {what}", file.display()),
+                "give the password as one line of text; nothing was changed",
+            )
+        })
+    }
+
+    /// Adds a generated password, or the warning about a short one, to the command's answer.
+    fn report(&self, mut answer: Answer, password: &str) -> Outcome {
+        if self.generate_password {
+            let mut value: serde_json::Value =
+                serde_json::from_str(&answer.json).unwrap_or_default();
+            value["password"] = password.into();
+            let text = format!("{}\nPassword: {password}", answer.text);
+            return Ok(Answer { notes: answer.notes, ..Answer::new(text, &value)? });
+        }
+        if password.chars().count() < PASSWORD_CHARS_ADVISED {
+            answer.notes.push(format!("warning: a password of fewer than {PASSWORD_CHARS_ADVISED} characters can be guessed; replace it with `holdfast user passwd NAME --generate-password`"));
+        }
+        Ok(answer)
+    }
 }
 
 fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
