@@ -25,12 +25,14 @@
 
 mod answer;
 mod audit;
+mod backup;
 pub mod bootstrap;
 mod commands;
 mod completion;
 mod help;
 pub mod host_setup;
 mod lists;
+mod own_file;
 mod pages;
 mod password;
 mod render;

@@ -2,6 +2,7 @@
 
 pub(crate) mod ab_update;
 pub mod agent_protocol;
+pub(crate) mod applied_record;
 pub mod audit;
 pub(crate) mod child_output;
 pub mod clock;

@@ -24,13 +24,13 @@ mod remote_access;
 mod tests;
 pub(crate) mod unit;
 
+pub use super::backup::Backup;
 pub(super) use member::configuration;
 pub use remote_access::RemoteAccess;
 pub(super) use remote_access::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 
 use crate::common::pki::{self, PkiError, write_private};
 use crate::config::{Config, ConfigError, Prefix, Problem};
-use holdfast_cluster::SettingMap;
 use holdfast_dpdk_types::Device;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -72,9 +72,9 @@ pub enum Shared {
     /// The cluster is a first installation, so the configuration of peers and targets is generated
     /// too.
     First(Service),
-    /// The exported settings of a lost cluster that is being rebuilt, whose IPsec peers and backend
+    /// The backup of a lost cluster that is being rebuilt, whose IPsec peers and backend
     /// servers are already configured.
-    Restored(SettingMap),
+    Restored(Backup),
     /// The remote access gateway that `holdfast init` sets up.
     RemoteAccess(Rc<RemoteAccess>),
 }
@@ -283,7 +283,14 @@ fn write_member_files(
             write_private(&file, unit::text(&instance, shard).as_bytes())?;
         }
     }
-    if let Shared::RemoteAccess(gateway) = &plan.shared {
+    let backup = match &plan.shared {
+        Shared::Restored(backup) => Some(backup),
+        Shared::RemoteAccess(gateway) => gateway.restored.as_ref(),
+        Shared::First(_) => None,
+    };
+    if let Some(backup) = backup.filter(|_| member.ports.is_some()) {
+        backup.write_files(&directory).map_err(file(&directory))?;
+    } else if let Shared::RemoteAccess(gateway) = &plan.shared {
         for (name, content) in gateway.files() {
             write_private(&directory.join(name), content.as_bytes())?;
         }

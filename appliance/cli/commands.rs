@@ -1,6 +1,7 @@
 //! The top-level commands of `holdfast`. Each has a module with its arguments, its request and its
 //! output.
 
+mod backup;
 mod capture;
 mod client;
 mod cluster;
@@ -73,7 +74,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Configuration", &["config", "connection", "service", "target", "user", "client"]),
     ("Certificates", &["credential", "crl"]),
-    ("Cluster", &["init", "cluster", "join", "switchover"]),
+    ("Cluster", &["init", "cluster", "join", "switchover", "backup"]),
     ("Host and appliance", &["host", "system", "console"]),
     ("Background processes", &["exporter", "guardian", "hooks"]),
 ];
@@ -178,8 +179,17 @@ enum Command {
         "holdfast init --public vpn.example.org",
         "holdfast init --public vpn.example.org --floating 10.0.1.100 --dry-run",
         "holdfast init --public vpn.example.org --certificate-file fullchain.pem --key-file privkey.pem",
+        "holdfast init --from gateway.backup --passphrase-file passphrase.txt",
     ])]
     Init(init::InitArguments),
+    /// Create one file with everything that a rebuild needs.
+    ///
+    /// Run this command as root on any full member. The file has the configuration with all keys and
+    /// passwords, the gateway's CA and the hooks. Restore it on a new machine with the --from option
+    /// of `holdfast init` or `holdfast cluster new`, or in a running cluster with
+    /// `holdfast config apply`.
+    #[command(after_help = examples!["holdfast backup gateway.backup --passphrase-file passphrase.txt"])]
+    Backup(backup::BackupArguments),
     /// Add this machine to a cluster, with a token from `holdfast cluster invite`.
     ///
     /// The command checks this machine, creates a private key, gets its certificate from the
@@ -359,7 +369,8 @@ impl Arguments {
             Command::Service(command) => service::run(shards, command, screen),
             Command::Target(command) => target::run(shards, command, screen),
             Command::Cluster(command) => cluster::run(shards, selected, command, screen),
-            Command::Init(arguments) => init::run(&arguments),
+            Command::Init(arguments) => init::run(arguments),
+            Command::Backup(arguments) => backup::run(socket, &arguments),
             Command::Join(arguments) => cluster::join::run(socket, &arguments, screen),
             Command::Handover(arguments) => switchover::run(socket, arguments),
             Command::Capture(arguments) => capture::run(socket, &arguments, screen),

@@ -44,6 +44,11 @@ pub(super) fn cluster_status(socket: &Path) -> Result<ClusterStatus, Fault> {
     }
 }
 
+/// Returns the addresses on which the members listen for each other.
+pub(super) fn member_addresses(socket: &Path) -> Result<Vec<std::net::SocketAddr>, Fault> {
+    Ok(cluster_status(socket)?.members.iter().filter_map(|it| it.address.parse().ok()).collect())
+}
+
 /// A connection to a daemon's control socket.
 pub(super) struct DaemonClient<'a> {
     client: Client,

@@ -73,6 +73,8 @@ pub enum Request {
     AdmitWitness(Secret, SocketAddr),
     /// Asks the restricted CA to vouch for this DER certificate. The client proves a member's key.
     Accept(Vec<u8>),
+    /// Asks for the key of the gateway's CA with this pin. The client must be allowed to invite.
+    GatewayCaKey([u8; 32]),
 }
 
 /// The request to record an invitation.
@@ -111,6 +113,7 @@ pub(crate) enum Response {
     MemberOffer(MemberOffer),
     TargetOffer(TargetOffer),
     Granted(Grant),
+    GatewayCaKey(String),
     Done,
 }
 

@@ -1,7 +1,7 @@
 //! Generates a cluster member's `holdfast.toml`, in the order and wording of the complete example
 //! configuration.
 
-use super::{Member, Plan, Service, Shared, is_interface_name, peer};
+use super::{Backup, Member, Plan, Service, Shared, is_interface_name, peer};
 use crate::config::shared;
 use holdfast_cluster::SettingMap;
 use holdfast_dpdk_types::Device;
@@ -41,11 +41,20 @@ pub(in crate::cli) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<S
         let timing = format!("timing = \"{}\"", gateway.timing);
         explained(&mut text, &timing, "Sets how quickly a failed owner is detected.");
     }
+    if let Shared::Restored(backup) = &plan.shared {
+        text.extend(backup.timing().map(|it| format!("timing = {it}\n")));
+    }
     text += &members(plan);
     text += &shards(plan, member);
     let Some(ports) = ports else { return Zeroizing::new(text) };
     match &plan.shared {
-        Shared::RemoteAccess(gateway) => Zeroizing::new(text + &gateway.sections()),
+        Shared::RemoteAccess(gateway) => {
+            let fresh = text + &gateway.sections();
+            let Some(backup) = &gateway.restored else { return Zeroizing::new(fresh) };
+            // An empty file fails the check that follows.
+            let fresh = shared::Document::parse(&gateway.with_files_inline(&fresh), "/".as_ref());
+            fresh.map(|it| backup.merge_into(&it)).unwrap_or_default()
+        }
         Shared::First(service) => {
             text += &addresses(service);
             text += &devices(ports, member);
@@ -56,9 +65,12 @@ pub(in crate::cli) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<S
             text += &targets(service);
             Zeroizing::new(text)
         }
-        Shared::Restored(settings) => {
+        Shared::Restored(Backup { settings, local, .. }) => {
             text += &devices(ports, member);
-            text += &notices(member.address, settings);
+            text += &notices(member.address, settings, local.contains_key("targets"));
+            text.extend(
+                local.get("log").and_then(|it| it.as_table()).map(|it| format!("\n[log]\n{it}")),
+            );
             text +=
                 "\n# The cluster-wide configuration of the previous cluster, including its keys.\n";
             Zeroizing::new([text.as_str(), shared::render(settings).trim_end(), "\n"].concat())
@@ -68,13 +80,13 @@ pub(in crate::cli) fn configuration(plan: &Plan, member: &Member) -> Zeroizing<S
 
 /// Returns the `[targets]` section with the address for `holdfast-target` agents, if any target
 /// needs an agent.
-fn notices(own: SocketAddr, settings: &SettingMap) -> String {
+fn notices(own: SocketAddr, settings: &SettingMap, had_agents: bool) -> String {
     let needs = |target: Table| {
         target.get("delivery").is_some_and(|it| it.as_str() == Some("marked"))
             || target.get("weight_by_load").is_some_and(|it| it.as_bool() == Some(true))
     };
     let mut targets = settings.iter().filter(|(name, _)| name.starts_with("target."));
-    if !targets.any(|(_, it)| toml::from_str(shared::text_of(it)).is_ok_and(needs)) {
+    if !had_agents && !targets.any(|(_, it)| toml::from_str(shared::text_of(it)).is_ok_and(needs)) {
         return String::new();
     }
     let address = SocketAddr::new(own.ip(), own.port().saturating_add(1));

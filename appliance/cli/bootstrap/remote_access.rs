@@ -1,6 +1,7 @@
 //! Generates the sections and files of a remote access gateway on one shared interface.
 
 use super::member::{explained, shared_interface};
+use crate::cli::backup::Backup;
 use crate::cli::host_setup::network::{Uplink, other_networks};
 use crate::common::pki::gateway_ca::{GatewayCredential, KEY_FILE};
 use crate::config::Prefix;
@@ -25,6 +26,8 @@ pub struct RemoteAccess {
     pub(in crate::cli) dns: Vec<Ipv4Addr>,
     pub(in crate::cli) timing: &'static str,
     pub(in crate::cli) credential: GatewayCredential,
+    /// The backup whose configuration, with its certificate, replaces that of a new gateway.
+    pub(in crate::cli) restored: Option<Backup>,
 }
 
 impl std::fmt::Debug for RemoteAccess {

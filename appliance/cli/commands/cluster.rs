@@ -1,6 +1,6 @@
 //! `holdfast cluster`: creates and upgrades a cluster, and manages its members and certificates.
 
-mod accept;
+pub(super) mod accept;
 mod certificates;
 pub(super) mod floating;
 mod invite;

@@ -3,22 +3,22 @@
 mod check;
 mod crls;
 mod import;
+mod outdated;
 mod reload;
 
 pub(super) use reload::unit_socket;
 
-use crate::cli::answer::{Answer, Exit, Fault, Outcome, config_error};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::backup::Backup;
 use crate::cli::render::{Column, Table, Width, dash, duration, escape, rfc3339};
 use crate::cli::settings::{
-    ChangeOptions, as_map, change, fetch, fetch_any, find, format_plan, preview, read_input,
-    send_change,
+    ChangeOptions, as_map, change, fetch, fetch_any, find, format_plan, preview, send_change,
 };
 use crate::cli::shards::Shards;
 use crate::cli::shards::configuration::{differences, restore_secrets};
 use crate::common::pki::write_private;
 use crate::common::programs::examples;
-use crate::config::files::CONFIG_BYTES_MAX;
-use crate::config::shared::{self, Document, shown_name};
+use crate::config::shared::{self, shown_name};
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSettings, ConfirmSettings, RequestKind, Revision, Setting, Settings};
 use holdfast_cluster::{ChangeMetadata, SettingMap};
@@ -54,9 +54,8 @@ pub(super) enum ConfigCommand {
     /// The exit code is 5 if the file differs from the running configuration.
     #[command(after_help = examples!["holdfast config diff new.toml"])]
     Diff {
-        /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for
-        /// standard input.
-        file: PathBuf,
+        #[command(flatten)]
+        desired: Desired,
     },
     /// Replace the cluster-wide configuration with the contents of a file.
     ///
@@ -86,6 +85,9 @@ pub(super) enum ConfigCommand {
         /// revision. With shards, all shards get this revision of shard 0.
         #[arg(value_name = "REVISION")]
         revision: Option<u64>,
+        /// Also restore a previous common address, and an expired or replaced gateway certificate.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         trial: ChangeOptions,
     },
@@ -119,11 +121,34 @@ pub(super) enum ConfigCommand {
     Import(ImportArguments),
 }
 
+/// The file with the desired configuration.
+#[derive(Debug, Args)]
+pub(super) struct Desired {
+    /// A member's configuration file, a backup, or edited output of `holdfast config show`. Use `-`
+    /// for standard input.
+    file: PathBuf,
+    /// The file with the passphrase of an encrypted backup.
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// Use an outdated file as it is, with its previous address and certificate.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Desired {
+    /// Returns the settings to apply, and notes on those that are not taken from the file.
+    fn read(&self, socket: &Path) -> Result<(SettingMap, Vec<String>), Fault> {
+        let mut file = Backup::load(&self.file, self.passphrase_file.as_deref())?;
+        let notes =
+            if self.force { Vec::new() } else { outdated::keep_present(socket, &mut file)? };
+        Ok((file.settings, notes))
+    }
+}
+
 #[derive(Debug, Args)]
 pub(super) struct ApplyArguments {
-    /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for
-    /// standard input.
-    file: PathBuf,
+    #[command(flatten)]
+    desired: Desired,
     /// Apply the file only if the configuration is still at this revision, as shown by `holdfast
     /// config show` or `holdfast config log`. Otherwise nothing changes, and the exit code is 1.
     /// With shards, this is a revision of shard 0.
@@ -142,12 +167,12 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
         ConfigCommand::Show { new_names } => show(socket, new_names || width != Width::Any),
         ConfigCommand::Log => log(socket, width),
         ConfigCommand::Export { file, new_names } => export(socket, &file, new_names),
-        ConfigCommand::Diff { file } => {
-            let desired = read_desired_config(&file)?;
+        ConfigCommand::Diff { desired } => {
+            let (desired, kept) = desired.read(socket)?;
             let request = for_all(shards, &desired);
             shards.each(|_, socket| {
                 let plan = preview(socket, request.clone())?;
-                let notes = crls::warnings_for(socket, &desired);
+                let notes = [kept.clone(), crls::warnings_for(socket, &desired)].concat();
                 let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
                 Ok(Answer { notes, exit, ..Answer::new(format_plan(&plan), &plan)? })
             })
@@ -158,7 +183,9 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
             let done = send_change(socket, RequestKind::ConfirmSettings(ConfirmSettings {}))?;
             Answer::new(escape(&done.text), &done)
         }
-        ConfigCommand::Rollback { revision, trial } => roll_back(shards, revision, &trial),
+        ConfigCommand::Rollback { revision, force, trial } => {
+            roll_back(shards, revision, force, &trial)
+        }
     }
 }
 
@@ -172,10 +199,13 @@ fn for_all(shards: &Shards, desired: &SettingMap) -> ChangeSettings {
 }
 
 fn apply(shards: &Shards, arguments: &ApplyArguments) -> Outcome {
-    let desired = read_desired_config(&arguments.file)?;
+    let (desired, kept) = arguments.desired.read(&shards.first())?;
     let request = for_all(shards, &desired);
+    if !arguments.desired.force && arguments.if_revision.is_none() {
+        outdated::refuse_own_file(&shards.first(), &arguments.desired.file, &request)?;
+    }
     let apply = |socket: &Path, if_revision| {
-        let notes = crls::warnings_for(socket, &desired);
+        let notes = [kept.clone(), crls::warnings_for(socket, &desired)].concat();
         let request = ChangeSettings { if_revision, ..request.clone() };
         Ok(Answer { notes, ..change(socket, request, &arguments.trial, "apply")? })
     };
@@ -193,7 +223,12 @@ fn apply(shards: &Shards, arguments: &ApplyArguments) -> Outcome {
 
 /// Restores a revision of the first shard, and copies the result to the other shards, whose
 /// histories may differ.
-fn roll_back(shards: &Shards, revision: Option<u64>, trial: &ChangeOptions) -> Outcome {
+fn roll_back(
+    shards: &Shards,
+    revision: Option<u64>,
+    force: bool,
+    trial: &ChangeOptions,
+) -> Outcome {
     let socket = &shards.first();
     let before = fetch(socket, false)?;
     // Repeating a rollback that has missed a shard must not undo it in the others.
@@ -203,6 +238,9 @@ fn roll_back(shards: &Shards, revision: Option<u64>, trial: &ChangeOptions) -> O
     let (mut first, mut note) = (None, "complete the rollback of shard 0".to_owned());
     if !is_repeated {
         let revision = revision.unwrap_or(before.revision.saturating_sub(1));
+        if !force {
+            outdated::refuse_revision(socket, &before, revision)?;
+        }
         let request = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
         note = format!("rollback to revision {revision}");
         let mut trial = trial.clone();
@@ -210,8 +248,14 @@ fn roll_back(shards: &Shards, revision: Option<u64>, trial: &ChangeOptions) -> O
             note += " of shard 0";
             trial.note = trial.note.map(|own| format!("{note}: {own}"));
         }
+        let credentials =
+            if force { None } else { outdated::credentials_since(socket, &before, revision)? };
         let answer = change(socket, request, &trial, &note)?;
-        first = Some(Answer { notes: crls::warnings_since(socket, &as_map(&before)), ..answer });
+        let mut notes = crls::warnings_since(socket, &as_map(&before));
+        if let Some(credentials) = credentials {
+            notes.extend(outdated::reinstall(socket, &credentials, &trial)?);
+        }
+        first = Some(Answer { notes, ..answer });
     }
     let copy = |to: &Path| change(to, whole(&as_map(&fetch(socket, true)?)), trial, &note);
     shards.each(|_, to| first.take().map_or_else(|| copy(to), Ok))
@@ -220,21 +264,6 @@ fn roll_back(shards: &Shards, revision: Option<u64>, trial: &ChangeOptions) -> O
 fn are_known_equal(shards: &Shards) -> bool {
     shards.sockets().skip(1).all(|(_, socket)| find(&socket, &[]).is_ok())
         && differences(shards, true).is_empty()
-}
-
-/// Reads the desired configuration from a file or standard input, and runs the checks that need no
-/// daemon.
-fn read_desired_config(file: &Path) -> Result<SettingMap, Fault> {
-    if file != Path::new("-") {
-        return Document::load_proposed(file).map_err(|error| config_error(&error));
-    }
-    let bytes = read_input(file, CONFIG_BYTES_MAX)?;
-    let text = std::str::from_utf8(&bytes)
-        .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
-    Document::parse_proposed(text, Path::new(".")).map_err(|problems| {
-        let lines: Vec<_> = problems.iter().map(|problem| format!("-:{problem}")).collect();
-        Fault::failure(lines.join("\n"), "fix these errors and try again; nothing was changed")
-    })
 }
 
 fn whole(settings: &SettingMap) -> ChangeSettings {

@@ -1,10 +1,16 @@
 //! `holdfast credential`: renews or replaces the gateway's certificate on all members.
 
+pub(super) mod ca_key;
+
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::bootstrap::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 use crate::cli::commands::CONFIG_DEFAULT;
+use crate::cli::own_file;
 use crate::cli::render::escape;
-use crate::cli::settings::{ChangeOptions, entry_of, fetch, fetch_entry, put, to_toml};
+use crate::cli::request::cluster_status;
+use crate::cli::settings::{
+    ChangeOptions, change, entry_of, fetch, fetch_entry, find, put, single_setting, to_toml,
+};
 use crate::common::durable;
 use crate::common::pki::gateway_ca;
 use crate::common::programs::examples;
@@ -12,6 +18,7 @@ use crate::config::files::{CERTIFICATE_BYTES_MAX, read_text};
 use crate::config::shared::{Document, text_of};
 use clap::{Args, Subcommand};
 use holdfast_api::FailureCode;
+use holdfast_api::Setting;
 use holdfast_pki::CertificateInfo;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -19,6 +26,9 @@ use time::OffsetDateTime;
 use toml::{Table, Value};
 
 const LIST: &str = "credential";
+/// The time before the expiry from which a standby renews, because the owner may lack the key.
+const STANDBY_RENEWAL_DAYS: i64 = 60;
+pub(super) const IDENTITY: &str = "ike.local_id";
 const USE_A_NAME: &str = "use the name of a [[credential]] in `holdfast config show`";
 
 #[derive(Debug, Subcommand)]
@@ -39,6 +49,13 @@ pub(super) enum CredentialCommand {
         /// device needs a new profile before its next login.
         #[arg(long)]
         new_ca: bool,
+        /// Give the gateway another DNS name or public IPv4 address. It takes effect when each member restarts.
+        #[arg(long, value_name = "NAME", requires = "new_ca", value_parser = super::init::choose::public_name)]
+        public: Option<String>,
+        /// Renew only in the certificate's last 90 days, or 60 on a standby. Otherwise only update this
+        /// member's gateway-ca.key. The unit holdfast-renew.timer runs this every hour.
+        #[arg(long, conflicts_with = "new_ca")]
+        if_due: bool,
     },
     /// Replace the certificate and private key of a credential on all members.
     ///
@@ -74,7 +91,12 @@ pub(super) struct ReplaceArguments {
 /// Runs a `holdfast credential` subcommand.
 pub(super) fn run(socket: &Path, command: &CredentialCommand) -> Outcome {
     match command {
-        CredentialCommand::Renew { name, config, new_ca } => renew(socket, name, config, *new_ca),
+        CredentialCommand::Renew { name, config, if_due: true, .. } => {
+            renew_if_due(socket, name, config)
+        }
+        CredentialCommand::Renew { name, config, new_ca, public, .. } => {
+            renew(socket, name, config, *new_ca, public.as_deref())
+        }
         CredentialCommand::Replace(arguments) => replace(socket, arguments),
     }
 }
@@ -134,21 +156,66 @@ pub(super) fn entry(
     Ok(toml::from_str(text).unwrap_or_default())
 }
 
-fn renew(socket: &Path, name: &str, config: &Path, new_ca: bool) -> Outcome {
+/// Returns the certificate if `holdfast init` has created it, and whether to renew it now. A renewal
+/// would confirm a change that is on trial.
+fn own_certificate(socket: &Path, name: &str) -> Result<Option<(String, bool)>, Fault> {
+    let settings = find(socket, &[format!("{LIST}.{name}")])?;
+    let entry = entry_of(&settings, LIST, name).unwrap_or_default();
+    let is_on_trial = settings.revisions.iter().any(|it| it.confirm_within_s > 0);
+    let chain = entry.get("certificate").and_then(Value::as_str);
+    let chain = chain.filter(|it| gateway_ca::public_name(it).is_some());
+    Ok(chain.map(|it| {
+        (it.to_owned(), !is_on_trial && gateway_ca::is_due(it, OffsetDateTime::now_utc()))
+    }))
+}
+
+fn renew_if_due(socket: &Path, name: &str, config: &Path) -> Outcome {
+    let mut answer =
+        Answer::new("No renewal is due on this member.".to_owned(), &json!({ "changed": false }))?;
+    let cluster = cluster_status(socket)?;
+    if cluster.members.iter().any(|it| it.this && it.witness) {
+        return Ok(answer);
+    }
+    let lock = ca_key::lock(config)?;
+    let Some((chain, is_due)) = own_certificate(socket, name)? else { return Ok(answer) };
+    // A standby's wrong clock goes unnoticed, so a standby acts only on a certificate that it finds valid.
+    let left = gateway_ca::days_left(&chain, OffsetDateTime::now_utc());
+    let is_overdue = left.is_some_and(|it| it < STANDBY_RENEWAL_DAYS);
+    if is_due && (is_overdue || cluster.leader == Some(cluster.member)) {
+        drop(lock);
+        return renew(socket, name, config, false, None);
+    }
+    answer.notes.extend(ca_key::ensure(socket, config, &chain).err().map(|it| it.message));
+    Ok(answer)
+}
+
+/// Renews an old certificate that a backup has brought back, and returns a note.
+pub(super) fn renew_restored(socket: &Path, config: &Path) -> Option<String> {
+    own_certificate(socket, "gateway").ok()?.filter(|(_, is_due)| *is_due)?;
+    Some(match renew(socket, "gateway", config, false, None) {
+        Ok(_) => "the restored certificate was renewed".to_owned(),
+        Err(fault) => format!(
+            "the restored certificate needs renewal: {}; {}",
+            fault.message, fault.next_action
+        ),
+    })
+}
+
+fn renew(socket: &Path, name: &str, config: &Path, new_ca: bool, public: Option<&str>) -> Outcome {
+    let _lock = ca_key::lock(config)?;
     let settings = fetch_entry(socket, LIST, name)?;
     let mut entry =
         entry_of(&settings, LIST, name).map_err(|fault| Fault::usage(fault.message, USE_A_NAME))?;
     let old = entry.get("certificate").and_then(Value::as_str).unwrap_or_default();
     if new_ca {
-        return replace_ca(socket, settings.revision, name, config, old);
+        return replace_ca(socket, settings.revision, name, config, old, public);
     }
+    ca_key::ensure(socket, config, old)?;
     let key_file = config.with_file_name(gateway_ca::KEY_FILE);
     let chain = gateway_ca::renew(old, &key_file, OffsetDateTime::now_utc()).map_err(|error| {
         Fault::failure(
             escape(&format!("cannot renew the certificate: {error}")),
-            "run this command as root on a member that has the current gateway-ca.key, or copy that file here; \
-             if it is lost, use --new-ca; \
-             install a certificate from another CA with `holdfast credential replace`",
+            "install a certificate from another CA with `holdfast credential replace`",
         )
     })?;
     // The first member's configuration names this file, so `config apply` would bring its
@@ -168,14 +235,22 @@ fn renew(socket: &Path, name: &str, config: &Path, new_ca: bool) -> Outcome {
 /// Replaces the chain `old`, its key and its CA. The files are written first, so that the cluster
 /// never uses a CA whose key is not on disk. An interrupted run can be repeated, because it needs
 /// none of the previous keys.
-fn replace_ca(socket: &Path, read: u64, name: &str, config: &Path, old: &str) -> Outcome {
-    let public = gateway_ca::public_name(old).ok_or_else(|| {
+fn replace_ca(
+    socket: &Path,
+    read: u64,
+    name: &str,
+    config: &Path,
+    old: &str,
+    public: Option<&str>,
+) -> Outcome {
+    let previous = gateway_ca::public_name(old).ok_or_else(|| {
         Fault::failure(
             "the certificate in use was not created by `holdfast init`",
             "get a new key and certificate from your CA, and run `holdfast credential replace`",
         )
     })?;
-    let new = gateway_ca::create(&public, OffsetDateTime::now_utc())
+    let public = public.unwrap_or(&previous);
+    let new = gateway_ca::create(public, OffsetDateTime::now_utc())
         .map_err(|error| Fault::failure(error, "nothing was changed; try again"))?;
     let [ca_file, key_file, file] = [gateway_ca::KEY_FILE, PRIVATE_KEY_FILE, CERTIFICATE_FILE]
         .map(|it| config.with_file_name(it));
@@ -183,8 +258,9 @@ fn replace_ca(socket: &Path, read: u64, name: &str, config: &Path, old: &str) ->
         write(&ca_file, ca_key)?;
     }
     // The name is compared, because an interrupted run leaves a certificate for another key.
-    let has_files = read_text(&file, CERTIFICATE_BYTES_MAX)
-        .is_ok_and(|it| gateway_ca::public_name(&it).as_ref() == Some(&public));
+    let has_files = read_text(&file, CERTIFICATE_BYTES_MAX).is_ok_and(|it| {
+        gateway_ca::public_name(&it).is_some_and(|it| it == public || it == previous)
+    });
     let install = || -> Outcome {
         let credential = if has_files {
             write(&key_file, &new.key)?;
@@ -196,7 +272,22 @@ fn replace_ca(socket: &Path, read: u64, name: &str, config: &Path, old: &str) ->
                 .map(|(option, text)| (option.to_owned(), Value::from(text)))
                 .collect()
         };
-        put(socket, read, LIST, name, credential, &ChangeOptions::default())
+        let note = format!("{LIST}.{name}");
+        let mut request = single_setting(Some(read), note.clone(), Some(to_toml(&credential)));
+        if public != previous {
+            let identities = find(socket, &[IDENTITY.to_owned()])?;
+            let text = crate::cli::settings::text_of(&identities, "ike", "local_id")?
+                .replace(&format!("\"{previous}\""), &format!("\"{public}\""));
+            // The file's identity must fit the certificate that the file names.
+            let line = format!("local_id=\"{previous}\"");
+            own_file::edit(config, |it| (has_files && it == line).then(|| text.clone())).map_err(
+                |error| {
+                    Fault::failure(format_args!("cannot edit {}: {error}", config.display()), "")
+                },
+            )?;
+            request.settings.push(Setting { name: IDENTITY.to_owned(), rank: 0, text: Some(text) });
+        }
+        change(socket, request, &ChangeOptions::default(), &note)
     };
     let mut answer = install().map_err(|fault| Fault {
         next_action:
@@ -205,13 +296,17 @@ fn replace_ca(socket: &Path, read: u64, name: &str, config: &Path, old: &str) ->
         ..fault
     })?;
     answer.text += &format!(
-        "\nThe gateway has a new key and a new CA. Copy {} to the other full members.\n\
-         Generate all profiles again with `holdfast client profile`, and remove the previous CA from every device.",
+        "\nThe gateway has a new key and a new CA. Within an hour, holdfast-renew.timer copies {} to the other full members.\n\
+         Generate all profiles again with `holdfast client profile`, and remove the previous CA from every device.\n\
+         Then write a new backup.",
         ca_file.display()
     );
+    if public != previous {
+        answer.text += "\nRestart each member, so that it uses the new name.";
+    }
     if !has_files {
         answer.notes.push(
-            "warning: gateway.key on the member that ran `holdfast init` is still the previous key, and `holdfast config apply` with that member's file would bring it back"
+            "warning: gateway.key on the member that ran `holdfast init` is still the previous key, and `holdfast config apply --force` with that member's file would bring it back"
                 .to_owned(),
         );
     }

@@ -13,7 +13,7 @@ mod queue;
 mod runner;
 #[cfg(test)]
 mod tests;
-mod trust;
+pub(in crate::cli) mod trust;
 mod watch;
 
 use crate::cli::answer::{Answer, Fault, Outcome};

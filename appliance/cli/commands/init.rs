@@ -6,13 +6,15 @@
 //!
 //! The command sends no packet: it neither resolves the public name nor asks a metadata service.
 
-mod choose;
+pub(super) mod choose;
 mod install;
+mod restore;
 
 use super::cluster::floating::{self, FloatingOptions};
 use super::cluster::{PORT_DEFAULT, join::wait};
 use super::{CONFIG_DEFAULT, credential};
 use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::backup::Backup;
 use crate::cli::bootstrap::{self, Member, Plan, RemoteAccess, Shared};
 use crate::cli::host_setup::network::{HostNetwork, Uplink};
 use crate::cli::host_setup::{Verdict, drop_in, sharing};
@@ -35,7 +37,15 @@ use time::OffsetDateTime;
 pub(super) struct InitArguments {
     /// The DNS name or public IPv4 address that clients connect to.
     #[arg(long, value_name = "NAME", value_parser = choose::public_name)]
-    public: String,
+    #[arg(required_unless_present = "from")]
+    public: Option<String>,
+    /// Restore the gateway from a file of `holdfast backup` or `holdfast config export`. It gets this
+    /// machine's address and network, and users keep their profiles.
+    #[arg(long, value_name = "FILE", group = "source", conflicts_with = "public")]
+    from: Option<PathBuf>,
+    /// Use this machine's own address, although the backup has a floating address.
+    #[arg(long, conflicts_with_all = ["public", "floating", "moved_by"])]
+    no_floating: bool,
     #[command(flatten)]
     floating: FloatingOptions,
     /// The network interface to use. The default is the interface of the default route.
@@ -48,13 +58,13 @@ pub(super) struct InitArguments {
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     dns: Vec<Ipv4Addr>,
     /// Use this certificate, with its intermediate CAs, instead of creating a CA for the gateway.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", group = "source")]
     certificate_file: Option<PathBuf>,
     /// The certificate's private key, unless it is in the same file.
     #[arg(long, value_name = "FILE", requires = "certificate_file")]
     key_file: Option<PathBuf>,
-    /// The file whose first line is the passphrase of the key or of a PKCS#12 bundle.
-    #[arg(long, value_name = "FILE", requires = "certificate_file")]
+    /// The file whose first line is the passphrase of the key, the PKCS#12 bundle or the backup.
+    #[arg(long, value_name = "FILE", requires = "source")]
     passphrase_file: Option<PathBuf>,
     /// The TCP port for traffic between members.
     #[arg(long, value_name = "PORT", default_value_t = PORT_DEFAULT)]
@@ -75,9 +85,21 @@ pub(super) struct InitArguments {
     config: PathBuf,
 }
 
+impl InitArguments {
+    /// Returns the public name, which the command line or a backup has given.
+    fn public(&self) -> &str {
+        self.public.as_deref().unwrap_or_default()
+    }
+}
+
+/// Returns the DNS servers that a new gateway on this machine would give its clients.
+pub(super) fn resolvers() -> Vec<Ipv4Addr> {
+    choose::dns(&[], Path::new("/"), &mut Vec::new()).unwrap_or_default()
+}
+
 /// Sets up the gateway, and returns once users can be added.
-pub(super) fn run(arguments: &InitArguments) -> Outcome {
-    let path = &arguments.config;
+pub(super) fn run(mut arguments: InitArguments) -> Outcome {
+    let path = &arguments.config.clone();
     install::refuse_existing_setup(path)?;
     let starts = !arguments.dry_run && !arguments.no_start;
     if starts && (path != Path::new(CONFIG_DEFAULT) || !systemctl::is_installed()) {
@@ -87,7 +109,10 @@ pub(super) fn run(arguments: &InitArguments) -> Outcome {
         ));
     }
     let (host, mut notes) = (HostNetwork::read()?, Vec::new());
-    let gateway = std::rc::Rc::new(gateway(arguments, &host, &mut notes)?);
+    let backup =
+        arguments.from.clone().map(|it| restore::prepare(&it, &mut arguments, &host, &mut notes));
+    let arguments = &arguments;
+    let gateway = std::rc::Rc::new(gateway(arguments, backup.transpose()?, &host, &mut notes)?);
     let address = SocketAddr::from((gateway.uplink.address, arguments.cluster_port));
     let member =
         Member::new(1, install::MEMBER, address, Some(vec![gateway.uplink.interface.clone()]));
@@ -99,7 +124,14 @@ pub(super) fn run(arguments: &InitArguments) -> Outcome {
         ca_on_members: true,
     };
     let text = bootstrap::configuration(&plan, &plan.members[0]);
-    let config = check(path, &gateway.with_files_inline(&text), &host, &mut notes)?;
+    let missing = gateway.restored.as_ref().map(|it| it.options_missing_from(&text).join(", "));
+    notes.extend(
+        missing
+            .filter(|it| !it.is_empty())
+            .map(|it| format!("these options of the previous machine are not restored: {it}")),
+    );
+    let has_hook = gateway.restored.as_ref().is_some_and(Backup::has_address_hook);
+    let config = check(path, &gateway.with_files_inline(&text), has_hook, &host, &mut notes)?;
     TcpListener::bind(address).map_err(|error| {
         let what = format_args!("cannot listen on {address} for other members: {error}");
         Fault::failure(what, "choose another port with --cluster-port")
@@ -110,6 +142,9 @@ pub(super) fn run(arguments: &InitArguments) -> Outcome {
     }
     if starts {
         start(&config.member.socket, arguments, &mut notes)?;
+        if gateway.restored.is_some() {
+            notes.extend(credential::renew_restored(&config.member.socket, path));
+        }
     }
     let Uplink { interface, address, network, router } = &gateway.uplink;
     let value = json!({
@@ -128,6 +163,7 @@ pub(super) fn run(arguments: &InitArguments) -> Outcome {
 /// Chooses every value that the command line leaves open.
 fn gateway(
     arguments: &InitArguments,
+    restored: Option<Backup>,
     host: &HostNetwork,
     notes: &mut Vec<String>,
 ) -> Result<RemoteAccess, Fault> {
@@ -158,12 +194,17 @@ fn gateway(
     let root = Path::new("/");
     let dns = choose::dns(&arguments.dns, root, notes)?;
     let used = dns.iter().copied().chain(floating).chain(uplink.router);
-    let used: Vec<_> = used.chain(arguments.public.parse().ok()).collect();
+    let used: Vec<_> = used.chain(arguments.public().parse().ok()).collect();
     Ok(RemoteAccess {
-        public: arguments.public.clone(),
+        public: arguments.public().to_owned(),
         pool: choose::pool(arguments.pool, &uplink, host, &used)?,
         timing: choose::timing(root, is_moved_by_hook),
-        credential: certificate(arguments)?,
+        credential: if restored.is_some() {
+            GatewayCredential::default()
+        } else {
+            certificate(arguments)?
+        },
+        restored,
         uplink,
         floating,
         is_moved_by_hook,
@@ -173,7 +214,7 @@ fn gateway(
 
 /// Reads the operator's certificate, or creates one.
 fn certificate(arguments: &InitArguments) -> Result<GatewayCredential, Fault> {
-    let public = &arguments.public;
+    let public = arguments.public();
     let Some(file) = &arguments.certificate_file else {
         return gateway_ca::create(public, OffsetDateTime::now_utc())
             .map_err(|error| Fault::failure(error, "give a certificate with --certificate-file"));
@@ -208,6 +249,7 @@ fn certificate(arguments: &InitArguments) -> Result<GatewayCredential, Fault> {
 fn check(
     path: &Path,
     text: &str,
+    brings_hook: bool,
     host: &HostNetwork,
     notes: &mut Vec<String>,
 ) -> Result<Config, Fault> {
@@ -226,9 +268,11 @@ fn check(
     // The summary already asks for the first user.
     let warnings = config.warnings.iter().filter(|it| it.topic != Some(Topic::MissingUser));
     notes.extend(warnings.map(|it| line(&it.problem)));
+    let cured = sharing::missing_hook(path).filter(|_| brings_hook).map(|it| it.check);
     for finding in sharing::examine(path, &config, None, host) {
         let line = format!("{}; {}", finding.what, finding.remedy);
         match finding.verdict {
+            Verdict::Fault if Some(finding.check) == cured => {}
             Verdict::Fault => faults.push(line),
             Verdict::Advice => notes.push(line),
             Verdict::Passed => {}
@@ -267,6 +311,16 @@ fn start(socket: &Path, arguments: &InitArguments, notes: &mut Vec<String>) -> R
     };
     wait(Duration::from_secs(arguments.timeout.into()), &mut |_| (), step).map_err(failed)?;
     let Some(what) = conflict(&status(socket)?) else { return Ok(()) };
+    if arguments.from.is_some() {
+        // A waiting copy would take the address when the original reboots, and then lock it out.
+        let stopped = systemctl::systemctl(&["disable", "--now", "holdfastd"])
+            .or_else(|_| systemctl::systemctl(&["stop", "holdfastd"]));
+        let state = stopped.err().unwrap_or_else(|| "holdfastd was stopped".to_owned());
+        return Err(Fault::failure(
+            format_args!("the files are written, but {what}; {state}"),
+            "stop the previous gateway for good, and then run `systemctl enable --now holdfastd` here",
+        ));
+    }
     let next_action = format!(
         "free that address, and the gateway starts by itself; or correct `common` in {CONFIG_DEFAULT} (for an ARP proxy, add `conflict_probes = false` below it), and run `holdfast config reload`"
     );
@@ -274,6 +328,9 @@ fn start(socket: &Path, arguments: &InitArguments, notes: &mut Vec<String>) -> R
 }
 
 fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
+    if let Some(backup) = &gateway.restored {
+        return restore::summary(gateway, backup, arguments);
+    }
     let RemoteAccess { public, uplink, pool, timing, .. } = gateway;
     let Uplink { interface, address, network, router } = uplink;
     let (file, common) = (arguments.config.display(), gateway.common());
@@ -292,7 +349,7 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
     };
     let certificate = match gateway.credential.ca_key {
         Some(_) => {
-            format!("valid for {CERTIFICATE_DAYS} days; renew it with `holdfast credential renew`")
+            format!("valid for {CERTIFICATE_DAYS} days, and renewed automatically")
         }
         None => "a copy of yours; renew it with `holdfast credential replace gateway`".to_owned(),
     };
@@ -316,12 +373,10 @@ Next steps:
    Clients connect to {public}. A NAT router in between must forward these ports.
    Open TCP port {port} only for machines that will join this cluster.
 2. Add a user: holdfast user add alice --profile apple
-3. Back up {directory}, which holds the private keys. After each change, such as a new user,
-   also back up the configuration with `holdfast config export`.",
+3. Back up the gateway after each change, such as a new user: holdfast backup gateway.backup",
         length = network.length(),
         router = list(router.as_slice()),
         dns = list(&gateway.dns),
         port = arguments.cluster_port,
-        directory = directory(&arguments.config).display(),
     )
 }

@@ -115,6 +115,7 @@ impl Command {
             | Self::Credential(_) => Scope::Edit,
             Self::Config(Config::Show { .. } | Config::Export { .. })
             | Self::User(User::List(_))
+            | Self::Backup(_)
             | Self::Client(_) => Scope::Any,
             Self::Connection(Connection::Start { .. })
             | Self::Explain(_)

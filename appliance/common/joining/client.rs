@@ -110,7 +110,7 @@ impl<'a> Client<'a> {
     }
 
     /// Sends a request to one member. TLS sends it only after the member has matched the pin.
-    fn exchange(&self, member: SocketAddr, request: &Request) -> io::Result<Exchange> {
+    pub(crate) fn exchange(&self, member: SocketAddr, request: &Request) -> io::Result<Exchange> {
         // The messages are short, and the path may silently drop large packets.
         let socket = Segments::Small.socket_for(member)?;
         socket.connect_timeout(&member.into(), CONNECT_TIMEOUT)?;

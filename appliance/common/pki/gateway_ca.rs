@@ -3,9 +3,9 @@
 //! It is separate from the cluster's CA, because users' devices install it as a root. For the same
 //! reason, a name constraint keeps it from certifying other DNS names.
 
-use super::{PkiError, files, public_key_of};
+use super::{Pin, PkiError, files, pin_of, public_key_of};
 use holdfast_pki::{ItemKind, Name, to_pem};
-use openssl::{pkey::PKey, rsa::Rsa, x509::X509};
+use openssl::{asn1::Asn1Time, pkey::PKey, rsa::Rsa, x509::X509};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData, SanType,
@@ -21,6 +21,11 @@ use zeroize::Zeroizing;
 pub(crate) const KEY_FILE: &str = "gateway-ca.key";
 /// The lifetime of the gateway's certificate. Apple devices reject more than 825 days.
 pub(crate) const CERTIFICATE_DAYS: i64 = 820;
+/// The time before its expiry from which the timer renews a certificate. It is well before
+/// `holdfast status` warns.
+const RENEWAL_DAYS: i64 = 90;
+/// The setting that holds the gateway's certificate.
+pub(crate) const SETTING: &str = "credential.gateway";
 const CA_NAME_PREFIX: &str = "Holdfast CA for ";
 const CA_DAYS: i64 = 30 * 365;
 /// RSA is the only type of key that all built-in clients accept with their default settings.
@@ -29,6 +34,7 @@ const RSA_BITS: u32 = 3_072;
 const COMMON_NAME_CHARS_MAX: usize = 64;
 
 /// The gateway's certificate chain and keys, in PEM. It has no `Debug`, because it holds secrets.
+#[derive(Default)]
 pub(crate) struct GatewayCredential {
     pub(crate) chain: String,
     pub(crate) key: Zeroizing<String>,
@@ -79,6 +85,46 @@ pub(crate) fn public_name(chain: &str) -> Option<String> {
     let names = own.subject_alt_names()?;
     let name = names.iter().find_map(|it| it.dnsname().map(str::to_owned));
     name.filter(|_| issuer.starts_with(CA_NAME_PREFIX.as_bytes()))
+}
+
+/// Returns the days for which the first certificate of `chain` stays valid, or `None` if it is not
+/// valid now.
+pub(crate) fn days_left(chain: &str, now: OffsetDateTime) -> Option<i64> {
+    let (own, now) =
+        (X509::from_pem(chain.as_bytes()).ok()?, Asn1Time::from_unix(now.unix_timestamp()).ok()?);
+    let days = now.diff(own.not_after()).ok()?.days;
+    (own.not_before() <= now && own.not_after() > now).then_some(days.into())
+}
+
+/// Returns whether `chain` is from [`create`], and should be renewed now. That includes a certificate
+/// that a wrong clock has issued for the future. A time outside the CA's validity is itself wrong.
+pub(crate) fn is_due(chain: &str, now: OffsetDateTime) -> bool {
+    let ca = CertificateDer::pem_slice_iter(chain.as_bytes()).flatten().nth(1);
+    public_name(chain).is_some()
+        && ca.is_some_and(|it| days_left(&to_pem(&it), now).is_some())
+        && days_left(chain, now).is_none_or(|it| it < RENEWAL_DAYS)
+}
+
+/// Returns whether the first certificate of `old` is another one than that of `new`, and not newer.
+pub(crate) fn precedes(old: &str, new: &str) -> bool {
+    let [old, new] = [old, new].map(|it| X509::from_pem(it.as_bytes()).ok());
+    old.zip(new).is_some_and(|(old, new)| old != new && old.not_before() <= new.not_before())
+}
+
+/// Returns the pin of the CA in `chain`.
+pub(crate) fn ca_pin(chain: &str) -> Option<Pin> {
+    let ca = CertificateDer::pem_slice_iter(chain.as_bytes()).nth(1)?.ok()?;
+    Some(pin_of(&public_key_of(&ca)?))
+}
+
+/// Returns whether `key` belongs to the CA with this pin.
+pub(crate) fn is_key_of(key: &str, ca: Pin) -> bool {
+    KeyPair::from_pem(key).is_ok_and(|it| pin_of(&it.subject_public_key_info()) == ca)
+}
+
+/// Returns the key in `file`, if it belongs to the CA with this pin.
+pub(crate) fn read_key(file: &Path, ca: Pin) -> Option<Zeroizing<String>> {
+    files::read(file, ItemKind::Keys).ok().filter(|it| is_key_of(it, ca))
 }
 
 /// Returns whether the first certificates of two PEM chains are for the same key.
@@ -165,6 +211,12 @@ mod tests {
         let new = renew(&old.chain, &key_file, now).unwrap();
         assert_eq!(verdict(&new, &ca), "ok");
         assert!(have_same_key(&old.chain, &new));
+        let is_due_in = |days| is_due(&new, now + Duration::days(days));
+        assert!(is_due(&old.chain, now) && !is_due_in(729) && is_due_in(731));
+        assert!(is_due_in(-2) && !is_due_in(-1_000) && !is_due_in(CA_DAYS));
+        assert!(precedes(&old.chain, &new) && !precedes(&new, &old.chain) && !precedes(&new, &new));
+        let pin = ca_pin(&new).unwrap();
+        assert!(read_key(&key_file, pin).is_some() && !is_key_of(&old.key, pin));
         let own = X509::from_pem(new.as_bytes()).unwrap();
         assert_eq!(own.subject_alt_names().unwrap()[0].dnsname(), Some("vpn.example.org"));
         assert!(own.not_before().diff(own.not_after()).unwrap().days < 825);

@@ -65,6 +65,7 @@ impl Session<'_> {
             | Request::Poll(digest)
             | Request::Deliver(digest, _) => (true, *digest),
             Request::Accept(_) => (false, SecretDigest::default()),
+            Request::GatewayCaKey(_) => (true, SecretDigest::default()),
             Request::Describe(secret)
             | Request::Claim(secret)
             | Request::Admit(secret, _)
@@ -83,6 +84,7 @@ impl Session<'_> {
                 "give its directory with --dir",
             ),
             Request::Claim(_) => self.claim(&digest),
+            Request::GatewayCaKey(pin) => self.gateway_ca_key(pin),
             _ if !self.view.is_owner => Err(Stop::Retry(None)),
             Request::Invite(invite) => self.invite(invite),
             Request::Accept(certificate) => self.accept(&certificate),
@@ -109,6 +111,15 @@ impl Session<'_> {
             Err(Stop::Refuse(_)) => Response::Retry { reason: None, members },
             Err(Stop::Retry(reason)) => Response::Retry { reason, members },
         }
+    }
+
+    fn gateway_ca_key(&self, pin: Pin) -> Result<Response, Stop> {
+        let file = self.shared.path.with_file_name(pki::gateway_ca::KEY_FILE);
+        let key = pki::gateway_ca::read_key(&file, pin).ok_or(Stop::Retry(None))?;
+        let record = AuditRecord::new(None, "key_export", json!({ "source": self.source }));
+        let record = record.with_result(AuditResult::Ok, "the key of the gateway's CA was sent");
+        self.shared.submit(Task::Audit(Box::new(record)));
+        Ok(Response::GatewayCaKey(key.to_string()))
     }
 
     fn may_invite(&self) -> bool {

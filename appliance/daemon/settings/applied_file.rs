@@ -10,45 +10,24 @@
 //! ```
 
 use super::{Edits, Names};
+use crate::common::applied_record::{Digests, FILE, Record};
 use crate::common::durable;
-use crate::config::files::{CONFIG_BYTES_MAX, read_text};
 use crate::config::shared::{Document, setting, text_of};
 use crate::config::text;
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_options::stored;
-use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
-/// The name of the file in the data directory that records the last applied configuration file. It
-/// is a TOML file with a digest for each setting.
-const FILE: &str = "configuration-taken";
 /// The number of bytes of a configuration setting's digest that are kept: enough that no edit goes
 /// unnoticed.
 const DIGEST_BYTES: usize = 16;
-
-/// The digests of configuration settings, by setting name.
-type Digests = BTreeMap<String, String>;
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
-    /// The digests of the settings in the member's configuration file when the file was last
-    /// applied.
-    file: Digests,
-    /// The digest of each setting's cluster-wide value when it was last applied from the
-    /// configuration file. `None` while the cluster has no replicated configuration.
-    in_force: Option<Digests>,
-    /// The digests of the options of those settings in `file` that the cluster has changed since, by
-    /// the setting's digest.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    options: BTreeMap<String, Digests>,
-}
 
 /// The record of the settings in the member's configuration file, as they were last applied.
 #[derive(Debug)]
@@ -72,8 +51,7 @@ struct Followed {
 impl AppliedFile {
     pub(super) fn load(data_dir: &Path, seed: u64) -> Self {
         let path = data_dir.join(FILE);
-        let record =
-            read_text(&path, CONFIG_BYTES_MAX).ok().and_then(|text| toml::from_str(&text).ok());
+        let record = Record::load(data_dir);
         Self { path, seed, record, followed: None }
     }
 

@@ -139,7 +139,7 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
         &["bob.ps1"],
     );
     first.expect("holdfast user list", 0, &["1 user."]);
-    first.run("holdfast credential renew; holdfast config reload");
+    first.run("holdfast credential renew; holdfast config reload; holdfast backup early");
 
     let invite = "holdfast cluster invite";
     first.expect(invite, 2, &["no floating address"]);
@@ -159,6 +159,15 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
     witness.run(&(join(&second.run(invite)) + " --witness"));
     assert!(!witness.run("ls /etc/holdfast").contains("ca.key"));
 
+    first.run("cp /etc/holdfast/holdfast.toml old.toml; sed -i 's/^common = .*/common = \"10.0.1.10\"/' /etc/holdfast/holdfast.toml");
+    first.expect("holdfast config reload", 1, &["addresses.common"]);
+    first.run("cp old.toml /etc/holdfast/holdfast.toml");
+    first.run("grep -x 'join = true' /etc/holdfast/holdfast.toml");
+    assert!(!first.run("holdfast config reload").contains("restart"));
+    first.expect("holdfast config apply early", 0, &["No changes", "keeps its address (10.0.9.9)"]);
+    first.expect("holdfast config rollback 1", 1, &["lacks the floating address"]);
+    first.expect("holdfast config apply /etc/holdfast/holdfast.toml", 1, &["is outdated"]);
+
     let new_ca = "holdfast credential renew --new-ca";
     let key = || first.run("cat /etc/holdfast/gateway.key");
     let chain = |it: &Machine| it.run("holdfast config show | grep '^certificate ='");
@@ -170,8 +179,18 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
     assert!(key() != stolen_key && replaced != stolen_chain);
     first.run("holdfast config reload");
     assert_eq!(chain(&first), replaced);
+    for line in ["holdfast config apply early", "holdfast config rollback"] {
+        first.expect(line, 0, &["keeps its newer certificate"]);
+        assert_eq!(chain(&first).lines().last(), replaced.lines().last());
+    }
+    witness.run("holdfast credential renew --if-due; test ! -e /etc/holdfast/gateway-ca.key");
     first.run("holdfast credential renew; holdfast client profile people --for android");
+    first.run("mv /etc/holdfast/gateway-ca.key .");
     second.expect("holdfast credential renew", 1, &["another CA", "current gateway-ca.key"]);
+    first.run("mv gateway-ca.key /etc/holdfast");
+    second.expect("holdfast credential renew --if-due", 0, &["No renewal is due"]);
+    let ca_key = |it: &Machine| it.run("sha256sum /etc/holdfast/gateway-ca.key");
+    assert_eq!(ca_key(&second), ca_key(&first));
     second.expect(new_ca, 0, &["is still the previous key"]);
     // The renewal below would fail if this brought the first machine's files back.
     first.run("holdfast config reload");
@@ -181,6 +200,41 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
     let before = chain(&second);
     second.run("timeout 30 sh -c 'until holdfast credential renew; do sleep 0.2; done'");
     assert_ne!(chain(&second), before);
+}
+
+#[test]
+fn encrypted_backup_restores_the_gateway_on_a_machine_in_another_network() {
+    let router = router("move");
+    let [old, new] = [(1, "eth0"), (2, "ens5")].map(|it| Machine::new(&router, it.0, it.1, 24));
+    old.run(INIT);
+    old.expect("echo 1 | holdfast user add alice", 0, &["can be guessed"]);
+    let shown = old.run("holdfast user passwd alice --generate-password");
+    let password = shown.split_once("Password: ").unwrap().1.trim();
+    old.run("install /bin/true /etc/holdfast/hooks.d/notify");
+    let to = new.dir.path().display();
+    old.run(&format!("echo open sesame | holdfast backup {to}/saved --passphrase-file -"));
+    // The export of an earlier release names the machine's address.
+    old.run(&format!("holdfast config export now; sed 's|^common = .*|common = \"10.0.1.10\"\\noutside_prefix = \"10.0.1.0/24\"|' now >{to}/export"));
+    let chain = |it: &Machine| it.run("holdfast config show 2>/dev/null | grep '^certificate ='");
+    let before = chain(&old);
+    drop(old);
+
+    new.expect(
+        "holdfast init --from export --dry-run",
+        0,
+        &["common = \"machine\"", "lacks gateway-ca.key"],
+    );
+    let restore = "holdfast init --from saved --passphrase-file -";
+    new.expect("holdfast init --from saved", 1, &["is encrypted", "--passphrase-file"]);
+    new.expect(&format!("echo open barley | {restore}"), 1, &["passphrase is wrong"]);
+    new.run("test ! -e /etc/holdfast; echo nameserver 10.0.2.2 >/etc/resolv.conf");
+    new.expect(&format!("echo open sesame | {restore}"), 0, &["ens5, 10.0.2.10/24", "1 user"]);
+    assert_eq!(chain(&new), before);
+    let restored = new.expect("holdfast config export now; cat now", 0, &[password, "10.0.2.2"]);
+    assert!(!restored.contains("10.0.1."), "{restored}");
+    new.run("/etc/holdfast/hooks.d/notify; holdfast credential renew; holdfast cluster invite --witness");
+    new.run("holdfast credential renew --new-ca --public vpn.example.net");
+    new.expect("holdfast client profile people --for android", 0, &["vpn.example.net"]);
 }
 
 #[test]

@@ -252,7 +252,9 @@ fn bad_tokens_and_unsuitable_machines_are_refused_without_spending_the_token() {
         .begin_join(&token, &["--ports", "net_af_packet0,iface=missing0,net_null1"])
         .fails_with("missing0");
     machine.begin_join(&token, &["--set", "log.colour=1"]).fails_with("colour");
-    Machine::new(&cluster, 1).begin_join(&token, &[]).fails_with("127.163.7.1:7000 is used twice");
+    Machine::new(&cluster, 1)
+        .begin_join(&token, &[])
+        .fails_with("holdfast cluster invite --replace 1");
     let taken = std::net::TcpListener::bind(cluster.address(2)).unwrap();
     machine.begin_join(&token, &[]).fails_with("cannot listen on 127.163.7.2");
     drop(taken);

@@ -9,15 +9,15 @@ from lab import OPERATE, TIMING, Lab
 
 def back_up_and_restore(lab: Lab) -> None:
     member = lab.owner()
-    lab.manual.follow(OPERATE, "Back up the cluster").run(member, "holdfast config export")
-    lab.workstation.run(f"scp root@{member.ports['management']}:backup.toml .")
+    lab.manual.follow(OPERATE, "Back up the cluster").run(member, "holdfast backup")
+    lab.workstation.run(f"scp root@{member.ports['management']}:gateway.backup .")
 
     member.run("holdfast target add web9 192.0.2.19; holdfast target weight web2 7")
     steps = lab.manual.follow(OPERATE, "Restore from a backup")
-    difference = member.run(steps.quote("holdfast config diff backup.toml"), codes=(DIFFERS,))
+    difference = member.run(steps.quote("holdfast config diff gateway.backup"), codes=(DIFFERS,))
     expect("target.web9" in difference and "target.web2" in difference, difference)
-    steps.run_quoted(member, "holdfast config apply backup.toml")
-    steps.run_quoted(member, "holdfast config diff backup.toml")
+    steps.run_quoted(member, "holdfast config apply gateway.backup")
+    steps.run_quoted(member, "holdfast config diff gateway.backup")
     lab.check()
 
 
@@ -31,7 +31,9 @@ def rebuild(lab: Lab) -> None:
     admin.run("rm -r lab")
     steps = lab.manual.follow(OPERATE, "Rebuild the cluster after losing every member")
     steps.run(admin, "holdfast cluster new")
-    admin.add_options("lab/m1/holdfast.toml", f"{TIMING}\n\n{steps.file('toml')}")
+    restored = admin.file("lab/m1/holdfast.toml").read_text()
+    for line in f"{TIMING}\n{steps.file('toml')}".splitlines():
+        expect(line.strip() in restored, f"the backup has not restored {line}")
     lab.members[1] = lab.new_machine(1)
     steps.run(admin, "scp")
     membership.connect_agents(lab)

@@ -10,6 +10,7 @@ from harness.container import HUGEPAGES, Container
 from harness.failure import eventually, expect
 from harness.manual import Manual
 from harness.site import Site, say, shell
+from restoring import reinstall, timer
 
 OWN, WEB = "10.0.1.10", "10.0.1.20"
 POOL_ADDRESS = "10.213.0.1"
@@ -245,5 +246,5 @@ def ports(lab: OneMachine) -> None:
     lab.expect_service(OWN)
 
 
-PARTS = [check, access, ports, renew, restart, hugepages, restore, stop, firewall]
+PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, firewall]
 NEEDS: dict[object, list[object]] = {}

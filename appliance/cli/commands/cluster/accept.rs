@@ -27,14 +27,14 @@ pub(crate) struct AcceptArguments {
 }
 
 /// This member's key, and the restricted CA in whose place that key vouches for new keys.
-pub(super) struct Sponsor {
-    pub(super) ca: Pin,
-    pub(super) key: KeyPair,
+pub(in crate::cli) struct Sponsor {
+    pub(in crate::cli) ca: Pin,
+    pub(in crate::cli) key: KeyPair,
 }
 
 impl Sponsor {
     /// Loads this member's key, if its daemon knows of a restricted CA.
-    pub(super) fn load(config: &Config) -> Result<Option<Self>, Fault> {
+    pub(in crate::cli) fn load(config: &Config) -> Result<Option<Self>, Fault> {
         // A daemon of an earlier release refuses the request.
         let answer = call(&config.member.socket, RequestKind::Recovery(RecoveryRequest {}));
         let Ok(ResponseKind::Recovery(recovery)) = answer else { return Ok(None) };

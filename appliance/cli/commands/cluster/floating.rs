@@ -43,6 +43,11 @@ impl FloatingOptions {
         self.moved_by.map(|it| it == MovedBy::Hook)
     }
 
+    pub(in crate::cli) const fn set(&mut self, address: Ipv4Addr, by_hook: bool) {
+        self.floating = Some(address);
+        self.moved_by = Some(if by_hook { MovedBy::Hook } else { MovedBy::Arp });
+    }
+
     pub(super) const fn is_given(&self) -> bool {
         self.floating.is_some() || self.moved_by.is_some()
     }
@@ -151,8 +156,7 @@ pub(super) fn ensure(
         settings.push(setting("moved_by", by_hook.then(|| "hook".to_owned())));
     }
     let request = ChangeSettings { settings, read_revision, ..ChangeSettings::default() };
-    let previous = common.unwrap_or(own);
-    let prefix = if previous == own { "" } else { "corrected " };
+    let prefix = if common == Some(own) { "" } else { "corrected " };
     let note = format!("{prefix}floating address {address}");
     change(socket, request, &ChangeOptions::default(), &note)?;
     Ok(vec![

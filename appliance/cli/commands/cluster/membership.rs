@@ -68,7 +68,8 @@ pub(super) fn change(
     // A member that removes itself may be gone before it can be asked for its ID.
     let leaves_itself =
         waits && leaving.is_some() && leaving == Some(request::cluster_status(socket)?.member);
-    let answer = request::command(socket, RequestKind::ChangeMembers(request))?;
+    let mut answer = request::command(socket, RequestKind::ChangeMembers(request))?;
+    answer.notes.extend(leaving.map(revocation_advice));
     if !waits {
         return Ok(answer);
     }
@@ -98,6 +99,13 @@ pub(super) fn change(
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Returns the advice for a member that leaves, whose disk still has the cluster's secrets.
+pub(super) fn revocation_advice(id: u64) -> String {
+    format!(
+        "erase the disk of member {id} once it has left; if you cannot, run `holdfast cluster revoke {id}`"
+    )
 }
 
 /// Adds the result to the daemon's answer, which only announced the change.

@@ -15,7 +15,7 @@ use crate::cli::bootstrap::{
 };
 use crate::cli::render;
 use crate::cli::shards::daemon_unit;
-use crate::common::pki::PkiError;
+use crate::common::pki::{PkiError, gateway_ca};
 use crate::common::programs::examples;
 use crate::config::shards::SHARDS_MAX;
 use clap::Args;
@@ -49,11 +49,14 @@ pub(crate) struct NewArguments {
     /// The directory to create.
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// Restore the addresses, targets and connections from a file written by
+    /// Restore the addresses, targets and connections from a file written by `holdfast backup` or
     /// `holdfast config export`.
     #[arg(long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["common", "gateway", "inside", "targets", "connections", "psk_files"])]
     from: Option<PathBuf>,
+    /// The file with the passphrase of an encrypted backup.
+    #[arg(long, value_name = "FILE", requires = "from")]
+    passphrase_file: Option<PathBuf>,
     /// A member's name and its address for cluster traffic (default port 7000). Repeat for each
     /// member.
     #[arg(long = "member", value_name = "NAME=ADDRESS[:PORT]")]
@@ -123,6 +126,15 @@ pub(super) fn run(arguments: &NewArguments) -> Outcome {
     let mut answer = Answer::new(next_steps(&plan, directory), &summary(&plan, directory))?;
     answer.notes.extend(warnings.iter().map(|warning| render::escape(warning)));
     answer.notes.extend(availability::warnings(&plan));
+    if let Shared::Restored(backup) = &plan.shared {
+        answer.notes.extend(backup.hook_advice());
+    }
+    if let Shared::Restored(backup) = &plan.shared
+        && backup.settings.contains_key(gateway_ca::SETTING)
+        && !backup.settings.contains_key("addresses.inside")
+    {
+        answer.notes.push("the addresses are restored unchanged; to move a gateway from `holdfast init` to another machine or network, use `holdfast init --from FILE` instead".to_owned());
+    }
     if let Shared::First(Service { gateway: None, common, .. }) = &plan.shared {
         let network = common.network;
         answer.notes.push(format!("without --gateway only peers in {network} can connect"));

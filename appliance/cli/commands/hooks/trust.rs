@@ -13,7 +13,7 @@ const WRITABLE_BY_OTHERS: u32 = 0o022;
 
 /// Checks a hook, and every directory and link through which the kernel reaches it. Nobody else can
 /// change a path that passes, so the result still holds when the hook starts.
-pub(super) fn check(program: &Path) -> io::Result<()> {
+pub(in crate::cli) fn check(program: &Path) -> io::Result<()> {
     follow(&mut PathBuf::new(), &std::path::absolute(program)?, &mut 0)
 }
 

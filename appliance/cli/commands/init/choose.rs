@@ -25,7 +25,7 @@ const PUBLIC_DNS: Ipv4Addr = Ipv4Addr::new(9, 9, 9, 9);
 const DEDICATED_CPUS_MIN: usize = 4;
 
 /// Parses the name or address that clients connect to, and returns it as certificates spell it.
-pub(super) fn public_name(text: &str) -> Result<String, &'static str> {
+pub(in crate::cli) fn public_name(text: &str) -> Result<String, &'static str> {
     let name = text.trim().trim_end_matches('.').to_ascii_lowercase();
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())

@@ -5,6 +5,7 @@
 //! exactly those.
 
 use crate::cli::answer::Fault;
+use crate::cli::backup::ADDRESS_HOOK;
 use crate::cli::bootstrap::{self, Plan};
 use crate::cli::render::escape;
 use crate::common::durable::sync_dir;
@@ -54,6 +55,19 @@ fn clean_up(config: &Path) -> io::Result<()> {
     if staging.exists() { fs::remove_dir_all(staging) } else { Ok(()) }
 }
 
+/// Adds the hooks of a backup. Hooks and their settings that the operator has already installed on
+/// this machine are kept.
+fn link_hooks(from: &Path, to: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    for hook in fs::read_dir(from)? {
+        let name = hook?.file_name();
+        if !to.join(&name).exists() {
+            fs::hard_link(from.join(&name), to.join(&name))?;
+        }
+    }
+    sync_dir(to)
+}
+
 fn stage_and_link(plan: &Plan, config: &Path) -> io::Result<()> {
     let staging = config.with_file_name(STAGING);
     DirBuilder::new().mode(0o700).create(&staging)?;
@@ -61,7 +75,14 @@ fn stage_and_link(plan: &Plan, config: &Path) -> io::Result<()> {
     let staged = staged(config);
     for name in names_beside(&staged).filter(|name| !staged.ends_with(name)) {
         let (from, to) = (staged.with_file_name(&name), config.with_file_name(&name));
+        if from.is_dir() {
+            link_hooks(&from, &to)?;
+            continue;
+        }
         File::open(&from)?.sync_all()?;
+        if name.starts_with(ADDRESS_HOOK) && to.exists() {
+            continue;
+        }
         fs::hard_link(from, to).map_err(|error| io::Error::other(format!("{name}: {error}")))?;
     }
     sync_dir(directory(config))?;

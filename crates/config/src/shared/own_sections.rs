@@ -157,6 +157,9 @@ impl Document {
             && let Some(Value::Table(later)) = later.own.get("cluster")
         {
             follow_members(cluster, later);
+            // This option matters only to a daemon that starts without data.
+            cluster.remove("join");
+            cluster.extend(later.get("join").map(|it| ("join".to_owned(), it.clone())));
         }
         let names: BTreeSet<&String> = self.own.keys().chain(later.own.keys()).collect();
         let edited = names.into_iter().filter(|name| self.own.get(*name) != later.own.get(*name));

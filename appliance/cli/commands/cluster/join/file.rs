@@ -53,6 +53,16 @@ impl MemberFile {
     ) -> Result<Self, JoinError> {
         let address = arguments.address.as_deref();
         let address = address.map_or(Ok(routed), |it| parse("--address", it, routed.port()))?;
+        if let Some(OfferedMember { id, .. }) =
+            offer.members.iter().find(|it| it.address == address)
+        {
+            return Err(JoinError::new(
+                format_args!("member {id} already has the address {address}"),
+                format!(
+                    "if this machine takes its place, get a token with `holdfast cluster invite --replace {id}`; otherwise give another address with --address"
+                ),
+            ));
+        }
         let mut choices = vec![format!("using {address} for cluster traffic")];
         let second_address = second_address(arguments, &offer, address, &mut choices)?;
         let template = Draft(offer.template.parse().map_err(|_| unexpected())?);

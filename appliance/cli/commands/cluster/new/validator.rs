@@ -2,12 +2,12 @@
 
 use super::{NewArguments, PORT_DEFAULT, parse_devices, socket_address};
 use crate::cli::answer::Fault;
+use crate::cli::backup::Backup;
 use crate::cli::bootstrap::{
     Connection, InterfaceAddress, Member, Plan, RESERVED, Service, Shared, Target, generate_psk,
 };
-use crate::config::shared::{Document, text_of};
+use crate::config::shared::text_of;
 use crate::config::{MEMBERS_MAX, Prefix};
-use holdfast_cluster::SettingMap;
 use holdfast_options::daemon::target;
 use holdfast_options::stored;
 use std::collections::BTreeSet;
@@ -67,15 +67,15 @@ impl<'a> Validator<'a> {
     }
 
     /// Loads the settings of a lost cluster from the export given with `--from`.
-    fn load_export(&mut self, file: &Path) -> Option<SettingMap> {
-        let settings = match Document::load_proposed(file) {
-            Ok(settings) => settings,
-            Err(error) => {
-                self.problem(error, "use a file written by `holdfast config export`");
+    fn load_export(&mut self, file: &Path) -> Option<Backup> {
+        let backup = match Backup::load(file, self.arguments.passphrase_file.as_deref()) {
+            Ok(backup) => backup,
+            Err(fault) => {
+                self.problem(fault.message, "use a file written by `holdfast config export` or `holdfast backup`, with --passphrase-file if it is encrypted");
                 return None;
             }
         };
-        for (name, setting) in &settings {
+        for (name, setting) in &backup.settings {
             if stored::parse(text_of(setting)).any(|it| it.digest_of().is_some()) {
                 let what = format!(
                     "--from {}: {name} contains only a digest (hash) of its key or password, not the secret itself",
@@ -94,7 +94,7 @@ impl<'a> Validator<'a> {
                 self.problem(what, remedy);
             }
         }
-        Some(settings)
+        Some(backup)
     }
 
     /// Parses the command-line arguments for the IP addresses, backend servers and IKE connections

@@ -1,0 +1,305 @@
+//! The content of a backup: everything that a rebuilt gateway needs, so that its peers and users
+//! notice no difference.
+//!
+//! A backup has no SAs, and no key of a member or of the cluster's CA. A rebuilt cluster is therefore
+//! a new one, which members of the previous cluster cannot disturb.
+
+mod envelope;
+#[cfg(test)]
+mod tests;
+
+use super::answer::{Fault, config_error};
+use super::host_setup::sharing::HOOKS_DIRECTORY;
+use super::render::{escape, escape_lines};
+use super::settings::{read_input, read_secret};
+use crate::common::durable;
+use crate::common::joining::machine::{Draft, directory, names_beside};
+use crate::common::pki::gateway_ca;
+use crate::config::files::{self, BULK_BYTES_MAX, CONFIG_BYTES_MAX};
+use crate::config::shared::{self, Document, text_of};
+use crate::config::{encoding, only_line};
+use holdfast_cluster::SettingMap;
+use openssl::base64;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::DirBuilder;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::Path;
+use toml::{Table, Value};
+use zeroize::{Zeroize, Zeroizing};
+
+/// The beginning of the names of the hook that moves addresses, and of its settings.
+pub(super) const ADDRESS_HOOK: &str = "move-address";
+
+/// The settings that say where on the network a gateway with one interface is.
+pub(super) const PLACEMENT: [&str; 4] = [
+    "addresses.common",
+    "addresses.moved_by",
+    "addresses.outside_prefix",
+    "addresses.outside_gateway",
+];
+
+/// The settings with further addresses, which fit only the network that they were chosen for.
+pub(super) const FURTHER_ADDRESSES: [&str; 5] = [
+    "addresses.common_ipv6",
+    "addresses.outside_prefix_ipv6",
+    "addresses.outside_gateway_ipv6",
+    "addresses.further_common",
+    "nat.addresses",
+];
+
+/// A backup, or an export, which has only the settings.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Backup {
+    /// The cluster-wide configuration, with its secrets.
+    #[serde(with = "as_text")]
+    pub(super) settings: SettingMap,
+    /// The local sections of the member that wrote the backup.
+    pub(super) local: Table,
+    /// The addresses of the members' machines.
+    pub(super) machines: Vec<Ipv4Addr>,
+    /// The DNS servers of the machine that wrote the backup.
+    pub(super) resolvers: Vec<Ipv4Addr>,
+    /// The files beside the configuration, by their relative paths.
+    pub(super) files: BTreeMap<String, SavedFile>,
+}
+
+impl std::fmt::Debug for Backup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Backup").field("files", &self.files.keys()).finish_non_exhaustive()
+    }
+}
+
+/// A key, a hook or a hook's settings.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedFile {
+    is_executable: bool,
+    base64: String,
+}
+
+impl SavedFile {
+    fn content(&self) -> std::io::Result<Zeroizing<Vec<u8>>> {
+        Ok(base64::decode_block(&self.base64)?.into())
+    }
+}
+
+impl Drop for SavedFile {
+    fn drop(&mut self) {
+        self.base64.zeroize();
+    }
+}
+
+/// Stores the settings as the text of an export, which every release reads.
+mod as_text {
+    use super::{Document, Path, SettingMap, Zeroizing, shared};
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+
+    pub(super) fn serialize<S: Serializer>(all: &SettingMap, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&shared::render_as_stored(all))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<SettingMap, D::Error> {
+        let text = Zeroizing::new(String::deserialize(from)?);
+        let document = Document::parse(&text, Path::new(".")).map_err(D::Error::custom)?;
+        match document.own_sections().keys().next() {
+            Some(name) => Err(D::Error::custom(format!("[{name}] needs a later release"))),
+            None => Ok(document.settings().clone()),
+        }
+    }
+}
+
+/// Returns whether a backup may hold the file with this relative path. Nothing else is restored, so
+/// a backup cannot write outside the configuration's directory.
+fn is_saved(path: &str) -> bool {
+    match path.split_once('/') {
+        Some((HOOKS_DIRECTORY, name)) => {
+            !name.is_empty() && !name.starts_with('.') && !name.contains('/')
+        }
+        Some(_) => false,
+        None => path == gateway_ca::KEY_FILE || path.starts_with(ADDRESS_HOOK),
+    }
+}
+
+/// Reads the passphrase in the first line of a file, if a file is named.
+pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Zeroizing<String>>, Fault> {
+    let Some(file) = file else { return Ok(None) };
+    only_line(&read_secret(file)?).map(Some).map_err(|what| {
+        let message = format!("{}: {what}", file.display());
+        Fault::failure(escape(&message), "give the passphrase as one line of text")
+    })
+}
+
+/// Returns the options of a setting. The result is empty if there is no such setting.
+pub(super) fn options_of(settings: &SettingMap, name: &str) -> Table {
+    settings.get(name).and_then(|it| text_of(it).parse().ok()).unwrap_or_default()
+}
+
+/// Returns the text of an option in `[addresses]`.
+pub(super) fn address_option(settings: &SettingMap, option: &str) -> Option<String> {
+    Some(options_of(settings, &format!("addresses.{option}")).get(option)?.as_str()?.to_owned())
+}
+
+/// Gives `settings` the value that `name` has in `source`, which may be none.
+pub(super) fn copy_setting(settings: &mut SettingMap, source: &SettingMap, name: &str) {
+    match source.get(name) {
+        Some(setting) => settings.insert(name.to_owned(), setting.clone()),
+        None => settings.remove(name),
+    };
+}
+
+impl Backup {
+    /// Reads a backup, or a configuration file such as an export.
+    pub(super) fn load(file: &Path, passphrase_file: Option<&Path>) -> Result<Self, Fault> {
+        // A pipe can be read only once, and a configuration file's errors name the file and line.
+        let is_pipe = file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file());
+        let limit = if is_pipe { CONFIG_BYTES_MAX } else { BULK_BYTES_MAX };
+        let bytes = match read_input(file, limit) {
+            Err(fault) if is_pipe => return Err(fault),
+            read => read.unwrap_or_default(),
+        };
+        let (text, _) = encoding::to_utf8(&bytes);
+        if text.trim_ascii_start().starts_with(b"{") {
+            let passphrase = passphrase(passphrase_file)?;
+            return Self::decode(&text, passphrase.as_deref().map(String::as_str)).map_err(|it| {
+                Fault::failure(escape(&format!("{}: {it}", file.display())), it.remedy())
+            });
+        }
+        if passphrase_file.is_some() && !text.is_empty() {
+            let message = format!("{} is not an encrypted backup", file.display());
+            return Err(Fault::failure(escape(&message), envelope::Error::NotEncrypted.remedy()));
+        }
+        let settings = match is_pipe {
+            true => parse_piped(file, &text)?,
+            false => Document::load_proposed(file).map_err(|error| config_error(&error))?,
+        };
+        Ok(Self { settings, ..Self::default() })
+    }
+
+    fn decode(bytes: &[u8], passphrase: Option<&str>) -> Result<Self, envelope::Error> {
+        let backup: Self = serde_json::from_slice(&envelope::open(bytes, passphrase)?)?;
+        match backup.files.keys().find(|path| !is_saved(path)) {
+            Some(path) => Err(envelope::Error::Damaged(format!("unexpected file {path:?}"))),
+            None => Ok(backup),
+        }
+    }
+
+    /// Returns the content of the backup's file.
+    pub(super) fn encode(&self, passphrase: Option<&str>) -> std::io::Result<Zeroizing<Vec<u8>>> {
+        envelope::seal(&Zeroizing::new(serde_json::to_vec(self)?), passphrase)
+    }
+
+    /// Adds the files that belong to the configuration file `config`.
+    pub(super) fn add_files(&mut self, config: &Path) -> Result<(), Fault> {
+        let hooks = names_beside(&config.with_file_name(HOOKS_DIRECTORY).join(ADDRESS_HOOK));
+        let names = names_beside(config).chain(hooks.map(|it| format!("{HOOKS_DIRECTORY}/{it}")));
+        for name in names.filter(|it| is_saved(it)) {
+            let path = directory(config).join(&name);
+            let Some(file) = path.metadata().ok().filter(|it| it.is_file()) else { continue };
+            let content = files::read(&path, CONFIG_BYTES_MAX).map_err(|error| {
+                let message = format!("cannot read {}: {error}", path.display());
+                Fault::failure(escape(&message), "run this command as root")
+            })?;
+            // A restored file is root's, which must not make a refused hook run.
+            let is_executable =
+                file.mode() & 0o111 != 0 && super::commands::hooks::trust::check(&path).is_ok();
+            self.files
+                .insert(name, SavedFile { is_executable, base64: base64::encode_block(&content) });
+        }
+        Ok(())
+    }
+
+    /// Writes the backup's files into the new `directory` of a full member.
+    pub(super) fn write_files(&self, directory: &Path) -> std::io::Result<()> {
+        for (name, file) in &self.files {
+            let path = directory.join(name);
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(path.parent().unwrap_or(directory))?;
+            let mode = if file.is_executable { 0o700 } else { 0o600 };
+            durable::replace(&path, &directory.join(".new"), &file.content()?, mode)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the backup brings the hook that moves the floating address.
+    pub(super) fn has_address_hook(&self) -> bool {
+        let start = format!("{HOOKS_DIRECTORY}/{ADDRESS_HOOK}");
+        self.files.iter().any(|(path, file)| path.starts_with(&start) && file.is_executable)
+    }
+
+    /// Returns whether the file is from `holdfast backup`, so that nobody has edited it.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.local.is_empty()
+    }
+
+    /// Returns the advice for restored settings of the address hook, which name the previous machine.
+    pub(super) fn hook_advice(&self) -> Option<String> {
+        self.files.contains_key(ADDRESS_HOOK).then(|| format!("{ADDRESS_HOOK} beside the configuration file has the previous machine's settings; adapt it to each machine"))
+    }
+
+    /// Returns the saved local options that the configuration file `text` lacks.
+    pub(super) fn options_missing_from(&self, text: &str) -> Vec<String> {
+        let Ok(file) = Document::parse(text, Path::new(".")) else { return Vec::new() };
+        let sections = self.local.iter().filter_map(|(name, it)| Some((name, it.as_table()?)));
+        let options = sections.flat_map(|(section, all)| all.keys().map(move |it| (section, it)));
+        let missing = options.filter(|(section, option)| {
+            *option != "join"
+                && file.own_sections().get(*section).and_then(|it| it.get(option)).is_none()
+        });
+        missing.map(|(section, option)| format!("{section}.{option}")).collect()
+    }
+
+    pub(super) fn timing(&self) -> Option<&Value> {
+        self.local.get("cluster")?.get("timing")
+    }
+
+    /// Returns the configuration file of a restored gateway. `fresh` is the file that a new gateway
+    /// would get on this machine, from which only the facts about the machine are taken.
+    pub(super) fn merge_into(&self, fresh: &Document) -> Zeroizing<String> {
+        let mut settings = self.settings.clone();
+        PLACEMENT.iter().for_each(|name| copy_setting(&mut settings, fresh.settings(), name));
+        let (mut own, saved) = (Draft(fresh.own_sections().clone()), Draft(self.local.clone()));
+        own.0.extend(saved.0.get("log").map(|it| ("log".to_owned(), it.clone())));
+        // A restore opens no listener that the gateway did not have.
+        if self.is_complete() && saved.get("outside", "address_ipv6").is_none() {
+            own.remove("outside", "address_ipv6");
+        }
+        // A slower profile may have been chosen for the network or for the number of tunnels.
+        let is_relaxed =
+            own.get("cluster", "timing").is_some_and(|it| it.as_str() == Some("relaxed"));
+        self.timing()
+            .filter(|_| !is_relaxed)
+            .into_iter()
+            .for_each(|it| own.set("cluster", "timing", it.clone()));
+        for (section, option) in [
+            ("cluster", "finalize"),
+            ("dpdk", "flows"),
+            ("targets", "listen"),
+            ("member", "socket_group"),
+            ("member", "read_group"),
+        ] {
+            saved
+                .get(section, option)
+                .into_iter()
+                .for_each(|it| own.set(section, option, it.clone()));
+        }
+        let header =
+            "# Written by `holdfast init --from`. All options are described in docs/options.md.\n";
+        let own = own.render(&["member", "cluster"]);
+        Zeroizing::new([header, &own, "\n", shared::render(&settings).trim_end(), "\n"].concat())
+    }
+}
+
+fn parse_piped(file: &Path, bytes: &[u8]) -> Result<SettingMap, Fault> {
+    let text = std::str::from_utf8(bytes)
+        .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
+    Document::parse_proposed(text, Path::new(".")).map_err(|problems| {
+        let lines: Vec<_> = problems.iter().map(|it| format!("{}:{it}", file.display())).collect();
+        Fault::failure(
+            escape_lines(&lines.join("\n")),
+            "fix these errors and try again; nothing was changed",
+        )
+    })
+}

@@ -1,0 +1,133 @@
+//! The outer format of a backup: a JSON object with a version and the content in base64.
+//!
+//! With a passphrase, the content is encrypted with AES-256-GCM, under a key and a nonce that scrypt
+//! derives from a random salt. The version fixes scrypt's cost, so a file cannot choose it. A digest
+//! distinguishes a damaged file from a wrong passphrase.
+
+use openssl::base64::{decode_block, encode_block};
+use openssl::error::ErrorStack;
+use openssl::sha::sha256;
+use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
+use serde::{Deserialize, Serialize};
+use zeroize::{Zeroize, Zeroizing};
+
+const VERSION: u32 = 1;
+const SALT_BYTES: usize = 16;
+const KEY_BYTES: usize = 32;
+const NONCE_BYTES: usize = 12;
+const TAG_BYTES: usize = 16;
+/// The parameters N, r and p of scrypt. They need 64 MiB, which the smallest gateway can spare.
+const COST: (u64, u64, u64) = (1 << 16, 8, 2);
+const MEMORY_BYTES_MAX: u64 = 80 << 20;
+
+#[derive(Deserialize)]
+struct Header {
+    holdfast_backup: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope {
+    holdfast_backup: u32,
+    is_encrypted: bool,
+    sha256: String,
+    /// The plain content, or the salt, the tag and the encrypted content.
+    content: String,
+}
+
+impl Drop for Envelope {
+    fn drop(&mut self) {
+        self.content.zeroize();
+    }
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Error {
+    #[error("the file is not a complete backup: {0}")]
+    Damaged(String),
+    #[error("the backup has format {0}, which this release cannot read")]
+    Version(u32),
+    #[error("the backup is encrypted")]
+    Encrypted,
+    #[error("the backup is not encrypted")]
+    NotEncrypted,
+    #[error("the passphrase is wrong")]
+    Passphrase,
+    #[error("cannot derive the key from the passphrase: {0}")]
+    Derivation(String),
+}
+
+impl Error {
+    pub(super) const fn remedy(&self) -> &'static str {
+        match self {
+            Self::Damaged(_) => "use an unchanged file from `holdfast backup`",
+            Self::Version(_) => "install the release that wrote the backup, or a later one",
+            Self::Encrypted | Self::Passphrase => {
+                "give the backup's passphrase with --passphrase-file"
+            }
+            Self::NotEncrypted => "omit --passphrase-file if you trust this file",
+            Self::Derivation(_) => "check that 64 MiB of memory are free",
+        }
+    }
+}
+
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Damaged(error.to_string())
+    }
+}
+
+/// Returns the key, followed by the nonce.
+fn derive(
+    passphrase: &str,
+    salt: &[u8],
+) -> Result<Zeroizing<[u8; KEY_BYTES + NONCE_BYTES]>, ErrorStack> {
+    let (mut derived, (n, r, p)) = (Zeroizing::new([0; KEY_BYTES + NONCE_BYTES]), COST);
+    openssl::pkcs5::scrypt(passphrase.as_bytes(), salt, n, r, p, MEMORY_BYTES_MAX, &mut *derived)?;
+    Ok(derived)
+}
+
+fn encrypt(plain: &[u8], passphrase: &str) -> Result<Vec<u8>, ErrorStack> {
+    let (mut salt, mut tag) = ([0; SALT_BYTES], [0; TAG_BYTES]);
+    openssl::rand::rand_bytes(&mut salt)?;
+    let derived = derive(passphrase, &salt)?;
+    let (key, nonce) = derived.split_at(KEY_BYTES);
+    let encrypted = encrypt_aead(Cipher::aes_256_gcm(), key, Some(nonce), &[], plain, &mut tag)?;
+    Ok([&salt[..], &tag, &encrypted].concat())
+}
+
+pub(super) fn seal(plain: &[u8], passphrase: Option<&str>) -> std::io::Result<Zeroizing<Vec<u8>>> {
+    let encrypted = passphrase.map(|it| encrypt(plain, it)).transpose()?;
+    let content = encrypted.as_deref().unwrap_or(plain);
+    let envelope = Envelope {
+        holdfast_backup: VERSION,
+        is_encrypted: encrypted.is_some(),
+        sha256: hex::encode(sha256(content)),
+        content: encode_block(content),
+    };
+    Ok(serde_json::to_vec_pretty(&envelope)?.into())
+}
+
+pub(super) fn open(bytes: &[u8], passphrase: Option<&str>) -> Result<Zeroizing<Vec<u8>>, Error> {
+    let Header { holdfast_backup: version } = serde_json::from_slice(bytes)?;
+    if version != VERSION {
+        return Err(Error::Version(version));
+    }
+    let envelope: Envelope = serde_json::from_slice(bytes)?;
+    let damaged = || Error::Damaged("its content was changed".to_owned());
+    let content = decode_block(&envelope.content).ok().map(Zeroizing::new);
+    let content =
+        content.filter(|it| hex::encode(sha256(it)) == envelope.sha256).ok_or_else(damaged)?;
+    let passphrase = match (envelope.is_encrypted, passphrase) {
+        (true, Some(passphrase)) => passphrase,
+        (true, None) => return Err(Error::Encrypted),
+        (false, None) => return Ok(content),
+        // The passphrase also proves who wrote the hooks, which will run as root.
+        (false, Some(_)) => return Err(Error::NotEncrypted),
+    };
+    let (salt, rest) = content.split_at_checked(SALT_BYTES).ok_or_else(damaged)?;
+    let (tag, encrypted) = rest.split_at_checked(TAG_BYTES).ok_or_else(damaged)?;
+    let derived = derive(passphrase, salt).map_err(|it| Error::Derivation(it.to_string()))?;
+    let (key, nonce) = derived.split_at(KEY_BYTES);
+    let plain = decrypt_aead(Cipher::aes_256_gcm(), key, Some(nonce), &[], encrypted, tag);
+    plain.map(Zeroizing::new).map_err(|_| Error::Passphrase)
+}

@@ -1,0 +1,90 @@
+//! `holdfast backup`: writes the file from which a gateway can be rebuilt.
+
+use super::credential::ca_key;
+use super::{CONFIG_DEFAULT, init};
+use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::backup::{Backup, options_of, passphrase};
+use crate::cli::render::escape;
+use crate::cli::request::member_addresses;
+use crate::cli::settings::{as_map, fetch};
+use crate::common::pki::{gateway_ca, write_private};
+use crate::config::Config;
+use crate::config::shared::Document;
+use clap::Args;
+use serde_json::json;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub(super) struct BackupArguments {
+    /// The file to create. Only you can read it, and an existing file is not overwritten.
+    file: PathBuf,
+    /// Encrypt the backup with the passphrase in this file. Use `-` for standard input.
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// This member's configuration file. The keys and the hooks are beside it.
+    #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
+    config: PathBuf,
+}
+
+pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
+    let BackupArguments { file, passphrase_file, config } = arguments;
+    let passphrase = passphrase(passphrase_file.as_deref())?;
+    let settings = fetch(socket, true)?;
+    let own = Document::load_own(config, 0).ok_or_else(|| {
+        Fault::failure(
+            escape(&format!("cannot read the local sections of {}", config.display())),
+            "run this command as root, and give this member's file with --config",
+        )
+    })?;
+    let local = own.own_sections().clone();
+    let loaded = Config::load_own(config).ok();
+    let past =
+        loaded.iter().filter_map(|it| it.machine.outside()).flat_map(|it| it.past_addresses());
+    let members = member_addresses(socket)?.into_iter().filter_map(|it| match it.ip() {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    });
+    let mut backup = Backup {
+        settings: as_map(&settings),
+        local,
+        machines: members.chain(past).collect(),
+        resolvers: init::resolvers(),
+        ..Backup::default()
+    };
+    let mut notes = Vec::new();
+    let credential = options_of(&backup.settings, gateway_ca::SETTING);
+    if let Some(chain) = credential.get("certificate").and_then(|it| it.as_str())
+        && gateway_ca::public_name(chain).is_some()
+        && let Err(fault) =
+            ca_key::lock(config).and_then(|_lock| ca_key::ensure(socket, config, chain))
+    {
+        notes.push(format!(
+            "warning: a gateway from this backup cannot renew its certificate: {}; {}",
+            fault.message, fault.next_action
+        ));
+    }
+    if settings.revisions.iter().any(|it| it.confirm_within_s > 0) {
+        notes.push("warning: the backup contains a change that awaits confirmation".to_owned());
+    }
+    backup.add_files(config)?;
+    let content = backup.encode(passphrase.as_deref().map(String::as_str));
+    let content =
+        content.map_err(|error| Fault::failure(error, "check that 64 MiB of memory are free"))?;
+    write_private(file, &content).map_err(|error| {
+        Fault::failure(
+            error,
+            "choose a new file in a writable directory; existing files are never overwritten",
+        )
+    })?;
+    let advice = match passphrase {
+        Some(_) => "It is encrypted, and cannot be restored without the passphrase.",
+        None => "It is not encrypted and contains all keys and passwords, so store it safely.",
+    };
+    let value = json!({
+        "file": file.to_string_lossy(), "revision": settings.revision,
+        "encrypted": passphrase.is_some(), "files": Vec::from_iter(backup.files.keys()),
+    });
+    let text = escape(&format!("Wrote {}. {advice}", file.display()));
+    Ok(Answer { notes, ..Answer::new(text, &value)? })
+}

@@ -1,0 +1,258 @@
+//! `holdfast init --from`: adapts a backup to this machine.
+//!
+//! The backup answers the questions that the command line answers for a new gateway. The machine is
+//! then examined in the same way.
+
+use super::{InitArguments, choose, floating};
+use crate::cli::answer::Fault;
+use crate::cli::backup::{Backup, FURTHER_ADDRESSES, address_option, options_of};
+use crate::cli::bootstrap::RemoteAccess;
+use crate::cli::host_setup::network::{HostNetwork, Uplink};
+use crate::cli::render::escape;
+use crate::common::joining::machine::Draft;
+use crate::common::pki::gateway_ca;
+use crate::common::plural::counted;
+use crate::common::socket_access::find_group;
+use crate::config::Prefix;
+use crate::config::shared::{self, shown_name, text_of};
+use holdfast_cluster::SettingMap;
+use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::stored;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use toml::Value;
+
+/// The number of entries that one note names.
+const NAMES_SHOWN: usize = 10;
+
+/// Reads the backup in `file`, and completes the `arguments` from it.
+pub(super) fn prepare(
+    file: &Path,
+    arguments: &mut InitArguments,
+    host: &HostNetwork,
+    notes: &mut Vec<String>,
+) -> Result<Backup, Fault> {
+    let mut backup = Backup::load(file, arguments.passphrase_file.as_deref())?;
+    if backup
+        .settings
+        .values()
+        .any(|setting| stored::parse(text_of(setting)).any(|it| it.digest_of().is_some()))
+    {
+        return Err(Fault::usage(
+            "the file has only digests of the keys and passwords, like the output of `holdfast config show`",
+            "use a file from `holdfast backup` or `holdfast config export`",
+        ));
+    }
+    if ["addresses.inside", "shards.outside"].iter().any(|it| backup.settings.contains_key(*it)) {
+        return Err(Fault::usage(
+            "the backup is from a cluster with a separate inside network or with shards",
+            "restore it with the --from option of `holdfast cluster new`; see docs/operate.md",
+        ));
+    }
+    let uplink = host.uplink(arguments.interface.as_deref()).map_err(|what| {
+        Fault::failure(
+            escape(&what),
+            "name an interface with an IPv4 address and a default route with --interface",
+        )
+    })?;
+    let credential = options_of(&backup.settings, gateway_ca::SETTING);
+    let certified =
+        credential.get("certificate").and_then(|it| gateway_ca::public_name(it.as_str()?));
+    if certified.is_some() && !backup.files.contains_key(gateway_ca::KEY_FILE) {
+        notes.push("the file lacks gateway-ca.key; copy that key beside the configuration file, or the certificate cannot be renewed".to_owned());
+    }
+    let identity = options_of(&backup.settings, "ike.local_id");
+    let identity = identity.values().find_map(|it| it.get(0).unwrap_or(it).as_str());
+    let public = certified.or_else(|| choose::public_name(identity?).ok());
+    if let Some(address) = public.as_ref().filter(|it| it.parse::<Ipv4Addr>().is_ok()) {
+        notes.push(format!("the profiles name {address}; if that address cannot move here, run `holdfast credential renew --new-ca --public NAME`, and replace them"));
+    }
+    arguments.public = Some(public.unwrap_or_else(|| uplink.address.to_string()));
+    choose_address(&mut backup, arguments, &uplink, host, notes);
+    adapt_pools(&mut backup, arguments, uplink.address, notes)?;
+    adapt_local(&mut backup, notes);
+    notes.extend(backup.hook_advice());
+    let has_moved = !backup.machines.is_empty()
+        && !backup.machines.iter().any(|it| uplink.network.contains(*it));
+    let lacks_hook = address_option(&backup.settings, "moved_by").is_some_and(|it| it == "hook")
+        && arguments.floating.floating.is_none();
+    for name in FURTHER_ADDRESSES.into_iter().filter(|_| has_moved || lacks_hook) {
+        notes.extend(backup.settings.remove(name).map(|it| {
+            format!("this option of the previous network is not restored: {}", text_of(&it).trim())
+        }));
+    }
+    for old in backup
+        .machines
+        .iter()
+        .filter(|it| **it != uplink.address)
+        .collect::<std::collections::BTreeSet<_>>()
+    {
+        let names = mentions(&backup.settings, *old);
+        if !names.is_empty() {
+            notes.push(format!(
+                "these settings still name the previous machine {old}: {}",
+                names.join(", ")
+            ));
+        }
+    }
+    Ok(backup)
+}
+
+/// Keeps the backup's floating address if it can float here. A machine's address is never kept.
+fn choose_address(
+    backup: &mut Backup,
+    arguments: &mut InitArguments,
+    uplink: &Uplink,
+    host: &HostNetwork,
+    notes: &mut Vec<String>,
+) {
+    let option = |name| address_option(&backup.settings, name);
+    let was_by_hook = option("moved_by").is_some_and(|it| it == "hook");
+    let common = option("common").and_then(|it| it.parse::<Ipv4Addr>().ok());
+    let Some(common) = common.filter(|it| !backup.machines.contains(it)) else { return };
+    let by_hook = arguments.floating.by_hook().unwrap_or(was_by_hook);
+    let why = match (arguments.floating.floating, floating::check(common, by_hook, uplink, host)) {
+        (Some(given), _) => return arguments.floating.set(given, by_hook),
+        _ if arguments.no_floating || common == uplink.address => return,
+        // Nothing can probe such an address, so a drill would take it from the running cluster.
+        _ if by_hook => format!("a hook moves {common}, which the previous cluster may still use"),
+        _ if !backup.is_complete() => {
+            backup.machines.push(common);
+            format!("an export does not say whether {common} was a floating address")
+        }
+        (None, Ok(())) => return arguments.floating.set(common, by_hook),
+        (None, Err(fault)) => fault.message,
+    };
+    notes.push(format!(
+        "{why}; the gateway uses this machine's address, unless you give --floating"
+    ));
+}
+
+/// Applies `--pool` to the first IPv4 range, and replaces the DNS servers and NAT addresses that
+/// belonged to the previous machine.
+fn adapt_pools(
+    backup: &mut Backup,
+    arguments: &mut InitArguments,
+    own: Ipv4Addr,
+    notes: &mut Vec<String>,
+) -> Result<(), Fault> {
+    let address = |it: &Value| it.as_str()?.parse::<Ipv4Addr>().ok();
+    let is_machine = |it: &Value| address(it).is_some_and(|it| backup.machines.contains(&it));
+    let before = backup.settings.clone();
+    let mut entries: Vec<_> =
+        before.with_prefix("pool.").chain(before.with_prefix("nat.addresses")).collect();
+    entries.sort_by_key(|(_, it)| it.rank());
+    let (mut first_range, mut first_dns) = (None, None);
+    for (name, setting) in entries {
+        let mut entry = options_of(&before, name);
+        for item in entry.get_mut("addresses").and_then(Value::as_array_mut).into_iter().flatten() {
+            if name.starts_with("pool.") && first_range.is_none() {
+                let saved = item.as_str().and_then(|it| it.parse::<Prefix>().ok());
+                first_range = saved.map(|it| arguments.pool.unwrap_or(it));
+                first_range.iter().for_each(|it| *item = it.to_string().into());
+            } else if is_machine(item) {
+                *item = own.to_string().into();
+            }
+        }
+        if let Some(Value::Array(dns)) = entry.get_mut("dns") {
+            let were_copied = !dns.is_empty()
+                && dns.iter().map(address).eq(backup.resolvers.iter().copied().map(Some));
+            if were_copied || first_dns.is_none() && !arguments.dns.is_empty() {
+                let servers = choose::dns(&arguments.dns, Path::new("/"), notes)?;
+                *dns = servers.iter().map(|it| it.to_string().into()).collect();
+            } else {
+                dns.iter_mut()
+                    .filter(|it| is_machine(it))
+                    .for_each(|it| *it = own.to_string().into());
+            }
+            first_dns.get_or_insert_with(|| dns.iter().filter_map(address).collect::<Vec<_>>());
+        }
+        backup.settings.insert(name.clone(), shared::setting(setting.rank(), entry));
+    }
+    let resolvers = super::resolvers();
+    if let Some((kept, own)) = first_dns.iter().flatten().next().zip(resolvers.first())
+        && arguments.dns.is_empty()
+        && !resolvers.contains(kept)
+    {
+        notes.push(format!("users keep the DNS server {kept}, whereas this machine uses {own}; if they cannot reach it from here, use --dns or change dns in [[pool]]"));
+    }
+    (arguments.pool, arguments.dns) = (first_range, first_dns.unwrap_or_default());
+    Ok(())
+}
+
+/// Adapts the local options that name an address or a group of the previous machine.
+fn adapt_local(backup: &mut Backup, own: Ipv4Addr, notes: &mut Vec<String>) {
+    let mut local = Draft(std::mem::take(&mut backup.local));
+    let listen = local.get("targets", "listen").and_then(|it| it.as_str()?.rsplit_once(':'));
+    if let Some(listen) = listen.map(|(_, port)| format!("{own}:{port}")) {
+        local.set("targets", "listen", listen);
+        notes.push(
+            "connect each target's agent again with `holdfast cluster invite --target NAME`"
+                .to_owned(),
+        );
+    }
+    for option in ["socket_group", "read_group"] {
+        let group = local.get("member", option).and_then(Value::as_str);
+        if let Some(group) = group.filter(|it| find_group(it).is_err()) {
+            notes.push(format!(
+                "member.{option} is not restored, because this machine has no group {group}"
+            ));
+            local.remove("member", option);
+        }
+    }
+    backup.local = local.0;
+}
+
+/// Returns the settings that name `address`. Only the operator knows whether a rule means the
+/// gateway or the host that keeps that address.
+fn mentions(settings: &SettingMap, address: Ipv4Addr) -> Vec<String> {
+    let word = address.to_string();
+    let has =
+        |text: &str| text.split(|it: char| !it.is_ascii_digit() && it != '.').any(|it| it == word);
+    let found =
+        settings.iter().filter(|(name, it)| *name != "addresses.common" && has(text_of(it)));
+    found.map(|(name, _)| shown_name(name)).take(NAMES_SHOWN).collect()
+}
+
+pub(super) fn summary(
+    gateway: &RemoteAccess,
+    backup: &Backup,
+    arguments: &InitArguments,
+) -> String {
+    let RemoteAccess { public, uplink, .. } = gateway;
+    let (file, common) = (arguments.config.display(), gateway.common());
+    let state = match arguments.no_start {
+        true => format!("is restored. Start it with `holdfastd --config {file}`"),
+        false => "is restored, and is running".to_owned(),
+    };
+    let is_open = options_of(&backup.settings, "nat.machine_networks")
+        .values()
+        .any(|it| it.as_bool() == Some(true));
+    let others = match gateway.other_networks().join(", ") {
+        all if all.is_empty() => "none".to_owned(),
+        all => format!("{all}, {} to users", if is_open { "open" } else { "closed" }),
+    };
+    let count = |kind| counted(backup.settings.count_prefix(&format!("{kind}.")), kind);
+    format!(
+        "The gateway {public} {state}.
+
+  Interface         {interface}, {address}/{length}, shared with the kernel
+  Other networks    {others}
+  Floating address  {floating}
+  DNS servers       {dns}
+  Restored          {connections}, {users}
+  Configuration     {file}
+
+Next steps:
+1. Make {public} lead to {common}, and open UDP ports 500 and 4500 and ESP (IP protocol 50) there.
+   Users keep their profiles and passwords.
+2. If the cluster had further members, add new ones with `holdfast cluster invite`.",
+        interface = uplink.interface,
+        address = uplink.address,
+        length = uplink.network.length(),
+        floating = gateway.floating.map_or("none".to_owned(), |it| it.to_string()),
+        dns = Vec::from_iter(arguments.dns.iter().map(ToString::to_string)).join(", "),
+        connections = count("connection"),
+        users = count("user"),
+    )
+}
