@@ -7,6 +7,7 @@ pub mod auth;
 pub mod controller;
 pub mod health_checks;
 pub mod invitations;
+pub mod machine;
 pub mod marks;
 pub mod platform;
 mod prerequisites;

@@ -73,6 +73,14 @@ pub(crate) fn take_passed_descriptors() -> Vec<(String, OwnedFd)> {
         .collect()
 }
 
+/// Keeps all descriptors but the standard ones from the next program that this process executes.
+pub(crate) fn close_descriptors_on_exec() -> io::Result<()> {
+    // SAFETY: the call accesses no memory, and with this flag it closes nothing.
+    let outcome =
+        unsafe { libc::syscall(libc::SYS_close_range, 3_u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
+    if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Counters in a memory-mapped file that other processes can read.
 #[derive(Debug)]
 pub struct MappedCounters(MmapMut);

@@ -28,6 +28,7 @@ mod intake;
 mod invitations;
 mod kernel_ports;
 mod links;
+mod machine;
 mod reload;
 mod reporting;
 mod requests;
@@ -182,6 +183,8 @@ pub struct Parts {
     pub checker: Checker,
     /// The monitor of the daemon's file descriptors and the host's BGP sessions.
     pub host_monitor: crate::daemon::platform::host_monitor::HostMonitor,
+    /// The watcher of the shared interfaces.
+    pub machine: crate::daemon::machine::MachineWatch,
     /// The kernel interfaces of the data ports.
     pub kernel_ports: KernelPorts,
     /// The publisher of the forwarding tables that the workers read.
@@ -239,8 +242,8 @@ pub struct Controller {
     started_unix_ms: u64,
     /// The time at which the daemon exits, once shutdown has begun.
     exit_at: Option<Nanos>,
-    /// Whether the daemon is exiting because a NIC was reset or removed.
-    port_lost: bool,
+    /// The reason for the exit, unless the daemon was asked to stop.
+    restart_cause: Option<ControllerError>,
     rollback: RollbackDetector,
     file_edits: FileEdits,
     changes: ChangeQueue<Arc<QueuedChange>>,
@@ -290,7 +293,7 @@ impl Controller {
             started: clock::now(),
             started_unix_ms: clock::unix_ms(),
             exit_at: None,
-            port_lost: false,
+            restart_cause: None,
             rollback: RollbackDetector::default(),
             file_edits: FileEdits::default(),
             changes: ChangeQueue::new(),
@@ -349,6 +352,7 @@ impl Controller {
         let tick_ns = self.parts.config.cluster.timing.election_timing().tick_ns();
         self.follow_level();
         self.execute_outputs()?;
+        self.follow_machine()?;
         self.apply_file_edits();
         loop {
             self.wait(&mut events)?;
@@ -378,7 +382,7 @@ impl Controller {
             self.parts.records.write_audit(|| self.parts.server.audit.poll());
             stopwatch.stop(LONG_TURN_TICKS * tick_ns);
             if self.exit_at.is_some_and(|exit_at| exit_at <= clock::now()) {
-                return if self.port_lost { Err(ControllerError::PortLost) } else { Ok(()) };
+                return self.restart_cause.take().map_or(Ok(()), Err);
             }
         }
     }
@@ -445,7 +449,11 @@ impl Controller {
             self.reload_file(None);
             self.reload_certificates(None);
         }
-        if self.signals.take_stop() && self.exit_at.is_none() {
+        if !self.signals.take_stop() {
+            return;
+        }
+        self.restart_cause = None;
+        if self.exit_at.is_none() {
             log::info!(
                 "received a stop signal; if this member is the owner, it switches over first"
             );
@@ -618,6 +626,7 @@ impl Controller {
             self.retry_file_edits(now);
             self.notify_service_manager(now);
             self.check_waits(now);
+            self.follow_machine()?;
             self.follow_level();
             self.update_guardian();
             self.publish_counters()?;
@@ -652,15 +661,13 @@ impl Controller {
         }
         let reports = self.parts.workers.host_reports(&self.parts.tables.newest());
         reports.into_iter().try_for_each(|it| self.handle(Input::HostReport(it)))?;
-        if self.parts.workers.any_port_lost() && !self.port_lost {
+        if self.parts.workers.any_port_lost() && self.exit_at.is_none() {
             log::warn!(
                 event = "port_lost",
                 "a NIC was reset or removed; holdfastd will exit, after a switchover if this member is the owner"
             );
-            self.port_lost = true;
-            if self.exit_at.is_none() {
-                self.begin_shutdown();
-            }
+            self.restart_cause = Some(ControllerError::PortLost);
+            self.begin_shutdown();
         }
         for (at, side) in [Side::Outside, Side::Inside].into_iter().enumerate() {
             let up = self.parts.workers.link_up(side);

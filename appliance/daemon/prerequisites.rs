@@ -8,31 +8,34 @@
 use crate::common::preflight::missing_parts;
 use crate::common::{clock, listening, log};
 use crate::config::Config;
+use crate::config::machine::UNKNOWN_ADDRESS;
 use crate::daemon::api::{Server, refusal};
 use crate::daemon::controller::EventLoop;
 use crate::daemon::platform::sd_notify::{READY_ANYWAY_MS, ServiceManager};
+use crate::daemon::settings::config_at_start;
 use holdfast_api::{
     ClusterStatus, FailureCode, Health, Problem, ProblemCode, RequestKind, ResponseKind, Status,
 };
 use holdfast_packet::Nanos;
 use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 
 /// The interval between two looks for what is missing.
 const RETRY_MS: u64 = 250;
 
-/// Returns once the member can start. Until then, the log, the service manager and the control
-/// socket say what is missing.
+/// Returns the configuration at `path` once the member can start. Until then, the log, the service
+/// manager and the control socket say what is missing.
 ///
 /// # Errors
 /// Fails if the control socket cannot be served.
-pub(super) fn wait(config: &Config) -> io::Result<()> {
-    let mut absent = absences(config);
+pub(super) fn wait(mut config: Config, path: &Path) -> io::Result<Config> {
+    let mut absent = absences(&config);
     if absent.is_empty() {
-        return Ok(());
+        return Ok(config);
     }
     let mut event_loop = EventLoop::new()?;
-    let mut server = event_loop.server(config)?;
+    let mut server = event_loop.server(&config)?;
     let mut service = ServiceManager::from_environment();
     let (mut logged, started_unix_ms) = (Vec::new(), clock::unix_ms());
     let ready_at = clock::now().plus_ms(READY_ANYWAY_MS);
@@ -45,14 +48,25 @@ pub(super) fn wait(config: &Config) -> io::Result<()> {
         if ready_at <= clock::now() {
             service.ready();
         }
-        let status = status(config, &absent, started_unix_ms);
+        let status = status(&config, &absent, started_unix_ms);
         serve(&mut event_loop, &mut server, &status, clock::now().plus_ms(RETRY_MS))?;
-        logged = std::mem::replace(&mut absent, absences(config));
+        let has_changed = config.machine.clone().refresh();
+        let found = match has_changed.then(|| config_at_start(path, config.shard)) {
+            Some(Err(error)) => {
+                vec![format!("the configuration does not fit this machine: {error}")]
+            }
+            Some(Ok(new)) => {
+                config = new;
+                absences(&config)
+            }
+            None => absences(&config),
+        };
+        logged = std::mem::replace(&mut absent, found);
     }
     log::info!(event = "waiting", "nothing that the member needs to start is missing any more");
     service.set_status("starting");
     service.begin_long_step();
-    Ok(())
+    Ok(config)
 }
 
 /// Returns a sentence for each thing that keeps the member from starting.
@@ -64,7 +78,9 @@ fn absences(config: &Config) -> Vec<String> {
     let own = config.own_entry().into_iter();
     let own: Vec<_> = own.flat_map(|it| [Some(it.address), it.second_address]).flatten().collect();
     let mut absent = Vec::new();
-    if own.iter().all(|it| listening::is_missing(*it) && !made.contains(&it.ip())) {
+    let is_unreachable =
+        own.iter().all(|it| listening::is_missing(*it) && !made.contains(&it.ip()));
+    if is_unreachable && own.iter().all(|it| it.ip() != UNKNOWN_ADDRESS) {
         let own: Vec<_> = own.iter().map(|it| it.ip().to_string()).collect();
         let own = own.join(" or ");
         absent.push(format!(
@@ -72,6 +88,14 @@ fn absences(config: &Config) -> Vec<String> {
         ));
     }
     let Some(traffic) = &config.traffic else { return absent };
+    let lacks_network = traffic.addresses.outside_prefix.length() == 0;
+    for interface in config.machine.interfaces.iter().flatten() {
+        if interface.attachment.is_none() && missing_parts(&interface.name).is_empty() {
+            absent.push(format!("waiting for the kernel to describe {}", interface.name));
+        } else if is_unreachable || lacks_network || interface.address() == UNKNOWN_ADDRESS {
+            absent.extend(interface.absence());
+        }
+    }
     let mut devices = vec![
         ("outside.device", &traffic.outside.device),
         ("inside.device", &traffic.inside.device),

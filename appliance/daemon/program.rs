@@ -1,11 +1,13 @@
 //! The `main` function of `holdfastd` and `holdfast-witness`.
 
 use crate::common::log::{self, Log};
-use crate::common::os::{disable_malloc_fastbins, forbid_core_dumps};
+use crate::common::os::{close_descriptors_on_exec, disable_malloc_fastbins, forbid_core_dumps};
 use crate::common::programs::{DaemonArguments, FAILURE, USAGE};
+use crate::daemon::controller::ControllerError::{MachineChanged, PortLost};
 use crate::daemon::platform::descriptor_store;
 use crate::daemon::{settings, start, worker};
 use clap::Parser;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
@@ -37,6 +39,11 @@ pub fn main(workers: Option<worker::Start>) -> ExitCode {
         let (file, problem) = (arguments.config.display(), &warning.problem);
         log::warn!(event = "configuration", "{file}:{problem}");
     }
+    let is_shared = config.machine.interfaces.iter().any(Option::is_some);
+    // Only root regains the privileges that the daemon drops.
+    let restarts_itself =
+        is_shared && !descriptor_store::exists() && rustix::process::geteuid().is_root();
+    let cpus = sched_getaffinity(None).ok();
     match start::run(config, &arguments.config, log.control.clone(), workers) {
         Ok(()) => ExitCode::SUCCESS,
         // DPDK can start only once in a program.
@@ -45,7 +52,11 @@ pub fn main(workers: Option<worker::Start>) -> ExitCode {
         {
             log::warn!("{error}; holdfastd starts again with ordinary memory");
             drop(log);
-            start_again(&[(worker::WITHOUT_HUGEPAGES, "1")])
+            start_again(cpus, &[(worker::WITHOUT_HUGEPAGES, "1")])
+        }
+        Err(start::DaemonError::Controller(MachineChanged(_) | PortLost)) if restarts_itself => {
+            drop(log);
+            start_again(cpus, &[])
         }
         Err(error) => {
             log::error!("{error}");
@@ -56,7 +67,9 @@ pub fn main(workers: Option<worker::Start>) -> ExitCode {
 }
 
 /// Replaces this process with a new daemon that has further environment variables.
-fn start_again(variables: &[(&str, &str)]) -> ExitCode {
+fn start_again(cpus: Option<CpuSet>, variables: &[(&str, &str)]) -> ExitCode {
+    // DPDK's memory would stay open, and this thread has left the workers' CPUs.
+    let _best_effort = (close_descriptors_on_exec(), cpus.map(|it| sched_setaffinity(None, &it)));
     let mut words = std::env::args_os();
     let mut command = Command::new(words.next().unwrap_or_default());
     command.args(words).envs(variables.iter().copied());

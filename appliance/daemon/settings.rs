@@ -26,7 +26,7 @@ mod translator;
 use crate::common::log;
 use crate::common::pki::Credentials;
 use crate::config::shared::{Document, Reader, changed_peers, needs_restart, shown_name, text_of};
-use crate::config::{Config, ConfigError, Problem, Warning};
+use crate::config::{Config, ConfigError, Problem, Topic, Warning};
 use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::start::{open_store, shared_config};
 use applied_file::AppliedFile;
@@ -355,6 +355,10 @@ impl Parser {
             let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
             // The problems' positions are left out, because they refer to a generated text.
             let config = config.map_err(|all| in_one_line(all.iter().map(|it| &*it.what)));
+            let config = config.and_then(|new| match purpose {
+                ReadingPurpose::InForce(_) => Ok(new),
+                _ => new_misfit(&used.config, &new).map_or(Ok(new), Err),
+            });
             let mut outcome =
                 read(&self, &used.config, &settings, config).and_then(|(config, later)| {
                     let traffic = config.traffic.as_ref().ok_or(WITNESS)?;
@@ -433,6 +437,14 @@ impl FileWatcher {
             }
         }
     }
+}
+
+/// Returns an address outside the machine's network that a change would bring in.
+fn new_misfit(used: &Config, new: &Config) -> Option<String> {
+    let all = new.warnings.iter().filter(|it| it.topic == Some(Topic::MachineNetwork));
+    all.map(|it| &it.problem.what)
+        .find(|what| used.warnings.iter().all(|it| it.problem.what != **what))
+        .cloned()
 }
 
 /// Returns the configuration problems that `holdfast status` reports.

@@ -17,6 +17,7 @@ use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::controller::{Controller, ControllerError, EventLoop, Parts};
 use crate::daemon::health_checks::Checker;
 use crate::daemon::invitations::InvitationServer;
+use crate::daemon::machine::MachineWatch;
 use crate::daemon::marks::{MarksPoll, MarksThread};
 use crate::daemon::platform::host_monitor::HostMonitor;
 use crate::daemon::resolver::Resolver;
@@ -116,8 +117,8 @@ pub(super) fn run(
     }
     let cluster = &config.cluster;
     let credentials = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)?;
-    let socket = config.member.socket.display();
-    super::prerequisites::wait(&config)
+    let socket = config.member.socket.display().to_string();
+    let config = super::prerequisites::wait(config, path)
         .map_err(io(format!("cannot serve the control socket {socket}")))?;
     // Opening the store starts a new incarnation, which must happen before this member contacts any
     // other.
@@ -200,6 +201,7 @@ impl StartupConfig {
         let whole =
             Config::load_shard(path, shard).and_then(|_| Ok(Document::load(path)?.in_shard(shard)));
         let document = whole.or_else(|error| Document::load_own(path, shard).ok_or(error))?;
+        let document = document.on(config.machine.clone());
         // An unreadable log stops the member later, with a more detailed error.
         let logged = store.recovered.settings().unwrap_or_default();
         let generation = logged.generation();
@@ -326,6 +328,8 @@ fn assemble(
     let speaker = outside.filter(|port| port.kernel.is_some()).and_then(|port| port.address);
     let host_monitor =
         HostMonitor::start(speaker).map_err(io("cannot start the host monitoring thread"))?;
+    let machine = MachineWatch::start(&config)
+        .map_err(io("cannot start the thread that watches the interfaces"))?;
     log::info!(
         version = env!("HOLDFAST_VERSION"),
         member = config.member.id,
@@ -353,6 +357,7 @@ fn assemble(
         workers,
         checker,
         host_monitor,
+        machine,
         kernel_ports,
         tables,
         lease,

@@ -5,8 +5,9 @@ use super::{Backup, Member, Plan, Service, Shared, is_interface_name, peer};
 use crate::config::shared;
 use holdfast_cluster::SettingMap;
 use holdfast_dpdk_types::Device;
-use std::fmt::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use holdfast_options::daemon::later::MACHINE;
+use std::fmt::{Display, Write};
+use std::net::{Ipv4Addr, SocketAddr};
 use toml::Table;
 use zeroize::Zeroizing;
 
@@ -111,6 +112,10 @@ fn members(plan: &Plan) -> String {
         let second = second_address.map(|it| format!(", second_address = \"{it}\""));
         let second = second.unwrap_or_default();
         let role = if ports.is_some() { "" } else { ", role = \"witness\"" };
+        let address = match plan.shared {
+            Shared::RemoteAccess(_) => format!("{MACHINE}:{}", address.port()),
+            _ => address.to_string(),
+        };
         let entry = format!("  {{ id = {id}, address = \"{address}\"{second}{role} }},");
         explained(&mut text, &entry, name);
     }
@@ -167,7 +172,7 @@ fn addresses(service: &Service) -> String {
 }
 
 /// Returns the section of the only port, on an interface where the kernel has `address`.
-pub(super) fn shared_interface(name: &str, address: IpAddr) -> String {
+pub(super) fn shared_interface(name: &str, address: impl Display) -> String {
     let mut text = "\n[outside]\n".to_owned();
     let device = format!("device = {}", toml::Value::from(name));
     explained(&mut text, &device, "Serves both sides, and is shared with the kernel.");

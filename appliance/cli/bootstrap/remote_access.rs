@@ -5,6 +5,7 @@ use crate::cli::backup::Backup;
 use crate::cli::host_setup::network::{Uplink, other_networks};
 use crate::common::pki::gateway_ca::{GatewayCredential, KEY_FILE};
 use crate::config::Prefix;
+use holdfast_options::daemon::later::MACHINE;
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 use toml::Value;
@@ -14,6 +15,10 @@ use zeroize::Zeroizing;
 pub(in crate::cli) const CERTIFICATE_FILE: &str = "gateway.pem";
 /// The file beside the configuration that holds the key of that certificate.
 pub(in crate::cli) const PRIVATE_KEY_FILE: &str = "gateway.key";
+
+/// The unique local addresses (RFC 4193) with which clients route IPv6 into the tunnel. They never
+/// leave the gateway, and clients prefer IPv4 to them (RFC 6724).
+const POOL_V6: &str = "fd6b:93c1:e45a::/64";
 
 /// The choices of `holdfast init`.
 pub struct RemoteAccess {
@@ -64,15 +69,20 @@ impl RemoteAccess {
 
     /// Returns the sections that follow `[cluster]`.
     pub(super) fn sections(&self) -> String {
-        let Uplink { interface, address, network, router } = &self.uplink;
-        let mut text = shared_interface(interface, (*address).into()) + "\n[addresses]\n";
+        let mut text = shared_interface(&self.uplink.interface, MACHINE);
+        explained(
+            &mut text,
+            &format!("address_ipv6 = \"{MACHINE}\""),
+            "Peers may connect over IPv6 too.",
+        );
+        text += "\n[addresses]\n";
+        let common = self.floating.map_or_else(|| MACHINE.to_owned(), |it| it.to_string());
         let about = match self.floating {
             Some(_) => "The floating address (cluster VIP) that peers connect to.",
             None => "This machine's own address, until the cluster gets a floating address.",
         };
-        explained(&mut text, &format!("common = \"{}\"", self.common()), about);
-        let _ = writeln!(text, "outside_prefix = \"{network}\"");
-        text.extend(router.map(|router| format!("outside_gateway = \"{router}\"\n")));
+        explained(&mut text, &format!("common = \"{common}\""), about);
+        explained(&mut text, "reject_ipv6 = true", "Clients fall back to IPv4 inside the tunnel.");
         if self.is_moved_by_hook {
             explained(&mut text, "moved_by = \"hook\"", "A script in hooks.d moves the address.");
         }
@@ -93,12 +103,16 @@ impl RemoteAccess {
             "\n[ike]\nlocal_id = {public}\n\n\
              [[credential]]\nname = \"gateway\"\n\
              certificate_file = \"{CERTIFICATE_FILE}\"\nkey_file = \"{PRIVATE_KEY_FILE}\"\n\n\
-             [[pool]]\nname = \"people\"\naddresses = [\"{pool}\"]\ndns = {dns}\n\
+             [[pool]]\nname = \"people\"\naddresses = [\"{pool}\", \"{POOL_V6}\"]\ndns = {dns}\n\
              devices_per_user = {devices}\n\n\
              [[connection]]\nname = \"people\"\npool = \"people\"\n"
         );
         explained(&mut text, "auth = \"eap\"", "Users log in with a name and a password.");
-        explained(&mut text, "local_ts = [\"0.0.0.0/0\"]", "All IPv4 traffic uses the tunnel.");
+        explained(
+            &mut text,
+            "local_ts = [\"0.0.0.0/0\", \"::/0\"]",
+            "All traffic uses the tunnel.",
+        );
         explained(&mut text, "source_nat = true", "Other hosts see the common address.");
         text
     }

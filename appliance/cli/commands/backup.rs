@@ -9,8 +9,11 @@ use crate::cli::request::member_addresses;
 use crate::cli::settings::{as_map, fetch};
 use crate::common::pki::{gateway_ca, write_private};
 use crate::config::Config;
-use crate::config::shared::Document;
+use crate::config::machine::Machine;
+use crate::config::shared::{Document, setting};
 use clap::Args;
+use holdfast_api::FailureCode;
+use holdfast_cluster::SettingMap;
 use serde_json::json;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -25,6 +28,21 @@ pub(super) struct BackupArguments {
     /// This member's configuration file. The keys and the hooks are beside it.
     #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
     config: PathBuf,
+}
+
+/// Writes out the DNS servers that follow the machine, because another machine cannot know them.
+fn update_dns(settings: &mut SettingMap, machine: &Machine) {
+    let before = settings.clone();
+    for (name, stored) in before.with_prefix("pool.") {
+        let mut entry = options_of(&before, name);
+        let Some(dns) = entry.get_mut("dns").and_then(|it| it.as_array_mut()) else { continue };
+        let old: Vec<IpAddr> = dns.iter().filter_map(|it| it.as_str()?.parse().ok()).collect();
+        let new = machine.follow_servers(&old);
+        if new != old {
+            *dns = new.iter().map(|it| it.to_string().into()).collect();
+            settings.insert(name.clone(), setting(stored.rank(), entry));
+        }
+    }
 }
 
 pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
@@ -52,6 +70,7 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
         resolvers: init::resolvers(),
         ..Backup::default()
     };
+    loaded.iter().for_each(|it| update_dns(&mut backup.settings, &it.machine));
     let mut notes = Vec::new();
     let credential = options_of(&backup.settings, gateway_ca::SETTING);
     if let Some(chain) = credential.get("certificate").and_then(|it| it.as_str())

@@ -11,7 +11,7 @@ use crate::cli::shards::{Shards, configs, daemon_unit, grouped};
 use crate::common::{clock, cpu, systemctl};
 use crate::config::Config;
 use crate::config::shards::socket_of;
-use crate::config::shared::config_of;
+use crate::config::shared::Document;
 use holdfast_api::{Problem, ProblemCode, ResponseKind};
 use holdfast_crypto::Level;
 use serde_json::json;
@@ -84,7 +84,10 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
 /// pools, so the configuration in force is preferred.
 fn of_shared_interface(socket: &Path, file: &Path, config: &Config) -> Vec<Finding> {
     let running = || {
-        let traffic = config_of(&as_map(&fetch(socket, false).ok()?)).ok()?.traffic?;
+        let traffic = Document::load_own(file, 0)?
+            .inspect(&as_map(&fetch(socket, false).ok()?))
+            .ok()?
+            .traffic?;
         Some(sharing::Running {
             traffic,
             members: request::cluster_status(socket).ok()?.members.len(),

@@ -26,6 +26,7 @@ use crate::common::pki::gateway_ca::{self, CERTIFICATE_DAYS, GatewayCredential};
 use crate::common::{preflight, systemctl};
 use crate::config::{Config, Prefix, Problem, Topic};
 use clap::Args;
+use holdfast_netdev::Attachment;
 use holdfast_pki::{CertificateInfo, Name};
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -347,6 +348,9 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
         all if all.is_empty() => "none".to_owned(),
         all => format!("{all}, open to users as far as this machine's firewall allows"),
     };
+    let ipv6 = Attachment::read(interface).ok().and_then(|it| it.addresses_v6.first().copied());
+    let ipv6 =
+        ipv6.map_or("no address yet".to_owned(), |(it, _)| format!("clients can connect to {it}"));
     let certificate = match gateway.credential.ca_key {
         Some(_) => {
             format!("valid for {CERTIFICATE_DAYS} days, and renewed automatically")
@@ -361,6 +365,7 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments) -> String {
   Interface         {interface}, {address}/{length}, shared with the kernel
   Router            {router}
   Other networks    {others}
+  IPv6              {ipv6}; the tunnel rejects IPv6, so users reach only IPv4 hosts
   Floating address  {floating}
   DNS servers       {dns}
   Pool              {pool}, translated to {common}

@@ -4,6 +4,7 @@ use crate::cli::answer::Fault;
 use crate::cli::render::escape;
 use crate::common::child_output::collect;
 use crate::config::Prefix;
+pub(in crate::cli) use crate::config::machine::is_routable;
 use holdfast_netdev::{HOST_INTERFACE, MachineNetworks, PEER_METRICS, netlink};
 use holdfast_packet::route::{MachineRoute, NextHop};
 use serde::Deserialize;
@@ -29,11 +30,6 @@ pub(super) fn output_of(program: &str, arguments: &[&str]) -> io::Result<String>
 pub(in crate::cli) fn subnet(address: Ipv4Addr, length: u32) -> Option<Prefix> {
     let mask = u32::MAX.checked_shl(32u32.checked_sub(length)?).unwrap_or(0);
     format!("{}/{length}", Ipv4Addr::from_bits(address.to_bits() & mask)).parse().ok()
-}
-
-/// Returns whether a peer can send packets to `address` through a router.
-pub(in crate::cli) fn is_routable(address: Ipv4Addr) -> bool {
-    (1..224).contains(&address.octets()[0]) && !address.is_loopback() && !address.is_link_local()
 }
 
 /// Returns whether two prefixes have an address in common.

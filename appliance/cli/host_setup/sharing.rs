@@ -7,6 +7,7 @@ use super::doctor::{Finding, Verdict, finding, passed};
 use super::firewall::{Firewall, Probe};
 use super::network::{HostNetwork, other_networks, output_of};
 use crate::cli::commands::hooks::has_address_hook;
+use crate::config::machine::UNKNOWN_ADDRESS;
 use crate::config::{Config, MovedBy, Traffic};
 use holdfast_api::Problem;
 use holdfast_ipsec::AddressRange;
@@ -27,7 +28,7 @@ const IKE_PORT: u16 = 500;
 /// The state of the running cluster, which may differ from the member's file.
 #[derive(Debug)]
 pub(in crate::cli) struct Running {
-    /// The cluster-wide configuration, with placeholders for the ports.
+    /// The cluster-wide configuration, with this member's own sections.
     pub(in crate::cli) traffic: Traffic,
     pub(in crate::cli) members: usize,
 }
@@ -149,7 +150,12 @@ impl Checks<'_> {
             );
         } else if host.interface_with(address) != Some(interface) {
             let remedy =
-                "give the machine a fixed address, and correct device or address in [outside]";
+                "give the interface an IPv4 address, or correct device or address in [outside]";
+            let address = if address == UNKNOWN_ADDRESS {
+                "this member's address".to_owned()
+            } else {
+                address.to_string()
+            };
             fault(format!("the kernel does not have {address} on {interface}"), remedy.to_owned());
         }
         let shared = &self.traffic.addresses;

@@ -84,6 +84,10 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "This member has stepped down as the leader because of a local fault, so that another member can take over.",
             ),
             (
+                "machine_changed",
+                "A shared interface has another IPv4 address, MAC address or MTU. `holdfastd` restarts, after a switchover if this member is the owner.",
+            ),
+            (
                 "port_lost",
                 "A NIC was reset or removed. `holdfastd` exits, after a switchover if this member is the owner.",
             ),

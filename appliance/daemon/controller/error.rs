@@ -25,6 +25,9 @@ pub enum ControllerError {
         "a NIC was reset or removed, for example by the hypervisor; holdfastd must restart to use the NIC again"
     )]
     PortLost,
+    /// A shared interface has changed in a way that only a new process can follow.
+    #[error("{0}; holdfastd must restart to follow the change")]
+    MachineChanged(String),
     /// The virtual machine was rolled back to a snapshot or cloned.
     #[error(
         "this virtual machine was rolled back to a snapshot or cloned, including its memory; holdfastd must restart \

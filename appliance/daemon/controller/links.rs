@@ -112,7 +112,8 @@ impl Controller {
     /// Adds the missing addresses and the faults of the links to a status.
     pub(super) fn report_links(&self, status: &mut StatusReply) {
         // These come first, because they cause other problems.
-        let missing = self.waits.missing_addresses();
+        let missing =
+            self.waits.missing_addresses().chain(self.parts.machine.absences.iter().cloned());
         let missing = missing.map(Problem::listen_address_missing);
         status.problems.splice(..0, missing);
         let is_lasting =

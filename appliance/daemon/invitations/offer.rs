@@ -40,8 +40,11 @@ pub(super) fn for_member(
 }
 
 /// Returns the offer for the agent of the target `name`.
-pub(super) fn for_target(view: &View, name: &str) -> Result<TargetOffer, JoinError> {
-    let traffic = shared::config_of(&view.settings).ok().and_then(|config| config.traffic);
+pub(super) fn for_target(view: &View, path: &Path, name: &str) -> Result<TargetOffer, JoinError> {
+    let own = Document::load_own(path, 0).and_then(|it| it.inspect(&view.settings).ok());
+    let own = own.filter(|it| it.machine.outside().is_some());
+    let traffic =
+        own.or_else(|| shared::config_of(&view.settings).ok()).and_then(|config| config.traffic);
     let found = traffic.as_ref().and_then(|traffic| {
         Some((traffic, traffic.targets.iter().find(|target| target.name == name)?))
     });

@@ -230,7 +230,9 @@ impl Session<'_> {
             claim: None,
         };
         match &invitation.role {
-            InvitedRole::Target(name) => drop(offer::for_target(&self.view, name)?),
+            InvitedRole::Target(name) => {
+                drop(offer::for_target(&self.view, &self.shared.path, name)?)
+            }
             _ => self.check_seat(&invitation)?,
         }
         self.commit(&invite.digest, InvitationStep::Create(invitation))?;
@@ -325,7 +327,7 @@ impl Session<'_> {
         let invitation = self.usable(digest)?;
         Ok(match &invitation.role {
             InvitedRole::Target(name) => {
-                Response::TargetOffer(offer::for_target(&self.view, name)?)
+                Response::TargetOffer(offer::for_target(&self.view, &self.shared.path, name)?)
             }
             _ => Response::MemberOffer(offer::for_member(
                 &self.view,

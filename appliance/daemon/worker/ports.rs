@@ -15,6 +15,7 @@ use holdfast_dpdk_wrap::{
 use holdfast_netdev::Interface;
 use holdfast_packet::{MacAddr, Port as _, Side};
 use rustix::net::netdevice::name_to_index;
+use std::cell::Cell;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -52,8 +53,8 @@ pub(super) struct OpenPort {
     pub(super) mac: MacAddr,
     /// The name of the kernel interface that underlies a DPDK port, if there is one.
     interface: Option<String>,
-    /// The index of the underlying kernel interface when the port was started.
-    identity: Option<InterfaceIdentity>,
+    /// The kernel interfaces below the port or its bond, as they were when the port was started.
+    identities: Vec<InterfaceIdentity>,
 }
 
 #[derive(Debug)]
@@ -69,8 +70,8 @@ enum Handle {
 
 impl OpenPort {
     fn new(mac: MacAddr, handle: Handle, interface: Option<&str>) -> Self {
-        let identity = interface.and_then(InterfaceIdentity::of);
-        Self { handle, mac, interface: interface.map(str::to_owned), identity }
+        let identities = interface.and_then(InterfaceIdentity::of).into_iter().collect();
+        Self { handle, mac, interface: interface.map(str::to_owned), identities }
     }
 
     /// Returns the DPDK port, unless the interface is shared with the kernel.
@@ -91,26 +92,30 @@ struct InterfaceIdentity {
     /// A socket for looking up the interface's index. A socket sees this process's network
     /// namespace, whereas sysfs may show another one.
     socket: UnixDatagram,
+    /// Whether the interface has been missing. It can return with its index, but unbound.
+    was_missing: Cell<bool>,
 }
 
 impl InterfaceIdentity {
     fn of(name: &str) -> Option<Self> {
         let socket = UnixDatagram::unbound().ok()?;
         let index = name_to_index(&socket, name).ok()?;
-        Some(Self { name: name.to_owned(), index, socket })
+        Some(Self { name: name.to_owned(), index, socket, was_missing: Cell::new(false) })
     }
 
     /// Returns whether the interface's name now belongs to a different interface. While no
     /// interface has the name, a restart would not help.
     fn is_replaced(&self) -> bool {
-        name_to_index(&self.socket, &self.name).is_ok_and(|index| index != self.index)
+        let index = name_to_index(&self.socket, &self.name);
+        self.was_missing.set(self.was_missing.get() || index == Err(rustix::io::Errno::NODEV));
+        index.is_ok_and(|index| index != self.index || self.was_missing.get())
     }
 }
 
 impl PortQueries for OpenPort {
     fn is_lost(&self) -> bool {
         self.dpdk().is_some_and(Port::is_lost)
-            || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
+            || self.identities.iter().any(InterfaceIdentity::is_replaced)
     }
 
     /// Returns whether the link is up according to both the driver and the kernel, because drivers
@@ -225,7 +230,10 @@ pub(super) fn open(plan: &WorkerOptions) -> Result<Ports, WorkerError> {
         let device = device(&config.device)?;
         let mut port = open_port(eal, &device)?;
         port.set_filters(super::steering::filters_for(plan, sides, port.mac()?));
-        let (port, queues) = start(port, &device, &options_of(config.mtu, &device), pool)?;
+        let (mut port, queues) = start(port, &device, &options_of(config.mtu, &device), pool)?;
+        let below = plan.dpdk.devices.iter().filter_map(|it| it.parse::<Device>().ok());
+        let links = below.filter(|it| device.bond_members().any(|link| link == it.port_name()));
+        port.identities.extend(links.filter_map(|it| InterfaceIdentity::of(it.interface()?)));
         Ok((
             port,
             queues.into_iter().map(|it| AnyQueue::Dpdk(it.with_long_buffers(long))).collect(),
@@ -344,6 +352,8 @@ mod tests {
         assert!(identity.is_replaced());
         identity.name = "hf-missing".to_owned();
         assert!(!identity.is_replaced());
+        (identity.name, identity.index) = ("lo".to_owned(), identity.index - 1);
+        assert!(identity.is_replaced(), "it has returned with its previous index");
     }
 
     #[test]

@@ -8,12 +8,11 @@ pub(super) use claims::ClaimsThread;
 
 use super::{WorkerError, WorkerOptions, steering};
 use crate::common::log;
-use crate::config::packet_memory::MTU_STANDARD;
 use crate::config::{self, Driver};
 use crate::daemon::platform::descriptor_store;
 use holdfast_api::Problem;
 use holdfast_dpdk_wrap::{Mbuf, Mempool, PortStatistics, QueuePair};
-use holdfast_netdev::{Interface, Options, Queue};
+use holdfast_netdev::{Attachment, Interface, Options, Queue};
 use holdfast_packet::{ArrayVec, BURST, MacAddr, Port, Side};
 use report::Reporter;
 use std::path::Path;
@@ -40,7 +39,7 @@ pub(super) fn open(
         name,
         own,
         workers: port.queues,
-        mtu_max: port.mtu.unwrap_or(MTU_STANDARD),
+        mtu_max: port.mtu_within(Attachment::read(name).map_err(failed)?.mtu),
         virtual_macs: filters.unicast,
         all_multicast: !filters.multicast.is_empty(),
         reaches_host: sides.contains(&Side::Inside),

@@ -128,12 +128,20 @@ fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
     let at = places.addresses;
     let (is_on_link, has_inside) =
         (addresses.moved_by == MovedBy::Arp, !addresses.is_one_network());
-    if is_on_link && !addresses.outside_prefix.contains(addresses.common) {
+    let is_known = addresses.common != super::machine::UNKNOWN_ADDRESS;
+    if is_on_link && is_known && !addresses.outside_prefix.contains(addresses.common) {
+        let (network, remedy) = match places.is_network_of_machine {
+            true => (
+                "this machine's network",
+                "set common in [addresses] to an unused address of that network, or move the machine back",
+            ),
+            false => ("outside_prefix", "correct the address or the prefix"),
+        };
         let what = format!(
-            "the common address {} is not within outside_prefix {}",
+            "the common address {} is not within {network} {}",
             addresses.common, addresses.outside_prefix
         );
-        problems.add(at, what, "correct the address or the prefix");
+        problems.misfit(places, at, what, remedy);
     }
     if is_on_link && has_inside && !addresses.inside_prefix.contains(addresses.inside) {
         let what = format!(
@@ -171,7 +179,12 @@ fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
             "outside_gateway {gateway} must be another address within {}",
             addresses.outside_prefix
         );
-        problems.add(places.gateway, what, "use the address of the router on the outside network");
+        problems.misfit(
+            places,
+            places.gateway,
+            what,
+            "use the address of the router on the outside network",
+        );
     }
 }
 
@@ -222,12 +235,12 @@ fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     };
     for (connection, offset) in config.connections.iter().zip(at) {
         let wants_v6 = names_v6(&connection.local_ts) || names_v6(&connection.remote_ts);
-        if wants_v6 && config.addresses.ipv6.is_none() {
+        if wants_v6 && config.addresses.ipv6.is_none() && !config.addresses.rejects_ipv6 {
             let what = format!(
                 "connection {:?} has IPv6 networks, but IPv6 is not configured inside the tunnels",
                 connection.name
             );
-            let remedy = "in [addresses], add an IPv6 address to service and set inside_ipv6";
+            let remedy = "in [addresses], add an IPv6 address to service and set inside_ipv6, or set reject_ipv6";
             problems.add(*offset, what, remedy);
         }
     }
@@ -467,7 +480,7 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                     target.name
                 );
                 let remedy = "set delivery = \"gue\" and run holdfast-target on the target, or set delivery = \"nat\"";
-                problems.add(*offset, what, remedy);
+                problems.misfit(places, *offset, what, remedy);
             }
         } else if !config.addresses.is_inside(target.address) {
             let (name, address) = (&target.name, target.address);
@@ -479,7 +492,7 @@ fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                 ),
             };
             let remedy = "correct the address or, if the target is in another network, set inside_gateway to the router that leads there";
-            problems.add(*offset, what, remedy);
+            problems.misfit(places, *offset, what, remedy);
         }
         let own = config.addresses.ipv6.map(|own| IpAddr::from(own.inside));
         if is_v6 && own.is_none() {

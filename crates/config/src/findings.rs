@@ -88,6 +88,28 @@ impl<'t> Problems<'t> {
         self.warnings.push(WARNINGS_MAX, offset, what, remedy, false, Some(Topic::MissingUser));
     }
 
+    /// Records that an address does not fit this member's network. If that network is the machine's,
+    /// the member must still start, so that the operator can change the address.
+    pub(super) fn misfit(
+        &self,
+        places: &crate::sections::Offsets,
+        offset: usize,
+        what: impl Into<String>,
+        remedy: &str,
+    ) {
+        match places.is_network_of_machine {
+            true => self.faults.push(
+                WARNINGS_MAX,
+                offset,
+                what,
+                remedy,
+                true,
+                Some(Topic::MachineNetwork),
+            ),
+            false => self.add(offset, what, remedy),
+        }
+    }
+
     /// Runs `check` and keeps the configuration faults that it finds out of `holdfast status`.
     pub(super) fn outside_status<T>(&self, check: impl FnOnce() -> T) -> T {
         let before = self.is_in_status.replace(false);

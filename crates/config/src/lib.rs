@@ -37,6 +37,7 @@ mod health_checks;
 mod levels;
 mod lints;
 mod local_maps;
+pub mod machine;
 mod mapped_ports;
 mod nat;
 mod networks;
@@ -144,6 +145,8 @@ pub struct Config {
     pub local_shards: Vec<shards::LocalShard>,
     /// The CPUs of the pinned workers of all shards on this machine.
     pub worker_cpus: Vec<usize>,
+    /// The state of the shared interfaces when the configuration was read.
+    pub machine: machine::Machine,
 }
 
 /// The configuration sections for carrying traffic (addresses, ports, connections and backends),
@@ -334,6 +337,10 @@ pub struct Addresses {
     pub outside_prefix: Prefix,
     /// The default gateway on the outside network.
     pub outside_gateway: Option<Ipv4Addr>,
+    /// Whether `outside_gateway` stands for the machine's default router.
+    pub follows_router: bool,
+    /// Whether tunnels carry IPv6 only for the gateway to reject it.
+    pub rejects_ipv6: bool,
     /// The IPv6 common address with its network and gateway, if peers can connect over IPv6.
     pub outside_ipv6: Option<OutsideV6>,
     /// The additional virtual IP addresses at which peers reach the cluster.
@@ -369,6 +376,7 @@ impl Addresses {
             ipv6: all.ipv6.map(|own| AddressesV6 { service: own.inside, ..own }),
             additional_services_v6: Vec::new(),
             mapped_ports: Vec::new(),
+            rejects_ipv6: false,
             nat: holdfast_member::NatConfig::default(),
             probes: holdfast_member::Probes::default(),
             shards: None,
@@ -426,6 +434,8 @@ pub struct Port {
     pub address: Option<Ipv4Addr>,
     /// This member's own IPv6 address on the network.
     pub address_ipv6: Option<Ipv6Addr>,
+    /// Whether peers may connect to the machine's IPv6 address, which `address_ipv6` can select.
+    pub serves_ipv6: bool,
     /// The kernel interface that gets `address`, for use by programs on the host.
     pub kernel: Option<String>,
     /// This member's IPv4 subnet on the port, if it differs from that of the other members.
@@ -462,6 +472,13 @@ impl Port {
     #[must_use]
     pub fn shared_interface(&self) -> Option<&str> {
         self.device.parse::<Device>().is_err().then_some(&self.device)
+    }
+
+    /// Returns the port's MTU on a shared interface that has the MTU `of_kernel`. Paths to peers rarely
+    /// carry jumbo frames, so those must be asked for.
+    #[must_use]
+    pub fn mtu_within(&self, of_kernel: u16) -> u16 {
+        self.mtu.unwrap_or(packet_memory::MTU_STANDARD).min(of_kernel)
     }
 
     /// Returns whether the device is a bond of several links.

@@ -9,8 +9,11 @@
 //! follow when its address and its MAC address change together.
 
 mod history;
+mod resolvers;
 #[cfg(test)]
 mod tests;
+
+pub use resolvers::{RESOLVER_FILES, is_routable, resolvers};
 
 use crate::read::parsed;
 use crate::sections::ADDRESS;
@@ -48,6 +51,7 @@ pub struct SharedInterface {
     written: Option<Ipv4Addr>,
     history: Option<History>,
     history_file: PathBuf,
+    resolvers: Vec<Ipv4Addr>,
     /// Whether the file lists no other member, and the member has run with this data directory.
     has_run_alone: bool,
 }
@@ -116,11 +120,6 @@ impl SharedInterface {
         })
     }
 
-    /// Returns the primary addresses that the interface has had.
-    pub fn past_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.history.iter().flat_map(History::addresses).chain(self.written)
-    }
-
     fn may_be_copy(&self) -> bool {
         let both = self.history.as_ref().zip(self.attachment.as_ref());
         both.is_some_and(|(before, now)| before.has_others && before.mac != now.mac)
@@ -128,6 +127,23 @@ impl SharedInterface {
 
     fn has_seen(&self, fact: Fact) -> bool {
         self.history.as_ref().is_some_and(|it| it.seen.contains(&fact.text()))
+    }
+
+    /// Returns the DNS servers that replace `server`, if it is out of date.
+    fn successors_of(&self, server: IpAddr) -> Option<Vec<Ipv4Addr>> {
+        let (IpAddr::V4(old), place) = (server, self.place()?) else { return None };
+        if self.attachment.as_ref()?.addresses.iter().any(|it| it.0 == old)
+            || self.resolvers.contains(&old)
+        {
+            return None;
+        }
+        if self.written == Some(old) || self.has_seen(Fact::Address(old)) {
+            return Some(vec![place.address]);
+        }
+        let was_left = old.is_private()
+            && self.has_seen(Fact::Resolver(old))
+            && self.history.as_ref()?.has_moved_to(place.network);
+        (was_left && !self.resolvers.is_empty()).then(|| self.resolvers.clone())
     }
 
     /// Returns whether the machine has moved out of `network` since the file was written.
@@ -165,6 +181,7 @@ impl SharedInterface {
         let followed = self.written.filter(|it| *it != place.address);
         let addresses = followed.into_iter().chain(now.addresses.first().map(|it| it.0));
         addresses.map(Fact::Address).chain(Fact::of_network(place)).for_each(|it| new.add(it));
+        self.resolvers.iter().for_each(|it| new.add(Fact::Resolver(*it)));
         if self.history.as_ref() != Some(&new) {
             new.save(&self.history_file)?;
             self.history = Some(new);
@@ -205,6 +222,7 @@ impl Machine {
                 attachment: Attachment::read(name).ok(),
                 written: get(side, "address").and_then(|it| it.as_str()?.parse().ok()),
                 history: History::load(&history_file),
+                resolvers: resolvers(Path::new("/")),
                 history_file,
                 has_run_alone: members == Some(1)
                     && get("cluster", "join").and_then(DeValue::as_bool) != Some(true)
@@ -219,6 +237,7 @@ impl Machine {
         let before = self.clone();
         for interface in self.interfaces.iter_mut().flatten() {
             interface.attachment = Attachment::read(&interface.name).ok();
+            interface.resolvers = resolvers(Path::new("/"));
         }
         *self != before
     }
@@ -240,17 +259,25 @@ impl Machine {
         all.find(|it| it.written == Some(literal)).map_or(literal, SharedInterface::address)
     }
 
-    /// Returns the present address of a server that may run on the only member's machine.
-    pub(crate) fn follow_server(&self, server: IpAddr) -> IpAddr {
-        let (IpAddr::V4(literal), Some(outside)) = (server, self.outside()) else { return server };
-        let was_own = outside.written == Some(literal) || outside.has_seen(Fact::Address(literal));
-        let is_gone =
-            outside.attachment.iter().flat_map(|it| &it.addresses).all(|it| it.0 != literal);
-        let is_alone = outside.history.as_ref().is_none_or(|it| !it.has_others);
-        outside
-            .place()
-            .filter(|_| was_own && is_gone && is_alone)
-            .map_or(server, |it| it.address.into())
+    /// Returns the present values of a pool's DNS `servers`. On a single gateway, they follow if they
+    /// were the machine itself, or its private resolvers in a network that it has left.
+    #[must_use]
+    pub fn follow_servers(&self, servers: &[IpAddr]) -> Vec<IpAddr> {
+        let outside =
+            self.outside().filter(|it| it.history.as_ref().is_none_or(|it| !it.has_others));
+        let mut all = Vec::new();
+        for server in servers {
+            let Some(new) = outside.and_then(|it| it.successors_of(*server)) else {
+                all.push(*server);
+                continue;
+            };
+            for new in new.into_iter().map(IpAddr::V4) {
+                if !all.contains(&new) && !servers.contains(&new) {
+                    all.push(new);
+                }
+            }
+        }
+        all
     }
 
     /// Parses an IPv4 address, or `"machine"` for the address on `interface`.

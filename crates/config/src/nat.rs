@@ -31,6 +31,7 @@ impl Addresses {
 pub(super) fn read(s: Section<'_, '_>, places: &mut Offsets) -> NatConfig {
     places.nat = s.offset();
     let addresses = s.get(options::ADDRESSES, addresses).value;
+    let addresses = addresses.into_iter().map(|it| places.machine.follow(it)).collect();
     let host_ports = s.declared(options::HOST_PORTS, host_ports);
     let host_ports = host_ports.map_or(NatConfig::default().host_ports, |at| at.value);
     let machine_networks = s.flag(options::MACHINE_NETWORKS);

@@ -3,6 +3,7 @@
 
 use super::Addresses;
 use super::collisions::{addresses_of, is_catch_all, range_of, range_of_network};
+use super::machine::Machine;
 use super::prefix::addresses;
 use super::read::{Section, list, parsed, text};
 use super::shards::{WholePool, per_shard};
@@ -35,7 +36,12 @@ const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-1
 
 /// Parses one `[[pool]]` entry, which defines the virtual IP addresses that are leased to peers.
 /// `proxied` are the [networks](proxied_networks) in which the owner answers for peers.
-pub(super) fn pool(s: Section<'_, '_>, proxied: &[AddressRange]) -> Option<WholePool> {
+pub(super) fn pool(
+    s: Section<'_, '_>,
+    proxied: &[AddressRange],
+    needs_ipv4: bool,
+    machine: &Machine,
+) -> Option<WholePool> {
     let name = s.required(options::NAME, text);
     let ranges = s.required(options::ADDRESSES, |value| {
         match bounded_list(RANGES_MAX, |it| Ok((leased(it)?, range(it)?.span())))(value)? {
@@ -45,6 +51,7 @@ pub(super) fn pool(s: Section<'_, '_>, proxied: &[AddressRange]) -> Option<Whole
     });
     let server = parsed::<IpAddr>("an IP address such as 10.0.0.53");
     let dns = s.get(options::DNS, bounded_list(DNS_ENTRIES_MAX, server)).value;
+    let dns = machine.follow_servers(&dns);
     let domains = s.get(options::DOMAINS, bounded_list(DNS_ENTRIES_MAX, domain)).value;
     let fixed = s.get(options::FIXED, fixed).value;
     let reserved = s.get(options::RESERVED, bounded_list(RESERVED_MAX, range));
@@ -72,6 +79,7 @@ pub(super) fn pool(s: Section<'_, '_>, proxied: &[AddressRange]) -> Option<Whole
         widths,
         other_shards,
         on_link: Vec::new(),
+        needs_ipv4,
         reserved,
         fixed,
         devices_per_user,

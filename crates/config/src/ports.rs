@@ -2,6 +2,7 @@
 //! and DPDK options.
 
 use super::agent::device as interface_name;
+use super::machine::UNKNOWN_ADDRESS;
 use super::read::{Problems, Section, default_number, integer, list, parsed, text, word};
 use super::sections::{ADDRESS, Offsets, from_str};
 use super::{Dpdk, Driver, Hugepages, Idle, Local, Port, Traffic};
@@ -75,7 +76,9 @@ fn outside(s: Section<'_, '_>, places: &mut Offsets) -> Option<Port> {
         options::outside::QUEUES,
         options::outside::MTU,
     ];
-    port(s, declared, driver, places).map(|port| Port { network, gateway, ..port })
+    let has_left = network.is_some_and(|it| places.machine.has_left(it));
+    port(s, declared, driver, places)
+        .map(|port| if has_left { port } else { Port { network, gateway, ..port } })
 }
 
 /// Parses the options that both ports have.
@@ -90,9 +93,13 @@ fn port(
         let or_interface = |error| format!("{error}, or the name of a kernel interface (eth0)");
         interface_name(value).or_else(|_| device_name(value)).map_err(or_interface)
     });
-    let address = s.optional(address, parsed::<Ipv4Addr>(ADDRESS));
-    let address_ipv6 =
-        s.optional(address_ipv6, parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11"));
+    let shared = device.as_ref().and_then(|at| places.machine.named(&at.value));
+    let address = s.optional(address, |value| places.machine.address(shared, value));
+    let address_ipv6 = s.optional(address_ipv6, |value| match value.as_str() {
+        Some(options::later::MACHINE) if shared.is_some() => Ok(None),
+        _ => parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11")(value).map(Some),
+    });
+    let serves_ipv6 = shared.is_some() && address_ipv6.is_some();
     let kernel = s.optional(kernel, interface_name).map(|at| at.value);
     let vlan = s.optional_number(vlan);
     let queues = s.number(queues);
@@ -101,9 +108,10 @@ fn port(
     s.finish();
     let device = device?;
     let vlan = vlan.and_then(|at| VlanId::new(at.value));
-    let (address, address_ipv6) = (address.map(|at| at.value), address_ipv6.map(|at| at.value));
+    let (address, address_ipv6) =
+        (address.map(|at| at.value), address_ipv6.and_then(|at| at.value));
     let port = Port::new(device.value, queues.value);
-    let port = Port { driver, vlan, address, address_ipv6, kernel, mtu, ..port };
+    let port = Port { driver, vlan, address, address_ipv6, serves_ipv6, kernel, mtu, ..port };
     check_device(&port, |what, remedy| problems.add(device.offset, what, remedy));
     (places.inside_device, places.inside_queues) = (device.offset, queues.offset);
     Some(port)
@@ -125,7 +133,8 @@ fn check_device(port: &Port, problem: impl Fn(String, &str)) {
     };
     let shared = |rest| format!("the interface {name} is shared with the kernel, {rest}");
     if port.address.is_none() {
-        let remedy = "set address to this machine's IPv4 address on that interface";
+        let remedy =
+            "set address to \"machine\", or to this machine's IPv4 address on that interface";
         problem(shared("but address is not set"), remedy);
     }
     if port.vlan.is_some() {
@@ -301,7 +310,12 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
         .chain(shared.ipv6.into_iter().flat_map(|own| [own.inside, own.service]).map(IpAddr::from))
         .collect();
     let sides = [
-        ("outside", &config.outside, shared.outside_prefix, outside_v6.is_some()),
+        (
+            "outside",
+            &config.outside,
+            shared.outside_prefix,
+            outside_v6.is_some() || config.outside.serves_ipv6,
+        ),
         ("inside", &config.inside, shared.inside_prefix, shared.ipv6.is_some()),
     ];
     for (side, port, prefix, has_v6) in sides.into_iter().take(1 + usize::from(places.has_inside)) {
@@ -320,7 +334,9 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
             problem(what, "choose an address that only this member uses");
         }
         let prefix = port.network.unwrap_or(prefix);
-        if let Some(address) = port.address.filter(|address| !prefix.contains(*address)) {
+        if let Some(address) =
+            port.address.filter(|it| *it != UNKNOWN_ADDRESS && !prefix.contains(*it))
+        {
             let what = format!("{side}.address {address} is not within {prefix}");
             problem(what, "choose an address in that network");
         }
@@ -331,7 +347,12 @@ pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Pro
         }
         if port.gateway.is_some_and(|gateway| !super::networks::is_router_of(prefix, gateway)) {
             let remedy = "use a router in that network";
-            problem(format!("{side}.gateway is not within {prefix}"), remedy);
+            problems.misfit(
+                places,
+                places.inside_device,
+                format!("{side}.gateway is not within {prefix}"),
+                remedy,
+            );
         }
         if port.address_ipv6.is_some() && !has_v6 {
             let what = format!(

@@ -24,6 +24,12 @@ impl Prefix {
         Self { address, length: 32 }
     }
 
+    /// Returns the prefix of this length that contains `address`.
+    pub(crate) fn around(address: Ipv4Addr, length: u8) -> Self {
+        let whole = Self { address, length: length.min(32) };
+        Self { address: Ipv4Addr::from_bits(address.to_bits() & whole.mask()), ..whole }
+    }
+
     /// Returns the first address of the prefix.
     #[must_use]
     pub const fn address(self) -> Ipv4Addr {

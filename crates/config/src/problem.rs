@@ -45,6 +45,8 @@ pub enum Topic {
     Connection(String),
     /// Nobody can log in until a user is added.
     MissingUser,
+    /// An address does not fit the network that the machine is in now.
+    MachineNetwork,
 }
 
 impl fmt::Display for Warning {

@@ -8,6 +8,7 @@ mod targets;
 pub use connections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
 
 use super::certificates::Certificates;
+use super::machine::Machine;
 use super::pool::{POOLS_MAX, pool, proxied_networks};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
 use super::read::{At, Problems, Section, default_number, flag, integer, one_or_more, text};
@@ -77,6 +78,12 @@ pub(super) struct Offsets {
     pub(super) bgp: Option<usize>,
     pub(super) inside_neighbors: Vec<usize>,
     pub(super) local_shards: Vec<usize>,
+    /// The machine to which the text refers.
+    pub(super) machine: Machine,
+    /// Whether `addresses.common` is written as a reference to the machine.
+    pub(super) is_common_of_machine: bool,
+    /// Whether the outside network is the machine's, and not the one in the text.
+    pub(super) is_network_of_machine: bool,
 }
 
 /// The directory and the permissions of the file from which a configuration text was read.
@@ -94,6 +101,8 @@ pub(super) struct Origin<'a> {
     pub(super) is_replicated: bool,
     /// The shard whose configuration is wanted.
     pub(super) shard: u8,
+    /// The machine to which the text refers, or `None` to examine this one.
+    pub(super) machine: Option<&'a Machine>,
 }
 
 impl<'a> Origin<'a> {
@@ -106,6 +115,7 @@ impl<'a> Origin<'a> {
             is_proposed: false,
             is_replicated: false,
             shard: 0,
+            machine: None,
         }
     }
 }
@@ -135,7 +145,11 @@ pub(super) fn parse_with(
     problems.outside_status(|| lints::check(table.get_ref(), &problems));
     lints::check_names(table.get_ref(), &problems);
     let Origin { is_proposed, is_replicated, .. } = origin;
-    let mut places = Offsets { is_proposed, is_replicated, ..Offsets::default() };
+    let machine = origin
+        .machine
+        .cloned()
+        .unwrap_or_else(|| Machine::examine(table.get_ref(), origin.directory));
+    let mut places = Offsets { is_proposed, is_replicated, machine, ..Offsets::default() };
     let mut config = whole(Section::whole(table.get_ref(), &problems), origin, &mut places);
     if let Some(config) = config.as_mut().filter(|_| !problems.is_over_limit()) {
         across_sections(config, &mut places, &problems);
@@ -177,8 +191,10 @@ fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Opt
     let directory = origin.directory;
     let member =
         file.required_table(options::member::SECTION).and_then(|s| member(s, directory, places));
-    let cluster =
-        file.required_table(options::cluster::SECTION).and_then(|s| cluster(s, directory, places));
+    let id = member.as_ref().map(|(it, _)| it.id);
+    let cluster = file
+        .required_table(options::cluster::SECTION)
+        .and_then(|s| cluster(s, id, directory, places));
     let is_witness = member.as_ref().is_some_and(|(_, role)| *role == Role::Witness);
     let traffic = if is_witness {
         refuse_traffic(&file);
@@ -203,6 +219,7 @@ fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Opt
         shard_count,
         local_shards,
         worker_cpus: Vec::new(),
+        machine: places.machine.clone(),
     })
 }
 
@@ -230,6 +247,10 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
         local.is_some() || [&outside, &inside].into_iter().flatten().any(is_kernel_interface);
     let tunnel = tunnel(file.table_or_empty(options::tunnel::SECTION), on_kernel);
     let (local_ids, nat_traversal_port) = ike(file.table_or_empty(options::ike::SECTION));
+    if places.is_common_of_machine && local_ids.is_empty() {
+        let what = "the common address follows the machine, so it cannot be the gateway's identity";
+        file.problems().add(places.addresses, what, "set local_id in [ike]");
+    }
     let targets = file.tables(options::target::SECTION, TARGETS_MAX);
     places.targets = targets.iter().map(Section::offset).collect();
     let sets_default: Vec<bool> =
@@ -251,7 +272,12 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     };
     let pools = file.tables(options::pool::SECTION, POOLS_MAX).into_iter().map(|section| {
         let offset = section.offset();
-        let whole = pool(section, &proxied)?;
+        let whole = pool(
+            section,
+            &proxied,
+            addresses.as_ref().is_some_and(|it| it.rejects_ipv6),
+            &places.machine,
+        )?;
         places.pools.entry(whole.pool.name.clone()).or_insert(offset);
         Some(whole)
     });
@@ -287,7 +313,7 @@ fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> 
     let groups = super::groups::groups(file, user_groups.unwrap_or_default());
     let agent_listen_address = file.table(options::targets::SECTION).and_then(|s| {
         places.agent_listen = s.offset();
-        agent_listen_address(s)
+        agent_listen_address(s, &places.machine)
     });
     let bgp = routing::speaker(file, origin, addresses.as_ref().map(|it| it.common), places);
     let addresses = addresses?;

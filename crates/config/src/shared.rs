@@ -21,10 +21,12 @@ mod reader;
 mod spelling;
 
 pub use file_names::refuse_file_names;
+pub(crate) use own_sections::COPY as OWN_SECTIONS_FILE;
 pub use reader::{Reader, changed_peers};
 pub use spelling::{set_options, shown_name, to_released_spelling};
 
 use super::files::{SECRET_BYTES_MAX, read_bounded};
+use super::machine::Machine;
 use super::problem::ConfigError;
 use super::sections::{self, Origin};
 use super::{Config, Problem, aliases, text, users};
@@ -67,6 +69,8 @@ pub struct Document {
     directory: PathBuf,
     /// The shard whose configuration is built from this file.
     shard: u8,
+    /// The state of the machine to use instead of the present one.
+    machine: Option<Machine>,
     own: Table,
     shared: SettingMap,
     /// The names of the settings that contain the content of another file, such as a key file.
@@ -141,7 +145,7 @@ impl Document {
                 shared.insert(name, setting(RANK_STEP.saturating_mul(place), entry));
             }
         }
-        Ok(Self { directory: folder.to_owned(), shard: 0, own, shared, with_files })
+        Ok(Self { directory: folder.to_owned(), shard: 0, machine: None, own, shared, with_files })
     }
 
     /// Reads the cluster-wide settings that an operator wants to apply. The file is either a
@@ -188,8 +192,31 @@ impl Document {
         self
     }
 
+    /// Makes all configurations of this file refer to one state of the machine.
+    #[must_use]
+    pub fn on(mut self, machine: Machine) -> Self {
+        self.machine = Some(machine);
+        self
+    }
+
+    /// Builds a configuration for inspection like [`config_of`], but with this member's own sections.
+    ///
+    /// # Errors
+    /// Returns every problem.
+    pub fn inspect(&self, settings: &SettingMap) -> Result<Config, Vec<Problem>> {
+        let text = Zeroizing::new(
+            [self.own.to_string().as_str(), "\n", render(settings).as_str()].concat(),
+        );
+        sections::parse(&keys_for_digests(&text), Origin { is_proposed: true, ..self.origin() })
+    }
+
     fn origin(&self) -> Origin<'_> {
-        Origin { shard: self.shard, is_replicated: true, ..Origin::new(&self.directory) }
+        Origin {
+            shard: self.shard,
+            machine: self.machine.as_ref(),
+            is_replicated: true,
+            ..Origin::new(&self.directory)
+        }
     }
 
     /// Returns the member's own sections of the configuration file.

@@ -289,7 +289,9 @@ impl MemberConfig {
         let further_commons = self.traffic.as_ref().map(Traffic::configured_commons);
         let mut addresses =
             Addresses { further_commons: further_commons.unwrap_or_default(), ..addresses.clone() };
-        if self.is_on_link(Side::Outside) {
+        addresses.outside_v6 = self.traffic.as_ref().and_then(Traffic::floating_v6);
+        // On one network, each member may have its network and its router from its machine.
+        if self.is_on_link(Side::Outside) && !addresses.is_one_network() {
             return addresses;
         }
         let outside_prefix = Prefix { address: common, length: 32 };

@@ -86,6 +86,8 @@ pub enum Input {
     /// A port moved to another physical link with the same MAC address, so switches still forward
     /// to the old link.
     LinksMoved,
+    /// The machine's router or IPv6 address may have changed.
+    Uplink(Box<crate::Uplink>),
     /// A periodic report of the packets that the workers have decrypted and encrypted since they
     /// started.
     Traffic {

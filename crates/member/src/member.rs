@@ -234,6 +234,7 @@ impl Member {
                 self.networks.begin_announcing(&mut self.cx, now)
             }
             Input::LinksMoved => {}
+            Input::Uplink(uplink) => self.use_uplink(now, &uplink),
             Input::Traffic { packets } => self.succession.on_traffic(now, packets),
             Input::ShardTraffic { received, forwarded } => {
                 self.networks.note_shard_traffic(now, received, forwarded)

@@ -21,6 +21,7 @@ mod proxy;
 pub(crate) mod shards;
 pub(crate) mod tables;
 mod tied_tunnels;
+pub(crate) mod uplink;
 
 use crate::config::{Addresses, MemberConfig, TargetConfig};
 use crate::context::Context;

@@ -27,6 +27,7 @@
 
 #![deny(unsafe_code)]
 
+mod attachment;
 mod bpf;
 mod claims;
 mod cluster_ports;
@@ -48,6 +49,7 @@ mod sockets;
 mod sys;
 mod xdp;
 
+pub use attachment::Attachment;
 pub use claims::{Claims, Network};
 pub use cluster_ports::refuse_peers;
 pub use host_link::{

@@ -153,8 +153,9 @@ fn gateway_from_init_grows_into_other_subnets_and_renews_without_its_first_machi
     second.expect(&join(&shown), 1, &["move-address", "use the same token again"]);
     second.run(hook);
     second.expect(&join(&shown), 0, &["using ens5 for both sides", "has joined"]);
-    let own = ["network = \"10.0.2.10/32\"", "gateway = \"10.0.2.1\"", "common = \"10.0.9.9\""];
-    second.expect("cat /etc/holdfast/holdfast.toml", 0, &own);
+    let own = ["address = \"10.0.2.10\"", "common = \"10.0.9.9\""];
+    let file = second.expect("cat /etc/holdfast/holdfast.toml", 0, &own);
+    assert!(!file.contains("network =") && !file.contains("gateway ="), "{file}");
     second.expect(&format!("{invite} --floating 10.0.9.8"), 2, &["already has a floating address"]);
     witness.run(&(join(&second.run(invite)) + " --witness"));
     assert!(!witness.run("ls /etc/holdfast").contains("ca.key"));
@@ -235,6 +236,59 @@ fn encrypted_backup_restores_the_gateway_on_a_machine_in_another_network() {
     new.run("/etc/holdfast/hooks.d/notify; holdfast credential renew; holdfast cluster invite --witness");
     new.run("holdfast credential renew --new-ca --public vpn.example.net");
     new.expect("holdfast client profile people --for android", 0, &["vpn.example.net"]);
+}
+
+#[test]
+fn gateway_without_a_service_manager_follows_a_new_interface_in_another_subnet() {
+    let router = router("anew");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(INIT);
+    let name = machine.namespace.name();
+    router.ip_batch(&format!("link del z1\nlink add z2 up type veth peer name eth0 netns {name}\naddress add 10.0.2.1/24 dev z2\n")).unwrap();
+    let until =
+        |line: &str| machine.run(&format!("timeout 30 sh -c 'until {line}; do sleep 0.2; done'"));
+    until("holdfast status | grep IPv4.address.on.eth0");
+    for host in [57, 58] {
+        machine.run(&format!("ip link set eth0 up; ip address flush eth0; ip address add 10.0.2.{host}/24 dev eth0; ip route add default via 10.0.2.1"));
+        until(&format!("holdfast status && holdfast cluster status | grep 10.0.2.{host}:7000"));
+    }
+}
+
+#[test]
+fn gateway_that_leaves_the_network_of_its_floating_address_says_so_and_takes_another() {
+    let router = router("left");
+    let machine = Machine::new(&router, 1, "eth0", 24);
+    machine.run(&format!("{INIT} --floating 10.0.1.100 --dns 10.0.1.1"));
+    let set = |to: &str| {
+        format!(
+            "holdfast config show | sed 's/^common = .*/common = \"{to}\"/' >new; holdfast config apply new"
+        )
+    };
+    machine.expect(&set("10.0.2.100"), 1, &["not within this machine's network"]);
+    router.ip_batch("address add 10.0.2.1/24 dev z1\n").unwrap();
+    machine.run("ip address flush eth0; ip address add 10.0.2.57/24 dev eth0; ip route add default via 10.0.2.1");
+    let until =
+        |line: &str| machine.run(&format!("timeout 30 sh -c 'until {line}; do sleep 0.2; done'"));
+    until("holdfast status | grep 10.0.1.100.is.not.within");
+    machine.run(&set("10.0.2.100"));
+    until("holdfast status");
+}
+
+#[test]
+fn joined_member_follows_its_machine_and_the_cluster_records_its_new_address() {
+    let router = router("dhcp");
+    let [first, second] = [1, 2].map(|zone| Machine::new(&router, zone, "eth0", 24));
+    first.run(INIT);
+    for machine in [&first, &second] {
+        machine.run("install -D /bin/true /etc/holdfast/hooks.d/move-address");
+    }
+    router.ip_batch("route add 10.0.9.9 via 10.0.1.10\n").unwrap();
+    second
+        .run(&first.run("holdfast cluster invite --floating 10.0.9.9 --moved-by hook 2>/dev/null"));
+    let until = |line| format!("timeout 30 sh -c 'until {line}; do sleep 0.2; done'");
+    second.run(&until("test -e /var/lib/holdfast/interface-outside"));
+    second.run("ip address flush eth0; ip address add 10.0.2.57/24 dev eth0; ip route add default via 10.0.2.1");
+    first.run(&until("holdfast cluster status | grep 10.0.2.57:7000"));
 }
 
 #[test]

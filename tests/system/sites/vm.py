@@ -10,6 +10,7 @@ from harness.container import HUGEPAGES, Container
 from harness.failure import eventually, expect
 from harness.manual import Manual
 from harness.site import Site, say, shell
+from network_changes import RENUMBERED, follow, ipv6
 from restoring import reinstall, timer
 
 OWN, WEB = "10.0.1.10", "10.0.1.20"
@@ -19,14 +20,14 @@ DROP_IN = "/etc/systemd/system/holdfastd.service.d/backup.conf"
 STORED_DESCRIPTORS = 2
 # A server on the site's router, which stands for a provider's metadata service.
 LINK_LOCAL = "169.254.77.1"
-# The network passes only the machine's own address.
+# The network passes only the machine's own addresses.
 SOURCE_CHECK = f"""nft -f - <<END
 table bridge check {{
   chain in {{
     type filter hook prerouting priority 0
     iifname CABLE ether saddr != MAC drop
-    iifname CABLE ip saddr != {OWN} drop
-    iifname CABLE arp saddr ip != {OWN} drop
+    iifname CABLE ip saddr != {{ {OWN}, {RENUMBERED} }} drop
+    iifname CABLE arp saddr ip != {{ {OWN}, {RENUMBERED} }} drop
   }}
 }}
 END"""
@@ -246,5 +247,5 @@ def ports(lab: OneMachine) -> None:
     lab.expect_service(OWN)
 
 
-PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, firewall]
+PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, follow, ipv6, firewall]
 NEEDS: dict[object, list[object]] = {}

@@ -11,6 +11,7 @@ use crate::common::systemctl::enable_and_start;
 use crate::config::Config;
 use clap::{Args, ValueEnum};
 use holdfast_api::{ChangeSettings, Setting};
+use holdfast_options::daemon::later::MACHINE;
 use holdfast_options::stored;
 use std::fs::DirBuilder;
 use std::net::Ipv4Addr;
@@ -103,11 +104,33 @@ pub(super) fn ensure(
         return Ok(Vec::new());
     }
     let socket = &config.member.socket;
-    let settings = find(socket, &["addresses.", "nat."].map(str::to_owned))?;
+    let settings = find(socket, &["addresses.", "nat.", "pool."].map(str::to_owned))?;
     let read_revision = Some(settings.revision);
     let value =
         |name| Some(entry_of(&settings, "addresses", name).ok()?.get(name)?.as_str()?.to_owned());
-    let common = value("common").and_then(|it| it.parse().ok());
+    let common = value("common").and_then(|text| match text.as_str() {
+        MACHINE => own.map(|it| it.1),
+        _ => text.parse().ok().map(|it| config.machine.follow(it)),
+    });
+    // Only a single member can follow its machine in these options.
+    let of_pools = settings.settings.iter().filter(|it| it.name.starts_with("pool."));
+    let words = of_pools
+        .flat_map(|it| stored::parse(it.text.as_deref().unwrap_or_default()))
+        .flat_map(|it| it.strings());
+    if let Some(old) = words
+        .filter_map(|it| it.parse().ok())
+        .find(|it| config.machine.follow_servers(&[*it]) != [*it])
+    {
+        return Err(Fault::failure(
+            format_args!(
+                "a pool still names the DNS server {old}, from before this machine was renumbered"
+            ),
+            format!(
+                "change dns in that [[pool]] to {:?}, and invite again",
+                config.machine.follow_servers(&[old])
+            ),
+        ));
+    }
     let was_by_hook = value("moved_by").is_some_and(|it| it == "hook");
     let mut by_hook = options.by_hook().unwrap_or(was_by_hook);
     // A wrong address can be corrected until a second member depends on it.
@@ -125,7 +148,10 @@ pub(super) fn ensure(
         ));
     };
     let listed = stored::parse(text_of(&settings, "nat", "addresses").unwrap_or_default());
-    if listed.flat_map(|it| it.strings()).any(|it| it == own.to_string()) {
+    if listed
+        .flat_map(|it| it.strings())
+        .any(|it| it.parse().is_ok_and(|it| config.machine.follow(it) == own))
+    {
         return Err(Fault::failure(
             format_args!("nat.addresses lists {own}, which cannot move to another member"),
             "remove that address or the whole option, and invite again",
@@ -137,6 +163,12 @@ pub(super) fn ensure(
         let method = answer.map(|it| MovedBy::from_str(&it, true)).transpose();
         let method = method.map_err(|it| Fault::usage(escape(&it), "answer arp or hook"))?;
         by_hook = method == Some(MovedBy::Hook);
+    }
+    if address != own && config.machine.follow(address) == own {
+        return Err(Fault::usage(
+            format_args!("{} still names {address} as this machine's address", path.display()),
+            "replace it there with \"machine\", restart holdfastd, and invite again",
+        ));
     }
     let host = HostNetwork::read()?;
     let uplink = host.uplink(Some(interface));
@@ -161,7 +193,7 @@ pub(super) fn ensure(
     change(socket, request, &ChangeOptions::default(), &note)?;
     Ok(vec![
         format!(
-            "the floating address is now {address}; make the gateway's public name or address lead there instead of to {previous}, and remove any AAAA record of this machine from that name"
+            "the floating address is now {address}; make the gateway's public name or address lead there instead of to {own}, and remove any AAAA record of this machine from that name"
         ),
         "tunnels stay up, but the flows that are open now will end when another member takes over"
             .to_owned(),

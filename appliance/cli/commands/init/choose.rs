@@ -7,18 +7,10 @@ use crate::common::topology::cpus_in;
 use crate::config::Prefix;
 use crate::config::encoding::to_utf8;
 use crate::config::files::{self, STATE_BYTES_MAX};
+use crate::config::machine::resolvers;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// The resolver's file, then the files in which local caching resolvers keep their upstream servers.
-const RESOLVER_FILES: [&str; 4] = [
-    "etc/resolv.conf",
-    "run/systemd/resolve/resolv.conf",
-    "run/NetworkManager/no-stub-resolv.conf",
-    "run/dnsmasq/resolv.conf",
-];
-/// The number of servers that the C library's resolver uses.
-const DNS_SERVERS_MAX: usize = 3;
 /// Quad9's public resolver. A full tunnel without a DNS server would look broken.
 const PUBLIC_DNS: Ipv4Addr = Ipv4Addr::new(9, 9, 9, 9);
 /// The number of CPUs below which the controller thread often has to wait for one.
@@ -56,14 +48,7 @@ pub(super) fn dns(
             "name a unicast address that is neither loopback nor link-local",
         ));
     }
-    let server = |line: &str| {
-        let mut words = line.split(['#', ';']).next()?.split_whitespace();
-        words.next().filter(|it| *it == "nameserver")?;
-        words.next()?.parse().ok().filter(|it| is_routable(*it))
-    };
-    let of_file =
-        |file| read(root, file).lines().filter_map(server).take(DNS_SERVERS_MAX).collect();
-    let mut lists = [given.to_vec()].into_iter().chain(RESOLVER_FILES.into_iter().map(of_file));
+    let mut lists = [given.to_vec(), resolvers(root)].into_iter();
     Ok(lists.find(|it| !it.is_empty()).unwrap_or_else(|| {
         notes.push(format!(
             "this machine has no IPv4 DNS server that clients could reach, so they will use the public resolver \
@@ -115,6 +100,7 @@ pub(super) fn timing(root: &Path, is_cloud: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::machine::RESOLVER_FILES;
 
     fn write(root: &Path, file: &str, text: &str) {
         std::fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();

@@ -17,7 +17,6 @@ use crate::config::Prefix;
 use crate::config::shared::{self, shown_name, text_of};
 use holdfast_cluster::SettingMap;
 use holdfast_options::daemon::later::MACHINE;
-use holdfast_options::stored;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use toml::Value;
@@ -71,16 +70,6 @@ pub(super) fn prepare(
     choose_address(&mut backup, arguments, &uplink, host, notes);
     adapt_pools(&mut backup, arguments, uplink.address, notes)?;
     adapt_local(&mut backup, notes);
-    notes.extend(backup.hook_advice());
-    let has_moved = !backup.machines.is_empty()
-        && !backup.machines.iter().any(|it| uplink.network.contains(*it));
-    let lacks_hook = address_option(&backup.settings, "moved_by").is_some_and(|it| it == "hook")
-        && arguments.floating.floating.is_none();
-    for name in FURTHER_ADDRESSES.into_iter().filter(|_| has_moved || lacks_hook) {
-        notes.extend(backup.settings.remove(name).map(|it| {
-            format!("this option of the previous network is not restored: {}", text_of(&it).trim())
-        }));
-    }
     for old in backup
         .machines
         .iter()
@@ -181,10 +170,10 @@ fn adapt_pools(
 }
 
 /// Adapts the local options that name an address or a group of the previous machine.
-fn adapt_local(backup: &mut Backup, own: Ipv4Addr, notes: &mut Vec<String>) {
+fn adapt_local(backup: &mut Backup, notes: &mut Vec<String>) {
     let mut local = Draft(std::mem::take(&mut backup.local));
     let listen = local.get("targets", "listen").and_then(|it| it.as_str()?.rsplit_once(':'));
-    if let Some(listen) = listen.map(|(_, port)| format!("{own}:{port}")) {
+    if let Some(listen) = listen.map(|(_, port)| format!("{MACHINE}:{port}")) {
         local.set("targets", "listen", listen);
         notes.push(
             "connect each target's agent again with `holdfast cluster invite --target NAME`"

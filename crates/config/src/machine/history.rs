@@ -31,6 +31,7 @@ pub(super) enum Fact {
     Address(Ipv4Addr),
     Network(crate::Prefix),
     Router(Ipv4Addr),
+    Resolver(Ipv4Addr),
 }
 
 impl Fact {
@@ -43,11 +44,19 @@ impl Fact {
             Self::Address(it) => format!("address {it}"),
             Self::Network(it) => format!("network {it}"),
             Self::Router(it) => format!("router {it}"),
+            Self::Resolver(it) => format!("resolver {it}"),
         }
     }
 }
 
 impl History {
+    /// Returns whether the machine has been in another network than `present`.
+    pub(super) fn has_moved_to(&self, present: crate::Prefix) -> bool {
+        self.seen
+            .iter()
+            .any(|it| it.starts_with("network ") && *it != Fact::Network(present).text())
+    }
+
     /// Reads the record. A damaged one counts as missing, and the daemon replaces it.
     pub(super) fn load(path: &Path) -> Option<Self> {
         let bytes = files::read(path, files::STATE_BYTES_MAX).ok()?;
@@ -63,10 +72,6 @@ impl History {
             has_others: table.get("has_others")?.as_bool()?,
             seen: seen.take(SEEN_MAX).map(str::to_owned).collect(),
         })
-    }
-
-    pub(super) fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.seen.iter().filter_map(|it| it.strip_prefix("address ")?.parse().ok())
     }
 
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {

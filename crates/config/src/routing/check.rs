@@ -57,10 +57,11 @@ pub(crate) fn all(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
         let what = "this entry uses BGP, but the section [bgp] is missing";
         problems.add(*offset, what, "add [bgp], and set asn to the gateway's AS number");
     }
-    inside_neighbors(traffic, &places.inside_neighbors, problems);
+    inside_neighbors(traffic, places, problems);
 }
 
-fn inside_neighbors(traffic: &Traffic, places: &[usize], problems: &Problems<'_>) {
+fn inside_neighbors(traffic: &Traffic, all: &Offsets, problems: &Problems<'_>) {
+    let places = &all.inside_neighbors;
     let Some(bgp) = &traffic.bgp else { return };
     let (neighbors, addresses) = (&bgp.inside_neighbors, &traffic.addresses);
     unique(neighbors.iter().map(|it| &it.name), places, "inside_neighbor name", problems);
@@ -78,9 +79,9 @@ fn inside_neighbors(traffic: &Traffic, places: &[usize], problems: &Problems<'_>
             entry.refuse(what, "set inside_ipv6 in [addresses]");
         } else if own == Some(address) || !addresses.is_inside(address) {
             let what = format!(
-                "has the address {address}, which is not another host on the inside network"
+                "inside_neighbor {name:?} has the address {address}, which is not another host on the inside network"
             );
-            entry.refuse(&what, "use the router's address on the inside network");
+            problems.misfit(all, offset, what, "use the router's address on the inside network");
         }
         if traffic.connections.iter().any(|it| it.bgp().is_some() && it.name == *name) {
             entry.refuse("has the name of a connection that uses BGP", "rename one of the two");

@@ -2,6 +2,7 @@
 
 use super::{ADDRESS, ANY_ADDRESS, Offsets, from_str};
 use crate::additional_vips::{ADDITIONAL_VIP_SYNTAX, AdditionalVip};
+use crate::machine::{OutsideNetwork, UNKNOWN_ADDRESS};
 use crate::mapped_ports::mapped_port;
 use crate::pool::bounded_list;
 use crate::prefix_maps::is_unicast;
@@ -10,6 +11,7 @@ use crate::{Addresses, Prefix, check};
 use holdfast_datapath::{AddressesV6, OutsideV6};
 use holdfast_ipsec::AddressRange;
 use holdfast_options::daemon::addresses as options;
+use holdfast_options::daemon::later::MACHINE;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The maximum number of hosts in `path_test_hosts`. Each is pinged from every NAT address.
@@ -23,15 +25,14 @@ fn test_host(value: &toml::de::DeValue<'_>) -> Result<Ipv4Addr, String> {
 
 pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     places.addresses = s.offset();
-    let common = s.required(options::COMMON, parsed::<Ipv4Addr>(ADDRESS));
+    let common = common(&s, places);
     let inside = s.optional(options::INSIDE, parsed::<Ipv4Addr>(ADDRESS));
     let moved_by = s.keyword(options::MOVED_BY, crate::networks::MOVERS).value;
     let is_one_network = !s.has(options::INSIDE);
     let service = s.optional(options::SERVICE, list(parsed::<IpAddr>(ANY_ADDRESS)));
     let inside_ipv6 =
         s.optional(options::INSIDE_IPV6, parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
-    let outside_prefix = s.required(options::OUTSIDE_PREFIX, from_str::<Prefix>);
-    let outside_gateway = s.optional(options::OUTSIDE_GATEWAY, parsed::<Ipv4Addr>(ADDRESS));
+    let outside = outside_network(&s, is_one_network, places);
     let outside_ipv6 = outside_v6(&s);
     let additional_vips =
         s.get(options::FURTHER_COMMON, list(parsed::<AdditionalVip>(ADDITIONAL_VIP_SYNTAX))).value;
@@ -45,7 +46,7 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
             s.problems().add(s.offset(), what, remedy);
         }
         let _refused = s.optional(options::INSIDE_PREFIX, from_str::<Prefix>);
-        outside_prefix.as_ref().map(|at| at.value)
+        outside.map(|it| it.prefix)
     } else {
         s.required(options::INSIDE_PREFIX, from_str::<Prefix>).map(|at| at.value)
     };
@@ -63,12 +64,12 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
     check::counts(services, additional_vips.len(), mapped_ports.len(), s.offset(), s.problems());
     let (service, service_ipv6) = by_version(service.map(|at| at.value));
     let ipv6 = addresses_v6(&s, inside_ipv6, &service_ipv6);
+    let rejects_ipv6 = s.flag(options::REJECT_IPV6) && ipv6.is_none();
     s.finish();
-    places.gateway = outside_gateway.as_ref().map_or(places.addresses, |at| at.offset);
     places.inside_gateway = inside_gateway.as_ref().map_or(places.addresses, |at| at.offset);
-    let common = common?.value;
-    let router = if is_one_network { &outside_gateway } else { &inside_gateway };
-    let inside_gateway = router.as_ref().map(|at| at.value);
+    let (common, outside) = (common?, outside?);
+    let inside_gateway =
+        if is_one_network { outside.router } else { inside_gateway.map(|at| at.value) };
     let inside = if is_one_network { common } else { inside?.value };
     Some(Addresses {
         common,
@@ -78,8 +79,10 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
             .unwrap_or_else(|| if inside == common { Vec::new() } else { vec![common] }),
         ipv6,
         additional_services_v6: service_ipv6.into_iter().skip(1).collect(),
-        outside_prefix: outside_prefix?.value,
-        outside_gateway: outside_gateway.map(|at| at.value),
+        outside_prefix: outside.prefix,
+        outside_gateway: outside.router,
+        follows_router: outside.follows_router,
+        rejects_ipv6,
         outside_ipv6,
         additional_vips,
         mapped_ports,
@@ -92,6 +95,37 @@ pub(super) fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addr
         virtual_router: virtual_router.map(|at| at.value),
         shards: None,
     })
+}
+
+fn common(s: &Section<'_, '_>, places: &mut Offsets) -> Option<Ipv4Addr> {
+    let common = s.required(options::COMMON, |value| {
+        places.is_common_of_machine = value.as_str() == Some(MACHINE);
+        match places.machine.outside() {
+            None if places.is_proposed && places.is_common_of_machine => Ok(UNKNOWN_ADDRESS),
+            outside => places.machine.address(outside, value),
+        }
+    });
+    common.map(|at| at.value)
+}
+
+/// Reads the outside network and its router. With one network, the machine can supply both.
+fn outside_network(
+    s: &Section<'_, '_>,
+    is_one_network: bool,
+    places: &mut Offsets,
+) -> Option<OutsideNetwork> {
+    let router = s.optional(options::OUTSIDE_GATEWAY, parsed::<Ipv4Addr>(ADDRESS));
+    places.gateway = router.as_ref().map_or(places.addresses, |at| at.offset);
+    let router = router.map(|at| at.value);
+    if is_one_network && (places.machine.outside().is_some() || places.is_proposed) {
+        let prefix = s.optional(options::OUTSIDE_PREFIX, from_str::<Prefix>);
+        let prefix = prefix.map(|at| at.value);
+        let network = places.machine.network(prefix, router);
+        places.is_network_of_machine = prefix != Some(network.prefix);
+        return Some(network);
+    }
+    let prefix = s.required(options::OUTSIDE_PREFIX, from_str::<Prefix>)?.value;
+    Some(OutsideNetwork { prefix, router, follows_router: false })
 }
 
 /// Splits configured IP addresses by IP version. The IPv4 list is `None` if `addresses` is `None`.

@@ -6,6 +6,7 @@ use crate::{Cluster, ClusterMember, Finalize, MEMBERS_MAX, Member, Role, Timing}
 use holdfast_options::daemon as options;
 use std::net::SocketAddr;
 use std::path::Path;
+use toml::de::DeValue;
 
 const ROLES: &[(&str, Role)] = &[("full", Role::Full), ("witness", Role::Witness)];
 
@@ -36,6 +37,7 @@ pub(super) fn member(
 
 pub(super) fn cluster(
     s: Section<'_, '_>,
+    own: Option<u64>,
     directory: &Path,
     places: &mut Offsets,
 ) -> Option<Cluster> {
@@ -55,10 +57,16 @@ pub(super) fn cluster(
         places.members.push(section.offset());
         let id = section.required_number(options::cluster_member::ID);
         let form = "an IP address with a port, such as 10.0.0.1:7000";
-        let address =
-            section.required(options::cluster_member::ADDRESS, parsed::<SocketAddr>(form));
-        let second_address =
-            section.optional(options::cluster_member::SECOND_ADDRESS, parsed::<SocketAddr>(form));
+        let is_own = own.is_none() || id.as_ref().map(|it| it.value) == own;
+        let socket = |value: &DeValue<'_>| {
+            if is_own {
+                places.machine.listener(form, value)
+            } else {
+                parsed::<SocketAddr>(form)(value)
+            }
+        };
+        let address = section.required(options::cluster_member::ADDRESS, socket);
+        let second_address = section.optional(options::cluster_member::SECOND_ADDRESS, socket);
         let second_address = second_address.map(|at| at.value);
         let role = section.keyword(options::cluster_member::ROLE, ROLES).value;
         let preference = section.number(options::cluster_member::PREFERENCE).value;

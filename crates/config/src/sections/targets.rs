@@ -1,6 +1,7 @@
 //! Parses `[[target]]` and `[targets]`.
 
 use super::ANY_ADDRESS;
+use crate::machine::Machine;
 use crate::read::{Section, flag, parsed, text};
 use crate::target_id;
 use holdfast_cluster::{MemberId, TargetId};
@@ -39,9 +40,9 @@ pub(super) fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     })
 }
 
-pub(super) fn agent_listen_address(s: Section<'_, '_>) -> Option<SocketAddr> {
+pub(super) fn agent_listen_address(s: Section<'_, '_>, machine: &Machine) -> Option<SocketAddr> {
     let form = "an IP address with a port, such as 10.0.0.1:7001";
-    let listen = s.required(options::targets::LISTEN, parsed::<SocketAddr>(form));
+    let listen = s.required(options::targets::LISTEN, |it| machine.listener(form, it));
     s.finish();
     listen.map(|at| at.value)
 }

@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 /// The file in the data directory that has the member-local sections of the last valid
 /// configuration file.
-const COPY: &str = "configuration-own";
+pub(crate) const COPY: &str = "configuration-own";
 
 /// The maximum number of lines that are searched for `data_dir` in a member's possibly truncated
 /// configuration file: several times as many as the example file has.
@@ -89,7 +89,14 @@ impl Document {
         if let Some(Value::Table(cluster)) = own.get_mut("cluster") {
             respell("cluster", cluster, Spelling::Released).ok()?;
         }
-        Some(Self { directory, shard, own, shared: SettingMap::new(), with_files: BTreeSet::new() })
+        Some(Self {
+            directory,
+            shard,
+            machine: None,
+            own,
+            shared: SettingMap::new(),
+            with_files: BTreeSet::new(),
+        })
     }
 
     /// Returns the files that a member's or an agent's configuration file names, and the CA's key

@@ -4,6 +4,7 @@ use super::Unusable;
 use super::quote::plain;
 use holdfast_cluster::SettingMap;
 use holdfast_config::Traffic;
+use holdfast_config::machine::UNKNOWN_ADDRESS;
 use holdfast_config::shared::{config_of, text_of};
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
@@ -332,7 +333,11 @@ fn server(
         let has_public_name = connection.common.is_none()
             && config.addresses.common.is_private()
             && shown.iter().any(|it| has_identity(it, &identity));
-        let default = if has_public_name { plain_name(&identity) } else { common.to_string() };
+        let default = if has_public_name || common == UNKNOWN_ADDRESS {
+            plain_name(&identity)
+        } else {
+            common.to_string()
+        };
         return Ok((requested.map_or(default, str::to_owned), identity));
     }
     let is_borne = |identity: &&Identity| shown.iter().any(|it| has_identity(it, identity));

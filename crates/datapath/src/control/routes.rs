@@ -122,6 +122,10 @@ impl Tables {
             let own = self.member.host_address().ok_or(DropReason::NoRoute)?;
             return Ok((own, Some(self.port_mac(Side::Inside))));
         };
+        // No reply could return without an inside IPv6 address.
+        if destination.is_ipv6() && self.v6.is_none() {
+            return Err(DropReason::NoRoute);
+        }
         Ok((hop, self.inside_routes.neighbours.get(&hop.into()).copied()))
     }
 

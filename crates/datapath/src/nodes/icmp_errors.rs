@@ -8,7 +8,7 @@
 //! An error into a tunnel gets another source address if the SA's selectors require it.
 
 use crate::control::counters::Metric;
-use crate::control::tables::Tables;
+use crate::control::tables::{AddressesV6, Tables};
 use crate::nat::Waiter;
 use crate::nodes::classify::source_of;
 use crate::nodes::inner::{Inner, packet_in};
@@ -21,7 +21,7 @@ use holdfast_packet::{
     MacAddr, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet, icmp, icmpv6, ipv4, ipv6,
     ipv6::PROTOCOL_ICMPV6,
 };
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The maximum number of ICMP errors of each kind per poll, so that a sender that ignores them
 /// cannot cause a flood (RFC 1812, 4.3.2.8; RFC 4443, 2.4 (f)).
@@ -188,7 +188,13 @@ impl<P: Port> Nodes<P> {
         }
         context.counters.add(error_kind.metric(), 1);
         let (mut outgoing, mut outgoing_v6) = (OutboundBurst::new(), OutboundBurst::new());
-        self.other_from_inside(context, error, false, &mut outgoing, &mut outgoing_v6);
+        if replies_v6.is_some() && context.tables.v6.is_none() {
+            // The inside of this gateway takes no IPv6.
+            let own = AddressesV6 { inside: Ipv6Addr::UNSPECIFIED, service: Ipv6Addr::UNSPECIFIED };
+            outgoing_v6.extend(self.inside_v6(context, error, &own));
+        } else {
+            self.other_from_inside(context, error, false, &mut outgoing, &mut outgoing_v6);
+        }
         if let Some(replies) = replies.filter(|_| !outgoing.is_empty()) {
             outgoing.use_policy_of(replies);
             self.outbound(context, &mut outgoing, Origin::Port);
@@ -270,10 +276,11 @@ impl<P: Port> Nodes<P> {
         packet: &ipv6::View<'_>,
         error_kind: IcmpErrorKind,
     ) -> Option<P::Buf> {
-        let addresses = context.tables.v6?;
-        let own = match side {
-            Side::Inside => addresses.inside,
-            Side::Outside => {
+        let own = match (side, context.tables.v6) {
+            (Side::Inside, addresses) => addresses?.inside,
+            // The gateway has no IPv6 address in the tunnel.
+            (Side::Outside, None) => Some(packet.destination()).filter(|it| !it.is_multicast())?,
+            (Side::Outside, Some(addresses)) => {
                 let (first, asked) = (addresses.service, packet.destination());
                 if uses_destination_as_source(context.tables, asked.into(), error_kind)? {
                     asked
@@ -390,7 +397,6 @@ fn is_reportable_v6(packet: &ipv6::View<'_>, error_kind: IcmpErrorKind) -> bool 
 mod tests {
     use super::*;
     use holdfast_packet::frame;
-    use std::net::Ipv6Addr;
 
     const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
     const OTHER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);

@@ -139,7 +139,10 @@ impl<P: Port> Nodes<P> {
         let speaks = context.announce_lease == LeaseState::Valid;
         let is_common = context.tables.answers_for(question.target.into());
         let answers = match question.target {
-            _ if is_common => speaks,
+            // The kernel answers for the machine's own address.
+            target if is_common => {
+                speaks && !context.tables.member.has(Side::Outside, target.into())
+            }
             target => {
                 target == ndp::link_local(context.tables.port_mac(Side::Outside))
                     || context.tables.member.v6_on(Side::Outside) == Some(target)

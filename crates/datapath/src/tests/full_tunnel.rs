@@ -186,6 +186,17 @@ fn unroutable_packet_gets_icmp_unreachable() {
 }
 
 #[test]
+fn gateway_without_inside_ipv6_rejects_it_through_the_tunnel() {
+    let mut bench = v6::full_tunnel_bench();
+    bench.tables.v6 = None;
+    open(&mut bench, true, true);
+    let packet = frame::udp_packet_v6(v6::CLIENT, 1, BEYOND_V6, 53, b"who is there?");
+    assert!(arrive(&mut bench, &[packet]).is_empty());
+    assert_eq!(icmp_errors(&mut bench), [(BEYOND_V6.into(), [1, 0])]);
+    assert_eq!(bench.dropped(DropReason::NoRoute), 1);
+}
+
+#[test]
 fn icmp_unreachable_is_rate_limited() {
     let mut bench = Bench::with_sas(&full_tunnel_client());
     let mut refusals = 0;

@@ -5,7 +5,7 @@
 //! authentic packet arrived. A peer that only answers is found by sending each retransmission from
 //! both addresses.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -97,6 +97,11 @@ impl Ike {
                 sa.path.local = sa.path.local.or(own);
             }
         }
+    }
+
+    /// Sets the address at which peers connect over IPv6.
+    pub const fn set_local_v6(&mut self, address: Option<Ipv6Addr>) {
+        self.settings.config.local_v6 = address;
     }
 
     /// Handles the newest authentic packet of the Child SA `inbound`, which arrived at `local`.

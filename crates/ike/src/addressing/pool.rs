@@ -227,6 +227,9 @@ impl Login<'_> {
                 Choice::Pending | Choice::Exhausted => {}
             }
         }
+        if pool.needs_ipv4 && !lease.iter().any(IpAddr::is_ipv4) {
+            lease.clear();
+        }
         let assigned = [false, true].into_iter().filter_map(|is_v6| sa.assigned(is_v6));
         for address in assigned.filter(|address| !pool.contains(*address)) {
             let substitute = lease.iter().find(|other| other.is_ipv6() == address.is_ipv6());

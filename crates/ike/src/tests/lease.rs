@@ -176,6 +176,28 @@ fn a_peer_without_a_pool_address_gets_no_child_sa() {
     assert_eq!(pair.client.children().count(), 0);
 }
 
+#[test]
+fn gateway_that_rejects_ipv6_leases_no_ipv6_address_without_an_ipv4_address() {
+    let asks_for_both = [&ANY_V4[..], &[0, 8, 0, 0]].concat();
+    for needs_ipv4 in [false, true] {
+        let ranges = vec![AddressRange::only("fd00::1".parse().unwrap())];
+        let device = ClientConfig { configuration: asks_for_both.clone(), ..device(PHONE) };
+        let pair = connected(AddressPool { ranges, needs_ipv4, ..pool() }, device, 1010);
+        assert_eq!(pair.gateway.counters().refused(Refusal::PoolExhausted), u64::from(needs_ipv4));
+    }
+}
+
+#[test]
+fn gateway_that_rejects_ipv6_leases_another_ipv6_address_at_each_login() {
+    let mut pool = AddressPool { needs_ipv4: true, ..pool() };
+    pool.ranges.push(AddressRange::prefix_v6("fd00::".parse().unwrap(), 64));
+    let configuration = [&ANY_V4[..], &[0, 8, 0, 0]].concat();
+    let device = ClientConfig { configuration, ..device(PHONE) };
+    let [first, second] =
+        [1011, 1012].map(|seed| leases(&connected(pool.clone(), device.clone(), seed)));
+    assert!(first[0] == second[0] && first[1] != second[1], "{first:?} {second:?}");
+}
+
 /// Checks that the pool does not lease an address that a peer of a connection without a pool
 /// already holds.
 #[test]

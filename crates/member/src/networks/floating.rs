@@ -108,9 +108,18 @@ impl Succession {
     /// Returns whether the common address or a NAT address belongs to another member's machine. This
     /// member must then not become the owner, or it would take that machine's own traffic.
     pub(crate) fn is_common_foreign(&self, cx: &Context) -> bool {
-        self.machine_with_common(cx)
-            .or_else(|| self.machine_with_nat_address(cx))
-            .is_some_and(|id| id != cx.config.id)
+        // The same holds once this machine has left the network in which ARP moves the address.
+        let has_left = |it: &Traffic| {
+            it.own.host_address().is_some()
+                && it.addresses.is_one_network()
+                && !cx.is_moved_by_hook()
+                && !cx.config.is_on_link(Side::Outside)
+        };
+        cx.config.traffic.as_ref().is_some_and(has_left)
+            || self
+                .machine_with_common(cx)
+                .or_else(|| self.machine_with_nat_address(cx))
+                .is_some_and(|id| id != cx.config.id)
     }
 
     /// Returns every address that has to follow the owner, in ascending order.
@@ -138,6 +147,7 @@ impl Member {
     /// Applies the parts of a new `[addresses]` section that need no restart.
     pub(crate) fn use_addresses(&mut self, now: Nanos, new: Addresses) {
         let Some(traffic) = &mut self.cx.config.traffic else { return };
+        traffic.update_routers_of_targets();
         let used = &mut traffic.addresses;
         let (common, moved_by) = (new.common, new.moved_by);
         let is_renumbered = used.is_one_network()

@@ -1,5 +1,7 @@
 //! The cluster-wide sections that apply to all peers.
 
+use super::later::MACHINE_ADDRESS;
+
 section! {
     /// Configures failback (preemption) after a failover. See [failover](failover.md).
     takeover => name: "takeover", aliases: &[], is_list: false, scope: Cluster;
@@ -28,9 +30,10 @@ section! {
 
     /// The common address (cluster VIP) that peers connect to. It must be within `outside_prefix`,
     /// unless a hook moves it. Without `inside`, it changes without a restart, and a single machine
-    /// may use its own address.
+    /// may use its own address, written as [`"machine"`](networks.md#following-the-machine).
     COMMON => name: "common", aliases: &[Also("vip")], kind: Text, values: "IPv4 address",
-        default: Required, level: Original, content: Public, access: Neutral, change: Restart;
+        default: Required, level: Extended(1, &[super::MACHINE_ADDRESS]),
+        content: Public, access: Neutral, change: Restart;
 
     /// The means by which the floating addresses move: gratuitous ARP and ND, or a
     /// [hook](networks.md#clouds) that calls the network's API. Without `inside`, it changes
@@ -50,9 +53,11 @@ section! {
         values: "at most 32", default: Empty, level: Original, content: Public, access: Neutral,
         change: Restart;
 
-    /// The directly connected network on the outside, which faces the peers.
+    /// The directly connected network on the outside, which faces the peers. With one network on a
+    /// shared interface, omit it to use the machine's network and default router.
     OUTSIDE_PREFIX => name: "outside_prefix", aliases: &[], kind: Text, values: "IPv4 prefix",
-        default: Required, level: Original, content: Public, access: Neutral, change: Restart;
+        default: RequiredIf("with inside or a DPDK device"), level: Original,
+        content: Public, access: Neutral, change: Restart;
 
     /// The default gateway (router) for peers that are not on the outside network.
     OUTSIDE_GATEWAY => name: "outside_gateway", aliases: &[], kind: Text, values: "IPv4 address",
@@ -78,6 +83,11 @@ section! {
     /// option and an IPv6 address in `service`.
     INSIDE_IPV6 => name: "inside_ipv6", aliases: &[], kind: Text, values: "IPv6 address",
         default: Unset, level: Original, content: Public, access: Destinations, change: Restart;
+
+    /// Lets tunnels carry IPv6 without `inside_ipv6`, and answers those packets with an ICMPv6
+    /// error. A full tunnel then keeps a client's IPv6 traffic from bypassing it.
+    REJECT_IPV6 => name: "reject_ipv6", aliases: &[], kind: Boolean, values: "",
+        default: Flag(false), level: Since(27), content: Public, access: Neutral, change: Immediate;
 
     /// The directly connected network on the inside, which faces the targets. Without `inside`,
     /// omit this option and `inside_gateway` too.

@@ -3,6 +3,13 @@
 use crate::LaterValue;
 use std::net::IpAddr;
 
+/// The word that stands for the machine's own address on a shared interface.
+pub const MACHINE: &str = "machine";
+
+/// A common address that follows the machine.
+pub const MACHINE_ADDRESS: LaterValue =
+    LaterValue { level: 27, what: "machine in addresses.common", is_used: |it| it == MACHINE };
+
 /// A health check over UDP.
 pub const UDP_CHECK: LaterValue = LaterValue {
     level: 17,

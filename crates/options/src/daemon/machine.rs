@@ -87,7 +87,8 @@ section! {
         level: Original, content: Public, access: Neutral, change: Restart;
 
     /// The address and TCP port on which the member listens for heartbeats and state
-    /// synchronization from the other members.
+    /// synchronization from the other members. In this member's entry, `"machine:7000"` uses the
+    /// address of a shared outside interface.
     ADDRESS => name: "address", aliases: &[], kind: Text, values: "IP address and port",
         default: Required, level: Original, content: Public, access: Neutral, change: Restart;
 
@@ -165,7 +166,8 @@ section! {
     QUEUES => name: "queues", aliases: &[], kind: Integer(1, 32), values: "a power of two",
         default: Number(1), level: Original, content: Public, access: Neutral, change: Restart;
 
-    /// The MTU in bytes. Raise it for jumbo frames.
+    /// The MTU in bytes. Raise it for jumbo frames. A shared interface follows the kernel's MTU up
+    /// to this value, or up to 1500 without it.
     MTU => name: "mtu", aliases: &[], kind: Integer(1_280, 9_600), values: "",
         default: Derived("the device's MTU"), level: Original, content: Public, access: Neutral,
         change: Restart;
@@ -176,11 +178,14 @@ section! {
         change: Restart;
 
     /// This member's own address on the outside network. It answers ARP and ping, also while the
-    /// member is a standby. A shared interface requires the address that the kernel has on it.
+    /// member is a standby. A shared interface requires an address that the kernel has on it, or
+    /// [`"machine"`](networks.md#following-the-machine).
     ADDRESS => name: "address", aliases: &[], kind: Text, values: "IPv4 address", default: Unset,
         level: Original, content: Public, access: Neutral, change: Restart;
 
-    /// This member's own IPv6 address on the outside network. It requires `addresses.common_ipv6`.
+    /// This member's own IPv6 address on the outside network. It requires `addresses.common_ipv6`,
+    /// except on a shared interface, where peers then connect to this address. There, `"machine"`
+    /// selects the machine's stable address.
     ADDRESS_IPV6 => name: "address_ipv6", aliases: &[], kind: Text, values: "IPv6 address",
         default: Unset, level: Original, content: Public, access: Neutral, change: Restart;
 

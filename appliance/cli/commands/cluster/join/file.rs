@@ -9,7 +9,8 @@ use crate::common::joining::machine::{Draft, Joiner, ask, directory, has_data, r
 use crate::common::joining::{JoinError, MemberOffer, OfferedMember};
 use crate::common::preflight;
 use crate::common::socket_access::find_group;
-use crate::config::{Config, MEMBERS_MAX, SOCKET_DEFAULT};
+use crate::config::{Config, MEMBERS_MAX, SOCKET_DEFAULT, Topic};
+use holdfast_options::daemon::later::MACHINE;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use toml::{Table, Value};
@@ -75,7 +76,8 @@ impl MemberFile {
         if !offer.witness {
             let shared = Draft(offer.shared.parse().map_err(|_| unexpected())?);
             let common = shared.get("addresses", "common");
-            if common.is_some() && common == template.get("outside", "address") {
+            let is_machines = common.and_then(Value::as_str) == Some(MACHINE);
+            if is_machines || common.is_some() && common == template.get("outside", "address") {
                 return Err(JoinError::new(
                     "the cluster has no floating address, so this machine could never take over",
                     "run `holdfast cluster invite --floating ADDRESS` on the first member",
@@ -141,7 +143,9 @@ impl MemberFile {
                 "stop holdfastd, move the directory's contents away, and use the same token again",
             ));
         }
-        let faults = preflight::machine_faults(path, &text, &config);
+        let mut faults = preflight::machine_faults(path, &text, &config);
+        let misfits = config.warnings.iter().filter(|it| it.topic == Some(Topic::MachineNetwork));
+        faults.extend(misfits.map(|it| it.problem.clone()));
         if !faults.is_empty() {
             return Err(unusable(faults.iter()));
         }
@@ -251,6 +255,10 @@ fn own_addresses(
         }
         for (option, name) in OWN_OPTIONS {
             let Some(owners) = template.get(side, option) else { continue };
+            // The owner's IPv6 endpoint belongs to its machine.
+            if option == "address_ipv6" && owners.as_str() == Some(MACHINE) {
+                continue;
+            }
             let is_address = option.starts_with("address");
             // The kernel has already supplied the subnet and the router of a shared interface.
             let device = draft.get(side, "device").and_then(Value::as_str);
@@ -266,7 +274,10 @@ fn own_addresses(
                     format!("this member's {name} on the {side} network (the owner has {owners})");
                 draft.set(side, option, require(&what, &flag)?);
             }
-            if is_address && draft.get(side, option) == Some(owners) {
+            if is_address
+                && owners.as_str() != Some(MACHINE)
+                && draft.get(side, option) == Some(owners)
+            {
                 let message = format!("the owner already has the {side} address {owners}");
                 return Err(JoinError::new(message, format!("give an unused address with {flag}")));
             }
@@ -279,7 +290,9 @@ fn own_addresses(
 fn agent_address(draft: &mut Draft, template: &Draft, cluster: IpAddr) {
     let text =
         |file: &Draft, section, option| Some(file.get(section, option)?.as_str()?.to_owned());
-    let owners = text(template, "targets", "listen").and_then(|it| it.parse::<SocketAddr>().ok());
+    let owners =
+        text(template, "targets", "listen").map(|it| it.replace(MACHINE, &cluster.to_string()));
+    let owners = owners.and_then(|it| it.parse::<SocketAddr>().ok());
     let Some(owners) = owners.filter(|_| draft.get("targets", "listen").is_none()) else { return };
     let ip_of = |file, option| text(file, "inside", option)?.parse::<IpAddr>().ok();
     let mut on_port = ["address", "address_ipv6"].into_iter();

@@ -68,6 +68,7 @@ fn adopt_addresses(
         (Some(uplink.network.to_string()), uplink.router.map(|it| it.to_string()));
     let mut options = vec![("address", Some(uplink.address.to_string()))];
     if side == "outside"
+        && cluster("outside_prefix").is_some()
         && (network != cluster("outside_prefix") || router != cluster("outside_gateway"))
     {
         options.extend([("network", network), ("gateway", router)]);

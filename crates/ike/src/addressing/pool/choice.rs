@@ -154,9 +154,14 @@ impl Login<'_> {
         candidates
             .retain(|address| address.is_ipv6() == is_v6 && !sa.authenticated.is_name_unproven());
         let own = candidates.clone();
-        let ranges = pool.unreserved(is_v6).starting_at(default_address_hash(identity));
+        // strongSwan 5.9 on a host without IPv6 hangs if it fails to install the same address twice.
+        let is_single_use = is_v6 && pool.needs_ipv4;
+        let start =
+            if is_single_use { sa.local_spi.0.into() } else { default_address_hash(identity) };
+        let ranges = pool.unreserved(is_v6).starting_at(start);
         let dynamic = Dynamic { ranges, fixed, outranked };
-        candidates.extend(self.preferred(cx.settings, cx.sas, &dynamic, wish));
+        let preferred = self.preferred(cx.settings, cx.sas, &dynamic, wish).into_iter();
+        candidates.extend(preferred.filter(|it| !is_single_use || *it == wish));
         // Continue past a pending candidate, so that all relevant probes run in parallel.
         let (mut is_pending, mut found) = (false, None);
         for address in candidates {

@@ -24,6 +24,8 @@ pub struct AddressPool {
     /// The pool's addresses that lie within the inside network, where the gateway answers ARP and
     /// neighbour solicitations for their peers.
     pub on_link: Vec<AddressRange>,
+    /// Whether an IPv6 address alone is of no use to a peer, because the gateway rejects IPv6.
+    pub needs_ipv4: bool,
     /// The parts of the address pool's `ranges` that are assigned only by a RADIUS server or by
     /// `fixed`.
     pub reserved: Vec<AddressRange>,

@@ -148,9 +148,9 @@ impl fmt::Display for Fault {
                 "it cannot run a target health check, or the checks fail only on this member",
             ),
             Self::Descriptors => f.write_str("it has run out of file descriptors"),
-            Self::ForeignAddress => {
-                f.write_str("a NAT address or the common address belongs to another machine")
-            }
+            Self::ForeignAddress => f.write_str(
+                "a NAT address or the common address belongs to another machine or network",
+            ),
             Self::NoHook => f.write_str("it runs no hook that moves the floating addresses"),
             Self::HookFailed => f.write_str("its hook did not move the floating addresses"),
             Self::HookUnusable => f.write_str("its hook could not move the floating addresses"),
