@@ -7,6 +7,7 @@ mod duplicates;
 mod election_order;
 mod failover;
 mod golden;
+mod interruptions;
 mod keys;
 mod leases;
 mod mark_holders;

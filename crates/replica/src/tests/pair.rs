@@ -13,7 +13,7 @@ fn led_by(voter: MemberId, learner: MemberId) -> Configuration {
 }
 
 /// Shrinks a cluster of three to a pair, and returns its owner and its standby.
-fn pair(seed: u64) -> (Network, MemberId, MemberId) {
+pub(super) fn pair(seed: u64) -> (Network, MemberId, MemberId) {
     let (mut network, owner) = settled(seed, Conditions::default());
     let [standby, removed] = others(&network, owner)[..] else { panic!("three members") };
     begin(&mut network, owner, None, Some(removed)).unwrap();
