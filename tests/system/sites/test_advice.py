@@ -20,7 +20,7 @@ class AdviceTest(unittest.TestCase):
         actions = dict(ENTRY.findall(table))
         self.assertEqual(len(actions), table.count('";\n'))
         sites = "".join(it.read_text() for it in HARNESS.parent.glob("*.py"))
-        followed = {code for it in re.findall(r"\badvice\(([^)]*)", sites) for code in re.findall(r'"(\w+)"', it)}
+        followed = {code for it in re.findall(r"\badvice\((.*)", sites) for code in re.findall(r'"(\w+)"', it)}
         wanted = {code for code, text in actions.items() if NAMES_SOMETHING.search(text)} - followed
         self.assertEqual(wanted, {*self.listed["followed"], *(code for it in self.listed["untested"] for code in it["codes"])})
 
