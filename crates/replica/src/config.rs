@@ -29,7 +29,7 @@ pub struct Compaction {
     /// first.
     pub bytes: u64,
     /// The number of compacted Raft log entries that stay in memory for slightly lagging followers.
-    /// Their size is limited to `bytes`.
+    /// A leader keeps more while a follower catches up. Their size is always limited to `bytes`.
     pub retained_entries: u64,
     /// The time after which a deleted SA key is erased from all Raft log and snapshot files. A key
     /// counts as deleted when its SA is deleted or when a log entry containing it is overwritten.

@@ -23,8 +23,8 @@ use crate::store::{configuration_from_raft, entry_from_raft};
 use crate::{Replica, ReplicaError, Superseded};
 use holdfast_cluster::{Command, Effect, MemberId, Mutation, mutated};
 use holdfast_packet::Nanos;
-use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
+use raft::{ProgressState, Ready};
 use std::collections::VecDeque;
 
 /// The batches of Raft log writes that were handed to the caller but not yet reported as stored.
@@ -375,12 +375,30 @@ impl Replica {
         }
     }
 
+    /// Returns how many applied entries this leader's slowest running follower may still need.
+    /// Without them, a follower would need the next snapshot as soon as it has stored one.
+    fn entries_needed_by_followers(&self) -> u64 {
+        let needed = self.node.raft.prs().iter().filter_map(|(id, progress)| {
+            let is_follower = self.is_leader() && *id != self.config.id.0;
+            let is_running = progress.pending_snapshot > 0 || self.is_active(MemberId(*id));
+            let next = match progress.state {
+                ProgressState::Snapshot => progress.pending_snapshot.saturating_add(1),
+                ProgressState::Probe => progress.next_idx,
+                ProgressState::Replicate => progress.matched.saturating_add(1),
+            };
+            (is_follower && is_running && next >= self.node.store().first()).then_some(next)
+        });
+        needed.min().map_or(0, |next| self.state.applied().saturating_add(1).saturating_sub(next))
+    }
+
     /// Compacts the log once enough entries are applied, or once deleted keys are due for removal.
     pub(crate) fn compact_if_due(&mut self, now: Nanos) {
-        let (store, rule) = (self.node.mut_store(), self.config.compaction);
+        let (store, mut rule) = (self.node.store(), self.config.compaction);
         if self.writes.snapshot_pending() || !self.compactor.is_due(store, &self.state, rule, now) {
             return;
         }
+        rule.retained_entries = rule.retained_entries.max(self.entries_needed_by_followers());
+        let store = self.node.mut_store();
         let Some(checkpoint) = self.compactor.compact(store, &self.state, rule) else { return };
         let number = self.writes.next_number();
         // No sync is needed, because the uncompacted log already holds the same data.

@@ -192,12 +192,13 @@ impl LogStore {
         self.snapshot = self.metadata(image);
         self.data = Some(image.data.clone());
         let forget_to = image.index.saturating_sub(retained);
-        let mut bytes: u64 = self.entries.iter().map(|entry| entry.data.len() as u64).sum();
+        let size = |entry: &Entry| entry.data.len().saturating_add(size_of::<Entry>()) as u64;
+        let mut bytes: u64 = self.entries.iter().map(size).sum();
         let forget_to = forget_to.max(1);
         while self.first() <= forget_to || (self.first() <= image.index && bytes > retained_bytes) {
             let Some(mut entry) = self.entries.pop_front() else { break };
             self.before = (entry.index, entry.term);
-            bytes = bytes.saturating_sub(entry.data.len() as u64);
+            bytes = bytes.saturating_sub(size(&entry));
             wipe(&mut entry.data);
         }
         let behind = self.entries.iter().filter(|entry| entry.index > image.index);
