@@ -18,7 +18,6 @@
 //! configuration then continues, whichever member has the higher term.
 
 use crate::Replica;
-use crate::envelope::Envelope;
 use crate::output::EntryKind;
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_packet::Nanos;
@@ -101,6 +100,31 @@ impl Replica {
     pub fn is_sole_voter(&self) -> bool {
         let Configuration { voters, outgoing, .. } = &self.configuration;
         voters.union(outgoing).eq([&self.config.id])
+    }
+
+    /// Commits the stored entry that ends the removal of the only other voter, if nobody leads.
+    ///
+    /// That voter halts once it knows that the entry is committed. This member can miss the commit
+    /// index or lose it in a power failure, and would then wait for the other's vote for ever.
+    ///
+    /// No leader can replace the entry, because every majority before, during and after the change
+    /// includes this member, which does not vote for a log that is behind its own.
+    pub(crate) fn finish_removal_alone(&mut self) {
+        let Configuration { voters, outgoing, learners_next, .. } = &self.configuration;
+        let is_last_voter = voters.iter().eq([&self.config.id])
+            && outgoing.len() == 2
+            && outgoing.contains(&self.config.id)
+            && learners_next.is_empty();
+        if !is_last_voter || self.leader().is_some() || self.writes.are_pending() {
+            return;
+        }
+        let unapplied = self.node.store().entries_after(self.state.applied());
+        if let Some(end) = unapplied.iter().find(|entry| entry.kind == EntryKind::Configuration) {
+            let raft = &mut self.node.raft;
+            raft.raft_log.commit_to(end.index);
+            // An election must not span two configurations.
+            raft.become_follower(raft.term, raft::INVALID_ID);
+        }
     }
 
     /// Returns whether this member is the only voter and may not elect itself yet.

@@ -181,6 +181,7 @@ impl Replica {
             return;
         }
         let due = self.ticks.take_due(now);
+        self.finish_removal_alone();
         let waits = self.sole_voter_waits(now);
         // An election takes the candidate's sync and then a voter's. If both counted against one
         // timeout, disks that are fast enough for commits could be too slow for elections.
