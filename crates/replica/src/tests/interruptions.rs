@@ -4,7 +4,8 @@ use super::members::{begin, configuration, finish, voters};
 use super::pair::pair;
 use super::{drain, others, settled};
 use crate::Compaction;
-use crate::testing::{Conditions, Network};
+use crate::testing::{Conditions, Network, WAL_KEY};
+use crate::wal::{WalKey, recover};
 use holdfast_cluster::MemberId;
 use std::ops::Range;
 
@@ -51,6 +52,26 @@ fn compaction_during_a_slow_snapshot_transfer_does_not_cause_endless_snapshots()
     catch_up(&mut network, owner, behind);
     let snapshots = network.replaced(behind);
     assert!(snapshots <= 2, "the follower needed {snapshots} snapshots");
+}
+
+#[test]
+fn entries_kept_for_a_snapshot_transfer_are_limited_and_stay_off_the_disk() {
+    let (mut network, owner, behind) = sending_snapshot(3);
+    let first = |network: &Network| network.replica(owner).unwrap().node.store().first();
+    network.replica_mut(owner).unwrap().config.compaction.bytes = 32 * 1024;
+    network.lose_snapshots_on_the_way();
+    let sent = network.replica(owner).unwrap().node.store().snapshot_index();
+    write_entries(&mut network, owner, 100..200);
+    assert_eq!(first(&network), sent + 1);
+    let stored = recover(&WalKey::new(&WAL_KEY), &network.disk_mut(owner).files()).unwrap();
+    assert!(stored.recovered.entries.iter().all(|entry| entry.index > sent + 50));
+
+    for _ in 0..5 {
+        write_entries(&mut network, owner, 100..200);
+    }
+    assert!(first(&network) > sent + 500);
+    network.with_replica(owner, |replica, now| replica.peer_down(now, behind));
+    catch_up(&mut network, owner, behind);
 }
 
 /// See <https://github.com/etcd-io/etcd/issues/7470>.
@@ -109,6 +130,25 @@ fn last_member_leads_after_a_power_failure_just_as_the_removed_owner_halts() {
         network.crash(standby);
         network.start(standby);
         network.run_until("the last member leads alone", 3_000, |it| it.owner() == Some(standby));
+    }
+}
+
+#[test]
+fn removal_of_a_pairs_owner_ends_after_a_power_failure_at_any_moment_of_its_last_steps() {
+    for seed in 0..40 {
+        let (mut network, owner, standby) = pair(seed);
+        begin(&mut network, owner, None, Some(owner)).unwrap();
+        network.run_until("the standby leads", 3_000, |it| it.owner() == Some(standby));
+        network.run_for_us(seed * 50);
+        network.crash(standby);
+        network.start(standby);
+        network.run_until("the owner is removed", 5_000, |it| {
+            it.has_ended(owner) || !configuration(it, standby).contains(owner)
+        });
+        // If the removed member was elected again, its last message is lost.
+        network.isolate(owner);
+        network.run_until("the last member leads alone", 3_000, |it| it.owner() == Some(standby));
+        assert_eq!(configuration(&network, standby), &voters(&[standby.0]), "seed {seed}");
     }
 }
 
