@@ -237,6 +237,18 @@ impl Firewall {
         })
     }
 
+    /// Returns a chain that forwards a port of a loopback address elsewhere, as for a container.
+    pub(super) fn redirecting_loopback(&self) -> Option<&Chain> {
+        let is_loopback = |it: &Condition| {
+            it.field == Field::Destination
+                && !it.is_negated
+                && it.values.iter().any(|it| it.starts_with("127."))
+        };
+        let redirects =
+            |it: &Rule| it.action == Action::Redirect && it.conditions.iter().any(is_loopback);
+        self.chains.iter().find(|it| it.hook != "output" && it.rules.iter().any(redirects))
+    }
+
     /// Returns true if the chain certainly drops the packet, false if it may accept the packet, and
     /// `None` if the calling chain or the policy decides.
     fn drops(&self, chain: &Chain, probe: &Probe<'_>, jumps_left: &mut usize) -> Option<bool> {

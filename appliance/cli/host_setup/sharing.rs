@@ -73,6 +73,17 @@ pub(in crate::cli) fn examine(
         findings.extend(problems.is_empty().then(|| passed(check, otherwise)));
         findings.extend(problems.into_iter().map(|it| finding(check, it.0, it.1, it.2)));
     }
+    // This is a warning for a new gateway, which has no access rules yet.
+    if let Some(chain) = firewall
+        .redirecting_loopback()
+        .filter(|_| running.is_none() && traffic.addresses.nat.machine_networks)
+    {
+        let what = format!(
+            "{chain} publishes a port only on loopback, but users may reach it at the container's own address"
+        );
+        let remedy = "deny the containers' network in the access rules; see docs/networks.md";
+        findings.push(finding("firewall", Verdict::Advice, what, remedy));
+    }
     if traffic.addresses.moved_by == MovedBy::Hook && traffic.addresses.common != address {
         // A running daemon reports the missing hook as a problem itself.
         findings.extend(missing_hook(file).filter(|_| running.is_none()));

@@ -27,12 +27,15 @@ pub struct Network {
 }
 
 impl Network {
-    /// Returns an IPv4 prefix and all prefixes that contain it.
+    /// Returns the prefix and all prefixes that contain it, the widest first.
     pub(crate) fn supernets(self) -> impl Iterator<Item = Self> {
-        (0..=self.length).filter_map(move |length| {
-            let IpAddr::V4(address) = self.address else { return None };
-            let mask = !u32::MAX.checked_shr(length.into()).unwrap_or(0);
-            Some(Self { address: Ipv4Addr::from(address.to_bits() & mask).into(), length })
+        (0..=self.length).map(move |length| {
+            let mask = !u128::MAX.checked_shr(length.into()).unwrap_or(0);
+            let address = match self.address {
+                IpAddr::V4(it) => IpAddr::V4((it.to_bits() & (mask >> 96) as u32).into()),
+                IpAddr::V6(it) => IpAddr::V6((it.to_bits() & mask).into()),
+            };
+            Self { address, length }
         })
     }
 

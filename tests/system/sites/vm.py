@@ -190,6 +190,9 @@ def stop(lab: OneMachine) -> None:
     lab.vm.run("systemctl stop holdfastd")
     lab.expect_sessions()
     lab.vm.run(f"! ip route get {POOL_ADDRESS}")
+    lab.vm.run(f"holdfast host remove-routes; ip route get {POOL_ADDRESS}")
+    # This unit runs at boot, before the network starts.
+    lab.vm.run(f"systemctl restart holdfast-host; ! ip route get {POOL_ADDRESS}")
     lab.vm.run("holdfast host remove-routes")
     changes = set(network_state(lab.vm).splitlines()) ^ set(lab.untouched.splitlines())
     expect(not changes, f"the daemon has left changes behind: {sorted(changes)}")
@@ -203,6 +206,30 @@ def stop(lab: OneMachine) -> None:
     expect_recovery()
     expect(child_sas(lab) - before, "the keys from before the stop are still in use")
     lab.start_downloads()
+
+
+def networks(lab: OneMachine) -> None:
+    """The user reaches a NIC that is added later. `status` and `doctor` name what prevents that."""
+    second, server = "10.114.0.2", "10.114.0.3"
+    # The kernel refuses all changes to a table that another process owns.
+    owner = '(echo "add table ip holdfast { flags owner; }"; sleep infinity) | nft --interactive'
+    # An earlier daemon may have left its table behind.
+    lab.vm.run("nft 'add table ip holdfast; delete table ip holdfast'")
+    lab.vm.run(f"systemd-run --unit owner sh -c '{owner}'")
+    eventually(lambda: lab.vm.run("nft list table ip holdfast | grep owner"))
+    assert lab.web.init
+    shell(f"ip link add private netns {lab.vm.pid} type veth peer private netns {lab.web.init.pid}")
+    for machine, address in (lab.web, server), (lab.vm, second):
+        machine.run(f"ip address add {address}/20 dev private; ip link set private up")
+    with advice(lab.vm, "kernel_setup_failed"):
+        lab.vm.run("systemctl stop owner")
+    expect(eventually(lambda: lab.exchange(server, HTTP))[0] == second, "the server sees another address")
+    lab.vm.run("nft 'table inet closed { chain through { type filter hook forward priority 0; policy drop; }; }'")
+    expect(not is_open(lab.laptop, server, HTTP), "the firewall does not apply")
+    findings = lab.vm.run("holdfast doctor", codes=(0, 1, 3))
+    lab.vm.run("\n".join(re.findall(r"`(nft insert rule inet closed [^`]+)`", findings)))
+    lab.exchange(server, HTTP)
+    lab.vm.run("nft delete table inet closed; ip link delete private")
 
 
 def firewall(lab: OneMachine) -> None:
@@ -247,5 +274,6 @@ def ports(lab: OneMachine) -> None:
     lab.expect_service(OWN)
 
 
-PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, follow, ipv6, firewall]
+PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, follow, ipv6]
+PARTS += [networks, firewall]
 NEEDS: dict[object, list[object]] = {}

@@ -10,6 +10,7 @@ use holdfast_datapath::{HostTable, MachineRoutes, Tables};
 use holdfast_ipsec::AddressRange;
 use holdfast_netdev::{Claims, Keeper, Network, Peers};
 use holdfast_packet::Side;
+use holdfast_packet::route::{MachineRoute, NextHop};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -83,7 +84,13 @@ impl Facts {
         if self.has_bgp_neighbours && self.insides.contains(&own) {
             claims.tcp_ports = vec![PORT..=PORT, LOCAL_PORTS.start..=LOCAL_PORTS.end - 1];
         }
-        let reaching = networks.local.iter().filter(|(_, range)| range.contains(own));
+        // The hosts of the machine's other networks send through its routes too.
+        let behind = self.host.routes.iter().flat_map(|it| it.all());
+        let behind: Vec<_> =
+            behind.filter(|it| matches!(it.next_hop, NextHop::Kernel | NextHop::Local)).collect();
+        let reaching = networks.local.iter().filter(|(_, range)| {
+            range.contains(own) || behind.iter().any(|it| overlaps(it, range))
+        });
         let reaching: BTreeSet<usize> = reaching.map(|(connection, _)| *connection).collect();
         // A network around the machine itself also contains hosts that are behind no tunnel.
         let is_remote = |(connection, range): &&(usize, AddressRange)| {
@@ -115,6 +122,11 @@ fn subnet_of(range: &AddressRange) -> Option<Network> {
     let network = IpAddr::V4(first.to_bits().checked_sub(1)?.into());
     let mut prefixes = Network::covering(network, range.span() + 2);
     prefixes.next().filter(|_| prefixes.next().is_none())
+}
+
+fn overlaps(route: &MachineRoute, range: &AddressRange) -> bool {
+    range.contains(IpAddr::V4(route.network))
+        || matches!(range.first(), IpAddr::V4(first) if route.contains(first))
 }
 
 #[derive(Debug)]
@@ -234,6 +246,10 @@ fn run(
         if let Some(error) = error.as_ref().filter(|_| error != reported) {
             log::warn!(interface, "{error}; Holdfast tries again every second");
         }
+        // One failure may be a race with an interface that comes or goes.
+        let lasting = error.as_ref().filter(|_| reported.is_some());
+        reporter.failure =
+            lasting.map(|it| holdfast_api::Problem::kernel_setup_failed(interface, it));
         reported = error;
         reporter.round(interface, &keeper, is_owner);
     }
@@ -284,6 +300,10 @@ mod tests {
             (vec![member, inside], Some(inside))
         );
         assert_eq!(facts.claims(&[Side::Outside], true), Claims::default());
+        let containers =
+            MachineRoute { network: [10, 8, 0, 0].into(), length: 15, next_hop: NextHop::Kernel };
+        facts.host.routes = Some(MachineRoutes::new(vec![containers]).into());
+        assert_eq!(facts.claims(&Side::ALL, false).peers.networks.len(), 2);
         facts.host.is_moved_by_hook = true;
         let claims = facts.claims(&Side::ALL, false);
         assert_eq!((claims.peers.owner, claims.moved), (None, vec![inside]));

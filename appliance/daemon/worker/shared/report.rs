@@ -38,6 +38,8 @@ pub(super) struct Reporter {
     side: Side,
     own: Ipv4Addr,
     lro: Lro,
+    /// The step that keeps failing in the thread's rounds.
+    pub(super) failure: Option<Problem>,
     rounds: u8,
     driver_notice: Option<Problem>,
 }
@@ -52,7 +54,16 @@ impl Reporter {
         let side = if sides.contains(&Side::Inside) { Side::Inside } else { Side::Outside };
         let lro = Lro::default();
         (
-            Self { reports: to_controller, tables, side, own, lro, rounds: 0, driver_notice },
+            Self {
+                reports: to_controller,
+                tables,
+                side,
+                own,
+                lro,
+                failure: None,
+                rounds: 0,
+                driver_notice,
+            },
             Reports { reports, tables: to_thread },
         )
     }
@@ -82,7 +93,13 @@ impl Reporter {
             side: self.side,
             address: self.own,
             ports: Arc::new(SkippedPorts::new(keeper.machine_ports())),
-            problems: self.lro.refusing.iter().map(Problem::lro_enabled).collect(),
+            problems: self
+                .lro
+                .refusing
+                .iter()
+                .map(Problem::lro_enabled)
+                .chain(self.failure.clone())
+                .collect(),
             notices: shortage.into_iter().chain(self.driver_notice.clone()).collect(),
         });
     }

@@ -263,6 +263,9 @@ problems! {
     KernelPortsTaken = kernel_ports_taken(address, count) about address:
         "nat.host_ports leaves this machine only {count} ports for its own connections from {address}",
         "set `nat.host_ports` to a range outside net.ipv4.ip_local_port_range, usually 10000-29999";
+    KernelSetupFailed = kernel_setup_failed(interface, error) about interface:
+        "the machine is not fully set up for sharing {interface}: {error}",
+        "check that the kernel can load its modules, such as those of nftables, and that the disk has room";
     LroEnabled = lro_enabled(interface) about interface:
         "{interface} refuses to turn off large receive offload (LRO), so downloads through tunnels can stall",
         "turn off LRO or receive segment coalescing in the hypervisor, or use another NIC model";

@@ -77,6 +77,12 @@ impl MachineRoutes {
         Self { routes, map }
     }
 
+    /// Returns the routes, the widest first.
+    #[must_use]
+    pub fn all(&self) -> &[MachineRoute] {
+        &self.routes
+    }
+
     /// Returns the narrowest route to `address`.
     #[inline]
     #[must_use]

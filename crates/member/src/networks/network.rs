@@ -301,7 +301,9 @@ impl Networks {
                     if side == Side::Outside && self.shards.is_silent(now, address) {
                         self.shards.learn(cx, tables, now, address, host);
                     }
-                    if side == Side::Inside && cx.config.is_hop_inside(address) {
+                    if side == Side::Inside
+                        && (cx.config.is_hop_inside(address) || tables.is_machine_hop(address))
+                    {
                         self.keep_host(now, address);
                     }
                     let sighting =

@@ -1,13 +1,12 @@
 //! The text form of the routes and rules that keep packets for peers from leaving in clear. The
 //! daemon saves it, so that they exist after a boot before any interface is up.
 
-use super::routes::{reconcile, route};
+use super::routes::{has_ipv6, reconcile, route, transit_rules};
 use super::rules::{HOSTS, NETWORKS, Rule, TRANSIT};
 use crate::Network;
 use crate::netlink::Route;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
 
 /// The keyword, table, rank and kind of each saved route. None of them needs an interface.
 const KINDS: [(&str, u32, u32, u8); 4] = [
@@ -38,21 +37,19 @@ pub fn restore_blocks(text: &str) -> io::Result<()> {
     let mut routes = BTreeSet::new();
     let mut rules = BTreeSet::from([Rule::End, Rule::Lookup(HOSTS), Rule::Lookup(NETWORKS)]);
     let mut add = |line: &str| {
-        Some(match line.trim().split_once(' ')? {
-            ("listener", port) => rules.insert(Rule::Skip(port.parse().ok()?)),
+        match line.trim().split_once(' ')? {
+            ("listener", port) => _ = rules.insert(Rule::Skip(port.parse().ok()?)),
             ("interface", name) if name.len() < libc::IFNAMSIZ => {
-                rules.insert(Rule::Transit(name.to_owned()))
+                rules.extend(transit_rules(name));
             }
             (word, prefix) => {
                 let (_, table, rank, kind) = KINDS.into_iter().find(|it| it.0 == word)?;
                 let (address, length) = prefix.split_once('/')?;
-                let to = Network {
-                    address: IpAddr::V4(address.parse().ok()?),
-                    length: length.parse().ok()?,
-                };
-                routes.insert(route(table, to, rank, kind))
+                let to = Network { address: address.parse().ok()?, length: length.parse().ok()? };
+                routes.insert(route(table, to, rank, kind));
             }
-        })
+        }
+        Some(())
     };
     if let Some(at) = text.lines().position(|line| add(line).is_none()) {
         return Err(io::Error::other(format!("line {} is damaged", at + 1)));
@@ -60,6 +57,7 @@ pub fn restore_blocks(text: &str) -> io::Result<()> {
     if !Rule::installed()?.is_empty() {
         return Ok(());
     }
+    routes.retain(|it| it.to.address.is_ipv4() || has_ipv6());
     reconcile(&BTreeSet::new(), &routes, Route::set)?;
     reconcile(&BTreeSet::new(), &rules, Rule::set)
 }

@@ -59,9 +59,9 @@ impl Forwarding {
     }
 
     fn open(&mut self, interfaces: &BTreeSet<u32>) -> io::Result<()> {
-        let ruled = guarded()?;
+        let ruled = Rule::installed()?;
         let before: BTreeSet<_> =
-            ruled.iter().chain(self.table.iter().flatten()).cloned().collect();
+            guarded(&ruled).chain(self.table.iter().flatten()).cloned().collect();
         if interfaces.is_empty() {
             before.iter().try_for_each(|name| restore(name))?;
             if self.table.is_some() || !before.is_empty() {
@@ -85,7 +85,11 @@ impl Forwarding {
             configure(self.tun, CONF_ACCEPT_SOURCE_ROUTE, false)?;
             self.table = Some(wanted.clone());
         }
-        wanted.difference(&ruled).try_for_each(|name| Rule::Guard(name.clone()).set(true))?;
+        wanted
+            .iter()
+            .flat_map(|name| rules_of(name))
+            .filter(|it| !ruled.contains(it))
+            .try_for_each(|it| it.set(true))?;
         let names = wanted.iter().map(String::as_str).chain([HOST_INTERFACE]);
         names
             .filter(|it| !forwards(it))
@@ -135,24 +139,30 @@ impl Drop for Forwarding {
 
 /// Undoes what an earlier process has left.
 pub(super) fn remove() -> io::Result<()> {
-    guarded()?.iter().try_for_each(|name| restore(name))?;
+    guarded(&Rule::installed()?).try_for_each(|name| restore(name))?;
     if netfilter::rule_count() > 0 { netfilter::remove() } else { Ok(()) }
 }
 
-fn guarded() -> io::Result<BTreeSet<String>> {
-    let name = |rule| if let Rule::Guard(name) = rule { Some(name) } else { None };
-    Ok(Rule::installed()?.into_iter().filter_map(name).collect())
+fn rules_of(name: &str) -> [Rule; 2] {
+    [Rule::Local(name.to_owned()), Rule::Guard(name.to_owned())]
 }
 
-/// Gives an interface the machine's setting for forwarding again, and then removes its rule.
+fn guarded(rules: &BTreeSet<Rule>) -> impl Iterator<Item = &String> {
+    rules.iter().filter_map(|rule| match rule {
+        Rule::Local(name) | Rule::Guard(name) => Some(name),
+        _ => None,
+    })
+}
+
+/// Gives an interface the machine's setting for forwarding again, and then removes its rules.
 fn restore(name: &str) -> io::Result<()> {
     if forwards(name) && !forwards("all") {
         configure(index_of(name)?, CONF_FORWARDING, false)?;
     }
-    match Rule::Guard(name.to_owned()).set(false) {
+    rules_of(name).iter().rev().try_for_each(|rule| match rule.set(false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         outcome => outcome,
-    }
+    })
 }
 
 fn forwards(name: &str) -> bool {

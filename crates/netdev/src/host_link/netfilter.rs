@@ -7,7 +7,7 @@
 //!   chain forward {
 //!     iifname holdfast-host oifname holdfast-host drop
 //!     oifname holdfast-host ct direction reply accept
-//!     iifname GUARDED drop
+//!     iifname GUARDED oifname != GUARDED drop
 //!   }
 //! }
 //! ```
@@ -49,14 +49,14 @@ fn load(source: &str, key: i32) -> Vec<u8> {
     expression(source, &[REGISTER, &key.to_be_bytes()])
 }
 
-fn equals(value: &[u8]) -> Vec<u8> {
-    expression("cmp", &[REGISTER, &libc::NFT_CMP_EQ.to_be_bytes(), &fields(&[value])])
+fn compare(operator: i32, value: &[u8]) -> Vec<u8> {
+    expression("cmp", &[REGISTER, &operator.to_be_bytes(), &fields(&[value])])
 }
 
-fn interface(key: i32, name: &str) -> Vec<u8> {
+fn interface(key: i32, operator: i32, name: &str) -> Vec<u8> {
     let mut name = name.as_bytes().to_vec();
     name.resize(libc::IFNAMSIZ, 0);
-    [load("meta", key), equals(&name)].concat()
+    [load("meta", key), compare(operator, &name)].concat()
 }
 
 fn verdict(code: i32) -> Vec<u8> {
@@ -104,13 +104,16 @@ fn replace(requests: Vec<Vec<u8>>) -> io::Result<()> {
 }
 
 pub(super) fn install(guarded: &BTreeSet<String>) -> io::Result<()> {
-    let from = |name: &str| interface(libc::NFT_META_IIFNAME, name);
-    let to_peer = || interface(libc::NFT_META_OIFNAME, HOST_INTERFACE);
+    let from = |name: &str| interface(libc::NFT_META_IIFNAME, libc::NFT_CMP_EQ, name);
+    let to_peer = || interface(libc::NFT_META_OIFNAME, libc::NFT_CMP_EQ, HOST_INTERFACE);
     let [mask, zero] = [STATUS_DNAT, 0].map(|it| fields(&[&it.to_ne_bytes()]));
     let dnat = expression("bitwise", &[REGISTER, REGISTER, &4_u32.to_be_bytes(), &mask, &zero]);
     // A container's published port keeps seeing the peer's address.
-    let is_direct = [load("ct", libc::NFT_CT_STATUS), dnat, equals(&[0; 4])].concat();
-    let is_reply = [load("ct", libc::NFT_CT_DIRECTION), equals(&[DIRECTION_REPLY])].concat();
+    let is_direct =
+        [load("ct", libc::NFT_CT_STATUS), dnat, compare(libc::NFT_CMP_EQ, &[0; 4])].concat();
+    let is_reply =
+        [load("ct", libc::NFT_CT_DIRECTION), compare(libc::NFT_CMP_EQ, &[DIRECTION_REPLY])]
+            .concat();
     let fixed: [_; FIXED_RULES] = [
         rule(POSTROUTING, &[from(HOST_INTERFACE), is_direct, expression("masq", &[])]),
         rule(FORWARD, &[from(HOST_INTERFACE), to_peer(), verdict(libc::NF_DROP)]),
@@ -122,7 +125,11 @@ pub(super) fn install(guarded: &BTreeSet<String>) -> io::Result<()> {
         chain(FORWARD, b"filter\0", libc::NF_INET_FORWARD, 0),
     ];
     requests.extend(fixed);
-    requests.extend(guarded.iter().map(|it| rule(FORWARD, &[from(it), verdict(libc::NF_DROP)])));
+    // With br_netfilter, the frames that stay within a bridge pass this hook too.
+    let leaves = |name: &str| interface(libc::NFT_META_OIFNAME, libc::NFT_CMP_NEQ, name);
+    requests.extend(
+        guarded.iter().map(|it| rule(FORWARD, &[from(it), leaves(it), verdict(libc::NF_DROP)])),
+    );
     replace(requests)
 }
 

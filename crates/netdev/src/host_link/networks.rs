@@ -50,6 +50,7 @@ impl MachineNetworks {
                 _ if route.interface == LOOPBACK => NextHop::Closed,
                 _ if network.is_link_local() || network.is_multicast() => NextHop::Closed,
                 libc::RTN_LOCAL => NextHop::Local,
+                _ if route.gateway == Some(Ipv4Addr::UNSPECIFIED) => NextHop::Kernel,
                 libc::RTN_UNICAST if route.interface == shared && source.unwrap_or(own) == own => {
                     route.gateway.map_or(NextHop::OnLink, NextHop::Router)
                 }

@@ -222,7 +222,10 @@ impl Routes {
         self.subnets = subnets.map(|it| it.to).filter(|it| it.length > 1).collect();
         self.expire(Instant::now(), sockets);
         let kept = of_machine.iter().map(|it| it.to).filter(|it| it.length > 0);
-        let kept = kept.chain(peers.excluded.iter().copied().map(Network::from));
+        let has_ipv6 = has_ipv6();
+        let is_routable = |it: &Network| has_ipv6 || it.address.is_ipv4();
+        let kept =
+            kept.chain(peers.excluded.iter().copied().map(Network::from)).filter(is_routable);
         let mut routes = BTreeSet::new();
         for (table, networks) in [(NETWORKS, &peers.networks), (TRANSIT, &peers.configured)] {
             let kept =
@@ -230,8 +233,8 @@ impl Routes {
             routes.extend(kept.map(|to| route(table, to, 0, libc::RTN_THROW)));
         }
         // The kernel gets these packets only while the daemon is down. An error would end connections.
-        let transit = peers.configured.iter().filter(|it| it.address.is_ipv4());
-        routes.extend(transit.map(|to| route(TRANSIT, *to, 3, libc::RTN_BLACKHOLE)));
+        let transit = peers.configured.iter().copied().filter(is_routable);
+        routes.extend(transit.map(|to| route(TRANSIT, to, 3, libc::RTN_BLACKHOLE)));
         routes.extend(peers.networks.iter().flat_map(|to| self.to_tunnel(NETWORKS, *to)));
         routes.extend(self.hosts.keys().flat_map(|host| self.to_host(*host)));
 
@@ -244,11 +247,11 @@ impl Routes {
         let ports: BTreeSet<_> =
             listeners.map(|it| it.local.port()).filter(|it| *it < u16::MAX).collect();
         let rules = ports.into_iter().take(LISTENERS_MAX).map(Rule::Skip);
-        let rules = rules.chain([Rule::Transit(name_of(self.shared)?)]);
+        let rules = rules.chain(transit_rules(&name_of(self.shared)?));
         let rules = rules.chain([Rule::End, Rule::Lookup(HOSTS), Rule::Lookup(NETWORKS)]).collect();
         self.blocks = Some(blocks::text(&routes, &rules));
         let mut present = Rule::installed()?;
-        present.retain(|it| !matches!(it, Rule::Guard(_)));
+        present.retain(|it| !matches!(it, Rule::Local(_) | Rule::Guard(_)));
         let ruled = reconcile(&present, &rules, Rule::set);
         ruled.and(reconcile(&installed, &routes, Route::set))
     }
@@ -273,14 +276,24 @@ pub(super) fn is_ours(route: &Route) -> bool {
     PEER_METRICS.contains(&route.metric)
 }
 
+pub(super) fn has_ipv6() -> bool {
+    std::path::Path::new("/proc/sys/net/ipv6").exists()
+}
+
+pub(super) fn transit_rules(shared: &str) -> Vec<Rule> {
+    let v6 = has_ipv6().then(|| Rule::TransitV6(shared.to_owned()));
+    v6.into_iter().chain([Rule::Transit(shared.to_owned())]).collect()
+}
+
 /// Returns the installed routes to peers, and the machine's own routes.
 fn installed() -> io::Result<(BTreeSet<Route>, BTreeSet<Route>)> {
-    let all = [
-        Route::all_in(HOSTS)?,
-        Route::all_in(NETWORKS)?,
-        Route::all_in(TRANSIT)?,
-        Route::all_in(MAIN)?,
-    ];
+    let mut all = Vec::new();
+    for table in [HOSTS, NETWORKS, TRANSIT, MAIN] {
+        all.push(Route::all_in(table)?);
+    }
+    for table in [TRANSIT, MAIN].into_iter().filter(|_| has_ipv6()) {
+        all.push(Route::of_family(libc::AF_INET6, table)?);
+    }
     Ok(all.into_iter().flatten().partition(is_ours))
 }
 

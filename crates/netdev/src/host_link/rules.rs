@@ -12,7 +12,8 @@ pub(super) const HOSTS: u32 = 846;
 const SKIP: u32 = 847;
 pub(super) const NETWORKS: u32 = 848;
 const END: u32 = 849;
-const GUARD: u32 = 850;
+const LOCAL: u32 = 850;
+const GUARD: u32 = 851;
 /// This rule comes just before the main table's, so that the machine's policy routing keeps working.
 pub(super) const TRANSIT: u32 = 32_700;
 
@@ -39,14 +40,17 @@ pub(super) enum Rule {
     /// filter would not look at ports.
     Skip(u16),
     Lookup(u32),
+    /// Exempts the machine's addresses from the guard. With VRFs, the kernel's own rule comes later.
+    Local(String),
     /// Drops the packets from this interface that are neither for the machine nor for a peer.
     Guard(String),
     /// Applies the table [`TRANSIT`] to the packets that the kernel forwards from this interface.
     Transit(String),
+    TransitV6(String),
 }
 
-const fn head(action: u8) -> [u8; HEAD_LEN] {
-    [libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, action, 0, 0, 0, 0]
+const fn head(family: i32, action: u8) -> [u8; HEAD_LEN] {
+    [family as u8, 0, 0, 0, 0, 0, 0, action, 0, 0, 0, 0]
 }
 
 impl Rule {
@@ -56,10 +60,13 @@ impl Rule {
             Self::Skip(port) => (ACTION_GOTO, SKIP, port),
             Self::Lookup(table) => (ACTION_LOOKUP, table, 0),
             Self::Guard(_) => (ACTION_BLACKHOLE, GUARD, 0),
-            Self::Transit(_) => (ACTION_LOOKUP, TRANSIT, 0),
+            Self::Local(_) => (ACTION_LOOKUP, LOCAL, 0),
+            Self::Transit(_) | Self::TransitV6(_) => (ACTION_LOOKUP, TRANSIT, 0),
         };
-        let ([priority, end], ports) =
-            ([priority, END].map(u32::to_ne_bytes), [port.to_ne_bytes(); 2]);
+        let ([priority, end, local], ports) = (
+            [priority, END, libc::RT_TABLE_LOCAL.into()].map(u32::to_ne_bytes),
+            [port.to_ne_bytes(); 2],
+        );
         let mut attributes = vec![(FRA_PRIORITY, &priority[..]), (FRA_PROTOCOL, &[super::ORIGIN])];
         match self {
             Self::End | Self::Guard(_) => {}
@@ -68,14 +75,21 @@ impl Rule {
                 (FRA_IP_PROTO, &[PROTOCOL_TCP]),
                 (FRA_SPORT_RANGE, ports.as_flattened()),
             ]),
-            Self::Lookup(_) | Self::Transit(_) => attributes.push((FRA_TABLE, &priority)),
+            Self::Local(_) => attributes.push((FRA_TABLE, &local)),
+            Self::Lookup(_) | Self::Transit(_) | Self::TransitV6(_) => {
+                attributes.push((FRA_TABLE, &priority))
+            }
         }
-        if let Self::Guard(name) | Self::Transit(name) = self {
+        if let Self::Local(name) | Self::Guard(name) | Self::Transit(name) | Self::TransitV6(name) =
+            self
+        {
             attributes.push((FRA_IIFNAME, name.as_bytes()));
         }
         let (kind, flags) =
             if is_wanted { (libc::RTM_NEWRULE, CREATE_IF_MISSING) } else { (libc::RTM_DELRULE, 0) };
-        exchange(&message(kind, flags, &head(action), &attributes)).map(drop)
+        let family =
+            if matches!(self, Self::TransitV6(_)) { libc::AF_INET6 } else { libc::AF_INET };
+        exchange(&message(kind, flags, &head(family, action), &attributes)).map(drop)
     }
 
     pub(super) fn installed() -> io::Result<BTreeSet<Self>> {
@@ -84,7 +98,11 @@ impl Rule {
             let name = || String::from_utf8_lossy(get(FRA_IIFNAME)).replace('\0', "");
             match word_at(get(FRA_PRIORITY), 0) {
                 _ if get(FRA_PROTOCOL) != [super::ORIGIN] => None,
+                TRANSIT if message.first() == Some(&(libc::AF_INET6 as u8)) => {
+                    Some(Self::TransitV6(name()))
+                }
                 END => Some(Self::End),
+                LOCAL => Some(Self::Local(name())),
                 GUARD => Some(Self::Guard(name())),
                 TRANSIT => Some(Self::Transit(name())),
                 SKIP => Some(Self::Skip(half_at(get(FRA_SPORT_RANGE), 0))),
@@ -92,7 +110,7 @@ impl Rule {
                 _ => None,
             }
         };
-        Ok(exchange(&message(libc::RTM_GETRULE, DUMP, &head(0), &[]))?
+        Ok(exchange(&message(libc::RTM_GETRULE, DUMP, &head(libc::AF_UNSPEC, 0), &[]))?
             .iter()
             .filter_map(parse)
             .collect())

@@ -1,4 +1,4 @@
-//! The kernel's IPv4 routes.
+//! The kernel's routes.
 
 use super::{CREATE_OR_REPLACE, DUMP, attribute, exchange, message};
 use crate::Network;
@@ -9,8 +9,9 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The length of a `rtmsg`, and `RTNH_F_ONLINK`.
 const HEAD_LEN: usize = 12;
 const ON_LINK: u32 = 4;
+const RTA_VIA: u16 = 18;
 
-/// An IPv4 route.
+/// A route. For IPv6, only the routes without a next hop are complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
     pub(crate) metric: u32,
@@ -20,6 +21,7 @@ pub struct Route {
     pub(crate) kind: u8,
     /// The interface's index, or 0.
     pub(crate) interface: u32,
+    /// The router, which is 0.0.0.0 if it has an IPv6 address.
     pub(crate) gateway: Option<Ipv4Addr>,
     pub(crate) source: Option<Ipv4Addr>,
 }
@@ -37,18 +39,21 @@ impl Route {
     /// # Errors
     /// Returns the kernel's refusal.
     pub fn set(&self, is_wanted: bool) -> io::Result<()> {
-        let IpAddr::V4(to) = self.to.address else { return Err(io::ErrorKind::Unsupported.into()) };
+        let (family, to) = match self.to.address {
+            IpAddr::V4(to) => (libc::AF_INET, to.octets().to_vec()),
+            IpAddr::V6(to) => (libc::AF_INET6, to.octets().to_vec()),
+        };
         let is_direct = self.interface != 0 && self.gateway.is_none();
         let scope = if is_direct { libc::RT_SCOPE_LINK } else { libc::RT_SCOPE_UNIVERSE };
         let head = [
-            [libc::AF_INET as u8, self.to.length, 0, 0],
+            [family as u8, self.to.length, 0, 0],
             [0, self.protocol, scope, self.kind],
             self.gateway.map_or(0, |_| ON_LINK).to_ne_bytes(),
         ];
         // The kernel takes zero for an absent value.
         let octets = |address: Option<Ipv4Addr>| address.map_or([0; 4], |it| it.octets());
         let attributes = [
-            (libc::RTA_DST, &to.octets()[..]),
+            (libc::RTA_DST, &to[..]),
             (libc::RTA_TABLE, &self.table.to_ne_bytes()),
             (libc::RTA_PRIORITY, &self.metric.to_ne_bytes()),
             (libc::RTA_OIF, &self.interface.to_ne_bytes()),
@@ -60,11 +65,16 @@ impl Route {
         } else {
             (libc::RTM_DELROUTE, 0)
         };
-        exchange(&message(kind, flags, head.as_flattened(), &attributes)).map(drop)
+        let attributes = if self.to.address.is_ipv4() { &attributes[..] } else { &attributes[..3] };
+        exchange(&message(kind, flags, head.as_flattened(), attributes)).map(drop)
     }
 
-    /// Returns the routes of a table.
+    /// Returns the IPv4 routes of a table.
     pub(crate) fn all_in(table: u32) -> io::Result<Vec<Self>> {
+        Self::of_family(libc::AF_INET, table)
+    }
+
+    pub(crate) fn of_family(family: i32, table: u32) -> io::Result<Vec<Self>> {
         let parse = |message: &Vec<u8>| {
             let [_, length, _, _, _, protocol, _, kind] = *message.first_chunk()?;
             let get = |kind| attribute(message, HEAD_LEN, kind).unwrap_or_default();
@@ -73,11 +83,18 @@ impl Route {
                 [libc::RTA_DST, libc::RTA_GATEWAY, libc::RTA_PREFSRC].map(address);
             let [metric, interface] =
                 [libc::RTA_PRIORITY, libc::RTA_OIF].map(|it| word_at(get(it), 0));
-            let to = Network { address: to.unwrap_or(Ipv4Addr::UNSPECIFIED).into(), length };
+            let (address, interface) = match family {
+                libc::AF_INET6 => {
+                    (<[u8; 16]>::try_from(get(libc::RTA_DST)).unwrap_or_default().into(), 0)
+                }
+                _ => (to.unwrap_or(Ipv4Addr::UNSPECIFIED).into(), interface),
+            };
+            let gateway = gateway.or((!get(RTA_VIA).is_empty()).then_some(Ipv4Addr::UNSPECIFIED));
+            let to = Network { address, length };
             Some(Self { metric, table, to, protocol, kind, interface, gateway, source })
         };
         let mut head = [0; HEAD_LEN];
-        head[0] = libc::AF_INET as u8;
+        head[0] = family as u8;
         let filter = [(libc::RTA_TABLE, &table.to_ne_bytes()[..])];
         match exchange(&message(libc::RTM_GETROUTE, DUMP, &head, &filter)) {
             // A table exists only from its first use on.

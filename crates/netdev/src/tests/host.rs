@@ -190,20 +190,28 @@ fn packets_for_peers_are_blocked_after_a_stop_and_a_boot_but_ssh_is_answered() {
     let mut site = site();
     let _ssh = TcpListener::bind("0.0.0.0:22").unwrap();
     sh("echo 1 > /proc/sys/net/ipv4/ip_forward; ip route add 10.77.5.0/24 via 192.0.2.1");
-    site.set_peers(claims().peers);
+    sh("echo 1 > /proc/sys/net/ipv6/conf/all/forwarding; ip route add default via 2001:db8::1
+        ip route add fd00::100/120 via 2001:db8::1");
+    let mut peers = claims().peers;
+    peers.configured.extend(Network::covering("fd00::".parse().unwrap(), 0xffff));
+    // The second review must recognize the routes of the first.
+    (0..2).for_each(|_| site.set_peers(peers.clone()));
     let saved = site.keeper.blocks().unwrap();
     drop(site);
     let forwarded = || {
-        ["198.51.100.7", "10.77.0.1 ipproto tcp sport 22", "10.77.5.1"].map(|to| {
-            sh(&format!("ip route get {to} from {NEIGHBOUR} iif eth0 || true")).contains(ROUTER)
-        })
+        ["198.51.100.7", "10.77.0.1 ipproto tcp sport 22", "10.77.5.1", "fd00::1", "fd00::101"].map(
+            |to| {
+                let from = if to.contains(':') { "2001:db8::20" } else { "192.0.2.20" };
+                sh(&format!("ip route get {to} from {from} iif eth0 || true")).contains(" via ")
+            },
+        )
     };
-    assert_eq!(forwarded(), [false, false, true]);
+    assert_eq!(forwarded(), [false, false, true, false, true]);
     remove_peer_routes().unwrap();
     restore_blocks(&format!("{saved}local-block 10.")).unwrap_err();
-    assert_eq!(forwarded(), [true; 3]);
+    assert_eq!(forwarded(), [true; 5]);
     restore_blocks(&saved).unwrap();
-    assert_eq!(forwarded(), [false, false, true]);
+    assert_eq!(forwarded(), [false, false, true, false, true]);
     expect_route("10.77.0.1", NOWHERE);
     expect_route("10.77.0.1 ipproto tcp sport 22", ROUTER);
 }

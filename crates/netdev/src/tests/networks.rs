@@ -74,6 +74,14 @@ fn peer_reaches_a_second_nic_whose_hosts_gain_no_route() {
 }
 
 #[test]
+fn guards_spare_bridged_frames_and_the_machine_with_a_late_local_rule() {
+    let _machine = TwoNics::new();
+    assert!(sh("nft list ruleset").contains(r#"iifname "eth1" oifname != "eth1" drop"#));
+    sh("ip rule add lookup local priority 32765; ip rule delete priority 0");
+    assert!(sh("ip route get 10.114.0.2 from 10.114.0.3 iif eth1").starts_with("local"));
+}
+
+#[test]
 fn forwarding_that_the_operator_turns_on_later_works_and_stays() {
     let mut machine = TwoNics::new();
     sh("echo 1 > /proc/sys/net/ipv4/ip_forward");
@@ -115,12 +123,13 @@ fn routes_that_appear_later_get_their_next_hops() {
     sh("ip link set lo up; ip address add 10.9.9.9/32 dev lo; ip address add 10.8.0.2/24 dev eth0
         ip route add 10.2.0.0/24 via 192.0.2.20; ip route add 10.2.0.0/24 dev eth1 metric 9
         ip route add 10.3.0.0/24 via 10.8.0.1; ip route add blackhole 10.4.0.0/24
-        ip route add 128.0.0.0/1 dev eth1");
+        ip route add 128.0.0.0/1 dev eth1; ip route add 10.5.0.0/24 via inet6 2001:db8::1");
     machine.review(true);
     for (to, expected) in [
         ("192.0.2.0/24", Some(NextHop::OnLink)),
         ("10.2.0.0/24", Some(NextHop::Router(NEIGHBOUR))),
         ("10.3.0.0/24", Some(NextHop::Kernel)),
+        ("10.5.0.0/24", Some(NextHop::Kernel)),
         ("10.114.0.2/32", Some(NextHop::Local)),
         ("10.114.15.255/32", Some(NextHop::Closed)),
         ("10.9.9.9/32", Some(NextHop::Closed)),

@@ -1,10 +1,11 @@
 //! Builds the workers' table for an interface that is shared with the kernel.
 
-use super::ConnectionTables;
+use super::{ConnectionTables, TablesKeeper};
 use crate::context::Context;
 use crate::succession::Succession;
 use crate::{Connection, Member};
 use holdfast_datapath::{ConnectionNetworks, HostTable, MachineRoutes};
+use holdfast_packet::route::NextHop;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -13,6 +14,17 @@ impl Member {
     pub fn set_machine_routes(&mut self, routes: Arc<MachineRoutes>) {
         self.tables.machine_routes = routes;
         self.tables.mark_changed();
+    }
+}
+
+impl TablesKeeper {
+    /// Returns whether a route of the machine makes `address` a neighbour on the inside.
+    pub(crate) fn is_machine_hop(&self, address: IpAddr) -> bool {
+        let IpAddr::V4(address) = address else { return false };
+        self.machine_routes.all().iter().any(|it| {
+            it.next_hop == NextHop::Router(address)
+                || it.next_hop == NextHop::OnLink && it.contains(address)
+        })
     }
 }
 
