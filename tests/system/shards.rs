@@ -98,6 +98,7 @@ fn shards_behind_an_ecmp_router_act_as_one_gateway() {
     setup.restart_in_turn().expect("the rolling restart succeeds");
     assert_tunnels_continue(&setup, &tunnels);
 
+    advice_for_a_shard_with_another_configuration_cures_it(&setup);
     removing_a_user_reaches_every_shard_or_names_the_missed_one(&mut setup);
 }
 
@@ -140,6 +141,23 @@ fn only_shard_0_answers_arp_for_the_common_address(setup: &ShardedTestbed) {
     });
     read.expect("the capture is readable");
     assert_eq!(senders, BTreeSet::from([mac(0).replace(':', "")]));
+}
+
+fn advice_for_a_shard_with_another_configuration_cures_it(setup: &ShardedTestbed) {
+    let run = |script: &str| {
+        let script = script.replace("holdfast ", "\"$0\" --socket \"$1\" ");
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &script]).arg(programs().holdfast).arg(setup.all.socket(1));
+        let output = shell.output().expect("the shell runs");
+        assert!(output.status.success(), "{output:?}");
+    };
+    let advice = "holdfast config show --shard N | holdfast config apply -";
+    let is_advised =
+        || setup.all.run_cli(1, &["status"]).expect("the status").to_string().contains(advice);
+    run("echo 'of no value 1' | holdfast user add stray --shard 1");
+    wait_for("the advice", is_advised);
+    run(&advice.replace('N', "0"));
+    wait_for("the cure", || !is_advised());
 }
 
 fn removing_a_user_reaches_every_shard_or_names_the_missed_one(setup: &mut ShardedTestbed) {

@@ -2,6 +2,7 @@
 
 import shutil
 
+from doctor import doctor
 from gateway import (
     ALLOW_REAL_TIME,
     DEGRADED,
@@ -131,5 +132,5 @@ def measure(lab: Gateway) -> None:
     wait_for_owner(owner)
 
 
-PARTS = [grow, measure, failover, crash]
+PARTS = [doctor, grow, measure, failover, crash]
 NEEDS = {measure: [grow], failover: [grow], crash: [grow]}

@@ -1,7 +1,7 @@
 //! Connections that the cluster initiates.
 
 use super::*;
-use holdfast_api::{RefusalsRequest, RequestKind, StartConnection};
+use holdfast_api::{ChangeSas, RefusalsRequest, RequestKind, SaChange, StartConnection};
 use holdfast_ike::Start;
 use holdfast_ike::testing::RekeyRefusal;
 use holdfast_member::{
@@ -323,6 +323,21 @@ fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_aft
     world.peers_mut()[0].delete_ike(now);
     world.run_for_ms(2 * limits::INITIATE_CHECK_MS);
     assert!(!is_reported(&mut world));
+    assert_one_tunnel(&mut world);
+}
+
+#[test]
+fn closing_one_of_two_kept_ike_sas_ends_the_notice() {
+    let mut world = up(initiating(Start::Now));
+    world.run_for_ms(100);
+    run_with_insistent_peer(&mut world, 24);
+    let at = owner(&world);
+    assert!(status(&mut world, at).notices[0].next_action.contains("`holdfast sa close`"));
+    let (spi, _) = world.node(at).unwrap().member().state().ike_sas().next().unwrap();
+    let selection = ChangeSas { ike_spi: Some(spi.0), ..ChangeSas::default() };
+    ask(&mut world, at, OperatorRequest::change_sas(SaChange::Close, selection));
+    world.run_for_ms(2 * limits::INITIATE_CHECK_MS);
+    assert_eq!(status(&mut world, at).notices, []);
     assert_one_tunnel(&mut world);
 }
 
