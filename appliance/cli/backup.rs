@@ -18,6 +18,7 @@ use crate::common::pki::gateway_ca;
 use crate::config::files::{self, BULK_BYTES_MAX, CONFIG_BYTES_MAX};
 use crate::config::shared::{self, Document, text_of};
 use crate::config::{encoding, only_line};
+use holdfast_api::FailureCode;
 use holdfast_cluster::SettingMap;
 use openssl::base64;
 use serde::{Deserialize, Serialize};
@@ -126,7 +127,11 @@ pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Zeroizing<String>
     let Some(file) = file else { return Ok(None) };
     only_line(&read_secret(file)?).map(Some).map_err(|what| {
         let message = format!("{}: {what}", file.display());
-        Fault::failure(escape(&message), "give the passphrase as one line of text")
+        Fault::of(
+            FailureCode::FileInvalid,
+            escape(&message),
+            "give the passphrase as one line of text",
+        )
     })
 }
 
@@ -198,7 +203,7 @@ impl Backup {
             let Some(file) = path.metadata().ok().filter(|it| it.is_file()) else { continue };
             let content = files::read(&path, CONFIG_BYTES_MAX).map_err(|error| {
                 let message = format!("cannot read {}: {error}", path.display());
-                Fault::failure(escape(&message), "run this command as root")
+                Fault::of(FailureCode::FileAccess, escape(&message), "run this command as root")
             })?;
             // A restored file is root's, which must not make a refused hook run.
             let is_executable =
@@ -293,11 +298,13 @@ impl Backup {
 }
 
 fn parse_piped(file: &Path, bytes: &[u8]) -> Result<SettingMap, Fault> {
-    let text = std::str::from_utf8(bytes)
-        .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
+    let text = std::str::from_utf8(bytes).map_err(|_| {
+        Fault::of(FailureCode::FileInvalid, "standard input is not UTF-8", "save the text as UTF-8")
+    })?;
     Document::parse_proposed(text, Path::new(".")).map_err(|problems| {
         let lines: Vec<_> = problems.iter().map(|it| format!("{}:{it}", file.display())).collect();
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileInvalid,
             escape_lines(&lines.join("\n")),
             "fix these errors and try again; nothing was changed",
         )

@@ -13,7 +13,6 @@ use crate::config::machine::Machine;
 use crate::config::shared::{Document, setting};
 use clap::Args;
 use holdfast_api::FailureCode;
-use holdfast_cluster::SettingMap;
 use serde_json::json;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -50,7 +49,8 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
     let passphrase = passphrase(passphrase_file.as_deref())?;
     let settings = fetch(socket, true)?;
     let own = Document::load_own(config, 0).ok_or_else(|| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileAccess,
             escape(&format!("cannot read the local sections of {}", config.display())),
             "run this command as root, and give this member's file with --config",
         )
@@ -91,7 +91,8 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
     let content =
         content.map_err(|error| Fault::failure(error, "check that 64 MiB of memory are free"))?;
     write_private(file, &content).map_err(|error| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileAccess,
             error,
             "choose a new file in a writable directory; existing files are never overwritten",
         )

@@ -18,7 +18,8 @@ use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{ArgAction, Args, ValueEnum};
 use holdfast_api::{
-    CaptureInterface, CaptureNextRequest, CapturePage, CaptureRequest, RequestKind, ResponseKind,
+    CaptureInterface, CaptureNextRequest, CapturePage, CaptureRequest, FailureCode, RequestKind,
+    ResponseKind,
 };
 use pcapng::{Blocks, Packet, Statistics};
 use serde_json::json;
@@ -275,7 +276,8 @@ impl<'a> Recording<'a> {
         let packets: u64 = self.written.iter().sum();
         match end {
             End::Wanted | End::Closed => self.summary(packets, place),
-            End::Unwritable(error) => Err(Fault::failure(
+            End::Unwritable(error) => Err(Fault::of(
+                FailureCode::FileAccess,
                 format_args!("cannot write to {place}: {error}"),
                 format!(
                     "free some disk space; the capture file is incomplete but readable, and contains at most {}",

@@ -12,6 +12,7 @@ use crate::convert::profiles::{
     Client, ClientSettings, Profile, ProfileOptions, Unusable, profile,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use holdfast_api::FailureCode;
 use holdfast_cluster::SettingMap;
 use serde_json::json;
 use std::fs;
@@ -163,7 +164,11 @@ pub(super) fn write(
     is_secret: bool,
 ) -> Result<Vec<PathBuf>, Fault> {
     let fault = |error| {
-        Fault::failure(error, "choose another --output; existing files are never overwritten")
+        Fault::of(
+            FailureCode::FileAccess,
+            error,
+            "choose another --output; existing files are never overwritten",
+        )
     };
     let mut files = vec![output.to_owned()];
     if !profile.cas.is_empty() {

@@ -20,7 +20,9 @@ use crate::common::pki::write_private;
 use crate::common::programs::examples;
 use crate::config::shared::{self, shown_name};
 use clap::{Args, Subcommand};
-use holdfast_api::{ChangeSettings, ConfirmSettings, RequestKind, Revision, Setting, Settings};
+use holdfast_api::{
+    ChangeSettings, ConfirmSettings, FailureCode, RequestKind, Revision, Setting, Settings,
+};
 use holdfast_cluster::{ChangeMetadata, SettingMap};
 use import::ImportArguments;
 use serde_json::json;
@@ -310,7 +312,8 @@ fn export(socket: &Path, file: &Path, new_names: bool) -> Outcome {
     let settings = fetch(socket, true)?;
     let text = as_file(&settings, new_names);
     write_private(file, text.as_bytes()).map_err(|error| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileAccess,
             error,
             "choose a new file in a writable directory; existing files are never overwritten",
         )

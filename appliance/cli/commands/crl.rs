@@ -5,7 +5,7 @@ use crate::cli::render::{Column, Table, Width, escape, rfc3339};
 use crate::cli::request::{call, status};
 use crate::common::programs::examples;
 use clap::Subcommand;
-use holdfast_api::{Crl, RefreshCrls, RequestKind, Role};
+use holdfast_api::{Crl, FailureCode, RefreshCrls, RequestKind, Role};
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
@@ -49,7 +49,11 @@ fn refresh(socket: &Path) -> Result<Vec<Crl>, Fault> {
     for polls in 0.. {
         let status = status(socket)?;
         if status.role != i32::from(Role::Owner) {
-            return Err(Fault::failure("the owner changed during the downloads", next_action));
+            return Err(Fault::of(
+                FailureCode::OutcomeUnknown,
+                "the owner changed during the downloads",
+                next_action,
+            ));
         }
         if !status.crls.iter().any(|crl| crl.in_progress) {
             return Ok(status.crls);
@@ -59,7 +63,11 @@ fn refresh(socket: &Path) -> Result<Vec<Crl>, Fault> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Err(Fault::failure("the downloads have not finished in time", next_action))
+    Err(Fault::of(
+        FailureCode::OutcomeUnknown,
+        "the downloads have not finished in time",
+        next_action,
+    ))
 }
 
 fn render(crls: &[Crl], width: Width) -> String {

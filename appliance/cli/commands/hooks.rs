@@ -18,6 +18,7 @@ mod watch;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use clap::Args;
+use holdfast_api::FailureCode;
 use runner::{Message, Runner};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -61,7 +62,11 @@ pub(super) fn run(socket: &Path, arguments: &HooksArguments) -> Outcome {
     // A mistake on the command line shows at once.
     programs(&arguments.dir).map_err(|error| {
         let what = format_args!("cannot read {}: {error}", arguments.dir.display());
-        Fault::failure(what, "create the directory, or choose another with --dir")
+        Fault::of(
+            FailureCode::FileAccess,
+            what,
+            "create the directory, or choose another with --dir",
+        )
     })?;
     let failed = |error| {
         Fault::failure(

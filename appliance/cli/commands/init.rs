@@ -26,6 +26,7 @@ use crate::common::pki::gateway_ca::{self, CERTIFICATE_DAYS, GatewayCredential};
 use crate::common::{preflight, systemctl};
 use crate::config::{Config, Prefix, Problem, Topic};
 use clap::Args;
+use holdfast_api::FailureCode;
 use holdfast_netdev::Attachment;
 use holdfast_pki::{CertificateInfo, Name};
 use serde_json::json;
@@ -225,7 +226,8 @@ fn certificate(arguments: &InitArguments) -> Result<GatewayCredential, Fault> {
     let text = |option| entry.get(option).and_then(|it| it.as_str()).unwrap_or_default().to_owned();
     let (chain, key) = (text("certificate"), zeroize::Zeroizing::new(text("key")));
     let unusable = |file: &Path, what: &str| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileInvalid,
             escape(&format!("{}: {what}", file.display())),
             "check --public, --certificate-file and --key-file; an encrypted file also needs the right --passphrase-file",
         )
@@ -286,7 +288,8 @@ fn check(
 fn start(socket: &Path, arguments: &InitArguments, notes: &mut Vec<String>) -> Result<(), Fault> {
     let failed = |what: String| {
         let what = systemctl::failure("holdfastd").unwrap_or(what);
-        Fault::failure(
+        Fault::of(
+            FailureCode::NotStarted,
             format_args!("the files are written, but the gateway does not run: {}", escape(&what)),
             "check `journalctl -u holdfastd` and `holdfast doctor`, then run `systemctl enable --now holdfastd \
              holdfast-hooks`; `holdfast init` is not needed again",

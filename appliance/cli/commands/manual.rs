@@ -7,6 +7,7 @@ use crate::cli::help::sections;
 use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::{Command, CommandFactory};
 use clap_mangen::Man;
+use holdfast_api::FailureCode;
 use serde_json::json;
 use std::io::Write;
 use std::path::Path;
@@ -21,7 +22,7 @@ const DAEMONS: &str = "8";
 pub(super) fn write(directory: &Path) -> Outcome {
     pages(directory).map_err(|error| {
         let what = format_args!("cannot write to {}: {error}", directory.display());
-        Fault::failure(what, "choose a writable directory")
+        Fault::of(FailureCode::FileAccess, what, "choose a writable directory")
     })?;
     Answer::new(
         format!("Wrote the man pages to {}.", directory.display()),

@@ -11,7 +11,7 @@ use crate::common::plural::counted;
 use clap::Args;
 use holdfast_api::{
     BgpListRequest, ClusterStatus, ClusterStatusRequest, DialsRequest, DropReasonsRequest,
-    EventsRequest, RefusalsRequest, RequestKind, ResponseKind, RouteListRequest,
+    EventsRequest, FailureCode, RefusalsRequest, RequestKind, ResponseKind, RouteListRequest,
     ServiceListRequest, SettingsRequest, TargetListRequest,
 };
 use serde_json::{Map, Value, json};
@@ -66,8 +66,9 @@ pub(super) fn write(shards: &Shards, arguments: &ReportArguments) -> Outcome {
     let mut answer = if arguments.file.as_os_str() == "-" {
         Answer { json: text.clone(), ..Answer::new(text, &report)? }
     } else {
-        write_private(&arguments.file, text.as_bytes())
-            .map_err(|error| Fault::failure(&error, "choose a new file in a writable directory"))?;
+        write_private(&arguments.file, text.as_bytes()).map_err(|error| {
+            Fault::of(FailureCode::FileAccess, &error, "choose a new file in a writable directory")
+        })?;
         let text = format!(
             "Wrote a report on {} to {}. It contains no keys, but it does contain the addresses and identities of peers.",
             counted(count, "member"),

@@ -11,7 +11,7 @@ use crate::common::ab_update::{
 use crate::common::programs::examples;
 use crate::config::Config;
 use clap::Subcommand;
-use holdfast_api::{Handover, RequestKind, Role, Status};
+use holdfast_api::{FailureCode, Handover, RequestKind, Role, Status};
 use holdfast_cluster::level;
 use serde_json::{Value, json};
 use std::io::ErrorKind;
@@ -224,7 +224,7 @@ fn may_still_stop(socket: &Path) -> Result<(), Fault> {
     }
     let next_action =
         "the release is installed: run `systemctl reboot` once `holdfast status` is OK";
-    ask().map_err(|fault| Fault::failure(fault.message, next_action))
+    ask().map_err(|fault| Fault::of(FailureCode::MemberNeeded, fault.message, next_action))
 }
 
 /// Checks that the cluster can do without this member while it reboots into the previous system

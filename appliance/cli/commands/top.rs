@@ -6,7 +6,7 @@ use crate::cli::render::{Column, Table, Width, duration, escape, or_dash, role_n
 use crate::common::plural::counted;
 use crate::common::sample::{Connection, Sample, Sampler};
 use clap::Args;
-use holdfast_api::{DropReason, Health, Named};
+use holdfast_api::{DropReason, FailureCode, Health, Named};
 use serde::Serialize;
 use serde_json::json;
 use std::path::Path;
@@ -38,7 +38,8 @@ pub(super) fn run(socket: &Path, arguments: &TopArguments, screen: &mut Screen<'
     let mut source = Sampler::new(socket);
     let mut look = || {
         source.sample().map_err(|error| {
-            Fault::failure(
+            Fault::of(
+                FailureCode::DaemonUnreachable,
                 &error,
                 "check that holdfastd is running with `systemctl status holdfastd`",
             )

@@ -16,7 +16,7 @@ use crate::common::plural::counted;
 use crate::common::programs::examples;
 use crate::config::only_line;
 use clap::{Args, Subcommand};
-use holdfast_api::{ChangeSettings, Settings};
+use holdfast_api::{ChangeSettings, FailureCode, Settings};
 use holdfast_eap::normal_name;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -228,7 +228,8 @@ impl UserArguments {
         let file = &self.password_file;
         let bytes = if self.generate_password { generate_password() } else { read_password(file) }?;
         only_line(&bytes).map_err(|what| {
-            Fault::failure(
+            Fault::of(
+                FailureCode::FileInvalid,
                 format_args!("{}: {what}", file.display()),
                 "give the password as one line of text; nothing was changed",
             )

@@ -8,7 +8,7 @@ use crate::common::joining::client::Client;
 use crate::common::pki::{self, Pin};
 use crate::config::Config;
 use clap::Args;
-use holdfast_api::{RecoveryRequest, RequestKind, ResponseKind};
+use holdfast_api::{FailureCode, RecoveryRequest, RequestKind, ResponseKind};
 use holdfast_pki::ItemKind;
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
@@ -41,17 +41,19 @@ impl Sponsor {
         let Ok(ca) = hex::FromHex::from_hex(&recovery.restricted_ca) else { return Ok(None) };
         let key = pki::files::read(&config.cluster.key, ItemKind::Keys)
             .and_then(|pem| Ok(KeyPair::from_pem(&pem)?))
-            .map_err(|error| Fault::failure(error, "run this command as root"))?;
+            .map_err(|error| {
+                Fault::of(FailureCode::FileAccess, error, "run this command as root")
+            })?;
         Ok(Some(Self { ca, key }))
     }
 
     /// Has the cluster accept the key of the first certificate in a file.
     pub(super) fn accept(&self, config: &Config, path: &Path) -> Result<(), Fault> {
         const FIX: &str = "check the certificate file";
-        let pem =
-            pki::files::read(path, ItemKind::Certificates).map_err(|it| Fault::failure(it, FIX))?;
-        let der =
-            CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|it| Fault::failure(it, FIX))?;
+        let pem = pki::files::read(path, ItemKind::Certificates)
+            .map_err(|it| Fault::of(FailureCode::FileAccess, it, FIX))?;
+        let der = CertificateDer::from_pem_slice(pem.as_bytes())
+            .map_err(|it| Fault::of(FailureCode::FileInvalid, it, FIX))?;
         let others = config.cluster.members.iter().map(|it| it.address);
         let members = config.own_address().into_iter().chain(others).collect();
         Client::new(self.ca, &self.key, members).ask(&Request::Accept(der.to_vec()))?;

@@ -175,7 +175,11 @@ pub(super) fn renew(shards: &Shards, arguments: &RenewArguments) -> Outcome {
     if ![&cluster.ca, &cluster.certificate, &cluster.key].iter().all(|it| named.contains(it)) {
         let what =
             format!("{} does not name this member's certificate files", arguments.config.display());
-        return Err(Fault::failure(what, "restore the [cluster] section of the file"));
+        return Err(Fault::of(
+            FailureCode::FileInvalid,
+            what,
+            "restore the [cluster] section of the file",
+        ));
     }
     let files = CredentialFiles {
         ca: cluster.ca.clone(),

@@ -15,6 +15,7 @@ use crate::common::joining::{Invite, Request, Response};
 use crate::common::pki::{self, CaKey, Holder};
 use crate::config::Config;
 use clap::Args;
+use holdfast_api::FailureCode;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -56,7 +57,8 @@ fn member_address(text: &str) -> Result<SocketAddr, &'static str> {
 pub(super) fn run(arguments: &InviteArguments, screen: &mut Screen<'_>) -> Outcome {
     let (ca, members, config) = locate(arguments)?;
     let keys = CaKey::load_all(&ca).map_err(|error| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileAccess,
             format_args!("an invitation needs the key of the cluster's CA: {error}"),
             "run this command where the CA's directory is, with --dir DIR --at MEMBER_ADDRESS; or copy ca.key \
              beside this member's ca.pem, and run the command as root",

@@ -15,6 +15,7 @@ use crate::common::joining::{JoinError, Request, Response};
 use crate::config::{Config, MovedBy};
 use clap::Args;
 use file::MemberFile;
+use holdfast_api::FailureCode;
 use holdfast_cluster::level;
 use serde_json::json;
 use std::net::{IpAddr, SocketAddr};
@@ -97,7 +98,8 @@ pub(in crate::cli) fn run(
     // The change begins only once the daemon runs, so that a failed start blocks no other change.
     let has_started = || cluster_status(socket).is_ok_and(|it| it.member == id);
     wait(timeout, &mut |_| (), || (!has_started()).then(String::new)).map_err(|_| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::NotStarted,
             format_args!("holdfastd has not started, so member {id} was not added to the cluster"),
             "check `journalctl -u holdfastd` and `holdfast doctor`, then run the same command again",
         )
@@ -109,7 +111,8 @@ pub(in crate::cli) fn run(
     let admit = if is_demoted { Request::AdmitWitness } else { Request::Admit };
     client.ask(&admit(secret, address))?;
     wait(timeout, &mut report, || step(socket, id)).map_err(|step| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::OutcomeUnknown,
             format_args!("member {id} is not ready in time: {}", escape(&step)),
             format!(
                 "check `holdfast status` on this machine, and run the same command again to keep waiting; to give \

@@ -159,7 +159,11 @@ fn upgrade_all(wanted: &UpgradeArguments, settle: Duration, screen: &mut Screen<
             "{} is not a file, or its name contains characters other than letters, digits and ._+~-",
             wanted.file.display()
         );
-        return Err(Fault::failure(what, "give a Debian package or a holdfast.system image"));
+        return Err(Fault::of(
+            FailureCode::FileInvalid,
+            what,
+            "give a Debian package or a holdfast.system image",
+        ));
     }
     let (user, _) = wanted.at.rsplit_once('@').unwrap_or(("root", ""));
     let first = Remote { ssh: &wanted.ssh, login: wanted.at.clone() };
@@ -345,7 +349,11 @@ impl Upgrade<'_> {
 
         let back = || remote.ask(STATUS, SHORT_TIMEOUT).ok().filter(|it| are_all_back(it, &before));
         let after = wait_for(back).ok_or_else(|| {
-            Fault::failure("the member did not become ready in time after its restart", "")
+            Fault::of(
+                FailureCode::RemoteFailed,
+                "the member did not become ready in time after its restart",
+                "",
+            )
         })?;
         let running = after["version"].as_str().unwrap_or_default();
         let has_changed = before["version"] != running;
@@ -355,7 +363,7 @@ impl Upgrade<'_> {
                 let package = package.trim().replace('\t', " ");
                 let what =
                     format!("the daemon still runs release {running} after installing {package}");
-                Err(Fault::failure(what, ""))
+                Err(Fault::of(FailureCode::RemoteFailed, what, ""))
             }
             None => Ok(has_changed),
         }
@@ -406,12 +414,16 @@ fn install_system(remote: &Remote<'_>, file: &str, force: bool) -> Result<(), Fa
     let new = remote.ask(&format!("holdfast system upgrade --json{force} {file}"), LONG_TIMEOUT)?;
     // A refused handover has the same exit code as a degraded cluster.
     let version = new["version"].as_u64().ok_or_else(|| {
-        Fault::failure(format!("nothing was installed: {}", new["error"]["message"]), "")
+        Fault::of(
+            FailureCode::RemoteFailed,
+            format!("nothing was installed: {}", new["error"]["message"]),
+            "",
+        )
     })?;
     let decided = || outcome(&remote.ask(SYSTEM_STATUS, SHORT_TIMEOUT).ok()?, version);
     if !wait_for(decided).unwrap_or(false) {
         let what = "the member did not become ready with the new release, or rolled back to the previous release";
-        return Err(Fault::failure(what, ""));
+        return Err(Fault::of(FailureCode::RemoteFailed, what, ""));
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use crate::convert::import::{self, Dialect, Import, ImportError, ImportOptions, Network};
 use clap::Args;
+use holdfast_api::FailureCode;
 use holdfast_options::stored;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -108,7 +109,11 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
 /// all.
 fn write(path: &Path, text: &str) -> Result<(), Fault> {
     write_private(path, text.as_bytes()).map_err(|error| {
-        Fault::failure(error, "choose another --output; existing files are never overwritten")
+        Fault::of(
+            FailureCode::FileAccess,
+            error,
+            "choose another --output; existing files are never overwritten",
+        )
     })
 }
 

@@ -12,6 +12,7 @@ use crate::common::joining::machine::directory;
 use crate::common::joining::{Request, Response};
 use crate::common::pki::{CaKey, Pin, gateway_ca};
 use crate::config::Config;
+use holdfast_api::FailureCode;
 use std::fs::File;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -21,7 +22,11 @@ pub(in crate::cli) fn lock(config: &Path) -> Result<File, Fault> {
     let directory = directory(config);
     File::open(directory).and_then(|it| it.lock().map(|()| it)).map_err(|error| {
         let message = format!("cannot lock {}: {error}", directory.display());
-        Fault::failure(escape(&message), "run this command as root, and check --config")
+        Fault::of(
+            FailureCode::FileAccess,
+            escape(&message),
+            "run this command as root, and check --config",
+        )
     })
 }
 

@@ -10,6 +10,7 @@ use crate::cli::bootstrap::{self, Plan};
 use crate::cli::render::escape;
 use crate::common::durable::sync_dir;
 use crate::common::joining::machine::{directory, names_beside, setup_files};
+use holdfast_api::FailureCode;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -101,7 +102,8 @@ pub(super) fn install(plan: &Plan, config: &Path) -> Result<(), Fault> {
         stage_and_link(plan, config).and(clean_up(config))
     };
     write().map_err(|error| {
-        Fault::failure(
+        Fault::of(
+            FailureCode::FileAccess,
             escape(&format!("cannot write to {}: {error}", directory.display())),
             "run the command as root, and move away any file that is in the way",
         )

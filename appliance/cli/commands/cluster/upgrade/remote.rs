@@ -45,7 +45,7 @@ impl Remote<'_> {
             return Ok(PrivateDirectory { remote: self, path });
         }
         let what = format!("`mktemp` on {} printed {path:?} instead of a directory", self.login);
-        Err(Fault::failure(what, "check that the login shell prints nothing"))
+        Err(Fault::of(FailureCode::RemoteFailed, what, "check that the login shell prints nothing"))
     }
 
     /// Runs a command over SSH that has to succeed, and returns what it printed.
@@ -85,7 +85,8 @@ impl Remote<'_> {
     pub(super) fn ask(&self, command: &str, limit: Duration) -> Result<Value, Fault> {
         let text = self.output(command, Stdio::null(), &[Exit::Ok, Exit::Degraded], limit)?;
         serde_json::from_str(&text).map_err(|error| {
-            Fault::failure(
+            Fault::of(
+                FailureCode::RemoteFailed,
                 format!("`{command}` on {} did not print valid JSON: {error}", self.login),
                 "check that Holdfast is installed on that host",
             )
