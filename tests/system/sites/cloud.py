@@ -15,6 +15,7 @@ FLOATING = "10.0.1.100"
 def build(site: Site, manual: Manual) -> Cloud:
     lab = Cloud(site, manual, ["10.0.1.10", "10.0.1.11", "10.0.1.12"], FLOATING)
     vm1 = lab.machines[0]
+    lab.allow("Prepare AWS", "AssignPrivateIpAddresses")
     lab.console("AssignPrivateIpAddresses", vm1, {"PrivateIpAddress.1": FLOATING})
     lab.console("AssociateAddress", vm1, {"AllocationId": ALLOCATION, "PrivateIpAddress": FLOATING})
     lab.install(vm1)

@@ -11,6 +11,7 @@ import membership
 from harness.advice import advice
 from harness.clients import Client
 from harness.router import NAME, start_dns_server
+from harness.site import ROOT
 from lab import COMMON, CONFIG, NEW, PASSWORD, SHOP, Lab, apply, export
 
 RELOAD, RESTART = "holdfast config reload", "systemctl restart holdfastd"
@@ -59,12 +60,26 @@ def files(lab: Lab) -> None:
     with advice(member, "certificate_files_rejected") as action:
         member.run("cp member-1.pem /etc/holdfast")
         action.run(RELOAD)
-    member.file(CONFIG).write_text(whole.rpartition("[[service]]")[0])
+    member.file(CONFIG).write_text(whole.replace(f'[[user]]\nname = "visitor"\npassword = "{PASSWORD}"', ""))
     member.run(RESTART)
     with advice(member, "file_incomplete") as action:
         member.file(CONFIG).write_text(whole)
         action.run(RELOAD)
     lab.check()
+
+
+def memory(lab: Lab) -> None:
+    member, unit = lab.owner(), ROOT / "units/holdfast.holdfastd.service"
+    limit, packaged = "prlimit --pid 1 --memlock=0:0\n", unit.read_text()
+    member.run(limit + RESTART)
+    with advice(member, "memory_not_locked") as action:
+        option = "\nCapabilityBoundingSet="
+        unit.write_text(packaged.replace(option, f"{option}{action.names('CAP_IPC_LOCK')} "))
+        member.at_boot += limit
+        member.power_off()
+        member.boot()
+        unit.write_text(packaged)
+        lab.check()
 
 
 def hooks(lab: Lab) -> None:
@@ -253,6 +268,7 @@ def restarts(lab: Lab) -> None:
 
 PARTS: list[Callable[[Lab], None]] = [
     files,
+    memory,
     hooks,
     resources,
     radius,

@@ -8,6 +8,7 @@ No host knows about Holdfast, all offloads are at their defaults, and `far` has 
 The laptop keeps its tunnel, whereas the visitor logs in again after every step.
 """
 
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -89,6 +90,7 @@ class Gateway:
         self.sessions: dict[Container, Download] = {}
         self.downloads: list[Download] = []
         self.is_router_change_pending = False
+        self.is_visit_due = False
         manual.after_step = self.check_step
 
     def add_client(self, name: str, address: str) -> Client:
@@ -123,7 +125,7 @@ class Gateway:
             if not self.is_router_change_pending:
                 machine.run(fetch(NAME, HTTP))
         if not self.is_router_change_pending:
-            expect_if_ok(self.sessions, self.visit)
+            self.is_visit_due = not expect_if_ok(self.sessions, self.visit)
 
     def visit(self, member: Machine) -> None:
         ca = self.visitor.machine.file("/etc/swanctl/x509ca/visitor-ca.pem")
@@ -131,7 +133,9 @@ class Gateway:
             member.run(f"echo {PASSWORD} | holdfast user add visitor --profile strongswan")
             shutil.copy(member.file(ca.name), ca)
             self.visitor.configure(member.file("visitor.conf").read_text() + eap_secret("visitor", PASSWORD))
-        self.visitor.visit("\n".join(fetch(it, HTTP) for it in self.servers().values()))
+            (server,) = re.findall(r'(?m)^dns = \["([^"]+)"', member.run("holdfast config show"))
+            self.visitor.machine.file("/etc/resolv.conf").write_text(f"nameserver {server}\n")
+        self.visitor.visit("\n".join([f"getent ahostsv4 {NAME}", *(fetch(it, HTTP) for it in self.servers().values())]))
 
     def boot(self, machine: Container) -> None:
         machine.boot()
@@ -220,6 +224,8 @@ class Gateway:
 
     def wait_until_ok(self) -> None:
         eventually(lambda: [it.run("holdfast status") for it in self.sessions])
+        if self.is_visit_due:
+            self.check_step()
 
 
 def wait_for_owner(*machines: Container) -> Container:

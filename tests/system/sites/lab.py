@@ -116,6 +116,7 @@ class Lab:
         self.download: Download | None = None
         # The client that logs in again after every step.
         self.visitor: Client | None = None
+        self.is_visit_due = False
         manual.after_step = self.check_step
         for network in "management", "second", "outside", "inside":
             site.add_network(network)
@@ -166,7 +167,7 @@ class Lab:
         self.workstation.run("\n".join(pings))
         # Until their agents have first joined, the targets have no route for replies.
         if self.clients:
-            expect_if_ok(self.members.values(), self.visit)
+            self.is_visit_due = not expect_if_ok(self.members.values(), self.visit)
 
     def visit(self, _: Machine) -> None:
         self.visitor = self.visitor or self.add_client("visitor", "198.51.100.9", "visitor")
@@ -229,6 +230,8 @@ class Lab:
                 expect(listed == set(self.members), f"{machine.name} lists the members {listed}")
 
         eventually(look)
+        if self.is_visit_due:
+            self.check_step()
 
     def expect_service(self) -> None:
         """Checks that the tunnels and the download have survived, and that new connections work."""

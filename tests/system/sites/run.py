@@ -28,7 +28,7 @@ import packages
 import upgrade
 import vm
 import zones
-from harness.failure import Failure
+from harness.failure import Failure, expect
 from harness.manual import Manual
 from harness.site import REPOSITORY, Site, say
 from lab import NEW, OLD
@@ -94,8 +94,11 @@ def run_site(name: str, manual: Manual, arguments: argparse.Namespace) -> bool:
             for part in filter(wanted.__contains__, module.PARTS):
                 say(f"Part {part.__name__}")
                 part(lab)
+                manual.after_step()
             if name in SITES:
                 lab.finish_download()
+                expect(lab.visitor and lab.visitor.logins(), "no new login was tried")
+                say(f"  {lab.visitor.logins()} new logins were tried.")
             return True
         except Failure as failure:
             for frame in traceback.extract_tb(failure.__traceback__)[1:]:

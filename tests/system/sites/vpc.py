@@ -54,6 +54,11 @@ class Cloud(Gateway):
         router.run(f"{mock} </dev/null >{router.disk}/api.log 2>&1 &")
         eventually(lambda: expect(is_open(self.web, API, HTTP), "the mock API does not start"))
 
+    def allow(self, heading: str, *actions: str) -> None:
+        """Gives the instances' role the permissions that a section names, and no others."""
+        steps = self.manual.follow(PAGE, heading)
+        self.router.file("role").write_text(" ".join(steps.quote(f"ec2:{it}") for it in actions))
+
     def interface(self, machine: Container) -> str:
         return f"eni-{self.machines.index(machine) + 1}"
 
@@ -100,4 +105,3 @@ def failover(lab: Cloud) -> None:
     steps.start(vm1, "holdfast status").finish(codes=(DEGRADED,))
     lab.boot(vm2)
     lab.wait_until_ok()
-    lab.check_step()

@@ -1,6 +1,7 @@
 """The last section of docs/cloud.md: three zones, with a routed floating address and a split tunnel."""
 
 from gateway import FAR
+from harness.advice import advice
 from harness.cloud_api import ALLOCATION, ROUTE_TABLE
 from harness.container import Container
 from harness.manual import Manual
@@ -24,6 +25,7 @@ def build(site: Site, manual: Manual) -> Cloud:
     lab = Zones(site, manual, ["10.0.1.10", "10.0.2.10", "10.0.3.10"], FLOATING)
     vm1 = lab.machines[0]
     start_dns_server(lab.web, FAR)
+    lab.allow(HEADING, "ReplaceRoute", "AssociateAddress", "DescribeNetworkInterfaceAttribute")
     for machine in lab.machines:
         lab.console("ModifyNetworkInterfaceAttribute", machine, {"SourceDestCheck.Value": "false"})
     # These refusals are the reasons for the page's choices.
@@ -39,5 +41,16 @@ def build(site: Site, manual: Manual) -> Cloud:
     return lab
 
 
-PARTS = [failover]
+def source_check(lab: Cloud) -> None:
+    """A standby that AWS would not let send from the floating address says so."""
+    standby = lab.machines[2]
+    lab.console("ModifyNetworkInterfaceAttribute", standby, {"SourceDestCheck.Value": "true"})
+    standby.run("systemctl restart holdfast-hooks")
+    with advice(standby, "hook_failed") as action:
+        action.run("journalctl -u holdfast-hooks", shows="source/destination check")
+        lab.console("ModifyNetworkInterfaceAttribute", standby, {"SourceDestCheck.Value": "false"})
+    lab.wait_until_ok()
+
+
+PARTS = [source_check, failover]
 NEEDS: dict[object, list[object]] = {}

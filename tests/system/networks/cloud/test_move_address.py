@@ -83,6 +83,8 @@ class Answers(http.server.BaseHTTPRequestHandler):
         cloud.orders.append(order)
         if "Signature=" not in self.headers.get("Authorization", ""):
             return self.say(401, "AuthFailure")
+        if order["Action"] == "DescribeNetworkInterfaceAttribute":
+            return self.say(403, "UnauthorizedOperation")
         if cloud.refusals:
             return self.say(*cloud.refusals.pop(0))
         if "DryRun" in order:
@@ -190,6 +192,10 @@ class Moves(unittest.TestCase):
         self.assertEqual(run(cloud, statuses=(status,), more=f"inside_interface = {INSIDE}")[0], 0)
         self.assertEqual((cloud.holder, cloud.others), (OWN, {FURTHER: OWN, INSIDE_ADDRESS: INSIDE}))
         self.assertEqual(cloud.orders[-1]["PrivateIpAddress.1"], ADDRESS, "the others did not wait for it")
+
+    def test_the_owner_moves_nothing_to_the_interface_of_another_instance(self) -> None:
+        cloud = Cloud()
+        self.assertEqual((run(cloud, more=f"interface = {OTHER}\nroute_tables = rtb-a")[0], cloud.orders), (1, []))
 
     def test_a_standby_checks_its_interface_and_the_api_and_moves_nothing(self) -> None:
         zones, denied = "route_tables = rtb-a\nelastic_ip = eipalloc-1", [(403, "UnauthorizedOperation")]

@@ -2,7 +2,8 @@
 
 Usage: cloud_api.py ELASTIC_IP PRIMARY_ADDRESS...
 
-The Nth address belongs to the interface eni-N. The API fails while the file `outage` exists.
+The Nth address belongs to the interface eni-N. The API fails while the file `outage` exists. The file `role` lists
+the actions that the instances may use.
 """
 
 import json
@@ -49,6 +50,7 @@ class Vpc:
             "AssignPrivateIpAddresses": self.assign,
             "AssociateAddress": self.associate,
             "CreateRoute": self.route,
+            "DescribeNetworkInterfaceAttribute": lambda *_: "",
             "ModifyNetworkInterfaceAttribute": self.modify,
             "ReplaceRoute": self.route,
         }
@@ -96,8 +98,9 @@ class Vpc:
         return f"ip route replace {network} via {self.primary[interface]}"
 
     def modify(self, interface: str, request: Request) -> str:
-        require(request.get("SourceDestCheck.Value") == "false", "InvalidParameterCombination")
-        self.without_source_check.add(interface)
+        self.without_source_check.discard(interface)
+        if request["SourceDestCheck.Value"] == "false":
+            self.without_source_check.add(interface)
         return ""
 
 
@@ -138,11 +141,17 @@ class Api(BaseHTTPRequestHandler):
         try:
             require(not Path("outage").exists(), "Unavailable", 503)
             require(self.headers["X-Amz-Security-Token"] == TOKEN, "AuthFailure", 401)
+            is_allowed = not self.caller() or f"ec2:{request['Action']}" in Path("role").read_text().split()
+            require(is_allowed, "UnauthorizedOperation", 403)
             with self.lock:
                 if commands := self.vpc.act(request):
                     time.sleep(MOVE_S)
                     subprocess.run(["sh", "-ec", commands], check=True)
-            self.answer(200, f"<{request['Action']}Response/>")
+            tag, content = f"{request['Action']}Response", ""
+            if request.get("Attribute") == "sourceDestCheck":
+                is_on = request["NetworkInterfaceId"] not in self.vpc.without_source_check
+                content = f"<sourceDestCheck><value>{json.dumps(is_on)}</value></sourceDestCheck>"
+            self.answer(200, f"<{tag}>{content}</{tag}>")
         except Refusal as refusal:
             status, code = refusal.args
             self.answer(status, f"<Response><Errors><Error><Code>{code}</Code></Error></Errors></Response>")
