@@ -70,7 +70,7 @@ def files(lab: Lab) -> None:
 
 def memory(lab: Lab) -> None:
     member, unit = lab.owner(), ROOT / "units/holdfast.holdfastd.service"
-    limit, packaged = "prlimit --pid 1 --memlock=0:0\n", unit.read_text()
+    limit, packaged = "prlimit --pid 1 --memlock=8000000:8000000\n", unit.read_text()
     member.run(limit + RESTART)
     with advice(member, "memory_not_locked") as action:
         option = "\nCapabilityBoundingSet="
@@ -141,7 +141,9 @@ def peers(lab: Lab) -> None:
             for it in range(count)
         )
 
-    Client(lab.site.add_machine("branch", {"outside": BRANCH}), "hub", COMMON).configure(RESPONDER)
+    branch = lab.site.add_machine("branch", {"outside": BRANCH})
+    branch.run("\n".join(f"ip address add 10.78.{it}.1/32 dev eth0" for it in range(MANY)))
+    Client(branch, "hub", COMMON).configure(RESPONDER)
     start_dns_server(lab.workstation, BRANCH)
     member.file("/etc/resolv.conf").write_text("nameserver 10.99.0.11\n")
     apply(member, branches("wrong.example.org", MANY))

@@ -96,6 +96,7 @@ class Gateway:
     def add_client(self, name: str, address: str) -> Client:
         machine = self.add_host(name, address, route=PUBLIC)
         machine.append("/etc/hosts", f"{PUBLIC} vpn.example.org")
+        machine.run("sysctl -q -e -w net.ipv6.conf.{all,default}.disable_ipv6=0")
         return Client(machine, "people", self.web_address)
 
     def add_host(self, name: str, address: str, route: str) -> Machine:
