@@ -70,7 +70,7 @@ def files(lab: Lab) -> None:
 
 def memory(lab: Lab) -> None:
     member, unit = lab.owner(), ROOT / "units/holdfast.holdfastd.service"
-    limit, packaged = "prlimit --pid 1 --memlock=8000000:8000000\n", unit.read_text()
+    limit, packaged = "prlimit --pid 1 --memlock=$((8 << 20))\n", unit.read_text()
     member.run(limit + RESTART)
     with advice(member, "memory_not_locked") as action:
         option = "\nCapabilityBoundingSet="

@@ -80,6 +80,8 @@ class Gateway:
         self.far = self.add_host("far", FAR, route="203.0.113.0/24")
         self.client, self.visitor = self.add_client("laptop", LAPTOP), self.add_client("visitor", VISITOR)
         self.laptop = self.client.machine
+        # The visitor stays without IPv6, and must get along with the same profile.
+        self.laptop.run("sysctl -q -e -w net.ipv6.conf.{all,default}.disable_ipv6=0")
         for server in self.web, self.far:
             start_web_server(server, str(HTTP))
         self.machines = [
@@ -96,7 +98,6 @@ class Gateway:
     def add_client(self, name: str, address: str) -> Client:
         machine = self.add_host(name, address, route=PUBLIC)
         machine.append("/etc/hosts", f"{PUBLIC} vpn.example.org")
-        machine.run("sysctl -q -e -w net.ipv6.conf.{all,default}.disable_ipv6=0")
         return Client(machine, "people", self.web_address)
 
     def add_host(self, name: str, address: str, route: str) -> Machine:

@@ -75,7 +75,7 @@ def grow(lab: Gateway) -> None:
     lab.install(vm2)
     lab.join(lab.manual.follow(PAGE, "Add a standby"), vm2)
     lab.expect_service(FLOATING)
-    expect_driver(vm2, "af_packet")
+    expect_driver(vm2, "af_xdp")
     move_tunnels(lab)
     lab.boot(vm3)
     vm3.run(ALLOW_REAL_TIME)
