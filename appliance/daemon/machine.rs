@@ -11,8 +11,7 @@ use holdfast_datapath::{OutsideV6, Prefix};
 use holdfast_member::Uplink;
 use holdfast_netdev::{HOST_INTERFACE, netlink};
 use rustix::io::Errno;
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::Ipv6Addr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
@@ -90,6 +89,7 @@ impl Watcher {
     fn run(&self, changes: &SyncSender<Change>, has_others: &Weak<AtomicBool>) {
         let mut machine = self.started.clone();
         let mut rounds_without_router = 0_u32;
+        let mut had_device = false;
         let (mut reported, mut is_settled, mut has_failed) = (self.judge(&machine), true, false);
         loop {
             thread::sleep(INTERVAL);
@@ -116,7 +116,12 @@ impl Watcher {
             let has_lost_router = rounds_without_router > ROUTER_GRACE_ROUNDS
                 && self.follows_router
                 && !self.started_without_router();
-            let change = if has_lost_router {
+            let device = netlink::index_of(HOST_INTERFACE);
+            had_device |= device.is_ok();
+            let is_absent = |it: io::Error| Errno::from_io_error(&it) == Some(Errno::NODEV);
+            let change = if had_device && device.is_err_and(is_absent) {
+                Change::Restart(format!("the interface {HOST_INTERFACE} was deleted"))
+            } else if has_lost_router {
                 Change::Restart("the outside interface now has no default route".to_owned())
             } else {
                 self.judge(&machine)

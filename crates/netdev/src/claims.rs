@@ -39,6 +39,10 @@ impl Network {
         })
     }
 
+    pub(crate) fn contains(self, other: Self) -> bool {
+        other.supernets().nth(self.length.into()) == Some(self)
+    }
+
     /// Returns the prefixes that cover exactly the addresses from `first` to `first + span`.
     pub fn covering(first: IpAddr, span: u128) -> impl Iterator<Item = Self> {
         let start = match first {

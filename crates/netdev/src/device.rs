@@ -19,3 +19,9 @@ pub(crate) fn open(name: &str, kind: i32, mtu: u16) -> io::Result<(OwnedFd, u32)
     exchange(&message(libc::RTM_SETLINK, 0, &words(&[0, index, flags, flags]), &attributes))?;
     Ok((device, index))
 }
+
+/// Brings a device up again if somebody has set it down.
+pub(crate) fn keep_up(index: u32) -> io::Result<()> {
+    let up = libc::IFF_UP as u32;
+    exchange(&message(libc::RTM_SETLINK, 0, &words(&[0, index, up, up]), &[])).map(drop)
+}

@@ -92,6 +92,12 @@ impl Keeper {
         self.host.as_ref()?.routes().blocks.clone()
     }
 
+    /// Returns the subnets of the machine's other interfaces that overlap a pool.
+    pub fn pool_overlaps(&self) -> Vec<String> {
+        let subnets = self.host.iter().flat_map(|it| it.routes().overlaps.clone());
+        subnets.map(|it| format!("{}/{}", it.address, it.length)).collect()
+    }
+
     /// Returns the protocols and ports that NAT must leave to the machine.
     pub fn machine_ports(&self) -> impl Iterator<Item = (u8, u16)> {
         let division = &self.reservation.division;

@@ -229,7 +229,11 @@ def networks(lab: OneMachine) -> None:
     findings = lab.vm.run("holdfast doctor", codes=(0, 1, 3))
     lab.vm.run("\n".join(re.findall(r"`(nft insert rule inet closed [^`]+)`", findings)))
     lab.exchange(server, HTTP)
-    lab.vm.run("nft delete table inet closed; ip link delete private")
+    lab.vm.run("nft delete table inet closed; ip address add 10.213.9.1/16 dev private")
+    with advice(lab.vm, "pool_overlaps_subnet"):
+        lab.vm.run("ip link delete private")
+    replace_daemon(lab, "ip link delete holdfast-host")
+    lab.exchange(OWN, SSH)
 
 
 def firewall(lab: OneMachine) -> None:

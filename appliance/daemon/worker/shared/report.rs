@@ -99,6 +99,7 @@ impl Reporter {
                 .iter()
                 .map(Problem::lro_enabled)
                 .chain(self.failure.clone())
+                .chain(keeper.pool_overlaps().iter().map(Problem::pool_overlaps_subnet))
                 .collect(),
             notices: shortage.into_iter().chain(self.driver_notice.clone()).collect(),
         });

@@ -266,6 +266,9 @@ problems! {
     KernelSetupFailed = kernel_setup_failed(interface, error) about interface:
         "the machine is not fully set up for sharing {interface}: {error}",
         "check that the kernel can load its modules, such as those of nftables, and that the disk has room";
+    PoolOverlapsSubnet = pool_overlaps_subnet(subnet) about subnet:
+        "a pool overlaps this machine's subnet {subnet}, so peers and hosts can have the same address",
+        "change the addresses of the pool or of that subnet";
     LroEnabled = lro_enabled(interface) about interface:
         "{interface} refuses to turn off large receive offload (LRO), so downloads through tunnels can stall",
         "turn off LRO or receive segment coalescing in the hypervisor, or use another NIC model";

@@ -99,13 +99,16 @@ impl Forwarding {
     /// Gives the TUN device the network address of each pool, because some servers, such as dnsmasq,
     /// answer only the machine's subnets. In a pool within a real subnet, a host may have that address.
     fn join_subnets(&mut self, peers: &Peers) -> io::Result<()> {
+        let (present, others): (BTreeSet<_>, BTreeSet<_>) =
+            addresses()?.into_iter().partition(|it| self.subnets.contains(it));
         let is_free = |pool: &&Network| {
-            let IpAddr::V4(address) = pool.address else { return false };
-            !self.routes.iter().any(|it| it.next_hop == NextHop::OnLink && it.contains(address))
+            !others
+                .iter()
+                .filter_map(|it| it.supernets().last())
+                .any(|it| it.contains(pool.address.into()))
         };
         let wanted: BTreeSet<_> =
             peers.pools.iter().filter(|_| peers.reach_networks).filter(is_free).copied().collect();
-        let present = addresses()?.into_iter().filter(|it| self.subnets.contains(it)).collect();
         let outcome = reconcile(&present, &wanted, |pool, is_wanted| {
             let IpAddr::V4(address) = pool.address else { return Ok(()) };
             let head = [

@@ -13,9 +13,9 @@
 
 use super::rules::{HOSTS, NETWORKS, Rule, TRANSIT};
 use super::{KnownHosts, ORIGIN, blocks, forwarding, netfilter};
-use crate::Network;
 use crate::netlink::{Route, name_of};
 use crate::sockets::Socket;
+use crate::{Network, device};
 use holdfast_packet::ipv4::PROTOCOL_TCP;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,6 +90,8 @@ pub(crate) struct Routes {
     subnets: BTreeSet<Network>,
     /// The text that restores the blocking routes of the last review.
     pub(crate) blocks: Option<String>,
+    /// The subnets of other interfaces that overlap a pool.
+    pub(crate) overlaps: BTreeSet<Network>,
     hosts: BTreeMap<Ipv4Addr, Host>,
     known: Arc<KnownHosts>,
 }
@@ -114,6 +116,7 @@ impl Routes {
             peers: None,
             subnets: BTreeSet::new(),
             blocks: None,
+            overlaps: BTreeSet::new(),
             hosts,
             known,
         })
@@ -210,6 +213,7 @@ impl Routes {
 
     /// Brings the kernel's routes and rules in line with `peers`, whoever has changed them.
     pub(crate) fn review(&mut self, peers: &Peers, sockets: &[Socket]) -> io::Result<()> {
+        let is_up = device::keep_up(self.tun);
         let (installed, of_machine) = installed()?;
         self.peers = Some(peers.clone());
         let subnets = of_machine.iter().filter(|it| {
@@ -221,6 +225,16 @@ impl Routes {
         });
         self.subnets = subnets.map(|it| it.to).filter(|it| it.length > 1).collect();
         self.expire(Instant::now(), sockets);
+        let attached = of_machine.iter().filter(|it| {
+            it.gateway.is_none()
+                && it.source.is_some()
+                && it.interface != self.shared
+                && self.subnets.contains(&it.to)
+        });
+        let overlaps_pool = |subnet: &Network| {
+            peers.pools.iter().any(|pool| pool.contains(*subnet) || subnet.contains(*pool))
+        };
+        self.overlaps = attached.map(|it| it.to).filter(overlaps_pool).collect();
         let kept = of_machine.iter().map(|it| it.to).filter(|it| it.length > 0);
         let has_ipv6 = has_ipv6();
         let is_routable = |it: &Network| has_ipv6 || it.address.is_ipv4();
@@ -230,7 +244,13 @@ impl Routes {
         for (table, networks) in [(NETWORKS, &peers.networks), (TRANSIT, &peers.configured)] {
             let kept =
                 kept.clone().filter(|it| it.supernets().any(|wider| networks.contains(&wider)));
-            routes.extend(kept.map(|to| route(table, to, 0, libc::RTN_THROW)));
+            // The machine keeps such a subnet, apart from the addresses that peers use.
+            let ceded = networks.iter().copied().filter(|it| {
+                [&self.overlaps, &peers.pools]
+                    .iter()
+                    .all(|all| all.iter().any(|wider| wider.contains(*it)))
+            });
+            routes.extend(kept.chain(ceded).map(|to| route(table, to, 0, libc::RTN_THROW)));
         }
         // The kernel gets these packets only while the daemon is down. An error would end connections.
         let transit = peers.configured.iter().copied().filter(is_routable);
@@ -253,7 +273,7 @@ impl Routes {
         let mut present = Rule::installed()?;
         present.retain(|it| !matches!(it, Rule::Local(_) | Rule::Guard(_)));
         let ruled = reconcile(&present, &rules, Rule::set);
-        ruled.and(reconcile(&installed, &routes, Route::set))
+        is_up.and(ruled).and(reconcile(&installed, &routes, Route::set))
     }
 }
 

@@ -141,3 +141,29 @@ fn routes_that_appear_later_get_their_next_hops() {
         assert_eq!(found.map(|it| it.next_hop), expected, "{to}");
     }
 }
+
+#[test]
+fn machine_keeps_a_later_subnet_that_overlaps_a_pool_and_reports_it() {
+    let mut machine = TwoNics::new();
+    let mut peers = Peers { reach_networks: true, ..claims().peers };
+    (peers.pools, peers.configured) = (peers.networks.clone(), peers.networks.clone());
+    machine.site.set_peers(peers.clone());
+    assert!(machine.site.keeper.pool_overlaps().is_empty());
+    sh("ip address add 10.76.0.1/15 dev eth1");
+    machine.site.set_peers(peers);
+    assert_eq!(machine.site.keeper.pool_overlaps(), ["10.76.0.0/15"]);
+    assert!(
+        ["10.77.0.0", "10.77.0.9"]
+            .iter()
+            .all(|it| sh(&format!("ip route get {it}")).contains("eth1"))
+    );
+    machine.site.visit(PEER);
+}
+
+#[test]
+fn device_for_peers_comes_up_again() {
+    let mut machine = TwoNics::new();
+    sh("ip link set holdfast-host down");
+    machine.review(true);
+    machine.site.visit(PEER);
+}
