@@ -93,6 +93,8 @@ impl FlowName {
 
 /// The facts about a flow from which the output of `holdfast explain` is written.
 struct Findings {
+    /// The next hop that stands for the machine's kernel.
+    kernel: Option<std::net::Ipv4Addr>,
     /// The flow that `holdfast explain` describes, from the peer to the service.
     flow: Flow,
     /// Whether the operator specified all ports of the flow to explain. The choice of target
@@ -288,6 +290,7 @@ impl Member {
             Some((child, self.route_step(destination, Some(sa.spi))))
         });
         let findings = Findings {
+            kernel: config.traffic.as_ref().and_then(|it| it.own.host_address()),
             route: self.route_step(source, explanation.sa.map(|sa| sa.spi)),
             onward,
             map_local: connection

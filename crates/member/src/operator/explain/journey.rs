@@ -70,7 +70,9 @@ fn to_target(findings: &Findings) -> Journey {
     }
     if let Some(via) = findings.explanation.via {
         let (_, destination) = findings.flow.addresses();
-        let found = if destination == via {
+        let found = if findings.kernel == Some(via) {
+            "not load-balanced: passed to this machine's kernel, whose firewall applies".to_owned()
+        } else if destination == via {
             "not load-balanced: delivered directly to a host on the inside network".to_owned()
         } else {
             format!("not load-balanced: routed through the inside gateway {via}")
