@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from harness.advice import advice
 from harness.failure import expect
 from harness.site import Machine
-from lab import Lab, apply, export
+from lab import NETWORK, NEW, OPERATE, Lab, apply, export
 
 APPLY = "`holdfast config apply FILE`"
 YEAR, DAY = timedelta(days=365), timedelta(days=1)
@@ -75,12 +75,9 @@ def own_certificates(lab: Lab) -> None:
     with advice(member, "gateway_certificate_expiring") as action:
         member.run(f"{action.names('holdfast credential replace')} {arguments} /etc/holdfast/gateway.pem")
 
-    def age(name: str) -> None:
-        file = member.file(f"/etc/holdfast/{name}")
-        file.write_text(cluster.aged(file.read_text()))
-        member.run("systemctl restart holdfastd")
-
-    age("member-1.pem")
+    file = member.file("/etc/holdfast/member-1.pem")
+    file.write_text(cluster.aged(file.read_text()))
+    member.run("systemctl restart holdfastd")
     with advice(member, "member_certificate_expiring") as action:
         admin.run("rm -f lab/authority/member-1.*")
         admin.run("holdfast cluster certificate --dir lab/authority --member 1=10.99.0.1:7000")
@@ -88,8 +85,19 @@ def own_certificates(lab: Lab) -> None:
         expect("certificate expires in" in member.run("holdfast doctor", codes=(3,)), "doctor misses the expiry")
         member.run(f"{action.names('holdfast cluster renew')} new-certificates")
     member.run("(holdfast doctor || true) | grep '^ok *certificates'")
-    age("ca.pem")
-    admin.run("scp m1:/etc/holdfast/ca.pem lab/authority/")
+
+
+def cluster_ca(lab: Lab) -> None:
+    """Uses a cluster of its own, because a CA's certificate is part of the cluster's identity."""
+    for network in "left", "right":
+        lab.site.add_network(network)
+    member = lab.site.add_machine("aged", {"management": "10.99.0.20", "left": None, "right": None}, NEW)
+    member.run(f"holdfast cluster new lab --member m1=10.99.0.20 {NETWORK}")
+    ca = Authority(member, "lab/authority/ca")
+    member.file("lab/authority/ca.pem").write_text(ca.aged(ca.pem))
+    member.run("cp lab/authority/ca.pem lab/m1; cp -a lab/m1/. /etc/holdfast; systemctl start holdfastd")
     with advice(member, "cluster_ca_expiring") as action:
-        action.names("Replace the cluster CA")
-        certificates.replace_ca(lab)
+        steps = lab.manual.follow(OPERATE, action.names("Replace the cluster CA"), {"/root/new-certificates": "new"})
+        for command in "init", "renew /root", "renew --conclude":
+            steps.run(member, f"holdfast cluster {command}")
+    member.power_off()

@@ -3,13 +3,14 @@
 tests/next_actions.toml accounts for the advice that no site follows.
 """
 
+import re
 from collections.abc import Callable
 
 import expiry
 import lifecycle
 import membership
 from harness.advice import advice
-from harness.clients import Client
+from harness.clients import Client, start_web_server
 from harness.router import NAME, start_dns_server
 from harness.site import ROOT
 from lab import COMMON, CONFIG, NEW, PASSWORD, SHOP, Lab, apply, export
@@ -179,7 +180,8 @@ def neighbors(lab: Lab) -> None:
     with advice(member, "address_conflict") as action:
         web2.run(f"sysctl -q -w net.ipv4.conf.all.{action.names('arp_ignore=1')}")
     web2.run(f"ip address del {web1.ports['inside']}/32 dev lo; ip address add {address}")
-    web1.run("ip link set eth1 arp off")
+    with advice(member, "address_conflict"):
+        web1.run("ip link set eth1 arp off")
     with advice(member, "address_taken_over") as action:
         web2.run(f"{action.names('arping -U')} -c 1 -I eth1 {web1.ports['inside']}")
     web2.run(f"ip address del {address}")
@@ -235,17 +237,20 @@ def standby(lab: Lab) -> None:
         lab.members[2].run("systemctl start holdfastd")
     lab.wait_for_status()
     lab.make_owner(1)
-    restart_with(whole.replace("10.99.0.3:7001", "127.0.0.1:7001").replace("10.98.0.3:7000", "10.98.0.33:7000"))
-    with (
-        advice(owner, "member_without_agents", "agent_partly_connected") as listen,
-        advice(other, "second_link_unavailable") as link,
-    ):
-        listen.names("`listen`")
+    start_web_server(other, "7002")
+    restart_with(whole.replace("10.98.0.3:7000", "10.98.0.3:7002"))
+    with advice(other, "second_link_unavailable") as link:
         link.names("second_address")
         restart_with(whole)
     lab.wait_for_status()
-    restart_with(whole.replace('second_address = "10.98.0.3:7000"', "").replace('"relaxed"', '"default"'))
-    with advice(owner, "second_link_missing") as link, advice(owner, "config_differs") as timing:
+    wrong = re.sub(r'(, )?second_address = "10.98.0.3:7000"', "", whole)
+    restart_with(wrong.replace("10.99.0.3:7001", "127.0.0.1:7001").replace('"relaxed"', '"default"'))
+    with (
+        advice(owner, "second_link_missing") as link,
+        advice(owner, "config_differs") as timing,
+        advice(owner, "member_without_agents", "agent_partly_connected") as listen,
+    ):
+        listen.names("`listen`")
         link.names("set second_address")
         timing.names("`timing` in each member's file")
         restart_with(whole)
@@ -280,6 +285,7 @@ PARTS: list[Callable[[Lab], None]] = [
     agents,
     expiry.peers_ca,
     expiry.own_certificates,
+    expiry.cluster_ca,
     grow,
     descriptors,
     standby,
