@@ -7,7 +7,7 @@ from harness.container import Container
 from harness.manual import Manual
 from harness.router import start_dns_server
 from harness.site import Site
-from vpc import PAGE, WEB, Cloud, failover
+from vpc import PAGE, Cloud, failover
 
 HEADING = "Several availability zones"
 FLOATING = "10.255.0.1"
@@ -36,7 +36,7 @@ def build(site: Site, manual: Manual) -> Cloud:
     lab.console("ReplaceRoute", vm1, table | {"DestinationCidrBlock": f"{FLOATING}/32"}, invalid)
     lab.console("CreateRoute", vm1, table | {"DestinationCidrBlock": f"{FLOATING}/32"})
     lab.install(vm1)
-    manual.follow(PAGE, HEADING).run(vm1, "holdfast init", DNS_SERVER=WEB)
+    manual.follow(PAGE, HEADING).run(vm1, "holdfast init")
     lab.grow()
     return lab
 
