@@ -13,7 +13,14 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from harness.clients import Client, Download, eap_secret, fetch, start_web_server, traffic
+from harness.clients import (
+    Client,
+    Download,
+    eap_secret,
+    fetch,
+    start_web_server,
+    traffic,
+)
 from harness.container import Container
 from harness.failure import eventually, expect
 from harness.honesty import expect_if_ok

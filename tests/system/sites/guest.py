@@ -2,7 +2,17 @@
 
 import subprocess
 
-from gateway import FAR, HTTP, LAPTOP, PASSWORD, PUBLIC, START, network_of, one_to_one_nat, router_of
+from gateway import (
+    FAR,
+    HTTP,
+    LAPTOP,
+    PASSWORD,
+    PUBLIC,
+    START,
+    network_of,
+    one_to_one_nat,
+    router_of,
+)
 from harness.clients import Client, start_web_server, traffic
 from harness.failure import eventually, expect
 from harness.guest import MODERN_CPU, SLOW_S, Guest, build_image

@@ -3,7 +3,17 @@
 import re
 import subprocess
 
-from gateway import HTTP, SSH, START, Gateway, expect_driver, is_open, network_of, one_to_one_nat
+from gateway import (
+    FAR,
+    HTTP,
+    SSH,
+    START,
+    Gateway,
+    expect_driver,
+    is_open,
+    network_of,
+    one_to_one_nat,
+)
 from harness.advice import advice
 from harness.clients import start_web_server, traffic
 from harness.container import HUGEPAGES, Container

@@ -7,7 +7,16 @@ addresses that the API has given it. Only a private address with a public addres
 import shutil
 from urllib.parse import urlencode
 
-from gateway import DEGRADED, HTTP, PUBLIC, UPLINKS, Gateway, is_open, router_of, wait_for_owner
+from gateway import (
+    DEGRADED,
+    HTTP,
+    PUBLIC,
+    UPLINKS,
+    Gateway,
+    is_open,
+    router_of,
+    wait_for_owner,
+)
 from harness.cloud_api import TOKEN, VPC
 from harness.container import Container
 from harness.failure import eventually, expect
