@@ -257,6 +257,14 @@ def standby(lab: Lab) -> None:
     lab.check()
 
 
+def witness(lab: Lab) -> None:
+    owner = lab.owner()
+    owner.run("holdfast target drain web2")
+    with advice(lab.members[2], "owner_problem") as action:
+        action.run("holdfast status", on=owner, shows="undrain")
+        owner.run("holdfast target undrain web2")
+
+
 def restarts(lab: Lab) -> None:
     lab.make_owner(1)
     owner, other = lab.members[1], lab.members[3]
@@ -265,8 +273,7 @@ def restarts(lab: Lab) -> None:
     owner.run(RELOAD, codes=(0, 3))
     with advice(owner, "config_needs_restart", "file_needs_restart", cured_on=[owner, other]) as action:
         other.run(RESTART)
-        with advice(owner, "standby_addresses_differ") as differ, advice(other, "owner_problem") as relayed:
-            relayed.run("holdfast status", on=owner, shows="restart")
+        with advice(owner, "standby_addresses_differ") as differ:
             differ.names("`holdfast switchover`")
             action.run("holdfast switchover")
             owner.run(RESTART)
@@ -289,6 +296,7 @@ PARTS: list[Callable[[Lab], None]] = [
     grow,
     descriptors,
     standby,
+    witness,
     restarts,
 ]
-NEEDS = {descriptors: [grow], standby: [grow], restarts: [grow]}
+NEEDS = {part: [grow] for part in (descriptors, standby, witness, restarts)}
