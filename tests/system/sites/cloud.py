@@ -61,7 +61,7 @@ def outage(lab: Cloud) -> None:
     """Switches over while the API fails. The status must say so, and the downloads must continue afterwards."""
 
     def expect_hook_named() -> None:
-        status = wait_for_owner(*lab.machines).run("holdfast status", codes=(DEGRADED,))
+        status = wait_for_owner(*lab.machines).run("holdfast --json status", codes=(DEGRADED,))
         expect("move-address" in status, f"the status does not name the hook:\n{status}")
 
     say("    the API fails during a switchover")
@@ -71,6 +71,12 @@ def outage(lab: Cloud) -> None:
         eventually(expect_hook_named)
         action.run(JOURNAL, shows="Unavailable")
         lab.router.file("outage").unlink()
+    # A member whose hook has failed stays unhealthy for minutes, unless it is restarted as the status advises.
+    owner = wait_for_owner(*lab.machines)
+    lab.wait_for_address(owner)
+    for machine in lab.machines:
+        if machine is not owner:
+            machine.run("systemctl restart holdfastd")
     lab.wait_until_ok()
     lab.expect_service(FLOATING)
 
