@@ -179,6 +179,7 @@ impl Member {
                 if let (Some(previous), Some(until)) = (applied, lease)
                     && !self.succession.is_common_foreign(&self.cx)
                     && self.networks.may_claim_addresses(&self.cx, now)
+                    && self.can_finish_tables()
                     && self.sas.finish_installing(&mut self.cx, &self.tables, now)
                     && let Some(resumption) =
                         self.sas.take_resumption(&mut self.cx, self.marks.take_adopted())
@@ -198,6 +199,12 @@ impl Member {
                 self.cx.ownership.publish_lease(&mut self.cx.out, lease.unwrap_or(Nanos::ZERO));
             }
         }
+    }
+
+    /// Returns whether the workers' tables lack at most one batch, which a takeover does at once.
+    fn can_finish_tables(&self) -> bool {
+        self.state().children().len() <= limits::REVIEW_POLICIES_PER_ROUND
+            || self.tables.is_complete() && self.tables.nat.is_complete()
     }
 
     /// Starts serving where the previous owner stopped, once this member's ownership claim is

@@ -367,7 +367,7 @@ impl NatKeeper {
     }
 
     /// Returns whether the table's blocks are those of the replicated state.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.unlisted.is_done() && self.unreviewed.is_empty()
     }
 
