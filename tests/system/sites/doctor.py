@@ -5,10 +5,11 @@ from harness.failure import expect
 
 FILE = "/etc/holdfast/trial.toml"
 RESERVE = "sysctl -q -w net.ipv4.ip_local_reserved_ports"
-FORWARD = "chain in { type nat hook prerouting priority dstnat; tcp dport 20000 dnat to 10.0.1.20; }"
+# The daemon skips forwarded ports by itself, unless their range is this wide. One of these ports is in nat.host_ports.
+FORWARD = "chain in { type nat hook prerouting priority dstnat; tcp dport 8000-10000 dnat to 10.0.1.20; }"
 # Each case has the commands that cause a finding, words of its fix, and the commands that follow the fix.
 CASES = [
-    (f"nft 'table ip trial {{ {FORWARD}; }}'", "add the port to net.ipv4.ip_local_reserved_ports", f"{RESERVE}=20000"),
+    (f"nft 'table ip trial {{ {FORWARD}; }}'", "add the port to net.ipv4.ip_local_reserved_ports", f"{RESERVE}=10000"),
     (f"echo '[[pool]]' >>{FILE}", f"holdfast config check {FILE}", f"sed -i '$d' {FILE}; holdfast config check {FILE}"),
     (
         f"""ip link add br0 up type bridge; ip link add port0 up master br0 type veth
