@@ -295,7 +295,7 @@ def faults(vpn: Vpn) -> None:
     owner.run("holdfast connection add aws-1 --set max_prefixes=1")
     vpn.endpoints[0].configure("router bgp", "address-family ipv4 unicast", "network 10.51.0.0/16")
     with advice(owner, "bgp_prefix_limit") as action:
-        action.run("holdfast bgp list", shows="limit")
+        action.run("holdfast bgp list", shows="ignored 10.51.0.0/16")
         owner.run(f"holdfast connection add aws-1 --set {action.names('max_prefixes')}=2")
     wait_for_output(owner, "holdfast route list", "10.51.0.0/16")
 
