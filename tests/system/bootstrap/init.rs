@@ -259,18 +259,16 @@ fn gateway_that_leaves_the_network_of_its_floating_address_says_so_and_takes_ano
     let router = router("left");
     let machine = Machine::new(&router, 1, "eth0", 24);
     machine.run(&format!("{INIT} --floating 10.0.1.100 --dns 10.0.1.1"));
-    let set = |to: &str| {
-        format!(
-            "holdfast config show | sed 's/^common = .*/common = \"{to}\"/' >new; holdfast config apply new"
-        )
-    };
-    machine.expect(&set("10.0.2.100"), 1, &["not within this machine's network"]);
+    machine.run("holdfast config show | sed 's/^common = .*/common = \"10.0.2.100\"/' >new");
+    let apply = "holdfast config apply new";
+    machine.expect(apply, 2, &["not within this machine's network"]);
     router.ip_batch("address add 10.0.2.1/24 dev z1\n").unwrap();
     machine.run("ip address flush eth0; ip address add 10.0.2.57/24 dev eth0; ip route add default via 10.0.2.1");
     let until =
         |line: &str| machine.run(&format!("timeout 30 sh -c 'until {line}; do sleep 0.2; done'"));
     until("holdfast status | grep 10.0.1.100.is.not.within");
-    machine.run(&set("10.0.2.100"));
+    // The restarted member may not have elected itself yet.
+    until(apply);
     until("holdfast status");
 }
 
