@@ -6,7 +6,6 @@ pub(crate) mod applied_record;
 pub mod audit;
 pub(crate) mod child_output;
 pub mod clock;
-pub(crate) mod conflicts;
 pub(crate) mod cpu;
 pub(crate) mod deadline;
 pub mod event_log;

@@ -13,6 +13,7 @@ use crate::config::machine::Machine;
 use crate::config::shared::{Document, setting};
 use clap::Args;
 use holdfast_api::FailureCode;
+use holdfast_cluster::SettingMap;
 use serde_json::json;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

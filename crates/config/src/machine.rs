@@ -120,6 +120,11 @@ impl SharedInterface {
         })
     }
 
+    /// Returns the primary addresses that the interface has had.
+    pub fn past_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.history.iter().flat_map(History::addresses).chain(self.written)
+    }
+
     fn may_be_copy(&self) -> bool {
         let both = self.history.as_ref().zip(self.attachment.as_ref());
         both.is_some_and(|(before, now)| before.has_others && before.mac != now.mac)

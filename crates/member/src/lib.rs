@@ -171,6 +171,7 @@ pub use initiating::{
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;
+pub use networks::host_report::HostReport;
 pub use networks::uplink::Uplink;
 pub use operator::sa_change::selects_peer;
 pub use operator::status::{ClusterStatusReply, MemberReply, StatusReply, VotingStatus};

@@ -18,6 +18,7 @@
 //! configuration then continues, whichever member has the higher term.
 
 use crate::Replica;
+use crate::envelope::Envelope;
 use crate::output::EntryKind;
 use holdfast_cluster::{Configuration, MemberId};
 use holdfast_packet::Nanos;

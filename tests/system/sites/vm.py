@@ -273,7 +273,7 @@ def hugepages(lab: OneMachine) -> None:
 
 def ports(lab: OneMachine) -> None:
     """The machine can use the ports of source NAT, and keeps ports of its own if NAT asks for all."""
-    file, usual, everything = "/etc/holdfast/holdfast.toml", "10000-32767", "10000-65535"
+    file, usual, everything = "/etc/holdfast/holdfast.toml", "10000-29999", "10000-65535"
     eventually(lambda: lab.vm.run(f"curl --silent --fail --max-time 0.5 --local-port 20000-20400 http://{WEB}"))
     # A service opens a port that the laptop has a mapping for.
     port = int(lab.exchange(WEB, HTTP)[1])

@@ -188,12 +188,13 @@ pub(super) fn ensure(
         settings.push(setting("moved_by", by_hook.then(|| "hook".to_owned())));
     }
     let request = ChangeSettings { settings, read_revision, ..ChangeSettings::default() };
-    let prefix = if common == Some(own) { "" } else { "corrected " };
+    let previous = common.unwrap_or(own);
+    let prefix = if previous == own { "" } else { "corrected " };
     let note = format!("{prefix}floating address {address}");
     change(socket, request, &ChangeOptions::default(), &note)?;
     Ok(vec![
         format!(
-            "the floating address is now {address}; make the gateway's public name or address lead there instead of to {own}, and remove any AAAA record of this machine from that name"
+            "the floating address is now {address}; make the gateway's public name or address lead there instead of to {previous}, and remove any AAAA record of this machine from that name"
         ),
         "tunnels stay up, but the flows that are open now will end when another member takes over"
             .to_owned(),

@@ -17,6 +17,7 @@ use crate::config::Prefix;
 use crate::config::shared::{self, shown_name, text_of};
 use holdfast_cluster::SettingMap;
 use holdfast_options::daemon::later::MACHINE;
+use holdfast_options::stored;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use toml::Value;
@@ -70,6 +71,16 @@ pub(super) fn prepare(
     choose_address(&mut backup, arguments, &uplink, host, notes);
     adapt_pools(&mut backup, arguments, uplink.address, notes)?;
     adapt_local(&mut backup, notes);
+    notes.extend(backup.hook_advice());
+    let has_moved = !backup.machines.is_empty()
+        && !backup.machines.iter().any(|it| uplink.network.contains(*it));
+    let lacks_hook = address_option(&backup.settings, "moved_by").is_some_and(|it| it == "hook")
+        && arguments.floating.floating.is_none();
+    for name in FURTHER_ADDRESSES.into_iter().filter(|_| has_moved || lacks_hook) {
+        notes.extend(backup.settings.remove(name).map(|it| {
+            format!("this option of the previous network is not restored: {}", text_of(&it).trim())
+        }));
+    }
     for old in backup
         .machines
         .iter()

@@ -74,6 +74,10 @@ impl History {
         })
     }
 
+    pub(super) fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.seen.iter().filter_map(|it| it.strip_prefix("address ")?.parse().ok())
+    }
+
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
         let (Self { address, mac, has_others, .. }, seen) = (self, Value::from(self.seen.clone()));
         let aliases = Value::from(Vec::from_iter(self.aliases.iter().map(ToString::to_string)));
