@@ -84,12 +84,12 @@ impl IkeSa {
     }
 
     pub(crate) fn start_ike_rekey(&mut self, cx: &mut SaContext<'_>) {
-        if cx.settings.connection_of(self).is_none() {
+        let Some(connection) = cx.settings.connection_of(self) else {
             // Without a connection, there is no lifetime for the new SA.
             self.lifetime.schedule_rekey(cx.now.plus_ms(RETRY_REFUSED_MS));
             return;
-        }
-        let suite = self.next_suite();
+        };
+        let suite = self.next_suite(&connection);
         let spi = cx.draw_ike_spi();
         let nonce = draw_nonce(cx.random);
         let private = PrivateKey::generate(suite.group, cx.random);

@@ -141,6 +141,13 @@ pub(crate) struct Adaptation {
     postponements: u8,
 }
 
+impl Adaptation {
+    /// Returns an adaptation for which [`Ike::adapt`] has yet to compare the SAs with the connection.
+    fn not_started() -> Box<Self> {
+        Box::new(Self { waiting: Some(Needs::default()), ..Self::default() })
+    }
+}
+
 /// The plan for a Child SA that is being replaced.
 #[derive(Debug)]
 struct Replacement {
@@ -411,12 +418,7 @@ impl IkeSa {
                 && connection.allows_child(child)
             {
                 networks.retain(|it| !own.local.contains(it));
-                let adaptation = self.adaptation.get_or_insert_with(|| {
-                    Box::new(Adaptation {
-                        waiting: Some(Needs::default()),
-                        ..Adaptation::default()
-                    })
-                });
+                let adaptation = self.adaptation.get_or_insert_with(Adaptation::not_started);
                 adaptation.children.entry(*spi).or_insert_with(|| Replacement {
                     selectors: own.clone(),
                     method: Method::RouteRefresh,
@@ -436,9 +438,20 @@ impl IkeSa {
         is_planned && it.postponements > POSTPONEMENTS_MAX
     }
 
-    /// Returns the suite to propose in a rekey of the IKE SA.
-    pub(crate) fn next_suite(&self) -> IkeSuite {
-        self.adaptation.as_ref().and_then(|it| it.suites.last().copied()).unwrap_or(self.suite)
+    /// Returns the suite to propose in a rekey of the IKE SA. No rekey renews a suite that the
+    /// connection no longer allows.
+    pub(crate) fn next_suite(&mut self, connection: &Connection) -> IkeSuite {
+        if connection.allows_suite(self.suite) {
+            self.adaptation.iter_mut().for_each(|it| it.suites.clear());
+            return self.suite;
+        }
+        let adaptation = self.adaptation.get_or_insert_with(Adaptation::not_started);
+        adaptation.suites.retain(|it| connection.allows_suite(*it));
+        if adaptation.suites.is_empty() {
+            adaptation.suites = connection.suites_near(self.suite);
+            (adaptation.rekey_at, adaptation.postponements) = (self.lifetime.rekey_at(), 0);
+        }
+        adaptation.suites.last().copied().unwrap_or(self.suite)
     }
 
     /// Handles the failure of a rekey that proposed new algorithms, and proposes others if the peer
@@ -547,10 +560,9 @@ impl Ike {
                 }
             }
             adaptation.suites.clear();
-            (adaptation.rekey_at, adaptation.postponements) = (sa.lifetime.rekey_at(), 0);
+            adaptation.postponements = 0;
             if !connection.allows_suite(sa.suite) {
-                adaptation.suites = connection.suites_near(sa.suite);
-                sa.tasks.extend(adaptation.suites.last().map(|_| Task::RekeyIke));
+                sa.tasks.insert(Task::RekeyIke);
             }
             sa.want_children(connection.child_selectors_for(&needs.added));
             sa.adaptation = Some(adaptation);

@@ -65,6 +65,27 @@ fn refused_replacements_are_reported_and_not_repeated() {
 }
 
 #[test]
+fn regular_rekey_never_renews_a_removed_suite() {
+    let proposals = |text: &str| vec![text.parse().unwrap()];
+    for is_peer_updated in [false, true] {
+        let mut pair = connected(1);
+        let old = the_ike_sa(&pair);
+        pair.client
+            .edit_connection(|it| it.ike_proposals = proposals("aes256gcm16-prfsha256-x25519"));
+        let new = proposals("aes256-sha384-prfsha256-ecp384");
+        change(&mut pair, |it| (it.ike_proposals, it.ike_lifetime_s) = (new.clone(), 600));
+        pair.run_ms(60_000);
+        assert_eq!(the_ike_sa(&pair), old);
+        if is_peer_updated {
+            pair.client.edit_connection(|it| it.ike_proposals = new);
+        }
+        pair.run_ms(600_000);
+        let groups: Vec<_> = pair.gateway.sas().map(|it| it.suite.group).collect();
+        assert_eq!(groups, Vec::from_iter(is_peer_updated.then_some(Group::Ecp384)));
+    }
+}
+
+#[test]
 fn peer_that_answers_rekeys_from_its_old_configuration_gets_a_new_child_sa() {
     let wider = vec![TrafficSelector::prefix(GATEWAY, 30)];
     for cipher in ["aes256gcm16", "chacha20poly1305"] {
