@@ -24,6 +24,10 @@ impl Member {
             WorkerEvent::Ambiguous { spi, .. } => {
                 sas.load_now(cx, tables, now, spi);
                 sas.note_ambiguous(spi);
+                if self.may_begin_exchange(now) {
+                    // The peer may have slept through the request that would end the doubt.
+                    self.ike.report_possible_replays_since(now, spi, now);
+                }
             }
             WorkerEvent::InUse { spi } => {
                 sas.load_now(cx, tables, now, spi);

@@ -282,6 +282,7 @@ impl IkeSa {
         };
         if attempt == rounds {
             cx.out.outcomes.push_back(Outcome::MessageIdsLost(self.local_spi));
+            self.watch_request(cx.now);
         }
         let other = self.alternative_path(cx.settings).filter(|_| attempt % 2 == 1);
         self.search_round(cx.out, attempt, other.unwrap_or(self.path));
@@ -294,6 +295,12 @@ impl IkeSa {
             outstanding.deadline = cx.now.plus_ms(wait_ms);
         }
         Some(())
+    }
+
+    /// Sends the latest round of the search again, without affecting the schedule of the next.
+    pub(crate) fn repeat_round(&mut self, out: &mut Outbox) {
+        let attempt = self.outstanding.as_ref().map_or(0, |it| it.attempt);
+        self.request_paths().for_each(|path| self.search_round(out, attempt, path));
     }
 
     fn search_round(&mut self, out: &mut Outbox, attempt: u32, path: Path) {

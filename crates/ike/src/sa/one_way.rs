@@ -7,7 +7,9 @@
 //!     --> any new packet after 15 s --> resend every second --> after 4 s, send a Delete and close
 //! ```
 //!
-//! An answer ends the watch at any point. It is not replicated, so a new owner starts again.
+//! An answer ends the watch at any point. It is not replicated, so a new owner starts again. A search
+//! for Message IDs is watched too, so that it continues as soon as a device wakes, but it is never
+//! cut short: a peer that is too far ahead cannot answer it.
 
 use holdfast_packet::Nanos;
 
@@ -16,7 +18,7 @@ use crate::context::SaContext;
 use crate::diagnostics::refused::Remark;
 use crate::exchanges::window::INFORMATIONAL;
 use crate::sa::liveness::QUIET_MS;
-use crate::sa::{Fate, IkeSa, Phase};
+use crate::sa::{Fate, IkeSa, Pending, Phase};
 use crate::{Outcome, Refusal};
 
 /// The interval, in milliseconds, at which the ESP counters of a peer that does not answer are read.
@@ -87,6 +89,10 @@ impl IkeSa {
             && !self.synchronising()
     }
 
+    fn is_searching(&self) -> bool {
+        matches!(self.pending(), Some(Pending::Search)) && self.phase == Phase::Established
+    }
+
     /// Returns whether several retransmissions have had no answer.
     pub(crate) fn is_path_broken(&self) -> bool {
         self.outstanding.as_ref().is_some_and(|asked| asked.attempt >= BROKEN_AFTER)
@@ -94,7 +100,7 @@ impl IkeSa {
 
     /// Starts to watch the outstanding request, unless DPD is off.
     pub(crate) fn watch_request(&mut self, now: Nanos) {
-        if self.liveness.interval_ms().is_some() && self.awaits_answer() {
+        if self.liveness.interval_ms().is_some() && (self.awaits_answer() || self.is_searching()) {
             self.liveness.one_way.get_or_insert_with(|| Box::new(OneWay::new(now)));
         }
     }
@@ -109,8 +115,9 @@ impl IkeSa {
     pub(super) fn note_packet_without_answer(&mut self, cx: &mut SaContext<'_>, since: Nanos) {
         let (now, awaits_answer) = (cx.now, self.awaits_answer());
         let may_sleep = awaits_answer && self.sleep_ms(cx.settings).is_some();
+        let is_watched = awaits_answer || self.is_searching();
         let watch = self.liveness.one_way.as_deref_mut();
-        let Some(watch) = watch.filter(|watch| awaits_answer && watch.began <= since) else {
+        let Some(watch) = watch.filter(|watch| is_watched && watch.began <= since) else {
             return;
         };
         if watch.heard.replace(now).is_none_or(|before| now.ms_since(before) > QUIET_MS) {
@@ -120,7 +127,7 @@ impl IkeSa {
         let is_awake = !may_sleep || now.ms_since(watch.sending_since) >= QUIET_MS;
         if watch.close_at.is_none() {
             watch.next = watch.next.min(now.plus_ms(LOOK_MS));
-            if is_awake && now.ms_since(watch.began) >= SUSPECT_MS {
+            if awaits_answer && is_awake && now.ms_since(watch.began) >= SUSPECT_MS {
                 watch.close_in(now, LAST_ATTEMPTS_MS);
             }
         }
@@ -133,7 +140,11 @@ impl IkeSa {
     /// Sends the outstanding request again without affecting its retransmission schedule.
     pub(super) fn resend_request(&mut self, cx: &mut SaContext<'_>) {
         cx.out.counters.retransmissions += u64::from(self.outstanding.is_some());
-        self.send_outstanding(cx);
+        if self.is_searching() {
+            self.repeat_round(cx.out);
+        } else {
+            self.send_outstanding(cx);
+        }
     }
 
     /// Sends a Delete to a peer that we give up on although its packets arrive, so that it reconnects
@@ -156,11 +167,11 @@ impl IkeSa {
     /// Handles the timer of the watch, and returns whether the IKE SA survives.
     pub(crate) fn one_way_timeout(&mut self, cx: &mut SaContext<'_>) -> Fate {
         let now = cx.now;
-        if !self.awaits_answer() {
+        if !self.awaits_answer() && !self.is_searching() {
             self.liveness.one_way = None;
         }
         // Nothing else revives a site whose routes are withdrawn.
-        let is_site_down = self.is_unresponsive() && self.lease.is_empty();
+        let is_site_down = self.awaits_answer() && self.is_unresponsive() && self.lease.is_empty();
         let watch = self.liveness.one_way.as_deref_mut();
         let Some(watch) = watch.filter(|watch| watch.deadline() <= now) else { return Fate::Keep };
         let OneWay { began, heard, close_at, .. } = *watch;

@@ -238,6 +238,29 @@ fn device_continues_its_session_after_sleeping_for_an_hour() {
 }
 
 #[test]
+fn device_that_sleeps_through_a_reboot_is_rekeyed_as_soon_as_it_sends_from_its_old_address() {
+    for asleep_s in [100, 620, 640, 660] {
+        // A worker reports only the first possible replay. Later ones show in its counters.
+        for is_first_packet in [true, false] {
+            let mut tunnel = Tunnel::phone();
+            tunnel.run(5, true);
+            tunnel.cut();
+            tunnel.pair.take_over_stale();
+            let old = the_child(&tunnel.pair);
+            tunnel.pair.gateway.rekey_child(tunnel.pair.now, old).unwrap();
+            assert_eq!(tunnel.run(asleep_s, false), None);
+            let pair = &mut tunnel.pair;
+            pair.network.loss_percent = 0;
+            if is_first_packet {
+                pair.gateway.report_possible_replays_since(pair.now, old, pair.now);
+            }
+            assert_eq!(tunnel.run(if is_first_packet { 1 } else { 13 }, !is_first_packet), None);
+            assert_ne!(the_child(&tunnel.pair), old, "{asleep_s} s, {is_first_packet}");
+        }
+    }
+}
+
+#[test]
 fn device_that_never_wakes_is_removed_after_its_dpd_interval() {
     let mut tunnel = Tunnel::phone();
     tunnel.run(5, true);
