@@ -11,6 +11,9 @@
 //!                     |                          v
 //!                     '-- answer from there -- Doubted -- answer on the current path --> forgotten
 //! ```
+//!
+//! A peer announces a move only once, so such a candidate waits for further probes before it is
+//! forgotten.
 
 use std::net::SocketAddr;
 
@@ -29,6 +32,8 @@ const COPY_MS: u64 = 500;
 const COPIES_MAX: u8 = 3;
 /// The number of copies of a rekey after which a client that keeps sending counts as ignoring it.
 const IGNORED_AFTER: u8 = 6;
+/// The number of times that an announced path is probed again after the current path has answered.
+const FURTHER_PROBES: u8 = 2;
 
 /// The progress of the test of a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +56,7 @@ pub(crate) struct Candidate {
     stage: Stage,
     /// The NATs on the path, if the peer has announced the move with MOBIKE.
     announced: Option<Nat>,
+    probes_left: u8,
     copy_at: Nanos,
     copies_left: u8,
     /// The number of copies of the outstanding request since the candidate's packets last paused.
@@ -63,6 +69,7 @@ impl Candidate {
             path,
             stage,
             announced,
+            probes_left: if announced.is_some() { FURTHER_PROBES } else { 0 },
             copy_at: if stage == Stage::Deferred { now.plus_ms(COPY_MS) } else { now },
             copies_left: COPIES_MAX,
             copies_sent: 0,
@@ -160,8 +167,13 @@ impl IkeSa {
         } else if is_elsewhere {
             self.suspect_move(cx, path);
             self.candidate.iter_mut().for_each(|it| it.stage = Stage::Waiting);
-        } else {
-            self.candidate.take_if(|it| it.stage != Stage::Waiting);
+        } else if let Some(doubted) =
+            self.candidate.as_mut().filter(|it| it.stage != Stage::Waiting)
+        {
+            match doubted.probes_left.checked_sub(1) {
+                Some(left) => (doubted.probes_left, doubted.stage) = (left, Stage::Waiting),
+                None => self.candidate = None,
+            }
         }
     }
 

@@ -123,6 +123,23 @@ fn announced_move_survives_a_failover_at_any_step_and_in_either_record_format() 
 }
 
 #[test]
+fn announced_path_is_probed_again_for_a_while_if_the_old_path_answers_first() {
+    for (outage_ms, expected) in [(6_000, ELSEWHERE), (60_000, CLIENT)] {
+        let mut pair = roaming(1108);
+        pair.is_routed = true;
+        pair.translate(ELSEWHERE);
+        pair.client.update_sa_addresses(pair.now);
+        pair.collect();
+        pair.translate(CLIENT);
+        pair.run_ms(outage_ms);
+        assert_eq!(place(&pair, the_child(&pair)), CLIENT);
+        pair.translate(ELSEWHERE);
+        pair.run_ms(3_000);
+        assert_eq!(place(&pair, the_child(&pair)), expected);
+    }
+}
+
+#[test]
 fn pending_rekey_waits_for_the_child_sa_rekey_that_follows_a_move() {
     for of_ike in [false, true] {
         let mut pair = roaming(1107);
