@@ -1,9 +1,9 @@
 //! Tests for peers that initiate again after every Delete.
 
 use super::crowd::Crowd;
-use super::{GATEWAY, client, config};
+use super::{CLIENT, GATEWAY, client, config};
 use crate::Refusal;
-use crate::testing::ClientConfig;
+use crate::testing::{ClientConfig, Pair};
 
 fn initiate(crowd: &mut Crowd) -> [usize; 2] {
     let peer = crowd.peers.get_mut(&client().address).unwrap();
@@ -49,4 +49,26 @@ fn later_login_and_login_of_a_peer_that_has_lost_its_other_ike_sa_are_admitted()
     crowd.run_ms(6_000);
     assert_eq!(initiate(&mut crowd), [2, 2]);
     assert_eq!(after_delete(true).log_in(site()).len(), 1);
+}
+
+#[test]
+fn duplicate_stops_carrying_traffic_although_the_answer_to_its_delete_is_lost() {
+    for fails_over in [false, true] {
+        let mut pair = Pair::new(config(), site(), 1);
+        assert!(pair.connect());
+        pair.gateway.initiate_connection(pair.now, "road", CLIENT.into()).unwrap();
+        pair.run_ms(1_000);
+        assert_eq!(pair.committed.children.len(), 2);
+        let duplicate = pair.gateway.find_duplicate("road").unwrap();
+        pair.gateway.close_duplicate(pair.now, duplicate);
+        pair.collect();
+        pair.network.loss_percent = 100;
+        if fails_over {
+            pair.take_over();
+        }
+        pair.run_ms(1_000);
+        assert_eq!(pair.client.children().count(), 1, "the Delete has arrived");
+        let left: Vec<_> = pair.committed.children.values().map(|(ike, _)| *ike).collect();
+        assert_eq!(left, [duplicate.keep]);
+    }
 }
