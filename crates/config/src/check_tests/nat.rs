@@ -23,6 +23,16 @@ fn nat_section_is_replicated_and_changes_without_a_restart() {
 }
 
 #[test]
+fn order_of_a_connections_nat_addresses_does_not_matter() {
+    let all = "['192.0.2.101', '192.0.2.102']";
+    let [one, other] = [all, "['192.0.2.102', '192.0.2.101']"].map(|listed| {
+        let text = partner(&format!("source_nat = {listed}\n[nat]\naddresses = {all}"));
+        traffic(&text).connections[0].source_nat.clone()
+    });
+    assert_eq!(one, other);
+}
+
+#[test]
 fn local_ts_defaults_to_the_addresses_that_the_partner_sees() {
     let maps = "map_local = ['10.8.0.0/23 -> 172.30.6.1', '10.8.0.0/24 -> 172.30.5.0/24']";
     let text = partner(&format!("{maps}\nallow = ['10.8.0.1']"));
