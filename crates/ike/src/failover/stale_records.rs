@@ -84,6 +84,8 @@ pub(crate) struct Recovery {
     deferred: Option<Box<Datagram>>,
     /// The highest Message ID among the peer's requests during the search.
     highest_request: u32,
+    /// The number of times that the latest round has been repeated outside the schedule.
+    repeats: u8,
 }
 
 impl Recovery {
@@ -191,6 +193,9 @@ const PASSED_OVER: u32 = 1;
 const ROUND_MS: u64 = 500;
 /// The same interval for a device that may be asleep.
 const ASLEEP_ROUND_MS: u64 = 60_000;
+/// The number of times that a peer's packets may repeat one round. A peer that cannot answer keeps
+/// sending.
+const REPEATS_MAX: u8 = 3;
 
 /// The length of the longest request that is kept during the search. The peer has to retransmit a
 /// longer or a fragmented request.
@@ -284,6 +289,7 @@ impl IkeSa {
             cx.out.outcomes.push_back(Outcome::MessageIdsLost(self.local_spi));
             self.watch_request(cx.now);
         }
+        self.recovery.repeats = 0;
         let other = self.alternative_path(cx.settings).filter(|_| attempt % 2 == 1);
         self.search_round(cx.out, attempt, other.unwrap_or(self.path));
         if let Some(path) = self.candidate.as_ref().map(|it| it.path()) {
@@ -299,6 +305,10 @@ impl IkeSa {
 
     /// Sends the latest round of the search again, without affecting the schedule of the next.
     pub(crate) fn repeat_round(&mut self, out: &mut Outbox) {
+        if self.recovery.repeats == REPEATS_MAX {
+            return;
+        }
+        self.recovery.repeats += 1;
         let attempt = self.outstanding.as_ref().map_or(0, |it| it.attempt);
         self.request_paths().for_each(|path| self.search_round(out, attempt, path));
     }

@@ -261,6 +261,21 @@ fn device_that_sleeps_through_a_reboot_is_rekeyed_as_soon_as_it_sends_from_its_o
 }
 
 #[test]
+fn device_that_sends_but_cannot_answer_repeats_a_round_of_the_search_only_three_times() {
+    let requests = [false, true].map(|sends| {
+        let mut tunnel = Tunnel::phone();
+        tunnel.cut();
+        tunnel.pair.take_over_stale();
+        tunnel.pair.gateway.rekey_child(tunnel.pair.now, the_child(&tunnel.pair)).unwrap();
+        tunnel.run(300, sends);
+        tunnel.pair.sent.clear();
+        assert_eq!(tunnel.run(60, sends), None);
+        tunnel.requests()
+    });
+    assert_eq!(requests, [128, 4 * 128]);
+}
+
+#[test]
 fn device_that_never_wakes_is_removed_after_its_dpd_interval() {
     let mut tunnel = Tunnel::phone();
     tunnel.run(5, true);
