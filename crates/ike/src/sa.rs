@@ -312,6 +312,10 @@ pub(crate) struct IkeSa {
     pub(crate) charge: Option<Charge>,
     /// The time at which we closed another IKE SA of the peer in favour of this one. Not replicated.
     pub(crate) duplicate_closed_at: Option<Nanos>,
+    /// The peer's other addresses whose IKE SAs this one replaced at its login. Not replicated.
+    pub(crate) displaced: Vec<IpAddr>,
+    /// The time of the login, which rekeys pass on. Not replicated: it is zero after a failover.
+    pub(crate) logged_in_at: Nanos,
     /// The accounting session of a RADIUS-authenticated user.
     pub(crate) account: Option<Box<AccountingSession>>,
     pub(crate) phase: Phase,
@@ -377,6 +381,8 @@ impl IkeSa {
             lease: Vec::new(),
             charge: None,
             duplicate_closed_at: None,
+            displaced: Vec::new(),
+            logged_in_at: Nanos::ZERO,
             account: None,
             phase: Phase::Established,
             sync: SyncState::default(),

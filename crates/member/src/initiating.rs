@@ -558,8 +558,8 @@ fn end_lookup(
     }
 }
 
-/// Resolves duplicate IKE SAs after both sides initiated at once. Both sides keep the same IKE
-/// SA, once the peer has shown that it has that SA.
+/// Resolves duplicate IKE SAs after both sides initiated at once. One IKE SA is closed once
+/// the peer has shown that it has the other.
 fn resolve_duplicates(ike: &mut Ike, now: Nanos, name: &str, entry: &mut ConnectionInitiator) {
     let has_answered = |spi, since| ike.has_answered_since(spi, since);
     match entry.duplicates.review(now, ike.find_duplicate(name), has_answered) {

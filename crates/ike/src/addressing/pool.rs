@@ -65,6 +65,9 @@ struct Login<'a> {
     sa: &'a IkeSa,
     connection: &'a Connection,
     pool: &'a AddressPool,
+    /// The addresses that the peer requests, one for each IP version. They may be unspecified.
+    wishes: &'a [IpAddr],
+    now: Nanos,
 }
 
 impl Connection {
@@ -126,16 +129,17 @@ impl IkeSa {
             return Ok(Ok(Leased::Waits));
         }
         let Some(pool) = &connection.pool else { return Ok(Ok(Leased::Unneeded)) };
-        let login = Login { sa: self, connection, pool };
+        let request = contents.configuration().map(Option::unwrap_or_default);
+        let wishes = request.iter().flat_map(|it| [it.v4.map(IpAddr::V4), it.v6.map(IpAddr::V6)]);
+        let wishes: Vec<IpAddr> = wishes.flatten().collect();
+        let login = Login { sa: self, connection, pool, wishes: &wishes, now: cx.now };
         let mut inquiry = ProbePass::with_deadline(cx.now, since.unwrap_or(cx.now));
         let (devices, mut gone) = login.check_device_limit(cx, &mut inquiry);
         if devices == Presence::Present {
             return Err((FAILED, Refusal::DeviceLimit));
         }
-        let request = contents.configuration().map(Option::unwrap_or_default);
-        let wishes = request.iter().flat_map(|it| [it.v4.map(IpAddr::V4), it.v6.map(IpAddr::V6)]);
         let choices: Vec<Choice> =
-            wishes.flatten().map(|wish| login.choose_address(cx, &mut inquiry, wish)).collect();
+            wishes.iter().map(|wish| login.choose_address(cx, &mut inquiry, *wish)).collect();
         if devices == Presence::Pending || choices.contains(&Choice::Pending) {
             *since = Some(inquiry.since);
             return Ok(Ok(Leased::Waits));
@@ -147,7 +151,7 @@ impl IkeSa {
                 Err(NotifyType::FAILED_CP_REQUIRED)
             }
             Ok(request) => login.combine_choices(cx, &choices, contents).map(|lease| {
-                gone.extend(lease.iter().flat_map(|address| cx.sas.other_holders(self, *address)));
+                gone.extend(lease.iter().flat_map(|address| login.other_holders(cx.sas, *address)));
                 let dns = self.account.as_ref().map_or(&[][..], |account| account.dns());
                 let dns = if dns.is_empty() { &pool.dns } else { dns };
                 let reply = reply(pool, dns, connection, &lease, &request);

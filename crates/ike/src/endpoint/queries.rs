@@ -18,6 +18,10 @@ use crate::sa::half_open::HalfOpen;
 use crate::sa::{IkeSa, Phase};
 use crate::{Datagram, Ike, IkeCounters, IkeSpi};
 
+/// The time within which two logins of a peer count as simultaneous. It allows for one retransmission
+/// by strongSwan.
+const SIMULTANEOUS_MS: u64 = 5_000;
+
 /// The maximum number of IKE SAs that are examined when looking for the peers at one outer address.
 /// Rekeyed SAs stay for only a few seconds.
 const LOOKED_AT_MAX: usize = 8;
@@ -196,7 +200,8 @@ impl Ike {
     ///
     /// Duplicates arise when both ends initiate at once, or when an old SA recovers while its
     /// replacement is being initiated. They also arise when the peer reauthenticates, in which case
-    /// it soon closes the old SA itself.
+    /// it closes the old SA itself, however late. The later login therefore stays, unless the two
+    /// were so close together that the peer may have seen them in the other order.
     #[must_use]
     pub fn find_duplicate(&self, connection: &str) -> Option<DuplicateSas> {
         let known = self.settings.connection(connection)?;
@@ -206,11 +211,18 @@ impl Ike {
         let all: Vec<&IkeSa> = self.sas.established_of(connection).collect();
         // Both ends see the same Child SAs and the same SPIs.
         let rank = |sa: &IkeSa| (sa.spi_i(), sa.spi_r());
+        let is_preferred = |sa: &IkeSa, other: &IkeSa| {
+            if sa.logged_in_at.ms().abs_diff(other.logged_in_at.ms()) > SIMULTANEOUS_MS {
+                sa.logged_in_at > other.logged_in_at
+            } else {
+                rank(sa) < rank(other)
+            }
+        };
         let (keep, close) = all.iter().enumerate().find_map(|(place, &one)| {
             let mut others = all.iter().skip(place + 1).filter(|other| other.has_same_peer(one));
             others.find_map(|&other| {
                 match (one.makes_redundant(other), other.makes_redundant(one)) {
-                    (true, true) if rank(other) < rank(one) => Some((other, one)),
+                    (true, true) if is_preferred(other, one) => Some((other, one)),
                     (true, _) => Some((one, other)),
                     (false, true) => Some((other, one)),
                     (false, false) => None,
@@ -218,7 +230,8 @@ impl Ike {
             })
         })?;
         let count = all.iter().filter(|sa| sa.has_same_peer(keep)).count();
-        Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count })
+        let is_disputable = rank(close) < rank(keep) && close.makes_redundant(keep);
+        Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count, is_disputable })
     }
 
     /// Returns whether the peer of an IKE SA has answered a request after `since`.

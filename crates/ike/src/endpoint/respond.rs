@@ -132,9 +132,9 @@ impl Ike {
             true => Ok(Leased::Waits),
             false => sa.choose_lease(cx, &connection, contents, &mut since)?,
         };
-        let connection = match &lease {
-            Ok(Leased::Given(addresses, _)) => connection.for_lease(addresses),
-            _ => connection,
+        let (connection, leased) = match &lease {
+            Ok(Leased::Given(addresses, _)) => (connection.for_lease(addresses), &addresses[..]),
+            _ => (connection, &[][..]),
         };
         let wanted = sa.wanted_selectors(&self.sa_context(now), &connection, contents);
         let waits = matches!(lease, Ok(Leased::Waits))
@@ -157,7 +157,7 @@ impl Ike {
         sa.sync.support().append(&mut chain);
         mobike::agree(&mut sa, contents, &mut chain);
         if contents.notify(NotifyType::INITIAL_CONTACT).is_some() {
-            sa.handle_initial_contact(&mut self.sa_context(now), &connection, since);
+            sa.handle_initial_contact(&mut self.sa_context(now), &connection, leased, since);
             if connection.unique == Unique::Replace {
                 self.responder.drop_superseded_logins(&self.settings, &mut self.out, spi);
             }

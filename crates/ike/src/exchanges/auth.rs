@@ -1,5 +1,7 @@
 //! The responder side of IKE_AUTH (RFC 7296 sections 1.2 and 2.15).
 
+use std::net::IpAddr;
+
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_eap::radius::Cause;
 use holdfast_packet::Nanos;
@@ -180,11 +182,12 @@ impl IkeSa {
     ///
     /// If another IKE SA has a different peer address and the identity may be shared, that SA is
     /// closed only once its peer fails to respond. `since` is the time at which probing of that
-    /// peer started, if it already has.
+    /// peer started, if it already has. `leased` has the pool addresses that this login gets.
     pub(crate) fn handle_initial_contact(
-        &self,
+        &mut self,
         cx: &mut SaContext<'_>,
         connection: &Connection,
+        leased: &[IpAddr],
         since: Option<Nanos>,
     ) {
         let identity = self.authenticated.identity();
@@ -193,11 +196,16 @@ impl IkeSa {
             // A user who gets pool addresses may have several devices, even behind one NAT.
             let has_devices = connection.pool.is_some();
             let is_elsewhere = other.path.remote.ip() != self.path.remote.ip()
-                || has_devices && other.path.remote != self.path.remote;
+                || has_devices && other.path.remote != self.path.remote
+                || other.may_have_lost_port(cx.now, connection, leased);
             let is_silent = !connection.lets_devices_sleep()
                 && since.is_some_and(|since| other.is_silent(cx.now, since));
             let is_shared = identity.is_private_address() || self.authenticated.is_name_unproven();
-            let proves = !has_devices && cx.settings.proves_identity(connection) && !is_shared;
+            let is_reaction = other.has_just_displaced(cx.now, self.path.remote.ip());
+            let proves = !has_devices
+                && cx.settings.proves_identity(connection)
+                && !is_shared
+                && !is_reaction;
             let replaces =
                 connection.unique == Unique::Replace && (!is_elsewhere || is_silent || proves);
             if is_elsewhere && other.phase == Phase::Established {
@@ -210,6 +218,9 @@ impl IkeSa {
                 });
             }
             if replaces {
+                if is_elsewhere && other.phase == Phase::Established {
+                    self.displaced.push(other.path.remote.ip());
+                }
                 other.close_replaced(cx, self.path);
             } else {
                 if is_elsewhere {

@@ -431,6 +431,7 @@ impl IkeSa {
     pub(crate) fn start_timers(&mut self, cx: &mut SaContext<'_>) {
         let life_s = cx.settings.connection_of(self).map_or(0, |it| it.ike_lifetime_s);
         self.lifetime = Lifetime::start(cx.random, cx.now, life_s);
+        self.logged_in_at = cx.now;
         self.watch_expiry(cx, false);
         self.note_answer(cx.settings, cx.now);
     }

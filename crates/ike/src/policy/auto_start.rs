@@ -72,13 +72,15 @@ pub struct ConnectionState {
 /// A pair of duplicate IKE SAs with one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DuplicateSas {
-    /// The IKE SA to keep out of two duplicates with one peer. Both sides choose the same SA if
-    /// both apply the same rule.
+    /// The IKE SA to keep out of two duplicates with one peer.
     pub keep: IkeSpi,
     /// The IKE SA to close out of two duplicates with one peer.
     pub close: IkeSpi,
     /// The total number of IKE SAs with a peer that has duplicate IKE SAs.
     pub count: usize,
+    /// Whether a peer with the same rule may choose the other way, because it has seen the logins at
+    /// other times.
+    pub is_disputable: bool,
 }
 
 impl SaContext<'_> {

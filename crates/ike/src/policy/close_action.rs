@@ -3,6 +3,11 @@
 //! strongSwan does that with `close_action = start`, so closing a duplicate or a replaced IKE SA
 //! would only produce the next duplicate. It does not repeat a refused login. The gateway therefore
 //! refuses the one login that follows its Delete, once the peer has answered on the IKE SA that stays.
+//!
+//! Such peers with one identity, as on two uplinks, would replace each other with INITIAL_CONTACT
+//! for ever. The login that follows a replacement therefore leaves the other IKE SA in place.
+
+use std::net::IpAddr;
 
 use holdfast_packet::Nanos;
 
@@ -31,6 +36,11 @@ impl Ike {
 }
 
 impl IkeSa {
+    /// Returns whether this IKE SA has just replaced one whose peer was at `address`.
+    pub(crate) fn has_just_displaced(&self, now: Nanos, address: IpAddr) -> bool {
+        now.ms_since(self.logged_in_at) < REACTION_MS && self.displaced.contains(&address)
+    }
+
     /// Refuses a login that only recreates an IKE SA that we have just closed. Returns whether the
     /// login must wait for a liveness check, whose start is stored in `since`.
     pub(crate) fn waits_as_duplicate(

@@ -1,7 +1,7 @@
 //! Tests for peers that initiate again after every Delete.
 
-use super::crowd::Crowd;
-use super::{CLIENT, GATEWAY, client, config};
+use super::crowd::{Crowd, outer};
+use super::{CLIENT, GATEWAY, client, config, the_ike_sa};
 use crate::Refusal;
 use crate::testing::{ClientConfig, Pair};
 
@@ -70,5 +70,40 @@ fn duplicate_stops_carrying_traffic_although_the_answer_to_its_delete_is_lost() 
         assert_eq!(pair.client.children().count(), 1, "the Delete has arrived");
         let left: Vec<_> = pair.committed.children.values().map(|(ike, _)| *ike).collect();
         assert_eq!(left, [duplicate.keep]);
+    }
+}
+
+#[test]
+fn later_login_of_a_peer_is_never_the_duplicate_that_is_closed() {
+    for seed in 0..8 {
+        let mut pair = Pair::new(config(), site(), seed);
+        assert!(pair.connect());
+        let old = the_ike_sa(&pair);
+        pair.run_ms(10_000);
+        pair.client.ike().initiate_connection(pair.now, "gateway", GATEWAY.into()).unwrap();
+        pair.run_ms(10_000);
+        let duplicate = pair.gateway.find_duplicate("road").unwrap();
+        assert_eq!(duplicate.close, old);
+        let rank = |spi| pair.gateway.sas.by_spi[&spi].spi_i();
+        assert_eq!(duplicate.is_disputable, rank(old) < rank(duplicate.keep));
+        pair.gateway.rekey_ike(pair.now, old).unwrap();
+        pair.run_ms(1_000);
+        assert_eq!(pair.gateway.find_duplicate("road").unwrap().keep, duplicate.keep);
+    }
+}
+
+#[test]
+fn two_uplinks_with_one_identity_do_not_keep_replacing_each_other() {
+    let uplink = |n| ClientConfig { address: outer(n), initial_contact: true, ..site() };
+    for (reaction_ms, expected) in [(100, 2), (10_000, 1)] {
+        let mut config = config();
+        config.connections[0].remote_identity = Some(site().identity);
+        let mut crowd = Crowd::new(config);
+        crowd.connect(uplink(10));
+        crowd.log_in(uplink(11));
+        crowd.run_ms(reaction_ms);
+        assert_eq!(crowd.gateway.sas().count(), 1, "the second uplink replaces the first");
+        crowd.connect(uplink(10));
+        assert_eq!(crowd.gateway.sas().count(), expected);
     }
 }

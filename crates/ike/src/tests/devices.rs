@@ -326,3 +326,24 @@ fn pool_is_exhausted_once_its_last_dynamic_address_is_leased() {
     let vacancy = crowd.gateway.pool_vacancy(crowd.now, &name);
     assert_eq!((vacancy.free, vacancy.exhausted), (None, Some([inner(1), inner(2)])));
 }
+
+#[test]
+fn device_that_gets_the_nat_port_of_a_sleeping_one_leaves_it_its_session_and_address() {
+    for initial_contact in [false, true] {
+        for (silent_ms, requests_old, is_same) in
+            [(600_000, false, false), (600_000, true, true), (10_000, false, true)]
+        {
+            let mut config = gateway(pool());
+            config.connections[0].liveness_s = Some(3_600);
+            let (mut crowd, device) =
+                (Crowd::new(config), ClientConfig { initial_contact, ..at(10) });
+            let old = crowd.log_in(device.clone());
+            crowd.vanish(10);
+            crowd.run_ms(silent_ms);
+            let new = crowd.log_in(if requests_old { wishing(device, old[0]) } else { device });
+            assert_eq!(new == old, is_same, "{silent_ms} ms, {requests_old}");
+            let sessions = if is_same && initial_contact { 1 } else { 2 };
+            assert_eq!(crowd.gateway.sas().count(), sessions, "{silent_ms} ms, {requests_old}");
+        }
+    }
+}

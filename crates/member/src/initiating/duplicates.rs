@@ -2,7 +2,7 @@
 //! initiated at once.
 //!
 //! ```text
-//!   two IKE SAs --> check the liveness of both --> after 5 s, close one
+//!   two IKE SAs --> check the liveness of both --> after 15 s, close one; a silent one goes sooner
 //!     --> the peer initiates again: IKE refuses that login
 //!     --> the peer insists: one round
 //!     --> after two rounds, keep both and report a problem
@@ -65,9 +65,13 @@ impl Duplicates {
             return Some(Action::CheckLiveness([double.keep, double.close]));
         };
         let lasted_ms = now.ms_since(since);
+        let wait_ms = if double.is_disputable {
+            limits::DISPUTABLE_IKE_SA_MS
+        } else {
+            limits::DUPLICATE_IKE_SA_MS
+        };
         match (has_answered(double.keep, since), has_answered(double.close, since)) {
-            _ if lasted_ms < limits::DUPLICATE_IKE_SA_MS => None,
-            (true, true) => {
+            (true, true) if lasted_ms >= wait_ms => {
                 self.lasted_at = now;
                 self.is_kept = self.rounds >= limits::DUPLICATE_ROUNDS_MAX;
                 if self.is_kept {
@@ -76,11 +80,13 @@ impl Duplicates {
                 self.closed_at_count = Some(double.count);
                 Some(Action::CloseDuplicate(double))
             }
-            (true, false) => Some(Action::Close(double.close)),
-            (false, true) if lasted_ms >= 2 * limits::DUPLICATE_IKE_SA_MS => {
+            (true, false) if lasted_ms >= limits::DUPLICATE_ANSWER_MS => {
+                Some(Action::Close(double.close))
+            }
+            (false, true) if lasted_ms >= 2 * limits::DUPLICATE_ANSWER_MS => {
                 Some(Action::Close(double.keep))
             }
-            (false, _) => None,
+            _ => None,
         }
     }
 
@@ -102,10 +108,11 @@ impl Duplicates {
 mod tests {
     use super::*;
 
-    /// Simulates a new pair of duplicate IKE SAs that lasts for 5 s, among `count` IKE SAs with one
+    /// Simulates a new pair of duplicate IKE SAs that lasts for 15 s, among `count` IKE SAs with one
     /// peer. Returns whether one of the pair was closed.
     fn closes(duplicates: &mut Duplicates, at_s: u64, count: usize, both_answer: bool) -> bool {
-        let double = DuplicateSas { keep: IkeSpi(0), close: IkeSpi(at_s), count };
+        let double =
+            DuplicateSas { keep: IkeSpi(0), close: IkeSpi(at_s), count, is_disputable: false };
         let has_answered = |ike, _| both_answer || ike == double.keep;
         let now = Nanos::from_secs(at_s);
         let first = duplicates.review(now, Some(double), has_answered);
@@ -118,12 +125,29 @@ mod tests {
     }
 
     #[test]
+    fn peer_gets_the_time_to_close_a_working_duplicate_itself_but_not_a_silent_one() {
+        let (keep, close) = (IkeSpi(0), IkeSpi(1));
+        for (silent, is_disputable, expected_s) in
+            [(None, false, 15), (None, true, 18), (Some(close), true, 5), (Some(keep), true, 10)]
+        {
+            let double = DuplicateSas { keep, close, count: 2, is_disputable };
+            let mut duplicates = Duplicates::default();
+            let mut acts = |s: &u64| {
+                let has_answered = |ike, _| Some(ike) != silent;
+                duplicates.review(Nanos::from_secs(*s), Some(double), has_answered).is_some()
+            };
+            assert!(acts(&0), "both are checked");
+            assert_eq!((1..60).find(acts), Some(expected_s));
+        }
+    }
+
+    #[test]
     fn a_peer_that_initiates_again_minutes_after_each_delete_keeps_both_ike_sas() {
         let mut duplicates = Duplicates::default();
         let closed = [1, 300, 600, 900].map(|at_s| closes(&mut duplicates, at_s, 2, true));
         assert_eq!(closed, [true, true, false, false]);
         assert!(
-            closes(&mut duplicates, 910, 2, false),
+            closes(&mut duplicates, 920, 2, false),
             "an IKE SA that does not answer is not kept"
         );
         assert!(closes(&mut duplicates, 2_000, 2, true), "old rounds are forgotten");
@@ -143,12 +167,12 @@ mod tests {
         let mut duplicates = Duplicates::default();
         assert!((2..=6).rev().all(|count| closes(
             &mut duplicates,
-            100 - 10 * count as u64,
+            200 - 20 * count as u64,
             count,
             true
         )));
         let mut duplicates = Duplicates::default();
-        let rounds = [(10, 3), (20, 2), (30, 3), (40, 2), (50, 3)];
+        let rounds = [(20, 3), (40, 2), (60, 3), (80, 2), (100, 3)];
         let closed = rounds.map(|(at_s, count)| closes(&mut duplicates, at_s, count, true));
         assert_eq!(closed, [true, true, true, true, false]);
     }

@@ -41,9 +41,17 @@ pub const SLOW_RETRY_MS_MAX: u64 = 3_600_000;
 /// initiated again only after a backoff.
 pub const CONNECTION_STABLE_MS: u64 = 10_000;
 
-/// The time for which two IKE SAs with one peer may coexist. A peer that reauthenticates closes the
-/// old one itself.
-pub const DUPLICATE_IKE_SA_MS: u64 = 5_000;
+/// The time for which two working IKE SAs with one peer may coexist. A peer that reauthenticates
+/// closes the old one itself. So does strongSwan with `unique = replace`, after 10 s and even if the
+/// other one is gone by then. The rest allows for one retransmission of its Delete.
+pub const DUPLICATE_IKE_SA_MS: u64 = 15_000;
+
+/// The same time if another cluster may choose the other IKE SA. Its Delete must come first, or both
+/// IKE SAs would be closed.
+pub const DISPUTABLE_IKE_SA_MS: u64 = DUPLICATE_IKE_SA_MS + 3 * INITIATE_CHECK_MS;
+
+/// The time in which the peer must answer on the redundant one of two IKE SAs.
+pub const DUPLICATE_ANSWER_MS: u64 = 5_000;
 
 /// The number of times that a peer may replace a duplicate IKE SA that was closed here, before both
 /// IKE SAs are kept.

@@ -13,8 +13,21 @@ use holdfast_member::{
 /// all IKE retransmissions of one attempt.
 const RETRY_TIMEOUT_MS: u64 = 2 * limits::INITIATE_RETRY_MS_MAX;
 
+/// The time in which the gateway stops closing the duplicates of a peer that recreates them.
+const INSISTING_MS: u64 = 3 * (limits::DISPUTABLE_IKE_SA_MS + 3_000);
+
 fn initiating(start: Start) -> Setup {
     Setup { start: Some(start), ..Setup::default() }
+}
+
+/// Returns a setup with few simulation steps, for the tests that wait for duplicates to be closed.
+fn with_slow_timers() -> Setup {
+    let setup = initiating(Start::Now);
+    Setup {
+        timing: holdfast_replica::Timing { tick_ms: 50, ..setup.timing },
+        housekeeping_us: 50_000,
+        ..setup
+    }
 }
 
 /// Runs the simulation until the first peer has a Child SA other than `before`, and returns the
@@ -100,7 +113,7 @@ fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
 #[test]
 fn failover_during_initiation_leaves_exactly_one_tunnel() {
     for after_us in moments(6_000, 250) {
-        let mut world = world(Setup { seed: after_us + 1, ..initiating(Start::Now) });
+        let mut world = world(Setup { seed: after_us + 1, ..with_slow_timers() });
         let begun =
             |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
         world.run_until(TIMEOUT_MS, begun).expect("an attempt");
@@ -138,14 +151,14 @@ fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
 #[test]
 fn simultaneous_initiation_leaves_exactly_one_tunnel() {
     for before_us in moments(3_000, 200) {
-        let mut world = world(Setup { seed: before_us + 1, ..initiating(Start::Now) });
+        let mut world = world(Setup { seed: before_us + 1, ..with_slow_timers() });
         let begun =
             |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
         world.run_until(TIMEOUT_MS, begun).expect("an attempt");
         world.run_for_us(before_us);
         let now = world.now();
         world.peers_mut()[0].initiate(now);
-        world.run_for_ms(2 * limits::DUPLICATE_IKE_SA_MS);
+        world.run_for_ms(limits::DUPLICATE_IKE_SA_MS + 2 * limits::INITIATE_CHECK_MS);
         println!("{before_us} us apart");
         assert_one_tunnel(&mut world);
     }
@@ -286,13 +299,13 @@ fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover(
     assert_invariants(&mut world);
 }
 
-/// Runs the simulation for `seconds` with a peer that initiates whenever it has fewer than two IKE
-/// SAs. Returns how many IKE SAs were established.
-fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
+/// Runs the simulation with a peer that initiates whenever it has fewer than two IKE SAs, until the
+/// gateway should have stopped closing them. Returns how many IKE SAs were established.
+fn run_with_insistent_peer(world: &mut World) -> u64 {
     let established =
         |world: &World| world.node(owner(world)).unwrap().member().ike_counters().established;
     let before = established(world);
-    for _ in 0..2 * seconds {
+    for _ in 0..INSISTING_MS / 500 {
         let now = world.now();
         if world.peers_mut()[0].ike_sas() < 2 {
             world.peers_mut()[0].initiate(now);
@@ -304,7 +317,7 @@ fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
 
 #[test]
 fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_after_failover() {
-    let mut world = up(initiating(Start::Now));
+    let mut world = up(with_slow_timers());
     // The peer has the first IKE SA a moment before the owner counts it.
     world.run_for_ms(100);
     let is_reported = |world: &mut World| {
@@ -312,7 +325,7 @@ fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_aft
         status(world, member).notices.iter().any(|it| it.what.contains("site0 keeps 2 IKE SAs"))
     };
     for established in [3, 2] {
-        assert_eq!(run_with_insistent_peer(&mut world, 24), established);
+        assert_eq!(run_with_insistent_peer(&mut world), established);
         assert!(is_reported(&mut world));
         if established == 3 {
             let first = owner(&world);
@@ -329,9 +342,9 @@ fn duplicate_ike_sa_is_kept_if_the_peer_recreates_it_after_every_delete_also_aft
 
 #[test]
 fn closing_one_of_two_kept_ike_sas_ends_the_notice() {
-    let mut world = up(initiating(Start::Now));
+    let mut world = up(with_slow_timers());
     world.run_for_ms(100);
-    run_with_insistent_peer(&mut world, 24);
+    run_with_insistent_peer(&mut world);
     let at = owner(&world);
     assert!(status(&mut world, at).notices[0].next_action.contains("`holdfast sa close`"));
     let (spi, _) = world.node(at).unwrap().member().state().ike_sas().next().unwrap();
@@ -345,8 +358,8 @@ fn closing_one_of_two_kept_ike_sas_ends_the_notice() {
 #[test]
 fn closing_kept_ike_sas_ends_the_notice_about_further_connections() {
     let peers = u8::try_from(limits::INITIATORS_SHOWN + 1).unwrap();
-    let mut world = up(Setup { members: 1, peers, ..initiating(Start::Now) });
-    for _ in 0..48 {
+    let mut world = up(Setup { members: 1, peers, ..with_slow_timers() });
+    for _ in 0..INSISTING_MS / 500 {
         world.run_for_ms(500);
         let now = world.now();
         for peer in world.peers_mut() {

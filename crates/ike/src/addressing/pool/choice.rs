@@ -80,6 +80,14 @@ impl IkeSa {
     pub(super) fn assigned(&self, is_v6: bool) -> Option<IpAddr> {
         self.account.as_ref()?.address(is_v6).filter(|address| !address.is_unspecified())
     }
+}
+
+impl Login<'_> {
+    /// Returns the IKE SAs of other devices that hold the pool address `address`.
+    pub(super) fn other_holders(&self, sas: &SaTable, address: IpAddr) -> Vec<IkeSpi> {
+        let others = sas.holders_of(address).filter(|holder| !self.is_same_device(holder));
+        others.map(|holder| holder.local_spi).collect()
+    }
 
     /// Checks whether the other devices that hold a pool address are alive, and returns their
     /// liveness. A free address counts as [`Presence::Gone`].
@@ -99,7 +107,7 @@ impl IkeSa {
         {
             return Presence::Present;
         }
-        let rivals = cx.sas.other_holders(self, address);
+        let rivals = self.other_holders(cx.sas, address);
         inquiry.probe_all(cx, &rivals)
     }
 
@@ -112,13 +120,13 @@ impl IkeSa {
         dynamic: &Dynamic,
     ) -> Choice {
         // The SPI is random, so in a large pool each attempt to log in looks at other holders.
-        let ranges = dynamic.ranges.starting_at(self.local_spi.0.into());
+        let ranges = dynamic.ranges.starting_at(self.sa.local_spi.0.into());
         let now = inquiry.now;
-        let is_fresh = |holder: &Self| holder.liveness.has_answered_probe(now, REPROBE_MS);
+        let is_fresh = |holder: &IkeSa| holder.liveness.has_answered_probe(now, REPROBE_MS);
         let sample = cx.sas.sample(cx.settings, dynamic, &ranges);
         let accounts: Vec<_> = sample.iter().map(|(_, sa)| Account::of(cx.settings, sa)).collect();
         let (own, holdings) =
-            (Account::of(cx.settings, self), Holdings::count(accounts.iter().copied()));
+            (Account::of(cx.settings, self.sa), Holdings::count(accounts.iter().copied()));
         let mut holders: Vec<_> = sample.into_iter().zip(accounts).collect();
         // The SPI breaks ties, so that the choices for both IP versions fall on one device.
         holders.sort_by_key(|((_, sa), _)| {
@@ -147,9 +155,7 @@ impl IkeSa {
         }
         choice
     }
-}
 
-impl Login<'_> {
     /// Chooses a pool address of the same IP version as `wish`, the address that the peer
     /// requested. `wish` is unspecified if the peer has no preference.
     pub(super) fn choose_address(
@@ -158,7 +164,7 @@ impl Login<'_> {
         inquiry: &mut ProbePass,
         wish: IpAddr,
     ) -> Choice {
-        let Login { sa, connection, pool } = *self;
+        let Login { sa, connection, pool, .. } = *self;
         let (identity, is_v6) = (sa.authenticated.identity(), wish.is_ipv6());
         let mut candidates = pool.fixed_for(&sa.authenticated, connection);
         let fixed: BTreeSet<IpAddr> = pool.fixed.iter().map(|(_, address)| *address).collect();
@@ -167,7 +173,7 @@ impl Login<'_> {
             if fixed.contains(&address) && !candidates.contains(&address) {
                 return Choice::AssignedTaken(address);
             }
-            return match sa.probe_holders(cx, inquiry, &outranked, address) {
+            return match self.probe_holders(cx, inquiry, &outranked, address) {
                 Presence::Gone => Choice::Address(address),
                 Presence::Pending => Choice::Pending,
                 Presence::Present => Choice::AssignedTaken(address),
@@ -187,7 +193,7 @@ impl Login<'_> {
         // Continue past a pending candidate, so that all relevant probes run in parallel.
         let (mut is_pending, mut found) = (false, None);
         for address in candidates {
-            match sa.probe_holders(cx, inquiry, &dynamic.outranked, address) {
+            match self.probe_holders(cx, inquiry, &dynamic.outranked, address) {
                 Presence::Gone => {
                     found = Some(address);
                     break;
@@ -198,7 +204,7 @@ impl Login<'_> {
         }
         let choice = match found.or_else(|| cx.sas.first_free(cx.settings, &dynamic)) {
             Some(address) => Choice::Address(address),
-            None => sa.reclaim(cx, inquiry, &dynamic),
+            None => self.reclaim(cx, inquiry, &dynamic),
         };
         match (choice, own.first().copied()) {
             _ if is_pending => Choice::Pending,
@@ -275,13 +281,6 @@ impl SaTable {
 
     pub(super) fn holders_of(&self, address: IpAddr) -> impl Iterator<Item = &IkeSa> {
         self.leases.holders(address).filter_map(|spi| self.by_spi.get(&spi).map(Box::as_ref))
-    }
-
-    /// Returns the IKE SAs that hold the pool address `address` and belong to another device than
-    /// the peer of `sa`.
-    pub(super) fn other_holders(&self, sa: &IkeSa, address: IpAddr) -> Vec<IkeSpi> {
-        let others = self.holders_of(address).filter(|holder| !holder.is_same_device(sa));
-        others.map(|holder| holder.local_spi).collect()
     }
 
     /// Returns the first pool address that is neither in use nor set aside for a particular user.
