@@ -43,7 +43,10 @@ impl Format {
     pub(super) fn install(self, file: &str) -> String {
         let rpm = "rpm --upgrade --replacepkgs";
         match self {
-            Self::Deb => format!("DEBIAN_FRONTEND=noninteractive apt-get install -q -y {file}"),
+            // With a pseudo-terminal, apt would mix the reason for a refusal into its standard output.
+            Self::Deb => format!(
+                "DEBIAN_FRONTEND=noninteractive apt-get install -q -y -o Dpkg::Use-Pty=0 {file}"
+            ),
             // dnf needs its repositories and would downgrade, so it runs only for missing dependencies.
             Self::Rpm => format!(
                 "{rpm} --test --nodeps {file} && if {rpm} --test {file}; then {rpm} {file}; else dnf install -q -y {file}; fi"
