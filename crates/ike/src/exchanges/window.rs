@@ -521,7 +521,8 @@ impl IkeSa {
             self.start_closing();
             cx.out.step.dirty.insert(self.local_spi);
         }
-        if self.lifetime.take_due_rekey(now) {
+        let mut is_rekey_due = self.lifetime.take_due_rekey(now);
+        if is_rekey_due {
             let replaced = self.phase != Phase::Established;
             self.tasks.insert(if replaced { Task::CloseIke } else { Task::RekeyIke });
         }
@@ -545,6 +546,7 @@ impl IkeSa {
                 expired.push(*spi);
             } else if due(&mut child.rekey_at) && child.phase == ChildPhase::Installed {
                 self.tasks.insert(Task::RekeyChild(*spi));
+                is_rekey_due = true;
             }
         }
         for spi in expired {
@@ -552,6 +554,10 @@ impl IkeSa {
             cx.out.step.dirty.insert(self.local_spi);
         }
         self.close_if_last_child_expired();
+        // A rekey may have to wait behind a request to a device that is asleep.
+        if is_rekey_due && self.outstanding.is_some() && self.phase == Phase::Established {
+            self.extend_lifetimes_during_rekey(cx);
+        }
         self.start_next(cx);
         Fate::Keep
     }
