@@ -211,26 +211,23 @@ impl Ike {
         let all: Vec<&IkeSa> = self.sas.established_of(connection).collect();
         // Both ends see the same Child SAs and the same SPIs.
         let rank = |sa: &IkeSa| (sa.spi_i(), sa.spi_r());
-        let is_preferred = |sa: &IkeSa, other: &IkeSa| {
-            if sa.logged_in_at.ms().abs_diff(other.logged_in_at.ms()) > SIMULTANEOUS_MS {
-                sa.logged_in_at > other.logged_in_at
-            } else {
-                rank(sa) < rank(other)
-            }
+        let is_later = |sa: &IkeSa, other: &IkeSa| {
+            sa.logged_in_at.ms_since(other.logged_in_at) > SIMULTANEOUS_MS
+        };
+        let may_replace = |sa: &IkeSa, other: &IkeSa| {
+            (!is_later(other, sa) || other.children.is_empty()) && sa.makes_redundant(other, known)
         };
         let (keep, close) = all.iter().enumerate().find_map(|(place, &one)| {
             let mut others = all.iter().skip(place + 1).filter(|other| other.has_same_peer(one));
-            others.find_map(|&other| {
-                match (one.makes_redundant(other), other.makes_redundant(one)) {
-                    (true, true) if is_preferred(other, one) => Some((other, one)),
-                    (true, _) => Some((one, other)),
-                    (false, true) => Some((other, one)),
-                    (false, false) => None,
-                }
+            others.find_map(|&other| match (may_replace(one, other), may_replace(other, one)) {
+                (true, true) if rank(other) < rank(one) => Some((other, one)),
+                (true, _) => Some((one, other)),
+                (false, true) => Some((other, one)),
+                (false, false) => None,
             })
         })?;
         let count = all.iter().filter(|sa| sa.has_same_peer(keep)).count();
-        let is_disputable = rank(close) < rank(keep) && close.makes_redundant(keep);
+        let is_disputable = rank(close) < rank(keep) && close.makes_redundant(keep, known);
         Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count, is_disputable })
     }
 

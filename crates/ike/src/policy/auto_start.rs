@@ -117,8 +117,12 @@ impl IkeSa {
     }
 
     /// Returns whether closing the IKE SA `other` would leave all of its traffic with a Child SA.
-    pub(crate) fn makes_redundant(&self, other: &Self) -> bool {
-        other.usable_children().all(|child| self.carries(&child.parameters.selectors))
+    /// Networks that the connection has lost have no traffic.
+    pub(crate) fn makes_redundant(&self, other: &Self, connection: &Connection) -> bool {
+        other.usable_children().map(|child| &child.parameters.selectors).all(|selectors| {
+            self.carries(selectors)
+                || connection.configured_part(selectors).is_some_and(|it| self.carries(&it))
+        })
     }
 
     /// Returns whether the IKE SA `other` has the same peer identity and address.

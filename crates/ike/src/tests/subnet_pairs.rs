@@ -152,6 +152,20 @@ fn ike_sa_is_a_duplicate_only_if_another_carries_all_of_its_traffic() {
 }
 
 #[test]
+fn later_ike_sa_with_fewer_subnets_stays_and_replaces_one_whose_other_subnets_were_removed() {
+    let mut pair = site(false, &[1, 2]);
+    initiate(&mut pair);
+    let first = the_ike_sa(&pair);
+    pair.run_ms(10_000);
+    pair.client.ask_for(subnets(&[2]));
+    pair.client.ike().initiate_connection(pair.now, "gateway", GATEWAY.into()).unwrap();
+    pair.run_ms(1_000);
+    assert_eq!((pair.gateway.sas().count(), pair.gateway.find_duplicate("road")), (2, None));
+    pair.gateway.settings.config.connections[0].remote_ts = subnets(&[2, 3]);
+    assert_eq!(pair.gateway.find_duplicate("road").map(|it| it.close), Some(first));
+}
+
+#[test]
 fn child_sa_that_has_lost_a_part_of_its_subnets_is_rekeyed_unchanged_in_both_roles() {
     let mut pair = site(false, &[1, 2]);
     initiate(&mut pair);
