@@ -58,8 +58,8 @@ impl Ike {
         self.ike_task(now, spi, Task::RekeyIke)
     }
 
-    /// Asks the peer to delete an IKE SA. The Child SAs carry traffic until the peer answers or a
-    /// retransmission is due; [`enforce`](Self::enforce) removes them at once.
+    /// Asks the peer to delete an IKE SA. The Child SAs carry traffic until the peer answers;
+    /// [`enforce`](Self::enforce) removes them at once.
     ///
     /// # Errors
     /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when it is being closed already.

@@ -490,12 +490,6 @@ impl IkeSa {
         let is_due = self.outstanding.as_ref().is_some_and(|asked| asked.deadline <= cx.now);
         if is_due {
             self.liveness.note_timeout(now);
-            // The peer may have carried out our Delete, and then answers no retransmission. Its other
-            // IKE SA, if it has one, must get the traffic.
-            if self.phase == Phase::Closing && !self.children.is_empty() {
-                self.remove_children(cx.out, cx.sas);
-                cx.out.step.dirty.insert(self.local_spi);
-            }
         }
         self.hold_timeout(cx);
         let is_dead = is_due

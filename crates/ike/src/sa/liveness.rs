@@ -368,7 +368,13 @@ impl IkeSa {
         // The first rounds of a search for Message IDs are quicker than retransmissions.
         let has_waited =
             self.liveness.unanswered_since.is_some_and(|it| cx.now.ms_since(it) >= QUIET_MS);
-        if self.is_unanswered() && has_waited && is_quiet && !self.is_unresponsive() {
+        // A peer that has carried out our Delete answers no retransmission, so its other IKE SA must
+        // get our traffic at once. If the Delete itself was lost, the peer still sends on this one.
+        let may_be_deleted = self.phase == Phase::Closing
+            && !self.children.is_empty()
+            && self.liveness.unanswered_since.is_some();
+        let is_down = may_be_deleted || self.is_unanswered() && has_waited && is_quiet;
+        if is_down && !self.is_unresponsive() {
             self.liveness.mark_unresponsive();
             cx.out.step.dirty.insert(self.local_spi);
         }

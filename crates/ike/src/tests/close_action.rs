@@ -52,7 +52,7 @@ fn later_login_and_login_of_a_peer_that_has_lost_its_other_ike_sa_are_admitted()
 }
 
 #[test]
-fn duplicate_stops_carrying_traffic_although_the_answer_to_its_delete_is_lost() {
+fn duplicate_whose_delete_is_unanswered_counts_as_down_at_once_but_still_receives() {
     for fails_over in [false, true] {
         let mut pair = Pair::new(config(), site(), 1);
         assert!(pair.connect());
@@ -68,8 +68,9 @@ fn duplicate_stops_carrying_traffic_although_the_answer_to_its_delete_is_lost() 
         }
         pair.run_ms(1_000);
         assert_eq!(pair.client.children().count(), 1, "the Delete has arrived");
-        let left: Vec<_> = pair.committed.children.values().map(|(ike, _)| *ike).collect();
-        assert_eq!(left, [duplicate.keep]);
+        let is_down = |spi| crate::is_unresponsive(pair.committed.ike_sas[&spi].as_bytes());
+        assert_eq!([duplicate.keep, duplicate.close].map(is_down), [false, true]);
+        assert_eq!(pair.committed.children.len(), 2);
     }
 }
 
