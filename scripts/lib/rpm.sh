@@ -70,9 +70,10 @@ make_rpms() (
     rm -rf "${root:?}"/{DEBIAN,lib}
     find "$root" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
     rpm_spec "$name" "$2" >"$root.spec"
+    # Commands and procedures use the files in /usr/share/doc, so only the man pages may be left out as documentation.
     rpmbuild -bb --target "${RPM_ARCHITECTURES[$3]}-linux" --buildroot "$root" --dbpath "$PWD/rpm/database" \
       -D "_topdir $PWD/rpm" -D "_rpmdir $PWD/.." -D '_rpmfilename %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm' \
       -D '_buildhost holdfast.invalid' -D 'use_source_date_epoch_as_buildtime 1' -D '_build_id_links none' \
-      -D '_binary_payload w3.zstdio' -D '_binary_filedigest_algorithm 8' "$root.spec" || exit
+      -D '__docdir_path /usr/share/man' -D '_binary_payload w3.zstdio' -D '_binary_filedigest_algorithm 8' "$root.spec" || exit
   done
 )

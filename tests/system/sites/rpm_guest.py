@@ -46,7 +46,8 @@ def build(site: Site, manual: Manual) -> OldestSystem:
     refusal = lab.vm.run("! rpm --install old/holdfast-[0-9]*.rpm")
     expect("libc.so.6(GLIBC_2.34)" in refusal, f"the package does not require its libraries:\n{refusal}")
     lab.vm.run(DECLARE_SYSTEM)
-    lab.vm.run("rpm --install old/holdfast-{[0-9],target}*.rpm; rpm --verify holdfast holdfast-target")
+    lab.vm.run("rpm --install --excludedocs old/holdfast-{[0-9],target}*.rpm; rpm --verify holdfast holdfast-target")
+    lab.vm.run("test -s /usr/share/doc/holdfast/examples/move-address-aws")
     lab.vm.run("getent passwd holdfastd holdfast-target; holdfast-target --version; ! systemctl is-active holdfastd")
     return lab
 
