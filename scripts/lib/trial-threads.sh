@@ -7,6 +7,8 @@ uid=$(id -u "$2")
 # Where a container limits locked memory, a daemon that was given CAP_IPC_LOCK keeps it.
 optional=0x4000
 if [ "$3" = 0 ] || grep -q '^Max locked memory *unlimited' "/proc/$pid/limits"; then optional=0; fi
+# Before Linux 5.19, a member on a shared interface keeps CAP_BPF.
+if [ "$3" = 1400 ] && ! printf '5.19\n%s\n' "$(uname -r)" | sort -C -V; then optional=$((optional | 1 << 39)); fi
 threads=$(cat "/proc/$pid"/task/*/status 2>/dev/null || true)
 [ -n "$threads" ] || { echo "$1 is not running" >&2; exit 1; }
 echo "$threads" | tr '\t' ' ' | while read -r field value; do

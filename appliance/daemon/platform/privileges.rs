@@ -1,7 +1,7 @@
 //! Drops the capabilities that only the daemon's start needs.
 //!
-//! Ports are opened once: a daemon that loses one exits. Updating an existing BPF map and using an
-//! existing raw socket need no capability.
+//! Ports are opened once: a daemon that loses one exits. Using an existing raw socket needs no
+//! capability, and since Linux 5.19 neither does updating an existing BPF map.
 
 use crate::common::os::CapabilityLimit;
 use crate::config::{Config, opener};
@@ -47,12 +47,23 @@ fn needed(config: &Config) -> CapabilitySet {
             .iter()
             .any(|it| it.shared_interface().is_none() && !it.device.starts_with("net_af_"));
         kept.set(CapabilitySet::NET_RAW, is_nic && Path::new("/dev/infiniband").exists());
+        let is_shared =
+            [&traffic.outside, &traffic.inside].iter().any(|it| it.shared_interface().is_some());
+        let release = rustix::system::uname().release().to_string_lossy().into_owned();
+        kept.set(CapabilitySet::BPF, is_shared && map_updates_need_capability(&release));
     }
     // All future memory is locked, so allocations would fail at the limit.
     kept.set(CapabilitySet::IPC_LOCK, getrlimit(Resource::Memlock).current.is_some());
     let reading = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
     kept.set(reading, opener::socket().is_none());
     kept
+}
+
+/// Returns whether a kernel release refuses every `bpf` call without `CAP_BPF` while
+/// `kernel.unprivileged_bpf_disabled` is set. That setting can change at any time, so it is not read.
+fn map_updates_need_capability(release: &str) -> bool {
+    let numbers = release.split(|it: char| !it.is_ascii_digit());
+    numbers.map(|it| it.parse::<u32>().unwrap_or(0)).lt([5, 19])
 }
 
 /// Returns the IDs of the threads that have other capabilities than `kept`, or would pass any on.
@@ -63,4 +74,19 @@ fn threads_beyond(kept: CapabilitySet) -> io::Result<Vec<i32>> {
         (!kept.contains(sets.permitted) || !sets.inheritable.is_empty()).then_some(id)
     });
     Ok(threads.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::map_updates_need_capability;
+
+    #[test]
+    fn cap_bpf_is_kept_only_before_linux_5_19() {
+        for release in ["5.4.0", "5.10.0-32-cloud-amd64", "5.14.0-503.el9.x86_64", "5.18-rc1", ""] {
+            assert!(map_updates_need_capability(release), "{release}");
+        }
+        for release in ["5.19", "5.19.0-50-generic", "6.1.0-18-arm64", "10.0.1"] {
+            assert!(!map_updates_need_capability(release), "{release}");
+        }
+    }
 }
