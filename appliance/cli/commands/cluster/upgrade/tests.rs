@@ -263,7 +263,7 @@ fn rolling_upgrade_shows_the_downgrade_warning_of_each_appliance() {
 #[test]
 fn package_is_installed_from_a_private_directory_that_is_also_removed_after_a_failure() {
     let (_, log) = upgraded_with("holdfast_1.deb", &[("broken", "10.99.0.3")]);
-    for command in ["cat >", "install -q -y ", "rm -rf "] {
+    for command in ["cat >", "install -q -y -o Dpkg::Use-Pty=0 ", "rm -rf "] {
         let command = format!("{command}/var/tmp/holdfast-upgrade.a1B2");
         assert_eq!(log.matches(&command).count(), 2, "{log}");
     }
