@@ -42,6 +42,8 @@ def follow(lab: Gateway) -> None:
     vm = lab.machines[0]
     daemon, port = daemon_of(vm), port_with(lab.router, ROUTER)
     inner = lab.laptop.run(f"ip route get {FAR}").split(" src ")[1].split()[0]
+    # This part plays the network manager. The real one would restore its own settings whenever the link comes up.
+    vm.run("systemctl mask --now systemd-networkd{,.socket,-wait-online}")
     say("    a network manager resets the interface, and brings another router")
     lab.router.run(f"ip address add {NEW_ROUTER}/24 dev {port}")
     vm.run("ip -4 address flush eth0; ip link set eth0 down")

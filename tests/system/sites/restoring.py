@@ -10,7 +10,8 @@ OPERATE = "operate.md"
 def timer(lab: Gateway) -> None:
     """The timer's service renews a certificate in its last 90 days, and no other."""
     vm = lab.machines[0]
-    vm.run("systemctl is-active holdfast-renew.timer")
+    # The timer elapses on the hour, and would then renew the certificate before this test does.
+    vm.run("systemctl is-active holdfast-renew.timer; systemctl stop holdfast-renew.{timer,service}")
     vm.run("cp /etc/holdfast/gateway*.key .; sed '1,/END/d' /etc/holdfast/gateway.pem >issuer.pem")
     own, ca, key, short = (vm.file(it) for it in ("gateway.key", "issuer.pem", "gateway-ca.key", "short.pem"))
     shell(
@@ -22,6 +23,7 @@ def timer(lab: Gateway) -> None:
         before = vm.run("holdfast config log")
         vm.run("systemctl start holdfast-renew.service")
         expect((vm.run("holdfast config log") != before) == is_due, vm.run("journalctl --unit holdfast-renew"))
+    vm.run("systemctl start holdfast-renew.timer")
     lab.visitor.machine.run("swanctl --flush-certs")
     lab.visit(vm)
 
