@@ -13,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -54,6 +55,8 @@ SITES = {
 }
 # A site mostly waits, but members that get too little CPU time lose their lease.
 JOBS = len(os.sched_getaffinity(0)) + 1
+# A failure is repeated at the end, because the other sites print thousands of lines after it.
+REPEATED_LINES = 60
 # The sites that run only when they are named.
 TRIALS = {"packages": packages, "ansible": ansible_role, "container": entry_point, "guest": guest, "api": api_clients, "arm64": arm64}
 TRIALS |= {"package_upgrade": package_upgrade, "rpm": rpm_guest}
@@ -134,17 +137,22 @@ def check_coverage(manual: Manual, pages: set[str]) -> bool:
     return not untested
 
 
-def run_in_own_process(name: str, manual: Manual) -> bool:
-    """Runs a site, prints its lines under its name, and marks the blocks that it has passed."""
+def run_in_own_process(name: str, manual: Manual) -> str:
+    """Runs a site, prints its lines under its name, and marks the blocks that it has passed.
+
+    Returns the last lines of a site that has failed, and otherwise nothing.
+    """
+    last: deque[str] = deque(maxlen=REPEATED_LINES)
     with tempfile.NamedTemporaryFile("r") as passed:
         words = [sys.executable, "-B", sys.argv[0], name, *sys.argv[1:], "--passed", passed.name]
         with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as site:
             for line in site.stdout or []:
-                print(f"{name:10}{line}", end="", flush=True)
+                last.append(f"{name:10}{line}")
+                print(last[-1], end="", flush=True)
         blocks = manual.blocks()
         for index in json.loads(passed.read() or "[]"):
             blocks[index].has_passed = True
-    return site.returncode == 0
+    return "".join(last) + f"{name:10}ended with {site.returncode}" if site.returncode else ""
 
 
 def run_all(manual: Manual, arguments: argparse.Namespace) -> bool:
@@ -155,8 +163,9 @@ def run_all(manual: Manual, arguments: argparse.Namespace) -> bool:
         say(f"Site {name} is left out, because it {NEEDS_DEBIAN}")
     with ThreadPoolExecutor(max(arguments.jobs, 1)) as pool:
         runs = {it: pool.submit(run_in_own_process, it, manual) for it in SITES if it not in left_out}
-    failed = [name for name, run in runs.items() if not run.result()]
+    failed = {name: run.result() for name, run in runs.items() if run.result()}
     if failed:
+        print("", *failed.values(), sep="\n\n")
         say(f"FAILED: {', '.join(failed)}")
     return not failed and check_coverage(manual, {*PAGES} - {*left_out.values()})
 
