@@ -14,6 +14,7 @@ pub mod guardian_files;
 pub(crate) mod handover;
 pub mod joining;
 pub(crate) mod journal;
+pub(crate) mod kernel;
 pub mod life_locks;
 pub(crate) mod listening;
 pub mod log;

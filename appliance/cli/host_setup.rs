@@ -23,7 +23,7 @@ pub use doctor::{Finding, Verdict, examine};
 pub(super) use doctor::{finding, hugepages_of_all, passed};
 pub(super) use nics::is_spare_nic;
 
-use crate::common::topology;
+use crate::common::{kernel, topology};
 use crate::config::packet_memory::Demand;
 use crate::config::{Config, Traffic};
 use std::collections::BTreeSet;
@@ -35,6 +35,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use thiserror::Error;
 
+/// The largest number of NUMA nodes that Linux supports.
+const NUMA_NODES_MAX: u16 = 1_024;
 /// The sysfs file with the number of 2 MiB hugepages, relative to the hugepage directory of a NUMA
 /// node or of the machine. x86-64 has this size, and so has arm64 with pages of 4, 16 or 64 KiB.
 const PAGE_COUNT: &str = "hugepages-2048kB/nr_hugepages";
@@ -284,6 +286,25 @@ pub fn missing_hugepages(shards: &[Config], root: &Path) -> Vec<String> {
     reservations(shards, root).into_iter().filter_map(note).collect()
 }
 
+/// Returns the value of the kernel argument `hugepages` for these reservations.
+fn hugepage_counts(reservations: &[(Option<u16>, u32)], root: &Path) -> String {
+    let pages = reservations.iter().map(|&(node, mb)| (node, mb.div_ceil(PAGE_MB)));
+    let release = fs::read_to_string(root.join("proc/sys/kernel/osrelease"));
+    // An older kernel would take the node in NODE:COUNT for the count. It divides a plain count
+    // evenly among the nodes that have memory.
+    if release.is_ok_and(|it| kernel::is_before(&it, [5, 16])) {
+        let exists = |node: &u16| root.join(topology::hugepages_directory(Some(*node))).exists();
+        let nodes = (0..NUMA_NODES_MAX).filter(exists).count().max(1) as u32;
+        let totals = pages.map(|(node, count)| node.map_or(count, |_| count * nodes));
+        return totals.max().map(|it| it.to_string()).unwrap_or_default();
+    }
+    let counts = pages.map(|(node, count)| match node {
+        Some(node) => format!("{node}:{count}"),
+        None => count.to_string(),
+    });
+    counts.collect::<Vec<_>>().join(",")
+}
+
 /// Returns the recommended kernel command line. It reserves hugepages before memory is fragmented,
 /// isolates the workers' CPUs, and enables the IOMMU so that NICs can access only packet memory.
 #[must_use]
@@ -297,13 +318,7 @@ pub fn kernel_arguments(shards: &[Config], root: &Path) -> String {
     if traffic_of(shards).next().is_none() {
         return String::new();
     }
-    // Linux 5.16 and later accept a list of NODE:COUNT. A plain count is divided evenly among all
-    // nodes.
-    let counts = reservations(shards, root).into_iter().map(|(node, wanted_mb)| {
-        let node = node.map_or_else(String::new, |node| format!("{node}:"));
-        format!("{node}{}", wanted_mb.div_ceil(PAGE_MB))
-    });
-    let counts = counts.collect::<Vec<_>>().join(",");
+    let counts = hugepage_counts(&reservations(shards, root), root);
     if !counts.is_empty() {
         arguments.push(format!("hugepagesz=2M hugepages={counts}"));
     }

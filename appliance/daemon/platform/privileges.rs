@@ -3,6 +3,7 @@
 //! Ports are opened once: a daemon that loses one exits. Using an existing raw socket needs no
 //! capability, and since Linux 5.19 neither does updating an existing BPF map.
 
+use crate::common::kernel;
 use crate::common::os::CapabilityLimit;
 use crate::config::{Config, opener};
 use rustix::process::{Resource, geteuid, getrlimit};
@@ -62,8 +63,7 @@ fn needed(config: &Config) -> CapabilitySet {
 /// Returns whether a kernel release refuses every `bpf` call without `CAP_BPF` while
 /// `kernel.unprivileged_bpf_disabled` is set. That setting can change at any time, so it is not read.
 fn map_updates_need_capability(release: &str) -> bool {
-    let numbers = release.split(|it: char| !it.is_ascii_digit());
-    numbers.map(|it| it.parse::<u32>().unwrap_or(0)).lt([5, 19])
+    kernel::is_before(release, [5, 19])
 }
 
 /// Returns the IDs of the threads that have other capabilities than `kept`, or would pass any on.

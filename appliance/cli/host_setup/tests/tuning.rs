@@ -92,6 +92,8 @@ fn hugepages_are_reserved_on_the_numa_node_of_the_nics() {
     assert!(
         kernel_arguments(std::slice::from_ref(&config), root).ends_with(" hugepages=1:237,0:19")
     );
+    machine.put("proc/sys/kernel/osrelease", "5.15.0-91-generic\n");
+    assert!(kernel_arguments(std::slice::from_ref(&config), root).ends_with(" hugepages=474"));
 }
 
 #[test]
