@@ -59,7 +59,7 @@ pub(super) fn open(
     if has_xdp {
         interface.attach_xdp(&mut queues).map_err(|error| {
             let advice =
-                "many drivers refuse XDP, or refuse it at a large MTU, so remove outside.driver";
+                "XDP needs Linux 5.18, and many drivers refuse it, at least at a large MTU, so remove outside.driver";
             failed(io::Error::new(error.kind(), format!("{error}; {advice}")))
         })?;
     } else if wants_xdp {
