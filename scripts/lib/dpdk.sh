@@ -42,7 +42,8 @@ compile_dpdk() (
   env -u CFLAGS -u CPPFLAGS -u LDFLAGS -u PKG_CONFIG_PATH PKG_CONFIG_LIBDIR="$PWD/visible" \
     meson setup build --prefix=/usr --libdir=lib --buildtype=plain -Dplatform=generic -Ddeveloper_mode=disabled \
     -Dc_args='-O2 -w -fstack-protector-strong -D_FORTIFY_SOURCE=2 -ffunction-sections -fdata-sections' \
-    -Dtests=false -Ddisable_apps='*' -Denable_kmods=false -Denable_libs=cryptodev,gso,ip_frag,sched,security,timer \
+    -Dtests=false -Ddisable_apps='*' -Denable_kmods=false -Dmax_numa_nodes=32 \
+    -Denable_libs=cryptodev,gso,ip_frag,sched,security,timer \
     -Denable_drivers="$(IFS=,; echo "${drivers[*]}")" "${@:3}" &&
     ninja -C build -j "$(nproc)" &&
     meson install -C build --no-rebuild --quiet --destdir "$2"

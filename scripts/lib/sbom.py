@@ -42,6 +42,7 @@ class Bill:
         parents = [self.product]
         # Unlike Cargo.lock, this tree leaves out the crates of tests, build scripts and other platforms.
         tree = ["tree", "--locked", "--color=never", "--edges=normal", "--prefix=depth"]
+        tree += [f"--target={it}-unknown-linux-gnu" for it in ("x86_64", "aarch64")]
         for line in filter(None, output("cargo", *tree, "--package=holdfast", "--package=holdfast-web", "--format=|{l}|{p}")):
             depth, licence, package = line.split("|", 2)
             name, version = package.split()[:2]
