@@ -44,8 +44,9 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
     } else {
         findings.extend(of_shards.map(|(_, finding)| finding));
     }
-    if let Some(config) = configs.first().filter(|it| sharing::applies_to(it)) {
-        findings.extend(of_shared_interface(base, file, config));
+    match configs.first() {
+        Some(it) if sharing::applies_to(it) => findings.extend(of_shared_interface(base, file, it)),
+        other => findings.extend(other.and_then(|it| of_cluster_port(base, it))),
     }
     if configs.iter().any(|it| !it.is_witness())
         && let Some(missing) = holdfast_crypto::missing_instructions()
@@ -98,6 +99,12 @@ fn of_shared_interface(socket: &Path, file: &Path, config: &Config) -> Vec<Findi
         Ok(host) => sharing::examine(file, config, running().as_ref(), &host),
         Err(it) => vec![finding("interface", Verdict::Advice, it.message, it.next_action)],
     }
+}
+
+fn of_cluster_port(socket: &Path, config: &Config) -> Option<Finding> {
+    let status = request::cluster_status(socket);
+    let members = status.map_or(config.cluster.members.len(), |it| it.members.len());
+    sharing::examine_cluster_port(config, members, &HostNetwork::read().ok()?)
 }
 
 /// Returns the label of a `holdfast doctor` check in text output. The JSON keeps its original names

@@ -101,8 +101,45 @@ pub(in crate::cli) fn missing_hook(file: &Path) -> Option<Finding> {
     (!has_address_hook(&directory)).then(|| finding("hook", Verdict::Fault, what, remedy))
 }
 
+/// Checks the firewall of a member that shares no interface, such as a witness. Only the cluster's
+/// own traffic passes through its kernel.
+pub(in crate::cli) fn examine_cluster_port(
+    config: &Config,
+    members: usize,
+    host: &HostNetwork,
+) -> Option<Finding> {
+    let (verdict, what, remedy) = blocked_cluster_port(&Firewall::read(), config, members, host)?;
+    Some(finding("firewall", verdict, what, remedy))
+}
+
 /// A conflict's severity, description and fix.
 type Conflict = (Verdict, String, String);
+
+fn blocked_cluster_port(
+    firewall: &Firewall,
+    config: &Config,
+    members: usize,
+    host: &HostNetwork,
+) -> Option<Conflict> {
+    let own = config.own_address()?;
+    let (address, port) = (v4(own.ip())?, own.port());
+    let interface = host.interface_with(address)?;
+    let probe =
+        Probe { interface, protocol: "tcp", source: None, destination: Some(address), port };
+    let chain = firewall.dropping(&INBOUND, &probe)?;
+    let verdict = if members > 1 { Verdict::Fault } else { Verdict::Advice };
+    let what = format!("{chain} blocks TCP port {port}, so no other member can connect");
+    // Only members need the port. Without any, the next one is probably a neighbor.
+    let others = config.cluster.members.iter().filter_map(|it| v4(it.address.ip()));
+    let mut sources: Vec<_> = others.filter(|it| *it != address).map(|it| it.to_string()).collect();
+    if sources.is_empty() || sources.len() + 1 < members {
+        let networks = host.networks().map(|it| it.0).filter(|it| it.contains(address));
+        // The kernel also has a route to the address itself.
+        let own = networks.filter(|it| it.length() < 32).max_by_key(|it| it.length());
+        sources.push(own.map_or_else(|| address.to_string(), |it| it.to_string()));
+    }
+    Some((verdict, what, chain.remedy(interface, Some((port, &sources)))))
+}
 
 struct Checks<'a> {
     interface: &'a str,
@@ -303,28 +340,7 @@ impl Checks<'_> {
             )
         };
         let mut all: Vec<_> = firewall.errors.iter().map(unread).collect();
-        if let Some((address, port)) =
-            config.own_address().and_then(|it| Some((v4(it.ip())?, it.port())))
-            && let Some(interface) = self.host.interface_with(address)
-            && let probe =
-                (Probe { interface, destination: Some(address), ..self.probe("tcp", port) })
-            && let Some(chain) = firewall.dropping(&INBOUND, &probe)
-        {
-            let verdict = if members > 1 { Verdict::Fault } else { Verdict::Advice };
-            let what = format!("{chain} blocks TCP port {port}, so no other member can connect");
-            // Only members need the port. Without any, the next one is probably a neighbor.
-            let others = config.cluster.members.iter().filter_map(|it| v4(it.address.ip()));
-            let mut sources: Vec<_> =
-                others.filter(|it| *it != address).map(|it| it.to_string()).collect();
-            if sources.is_empty() || sources.len() + 1 < members {
-                let networks =
-                    self.host.networks().map(|it| it.0).filter(|it| it.contains(address));
-                // The kernel also has a route to the address itself.
-                let own = networks.filter(|it| it.length() < 32).max_by_key(|it| it.length());
-                sources.push(own.map_or_else(|| address.to_string(), |it| it.to_string()));
-            }
-            all.push((verdict, what, chain.remedy(interface, Some((port, &sources)))));
-        }
+        all.extend(blocked_cluster_port(firewall, config, members, self.host));
         if let Some(port) = self.probe_port()
             && let Some(chain) = firewall.dropping(&INBOUND, &self.probe("tcp", port))
         {

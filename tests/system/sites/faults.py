@@ -11,7 +11,7 @@ import lifecycle
 import membership
 from harness.advice import advice
 from harness.clients import Client, start_web_server
-from harness.failure import eventually
+from harness.failure import eventually, expect
 from harness.router import NAME, start_dns_server
 from harness.site import ROOT
 from lab import COMMON, CONFIG, NEW, PASSWORD, SHOP, Lab, apply, export
@@ -300,6 +300,14 @@ def witness(lab: Lab) -> None:
     with advice(lab.members[2], "owner_problem") as action:
         action.run("holdfast status", on=owner, shows="undrain")
         owner.run("holdfast target undrain web2")
+    machine, blocked = lab.members[2], "blocks TCP port 7000"
+    machine.run("""nft 'table inet guard { chain input {
+      type filter hook input priority 0; policy drop; ct state established accept; iifname lo accept; }; }'""")
+    findings = machine.run("holdfast doctor", codes=(3,))
+    expect(blocked in findings, f"doctor does not name the witness's firewall:\n{findings}")
+    machine.run("\n".join(re.findall(r"`(nft insert rule inet guard [^`]+)`", findings)))
+    expect(blocked not in machine.run("holdfast doctor", codes=(0, 3)), "the advice has not helped")
+    machine.run("nft delete table inet guard")
 
 
 def restarts(lab: Lab) -> None:
