@@ -1,10 +1,10 @@
-"""A cluster of an x86-64 member, an emulated arm64 member, and an arm64 witness under qemu-user."""
+"""A cluster of an x86-64 member, an emulated arm64 member and an x86-64 witness."""
 
 import shutil
 import subprocess
 
 from gateway import HTTP, PASSWORD, network_of, router_of
-from harness.arm_guest import TREE, ArmGuest, build_initramfs
+from harness.arm_guest import ArmGuest, build_initramfs
 from harness.clients import Client, Download, eap_secret, fetch, start_web_server
 from harness.failure import eventually, expect
 from harness.guest import SLOW_S
@@ -16,11 +16,10 @@ X86, ARM, WITNESS, WEB, FLOATING = "10.0.1.10", "10.0.1.11", "10.0.1.12", "10.0.
 # Each laptop's address and ESP proposal. The architectures share no code for these ciphers.
 LAPTOPS = {"198.51.100.7": "aes256gcm16", "198.51.100.8": "chacha20poly1305", "198.51.100.9": "aes256-sha256"}
 CONFIG = "/etc/holdfast/holdfast.toml"
-EMULATED = f"qemu-aarch64 -cpu neoverse-n1 -L {TREE} {TREE}"
 
 
-def start_daemon(machine: Machine, program: str = "holdfastd") -> None:
-    script = f"mkdir -p /run/holdfast; exec {program} --config {CONFIG}"
+def start_daemon(machine: Machine) -> None:
+    script = f"mkdir -p /run/holdfast; exec holdfastd --config {CONFIG}"
     with open(machine.disk / "holdfastd.log", "ab") as log:
         subprocess.Popen([*machine.enter(), "bash", "-c", script], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
@@ -34,6 +33,7 @@ class MixedCluster:
         router = site.add_host("router", ports, "sysctl -q -w net.ipv4.ip_forward=1")
         # Only the tunnels lead to the server, which has no route to the laptops.
         start_web_server(site.add_host("web", {network_of(WEB): WEB}), str(HTTP))
+        # A second emulated machine would be too slow for the lease, and qemu-user lacks socket options that a witness needs.
         self.x86, self.witness = self.add_host("x86", X86), self.add_host("witness", WITNESS)
         self.arm = ArmGuest(site, "arm", router, network_of(ARM), ARM)
         self.clients: list[Client] = []
@@ -49,12 +49,12 @@ class MixedCluster:
         client.configure(self.x86.file(f"{cipher}.conf").read_text() + eap_secret(cipher, PASSWORD))
         self.clients.append(client)
 
-    def join(self, machine: Machine, options: str, cli: str, daemon: str) -> None:
+    def join(self, machine: Machine, options: str = "") -> None:
         invitation = self.x86.start(f"holdfast cluster invite {options}")
         token = invitation.wait_for(r"holdfast join (\S+)\n")[1]
-        joining = machine.start(f"{cli} join {token} --no-start")
+        joining = machine.start(f"holdfast join {token} --no-start")
         joining.wait_for("waiting until you start")
-        start_daemon(machine, daemon)
+        start_daemon(machine)
         joining.finish(timeout_s=SLOW_S)
         invitation.finish()
         say(f"    {machine.name} has joined")
@@ -87,7 +87,8 @@ def build(site: Site, _: Manual) -> MixedCluster:
     lab = MixedCluster(site)
     lab.arm.boot()
     say("    " + " ".join(lab.arm.run("uname -rm; grep -m 1 'KernelPageSize: *16 kB' /proc/self/smaps").split()))
-    lab.x86.run(f"apt install {site.package(NEW)}")
+    for machine in lab.x86, lab.witness:
+        machine.run(f"apt install {site.package(NEW)}")
     lab.x86.run(f"holdfast init --public {FLOATING} --floating {FLOATING} --dns {WEB} --no-start")
     lab.x86.run(f"""sed -i 's/^timing = .*/timing = "relaxed"/' {CONFIG}""")
     lab.x86.add_options(CONFIG, f"[[connection]]\nesp_proposals = {[*LAPTOPS.values()]}")
@@ -95,8 +96,8 @@ def build(site: Site, _: Manual) -> MixedCluster:
     eventually(lambda: expect(lab.x86.ask("status")["role"] == "owner", "the gateway has not started"))
     for address, cipher in LAPTOPS.items():
         lab.add_client(address, cipher)
-    lab.join(lab.arm, "", "holdfast", "holdfastd")
-    lab.join(lab.witness, "--witness", f"{EMULATED}/usr/bin/holdfast", f"{EMULATED}/usr/bin/holdfast-witness")
+    lab.join(lab.arm)
+    lab.join(lab.witness, "--witness")
     return lab
 
 

@@ -7,10 +7,12 @@ from .failure import eventually, expect
 from .guest import KEY, Guest
 from .site import ROOT, shell
 
-# The guest's files, with which other machines can run arm64 programs too.
+# The guests' files.
 TREE = ROOT / "arm64"
 BOOT_S = 180.0
 MODULES = "virtio_net tun sch_ingress cls_bpf"
+# KASLR forces page table isolation, with which QEMU flushes its TLB at each system call and the member falls behind.
+KERNEL_ARGUMENTS = "console=ttyAMA0 quiet panic=-1 mitigations=off nokaslr kpti=0 cryptomgr.notests norandmaps"
 # The kernel passes ADDRESS and ROUTER from its command line.
 INIT = f"""#!/bin/bash -e
 export PATH=/usr/sbin:/usr/bin
@@ -51,7 +53,7 @@ class ArmGuest(Guest):
           -kernel root/boot/{kernel.name} -initrd {TREE}.cpio -netdev tap,id=lan,ifname={tap},script=no,downscript=no
           -device {self.nic},netdev=lan,mac={self.mac()},romfile= -no-reboot -append""".split()
         network = f"ADDRESS={self.address} ROUTER={self.router.ports[self.network]}"
-        words.append(f"console=ttyAMA0 quiet panic=-1 mitigations=off cryptomgr.notests norandmaps {network}")
+        words.append(f"{KERNEL_ARGUMENTS} {network}")
         with open(self.disk / "console.log", "ab") as log:
             self.init = subprocess.Popen(words, cwd=self.debian, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         emulator = self.init

@@ -19,7 +19,9 @@ KEY = ROOT / "guest-key"
 # The `ssh` in the PATH of a machine is the stand-in from bin/.
 SSH = (
     f"/usr/bin/ssh -F none -i {KEY} -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null "
-    "-o LogLevel=error -o ConnectTimeout=30 -o KexAlgorithms=curve25519-sha256"
+    "-o LogLevel=error -o ConnectTimeout=30 -o KexAlgorithms=curve25519-sha256 "
+    # Only a keepalive ends a session that a reboot has cut off.
+    "-o ServerAliveInterval=10 -o ServerAliveCountMax=60"
 )
 
 
