@@ -32,6 +32,8 @@ use table::{CheckResult, Row, Table};
 /// The environment variable that lists the NIC models to test, separated by spaces. The default is
 /// all models.
 const NICS_VARIABLE: &str = "HOLDFAST_CARDS";
+/// The environment variable that gives the emulated machine other programs than the other members.
+const PACKAGED_VARIABLE: &str = "HOLDFAST_PACKAGED";
 /// The cluster member that runs in the emulated machine.
 const MACHINE: u8 = 3;
 /// The timeout for each step. With half a core, the emulated machine takes half a minute to restart
@@ -98,7 +100,8 @@ impl Lab {
             allow_ipv6(host);
             host.ip_batch(&format!("addr add {address} nodad\n")).expect("an address");
         }
-        let programs = programs().holdfastd;
+        let programs = std::env::var_os(PACKAGED_VARIABLE)
+            .map_or_else(|| programs().holdfastd, |it| Path::new(&it).join("holdfastd"));
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let programs = programs.parent().expect("a directory");
         println!("the machine starts");
