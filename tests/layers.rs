@@ -34,6 +34,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("holdfast-ike", 2),
     ("holdfast-replica", 3),
     ("holdfast-marks", 3),
+    ("holdfast-worker", 3),
     ("holdfast-member", 4),
     ("holdfast-config", 5),
     ("holdfast-convert", 6),
@@ -106,7 +107,7 @@ fn each_restricted_third_party_dependency_is_used_only_by_its_workspace_crates()
 
 #[test]
 fn no_library_crate_depends_on_dpdk() {
-    let allowed = ["holdfast", "holdfast-dpdk-wrap", "holdfast-features"];
+    let allowed = ["holdfast", "holdfast-dpdk-wrap", "holdfast-features", "holdfast-worker"];
     for package in workspace_packages().iter().filter(|it| !allowed.contains(&it.name.as_str())) {
         let uses_dpdk = package.dependencies.iter().any(|it| {
             it.kind != DependencyKind::Development
@@ -223,8 +224,9 @@ fn top_level_appliance_modules_do_not_import_each_other() {
         let code = product_code(&appliance.join(part));
         assert!(code.contains("crate::"), "no code of {part} was found");
         assert!(!code.contains("crate::{"), "{part}: write one `use` for each top-level module");
-        let uses_dpdk =
-            ["holdfast_dpdk_wrap", "holdfast_dpdk_sys"].iter().any(|it| code.contains(it));
+        let uses_dpdk = ["holdfast_dpdk_wrap", "holdfast_dpdk_sys", "holdfast_worker"]
+            .iter()
+            .any(|it| code.contains(it));
         assert_eq!(uses_dpdk, part == "daemon", "{part}: only the daemon may use DPDK");
         for other in APPLIANCE_PARTS.into_iter().filter(|other| ![part, "common"].contains(other)) {
             assert!(!code.contains(&format!("crate::{other}")), "{part} imports {other}");

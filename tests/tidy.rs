@@ -312,7 +312,7 @@ fn struct_fields_of_cluster_node_components_are_private_to_their_modules() {
 fn unsafe_lives_in_the_dpdk_crates_and_one_module_of_crypto_only() {
     for krate in PURE
         .iter()
-        .chain(&["config", "convert", "dpdk-types", "testbed"])
+        .chain(&["config", "convert", "dpdk-types", "testbed", "worker"])
         .filter(|krate| **krate != "crypto")
     {
         let text = fs::read_to_string(root().join("crates").join(krate).join("src/lib.rs"))

@@ -28,7 +28,6 @@
 //! * Dropping the [`WorkerSet`] joins the threads, then stops and closes the ports.
 
 mod affinity;
-mod builder;
 mod cipher_groups;
 mod idle;
 mod pools;
@@ -48,22 +47,23 @@ pub use idle::IdlePolicy;
 pub use steering::MovingAddresses;
 pub use thread::GateSignals;
 
+use crate::common::clock;
 use crate::common::life_locks::LifeLocks;
 use crate::config;
-use builder::{ControllerRings, InsideQueue, WorkerBuilder};
 use holdfast_datapath::{
     Counters, DropReason, Handoff, LeaseCell, MarkCells, Metric, PortMacs, PuntClass, Tables,
-    TablesPublisher, WorkerCommand, WorkerEvent,
+    TablesPublisher, WorkerCommand, WorkerEvent, WorkerLimits,
 };
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
 use holdfast_ike::EspSteering;
 use holdfast_member::WorkerWatchdog;
 use holdfast_packet::{BURST, MacAddr, Nanos, Side};
 use holdfast_replica::Timing;
+use holdfast_worker::{ControllerRings, Queues, WorkerBuilder};
 use port_monitor::PortMonitor;
 use ports::Ports;
 use queues::{QueueCounts, QueueWatch, Sample};
-use shared::{AnyQueue, ClaimsThread};
+use shared::ClaimsThread;
 use std::sync::Arc;
 use std::{fmt, io};
 use thread::{ThreadOptions, WakeSignals, WorkerThread};
@@ -263,14 +263,20 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     {
         let wake_signals = Arc::new(WakeSignals::new(&plan.wake, &plan.wake_marks));
         let builder = WorkerBuilder {
+            queues: match queues {
+                (outside, Some(inside)) if is_plain => Queues::Plain([outside, inside]),
+                (outside, Some(inside)) => Queues::Trunks([outside, inside], vlans),
+                (both, None) if vlans[0] != vlans[1] => Queues::Vlans(both, vlans),
+                (both, None) => Queues::SameNetwork(both, vlans[0], tables.reader()),
+            },
             local: local_queues.next().zip(mac),
             handoff,
             cipher_group: cipher_groups.remove(&(number as usize)),
             tables: tables.reader(),
             lease: plan.lease.clone(),
             marks: Arc::clone(marks),
-            flows: plan.dpdk.flows,
-            held,
+            clock: clock::now,
+            limits: WorkerLimits { flows: plan.dpdk.flows, held, ..WorkerLimits::default() },
         };
         let options = ThreadOptions {
             worker: number,
@@ -279,21 +285,8 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
             locks: plan.locks,
             ports: std::mem::take(&mut sockets),
         };
-        let (thread, rings) = match queues {
-            (AnyQueue::Dpdk(outside), Some(AnyQueue::Dpdk(inside))) if is_plain => {
-                let build = move || builder.on_ports(outside, inside);
-                WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)
-            }
-            (outside, inside) => {
-                let inside = match inside {
-                    Some(queue) => InsideQueue::Own(queue),
-                    None if vlans[0] == vlans[1] => InsideQueue::SameNetwork(tables.reader()),
-                    None => InsideQueue::OtherVlan,
-                };
-                let build = move || builder.on_trunks(outside, inside, vlans);
-                WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)
-            }
-        }?;
+        let build = move || builder.build();
+        let (thread, rings) = WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)?;
         set.threads.push(thread);
         set.workers.push(Controls { rings, wake_signals, watch: WorkerWatchdog::new(plan.timing) });
     }

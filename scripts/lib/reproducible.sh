@@ -21,15 +21,8 @@ use_reproducible_build() {
 
 # build_reproducibly DIRECTORY: builds the packages' programs, and puts them into the directory.
 build_reproducibly() (
-  local name
   use_reproducible_build
-  build_told --release --bin holdfastd
-  # Thin LTO would optimize all libraries again for each program, whether it uses them or not. Only the daemon's fast
-  # path needs that. These options drop the unused code first, and add little to the libraries' own optimization.
-  for name in holdfast holdfast-target holdfast-witness; do
-    cargo rustc --locked --release --bin "$name" -- -C lto=fat -C opt-level=1
-  done
-  cargo rustc --locked --release --package holdfast-web --bin holdfast-web -- -C lto=fat -C opt-level=1
+  build_told --release --bins --package holdfast --package holdfast-web
   rm -rf "$1"
   install -D -t "$1" "${PACKAGED_PROGRAMS[@]/#/$CARGO_TARGET_DIR/${CARGO_BUILD_TARGET:-}/release/}"
   [ -z "${STATIC_DPDK:-}" ] || cp -r "$STATIC_DPDK/static" "$1"

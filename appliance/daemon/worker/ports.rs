@@ -2,7 +2,7 @@
 
 use super::pools::Pools;
 use super::port_monitor::PortQueries;
-use super::shared::{self, AnyQueue, ClaimsThread};
+use super::shared::{self, ClaimsThread};
 use super::{WorkerError, WorkerOptions};
 use crate::common::log;
 use crate::common::os::interface_mtu;
@@ -14,6 +14,7 @@ use holdfast_dpdk_wrap::{
 };
 use holdfast_netdev::Interface;
 use holdfast_packet::{MacAddr, Port as _, Side};
+use holdfast_worker::AnyQueue;
 use rustix::net::netdevice::name_to_index;
 use std::cell::Cell;
 use std::os::fd::OwnedFd;

@@ -11,9 +11,9 @@ use crate::common::log;
 use crate::config::{self, Driver};
 use crate::daemon::platform::descriptor_store;
 use holdfast_api::Problem;
-use holdfast_dpdk_wrap::{Mbuf, Mempool, PortStatistics, QueuePair};
+use holdfast_dpdk_wrap::PortStatistics;
 use holdfast_netdev::{Attachment, Interface, Options, Queue};
-use holdfast_packet::{ArrayVec, BURST, MacAddr, Port, Side};
+use holdfast_packet::{MacAddr, Side};
 use report::Reporter;
 use std::path::Path;
 use std::{fs, io};
@@ -99,70 +99,6 @@ pub(super) fn statistics(interface: &Interface) -> PortStatistics {
         rx_errors: losses.malformed,
         tx_errors: losses.unsent,
         ..PortStatistics::default()
-    }
-}
-
-/// A worker's queues on either kind of port.
-#[derive(Debug)]
-pub(super) enum AnyQueue {
-    Dpdk(QueuePair),
-    Shared { queue: Box<Queue>, packets: Mempool, long: Mempool },
-}
-
-impl Port for AnyQueue {
-    type Buf = Mbuf;
-
-    #[inline]
-    fn rx(&mut self, into: &mut ArrayVec<Mbuf, BURST>) -> usize {
-        match self {
-            Self::Dpdk(queue) => queue.rx(into),
-            Self::Shared { queue, packets, long } => {
-                // The kernel's MTU may be larger than the port's. The sender then needs an ICMP error.
-                queue.receive(into, |len| packets.alloc(len).or_else(|| long.alloc(len)))
-            }
-        }
-    }
-
-    #[inline]
-    fn tx(&mut self, from: &mut ArrayVec<Mbuf, BURST>) -> usize {
-        match self {
-            Self::Dpdk(queue) => queue.tx(from),
-            Self::Shared { queue, .. } => queue.send(from),
-        }
-    }
-
-    fn send_control_frames(&mut self) {
-        if let Self::Dpdk(queue) = self {
-            queue.send_control_frames();
-        }
-    }
-
-    fn alloc(&mut self, len: usize) -> Option<Mbuf> {
-        match self {
-            Self::Dpdk(queue) => queue.alloc(len),
-            Self::Shared { packets, .. } => packets.alloc(len),
-        }
-    }
-
-    fn alloc_long(&mut self, len: usize) -> Option<Mbuf> {
-        match self {
-            Self::Dpdk(queue) => queue.alloc_long(len),
-            Self::Shared { long, .. } => long.alloc(len),
-        }
-    }
-
-    fn mac(&self) -> MacAddr {
-        match self {
-            Self::Dpdk(queue) => queue.mac(),
-            Self::Shared { queue, .. } => queue.mac(),
-        }
-    }
-
-    fn mtu(&self) -> u16 {
-        match self {
-            Self::Dpdk(queue) => queue.mtu(),
-            Self::Shared { queue, .. } => queue.mtu(),
-        }
     }
 }
 

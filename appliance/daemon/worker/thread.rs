@@ -10,6 +10,7 @@ use holdfast_datapath::PollResult;
 use holdfast_dpdk_wrap::{Eal, RegisteredThread};
 use holdfast_member::ThreadState;
 use holdfast_packet::Nanos;
+use holdfast_worker::PortWorker;
 use rustix::thread::{CpuSet, Pid, gettid, sched_setaffinity, set_current_timer_slack};
 use std::mem::replace;
 use std::num::NonZeroU64;
@@ -42,6 +43,20 @@ pub(super) trait Polled {
     /// Tells the worker that its ports could have woken it between its last poll and `time`, so
     /// that no received frame waited unnoticed during that sleep.
     fn watched_until(&mut self, time: Nanos);
+}
+
+impl Polled for PortWorker {
+    fn poll(&mut self, now: Nanos) -> PollResult {
+        Self::poll(self, now)
+    }
+
+    fn sent_at(&self) -> Option<Nanos> {
+        Self::sent_at(self)
+    }
+
+    fn watched_until(&mut self, time: Nanos) {
+        Self::watched_until(self, time);
+    }
 }
 
 /// A running worker thread. Stopped and joined when dropped.

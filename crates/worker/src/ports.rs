@@ -1,0 +1,119 @@
+//! The daemon's kinds of port.
+
+use holdfast_dpdk_wrap::{Mbuf, Mempool, QueuePair};
+use holdfast_netdev::Queue;
+use holdfast_packet::{ArrayVec, BURST, MacAddr, Port};
+
+/// A worker's queues on either kind of port.
+#[derive(Debug)]
+pub enum AnyQueue {
+    /// The queues of a DPDK port.
+    Dpdk(QueuePair),
+    /// The sockets of an interface that is shared with the kernel.
+    Shared {
+        /// The sockets.
+        queue: Box<Queue>,
+        /// The pool into which frames are copied.
+        packets: Mempool,
+        /// The pool for frames that do not fit into a buffer of `packets`.
+        long: Mempool,
+    },
+}
+
+impl Port for AnyQueue {
+    type Buf = Mbuf;
+
+    #[inline]
+    fn rx(&mut self, into: &mut ArrayVec<Mbuf, BURST>) -> usize {
+        match self {
+            Self::Dpdk(queue) => queue.rx(into),
+            Self::Shared { queue, packets, long } => {
+                // The kernel's MTU may be larger than the port's. The sender then needs an ICMP error.
+                queue.receive(into, |len| packets.alloc(len).or_else(|| long.alloc(len)))
+            }
+        }
+    }
+
+    #[inline]
+    fn tx(&mut self, from: &mut ArrayVec<Mbuf, BURST>) -> usize {
+        match self {
+            Self::Dpdk(queue) => queue.tx(from),
+            Self::Shared { queue, .. } => queue.send(from),
+        }
+    }
+
+    fn send_control_frames(&mut self) {
+        if let Self::Dpdk(queue) = self {
+            queue.send_control_frames();
+        }
+    }
+
+    fn alloc(&mut self, len: usize) -> Option<Mbuf> {
+        match self {
+            Self::Dpdk(queue) => queue.alloc(len),
+            Self::Shared { packets, .. } => packets.alloc(len),
+        }
+    }
+
+    fn alloc_long(&mut self, len: usize) -> Option<Mbuf> {
+        match self {
+            Self::Dpdk(queue) => queue.alloc_long(len),
+            Self::Shared { long, .. } => long.alloc(len),
+        }
+    }
+
+    fn mac(&self) -> MacAddr {
+        match self {
+            Self::Dpdk(queue) => queue.mac(),
+            Self::Shared { queue, .. } => queue.mac(),
+        }
+    }
+
+    fn mtu(&self) -> u16 {
+        match self {
+            Self::Dpdk(queue) => queue.mtu(),
+            Self::Shared { queue, .. } => queue.mtu(),
+        }
+    }
+}
+
+/// A port of any type. An indirect call per burst is cheaper than a second copy of the worker.
+pub(crate) struct AnyPort(Box<dyn Port<Buf = Mbuf>>);
+
+impl AnyPort {
+    pub(crate) fn new(port: impl Port<Buf = Mbuf> + 'static) -> Self {
+        Self(Box::new(port))
+    }
+}
+
+impl Port for AnyPort {
+    type Buf = Mbuf;
+
+    fn rx(&mut self, into: &mut ArrayVec<Mbuf, BURST>) -> usize {
+        self.0.rx(into)
+    }
+
+    fn tx(&mut self, from: &mut ArrayVec<Mbuf, BURST>) -> usize {
+        self.0.tx(from)
+    }
+
+    fn send_control_frames(&mut self) {
+        self.0.send_control_frames();
+    }
+
+    fn alloc(&mut self, len: usize) -> Option<Mbuf> {
+        self.0.alloc(len)
+    }
+
+    fn alloc_long(&mut self, len: usize) -> Option<Mbuf> {
+        self.0.alloc_long(len)
+    }
+
+    fn mac(&self) -> MacAddr {
+        self.0.mac()
+    }
+
+    fn mtu(&self) -> u16 {
+        self.0.mtu()
+    }
+}
