@@ -35,7 +35,9 @@ newest_dpdk() {
 compile_dpdk() (
   local drivers=(bus/{auxiliary,pci,vdev,vmbus} common/{iavf,mlx5} mempool/{ring,stack} "${DPDK_DRIVERS[@]/#/net/}")
   cd "$1" || exit
-  # DPDK uses every optional library that pkg-config finds, so the result would depend on what else is installed.
+  # DPDK uses every optional library that it finds, so the result would depend on what else is installed.
+  sed -i -E "s/find_library\((pcap_lib|'(execinfo|fdt|mtcr_ul)'),/find_library('unused',/" \
+    config/meson.build drivers/common/mlx5/linux/meson.build
   mkdir -p visible
   printf 'Name: libxdp\nDescription:\nVersion: %s\nLibs: -lxdp\n' "$(pkg-config --modversion libxdp)" >visible/libxdp.pc
   # The compiler's options are those of Debian's own build. Inside the source, all paths in the code are relative.
@@ -49,10 +51,21 @@ compile_dpdk() (
     meson install -C build --no-rebuild --quiet --destdir "$2"
 )
 
+# static_sources SYSROOT: prints the source package and the version of each static library.
+static_sources() {
+  local name
+  # Slim container images have no changelogs, and the root for arm64 has no database of packages.
+  # shellcheck disable=SC2016 # These are dpkg's variables.
+  [ -n "$1" ] || { dpkg-query --show --showformat '${source:Package} ${source:Version}\n' "${DPDK_STATIC_PACKAGES[@]}"; return; }
+  for name in "${DPDK_STATIC_PACKAGES[@]}"; do
+    zcat "$1/usr/share/doc/$name/changelog.Debian.gz" | sed -n '1s/ (\([^)]*\)).*/ \1/p'
+  done
+}
+
 # describe_dpdk DIRECTORY VERSION SYSROOT: writes the pkg-config file that the root's build.rs reads, and the directory `static`,
 # which accompanies the programs and says what has been linked into the daemon.
 describe_dpdk() (
-  local facts drivers archives name version flags
+  local facts drivers archives name flags
   export LC_ALL=C
   cd "$1" || exit
   archives=(usr/lib/librte_*.a)
@@ -68,9 +81,8 @@ describe_dpdk() (
   cp source/debian/copyright static/dpdk.copyright
   for name in "${DPDK_STATIC_PACKAGES[@]}"; do
     cp "$3/usr/share/doc/$name/copyright" "static/${name%-dev}.copyright"
-    read -r name version _ < <(zcat "$3/usr/share/doc/$name/changelog.Debian.gz" | tr -d '()')
-    echo "$name $version ${DEBIAN_VERSIONS[0]}" >>static/sources
   done
+  static_sources "$3" | sed "s/\$/ ${DEBIAN_VERSIONS[0]}/" >>static/sources
   flags=$(sed -n 's/^Cflags: *//p' usr/lib/pkgconfig/libdpdk-libs.pc)
   archives=("${archives[@]##*/}")
   # A driver registers itself in a constructor that nothing refers to, so the whole archives are needed.
@@ -88,7 +100,7 @@ END
 
 # use_static_dpdk ARCHITECTURE: builds DPDK unless it is current, and makes cargo in this shell use it. Sets STATIC_DPDK.
 use_static_dpdk() {
-  local work=$TARGET/dpdk version recipe name root='' options=()
+  local work=$TARGET/dpdk version recipe root='' options=()
   install_packages "${DPDK_TOOLS[@]}"
   if [ "$1" = "$(dpkg --print-architecture)" ]; then
     install_packages "${DPDK_LIBRARY_PACKAGES[@]}"
@@ -101,7 +113,7 @@ use_static_dpdk() {
   recipe=$({
     declare -f compile_dpdk order_af_packet_ring
     echo "$version ${DPDK_DRIVERS[*]}"
-    for name in "${DPDK_STATIC_PACKAGES[@]}"; do cat "$root/usr/share/doc/$name/changelog.Debian.gz"; done
+    static_sources "$root"
   } | sha256sum)
   STATIC_DPDK=$work/$1-${recipe:0:12}
   if [ ! -e "$STATIC_DPDK/built" ]; then
