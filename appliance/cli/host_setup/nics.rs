@@ -174,9 +174,17 @@ fn has_networkd(root: &Path) -> bool {
         .any(|file| file.path().extension().is_some_and(|extension| extension == "network"))
 }
 
-/// The PCI device IDs of Intel E810 NICs, whose ports do not work until the driver has loaded a DDP
-/// package.
-const E810: [&str; 6] = ["0x1591", "0x1592", "0x1593", "0x1599", "0x159a", "0x159b"];
+/// The PCI device IDs of Intel's 800 series (`pci_id_ice_map` in DPDK 24.11), whose ports do not work
+/// until the driver has loaded a DDP package.
+const fn needs_package(device: u16) -> bool {
+    matches!(
+        device,
+        0x0dbd | 0x0dcd | 0x124c..=0x124f | 0x12d1..=0x12d3 | 0x12d5 | 0x12d8 | 0x12da
+            | 0x12dc..=0x12de | 0x151d | 0x1591..=0x1593 | 0x1599..=0x159b | 0x1888
+            | 0x188a..=0x188e | 0x1890..=0x1894 | 0x1897..=0x189a | 0x579c..=0x579f
+    )
+}
+
 /// The directories in which drivers look for the DDP package.
 const E810_PACKAGES: [&str; 2] =
     ["lib/firmware/updates/intel/ice/ddp", "lib/firmware/intel/ice/ddp"];
@@ -197,12 +205,19 @@ pub(super) fn firmware_remedy(root: &Path) -> String {
 pub(super) fn lacks_firmware(root: &Path, address: &str) -> bool {
     let nic = root.join(DEVICES).join(address);
     let says = |file: &str| fs::read_to_string(nic.join(file)).unwrap_or_default();
-    let is_e810 = says("vendor").trim() == "0x8086" && E810.contains(&says("device").trim());
+    let device = u16::from_str_radix(says("device").trim().trim_start_matches("0x"), 16);
+    let needs_one = says("vendor").trim() == "0x8086" && device.is_ok_and(needs_package);
     let files = E810_PACKAGES.iter().flat_map(|directory| fs::read_dir(root.join(directory)));
-    let is_package = |file: fs::DirEntry| {
-        file.file_name().to_str().is_some_and(|it| it.starts_with("ice") && it.ends_with(".pkg"))
+    // DPDK opens only the package for the NIC's serial number, and the general one.
+    let is_serial = |it: &str| it.len() == 16 && it.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_opened = |name: &str| {
+        let serial = name.strip_prefix("ice-").and_then(|it| it.strip_suffix(".pkg"));
+        name == "ice.pkg" || serial.is_some_and(is_serial)
     };
-    is_e810 && !files.flatten().flatten().any(is_package)
+    let is_package = |file: fs::DirEntry| {
+        file.file_name().to_str().is_some_and(is_opened) && file.path().is_file()
+    };
+    needs_one && !files.flatten().flatten().any(is_package)
 }
 
 /// Lists the machine's NICs, for the error about a NIC that does not exist.

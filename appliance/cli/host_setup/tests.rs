@@ -306,7 +306,13 @@ fn missing_nic_firmware_is_reported() {
         machine.put("etc/debian_version", version);
         assert!(missing_firmware(&[config("")], machine.0.path())[0].ends_with(package));
     }
-    machine.put("lib/firmware/intel/ice/ddp/ice.pkg", "");
+    // An E823 needs the package too, and DPDK opens neither a versioned file nor a dangling link.
+    machine.put(&format!("{}/device", card(INSIDE)), "0x188a\n");
+    machine.put("lib/firmware/intel/ice/ddp/ice-1.3.36.0.pkg", "");
+    let link = machine.0.path().join("lib/firmware/intel/ice/ddp/ice.pkg");
+    std::os::unix::fs::symlink("ice-1.3.41.0.pkg", link).unwrap();
+    assert_eq!(missing_firmware(&[config("")], machine.0.path()).len(), 1);
+    machine.put("lib/firmware/intel/ice/ddp/ice-1.3.41.0.pkg", "");
     assert!(missing_firmware(&[config("")], machine.0.path()).is_empty());
 }
 
