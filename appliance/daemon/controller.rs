@@ -228,6 +228,7 @@ pub struct Controller {
     disk_shortage: Option<String>,
     /// Whether writing the replicated log has failed. A restart may fix such a failure.
     storage_failed: bool,
+    lacks_real_time: bool,
     counters: Vec<u64>,
     stuck: Vec<bool>,
     ports_up: [Option<bool>; 2],
@@ -294,6 +295,7 @@ impl Controller {
             unix_time: UnixTimeConverter::new(clock::now(), clock::unix_ms()),
             started: clock::now(),
             started_unix_ms: clock::unix_ms(),
+            lacks_real_time: false,
             exit_at: None,
             restart_cause: None,
             rollback: RollbackDetector::default(),
@@ -316,9 +318,11 @@ impl Controller {
     /// Returns a [`ControllerError`] if the controller cannot continue. In every case, the workers
     /// no longer hold the lease when this returns.
     pub fn run(mut self) -> Result<(), ControllerError> {
-        if let Err(error) = set_realtime_priority(CONTROLLER_PRIORITY) {
-            log::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
-        }
+        self.lacks_real_time = set_realtime_priority(CONTROLLER_PRIORITY)
+            .inspect_err(
+                |error| log::info!(%error, "{}", holdfast_api::Problem::real_time_refused().what),
+            )
+            .is_err();
         let (lease, wake) = (self.parts.lease.clone(), self.parts.event_loop.wake());
         let locks = self.parts.guardian.as_ref().map(GuardianHandle::locks);
         let invalidate = self.parts.kept_memory.as_ref().map(KeptMemory::invalidator);

@@ -130,11 +130,9 @@ fn of_member(socket: &Path, shard: u8) -> Vec<Finding> {
                 .problems
                 .is_empty()
                 .then(|| passed("member", "holdfastd reports no problems"));
-            let unlocked = status
-                .notices
-                .iter()
-                .filter(|it| it.known_code() == Some(ProblemCode::MemoryNotLocked));
-            let advice = unlocked.map(|it| Finding { verdict: Verdict::Advice, ..of(it) });
+            let codes = [ProblemCode::MemoryNotLocked, ProblemCode::RealTimeRefused].map(Some);
+            let of_host = status.notices.iter().filter(|it| codes.contains(&it.known_code()));
+            let advice = of_host.map(|it| Finding { verdict: Verdict::Advice, ..of(it) });
             status.problems.iter().map(of).chain(well).chain(advice).collect()
         }
         _ if let Some(what) = systemctl::failure(&daemon_unit(shard)) => {

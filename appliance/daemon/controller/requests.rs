@@ -120,6 +120,7 @@ impl Controller {
                     status
                         .notices
                         .extend((!self.parts.is_memory_locked).then(Problem::memory_not_locked));
+                    status.notices.extend(self.lacks_real_time.then(Problem::real_time_refused));
                 }
                 let now = clock::now();
                 self.sum_counters();

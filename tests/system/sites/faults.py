@@ -109,14 +109,23 @@ def guardian(lab: Lab) -> None:
 def memory(lab: Lab) -> None:
     member, unit = lab.owner(), ROOT / "units/holdfast.holdfastd.service"
     limit, packaged = "prlimit --pid 1 --memlock=$((8 << 20))\n", unit.read_text()
-    member.run(limit + RESTART)
-    with advice(member, "memory_not_locked") as action:
-        option = "\nCapabilityBoundingSet="
-        unit.write_text(packaged.replace(option, f"{option}{action.names('CAP_IPC_LOCK')} "))
-        member.at_boot += limit
+
+    def boot_with(text: str) -> None:
+        unit.write_text(text)
         member.power_off()
         member.boot()
         unit.write_text(packaged)
+
+    member.run(limit + RESTART)
+    with advice(member, "memory_not_locked") as action:
+        option = "\nCapabilityBoundingSet="
+        locking = packaged.replace(option, f"{option}{action.names('CAP_IPC_LOCK')} ")
+        member.at_boot += limit + "prlimit --pid 1 --rtprio=0\n"
+        boot_with(re.sub(r"\nLimitRTPRIO=.*", "", locking))
+    with advice(member, "real_time_refused") as action:
+        member.run("(holdfast doctor || true) | grep '^advice.*real-time scheduling'")
+        expect(action.names("LimitRTPRIO=11") in packaged, "the advice differs from the packaged unit")
+        boot_with(locking)
         lab.check()
 
 

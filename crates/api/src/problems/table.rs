@@ -466,6 +466,9 @@ problems! {
     MemoryNotLocked = memory_not_locked():
         "the daemon cannot lock its memory, so keys may be written to swap",
         "start it with LimitMEMLOCK=infinity or CAP_IPC_LOCK";
+    RealTimeRefused = real_time_refused():
+        "the daemon cannot use real-time scheduling, so high CPU load may delay or cause a failover",
+        "start it with LimitRTPRIO=11 or CAP_SYS_NICE; some kernels also need its cgroup to be without the CPU controller";
     /// A port cannot use the virtual MAC address.
     VirtualMacBlocked = virtual_mac_blocked(what):
         "{what}",

@@ -61,7 +61,8 @@ class Unit:
             environment |= dict(it.split("=", 1) for it in lines if "=" in it and not it.startswith("#"))
         if self.user != "root" and not line.lstrip("-").startswith("+"):
             # CAP_SYS_NICE stands for LimitRTPRIO, which a container may be unable to apply.
-            names = self.values("CapabilityBoundingSet")[0].split() + ["CAP_SYS_NICE"] * (self.name == "holdfastd")
+            has_real_time = self.name == "holdfastd" and bool(self.values("LimitRTPRIO"))
+            names = self.values("CapabilityBoundingSet")[0].split() + ["CAP_SYS_NICE"] * has_real_time
             caps = "-all" + "".join(f",+{it.removeprefix('CAP_').lower()}" for it in names)
             identity = f"--reuid={self.user} --regid={self.user} --clear-groups --no-new-privs"
             line = f"setpriv {identity} --inh-caps={caps} --ambient-caps={caps} {line}"
