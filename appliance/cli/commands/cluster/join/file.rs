@@ -162,6 +162,10 @@ impl MemberFile {
                     Verdict::Passed => {}
                 }
             }
+        } else if let Ok(host) = ports::host_network() {
+            let blocked =
+                sharing::examine_cluster_port(&config, config.cluster.members.len(), &host);
+            self.choices.extend(blocked.map(|it| format!("{}; {}", it.what, it.remedy)));
         }
         for address in self.own.second_address.into_iter().chain([self.own.address]) {
             TcpListener::bind(address).map_err(|error| {
