@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: build-release.sh PUBLIC-KEY OUTPUT PROGRAMS ARCHITECTURE...
+# Usage: build-release.sh PUBLIC-KEY OUTPUT PROGRAMS
 # Builds an unsigned release. scripts/release runs this script in a user namespace.
 set -euo pipefail
 . scripts/lib/common.sh
@@ -19,8 +19,11 @@ pool=$release/apt/pool/main
 # All suites have the same packages. Hosts that installed an earlier release name their Debian release.
 suites=(stable)
 for debian in "${DEBIAN_VERSIONS[@]}"; do suites+=("$(debian_codename "$debian")"); done
-for architecture in "${@:4}"; do
-  make_packages_in_system "${DEBIAN_VERSIONS[0]}" "${programs:+$programs/$architecture}" "$pool" "$architecture"
+for architecture in amd64 arm64; do
+  built=$programs/$architecture
+  [[ -n $programs && -d $built ]] || built=
+  make_packages_in_system "${DEBIAN_VERSIONS[0]}" "$built" "$pool" "$architecture"
+  [ "$architecture" != amd64 ] || static=${built:-$TARGET/programs/amd64}/static
   for suite in "${suites[@]}"; do
     index=$release/apt/dists/$suite/main/binary-$architecture
     mkdir -p "$index"
@@ -30,11 +33,12 @@ for architecture in "${@:4}"; do
 done
 mkdir "$release/rpm"
 mv "$pool"/*.rpm "$release/rpm/"
-python3 scripts/lib/sbom.py "$version" "${programs:-$TARGET/programs}/amd64/static" >"$release/holdfast.cdx.json"
-
-./scripts/image --public-key "$public_key" ${programs:+--programs "$programs/${DEBIAN_VERSIONS[-1]}"}
+./scripts/image --public-key "$public_key" --package "$pool"/holdfast_*_amd64.deb
 mv "$TARGET/image/holdfast.system" "$release/"
-python3 scripts/lib/sbom.py "$version" '' "$TARGET/image/system/root" >"$release/holdfast-appliance.cdx.json"
+
+say "writing the SBOMs"
+python3 scripts/lib/sbom.py "$version" "$static" >"$release/holdfast.cdx.json"
+python3 scripts/lib/sbom.py "$version" "$static" "$TARGET/image/system/root" >"$release/holdfast-appliance.cdx.json"
 tar --create --gzip --owner=0 --group=0 --file "$release/holdfast-ansible.tar.gz" --directory appliance/dist ansible
 install -m 644 "$public_key" "$release/release-keys.gpg"
 mv --no-target-directory "$release" "$output"

@@ -86,8 +86,7 @@ def main(version: str, static: str, root: str = "") -> None:
     name, kind = ("holdfast-appliance", "firmware") if root else ("holdfast", "application")
     bill = Bill(name)
     bill.add_crates()
-    if static:
-        bill.add_static_libraries(Path(static))
+    bill.add_static_libraries(Path(static))
     if root:
         bill.add_debian_packages(Path(root))
     document = {

@@ -85,9 +85,7 @@ sign_system() {
 # sign_suite KEY DIRECTORY DAYS: signs the index of one suite of an apt repository. The index expires, so that a mirror
 # cannot withhold a later release for ever.
 sign_suite() {
-  local architectures=amd64
-  [ ! -d "$2/main/binary-arm64" ] || architectures+=" arm64"
-  local index fields=(Origin=Holdfast Label=Holdfast "Suite=${2##*/}" "Codename=${2##*/}" "Architectures=$architectures"
+  local index fields=(Origin=Holdfast Label=Holdfast "Suite=${2##*/}" "Codename=${2##*/}" 'Architectures=amd64 arm64'
     Components=main "ValidTime=$(($3 * 24 * 3600))")
   # An earlier index would be listed in the new one.
   rm -f "$2"/{Release,InRelease,Release.gpg}

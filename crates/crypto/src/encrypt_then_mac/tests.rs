@@ -13,6 +13,7 @@ fn available() -> impl Iterator<Item = Level> {
 }
 
 /// Returns the AES-CBC and HMAC key as it would be on a CPU without SHA-NI.
+#[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "only x86-64 has SHA-NI"))]
 pub(crate) fn without_sha(mut key: EtmKey) -> EtmKey {
     #[cfg(target_arch = "x86_64")]
     if let Keys::Vectors(keys) = &mut key.keys {
