@@ -4,7 +4,7 @@
 //! ```text
 //! cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
 //!     [--scale | --bursts | --capture | --ciphers | --cold | --features | --handing | --networks]
-//!     [--gate] [--nat] [--routes] [--sharing] [--vpp BUILD]
+//!     [--gate] [--nat] [--paths] [--routes] [--sharing] [--vpp BUILD]
 //! ```
 //!
 //! The graph is saturated: every burst is full. Buffers are filled outside the timed section, 256
@@ -26,6 +26,7 @@ mod gateway;
 mod handoff;
 mod nat;
 mod networks;
+mod paths;
 mod port;
 mod routes;
 mod scale;
@@ -86,6 +87,8 @@ struct Options {
     nat: bool,
     /// Compares subnet policies with host policies instead of measuring the main table.
     networks: bool,
+    /// Measures NAT, ECMP, nested ranges and forwarding between peers instead of the main table.
+    paths: bool,
     /// Compares routes with policies instead of measuring the main table.
     routes: bool,
     /// Measures one tunnel on two workers instead of the main table.
@@ -111,6 +114,7 @@ impl Options {
             handing: false,
             nat: false,
             networks: false,
+            paths: false,
             routes: false,
             sharing: false,
             only: Vec::new(),
@@ -131,6 +135,7 @@ impl Options {
                 "--gate" => options.gate = true,
                 "--nat" => options.nat = true,
                 "--networks" => options.networks = true,
+                "--paths" => options.paths = true,
                 "--routes" => options.routes = true,
                 "--sharing" => options.sharing = true,
                 "--quick" => options.quick = true,
@@ -197,6 +202,9 @@ fn main() {
     }
     if options.nat {
         return nat::run(&options, tsc);
+    }
+    if options.paths {
+        return paths::run(&options, tsc);
     }
     if options.routes {
         return routes::run(&options, tsc);
