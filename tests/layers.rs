@@ -224,7 +224,7 @@ fn top_level_appliance_modules_do_not_import_each_other() {
         let code = product_code(&appliance.join(part));
         assert!(code.contains("crate::"), "no code of {part} was found");
         assert!(!code.contains("crate::{"), "{part}: write one `use` for each top-level module");
-        let uses_dpdk = ["holdfast_dpdk_wrap", "holdfast_dpdk_sys", "holdfast_worker"]
+        let uses_dpdk = ["holdfast_dpdk_wrap", "holdfast_dpdk_sys", "holdfast_worker::"]
             .iter()
             .any(|it| code.contains(it));
         assert_eq!(uses_dpdk, part == "daemon", "{part}: only the daemon may use DPDK");

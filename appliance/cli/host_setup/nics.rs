@@ -208,8 +208,9 @@ pub(super) fn lacks_firmware(root: &Path, address: &str) -> bool {
     let device = u16::from_str_radix(says("device").trim().trim_start_matches("0x"), 16);
     let needs_one = says("vendor").trim() == "0x8086" && device.is_ok_and(needs_package);
     let files = E810_PACKAGES.iter().flat_map(|directory| fs::read_dir(root.join(directory)));
-    // DPDK opens only the package for the NIC's serial number, and the general one.
-    let is_serial = |it: &str| it.len() == 16 && it.bytes().all(|it| it.is_ascii_hexdigit());
+    // In these directories, DPDK opens only the general package and one named after a serial number.
+    let is_serial =
+        |it: &str| it.len() == 16 && it.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
     let is_opened = |name: &str| {
         let serial = name.strip_prefix("ice-").and_then(|it| it.strip_suffix(".pkg"));
         name == "ice.pkg" || serial.is_some_and(is_serial)

@@ -310,7 +310,7 @@ fn missing_nic_firmware_is_reported() {
     machine.put(&format!("{}/device", card(INSIDE)), "0x188a\n");
     machine.put("lib/firmware/intel/ice/ddp/ice-1.3.36.0.pkg", "");
     let link = machine.0.path().join("lib/firmware/intel/ice/ddp/ice.pkg");
-    std::os::unix::fs::symlink("ice-1.3.41.0.pkg", link).unwrap();
+    symlink("ice-1.3.41.0.pkg", link).unwrap();
     assert_eq!(missing_firmware(&[config("")], machine.0.path()).len(), 1);
     machine.put("lib/firmware/intel/ice/ddp/ice-1.3.41.0.pkg", "");
     assert!(missing_firmware(&[config("")], machine.0.path()).is_empty());
