@@ -28,14 +28,18 @@ mod mapping;
 mod peers;
 mod ports;
 mod replication;
+mod search;
 mod skipped;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use block::{NAT_BLOCK_PORTS, NatBlock};
+pub(crate) use from_inside::Reply;
+pub(crate) use from_peer::{Hidden, Request};
 pub(crate) use many_to_one::SharedFragment;
 pub(crate) use ports::{PortQueue, Waiter};
 pub use replication::{NatCursor, NatRecord};
+pub(crate) use search::{Found, SearchId, Searches};
 pub use skipped::SkippedPorts;
 pub use table::{NatPeer, NatTable, NatUsage};

@@ -6,6 +6,7 @@ mod bench;
 mod bursts;
 mod capture;
 mod counts;
+mod destinations;
 mod directions;
 mod drops;
 mod events;

@@ -14,8 +14,7 @@
 //! be called even when there is nothing to send.
 //!
 //! Tags are read and written in software: drivers differ in what they strip, and some need more
-//! than a plain transmit call to insert a tag. A worker without tags uses another port type and has
-//! no overhead.
+//! than a plain transmit call to insert a tag. Ports without tags do not go through this module.
 
 pub(crate) mod sides;
 

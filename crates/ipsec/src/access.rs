@@ -286,6 +286,7 @@ pub struct RuleBook {
     has_rules: bool,
     /// The narrowest remote ranges of all connections, or nothing if no ranges nest.
     narrowest: RangeWidths,
+    has_joined_ranges: bool,
     /// The remote ranges of all tunnels.
     remote: RangeWidths,
     /// The parts of `remote` that are local networks of the same connection.
@@ -365,6 +366,7 @@ impl RuleBook {
         }
         let ranges: Vec<_> = remotes.values().flat_map(|it| it.runs()).chain(elsewhere).collect();
         self.narrowest = RangeWidths::of_nested(&ranges);
+        self.has_joined_ranges = remotes.values().any(|it| it.has_joined_ranges());
         self
     }
 
@@ -430,9 +432,17 @@ impl RuleBook {
         !self.narrowest.is_empty()
     }
 
+    /// Returns whether the remote ranges of one connection nest or adjoin. An SA that lies within them
+    /// may then be wider than the range that an address belongs to.
+    #[must_use]
+    pub const fn has_joined_ranges(&self) -> bool {
+        self.has_joined_ranges
+    }
+
     /// Returns whether `address` belongs to a connection whose remote range is narrower than
     /// `width`.
     #[must_use]
+    #[inline]
     pub fn has_narrower(&self, address: IpAddr, width: u128) -> bool {
         self.narrowest.at(address).is_some_and(|narrowest| narrowest < width)
     }

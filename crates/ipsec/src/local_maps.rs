@@ -79,6 +79,7 @@ impl LocalMaps {
 
     /// Returns the address that the partner sees for an inside address that is mapped many-to-one.
     #[must_use]
+    #[inline]
     pub fn shared_address(&self, inside: IpAddr) -> Option<Ipv4Addr> {
         self.many_to_one().iter().find(|it| it.inside.contains(inside)).map(|it| it.address)
     }

@@ -86,8 +86,14 @@ impl RangeWidths {
 
     /// Returns the width of the narrowest range that contains `address`.
     #[must_use]
+    #[inline]
     pub fn at(&self, address: IpAddr) -> Option<u128> {
-        self.overlapping(&AddressRange::only(address)).next().map(|segment| segment.width)
+        let (segments, address) = match address {
+            IpAddr::V4(address) => (&self.v4, address.to_bits().into()),
+            IpAddr::V6(address) => (&self.v6, address.to_bits()),
+        };
+        let segment = segments.get(segments.partition_point(|segment| segment.last < address))?;
+        (segment.first <= address).then_some(segment.width)
     }
 
     /// Returns the first run of addresses that overlaps `range` and belongs to ranges narrower than
@@ -194,6 +200,14 @@ impl Side {
         self.widths.runs()
     }
 
+    /// See [`RuleBook::has_joined_ranges`](crate::RuleBook::has_joined_ranges).
+    pub(crate) fn has_joined_ranges(&self) -> bool {
+        [&self.widths.v4, &self.widths.v6].into_iter().any(|all| {
+            all.iter().any(|it| it.last - it.first > it.width)
+                || all.array_windows().any(|[one, next]| one.last + 1 == next.first)
+        })
+    }
+
     /// Returns the width of the narrowest range with `address`, if a selector matches.
     fn width(&self, protocol: u8, address: IpAddr, port: u16) -> Option<u128> {
         let matches =
@@ -228,6 +242,7 @@ impl ConfiguredSelectors {
 
     /// Returns the width of the narrowest remote range that contains `address`.
     #[must_use]
+    #[inline]
     pub fn remote_width(&self, address: IpAddr) -> Option<u128> {
         self.remote.widths.at(address)
     }

@@ -93,6 +93,7 @@ impl SequenceRange {
 
     /// Removes and returns the lowest `count` ESP sequence numbers, or all numbers if fewer remain.
     #[must_use]
+    #[inline]
     pub fn take_up_to(&mut self, count: u64) -> Self {
         let middle = self.next.saturating_add(count).min(self.end);
         let taken = Self { next: self.next, end: middle };

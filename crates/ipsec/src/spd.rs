@@ -74,6 +74,7 @@ impl<T> Spd<T> {
     /// Returns the value of the best security policy for an outbound IPv4 packet, or `None` if no
     /// policy matches.
     #[must_use]
+    #[inline(always)]
     pub fn lookup(&self, flow: &FlowKey) -> Option<&T> {
         self.v4.lookup(flow).map(|policy| &policy.value)
     }
@@ -81,6 +82,7 @@ impl<T> Spd<T> {
     /// Returns the value of the best security policy for an outbound IPv6 packet, or `None` if no
     /// policy matches.
     #[must_use]
+    #[inline(always)]
     pub fn lookup_v6(&self, flow: &FlowKeyV6) -> Option<&T> {
         self.v6.lookup(flow).map(|policy| &policy.value)
     }

@@ -162,6 +162,7 @@ impl Repr {
     }
 
     /// Returns the serialized Ethernet header.
+    #[inline]
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         set_addresses(&mut header, self.destination, self.source);

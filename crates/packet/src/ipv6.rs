@@ -222,6 +222,7 @@ fn fragment_of(header: &[u8]) -> Option<Fragment> {
 ///
 /// Returns `None` if the hop limit would reach zero or `bytes` is shorter than a header. In that
 /// case the packet is unchanged and must not be forwarded (RFC 8200, 3).
+#[inline]
 pub fn decrement_hop_limit(bytes: &mut [u8]) -> Option<u8> {
     let header: &mut [u8; HEADER_LEN] = bytes.first_chunk_mut()?;
     let left = u8_at(header, 7).checked_sub(1).filter(|left| *left != 0)?;

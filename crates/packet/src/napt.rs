@@ -22,6 +22,13 @@ pub const fn has_room_for_header(protocol: u8, len: u16) -> bool {
     len as usize >= ipv4::HEADER_LEN + header_len
 }
 
+/// Adds two numbers in ones' complement.
+#[inline(always)]
+const fn add(one: u16, other: u16) -> u16 {
+    let (sum, carry) = one.overflowing_add(other);
+    sum + carry as u16
+}
+
 /// An unfragmented TCP or UDP packet without IP options.
 #[derive(Debug)]
 pub struct Plain<'a> {
@@ -66,21 +73,21 @@ impl<'a> Plain<'a> {
 
     /// Sets the address and port of one end, and updates both checksums.
     #[inline(always)]
-    pub fn set(self, end: End, to: SocketAddrV4) {
+    pub fn set(&mut self, end: End, to: SocketAddrV4) {
         let (address_at, port_at) = (12 + 2 * end.port_at(), ipv4::HEADER_LEN + end.port_at());
         // `corrected` takes sums of words as they are in memory.
-        let of_address = u64::from(!u32_at(self.front, address_at).to_be())
-            + u64::from(to.ip().to_bits().to_be());
-        let of_port =
-            u64::from(!u16_at(self.front, port_at).to_be()) + u64::from(to.port().to_be());
-        let fold = |sum| u16::from_ne_bytes(checksum::folded(sum));
-        let header_sum = corrected([self.front[10], self.front[11]], fold(of_address));
+        let (sum, carry) =
+            (!u32_at(self.front, address_at).to_be()).overflowing_add(to.ip().to_bits().to_be());
+        let sum = sum + u32::from(carry);
+        let of_address = (sum.wrapping_add(sum.rotate_left(16)) >> 16) as u16;
+        let of_both = add(add(of_address, !u16_at(self.front, port_at).to_be()), to.port().to_be());
+        let header_sum = corrected([self.front[10], self.front[11]], of_address);
         put(self.front, 10, &header_sum);
         put(self.front, address_at, &to.ip().octets());
         put(self.front, port_at, &to.port().to_be_bytes());
         let is_udp = self.front[9] == PROTOCOL_UDP;
         if !is_udp || *self.checksum != [0; 2] {
-            let sum = corrected(*self.checksum, fold(of_address + of_port));
+            let sum = corrected(*self.checksum, of_both);
             *self.checksum = if is_udp && sum == [0; 2] { [0xff; 2] } else { sum };
         }
     }
@@ -143,7 +150,7 @@ pub fn set_address(packet: &mut [u8], end: End, address: Ipv4Addr) {
 
 /// Sets the address and port of one end of a packet that is a [`Message`], like [`set_address`].
 pub fn set_endpoint(packet: &mut [u8], end: End, to: SocketAddrV4) {
-    if let Some(plain) = Plain::of(packet) {
+    if let Some(mut plain) = Plain::of(packet) {
         return plain.set(end, to);
     }
     set_address(packet, end, *to.ip());

@@ -242,7 +242,7 @@ impl Subject {
         frame::ethernet_frame(INSIDE_MAC, OTHER_MAC, &packet(it.reply.0, it.reply.1, bytes))
     }
 
-    /// Returns the cycles per packet. `./perf/profile` counts instructions from this call on.
+    /// Returns the cycles per packet. It is not inlined, so that callgrind can start counting here.
     #[inline(never)]
     fn measure(&mut self, direction: Direction, size: Size, tsc: Tsc) -> f64 {
         let packets = self.conversations.clone().into_iter().cycle();

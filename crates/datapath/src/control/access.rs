@@ -150,6 +150,8 @@ pub struct AccessTable {
     is_enforced: bool,
     /// Whether workers check packets against the configured selectors. It implies `is_enforced`.
     checks_selectors: bool,
+    /// Whether an SA may have wider selectors than its connection. It implies `checks_selectors`.
+    has_wide_sas: bool,
     book: Arc<RuleBook>,
     /// The access rules of the previous configuration. They hold for the SAs of a renamed or
     /// removed connection until these SAs have moved to another connection or ended.
@@ -186,13 +188,20 @@ impl AccessTable {
     pub fn settle(&mut self) {
         self.checks_selectors = self.book.has_nested_ranges() || !self.suspended.is_empty();
         self.is_enforced = self.book.has_rules() || self.checks_selectors;
-        self.previous = None;
+        (self.previous, self.has_wide_sas) = (None, false);
     }
 
     /// Makes workers check packets against the configured selectors until the next
     /// [`settle`](Self::settle), because an SA may have wider selectors than its connection.
     pub const fn check_selectors(&mut self) {
-        (self.is_enforced, self.checks_selectors) = (true, true);
+        (self.is_enforced, self.checks_selectors, self.has_wide_sas) = (true, true, true);
+    }
+
+    /// Returns whether [`check_selectors`](Self::check_selectors) is in force. Without that, selectors
+    /// are checked only because remote ranges nest.
+    #[must_use]
+    pub const fn has_wide_sas(&self) -> bool {
+        self.has_wide_sas
     }
 
     /// Returns whether workers have to check packets against the configured selectors.
@@ -241,13 +250,31 @@ impl AccessTable {
     /// among the SAs whose connections may carry the flow.
     #[must_use]
     pub fn policy(&self, spd: &Spd<SaRef>, routes: &RouteTable, flow: &Flow) -> Option<SaRef> {
-        let by_policy = match flow {
-            _ if self.checks_selectors => self.ranked_policy(spd, flow).map(|(sa, _)| sa),
+        let mut by_policy = match flow {
             Flow::V4(flow) => spd.lookup(flow).copied(),
             Flow::V6(flow) => spd.lookup_v6(flow).copied(),
         };
+        if self.checks_selectors
+            && by_policy.is_some_and(|sa| self.is_disputed(sa.spi, flow.addresses().1))
+        {
+            by_policy = self.ranked_policy(spd, flow).map(|(sa, _)| sa);
+        }
         let may_carry = |spi| !self.checks_selectors || self.width(spi, &flow.reversed()).is_some();
         by_policy.or_else(|| routes.route_to(flow.addresses().1)?.select(flow, may_carry))
+    }
+
+    /// Returns whether the narrowest policy for `address`, which has the SA `spi`, may lose to another.
+    #[inline(never)]
+    fn is_disputed(&self, spi: Spi, address: IpAddr) -> bool {
+        let is_owner = |(rules, book): (&ConnectionRules, &RuleBook)| {
+            rules
+                .selectors
+                .remote_width(address)
+                .is_some_and(|own| !book.has_narrower(address, own))
+        };
+        self.has_wide_sas
+            || self.book.has_joined_ranges()
+            || !self.connections.get(spi).and_then(|it| self.find(it)).is_some_and(is_owner)
     }
 
     /// Returns the [policy](Self::policy) for an outbound flow while selectors are checked, and the

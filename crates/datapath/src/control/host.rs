@@ -46,6 +46,17 @@ pub struct HostTable {
     pub host_ports: Option<RangeInclusive<u16>>,
 }
 
+impl HostTable {
+    /// Returns whether an address with this route belongs to a member's machine.
+    fn is_machine(&self, address: IpAddr, route: Option<NextHop>) -> bool {
+        self.machines.contains(&address) || route == Some(NextHop::Local)
+    }
+}
+
+fn is_metadata_service(address: IpAddr) -> bool {
+    METADATA_SERVICES.iter().any(|it| *it == address)
+}
+
 /// The configured networks as the inside network sees them, each with the index of its connection.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ConnectionNetworks {
@@ -152,6 +163,14 @@ impl Tables {
         port.and(self.member.host_address()).unwrap_or(self.inside)
     }
 
+    /// Returns whether [`machine_hop`](Self::machine_hop) may refuse only some flows to `address`.
+    pub(crate) fn may_close_ports(&self, address: IpAddr) -> bool {
+        self.host.as_ref().is_some_and(|host| {
+            let route = host.routes.as_ref().and_then(|it| self.machine_route(it, address));
+            host.is_machine(address, route) || is_metadata_service(address)
+        })
+    }
+
     /// Returns the next hop of a peer's flow if the machine decides it. The machine's own address
     /// stands for its kernel.
     ///
@@ -167,9 +186,8 @@ impl Tables {
     ) -> Result<Option<Ipv4Addr>, DropReason> {
         let (address, port) = (flow.addresses().1, flow.ports().1);
         let route = host.routes.as_ref().and_then(|it| self.machine_route(it, destination));
-        let is_cluster = host.cluster_ports.contains(&port)
-            && (host.machines.contains(&address) || route == Some(NextHop::Local));
-        let is_metadata = METADATA_SERVICES.iter().any(|it| *it == address) && port != PORT_DNS;
+        let is_cluster = host.cluster_ports.contains(&port) && host.is_machine(address, route);
+        let is_metadata = is_metadata_service(address) && port != PORT_DNS;
         if (is_cluster || is_metadata) && matches!(flow.protocol(), PROTOCOL_TCP | PROTOCOL_UDP) {
             return Err(DropReason::NotForUs);
         }

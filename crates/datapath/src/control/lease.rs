@@ -68,11 +68,13 @@ impl LeaseCell {
     }
 
     /// Returns whether `now` is strictly before the expiry time of the ownership lease.
+    #[inline]
     pub fn valid(&self, now: Nanos) -> bool {
         self.state(now) == LeaseState::Valid
     }
 
     /// Returns the state of the ownership lease at `now`.
+    #[inline]
     pub fn state(&self, now: Nanos) -> LeaseState {
         match self.end() {
             Nanos::ZERO => LeaseState::None,

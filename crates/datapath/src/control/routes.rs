@@ -33,6 +33,13 @@ impl InsideRoutes {
         self.hosts.is_none() && self.gateway.is_none()
     }
 
+    /// Returns whether both send every packet to the same MAC address.
+    pub(super) fn leads_like(&self, other: &Self) -> bool {
+        let Self { hosts, gateway, neighbours, members, leased: _ } = self;
+        (hosts, gateway, neighbours, members)
+            == (&other.hosts, &other.gateway, &other.neighbours, &other.members)
+    }
+
     /// Returns the next hop on the inside network for a decrypted packet to `destination`.
     fn next_hop(&self, destination: IpAddr) -> Result<Ipv4Addr, DropReason> {
         let on_link = self.hosts.filter(|hosts| hosts.contains(destination));

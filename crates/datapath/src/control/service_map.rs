@@ -287,6 +287,11 @@ impl ServiceMap {
         }
     }
 
+    /// Returns whether there is no named service.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.definitions.is_empty()
+    }
+
     /// Returns whether a named service has this address.
     #[inline]
     pub(crate) fn has_address(&self, address: IpAddr) -> bool {

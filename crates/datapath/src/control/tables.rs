@@ -436,6 +436,7 @@ impl Tables {
     }
 
     /// Returns the SA for a flow to a peer, by policy or by route.
+    #[inline]
     pub(crate) fn policy(&self, flow: &Flow) -> Option<SaRef> {
         self.access.policy(&self.spd, &self.routes, flow)
     }

@@ -4,7 +4,7 @@
 //! ones, so that a worker rebuilds only the cache entries that the change may affect.
 
 use crate::control::access::shard_of;
-use crate::control::tables::{Tables, TargetEntry};
+use crate::control::tables::{Tables, TargetDelivery, TargetEntry};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Side;
 use std::collections::BTreeMap;
@@ -47,9 +47,13 @@ pub struct Versions {
     rules: [u32; GROUPS],
     /// The version of the ways in which packets are delivered to the backends.
     deliveries: u64,
-    /// Whether bursts from peers and from inside need port mappings, stateful NAT or forwarding between
-    /// peers. A worker tests one flag per burst instead of each feature.
-    pub(crate) translates_requests: bool,
+    /// The version of everything that decides where a decrypted packet goes.
+    destinations: u32,
+    /// Whether there are service addresses besides the first of each IP version.
+    pub(crate) has_more_services: bool,
+    /// Whether any target has NAT delivery.
+    pub(crate) delivers_by_nat: bool,
+    /// Whether bursts from inside need port mappings or stateful NAT.
     pub(crate) translates_replies: bool,
     /// Whether the SPD alone selects the SA of a flow, without routes or checks of selectors.
     pub(crate) has_only_policies: bool,
@@ -63,7 +67,9 @@ impl Default for Versions {
             paths: [1; GROUPS],
             rules: [1; GROUPS],
             deliveries: 1,
-            translates_requests: false,
+            destinations: 1,
+            has_more_services: false,
+            delivers_by_nat: false,
             translates_replies: false,
             has_only_policies: true,
             has_separate_routes: false,
@@ -87,6 +93,11 @@ impl Versions {
     #[inline]
     pub(crate) const fn of_deliveries(&self) -> u64 {
         self.deliveries
+    }
+
+    #[inline]
+    pub(crate) const fn of_destinations(&self) -> u32 {
+        self.destinations
     }
 
     /// Returns the versions for the tables `new`, which follow `old`.
@@ -114,8 +125,8 @@ impl Versions {
             versions,
             generation: _,
             common,
-            inside: _,
-            inside_routes: _,
+            inside,
+            inside_routes,
             nat_traversal_port: _,
             spd: _,
             routes: _,
@@ -126,8 +137,8 @@ impl Versions {
             peers: _,
             flow_seed: _,
             members: _,
-            member: _,
-            host: _,
+            member,
+            host,
             ike_spis: _,
             shards: _,
         } = old;
@@ -141,11 +152,23 @@ impl Versions {
             && !moved().any(|address| new.is_gateway(address));
         let peers = moved().chain(changed(path_mtus, &new.path_mtus));
         let peers = peers.chain(changed(&new.path_mtus, path_mtus));
-        let keeps_rules = access.has_same_rules(&new.access)
-            && nat.is_on() == new.nat.is_on()
-            && (service, v6, more_services, mapped_ports)
-                == (&new.service, &new.v6, &new.more_services, &new.mapped_ports)
+        let keeps_services = (service, v6, more_services)
+            == (&new.service, &new.v6, &new.more_services)
             && Arc::ptr_eq(&services.map, &new.services.map);
+        let keeps_rules = keeps_services
+            && access.has_same_rules(&new.access)
+            && nat.hides_peers() == new.nat.hides_peers()
+            && *mapped_ports == new.mapped_ports;
+        let keeps_destinations = keeps_services
+            && (common, outside_v6, further_commons)
+                == (&new.common, &new.outside_v6, &new.further_commons)
+            && (inside, inside_mac, virtual_router)
+                == (&new.inside, &new.inside_mac, &new.virtual_router)
+            && (member, host) == (&new.member, &new.host)
+            && inside_routes.leads_like(&new.inside_routes)
+            && Arc::ptr_eq(access.book(), new.access.book())
+            && nat.has_same_addresses(&new.nat);
+        let has_nat = |it: &TargetEntry| matches!(it.delivery, TargetDelivery::Nat { .. });
         let keeps_deliveries = *inside_mac == new.inside_mac
             && services.is_same(&new.services)
             && targets.by_id.iter().map(delivery_inputs).eq(new
@@ -157,10 +180,10 @@ impl Versions {
             paths: raised(versions.paths, keeps_routes, peers.map(group_of)),
             rules: raised(versions.rules, keeps_rules, access.changed_shards(&new.access)),
             deliveries: versions.deliveries + u64::from(!keeps_deliveries),
-            translates_requests: new.nat.is_on()
-                || !new.mapped_ports.is_empty()
-                || new.access.book().forwards_to_peers(),
-            translates_replies: new.nat.is_on() || new.translates_ports(),
+            destinations: versions.destinations.wrapping_add((!keeps_destinations).into()),
+            has_more_services: !new.more_services.is_empty() || !new.services.map.is_empty(),
+            delivers_by_nat: new.targets.by_id.values().any(has_nat),
+            translates_replies: new.nat.hides_peers() || new.translates_ports(),
             has_only_policies: new.routes.is_empty() && !new.access.checks_selectors(),
             has_separate_routes: has_separate_routes(new),
         }

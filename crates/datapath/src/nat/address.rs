@@ -7,8 +7,7 @@ use crate::nat::block::{Block, NAT_BLOCK_PORTS, Occupancy, PORTS, Ports, Slot, o
 use crate::nat::mapping::{Endpoint, Key, Others, Protocol, Purpose, State};
 use crate::nat::skipped::SkippedPorts;
 use crate::nat::table::NatUsage;
-use arrayvec::ArrayVec;
-use holdfast_packet::{BURST, PackedFlow, tcp};
+use holdfast_packet::{PackedFlow, tcp};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -51,15 +50,6 @@ pub(super) struct Address {
 #[inline(always)]
 const fn tag(hash: u64) -> u32 {
     (hash >> 48) as u32 | 1
-}
-
-/// Prefetches values that are scattered over many pages. A prefetch holds up the CPU until its page
-/// is found, so the searches overlap only in a loop that does nothing else.
-#[inline(always)]
-pub(super) fn prefetch_all<'a, T: 'a>(values: impl Iterator<Item = &'a T>) {
-    let mut all = ArrayVec::<_, BURST>::new();
-    values.for_each(|value| all.push(value));
-    all.iter().for_each(|value| holdfast_crypto::prefetch_near(*value, 1));
 }
 
 impl Address {
@@ -116,11 +106,6 @@ impl Address {
             ports: (holding.blocks.len() * PORTS) as u32,
             used: used.into_iter().max().unwrap_or(0),
         }
-    }
-
-    #[inline(always)]
-    pub(super) fn prefetch_block(&self, port: u16) {
-        holdfast_crypto::prefetch_near(&self.blocks[usize::from(port) / PORTS], 1);
     }
 
     /// Returns a port if it is in an assigned block. It may be free.
@@ -244,6 +229,11 @@ impl<'a> Mapped<'a> {
     #[inline(always)]
     pub(super) fn target(self) -> Ipv4Addr {
         self.ports().targets[self.offset()].load(Relaxed).into()
+    }
+
+    #[inline(always)]
+    pub(super) fn prefetch_target(self) {
+        holdfast_crypto::prefetch_near(&self.ports().targets[self.offset()], 1);
     }
 
     /// Follows a flow that has moved to another target.

@@ -8,22 +8,21 @@
 //! A reply stays unchanged until just before its encryption. An ICMP error therefore quotes what
 //! its sender sent, and a frame that is held or passed on is judged again by the tables of that time.
 
-use crate::control::lease::LeaseState;
-use crate::control::tables::Tables;
-use crate::nat::address::{Mapped, prefetch_all};
+use crate::control::tables::{SaRef, Tables};
+use crate::nat::address::Mapped;
 use crate::nat::mapping::{Endpoint, Protocol, Purpose, State};
 use crate::nat::table::NatTable;
-use crate::nodes::classify::{InnerPacket, checked_packet};
+use crate::nodes::classify::checked_packet;
 use crate::nodes::icmp_errors::fit_to_tunnel;
 use crate::nodes::inner::{Inner, packet_in};
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket, Places};
-use crate::worker::{Context, Nodes, Origin};
+use crate::state::runs::Runs;
+use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
+use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::napt::{self, End, Message, Plain};
-use holdfast_packet::{
-    BURST, FastPathHeader, PackedFlow, PackedMac, PacketBuf, Port, Side, ethernet, icmp, ipv4,
-};
+use holdfast_packet::{BURST, PackedFlow, PacketBuf, Port, Side, ethernet, icmp, ipv4};
 
 /// Returns the mapping's state and the sender as the peer sees it, if the mapping accepts `flow`.
 #[inline(always)]
@@ -41,7 +40,54 @@ fn restored(mapped: Mapped<'_>, flow: PackedFlow) -> Option<PackedFlow> {
     accept(mapped, flow).map(|(state, from)| from.flow_to(state.inner(), flow.protocol()))
 }
 
+/// The meaning of a plain packet from the inside network for NAT.
+pub(crate) enum Reply {
+    /// The packet is not addressed to a NAT address.
+    None,
+    /// The packet belongs to this flow, as the peer sees it.
+    Restored(PackedFlow),
+    /// The packet is addressed to a NAT address, but no mapping accepts it.
+    Unmapped,
+}
+
 impl NatTable {
+    /// Prefetches the mappings of the replies in a burst. It assumes plain packets, because a wrong
+    /// guess costs only a useless prefetch.
+    #[inline(never)]
+    pub(crate) fn prefetch_replies<B: PacketBuf>(&self, frames: &[B], has_targets: bool) {
+        let mut slots = ArrayVec::<_, BURST>::new();
+        for frame in frames {
+            if let Some(&[.., protocol, _, _, _, _, _, _, a, b, c, d, _, _, e, f]) =
+                frame.bytes().first_chunk::<{ ethernet::HEADER_LEN + ipv4::HEADER_LEN + 4 }>()
+                && let Some(address) = self.address([a, b, c, d].into())
+                && let Some(protocol) = Protocol::of(protocol)
+                && let Some(mapped) = address.port(protocol, u16::from_be_bytes([e, f]))
+            {
+                slots.push(mapped.slot);
+                if has_targets {
+                    mapped.prefetch_target();
+                }
+            }
+        }
+        // A prefetch holds up the CPU until its page is found, so they overlap only in a loop that does
+        // nothing else.
+        slots.iter().for_each(|slot| prefetch_near(*slot, 1));
+    }
+
+    /// Prefetches the holders for [`Nodes::restore_replies`].
+    #[inline(never)]
+    pub(crate) fn prefetch_holders(&self, sas: &Runs<Option<SaRef>>) {
+        sas.keys().flatten().for_each(|sa| self.peers.prefetch(sa.spi));
+    }
+
+    /// Classifies the flow of a TCP or UDP packet.
+    #[inline(always)]
+    pub(crate) fn reply(&self, flow: PackedFlow) -> Reply {
+        let Some(address) = self.address(flow.key().dst) else { return Reply::None };
+        let restored = address.destination_of(flow).and_then(|mapped| restored(mapped, flow));
+        restored.map_or(Reply::Unmapped, Reply::Restored)
+    }
+
     /// Returns a flow to a NAT port as the peer sees it, if a mapping accepts it.
     pub(crate) fn restored_flow(&self, flow: PackedFlow) -> Option<PackedFlow> {
         restored(self.destination_of(flow)?, flow)
@@ -80,64 +126,9 @@ impl Tables {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Takes the replies to NAT ports out of a burst from the inside port, and encrypts them.
-    #[inline(never)]
-    pub(crate) fn take_nat_replies(
-        &mut self,
-        context: &Context<'_>,
-        burst: &mut ArrayVec<P::Buf, BURST>,
-        origin: Origin,
-    ) {
-        if context.lease != LeaseState::Valid {
-            return;
-        }
-        let (tables, own) = (context.tables, PackedMac::from(context.tables.inside_mac));
-        let mut found = ArrayVec::<_, BURST>::new();
-        for buf in burst.iter() {
-            let header = FastPathHeader::in_frame(buf.bytes(), own);
-            found.push(header.and_then(|header| {
-                let flow = header.flow()?;
-                let address = tables.nat.address(flow.key().dst);
-                let address = address.inspect(|it| it.prefetch_block(flow.key().dst_port));
-                Some((flow, header.len, header.ttl, address))
-            }));
-        }
-        prefetch_all(
-            found
-                .iter()
-                .flatten()
-                .filter_map(|(flow, .., address)| Some((*address)?.destination_of(*flow)?.slot)),
-        );
-        let (mut outgoing, mut others) = (OutboundBurst::new(), ArrayVec::<_, BURST>::new());
-        for (buf, found) in burst.drain(..).zip(&found) {
-            if let Some((flow, len, hops, Some(address))) = *found
-                && let Some(mapped) = address.destination_of(flow)
-                && let Some(flow) = restored(mapped, flow)
-            {
-                let opens_or_closes = flow.protocol() == ipv4::PROTOCOL_TCP
-                    && PackedFlow::may_open_or_close(packet_in(&buf));
-                // A packet without a whole TCP or UDP header could not be translated.
-                if napt::has_room_for_header(flow.protocol(), len) {
-                    let inner = InnerPacket { len, opens_or_closes, hops, was_reassembled: false };
-                    outgoing.push_and_prefetch(flow, OutboundPacket::new(buf, inner), &tables.spd);
-                } else {
-                    context.drop_packet(DropReason::NatUnsupported);
-                }
-            } else if matches!(found, Some((.., None))) {
-                others.push(buf);
-            } else {
-                others.extend(self.take_any_reply(context, buf, &mut outgoing));
-            }
-        }
-        burst.extend(others.drain(..));
-        if !outgoing.is_empty() {
-            self.outbound(context, &mut outgoing, origin);
-        }
-    }
-
     /// Adds any reply to a NAT port to `outgoing`, and returns any other frame.
     #[inline(never)]
-    fn take_any_reply(
+    pub(crate) fn take_any_reply(
         &mut self,
         context: &Context<'_>,
         mut buf: P::Buf,
@@ -176,22 +167,24 @@ impl<P: Port> Nodes<P> {
         outgoing: &mut [OutboundPacket<P::Buf>],
     ) {
         let tables = context.tables;
-        for outbound in places.keys().filter_map(|place| self.sad.outbound(place?)) {
-            tables.nat.peers.prefetch(outbound.outer.id());
-        }
         for (place, packets) in places.over(outgoing) {
             let Some(outbound) = place.and_then(|place| self.sad.outbound(place)) else { continue };
             let spi = outbound.outer.id();
-            let holder = tables.nat.peer(spi).map(|peer| peer.holder);
+            let holder = tables.nat.peers.get(spi).map(|peer| peer.holder);
             for OutboundPacket { buf: slot, .. } in packets {
                 let Some(buf) = slot else { continue };
                 let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
-                if let Some(plain) = Plain::of(packet) {
-                    let Some(mapped) = tables.nat.destination_of(plain.flow()) else { continue };
-                    let state = mapped.state();
-                    if Some(mapped.holder) == holder && state.is_for(Purpose::Source) {
-                        mapped.note_reply(state, Endpoint::both(plain.flow()).0, plain.tcp_flags());
+                if let Some(mut plain) = Plain::of(packet) {
+                    let flow = plain.flow();
+                    let Some(mapped) = tables.nat.destination_of(flow) else { continue };
+                    if Some(mapped.holder) == holder
+                        && let Some((state, from)) = accept(mapped, flow)
+                    {
+                        mapped.note_reply(state, from, plain.tcp_flags());
                         plain.set(End::Destination, state.inner().socket());
+                        if state.is_for(Purpose::Target) {
+                            plain.set(End::Source, from.socket());
+                        }
                         continue;
                     }
                 }

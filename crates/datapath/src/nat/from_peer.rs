@@ -1,7 +1,7 @@
 //! Node: source NAT and NAT delivery of decrypted packets.
 //!
 //! ```text
-//!   each flow:    holder, prefetch the index -> port, prefetch the mapping
+//!   each flow:    SA of the replies -> holder -> `search`
 //!   each packet:  plain and mapped? --yes--> rewrite and send
 //!                       '--no--> MTU, MSS, hairpinning -> find or create the mapping, or wait
 //! ```
@@ -14,46 +14,59 @@
 
 use crate::control::counters::Metric;
 use crate::control::tables::{SaRef, Tables};
-use crate::nat::address::{Address, Mapped, prefetch_all};
-use crate::nat::mapping::{Key, Protocol, Purpose};
+use crate::nat::mapping::Purpose;
 use crate::nat::ports::Waiter;
+use crate::nat::search::{Found, Searches};
 use crate::nat::table::NatPeer;
 use crate::nodes::access::allows_on;
 use crate::nodes::delivery::{link, put_link};
-use crate::nodes::distribute::{DecryptedPackets, ForwardingKey, Passed};
+use crate::nodes::distribute::{Passed, Way};
 use crate::nodes::inner::Inner;
 use crate::nodes::link::is_bgp;
-use crate::state::runs::Runs;
+use crate::state::destinations::SourceNat;
+use crate::state::flows::TargetNumber;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::ethernet::{HEADER_LEN, TYPE_IPV4};
 use holdfast_packet::napt::{self, End, Plain};
-use holdfast_packet::{BURST, Flow, FlowKey, PackedFlow, PacketBuf, Port, Side, ipv4, tcp};
-use std::iter::once;
+use holdfast_packet::{
+    BURST, Flow, FlowKey, MacAddr, PackedFlow, PacketBuf, Port, Side, ipv4, tcp,
+};
 use std::net::Ipv4Addr;
 
-/// The treatment of one run of packets.
-#[derive(Clone, Copy)]
-enum Plan<'a> {
-    Balance,
-    Route,
-    /// The flow is routed, and this SA carries its replies.
-    Peer(Spi),
-    /// The flow gets source NAT, and its key has this hash in the address's index.
-    Search {
-        holder: u64,
-        address: &'a Address,
-        hash: u64,
-    },
-    /// The flow gets source NAT, and the index suggests this port.
-    Translate {
-        holder: u64,
-        address: &'a Address,
-        port: u16,
-    },
-    /// Each packet takes the slow path.
-    Examine,
+/// The receiver from which a peer's address may be hidden.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Hidden {
+    Hop(MacAddr, SourceNat),
+    Backend(TargetNumber),
+}
+
+/// A run of decrypted packets that may need stateful NAT.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Request {
+    flow: PackedFlow,
+    hidden: Hidden,
+    /// The position of the run in its burst.
+    run: u8,
+    reply_sa: Option<Spi>,
+}
+
+impl Request {
+    /// Adds a request for an IPv4 flow to `requests`, and prefetches the policy for its replies.
+    #[inline(always)]
+    pub(crate) fn add<K: Inner>(
+        requests: &mut ArrayVec<Self, BURST>,
+        tables: &Tables,
+        run: usize,
+        mut flow: K,
+        hidden: Hidden,
+    ) {
+        if let Some(&mut flow) = flow.as_v4() {
+            tables.spd.prefetch(flow.key().src);
+            requests.push(Self { flow, hidden, run: run as u8, reply_sa: None });
+        }
+    }
 }
 
 impl Tables {
@@ -70,14 +83,13 @@ impl Tables {
     }
 
     /// Returns the peer of the SA `spi` if its flow gets source NAT.
-    #[inline(always)]
     fn translated_peer(&self, spi: Spi, connection: PackedFlow) -> Option<NatPeer> {
         self.nat.peer(spi).filter(|it| it.source_nat && !self.is_nat_exempt(it, connection.key()))
     }
 
     /// Returns whether a flow keeps its source because it is for another peer. The inside router may
     /// send the packets back, and the NAT address would then pass selectors that exclude the sender.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn is_nat_exempt(&self, peer: &NatPeer, flow: FlowKey) -> bool {
         let enters_tunnel = |src| {
             self.policy(&Flow::V4(FlowKey { src, ..flow })).is_some_and(|sa| sa != SaRef::MEMBER)
@@ -88,67 +100,51 @@ impl Tables {
                 || peer.address.into_iter().chain(peer.previous).any(enters_tunnel))
     }
 
-    #[inline(always)]
-    fn plan(&self, ForwardingKey { connection, has_flow }: ForwardingKey<PackedFlow>) -> Plan<'_> {
-        if has_flow {
-            return Plan::Examine;
-        }
-        if connection.is_served(self) {
-            return Plan::Balance;
-        }
-        let Some(spi) = self.reply_sa(connection) else { return Plan::Examine };
-        self.nat.peers.prefetch(spi);
-        Plan::Peer(spi)
-    }
-
-    #[inline(always)]
-    fn plan_for_peer(&self, spi: Spi, connection: PackedFlow) -> Plan<'_> {
-        let Some(peer) = self.translated_peer(spi, connection) else { return Plan::Route };
-        let address = peer.address.and_then(|address| self.nat.address(address));
-        let (Some(key), Some(address)) =
-            (Key::of(peer.holder, connection, Purpose::Source), address)
-        else {
-            return Plan::Examine;
-        };
-        Plan::Search { holder: peer.holder, address, hash: key.hash(address.seed) }
-    }
-
-    /// Appends a plan for each run. Each step is a loop that prefetches what the next one reads.
+    /// Searches for the mappings of `requests`, whose policies have been prefetched, and gives their
+    /// runs faster `ways` where that is possible.
     #[inline(never)]
-    fn plan_burst<'a>(
+    pub(crate) fn find_mappings<'a>(
         &'a self,
-        runs: &Runs<ForwardingKey<PackedFlow>>,
-        plans: &mut ArrayVec<Plan<'a>, BURST>,
+        requests: &mut [Request],
+        ways: &mut [Way],
+        searches: &mut Searches<'a>,
     ) {
-        runs.keys().for_each(|run| self.spd.prefetch(run.connection.key().src));
-        for run in runs.keys() {
-            plans.push(self.plan(run));
+        for Request { flow, reply_sa, .. } in requests.iter_mut() {
+            *reply_sa = self.reply_sa(*flow).inspect(|spi| self.nat.peers.prefetch(*spi));
         }
-        for (plan, run) in plans.iter_mut().zip(runs.keys()) {
-            if let Plan::Peer(spi) = *plan {
-                *plan = self.plan_for_peer(spi, run.connection);
-            }
-        }
-        prefetch_all(plans.iter().filter_map(|plan| match *plan {
-            Plan::Search { address, hash, .. } => address.hints(hash).first(),
-            _ => None,
-        }));
-        for plan in plans.iter_mut() {
-            if let Plan::Search { holder, address, hash } = *plan
-                && let Some(port) = address.candidates(hash).next()
+        for &Request { flow, hidden, run, reply_sa } in requests.iter() {
+            let (Some(spi), Some(way)) = (reply_sa, ways.get_mut(usize::from(run))) else {
+                continue;
+            };
+            let peer = self.nat.peers.get(spi);
+            let is_translated = |peer: &NatPeer, nat| {
+                peer.source_nat
+                    && (nat == SourceNat::Always || !self.is_nat_exempt(peer, flow.key()))
+            };
+            let purpose = match hidden {
+                Hidden::Hop(_, nat) if peer.is_some_and(|it| is_translated(it, nat)) => {
+                    Purpose::Source
+                }
+                Hidden::Hop(mac, _) => {
+                    *way = Way::Hop(mac);
+                    continue;
+                }
+                Hidden::Backend(_) => Purpose::Target,
+            };
+            if let Some(&NatPeer { holder, address: Some(address), .. }) = peer
+                && let Some(address) = self.nat.address(address)
+                && let Some(search) = searches.add(address, holder, flow, purpose)
             {
-                address.prefetch_block(port);
-                *plan = Plan::Translate { holder, address, port };
+                *way = match hidden {
+                    Hidden::Hop(mac, _) => Way::SourceNat(mac, search),
+                    Hidden::Backend(number) => Way::NatDelivery(number, search),
+                };
             }
         }
-        prefetch_all(plans.iter().zip(runs.keys()).filter_map(|(plan, run)| {
-            let Plan::Translate { address, port, .. } = *plan else { return None };
-            Some(address.port(Protocol::of(run.connection.protocol())?, port)?.slot)
-        }));
+        searches.run();
     }
 
     /// Returns the Ethernet header for packets that are routed to `destination`.
-    #[inline(always)]
     fn link_to(&self, destination: Ipv4Addr, connection: PackedFlow) -> Option<[u8; HEADER_LEN]> {
         let hop = self.neighbour_for(&Flow::V4(connection.key()), destination.into()).ok()??;
         Some(link(self, *self.inside_routes.neighbours.get(&hop.into())?, TYPE_IPV4))
@@ -156,78 +152,33 @@ impl Tables {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Does the work of [`Self::distribute`] for IPv4 while stateful NAT is on.
-    #[inline(never)]
-    pub(crate) fn distribute_with_nat(
-        &mut self,
-        context: &Context<'_>,
-        onward: &mut DecryptedPackets<P::Buf>,
-    ) {
-        let (DecryptedPackets { packets, forwarding_keys, hashes, flows }, tables) =
-            (onward, context.tables);
-        let mut plans = ArrayVec::new();
-        tables.plan_burst(forwarding_keys, &mut plans);
-        let (mut count, mut packets, mut flows) = (0, packets.drain(..), flows.drain(..));
-        for ((ForwardingKey { connection, has_flow }, len), (plan, hash)) in
-            forwarding_keys.iter().zip(plans.iter().zip(hashes.drain(..)))
-        {
-            let packets = packets.by_ref().take(len);
-            if let Plan::Translate { holder, address, port } = *plan
-                && let Some(key) = &Key::of(holder, connection, Purpose::Source)
-                && let Some(mapped) = address.port(key.protocol, port)
-                && mapped.has_key(key)
-                && !tables.nat.has_address(key.remote.address())
-                && let Some(link) = tables.link_to(key.remote.address(), connection)
-            {
-                count += self.route_mapped(context, connection, (key, mapped), &link, packets);
-                continue;
-            }
-            let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
-            count += match plan {
-                Plan::Route => self.route_inside(context, &flow, &connection, packets),
-                _ if matches!(plan, Plan::Balance) || flow.is_served(tables) => {
-                    self.balance_with_nat(context, (flow, connection), hash, packets)
-                }
-                _ => packets
-                    .map(|buf| self.route_any(context, Passed { buf, flow, connection }))
-                    .sum(),
-            };
-        }
-        forwarding_keys.clear();
-        context.counters.add(Metric::Opened, count);
-        if !self.too_long.is_empty() {
-            self.fragment_and_send(context);
-        }
-    }
-
-    /// Translates and sends packets whose mapping and next hop are known. Returns the number sent.
+    /// Sends packets like [`Self::route_plain`] with source NAT, if their flow's mapping was `found`.
     #[inline(always)]
-    fn route_mapped(
+    pub(crate) fn route_mapped(
         &mut self,
         context: &Context<'_>,
-        flow: PackedFlow,
-        (key, mapped): (&Key, Mapped<'_>),
-        link: &[u8; HEADER_LEN],
-        packets: impl Iterator<Item = P::Buf>,
-    ) -> u64 {
-        let (mut count, largest) = (0, self.io.mtu(Side::Inside));
+        mac: MacAddr,
+        found: Option<Found<'_>>,
+        packets: &mut impl Iterator<Item = P::Buf>,
+        count: &mut u64,
+    ) -> Option<P::Buf> {
+        let Some(found) = found else { return packets.next() };
+        let (link, largest) = (link(context.tables, mac, TYPE_IPV4), self.io.mtu(Side::Inside));
         for mut buf in packets {
-            let fits = buf.bytes().len() <= largest;
-            let plain = Plain::of(buf.bytes_mut());
-            let Some(plain) = plain.filter(|it| fits && it.tcp_flags() & tcp::FLAG_SYN == 0) else {
-                count += self.route_any(context, Passed { buf, flow, connection: flow });
-                continue;
+            let (fits, plain) = (buf.packet_len() <= largest, Plain::of(buf.bytes_mut()));
+            let Some(mut plain) = plain.filter(|it| fits && it.tcp_flags() & tcp::FLAG_SYN == 0)
+            else {
+                return Some(buf);
             };
-            mapped.note_request(key.remote, plain.tcp_flags());
-            plain.set(End::Source, mapped.external());
+            found.hide_source(&mut plain);
             context.counters.add(Metric::Routed, 1);
-            count += u64::from(self.send_linked(context, buf, link));
+            *count += u64::from(self.send_linked(context, buf, &link));
         }
-        count
+        None
     }
 
     #[inline(always)]
-    fn send_linked(
+    pub(crate) fn send_linked(
         &mut self,
         context: &Context<'_>,
         mut buf: P::Buf,
@@ -241,15 +192,19 @@ impl<P: Port> Nodes<P> {
         linked.is_ok()
     }
 
-    /// Routes any packet, with source NAT if its peer has that. Returns the number of packets sent.
+    /// Does the work of [`Self::route_any`] while any peer may have source NAT.
     #[inline(never)]
-    fn route_any(&mut self, context: &Context<'_>, mut passed: Passed<P::Buf>) -> u64 {
+    pub(crate) fn route_with_nat(
+        &mut self,
+        context: &Context<'_>,
+        mut passed: Passed<P::Buf>,
+    ) -> bool {
         let (Passed { flow, connection, .. }, tables) = (&passed, context.tables);
         let (flow, connection) = (*flow, *connection);
         let Some(spi) = tables.reply_sa(connection) else {
             // A new SA can decrypt before the tables say whether its peer is translated.
             self.wait_or_drop(context, Spi::MAX, Waiter::FromPeer(passed), DropReason::NoPolicy);
-            return 0;
+            return false;
         };
         let peer = tables.translated_peer(spi, connection);
         let is_hairpin = connection.protocol() != ipv4::PROTOCOL_ICMP
@@ -263,29 +218,31 @@ impl<P: Port> Nodes<P> {
         };
         let (Some(peer), Some(link)) = (peer, link) else {
             // A packet that is too long comes back here as fragments.
-            return self.route_inside(context, &flow, &connection, once(passed.buf));
+            return self.route_inside(context, passed);
         };
         // An inside router could take a translated peer for the cluster's own BGP speaker.
         if is_bgp(&Flow::V4(connection.key()))
             && tables.bgp_neighbours.contains(&flow.key().dst.into())
         {
             context.drop_packet(DropReason::NotForUs);
-            return 0;
+            return false;
         }
         if is_hairpin && let Err(reason) = check_hairpin(tables, spi, &passed) {
             context.drop_packet(reason);
-            return 0;
+            return false;
         }
         if flow.protocol() == ipv4::PROTOCOL_TCP && tcp::is_syn(passed.buf.bytes()) {
             self.clamp_request(context, &mut passed.buf, &flow);
         }
-        let Some(mut buf) = self.hide_peer(context, passed, (spi, &peer), None) else { return 0 };
+        let Some(mut buf) = self.hide_peer(context, passed, (spi, &peer), None) else {
+            return false;
+        };
         context.counters.add(Metric::Routed, 1);
         if is_hairpin && put_link(&mut buf, &link).is_ok() {
             self.inside(context, &mut ArrayVec::from_iter([buf]), Origin::Port);
-            return 1;
+            return true;
         }
-        self.send_linked(context, buf, &link).into()
+        self.send_linked(context, buf, &link)
     }
 
     /// Returns a peer's packet with its source translated, unless it has to wait or is dropped.
@@ -305,22 +262,6 @@ impl<P: Port> Nodes<P> {
                 None
             }
         }
-    }
-
-    /// Sends the packets of a flow to its target, whichever delivery method that has. Returns the
-    /// number sent.
-    #[inline(never)]
-    fn balance_with_nat(
-        &mut self,
-        context: &Context<'_>,
-        run: (PackedFlow, PackedFlow),
-        hash: u64,
-        mut packets: impl Iterator<Item = P::Buf>,
-    ) -> u64 {
-        self.refresh_rewrites::<PackedFlow>(context.tables);
-        let (known, mut count) = (self.lookup(context, &run.1, hash), 0);
-        let left = self.deliver_known_by_nat(context, run, known, &mut packets, &mut count);
-        count + left.map_or(0, |next| self.forward_run(context, run, hash, known, next, packets))
     }
 
     /// Translates both addresses of a packet that already has its target's port, and sends it.

@@ -1,23 +1,30 @@
 //! Nodes: many-to-one `map_local`, which hides inside hosts from a partner behind one address.
 //!
 //! Packets are translated right before encryption and right after decryption, so policies and access
-//! rules see the inside addresses. The partner's packets take the slow path.
+//! rules see the inside addresses.
 
+use crate::control::access::Mapping;
+use crate::control::counters::Metric;
 use crate::control::tables::Tables;
 use crate::nat::mapping::{Endpoint, Purpose};
 use crate::nat::ports::Waiter;
-use crate::nat::table::NatPeer;
+use crate::nat::search::Searches;
+use crate::nat::table::{NatPeer, NatTable};
 use crate::nodes::accept::Finished;
 use crate::nodes::access::OFFSET_OVER_TCP_FLAGS;
 use crate::nodes::delivery::link;
 use crate::nodes::distribute::{DecryptedPackets, Passed};
 use crate::nodes::fragments::Known;
+use crate::nodes::inner::Inner;
+use crate::nodes::outbound::{OutboundPacket, Places};
+use crate::nodes::outer::Extras;
 use crate::worker::{Context, Nodes};
+use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, InboundSa, LocalMaps, Spi};
 use holdfast_packet::address_translation::change_address;
-use holdfast_packet::napt::{self, End, Message};
-use holdfast_packet::{FlowKey, PackedFlow, PacketBuf, Port, ethernet, icmp, ipv4};
-use std::net::IpAddr;
+use holdfast_packet::napt::{self, End, Message, Plain};
+use holdfast_packet::{BURST, FlowKey, PackedFlow, PacketBuf, Port, ethernet, icmp, ipv4};
+use std::net::{IpAddr, SocketAddrV4};
 
 /// A partner's fragment for a shared address, with a key for its datagram and its SA.
 #[derive(Debug, Clone, Copy)]
@@ -56,31 +63,109 @@ impl SharedFragment {
     }
 }
 
+impl NatTable {
+    /// Returns the inside endpoint behind the shared port to which the SA `spi` has carried `flow`.
+    #[inline(never)]
+    pub(crate) fn hidden_host(&self, spi: Spi, flow: PackedFlow) -> Option<SocketAddrV4> {
+        let mapped = self.destination_of(flow)?;
+        let state = mapped.state();
+        let is_own = state.is_for(Purpose::Local) && mapped.holder == self.peers.get(spi)?.holder;
+        is_own.then(|| state.inner().socket())
+    }
+
+    /// Records a plain packet to a shared port, and gives it the ends of the flow `inside`.
+    #[inline]
+    pub(crate) fn restore_plain(&self, packet: &mut [u8], inside: PackedFlow) {
+        let Some(mut plain) = Plain::of(packet) else { return };
+        let (seen, (from, to)) = (plain.flow(), Endpoint::both(inside));
+        if let Some(mapped) = self.destination_of(seen) {
+            mapped.note_reply(mapped.state(), from, plain.tcp_flags());
+        }
+        plain.set(End::Destination, to.socket());
+        if seen.key().src != from.address() {
+            plain.set(End::Source, from.socket());
+        }
+    }
+}
+
 impl Tables {
+    /// Returns the inside endpoint of a flow that the SA `spi`, whose `map_local` is `local`, has
+    /// carried to a shared address.
+    pub(crate) fn inside_host(
+        &self,
+        spi: Spi,
+        local: &LocalMaps,
+        flow: PackedFlow,
+    ) -> Option<SocketAddrV4> {
+        // The mapping may be older than the connection's `map_local`.
+        let is_current =
+            |host: &SocketAddrV4| local.shared_address((*host.ip()).into()) == Some(flow.key().dst);
+        self.nat.hidden_host(spi, flow).filter(is_current)
+    }
+
     /// Gives a packet that the SA `spi` has carried to a shared address its inside destination.
     pub(crate) fn restore_inside_host(&self, spi: Spi, packet: &mut [u8]) -> Option<()> {
         let message = Message::of(packet, icmp::TYPE_ECHO_REPLY)?;
-        let mapped = self.nat.destination_of(message.flow()?)?;
-        let state = mapped.state();
-        if !state.is_for(Purpose::Local) || mapped.holder != self.nat.peer(spi)?.holder {
-            return None;
-        }
-        // The mapping may be older than the connection's `map_local`.
-        let address =
-            self.access.mapping(spi)?.local.shared_address(state.inner().address().into());
-        address.filter(|it| it == mapped.external().ip())?;
+        let host = self.inside_host(spi, &self.access.mapping(spi)?.local, message.flow()?)?;
         if let Message::Data(flow, flags) = message {
-            mapped.note_reply(state, Endpoint::both(flow).0.as_remote(mapped.protocol), flags);
+            let mapped = self.nat.destination_of(flow)?;
+            let remote = Endpoint::both(flow).0.as_remote(mapped.protocol);
+            mapped.note_reply(mapped.state(), remote, flags);
         }
-        napt::set_endpoint(packet, End::Destination, state.inner().socket());
+        napt::set_endpoint(packet, End::Destination, host);
         Some(())
     }
 }
 
+#[inline(always)]
+fn plain_in(frame: &mut impl PacketBuf) -> Option<Plain<'_>> {
+    Plain::of(frame.bytes_mut().get_mut(ethernet::HEADER_LEN..)?)
+}
+
 impl<P: Port> Nodes<P> {
-    /// Applies `map_local` to the source of a frame for the SA `spi`. Returns the frame unless it has to
+    /// Applies `map_local` to the sources of an outbound burst.
+    #[inline(never)]
+    pub(crate) fn map_local_sources<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        places: &Places,
+        outgoing: &mut [OutboundPacket<P::Buf>],
+    ) {
+        let Tables { access, nat, .. } = context.tables;
+        let (mut searches, mut pending) = (Searches::new(), ArrayVec::<_, BURST>::new());
+        for (place, packets) in places.over(outgoing) {
+            let outer = place.and_then(|place| self.sad.outbound(place)).map(|it| &it.outer);
+            let Some(outer) = outer.filter(|it| it.extras().has(Extras::MAPPED_LOCAL)) else {
+                continue;
+            };
+            let (spi, is_counted_later) = (outer.id(), outer.extras().has(Extras::MAPPED));
+            let Some(Mapping { local, .. }) = access.mapping(spi) else { continue };
+            let peer = nat.peers.get(spi).filter(|_| K::ETHER_TYPE == ethernet::TYPE_IPV4);
+            for OutboundPacket { buf, .. } in packets {
+                let search = peer.and_then(|peer| {
+                    let flow = plain_in(buf.as_mut()?)?.flow();
+                    let address = nat.address(local.shared_address(flow.key().src.into())?)?;
+                    searches.add(address, peer.holder, flow, Purpose::Local)
+                });
+                pending.push((buf, spi, local, search, is_counted_later));
+            }
+        }
+        searches.run();
+        for (buf, spi, local, search, is_counted_later) in pending.drain(..) {
+            match (search.and_then(|it| searches.found(it)), buf.as_mut().and_then(plain_in)) {
+                (Some(found), Some(mut plain)) => found.hide_source(&mut plain),
+                _ => {
+                    *buf = buf.take().and_then(|it| self.map_local_source(context, spi, local, it))
+                }
+            }
+            context.counters.add(Metric::MappedOut, u64::from(buf.is_some() && !is_counted_later));
+        }
+    }
+
+    /// Applies `map_local` to the source of any frame for the SA `spi`. Returns the frame unless it has to
     /// wait for a port or is dropped.
-    pub(crate) fn map_local_source(
+    #[inline(never)]
+    fn map_local_source(
         &mut self,
         context: &Context<'_>,
         spi: Spi,
@@ -150,7 +235,7 @@ impl<P: Port> Nodes<P> {
             match self.follow_first(context, spi, buf, flow) {
                 Ok(Some(passed)) => {
                     let mut burst = DecryptedPackets::new();
-                    burst.add(passed, &self.v4.flows, seed);
+                    burst.add(passed, &self.v4.flows, context.tables);
                     self.distribute(context, &mut burst);
                 }
                 Ok(None) => {}

@@ -8,10 +8,17 @@ use std::sync::Arc;
 /// The number of copy-on-write shards.
 const SHARDS: usize = 32;
 
+/// An SA and its translation. It never straddles two cache lines.
+#[derive(Clone, Copy)]
+#[repr(align(32))]
+struct Entry(Spi, NatPeer);
+
+const _: () = assert!(size_of::<Option<Entry>>() == 32);
+
 /// A hash table with linear probing that is at most half full.
 #[derive(Clone, Default)]
 struct Shard {
-    entries: Arc<[Option<(Spi, NatPeer)>]>,
+    entries: Arc<[Option<Entry>]>,
     len: usize,
 }
 
@@ -31,18 +38,18 @@ impl Shard {
     #[inline(always)]
     fn position(&self, spi: Spi) -> usize {
         let mut at = self.wrapped(hash(spi) / SHARDS);
-        while matches!(self.entries.get(at), Some(Some((other, _))) if *other != spi) {
+        while matches!(self.entries.get(at), Some(Some(Entry(other, _))) if *other != spi) {
             at = self.wrapped(at + 1);
         }
         at
     }
 
-    fn put(&mut self, entry: (Spi, NatPeer)) {
+    fn put(&mut self, entry: Entry) {
         let at = self.position(entry.0);
         Arc::make_mut(&mut self.entries)[at] = Some(entry);
     }
 
-    fn insert(&mut self, entry: (Spi, NatPeer)) {
+    fn insert(&mut self, entry: Entry) {
         self.len += 1;
         if 2 * self.len > self.entries.len() {
             let larger = vec![None; (2 * self.len).next_power_of_two()].into();
@@ -79,21 +86,21 @@ impl Peers {
     }
 
     #[inline(always)]
-    pub(super) fn get(&self, spi: Spi) -> Option<NatPeer> {
+    pub(super) fn get(&self, spi: Spi) -> Option<&NatPeer> {
         let shard = &self.0[hash(spi) % SHARDS];
-        shard.entries.get(shard.position(spi))?.as_ref().map(|(_, peer)| *peer)
+        shard.entries.get(shard.position(spi))?.as_ref().map(|Entry(_, peer)| peer)
     }
 
     pub(super) fn set(&mut self, spi: Spi, peer: Option<NatPeer>) {
-        let old = self.get(spi);
+        let old = self.get(spi).copied();
         if old == peer {
             return;
         }
         let shard = &mut Arc::make_mut(&mut self.0)[hash(spi) % SHARDS];
         match (old, peer) {
             (_, None) => shard.remove(spi),
-            (None, Some(peer)) => shard.insert((spi, peer)),
-            (Some(_), Some(peer)) => shard.put((spi, peer)),
+            (None, Some(peer)) => shard.insert(Entry(spi, peer)),
+            (Some(_), Some(peer)) => shard.put(Entry(spi, peer)),
         }
     }
 }
@@ -112,7 +119,7 @@ mod tests {
             let spi = Spi::new(random(random(holder) % 700) as u32).unwrap();
             let peer = NatPeer { holder, address: None, previous: None, source_nat: true };
             let peer = (holder % 3 != 0).then_some(peer);
-            assert_eq!(peers.get(spi), model.insert(spi, peer).flatten());
+            assert_eq!(peers.get(spi).copied(), model.insert(spi, peer).flatten());
             peers.set(spi, peer);
         }
     }

@@ -160,7 +160,7 @@ impl<P: Port> Nodes<P> {
                 }
                 (Waiter::FromPeer(passed), _) => {
                     let mut burst = DecryptedPackets::new();
-                    burst.add(passed, &self.v4.flows, tables.flow_seed);
+                    burst.add(passed, &self.v4.flows, tables);
                     self.distribute(context, &mut burst);
                 }
                 (Waiter::FromInside(frame), _) => {

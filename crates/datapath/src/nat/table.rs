@@ -50,6 +50,9 @@ impl NatUsage {
 pub struct NatTable {
     pub(super) peers: Peers,
     peer_count: usize,
+    /// Whether any peer has ever had source NAT or an address for NAT delivery.
+    has_hidden_peers: bool,
+    expects_hidden_peers: bool,
     /// The addresses that have blocks, as a hash table with linear probing that is at most half full.
     pub(super) addresses: Arc<[Option<Address>]>,
     block_count: usize,
@@ -113,10 +116,22 @@ impl NatTable {
         mappings.map(|it| (it.protocol.number(), it.external().port()))
     }
 
-    /// Returns whether any packet may need translation.
+    /// Returns whether the table has any peers or blocks.
     #[must_use]
     pub const fn is_on(&self) -> bool {
         self.peer_count > 0 || self.block_count > 0
+    }
+
+    /// Returns whether any packet may need source NAT or NAT delivery.
+    #[inline]
+    pub(crate) const fn hides_peers(&self) -> bool {
+        self.expects_hidden_peers || self.has_hidden_peers && self.is_on()
+    }
+
+    /// Says whether the configuration has source NAT or NAT delivery. The first peer's packets then
+    /// wait if they are decrypted before its translation is published.
+    pub const fn expect_hidden_peers(&mut self, is_expected: bool) {
+        self.expects_hidden_peers = is_expected;
     }
 
     /// Sets or removes the translation of an SA. Publish this no later than the SA's policy.
@@ -124,6 +139,8 @@ impl NatTable {
         self.peer_count += usize::from(peer.is_some());
         self.peer_count -= usize::from(self.peer(spi).is_some());
         self.peers.set(spi, peer);
+        self.has_hidden_peers |=
+            peer.is_some_and(|it| it.source_nat || it.address.or(it.previous).is_some());
         for address in peer.iter().flat_map(|it| [it.address, it.previous]).flatten() {
             if !self.inside.contains(&address) {
                 Arc::make_mut(&mut self.inside).insert(address);
@@ -135,7 +152,7 @@ impl NatTable {
     #[must_use]
     #[inline(always)]
     pub fn peer(&self, spi: Spi) -> Option<NatPeer> {
-        self.peers.get(spi)
+        self.peers.get(spi).copied()
     }
 
     /// Adds a block that the cluster has committed to `holder`. A block that another holder had loses
@@ -211,6 +228,13 @@ impl NatTable {
     #[inline]
     pub fn has_address(&self, address: Ipv4Addr) -> bool {
         self.address(address).is_some() && self.inside.contains(&address)
+    }
+
+    /// Returns whether [`has_address`](Self::has_address) is certain to agree in both tables.
+    pub(crate) fn has_same_addresses(&self, other: &Self) -> bool {
+        let [own, others] =
+            [self, other].map(|it| it.addresses.iter().flatten().map(|it| it.address));
+        self.inside == other.inside && own.eq(others)
     }
 
     /// Returns whether a port of an address on the inside network is in a block.

@@ -33,6 +33,7 @@ use holdfast_ipsec::{
     AeadLayout, DropReason, EtmLayout, InboundSa, Opened, PacketLayout, PlainPacket, Spi,
 };
 use holdfast_packet::address_translation::{End, change_address};
+use holdfast_packet::napt::has_room_for_header;
 use holdfast_packet::rewrite::set_address;
 use holdfast_packet::{Flow, FlowKeyV6, IpFlow, PackedFlow, PacketBuf, Port, ethernet, ipv4, ipv6};
 use std::num::NonZeroU8;
@@ -192,40 +193,33 @@ impl<B: PacketBuf> Run<'_, B> {
                                 None
                             }
                             Some(Allowed::Routed) if is_site_flow(tables, sa, &flow) => None,
-                            Some(Allowed::Mapped { shift, maps_destination, is_routed }) => {
-                                match own_mapped_flow(
-                                    tables,
-                                    sa,
-                                    &flow,
-                                    shift,
-                                    maps_destination,
-                                    is_routed,
-                                ) {
+                            Some(Allowed::Mapped(translation)) => {
+                                match own_mapped_flow(tables, sa, &flow, &translation) {
                                     None => break,
-                                    mapped => mapped,
+                                    Some(flow) => Some((flow, translation.shared_port.is_some())),
                                 }
                             }
                             _ => break,
                         };
                     }
-                    if batch.accept(opening, len).is_none() {
+                    // A port can be translated only in a whole header.
+                    let is_cut_off = RULES
+                        && matches!(mapped, Some((_, true)))
+                        && !has_room_for_header(flow.protocol(), len);
+                    if is_cut_off || batch.accept(opening, len).is_none() {
                         std::hint::cold_path();
                         break;
                     }
                     wrapping.unwrap(batch.sa(), buf, len.into(), changes);
-                    if RULES && let Some(mapped) = mapped {
-                        set_addresses(context, buf.bytes_mut(), mapped);
+                    if RULES && let Some((mapped, is_shared)) = mapped {
+                        set_addresses(context, buf.bytes_mut(), mapped, is_shared);
                     }
                     let Some(buf) = packet.buf.take() else { break };
                     if is_same_flow {
                         onward.push_same_flow(buf);
                     } else {
-                        onward.push(
-                            mapped.filter(|_| RULES).unwrap_or(flow),
-                            buf,
-                            flows,
-                            tables.flow_seed,
-                        );
+                        let inside = mapped.filter(|_| RULES).map_or(flow, |(flow, _)| flow);
+                        onward.push(inside, buf, flows, tables);
                         previous = Some(flow);
                     }
                     count += 1;
@@ -244,14 +238,24 @@ impl<B: PacketBuf> Run<'_, B> {
     }
 }
 
-/// Gives a plain packet the addresses of the flow `mapped`.
+/// Gives a plain packet the addresses of the flow `mapped`. If the packet `is_shared` by many-to-one
+/// `map_local`, it also gets that flow's destination port.
 #[inline(never)]
-fn set_addresses<K: Inner>(context: &Context<'_>, packet: &mut [u8], mapped: K) {
+fn set_addresses<K: Inner>(
+    context: &Context<'_>,
+    packet: &mut [u8],
+    mut mapped: K,
+    is_shared: bool,
+) {
     let (source, destination) = mapped.addresses();
-    if K::destination_of(packet) != destination {
-        set_end::<K>(packet, End::Destination, destination);
+    if let Some(flow) = mapped.as_v4().filter(|_| is_shared) {
+        context.tables.nat.restore_plain(packet, *flow);
+    } else {
+        if K::destination_of(packet) != destination {
+            set_end::<K>(packet, End::Destination, destination);
+        }
+        set_end::<K>(packet, End::Source, source);
     }
-    set_end::<K>(packet, End::Source, source);
     context.counters.add(Metric::MappedIn, 1);
 }
 
@@ -275,7 +279,7 @@ impl<P: Port> Nodes<P> {
         let mut onward = DecryptedBurst::new();
         // Without rules, this check per burst is their only cost.
         if context.tables.access.is_enforced() {
-            if !context.tables.versions.has_only_policies {
+            if !context.tables.routes.is_empty() {
                 prefetch_routes(context.tables, burst);
             }
             self.accept::<true>(context, places, burst, &mut onward);
@@ -453,18 +457,17 @@ impl<P: Port> Nodes<P> {
         if let Some(allow) = allow {
             self.enforce_rules(context, place, allow, &finished, buf.bytes())?;
         }
-        let seed = context.tables.flow_seed;
         match finished {
             Finished::V4(opened) => {
                 if let Some(passed) = self.arrive(context, spi, buf, &opened, packet.ecn, shared)? {
-                    onward.v4.add(passed, &self.v4.flows, seed);
+                    onward.v4.add(passed, &self.v4.flows, context.tables);
                 }
             }
             Finished::V6(opened) => {
                 let ecn = packet.ecn;
                 let passed = self.arrive_v6(context, spi, buf, &opened, ecn, identification)?;
                 if let Some(passed) = passed {
-                    onward.v6.add(passed, &self.v6.flows, seed);
+                    onward.v6.add(passed, &self.v6.flows, context.tables);
                 }
             }
         }

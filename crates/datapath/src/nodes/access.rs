@@ -21,21 +21,21 @@ use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{OutboundPacket, Places};
 use crate::nodes::outer::Extras;
 use crate::nodes::source_check::{check_scope, check_site, check_sources, is_only_source};
-use crate::state::allowed::Allowed;
+use crate::state::allowed::{Allowed, MappedFlow};
 use crate::state::key::Key;
 use crate::state::sad::Outbound;
 use crate::state::shift::Shift;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{
-    AccessRule, AddressRange, AllowList, DropReason, InboundSa, LocalMaps, Opened, Spi,
-    TrafficSelector,
+    AccessRule, AddressRange, AllowList, DropReason, InboundSa, Opened, Spi, TrafficSelector,
 };
 use holdfast_packet::address_translation::{End, change_address};
 use holdfast_packet::rewrite::set_address;
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, IpFlow, PacketBuf, Port, ethernet, ipv4, ipv6};
 use std::convert::identity;
 use std::net::IpAddr;
+use std::num::NonZeroU16;
 
 /// The length of an IPv6 header and a Fragment header, in bytes.
 const FRAGMENT_HEADERS_LEN_V6: usize = ipv6::HEADER_LEN + 8;
@@ -95,7 +95,7 @@ pub(crate) fn passing<K: Inner>(
     let (flow, allowed) = if !rules.is_mapped() {
         (unmapped, if is_routed { Allowed::Routed } else { Allowed::Unchanged })
     } else {
-        if rules.local.hides(destination) || rules.local.is_shared(destination) {
+        if rules.local.hides(destination) {
             return None;
         }
         // The selectors of a site lie behind two pointers, so the verdict includes their check.
@@ -108,10 +108,15 @@ pub(crate) fn passing<K: Inner>(
             ..TrafficSelector::any_of(K::range(shift.ends()))
         };
         selects_all_sources = sa.selectors().remote.iter().any(|it| it.covers(&sources));
-        let flow = flow.with_source(shift.apply(flow.addresses().0)?);
-        let inside = with_inside_destination(rules.local, flow);
-        let maps_destination = inside.is_some();
-        (inside.unwrap_or(flow).into_flow(), Allowed::Mapped { shift, maps_destination, is_routed })
+        let (destination, shared_port) = if rules.local.is_shared(destination) {
+            let host = tables.inside_host(sa.spi(), rules.local, *{ flow }.as_v4()?)?;
+            (IpAddr::V4(*host.ip()), Some(NonZeroU16::new(host.port())?))
+        } else {
+            (rules.local.to_inside(destination).unwrap_or(destination), None)
+        };
+        let destination = K::bits(AddressRange::only(destination).ends().0);
+        let mapped = MappedFlow { shift, destination, shared_port, is_routed };
+        (mapped.apply(&flow)?.into_flow(), Allowed::Mapped(mapped))
     };
     let at_most = match rules.scope {
         Some(scope) if scope.width(&flow).is_none() => return None,
@@ -127,13 +132,6 @@ pub(crate) fn passing<K: Inner>(
     }
     let is_allowed = allows(tables, allow, &flow, false) && allows(tables, allow, &flow, true);
     is_allowed.then_some((Passing::Flow, allowed))
-}
-
-/// Returns a flow from a peer with its inside destination, if that is mapped one-to-one.
-#[inline(never)]
-pub(crate) fn with_inside_destination<K: Key>(local: &LocalMaps, flow: K) -> Option<K> {
-    let inside = local.to_inside(flow.into_flow().addresses().1)?;
-    Some(flow.with_destination(K::bits(AddressRange::only(inside).ends().0)))
 }
 
 /// Returns the translation of the remote range that holds `source`, for an SA with mapped prefixes.
@@ -294,11 +292,6 @@ impl<P: Port> Nodes<P> {
             let outbound = place.and_then(|place| self.sad.outbound_mut(place));
             let outbound = outbound.filter(|it| it.outer.extras().has(Extras::MAPPED));
             let Some(Outbound { outer, .. }) = outbound else { continue };
-            if outer.extras().has(Extras::MAPPED_LOCAL) {
-                let spi = outer.id();
-                count += self.unmap_both(context, spi, packets);
-                continue;
-            }
             for buf in packets.iter_mut().filter_map(|packet| packet.buf.as_mut()) {
                 count += 1;
                 let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
@@ -317,29 +310,6 @@ impl<P: Port> Nodes<P> {
             }
         }
         context.counters.add(Metric::MappedOut, count);
-    }
-
-    /// Translates both addresses of the outbound packets of an SA with `map_local`, and returns the
-    /// number of packets.
-    #[inline(never)]
-    fn unmap_both(
-        &mut self,
-        context: &Context<'_>,
-        spi: Spi,
-        packets: &mut [OutboundPacket<P::Buf>],
-    ) -> u64 {
-        let Some(mapping) = context.tables.access.mapping(spi) else { return 0 };
-        let mut count = 0;
-        for OutboundPacket { buf, .. } in packets {
-            *buf =
-                buf.take().and_then(|it| self.map_local_source(context, spi, &mapping.local, it));
-            count += u64::from(buf.is_some());
-            if let Some(buf) = buf.as_mut().filter(|_| !mapping.maps.is_empty()) {
-                let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
-                change_address(packet, End::Destination, |address| mapping.peer_address(address));
-            }
-        }
-        count
     }
 
     /// Checks the packet that the SA at `place` has decrypted in `esp` against its access rules. A

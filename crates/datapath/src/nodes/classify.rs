@@ -71,6 +71,7 @@ pub(crate) struct InnerPacket {
 
 impl InnerPacket {
     /// Returns the flow and metadata of a validated IPv4 packet.
+    #[inline]
     pub(crate) fn of(packet: &ipv4::View<'_>) -> Result<(PackedFlow, Self), DropReason> {
         let flow = FlowKey::of(packet).ok_or(DropReason::Ipv4Malformed)?;
         let inner = Self {
@@ -319,19 +320,15 @@ pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> 
 }
 
 /// Returns the flow and metadata of a fast-path IPv4 packet from inside that is sent to our MAC
-/// address `own` and is to be encrypted. On `None`, the caller falls back to [`from_inside`], all
-/// of whose checks are also made here.
+/// address `own`. On `None`, the caller falls back to [`from_inside`], all of whose checks are also
+/// made here, except that for the inside address.
 #[inline]
 pub(crate) fn fast_path_packet(
     frame: &[u8],
     own: PackedMac,
-    tables: &Tables,
     lease: LeaseState,
 ) -> Option<(PackedFlow, InnerPacket)> {
-    let packet = FastPathHeader::in_frame(frame, own)?;
-    if packet.destination == tables.inside || lease != LeaseState::Valid {
-        return None;
-    }
+    let packet = FastPathHeader::in_frame(frame, own).filter(|_| lease == LeaseState::Valid)?;
     let has_flag =
         || PackedFlow::may_open_or_close(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
     let inner = InnerPacket {

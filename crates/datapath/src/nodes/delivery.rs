@@ -6,20 +6,22 @@
 
 use crate::control::counters::Metric;
 use crate::control::tables::{Keeps, Tables, TargetDelivery, TargetEntry};
+use crate::nat::Found;
 use crate::nodes::distribute::Passed;
 use crate::nodes::fragmentation::TooLong;
 use crate::nodes::icmp_errors::IcmpErrorKind;
-use crate::nodes::inner::{Connections, Inner, Parts};
+use crate::nodes::inner::{Connections, Inner, OPENS_OR_CLOSES, Parts};
 use crate::nodes::io::Io;
 use crate::state::flows::{FlowTable, TARGETS_MAX, TargetNumber};
 use crate::state::mark::{Marker, mark_overhead};
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ethernet::{self, HEADER_LEN};
+use holdfast_packet::napt::Plain;
 use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::rewrite::set_port;
-use holdfast_packet::{MacAddr, PackedFlow, PacketBuf, Port, Side, ipv4};
-use std::net::{IpAddr, Ipv4Addr};
+use holdfast_packet::{MacAddr, PacketBuf, Port, Side, ipv4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 /// The changes that turn a decrypted packet into a frame for one backend.
 #[derive(Debug, Clone, Copy)]
@@ -113,6 +115,7 @@ impl Rewrite {
 }
 
 /// Returns the Ethernet header for a frame to the inside network.
+#[inline]
 pub(crate) fn link(tables: &Tables, destination: MacAddr, ether_type: u16) -> [u8; HEADER_LEN] {
     ethernet::Repr { destination, source: tables.inside_mac, ether_type }.bytes()
 }
@@ -181,6 +184,12 @@ impl Rewrites {
     #[inline(always)]
     fn get(&self, number: TargetNumber) -> Option<&Rewrite> {
         self.records.get(number.index())?.as_ref()
+    }
+
+    /// Returns whether a backend has NAT delivery, and keeps its flows of `protocol`.
+    #[inline(always)]
+    pub(crate) fn has_nat(&self, number: TargetNumber, protocol: u8) -> bool {
+        self.get(number).and_then(|it| it.nat).is_some_and(|(_, keeps)| keeps.includes(protocol))
     }
 
     #[cold]
@@ -270,30 +279,34 @@ impl<P: Port> Nodes<P> {
         Some(buf)
     }
 
-    /// Sends packets like [`Self::deliver_known`] if their `known` backend has NAT delivery.
-    pub(crate) fn deliver_known_by_nat(
+    /// Sends packets like [`Self::deliver_link_only`] to a backend with NAT delivery, if their flow's
+    /// mapping was `found` and is for that backend.
+    #[inline(always)]
+    pub(crate) fn deliver_mapped(
         &mut self,
         context: &Context<'_>,
-        (flow, connection): (PackedFlow, PackedFlow),
-        known: Option<TargetNumber>,
+        number: TargetNumber,
+        found: Option<Found<'_>>,
         packets: &mut impl Iterator<Item = P::Buf>,
         count: &mut u64,
     ) -> Option<P::Buf> {
-        let record = known.and_then(|number| self.v4.rewrites.get(number)).copied();
-        let nat =
-            record.and_then(|it| it.nat).filter(|(_, keeps)| keeps.includes(connection.protocol()));
-        let (Some(rewrite), Some((target, _))) = (record, nat) else { return packets.next() };
+        let (Some(found), Some(&rewrite)) = (found, self.v4.rewrites.get(number)) else {
+            return packets.next();
+        };
+        let Some((target, _)) = rewrite.nat.filter(|(target, _)| *target == found.target()) else {
+            return packets.next();
+        };
         for mut buf in packets {
-            if rewrite
-                .is_exception::<PackedFlow>(buf.bytes(), flow.protocol() == ipv4::PROTOCOL_TCP)
-            {
+            let fits = buf.packet_len() <= usize::from(rewrite.largest);
+            let plain = Plain::of(buf.bytes_mut());
+            let Some(mut plain) = plain.filter(|it| fits && it.tcp_flags() & OPENS_OR_CLOSES == 0)
+            else {
                 return Some(buf);
-            }
-            if let Some(port) = rewrite.port {
-                use_target_port::<PackedFlow>(buf.bytes_mut(), port);
-            }
-            let passed = Passed { buf, flow, connection };
-            *count += u64::from(self.deliver_by_nat(context, passed, target, &rewrite.link));
+            };
+            found.hide_source(&mut plain);
+            let port = rewrite.port.unwrap_or(plain.flow().key().dst_port);
+            plain.set(End::Destination, SocketAddrV4::new(target, port));
+            *count += u64::from(self.send_linked(context, buf, &rewrite.link));
         }
         None
     }

@@ -1,18 +1,48 @@
-//! Node: sends each decrypted packet to the target (backend) of its flow. `balance` chooses the
-//! target of a new flow, and `delivery` rewrites the packets.
+//! Node: sends each decrypted packet on its way: to a target (backend), a host on or beyond the inside
+//! network, or another peer.
+//!
+//! ```text
+//!   destination --service--> flow table --> backend --[NAT delivery]--.
+//!               --host-----> next hop --------------[source NAT]------+--> inside port
+//!               --peer-----> `hub` --> `outbound`
+//! ```
+//!
+//! Each step runs for the whole burst, and prefetches what the next one reads. `balance` chooses the
+//! target of a new flow, `delivery` and `routing` rewrite the packets, and `nat` finds the mappings.
 
 use crate::control::counters::Metric;
+use crate::control::tables::Tables;
+use crate::nat::{Hidden, Request, SearchId, Searches};
 use crate::nodes::balance::role_of;
 use crate::nodes::classify::from_local;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Connections, Inner};
+use crate::nodes::outbound::OutboundBurst;
 use crate::nodes::too_big::clamp;
+use crate::state::destinations::{Destination, SourceNat};
 use crate::state::flows::{FlowTable, TargetNumber};
 use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
-use holdfast_packet::{BURST, FlowKey, PackedFlow, PackedFlowV6, PacketBuf, Port, ipv4};
+use holdfast_packet::{BURST, FlowKey, MacAddr, PackedFlow, PackedFlowV6, PacketBuf, Port, ipv4};
+
+/// The way of one run of decrypted packets.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Way {
+    /// The flow is for a service, and has this backend if it is in the flow table.
+    Backend(Option<TargetNumber>),
+    /// The flow's backend has NAT delivery.
+    NatDelivery(TargetNumber, SearchId),
+    /// The flow is routed to this neighbour, untranslated.
+    Hop(MacAddr),
+    /// The flow is routed to this neighbour with source NAT.
+    SourceNat(MacAddr, SearchId),
+    /// The flow is for an address behind another tunnel.
+    Peer,
+    /// Each packet is examined by itself.
+    Examine,
+}
 
 /// A decrypted packet on the slow path.
 #[derive(Debug)]
@@ -51,7 +81,7 @@ pub(crate) struct ForwardingKey<K> {
 pub(crate) struct DecryptedPackets<B, K = PackedFlow> {
     pub(crate) packets: ArrayVec<B, BURST>,
     pub(crate) forwarding_keys: Runs<ForwardingKey<K>>,
-    /// The flow table hash for each run of consecutive decrypted packets of one connection.
+    /// The flow table hash for each run of packets of one connection, if that may be for a service.
     pub(crate) hashes: ArrayVec<u64, BURST>,
     /// The addresses and ports in the own headers of those decrypted packets that are load-balanced
     /// as part of another flow, such as ICMP errors, in packet order.
@@ -69,14 +99,17 @@ impl<B, K: Inner> DecryptedPackets<B, K> {
         }
     }
 
-    /// Adds a packet that is load-balanced by its own flow, and prefetches the flow's entry in
-    /// `table`.
+    /// Adds a packet that is load-balanced by its own flow. Prefetches the flow's entry in `table` if
+    /// the flow may be for a service.
     #[inline(always)]
-    pub(crate) fn push(&mut self, flow: K, buf: B, table: &FlowTable<K>, seed: u64) {
+    pub(crate) fn push(&mut self, flow: K, buf: B, table: &FlowTable<K>, tables: &Tables) {
         self.packets.push(buf);
         if self.forwarding_keys.extend(ForwardingKey { connection: flow, has_flow: false }, 1) {
-            let hash = flow.quick_hash(seed);
-            table.prefetch_set(hash);
+            let mut hash = 0;
+            if flow.is_for_first_service(tables) || tables.versions.has_more_services {
+                hash = flow.quick_hash(tables.flow_seed);
+                table.prefetch_set(hash);
+            }
             self.hashes.push(hash);
         }
     }
@@ -90,15 +123,15 @@ impl<B, K: Inner> DecryptedPackets<B, K> {
 
     /// Adds any decrypted packet to the burst that awaits forwarding, including one that is not
     /// load-balanced by its own flow, such as an ICMP error.
-    pub(crate) fn add(&mut self, passed: Passed<B, K>, table: &FlowTable<K>, seed: u64) {
+    pub(crate) fn add(&mut self, passed: Passed<B, K>, table: &FlowTable<K>, tables: &Tables) {
         let Passed { buf, flow, connection } = passed;
         if flow == connection {
-            return self.push(flow, buf, table, seed);
+            return self.push(flow, buf, table, tables);
         }
         self.packets.push(buf);
         self.flows.push(flow);
         self.forwarding_keys.add(ForwardingKey { connection, has_flow: true });
-        self.hashes.push(connection.quick_hash(seed));
+        self.hashes.push(connection.quick_hash(tables.flow_seed));
     }
 
     /// Returns the burst's decrypted packets in the order in which they were added.
@@ -150,85 +183,150 @@ impl<P: Port> Nodes<P> {
         self.distribute_held_fragments(context);
     }
 
-    /// Sends each decrypted packet in `onward` to the target (backend) of its connection, and
-    /// leaves `onward` empty.
+    /// Sends each decrypted packet in `onward` on its way, and leaves `onward` empty.
     #[inline(never)]
     pub(crate) fn distribute<K: Inner>(
         &mut self,
         context: &Context<'_>,
         onward: &mut DecryptedPackets<P::Buf, K>,
     ) {
-        if context.tables.versions.translates_requests && self.translate_requests(context, onward) {
-            return;
-        }
         let DecryptedPackets { packets, forwarding_keys, hashes, flows } = onward;
-        let mut known = ArrayVec::new();
-        self.find_targets(context, forwarding_keys, hashes, &mut known);
-        let mut count = 0;
+        if !context.tables.mapped_ports.is_empty() {
+            context.map_ports_in(packets);
+        }
+        let (mut ways, mut requests) = (ArrayVec::new(), ArrayVec::new());
+        self.find_ways(context, forwarding_keys, hashes, &mut ways, &mut requests);
+        let mut searches = Searches::new();
+        if !requests.is_empty() {
+            context.tables.find_mappings(&mut requests, &mut ways, &mut searches);
+        }
+        let (mut count, mut to_peers) = (0, OutboundBurst::new());
         let (mut packets, mut flows) = (packets.drain(..), flows.drain(..));
-        let found = hashes.drain(..).zip(known.iter().copied());
-        for ((ForwardingKey { connection, has_flow }, len), (hash, known)) in
-            forwarding_keys.iter().zip(found)
+        for ((ForwardingKey { connection, has_flow }, len), (hash, way)) in
+            forwarding_keys.iter().zip(hashes.iter().zip(&ways))
         {
             let mut packets = packets.by_ref().take(len);
+            let (flow, rest, sent) = (&connection, &mut packets, &mut count);
+            let left = match *way {
+                Way::Backend(known) => self.deliver_link_only(flow, known, rest, sent),
+                Way::NatDelivery(number, search) => {
+                    self.deliver_mapped(context, number, searches.found(search), rest, sent)
+                }
+                Way::Hop(mac) => self.route_plain(context, flow, mac, rest, sent),
+                Way::SourceNat(mac, search) => {
+                    self.route_mapped(context, mac, searches.found(search), rest, sent)
+                }
+                Way::Peer | Way::Examine => rest.next(),
+            };
+            let Some(first) = left else { continue };
             let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
-            if !flow.is_served(context.tables) {
-                count += self.route_inside(context, &flow, &connection, packets);
-            } else if let Some(next) =
-                self.deliver_link_only(&flow, known, &mut packets, &mut count)
-            {
-                count += self.forward_run(context, (flow, connection), hash, known, next, packets);
-            }
+            count += match *way {
+                Way::Backend(known) => {
+                    self.forward_run(context, (flow, connection), *hash, known, first, packets)
+                }
+                way => {
+                    let first = Passed { buf: first, flow, connection };
+                    self.examine_run(context, way, *hash, first, packets, &mut to_peers)
+                }
+            };
         }
         forwarding_keys.clear();
+        hashes.clear();
         context.counters.add(Metric::Opened, count);
+        if !to_peers.is_empty() {
+            self.outbound(context, &mut to_peers, Origin::Port);
+        }
         if !self.too_long.is_empty() {
             self.fragment_and_send(context);
         }
     }
 
-    /// Runs the optional steps before load balancing, and returns whether they have sent the whole
-    /// burst. This is out of line, so that bursts without them keep their registers.
-    #[cold]
-    #[inline(never)]
-    fn translate_requests<K: Inner>(
-        &mut self,
-        context: &Context<'_>,
-        onward: &mut DecryptedPackets<P::Buf, K>,
-    ) -> bool {
-        let tables = context.tables;
-        if tables.access.book().forwards_to_peers() {
-            self.forward_to_peers(context, onward);
-        }
-        if !tables.mapped_ports.is_empty() {
-            context.map_ports_in(onward.inner_packets());
-        }
-        let Some(onward) = K::burst_as_v4(onward).filter(|_| tables.nat.is_on()) else {
-            return false;
-        };
-        self.distribute_with_nat(context, onward);
-        true
-    }
-
-    /// Appends each connection's known target (backend) from the flow table, if any, to `known`.
-    /// Each step is a separate loop, so that the CPU works on the next connections while it waits
-    /// for memory.
+    /// Appends the way of each run to `ways`. A run that may need stateful NAT gets a slow way for now,
+    /// and an entry in `requests`.
     #[inline]
-    fn find_targets<K: Inner>(
+    fn find_ways<K: Inner>(
         &mut self,
         context: &Context<'_>,
         forwarding_keys: &Runs<ForwardingKey<K>>,
         hashes: &[u64],
-        known: &mut ArrayVec<Option<TargetNumber>, BURST>,
+        ways: &mut ArrayVec<Way, BURST>,
+        requests: &mut ArrayVec<Request, BURST>,
     ) {
-        self.refresh_rewrites::<K>(context.tables);
-        let Connections { flows, .. } = K::parts(self).connections;
+        let tables = context.tables;
+        self.refresh_rewrites::<K>(tables);
+        let Connections { flows, rewrites, destinations, .. } = K::parts(self).connections;
         if FlowTable::<K>::NEEDS_TWO_STEPS {
             hashes.iter().for_each(|hash| flows.prefetch_flow(*hash));
         }
-        for (forwarding_key, hash) in forwarding_keys.keys().zip(hashes) {
-            known.push(flows.lookup(*hash, &forwarding_key.connection.words(), context.now));
+        let delivers_by_nat = tables.versions.delivers_by_nat;
+        for (ForwardingKey { connection, has_flow }, hash) in forwarding_keys.keys().zip(hashes) {
+            let destination = if has_flow {
+                Destination::Other
+            } else if connection.is_for_first_service(tables) {
+                Destination::Service
+            } else {
+                destinations.look_up(tables, &connection)
+            };
+            let run = ways.len();
+            match destination {
+                Destination::Service => {
+                    let known = flows.lookup(*hash, &connection.words(), context.now);
+                    if delivers_by_nat
+                        && let Some(number) = known
+                        && rewrites.has_nat(number, connection.protocol())
+                    {
+                        Request::add(requests, tables, run, connection, Hidden::Backend(number));
+                    }
+                    ways.push(Way::Backend(known));
+                }
+                Destination::Hop(mac, nat)
+                    if nat != SourceNat::Never && tables.nat.hides_peers() =>
+                {
+                    Request::add(requests, tables, run, connection, Hidden::Hop(mac, nat));
+                    ways.push(Way::Examine);
+                }
+                Destination::Hop(mac, _) => ways.push(Way::Hop(mac)),
+                Destination::Peer => {
+                    connection.prefetch_policy(&tables.spd);
+                    connection.reversed().prefetch_policy(&tables.spd);
+                    ways.push(Way::Peer);
+                }
+                Destination::Other => ways.push(Way::Examine),
+            }
         }
+    }
+
+    /// Handles `first` and the following packets of its run, whatever they need. Adds those for other
+    /// peers to `to_peers`, and returns the number sent to the inside network.
+    #[inline(never)]
+    fn examine_run<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        way: Way,
+        hash: u64,
+        Passed { buf, flow, connection }: Passed<P::Buf, K>,
+        rest: impl Iterator<Item = P::Buf>,
+        to_peers: &mut OutboundBurst<P::Buf, K>,
+    ) -> u64 {
+        let (tables, key) = (context.tables, connection.into_flow());
+        let onward = match way {
+            Way::Peer => tables.onward_sa_to_peer(&key),
+            _ => tables.onward_sa(&key),
+        };
+        if onward.is_none() && flow.is_served(tables) {
+            let known = self.lookup(context, &connection, hash);
+            return self.forward_run(context, (flow, connection), hash, known, buf, rest);
+        }
+        let mut count = 0;
+        for buf in std::iter::once(buf).chain(rest) {
+            match onward {
+                Some(verdict) => self.forward_to_peer(context, buf, verdict, to_peers),
+                None => {
+                    count += u64::from(self.route_any(context, Passed { buf, flow, connection }))
+                }
+            }
+        }
+        count
     }
 
     /// Forwards `first` and the following packets of its flow to their target (backend), and returns

@@ -21,7 +21,7 @@ use holdfast_packet::{PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet,
 fn closed_by<K: Inner>(context: &Context<'_>, packet: &[u8]) -> Option<(K, Closed)> {
     let closed = Closed::of(K::tcp_flags(packet)?, Closed::ByTarget)?;
     let (mut reply, _) = K::parse_packet(packet).ok()?;
-    if context.tables.nat.is_on()
+    if context.tables.nat.hides_peers()
         && let Some(reply) = reply.as_v4()
     {
         *reply = context.tables.nat.restored_flow(*reply).unwrap_or(*reply);

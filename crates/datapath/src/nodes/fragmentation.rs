@@ -194,7 +194,7 @@ impl<P: Port> Nodes<P> {
             if let Some(buf) = buf {
                 let passed = Passed { buf, flow, connection };
                 let flows = &K::parts(self).connections.flows;
-                burst.add(passed, flows, context.tables.flow_seed);
+                burst.add(passed, flows, context.tables);
             }
             if burst.is_full() {
                 self.distribute(context, &mut burst);

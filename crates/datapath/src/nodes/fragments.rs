@@ -198,7 +198,9 @@ impl<P: Port> Nodes<P> {
             let Connections { fragments, flows, .. } = K::parts(self).connections;
             let Some((datagram, (buf, flow))) = fragments.pop_ready() else { break };
             match fragments.find(&datagram, now, seed).map(|known| known.connection) {
-                Some(connection) => onward.add(Passed { buf, flow, connection }, flows, seed),
+                Some(connection) => {
+                    onward.add(Passed { buf, flow, connection }, flows, context.tables)
+                }
                 None => context.drop_packet(DropReason::FragmentAlone),
             }
             if onward.is_full() {

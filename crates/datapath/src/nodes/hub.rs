@@ -14,24 +14,24 @@ use crate::control::counters::Metric;
 use crate::control::tables::{SaRef, Tables};
 use crate::nodes::acquire::awaited;
 use crate::nodes::delivery::{link, put_link};
-use crate::nodes::distribute::{DecryptedPackets, ForwardingKey, Passed};
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Inner, packet_in};
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
 use crate::nodes::source_check::is_same_peer;
-use crate::worker::{Context, Nodes, Origin};
-use arrayvec::ArrayVec;
+use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
-use holdfast_packet::{BURST, Flow, PacketBuf, Port, ethernet, ipv4, ipv6};
+use holdfast_packet::{Flow, PacketBuf, Port, ethernet, ipv4, ipv6};
 
 impl Tables {
     /// Returns the SA on which a flow from a peer goes on to another peer, or the reason why it
     /// cannot. Returns `None` if the flow goes to the inside network.
     pub(crate) fn onward_sa(&self, flow: &Flow) -> Option<Result<SaRef, DropReason>> {
+        self.is_peer_address(flow.addresses().1).then(|| self.onward_sa_to_peer(flow))?
+    }
+
+    /// Returns [`onward_sa`](Self::onward_sa) for a flow whose destination is a peer's address.
+    pub(crate) fn onward_sa_to_peer(&self, flow: &Flow) -> Option<Result<SaRef, DropReason>> {
         let (_, destination) = flow.addresses();
-        if !self.is_peer_address(destination) {
-            return None;
-        }
         // A new SA can decrypt before the tables say whether its peer's packets are forwarded.
         let Some(from) = self.policy(&flow.reversed()) else {
             return Some(Err(DropReason::NoPolicy));
@@ -46,42 +46,22 @@ impl Tables {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Takes the packets for other peers out of a decrypted burst, and encrypts them.
-    #[inline(never)]
-    pub(crate) fn forward_to_peers<K: Inner>(
+    /// Adds a packet for another peer to `outgoing`, unless its [`Tables::onward_sa`] is an error.
+    #[inline]
+    pub(crate) fn forward_to_peer<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        onward: &mut DecryptedPackets<P::Buf, K>,
+        buf: P::Buf,
+        onward: Result<SaRef, DropReason>,
+        outgoing: &mut OutboundBurst<P::Buf, K>,
     ) {
-        let tables = context.tables;
-        let verdict = |key: ForwardingKey<K>| tables.onward_sa(&key.connection.into_flow());
-        let verdicts: ArrayVec<_, BURST> = onward.forwarding_keys.keys().map(verdict).collect();
-        if verdicts.iter().all(Option::is_none) {
-            return;
+        if let Err(reason) = onward {
+            return self.refuse_forwarding::<K>(context, buf, reason);
         }
-        let DecryptedPackets { packets, forwarding_keys, flows, .. } =
-            std::mem::replace(onward, DecryptedPackets::new());
-        let (mut packets, mut flows) = (packets.into_iter(), flows.into_iter());
-        let mut outgoing = OutboundBurst::new();
-        for ((ForwardingKey { connection, has_flow }, len), verdict) in
-            forwarding_keys.iter().zip(verdicts)
-        {
-            let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
-            for buf in packets.by_ref().take(len) {
-                match verdict {
-                    None => {
-                        let table = &K::parts(self).connections.flows;
-                        onward.add(Passed { buf, flow, connection }, table, tables.flow_seed);
-                    }
-                    Some(Ok(_)) => match self.turn_around::<K>(context, buf) {
-                        Ok((flow, packet)) => outgoing.push(flow, packet),
-                        Err(reason) => context.drop_packet(reason),
-                    },
-                    Some(Err(reason)) => self.refuse_forwarding::<K>(context, buf, reason),
-                }
-            }
+        match self.turn_around::<K>(context, buf) {
+            Ok((flow, packet)) => outgoing.push(flow, packet),
+            Err(reason) => context.drop_packet(reason),
         }
-        self.outbound(context, &mut outgoing, Origin::Port);
     }
 
     /// Turns a decrypted packet into a frame from the inside port.

@@ -5,12 +5,12 @@ use crate::control::events::EventSink;
 use crate::control::tables::{RateLimit, SaRef, Tables};
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::delivery::Rewrites;
-use crate::nodes::distribute::DecryptedPackets;
 use crate::nodes::fragmentation::FragmentDestination;
 use crate::nodes::fragments::FragmentTable;
 use crate::nodes::io::Io;
 use crate::nodes::outer::{FLOW_LABEL_BITS, TosAndDf};
 use crate::state::allowed::AllowedCache;
+use crate::state::destinations::Destinations;
 use crate::state::flows::FlowTable;
 use crate::state::key::Key;
 use crate::worker::{Nodes, Origin};
@@ -26,7 +26,7 @@ const TCP_SEQUENCE_AT: usize = 4;
 /// The offset of the flags in a TCP header.
 const TCP_FLAGS_AT: usize = 13;
 /// The TCP flags (SYN, FIN and RST) that the flow table tracks.
-const OPENS_OR_CLOSES: u8 = tcp::FLAG_SYN | tcp::FLAG_FIN | tcp::FLAG_RST;
+pub(crate) const OPENS_OR_CLOSES: u8 = tcp::FLAG_SYN | tcp::FLAG_FIN | tcp::FLAG_RST;
 
 /// A worker's flow table, fragment table and related caches for one IP version.
 #[derive(Debug)]
@@ -39,6 +39,7 @@ pub(crate) struct Connections<B, K: Key> {
     /// connections.
     pub(crate) overflows: RateLimit,
     pub(crate) allowed: AllowedCache<K>,
+    pub(crate) destinations: Destinations<K>,
 }
 
 impl<B, K: Key> Connections<B, K> {
@@ -51,6 +52,7 @@ impl<B, K: Key> Connections<B, K> {
             fragments: FragmentTable::new(),
             overflows: RateLimit::default(),
             allowed: AllowedCache::new(flows),
+            destinations: Destinations::new(flows),
         }
     }
 }
@@ -79,17 +81,18 @@ pub(crate) trait Inner: Key {
     fn as_v4(&mut self) -> Option<&mut PackedFlow> {
         None
     }
-    /// Returns the burst if it is IPv4.
-    #[inline]
-    fn burst_as_v4<B>(_: &mut DecryptedPackets<B, Self>) -> Option<&mut DecryptedPackets<B>> {
-        None
-    }
 
     fn protocol(&self) -> u8;
     #[must_use]
     fn reversed(&self) -> Self;
+    /// Returns whether the flow's destination is the first service address of its IP version.
+    fn is_for_first_service(&self, tables: &Tables) -> bool;
     /// Returns whether the flow's destination is a service address.
-    fn is_served(&self, tables: &Tables) -> bool;
+    #[inline]
+    fn is_served(&self, tables: &Tables) -> bool {
+        self.is_for_first_service(tables)
+            || tables.is_additional_service(self.into_flow().addresses().1)
+    }
 
     /// Prefetches the security policy of a flow; see [`Spd::prefetch`].
     fn prefetch_policy(&self, spd: &Spd<SaRef>);
@@ -204,11 +207,6 @@ impl Inner for PackedFlow {
     }
 
     #[inline]
-    fn burst_as_v4<B>(burst: &mut DecryptedPackets<B>) -> Option<&mut DecryptedPackets<B>> {
-        Some(burst)
-    }
-
-    #[inline]
     fn parts<P: Port>(nodes: &mut Nodes<P>) -> Parts<'_, P, Self> {
         let Nodes { v4: connections, io, events, .. } = nodes;
         Parts { connections, io, events }
@@ -225,8 +223,8 @@ impl Inner for PackedFlow {
     }
 
     #[inline]
-    fn is_served(&self, tables: &Tables) -> bool {
-        self.key().dst == tables.service || tables.is_additional_service(self.key().dst.into())
+    fn is_for_first_service(&self, tables: &Tables) -> bool {
+        self.key().dst == tables.service
     }
 
     #[inline]
@@ -364,9 +362,8 @@ impl Inner for PackedFlowV6 {
     }
 
     #[inline]
-    fn is_served(&self, tables: &Tables) -> bool {
+    fn is_for_first_service(&self, tables: &Tables) -> bool {
         tables.v6.is_some_and(|own| own.service == self.dst())
-            || tables.is_additional_service(self.dst().into())
     }
 
     #[inline]

@@ -1,10 +1,14 @@
 //! Node: dispatches frames received on the inside port.
 
+use crate::control::lease::LeaseState;
+use crate::nat::Reply;
 use crate::nodes::classify::{FromInside, fast_path_packet, fast_path_packet_v6, from_inside};
 use crate::nodes::io::finish_checksums;
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
+use holdfast_ipsec::DropReason;
+use holdfast_packet::napt::has_room_for_header;
 use holdfast_packet::{BURST, PackedFlowV6, PackedMac, PacketBuf, Port, Side, ethernet};
 
 impl<P: Port> Nodes<P> {
@@ -21,15 +25,10 @@ impl<P: Port> Nodes<P> {
         }
         let mut outgoing = OutboundBurst::new();
         let mut outgoing_v6 = OutboundBurst::new();
-        let translates = context.tables.versions.translates_replies;
-        if translates && context.tables.nat.is_on() {
-            self.take_nat_replies(context, burst, origin);
-        }
-        // A worker that hands a packet off has already translated its ports.
-        if translates && context.tables.translates_ports() && origin == Origin::Port {
-            self.classify_inside::<true>(context, burst, &mut outgoing, &mut outgoing_v6);
+        if context.tables.versions.translates_replies {
+            self.classify_inside::<true>(context, burst, origin, &mut outgoing, &mut outgoing_v6);
         } else {
-            self.classify_inside::<false>(context, burst, &mut outgoing, &mut outgoing_v6);
+            self.classify_inside::<false>(context, burst, origin, &mut outgoing, &mut outgoing_v6);
         }
         if !outgoing.is_empty() {
             self.outbound(context, &mut outgoing, origin);
@@ -39,33 +38,59 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Moves the packets to be encrypted to `outgoing` and `outgoing_v6`. With `PORTS`, replies from
-    /// a target port get their service's port.
+    /// Moves the packets to be encrypted to `outgoing` and `outgoing_v6`, each with its flow as the peer
+    /// sees it. `TRANSLATES` says whether there are target ports or NAT mappings.
     #[inline(always)]
-    fn classify_inside<const PORTS: bool>(
+    fn classify_inside<const TRANSLATES: bool>(
         &mut self,
         context: &Context<'_>,
         burst: &mut ArrayVec<P::Buf, BURST>,
+        origin: Origin,
         outgoing: &mut OutboundBurst<P::Buf>,
         outgoing_v6: &mut OutboundBurst<P::Buf, PackedFlowV6>,
     ) {
         let Context { tables, lease, .. } = *context;
+        let has_nat = TRANSLATES && tables.nat.hides_peers() && lease == LeaseState::Valid;
+        // A worker that hands a packet off has already translated its ports.
+        let has_ports = TRANSLATES && tables.translates_ports() && origin == Origin::Port;
+        if has_nat {
+            tables.nat.prefetch_replies(burst, tables.versions.delivers_by_nat);
+        }
         let (own, mut last, mut last_v6) = (PackedMac::from(tables.inside_mac), None, None);
         for mut buf in burst.drain(..) {
-            if let Some((mut flow, inner)) = fast_path_packet(buf.bytes(), own, tables, lease) {
-                if PORTS {
-                    flow = context.restore_service_port(&mut buf, flow, &mut last);
+            if let Some((flow, inner)) = fast_path_packet(buf.bytes(), own, lease) {
+                let flow = match if has_nat { tables.nat.reply(flow) } else { Reply::None } {
+                    Reply::Restored(flow) if has_room_for_header(flow.protocol(), inner.len) => {
+                        Some(flow)
+                    }
+                    Reply::Restored(_) => {
+                        context.drop_packet(DropReason::NatUnsupported);
+                        continue;
+                    }
+                    Reply::Unmapped => None,
+                    Reply::None if flow.key().dst == tables.inside => None,
+                    Reply::None if has_ports => {
+                        Some(context.restore_service_port(&mut buf, flow, &mut last))
+                    }
+                    Reply::None => Some(flow),
+                };
+                if let Some(flow) = flow {
+                    outgoing.push_and_prefetch(flow, OutboundPacket::new(buf, inner), &tables.spd);
+                    continue;
                 }
-                outgoing.push_and_prefetch(flow, OutboundPacket::new(buf, inner), &tables.spd);
             } else if let Some((mut flow, inner)) =
                 fast_path_packet_v6(buf.bytes(), own, tables, lease)
             {
-                if PORTS {
+                if has_ports {
                     flow = context.restore_service_port(&mut buf, flow, &mut last_v6);
                 }
                 outgoing_v6.push_and_prefetch(flow, OutboundPacket::new(buf, inner), &tables.spd);
-            } else {
-                self.other_from_inside(context, buf, PORTS, outgoing, outgoing_v6);
+                continue;
+            }
+            let other =
+                if has_nat { self.take_any_reply(context, buf, outgoing) } else { Some(buf) };
+            if let Some(buf) = other {
+                self.other_from_inside(context, buf, has_ports, outgoing, outgoing_v6);
             }
         }
     }

@@ -56,6 +56,8 @@ impl Guard {
 /// A port and the burst that is queued for transmission on it.
 struct Queue<P: Port> {
     port: P,
+    /// The MTU of the port, which packets would otherwise read with an indirect call.
+    mtu: u16,
     /// The network side (outside or inside) of the port, or `None` for the port to the target on
     /// this host.
     side: Option<Side>,
@@ -66,8 +68,8 @@ struct Queue<P: Port> {
 }
 
 impl<P: Port> Queue<P> {
-    const fn new(port: P, side: Option<Side>) -> Self {
-        Self { port, side, outgoing: ArrayVec::new_const(), retries: false }
+    fn new(port: P, side: Option<Side>) -> Self {
+        Self { mtu: port.mtu(), port, side, outgoing: ArrayVec::new_const(), retries: false }
     }
 
     /// Transmits the queued frames; the queue must not be empty. Frames that the port refuses are
@@ -190,7 +192,7 @@ impl<P: Port> Io<P> {
     /// Returns the MTU of the port to the target (backend server) on this host, or 0 if there is no
     /// such port.
     pub(crate) fn local_mtu(&self) -> usize {
-        self.local.as_ref().map_or(0, |local| local.queue.port.mtu().into())
+        self.local.as_ref().map_or(0, |local| local.queue.mtu.into())
     }
 
     /// Receives one burst of frames from the target (backend server) on this host.
@@ -208,7 +210,7 @@ impl<P: Port> Io<P> {
         let Some(LocalQueue { queue, .. }) = &mut self.local else {
             return self.counters.drop_packet(DropReason::NoTarget);
         };
-        let mtu = usize::from(queue.port.mtu());
+        let mtu = usize::from(queue.mtu);
         if frame.bytes().len() > ethernet::HEADER_LEN + mtu {
             return self.send_local_fragments(&frame, mtu);
         }
@@ -401,7 +403,10 @@ impl<P: Port> Io<P> {
     }
 
     pub(crate) fn mtu(&self, side: Side) -> usize {
-        usize::from(self.port(side).mtu())
+        usize::from(match side {
+            Side::Outside => self.outside.mtu,
+            Side::Inside => self.inside.mtu,
+        })
     }
 
     pub(crate) fn port(&self, side: Side) -> &P {

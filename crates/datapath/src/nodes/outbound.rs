@@ -3,7 +3,7 @@
 //! ```text
 //!   inner -> policy -> find SA -> prefetch, template current?
 //!         -> [transport: reassemble] -> [rate limits] -> check MTU and TTL, take sequence numbers
-//!         -> [NAT] -> [mapped prefixes] -> headers and trailer -> encrypt by cipher -> out
+//!         -> [NAT] -> [`map_local`] -> [`map_remote`] -> headers and trailer -> encrypt by cipher -> out
 //! ```
 //!
 //! All SAs take this one path. The nodes in brackets run only if an SA of the burst needs them; see
@@ -199,15 +199,20 @@ impl<P: Port> Nodes<P> {
         if extras.has(Extras::LIMITED) {
             self.enforce_outbound_limits(context, &places, outgoing);
         }
+        let has_nat = extras.has(Extras::NAT) && K::ETHER_TYPE == ethernet::TYPE_IPV4;
+        if has_nat {
+            context.tables.nat.prefetch_holders(named);
+        }
         let mut numbers = ArrayVec::new();
         self.number::<K>(context, &places, outgoing, origin, &mut numbers);
-        if extras.has(Extras::NAT.and(Extras::MAPPED)) {
-            if extras.has(Extras::NAT) && K::ETHER_TYPE == ethernet::TYPE_IPV4 {
-                self.restore_replies(context, &places, outgoing);
-            }
-            if extras.has(Extras::MAPPED) {
-                self.unmap_destinations::<K>(context, &places, outgoing);
-            }
+        if has_nat {
+            self.restore_replies(context, &places, outgoing);
+        }
+        if extras.has(Extras::MAPPED_LOCAL) {
+            self.map_local_sources::<K>(context, &places, outgoing);
+        }
+        if extras.has(Extras::MAPPED) {
+            self.unmap_destinations::<K>(context, &places, outgoing);
         }
         let is_shared = self.sharing.is_active
             && self.share_outbound::<K>(context, &places, &mut numbers, outgoing, extras);

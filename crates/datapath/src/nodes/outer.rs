@@ -142,9 +142,10 @@ impl Extras {
     pub(crate) const SEPARATE_INTEGRITY: Self = Self(1);
     pub(crate) const TRANSPORT: Self = Self(2);
     pub(crate) const LIMITED: Self = Self(4);
+    /// The SA has `map_remote`.
     pub(crate) const MAPPED: Self = Self(8);
     pub(crate) const NAT: Self = Self(64);
-    /// The SA has `map_local`, which implies [`Self::MAPPED`].
+    /// The SA has `map_local`.
     pub(crate) const MAPPED_LOCAL: Self = Self(128);
     /// The flags that say for which IP version [`Outer::shift`] is valid.
     const SHIFTS: [Self; 2] = [Self(16), Self(32)];
@@ -229,8 +230,8 @@ impl Outer {
             .only_if(sa.has_separate_integrity())
             .and(Extras::TRANSPORT.only_if(sa.is_transport()))
             .and(Extras::LIMITED.only_if(sa.limiter().is_some()))
-            .and(Extras::NAT.only_if(tables.nat.is_on()))
-            .and(Extras::MAPPED.only_if(mapping.is_some()))
+            .and(Extras::NAT.only_if(tables.nat.hides_peers()))
+            .and(Extras::MAPPED.only_if(mapping.is_some_and(|it| !it.maps.is_empty())))
             .and(Extras::MAPPED_LOCAL.only_if(mapping.is_some_and(|it| !it.local.is_empty())));
         let (protocol, mut udp) = match sa.encapsulation() {
             Encapsulation::Esp => (ipv4::PROTOCOL_ESP, [0; udp::HEADER_LEN]),

@@ -12,6 +12,7 @@
 use crate::control::counters::Metric;
 use crate::control::tables::RateLimit;
 use crate::nodes::delivery::{link, put_link};
+use crate::nodes::distribute::Passed;
 use crate::nodes::fragmentation::TooLong;
 use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::Inner;
@@ -44,31 +45,62 @@ impl UnreachableLimiter {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Routes the packets of one flow to an inside host or router, without load balancing, and
-    /// returns the number sent.
+    /// Sends packets of `flow` to the neighbour `mac` as long as they need only an Ethernet header, and
+    /// adds their number to `count`. Returns the first packet that needs more, unchanged.
+    #[inline(always)]
+    pub(crate) fn route_plain<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        flow: &K,
+        mac: MacAddr,
+        packets: &mut impl Iterator<Item = P::Buf>,
+        count: &mut u64,
+    ) -> Option<P::Buf> {
+        let (link, largest) = (link(context.tables, mac, K::ETHER_TYPE), self.io.mtu(Side::Inside));
+        let is_tcp = flow.protocol() == ipv4::PROTOCOL_TCP;
+        for mut buf in packets {
+            if buf.packet_len() > largest
+                || is_tcp && K::may_open(buf.bytes())
+                || put_link(&mut buf, &link).is_err()
+            {
+                return Some(buf);
+            }
+            self.io.send(Side::Inside, buf);
+            context.counters.add(Metric::Routed, 1);
+            *count += 1;
+        }
+        None
+    }
+
+    /// Routes any packet, with source NAT if its peer has that. Returns whether it was sent.
+    pub(crate) fn route_any<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        mut passed: Passed<P::Buf, K>,
+    ) -> bool {
+        match (passed.flow.as_v4(), passed.connection.as_v4()) {
+            (Some(&mut flow), Some(&mut connection)) if context.tables.nat.hides_peers() => {
+                self.route_with_nat(context, Passed { buf: passed.buf, flow, connection })
+            }
+            _ => self.route_inside(context, passed),
+        }
+    }
+
+    /// Routes any packet to an inside host or router, untranslated. Returns whether it was sent.
     #[inline(never)]
     pub(crate) fn route_inside<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        flow: &K,
-        connection: &K,
-        packets: impl Iterator<Item = P::Buf>,
-    ) -> u64 {
+        Passed { buf, flow, connection }: Passed<P::Buf, K>,
+    ) -> bool {
         let (_, destination) = flow.into_flow().addresses();
-        let mac_address = self.inside_next_hop_mac(context, &connection.into_flow(), destination);
-        let mut count = 0;
-        for buf in packets {
-            let went = match mac_address {
-                Ok(mac_address) => self.route(context, buf, flow, connection, mac_address),
-                Err(reason) => self.refuse(context, &buf, reason),
-            };
-            match went {
-                Ok(sent) => count += u64::from(sent),
-                Err(reason) => context.drop_packet(reason),
-            }
-        }
-        context.counters.add(Metric::Routed, count);
-        count
+        let went = match self.inside_next_hop_mac(context, &connection.into_flow(), destination) {
+            Ok(mac_address) => self.route(context, buf, &flow, &connection, mac_address),
+            Err(reason) => self.refuse(context, &buf, reason),
+        };
+        let is_sent = went.inspect_err(|reason| context.drop_packet(*reason)).unwrap_or(false);
+        context.counters.add(Metric::Routed, is_sent.into());
+        is_sent
     }
 
     /// Returns the MAC address of the next hop to `destination`, and requests address resolution if

@@ -4,10 +4,9 @@
 
 use crate::control::access::Scope;
 use crate::control::tables::{SaRef, Tables};
-use crate::nodes::access::with_inside_destination;
 use crate::nodes::inbound::InboundPacket;
 use crate::nodes::inner::Inner;
-use crate::state::shift::Shift;
+use crate::state::allowed::MappedFlow;
 use holdfast_ipsec::{AddressRange, DropReason, ESP_HEADER_LEN, InboundSa, Selectors, Spi};
 use holdfast_packet::{Flow, IpFlow, PacketBuf};
 
@@ -92,23 +91,18 @@ pub(crate) fn check_site(
     if is_allowed { Ok(()) } else { Err(DropReason::SelectorMismatch) }
 }
 
-/// Checks that no other peer owns the source of a flow on a mapped SA, and returns the flow with its
-/// source translated by `shift`, and its destination by `map_local` if `maps_destination` is set.
+/// Checks that no other peer owns the source of a flow on a mapped SA, and returns the flow as the
+/// inside network sees it.
 #[inline(never)]
 pub(crate) fn own_mapped_flow<K: Inner>(
     tables: &Tables,
     sa: &InboundSa,
     flow: &K,
-    shift: Shift<K::Bits>,
-    maps_destination: bool,
-    is_routed: bool,
+    translation: &MappedFlow<K::Bits>,
 ) -> Option<K> {
-    let mut mapped = flow.with_source(shift.apply(flow.addresses().0)?);
-    if maps_destination {
-        mapped = with_inside_destination(&tables.access.mapping(sa.spi())?.local, mapped)?;
-    }
-    let around = K::range(shift.reversed().ends());
-    let is_own = if is_routed {
+    let mapped = translation.apply(flow)?;
+    let around = K::range(translation.shift.reversed().ends());
+    let is_own = if translation.is_routed {
         tables.routes.admits_source(sa.spi(), mapped.into_flow().addresses().0)
     } else {
         sa.networks().is_none() || !belongs_to_other_peer(tables, sa.spi(), &mapped, &around)

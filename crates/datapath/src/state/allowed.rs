@@ -11,6 +11,8 @@ use crate::nodes::inner::Inner;
 use crate::state::key::Key;
 use crate::state::shift::Shift;
 use holdfast_ipsec::{InboundSa, Spi};
+use std::num::NonZeroU16;
+use std::ops::BitXor;
 
 /// The largest number of entries. They take 1.25 MiB for IPv4. A cache miss costs one search of the
 /// rules.
@@ -27,14 +29,45 @@ pub(crate) enum Allowed<A> {
     /// The SA is route-based, so the route to each source has to lead to the SA's site.
     Routed,
     /// The SA has mapped prefixes, and the flow matches its selectors.
-    Mapped {
-        /// The translation of exactly the SA's remote range that holds the flow's source.
-        shift: Shift<A>,
-        /// Whether `map_local` translates the destination too. A cache entry has no room for the
-        /// result.
-        maps_destination: bool,
-        is_routed: bool,
-    },
+    Mapped(MappedFlow<A>),
+}
+
+/// The translation of a flow on an SA with mapped prefixes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MappedFlow<A> {
+    /// The translation of exactly the SA's remote range that holds the flow's source.
+    pub(crate) shift: Shift<A>,
+    /// The destination after `map_local`.
+    pub(crate) destination: A,
+    /// The destination port after many-to-one `map_local`, if the flow has that.
+    pub(crate) shared_port: Option<NonZeroU16>,
+    pub(crate) is_routed: bool,
+}
+
+impl<A: Copy + Ord + BitXor<Output = A>> MappedFlow<A> {
+    /// Returns a flow as the inside network sees it, or `None` if its source is in another range.
+    #[inline(always)]
+    pub(crate) fn apply<K: Key<Bits = A>>(&self, flow: &K) -> Option<K> {
+        let source = self.shift.apply(flow.addresses().0)?;
+        let flow = flow.with_source(source).with_destination(self.destination);
+        Some(self.shared_port.map_or(flow, |port| flow.with_destination_port(port.get())))
+    }
+
+    /// Returns whether a cached translation holds for another flow to the same destination. A shared
+    /// port may have passed to another inside host, or belong to another SA's partner.
+    #[inline(always)]
+    fn holds_for<K: Inner<Bits = A>>(&self, tables: &Tables, spi: Spi, mut flow: K) -> bool {
+        let Some(port) = self.shared_port else {
+            return self.shift.apply(flow.addresses().0).is_some();
+        };
+        self.shift.apply(flow.addresses().0).is_some()
+            && flow.as_v4().and_then(|flow| tables.nat.hidden_host(spi, *flow)).is_some_and(
+                |host| {
+                    (K::bits(host.ip().to_bits().into()), host.port())
+                        == (self.destination, port.get())
+                },
+            )
+    }
 }
 
 /// A destination that an SA may reach from every source, or from every source that is mapped alike.
@@ -88,7 +121,7 @@ impl<K: Key> AllowedCache<K> {
     where
         K: Inner,
     {
-        let (source, destination) = flow.addresses();
+        let (_, destination) = flow.addresses();
         let (holder, group) = if tables.access.shares_verdicts(sa) {
             (sa.connection().get(), NO_SHARD)
         } else {
@@ -107,7 +140,7 @@ impl<K: Key> AllowedCache<K> {
             == (holder, tag, destination, version)
         {
             match entry.allowed {
-                Allowed::Mapped { shift, .. } if shift.apply(source).is_none() => {}
+                Allowed::Mapped(mapped) if !mapped.holds_for(tables, sa.spi(), *flow) => {}
                 allowed => return Some(allowed),
             }
         }

@@ -1,7 +1,7 @@
 //! The flow key abstraction over IPv4 and IPv6. It lets the flow table be written once while the
 //! IPv4 table keeps its smaller keys.
 
-use holdfast_packet::{Flow, FlowKeyV6, PackedFlow, PackedFlowV6};
+use holdfast_packet::{Flow, FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6};
 use std::fmt::Debug;
 use std::ops::BitXor;
 
@@ -25,6 +25,8 @@ pub(crate) trait Key: Copy + Eq + Debug {
     fn with_destination(&self, destination: Self::Bits) -> Self;
     #[must_use]
     fn with_source_port(&self, port: u16) -> Self;
+    #[must_use]
+    fn with_destination_port(&self, port: u16) -> Self;
 
     /// Returns the protocol and the ports. The lowest 16 bits are the source port as in the packet.
     #[inline(always)]
@@ -63,6 +65,7 @@ impl Key for PackedFlow {
         (self.key().src.to_bits(), self.key().dst.to_bits())
     }
 
+    #[inline]
     fn with_destination(&self, destination: u32) -> Self {
         let [addresses, rest] = self.words();
         Self::from_words([u64::from(destination.swap_bytes()) << 32 | addresses << 32 >> 32, rest])
@@ -78,6 +81,11 @@ impl Key for PackedFlow {
     fn with_source_port(&self, port: u16) -> Self {
         let [addresses, rest] = self.words();
         Self::from_words([addresses, rest >> 16 << 16 | u64::from(port.swap_bytes())])
+    }
+
+    #[inline]
+    fn with_destination_port(&self, dst_port: u16) -> Self {
+        FlowKey { dst_port, ..self.key() }.packed()
     }
 
     #[inline]
@@ -120,6 +128,7 @@ impl Key for PackedFlowV6 {
         (self.key().src.to_bits(), self.dst().to_bits())
     }
 
+    #[inline]
     fn with_destination(&self, destination: u128) -> Self {
         FlowKeyV6 { dst: destination.into(), ..self.key() }.packed()
     }
@@ -133,6 +142,11 @@ impl Key for PackedFlowV6 {
     fn with_source_port(&self, port: u16) -> Self {
         let [a, b, c, d, rest] = self.words();
         Self::from_words([a, b, c, d, rest >> 16 << 16 | u64::from(port.swap_bytes())])
+    }
+
+    #[inline]
+    fn with_destination_port(&self, dst_port: u16) -> Self {
+        FlowKeyV6 { dst_port, ..self.key() }.packed()
     }
 
     #[inline]

@@ -87,7 +87,6 @@ fn other_sa<K: Inner>(tables: &Tables, route: Option<&Route>, flow: K) -> Option
 
 /// Looks up the flows' SAs like [`look_up`], and passes over SAs whose connections must not carry
 /// them.
-#[cold]
 #[inline(never)]
 fn checked_policies<K: Inner>(
     tables: &Tables,

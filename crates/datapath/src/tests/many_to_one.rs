@@ -8,7 +8,8 @@ use holdfast_ipsec::{
     AccessRule, AddressRange, ChildSaParameters, ConnectionId, Encapsulation, LocalMaps, ManyToOne,
     PrefixMap, RuleBook, Selectors, TrafficSelector,
 };
-use holdfast_packet::Side;
+use holdfast_packet::tcp::FLAG_ACK;
+use holdfast_packet::{Side, frame, ipv4};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -119,4 +120,40 @@ fn many_to_one_applies_access_rules_to_the_inside_host_also_for_fragments_in_any
         let foreign: Vec<_> = pieces(allowed).iter().map(|it| other.seal(it)).collect();
         assert!(bench.inbound(&foreign).is_empty());
     }
+}
+
+#[test]
+fn shared_port_that_passes_to_another_host_gets_that_hosts_access_rules() {
+    let (mut bench, _) = partners(Some(&[udp_port(HOST.0, HOST.1)]));
+    bench.grant(BLOCK, 0);
+    let seen = source(&bench.download(&[udp(HOST, PARTNER)])[0]);
+    for _ in 0..2 {
+        assert_eq!(bench.upload(&[udp(ALICE, seen)]), only(&udp(PARTNER, HOST)));
+    }
+    for second in [1, 1_000] {
+        bench.expire_at(second);
+    }
+    assert!(bench.upload(&[udp(ALICE, seen)]).is_empty());
+    // Every port of the block now leads to a host that the rules do not allow.
+    for port in 1..=64 {
+        assert_eq!(bench.download(&[udp((NEIGHBOUR.0, port), PARTNER)]).len(), 1);
+    }
+    assert!(bench.upload(&[udp(ALICE, seen)]).is_empty());
+    assert_eq!(
+        bench.drops(),
+        [(DropReason::NatNoMapping, 1), (DropReason::AccessDenied, 1)].into()
+    );
+}
+
+#[test]
+fn many_to_one_drops_a_cut_off_header_within_a_run_of_whole_ones() {
+    let (mut bench, _) = partners(None);
+    bench.grant(BLOCK, 0);
+    let seen = source(&bench.download(&[tcp(HOST, PARTNER, FLAG_ACK)])[0]);
+    let whole = tcp(ALICE, seen, FLAG_ACK);
+    let header = ipv4::Repr::new(ALICE.0, seen.0, ipv4::PROTOCOL_TCP, 0);
+    let cut_off = frame::ipv4_packet(&header, &whole[ipv4::HEADER_LEN..][..8]);
+    let [expected] = only(&tcp(PARTNER, HOST, FLAG_ACK));
+    assert_eq!(bench.upload(&[whole.clone(), cut_off, whole]), [expected.clone(), expected]);
+    assert_eq!(bench.drops(), [(DropReason::NatNoMapping, 1)].into());
 }

@@ -2,6 +2,7 @@
 
 use super::bench::*;
 use super::ipv6::{self as v6, OWN};
+use super::sites::{Sites, Tunnel, networks};
 use crate::{AccessTable, DropReason, WorkerEvent};
 use holdfast_ipsec::{
     AddressRange, ChildSaParameters, ConnectionId, Encapsulation, RuleBook, Selectors, Spd,
@@ -145,4 +146,27 @@ fn backup_tunnel_with_narrower_selectors_does_not_displace_a_partly_covered_prim
     bench.install(&primary);
     configure(&mut bench, &[("backup", around(24)), ("primary", around(24))], &[&backup, &primary]);
     assert_eq!(carries(&mut bench, &mut Peer::new(&primary), CLIENT), [true; 2]);
+}
+
+#[test]
+fn nested_ranges_select_the_same_tunnel_whether_or_not_any_sa_is_too_wide() {
+    // The second tunnel is newer. Its SA has only the first of its configured ranges. The third
+    // makes the ranges of different connections nest in every case.
+    for (older, newer, expected) in [
+        ("10.1.2.0/28", "10.1.2.0/24 10.1.2.0/28", 1),
+        ("10.1.2.0/28", "10.1.2.0/24", 0),
+        ("10.1.2.0/24", "10.1.2.0/28", 1),
+    ] {
+        let tunnels = [(0, older), (1, &newer[..11]), (2, "10.0.0.0/8")];
+        let tunnels = tunnels.map(|(site, remote)| Tunnel::policy(site, remote));
+        let mut sites = Sites::new(1, tunnels);
+        let policies = sites.tables.spd.clone();
+        sites.tunnels[1].configured.remote = networks(newer);
+        sites.configure();
+        sites.tables.spd = policies;
+        for _ in 0..2 {
+            assert_eq!(sites.tunnel_for("192.0.2.1:7", "10.1.2.5:7"), Some(expected), "{newer}");
+            sites.tables.access.check_selectors();
+        }
+    }
 }

@@ -154,7 +154,7 @@ impl Bench {
         source(&self.upload(&[packet])[0])
     }
 
-    fn expire_at(&self, second: u64) {
+    pub(super) fn expire_at(&self, second: u64) {
         self.tables.nat.expire(&mut NatCursor::default(), Nanos::from_secs(second), usize::MAX);
     }
 }
@@ -308,14 +308,20 @@ fn packets_wait_for_a_port_block_and_an_exhausted_peer_cannot_displace_them() {
 
 #[test]
 fn packet_that_precedes_the_policy_of_its_sa_does_not_escape_source_nat() {
-    let (mut bench, sa) = (Bench::with_source_nat(), full_tunnel(1));
-    bench.install_inbound(&sa, 0, HORIZON);
-    bench.peer = Peer::new(&sa);
-    assert!(bench.upload(&[udp(BOB, SERVER)]).is_empty());
-    bench.set_holder(sa.inbound_spi, 1);
-    bench.add_policy(&sa, 0);
-    bench.grant(block(1), 1);
-    assert_eq!(source(&bench.upload(&[])[0]).0, INSIDE);
+    let mut without_peers = Bench::new();
+    without_peers.add_router();
+    without_peers.tables.nat.expect_hidden_peers(true);
+    without_peers.publish();
+    for mut bench in [Bench::with_source_nat(), without_peers] {
+        let sa = full_tunnel(1);
+        bench.install_inbound(&sa, 0, HORIZON);
+        bench.peer = Peer::new(&sa);
+        assert!(bench.upload(&[udp(BOB, SERVER)]).is_empty());
+        bench.set_holder(sa.inbound_spi, 1);
+        bench.add_policy(&sa, 0);
+        bench.grant(block(1), 1);
+        assert_eq!(source(&bench.upload(&[])[0]).0, INSIDE);
+    }
 }
 
 #[test]

@@ -41,7 +41,7 @@ impl<A: Address, T> Policies<A, T> {
 
     /// Returns the security policy that matches `flow` and has the narrowest remote address range.
     /// Ties go to the newest policy.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lookup(&self, flow: &A::Flow) -> Option<&Policy<A, T>> {
         let (destination, _) = flow.destination();
         let mut found = self.hosts.lookup(destination, flow);
@@ -77,17 +77,30 @@ impl<A: Address, T> Policies<A, T> {
         limit: impl Fn(&T) -> Option<u128>,
     ) -> Option<(&'a T, u128)> {
         let (destination, _) = flow.destination();
-        let ranked = |policy: &'a Policy<A, T>| {
-            let limit = policy.matches(flow).then(|| limit(&policy.value))??;
-            Some((policy, limit.min(policy.selectors.remote_span(destination.into())?)))
+        let mut best: Option<(&'a Policy<A, T>, u128)> = None;
+        // Returns whether `limit` accepts a policy that has a remote range of `span`.
+        let mut consider = |policy: &'a Policy<A, T>, span: u128| {
+            let Some(width) = limit(&policy.value).map(|limit| limit.min(span)) else {
+                return false;
+            };
+            let rank = (width, Reverse(policy.priority));
+            if best.is_none_or(|(best, width)| rank < (width, Reverse(best.priority))) {
+                best = Some((policy, width));
+            }
+            true
         };
-        let networks = self.networks.iter().map(|(length, table)| (*length, &**table));
-        let tables = networks.chain([(A::BITS, &self.hosts)]);
-        let newest = tables
-            .filter_map(|(length, table)| table.all(destination.network(length)).find_map(&ranked));
-        let found = newest.chain(self.ranges.iter().filter_map(&ranked));
-        let (policy, width) = found.min_by_key(|(it, width)| (*width, Reverse(it.priority)))?;
-        Some((&policy.value, width))
+        let mut search = |length: u8, table: &'a Table<A, T>| {
+            let span = u128::MAX.checked_shr(u128::BITS - u32::from(A::BITS - length)).unwrap_or(0);
+            table.any(destination.network(length), |it| it.matches(flow) && consider(it, span));
+        };
+        search(A::BITS, &self.hosts);
+        self.networks.iter().for_each(|(length, table)| search(*length, table));
+        for policy in self.ranges.iter().filter(|policy| policy.matches(flow)) {
+            if let Some(span) = policy.selectors.remote_span(destination.into()) {
+                consider(policy, span);
+            }
+        }
+        best.map(|(policy, width)| (&policy.value, width))
     }
 
     /// Compares `found`, the best security policy for a host or prefix, with the matching policies

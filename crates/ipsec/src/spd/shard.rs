@@ -43,7 +43,7 @@ impl<A: Address, T> Shard<A, T> {
     }
 
     /// Returns the newest security policy for the remote address `address` that matches the flow.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lookup(&self, address: A, flow: &A::Flow) -> Option<&Policy<A, T>> {
         let entry = self.slots.get(self.find(address).ok()?)?.as_ref()?;
         if entry.newest.matches(flow) {
@@ -55,12 +55,19 @@ impl<A: Address, T> Shard<A, T> {
         self.older.as_ref()?.get(&address)?.iter().find(|policy| policy.matches(flow))
     }
 
-    /// Returns the security policies for the remote address `address`, newest first.
-    pub(super) fn all(&self, address: A) -> impl Iterator<Item = &Policy<A, T>> {
-        let entry = self.find(address).ok().and_then(|at| self.slots.get(at)?.as_ref());
-        let older =
-            entry.filter(|it| it.has_older).and_then(|_| self.older.as_ref()?.get(&address));
-        entry.map(|it| &it.newest).into_iter().chain(older.into_iter().flatten())
+    /// Offers the security policies for the remote address `address`, newest first, until one is
+    /// accepted. Returns whether one was.
+    #[inline]
+    pub(super) fn any<'a>(
+        &'a self,
+        address: A,
+        mut accepts: impl FnMut(&'a Policy<A, T>) -> bool,
+    ) -> bool {
+        let Some(Some(entry)) = self.find(address).ok().and_then(|at| self.slots.get(at)) else {
+            return false;
+        };
+        let older = || self.older.as_ref().filter(|_| entry.has_older)?.get(&address);
+        accepts(&entry.newest) || older().is_some_and(|older| older.iter().any(accepts))
     }
 
     #[inline]

@@ -29,14 +29,19 @@ impl<A: Address, T> Table<A, T> {
     }
 
     /// Returns the newest security policy for `address` that matches the flow.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lookup(&self, address: A, flow: &A::Flow) -> Option<&Policy<A, T>> {
         self.shards.get(address.shard() % SHARDS)?.lookup(address, flow)
     }
 
-    /// Returns the security policies for `address`, newest first.
-    pub(super) fn all(&self, address: A) -> impl Iterator<Item = &Policy<A, T>> {
-        self.shards.get(address.shard() % SHARDS).into_iter().flat_map(move |it| it.all(address))
+    /// See [`Shard::any`].
+    #[inline]
+    pub(super) fn any<'a>(
+        &'a self,
+        address: A,
+        accepts: impl FnMut(&'a Policy<A, T>) -> bool,
+    ) -> bool {
+        self.shards.get(address.shard() % SHARDS).is_some_and(|it| it.any(address, accepts))
     }
 
     #[inline]

@@ -388,6 +388,8 @@ impl NatKeeper {
 
     pub(crate) fn publish(&mut self) -> NatTable {
         self.is_changed = false;
+        let Options { has_targets, lookups, .. } = &self.options;
+        self.table.expect_hidden_peers(*has_targets || lookups.tables.has_source_nat);
         self.table.clone()
     }
 }

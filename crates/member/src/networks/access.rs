@@ -178,7 +178,7 @@ impl Access {
             Some(false) => {
                 self.orphans.remove(&spi);
                 self.exceeding.insert(spi);
-                self.has_unpublished_rules |= !self.table.checks_selectors();
+                self.has_unpublished_rules |= !self.table.has_wide_sas();
                 self.table.check_selectors();
             }
         }

@@ -645,7 +645,8 @@ impl TablesKeeper {
         // Without rules, the next tables take the workers back to their fastest path.
         let next = self.access.table();
         self.dirty |= access.is_enforced() != next.is_enforced()
-            || access.checks_selectors() != next.checks_selectors();
+            || access.checks_selectors() != next.checks_selectors()
+            || access.has_wide_sas() != next.has_wide_sas();
         self.published = Some(now);
         self.generation = self.generation.saturating_add(1);
         let Traffic { addresses, port_macs: stations, own, ike, tunnel, .. } = traffic;

@@ -43,6 +43,7 @@ pub(crate) struct ConnectionTables {
     pub(super) networks: Arc<ConnectionNetworks>,
     /// Whether any connection needs NAT ports.
     pub(crate) has_stateful_nat: bool,
+    pub(crate) has_source_nat: bool,
 }
 
 impl Default for ConnectionTables {
@@ -77,6 +78,7 @@ impl ConnectionTables {
             keeps_selectors: false,
             networks: Arc::new(super::host::networks_of(connections)),
             has_stateful_nat: connections.iter().any(crate::nat::table::is_stateful),
+            has_source_nat: connections.iter().any(|it| it.source_nat.is_on()),
         }
     }
 
