@@ -39,3 +39,38 @@ pub(crate) fn is_physical(root: &Path) -> bool {
     flags.is_some_and(|flags| flags.split_whitespace().all(|flag| flag != "hypervisor"))
         && !root.join("sys/hypervisor/type").exists()
 }
+
+/// Says why ciphers are slow on a CPU that lacks the `missing` instructions, if they are. A physical
+/// CPU gets no advice about AVX2, without which AES-GCM is still fast.
+pub(crate) fn slow_ciphers(root: &Path, missing: &[&str]) -> Option<String> {
+    let (names, slows_gcm) = (missing.join(" and "), missing.iter().any(|it| *it != "AVX2"));
+    let slow = if slows_gcm { "encryption is" } else { "ChaCha20-Poly1305 and AES-CBC are" };
+    let cause = if is_physical(root) || !cfg!(target_arch = "x86_64") {
+        slows_gcm.then(|| format!("this CPU lacks {names}"))?
+    } else {
+        missing.first().map(|_| format!("this CPU lacks {names}, which the hypervisor may hide"))?
+    };
+    Some(format!("{cause}, so {slow} several times slower"))
+}
+
+#[cfg(all(test, target_arch = "x86_64"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_names_the_instructions_that_a_hypervisor_may_hide() {
+        let advice = |flags: &str, missing: &[&str]| {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir(root.path().join("proc")).unwrap();
+            fs::write(root.path().join("proc/cpuinfo"), format!("flags : {flags}\n")).unwrap();
+            slow_ciphers(root.path(), missing).unwrap_or_default()
+        };
+        assert_eq!(
+            advice("aes hypervisor", &["PCLMULQDQ", "AVX2"]),
+            "this CPU lacks PCLMULQDQ and AVX2, which the hypervisor may hide, so encryption is several times slower"
+        );
+        assert!(advice("aes hypervisor", &["AVX2"]).contains("so ChaCha20-Poly1305 and AES-CBC"));
+        assert!(advice("sse2", &["AES-NI"]).starts_with("this CPU lacks AES-NI, so encryption"));
+        assert_eq!([advice("aes", &["AVX2"]), advice("aes hypervisor", &[])], ["", ""]);
+    }
+}

@@ -49,9 +49,8 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
         other => findings.extend(other.and_then(|it| of_cluster_port(base, it))),
     }
     if configs.iter().any(|it| !it.is_witness())
-        && let Some(missing) = holdfast_crypto::missing_instructions()
+        && let Some(what) = cpu::slow_ciphers(root, &holdfast_crypto::missing_instructions())
     {
-        let what = format!("this CPU lacks {missing}, so encryption is several times slower");
         findings.push(finding("ciphers", Verdict::Advice, what, cpu::REMEDY));
     }
     if shards.numbers.len() > configs.len() {

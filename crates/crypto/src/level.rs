@@ -14,7 +14,7 @@ pub enum Level {
     Vaes512,
     /// This crate's 256-bit SIMD kernels, for CPUs without AVX-512 (AVX2, VAES, VPCLMULQDQ).
     Vaes256,
-    /// This crate's 128-bit SIMD kernels, for CPUs without VAES (AES-NI, PCLMULQDQ, AVX).
+    /// This crate's 128-bit SIMD kernels, for CPUs without VAES (AES-NI, PCLMULQDQ).
     Aesni,
     /// The cipher implementation that uses the `aes-gcm` crate and other portable crates. On arm64
     /// it is the only one, and uses the AES and PMULL instructions if the CPU has them.

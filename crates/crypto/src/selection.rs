@@ -135,15 +135,19 @@ pub fn self_test() -> Result<(), CryptoError> {
     level_works(Level::chosen())
 }
 
-/// Names the instructions that fast AES-GCM needs, if this CPU lacks any of them.
+/// Names the instructions for fast ciphers that this CPU lacks.
 #[must_use]
-pub fn missing_instructions() -> Option<&'static str> {
-    if cfg!(target_arch = "x86_64") {
-        (!Level::Aesni.is_available()).then_some("AES-NI, PCLMULQDQ or AVX")
-    } else {
-        // The crates for AES and for GHASH both require both instructions.
-        (!aes::hardware_accelerated()).then_some("AES or PMULL")
-    }
+pub fn missing_instructions() -> Vec<&'static str> {
+    #[cfg(target_arch = "x86_64")]
+    let wanted = [
+        ("AES-NI", std::arch::is_x86_feature_detected!("aes")),
+        ("PCLMULQDQ", std::arch::is_x86_feature_detected!("pclmulqdq")),
+        ("AVX2", std::arch::is_x86_feature_detected!("avx2")),
+    ];
+    // The crates for AES and for GHASH both require both instructions.
+    #[cfg(not(target_arch = "x86_64"))]
+    let wanted = [("AES or PMULL", aes::hardware_accelerated())];
+    wanted.into_iter().filter(|(_, has)| !has).map(|(name, _)| name).collect()
 }
 
 /// Returns the first of the cipher implementations `levels` that passes `test`, or

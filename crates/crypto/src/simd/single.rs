@@ -1,5 +1,7 @@
-//! AES-GCM with one block per instruction, using the AVX encodings of AES-NI and PCLMULQDQ, for
-//! CPUs without VAES.
+//! AES-GCM with one block per instruction, using AES-NI and PCLMULQDQ, for CPUs without VAES.
+//!
+//! The code is compiled twice. The parameter `AVX` selects the AVX encodings, which need fewer
+//! moves, or the SSE encodings for CPUs such as the Atom.
 //!
 //! Packets are processed one by one, and out-of-order execution overlaps each packet with the next.
 //! A packet is a stream of blocks, numbered by their counter values and processed in groups of
@@ -44,7 +46,7 @@ impl Width for Single {
     const LANES: Lanes = Lanes::Single;
 
     fn is_available() -> bool {
-        std::arch::is_x86_feature_detected!("avx")
+        std::arch::is_x86_feature_detected!("sse4.1")
             && std::arch::is_x86_feature_detected!("aes")
             && std::arch::is_x86_feature_detected!("pclmulqdq")
     }
@@ -56,20 +58,40 @@ impl Width for Single {
         aad: &[u8],
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
-        // SAFETY: the caller guarantees that the CPU supports the required instructions.
-        unsafe { one(seals, key, nonce, aad, data) }
+        if std::arch::is_x86_feature_detected!("avx") {
+            // SAFETY: the caller guarantees that the CPU supports the instructions besides AVX.
+            outlined::<true, _>(|| unsafe { one::<true>(seals, key, nonce, aad, data) })
+        } else {
+            // SAFETY: as above.
+            unsafe { one::<false>(seals, key, nonce, aad, data) }
+        }
     }
 }
 
+/// Runs `work`, which is inlined here and so gets the AVX encodings.
+#[inline(never)]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
-fn one(
+fn with_avx<R>(work: impl FnOnce() -> R) -> R {
+    work()
+}
+
+/// Runs `work` as a function of its own, with the encodings that `AVX` selects.
+#[inline(always)]
+fn outlined<const AVX: bool, R>(work: impl FnOnce() -> R) -> R {
+    // SAFETY: `AVX` is set only after the CPU was found to support AVX.
+    if AVX { unsafe { with_avx(work) } } else { work() }
+}
+
+#[inline]
+#[target_feature(enable = "sse4.1,aes,pclmulqdq")]
+fn one<const AVX: bool>(
     seals: bool,
     key: &Key<'_, Single>,
     nonce: &[u8; NONCE_LEN],
     aad: &[u8],
     data: &mut [u8],
 ) -> [u8; TAG_LEN] {
-    let stream = Stream::new(key, nonce, aad, data);
+    let stream = Stream::<AVX>::new(key, nonce, aad, data);
     let hash = if seals { stream.run::<true>(data) } else { stream.run::<false>(data) };
     let mut tag = [0; TAG_LEN];
     store_block(&mut tag, hash);
@@ -78,14 +100,24 @@ fn one(
 
 /// Encrypts or decrypts the packets of a burst one after the other, with the 128-bit AES-GCM
 /// kernels.
-#[target_feature(enable = "avx,aes,pclmulqdq")]
+#[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn run<J: Job>(jobs: &mut [J]) {
+    if std::arch::is_x86_feature_detected!("avx") {
+        outlined::<true, _>(|| each::<true, J>(jobs));
+    } else {
+        each::<false, J>(jobs);
+    }
+}
+
+#[inline]
+#[target_feature(enable = "sse4.1,aes,pclmulqdq")]
+fn each<const AVX: bool, J: Job>(jobs: &mut [J]) {
     for job in jobs {
         let is_too_long = job.data_len() as u64 > DATA_LEN_MAX;
         let (key, nonce, aad, data) = job.parts();
         match key.vectors::<Single>() {
             Some(key) if !is_too_long => {
-                let stream = Stream::new(&key, nonce, aad, data);
+                let stream = Stream::<AVX>::new(&key, nonce, aad, data);
                 let tag =
                     if J::SEALS { stream.run::<true>(data) } else { stream.run::<false>(data) };
                 finish(job, tag);
@@ -96,7 +128,7 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
 }
 
 /// The key and per-packet inputs for processing one packet with 128-bit AES-GCM.
-struct Stream<'a> {
+struct Stream<'a, const AVX: bool> {
     schedule: &'a Schedule,
     /// The number of AES rounds, which depends on the key size.
     rounds: usize,
@@ -108,9 +140,9 @@ struct Stream<'a> {
     lengths: __m128i,
 }
 
-impl<'a> Stream<'a> {
+impl<'a, const AVX: bool> Stream<'a, AVX> {
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn new(key: &Key<'a, Single>, nonce: &[u8; NONCE_LEN], aad: &[u8], data: &[u8]) -> Self {
         let schedule = key.schedule;
         let [a, b, c] = nonce.as_chunks().0 else { unreachable!() };
@@ -126,22 +158,25 @@ impl<'a> Stream<'a> {
 
     /// Encrypts or decrypts one packet in place with 128-bit AES-GCM, and returns the computed tag.
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn run<const SEALS: bool>(&self, data: &mut [u8]) -> __m128i {
-        match data.len().div_ceil(16) {
+        if data.len() > 16 * HEAD {
+            return outlined::<AVX, _>(|| self.long::<SEALS>(data));
+        }
+        outlined::<AVX, _>(|| match data.len().div_ceil(16) {
             0 => self.short::<SEALS, 1>(data),
             1 => self.short::<SEALS, 2>(data),
             2 => self.short::<SEALS, 3>(data),
             3 => self.short::<SEALS, 4>(data),
             4 => self.short::<SEALS, 5>(data),
             5 => self.short::<SEALS, 6>(data),
-            HEAD => self.short::<SEALS, 7>(data),
-            _ => self.long::<SEALS>(data),
-        }
+            _ => self.short::<SEALS, { HEAD + 1 }>(data),
+        })
     }
 
     /// Runs AES-GCM on a short packet of `N` - 1 data blocks.
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[inline]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn short<const SEALS: bool, const N: usize>(&self, data: &mut [u8]) -> __m128i {
         let mut states = self.counters::<N>(1);
         let last_key = self.all_rounds(&mut states);
@@ -156,8 +191,8 @@ impl<'a> Stream<'a> {
     }
 
     /// Runs AES-GCM on a long packet of more than [`HEAD`] data blocks.
-    #[inline(never)]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[inline]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn long<const SEALS: bool>(&self, data: &mut [u8]) -> __m128i {
         // The number of blocks left to hash, including the pending group.
         let mut blocks = data.len().div_ceil(16) + 3;
@@ -197,7 +232,7 @@ impl<'a> Stream<'a> {
     /// Encrypts or decrypts the first group of blocks of an AES-GCM packet. Returns the mask for
     /// the authentication tag and the blocks for GHASH.
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn first_group<const SEALS: bool>(&self, head: &mut [u8]) -> (__m128i, [__m128i; GROUP]) {
         let mut states = self.counters::<{ HEAD + 1 }>(1);
         let last_key = self.all_rounds(&mut states);
@@ -215,14 +250,14 @@ impl<'a> Stream<'a> {
     /// Encrypts or decrypts a middle group of blocks of an AES-GCM packet while adding the previous
     /// group, `pending`, to the GHASH. Then stores this group's ciphertext in `pending`.
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn next_group<const SEALS: bool>(
         &self,
         counter: usize,
         blocks: &mut [[u8; 16]; GROUP],
         pending: &mut [__m128i; GROUP],
         powers: &[[u8; 16]; GROUP],
-        hash: &mut Products,
+        hash: &mut Products<AVX>,
     ) {
         let (mut states, keys) = (self.counters::<GROUP>(counter), self.schedule.round_keys());
         hash.add_between_rounds::<GROUP, SEALS, false>(pending, powers, &mut states, keys);
@@ -235,13 +270,14 @@ impl<'a> Stream<'a> {
     /// Encrypts or decrypts the last group of blocks of an AES-GCM packet, and returns the GHASH of
     /// the whole packet. `pending` holds the blocks that are not hashed yet, and `power` is the
     /// exponent of the GHASH key for the first of them.
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[inline]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn last_group<const SEALS: bool, const N: usize>(
         &self,
         counter: usize,
         tail: &mut [u8],
         (pending, power): (&[__m128i; GROUP], usize),
-        mut hash: Products,
+        mut hash: Products<AVX>,
     ) -> __m128i {
         let (mut states, keys) = (self.counters::<N>(counter), self.schedule.round_keys());
         let powers = self.schedule.powers_from(power);
@@ -262,8 +298,12 @@ impl<'a> Stream<'a> {
     /// Adds the last blocks and the lengths to `hash`, and returns the final GHASH value in the
     /// tag's byte order.
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
-    fn hash_of_last<const N: usize>(&self, mut hash: Products, last: &[__m128i; N]) -> __m128i {
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
+    fn hash_of_last<const N: usize>(
+        &self,
+        mut hash: Products<AVX>,
+        last: &[__m128i; N],
+    ) -> __m128i {
         hash.add(last, self.schedule.powers_from(N + 1));
         hash.add_one(self.lengths, self.schedule.power(1));
         reverse_block(hash.take_reduced())
@@ -272,7 +312,7 @@ impl<'a> Stream<'a> {
     /// Returns `N` GCM counter blocks, starting at counter `first`, XOR-ed with the first AES round
     /// key. `first` must be 1 or start a group of blocks that are encrypted together.
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn counters<const N: usize>(&self, first: usize) -> [__m128i; N] {
         let upper = (first as u32 / SPAN as u32 * SPAN as u32).swap_bytes().cast_signed();
         let nonce = _mm_xor_si128(self.nonce, _mm_set_epi32(upper, 0, 0, 0));
@@ -288,12 +328,12 @@ impl<'a> Stream<'a> {
     /// Runs all AES rounds except the last on `states`, which must already be XOR-ed with the first
     /// round key. Returns the key for the last round.
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn all_rounds<const N: usize>(&self, states: &mut [__m128i; N]) -> __m128i {
         let keys = self.schedule.round_keys();
         macro_rules! inner {
             ($($round:literal)*) => {
-                $(rounds::inner::<$round, N>(states, keys);)*
+                $(rounds::inner::<AVX, $round, N>(states, keys);)*
             };
         }
         inner!(1 2 3 4 5 6 7 8 9);
@@ -303,16 +343,16 @@ impl<'a> Stream<'a> {
     /// Runs the AES rounds from round 10 up to but excluding the last (none for AES-128), and
     /// returns the key for the last round.
     #[inline]
-    #[target_feature(enable = "avx,aes,pclmulqdq")]
+    #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     fn last_rounds<const N: usize>(&self, states: &mut [__m128i; N]) -> __m128i {
         let keys = self.schedule.round_keys();
         if self.rounds > 10 {
-            rounds::inner::<10, N>(states, keys);
-            rounds::inner::<11, N>(states, keys);
+            rounds::inner::<AVX, 10, N>(states, keys);
+            rounds::inner::<AVX, 11, N>(states, keys);
         }
         if self.rounds > 12 {
-            rounds::inner::<12, N>(states, keys);
-            rounds::inner::<13, N>(states, keys);
+            rounds::inner::<AVX, 12, N>(states, keys);
+            rounds::inner::<AVX, 13, N>(states, keys);
         }
         load_block(self.schedule.round_key(self.rounds))
     }
@@ -323,7 +363,7 @@ impl<'a> Stream<'a> {
 
 /// Encrypts or decrypts a whole 16-byte block of an AES-GCM packet.
 #[inline]
-#[target_feature(enable = "avx,aes,pclmulqdq")]
+#[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 fn crypt_block<const SEALS: bool>(
     block: &mut [u8; 16],
     state: __m128i,
@@ -342,7 +382,7 @@ fn crypt_block<const SEALS: bool>(
 /// leaving the overlapping bytes of the previous block unchanged. That previous block is loaded
 /// first, because a load after an overlapping store would stall until the store reaches the cache.
 #[inline]
-#[target_feature(enable = "avx,aes,pclmulqdq")]
+#[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 fn crypt<const SEALS: bool, const N: usize, const FROM: usize>(
     data: &mut [u8],
     states: &[__m128i; N],
@@ -371,7 +411,7 @@ fn crypt<const SEALS: bool, const N: usize, const FROM: usize>(
 
 /// Encrypts or decrypts a single block of an AES-GCM packet, which may be partial.
 #[inline]
-#[target_feature(enable = "avx,aes,pclmulqdq")]
+#[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 fn crypt_last<const SEALS: bool>(part: &mut [u8], state: __m128i, last_key: __m128i) -> __m128i {
     if let Some(block) = part.first_chunk_mut() {
         return crypt_block::<SEALS>(block, state, last_key);
@@ -380,4 +420,28 @@ fn crypt_last<const SEALS: bool>(part: &mut [u8], state: __m128i, last_key: __m1
     let output = _mm_aesenclast_si128(state, _mm_xor_si128(last_key, input));
     store_short(part, output);
     reverse_block(if SEALS { keep_short(part.len(), output) } else { input })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{AeadAlgorithm, AeadKey, Level};
+
+    /// The other tests check the encodings that this CPU uses against known answers.
+    #[test]
+    fn sse_encodings_give_the_same_results() {
+        for (algorithm, len) in [(AeadAlgorithm::Aes128Gcm16, 16), (AeadAlgorithm::Aes256Gcm16, 32)]
+        {
+            let key = AeadKey::with_level(Level::Aesni, algorithm, &vec![7; len]).unwrap();
+            let key = key.vectors::<Single>().unwrap();
+            for (len, seals) in (0..1_600).flat_map(|len| [(len, false), (len, true)]) {
+                let mut expected: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+                let (nonce, mut data) = ([3; NONCE_LEN], expected.clone());
+                // SAFETY: the key can only be created on a CPU that supports the instructions.
+                let tag = unsafe { one::<false>(seals, &key, &nonce, b"header..", &mut data) };
+                assert_eq!(tag, key.run(seals, &nonce, b"header..", &mut expected), "{len} bytes");
+                assert_eq!(data, expected);
+            }
+        }
+    }
 }
