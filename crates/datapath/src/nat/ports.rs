@@ -19,8 +19,12 @@ use std::net::Ipv4Addr;
 const WAITING_MAX: usize = 256;
 /// The maximum time for which a packet waits for a port. TCP repeats a SYN after a second.
 const WAIT_MS: u64 = 500;
-/// The time between two requests for one holder's ports, and between two retries of a packet.
+/// The time between two retries of a packet.
 const RETRY_MS: u64 = 10;
+/// The time after which a request for a holder's ports is repeated.
+const REQUEST_MS: u64 = 20;
+/// The maximum number of requests for ports within [`REQUEST_MS`].
+const REQUESTS_MAX: usize = 1_024;
 
 /// A packet that NAT processes later.
 #[derive(Debug)]
@@ -40,14 +44,14 @@ pub(crate) struct PortQueue<B> {
     retries: RateLimit,
     /// The generation of the tables at the last retry.
     generation: u64,
-    /// The current interval of [`RETRY_MS`], and a bit for each hash of a request made in it.
-    asked: (u64, u64),
+    /// The current interval of [`REQUEST_MS`], and a bit for each hash of a request made in it.
+    asked: (u64, [u64; REQUESTS_MAX / 64]),
 }
 
 impl<B> PortQueue<B> {
     pub(crate) fn new() -> Self {
         let (waiting, retries) = (WaitQueue::new(WAITING_MAX), RateLimit::default());
-        Self { waiting, retrying: None, retries, generation: 0, asked: (0, 0) }
+        Self { waiting, retrying: None, retries, generation: 0, asked: Default::default() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -87,8 +91,9 @@ impl<P: Port> Nodes<P> {
                 let target = target.unwrap_or(Ipv4Addr::UNSPECIFIED);
                 let new =
                     tables.nat.address(address).and_then(|it| it.create(&key, target, random));
-                if tables.nat.usage(peer.holder, address).is_low() {
-                    self.ask_for_ports(context, peer.holder, address);
+                let usage = tables.nat.usage(peer.holder, address);
+                if usage.is_low() {
+                    self.ask_for_ports(context, peer.holder, address, usage.ports);
                 }
                 counters.add(Metric::NatMappings, u64::from(new.is_some()));
                 new.ok_or(DropReason::NatPortsExhausted)?
@@ -106,17 +111,17 @@ impl<P: Port> Nodes<P> {
         Ok(())
     }
 
-    /// Asks the controller for more blocks. The hash changes with each interval, so a holder that
-    /// keeps asking cannot hide another's requests.
-    fn ask_for_ports(&mut self, context: &Context<'_>, holder: u64, address: Ipv4Addr) {
-        let (interval, asked) = (context.now.ms() / RETRY_MS, &mut self.port_queue.asked);
+    /// Asks the controller for more blocks for a holder of `ports`, at once if that number is new. The
+    /// hash changes with each interval, so a holder that keeps asking cannot hide another's requests.
+    fn ask_for_ports(&mut self, context: &Context<'_>, holder: u64, address: Ipv4Addr, ports: u32) {
+        let (interval, asked) = (context.now.ms() / REQUEST_MS, &mut self.port_queue.asked);
         if asked.0 != interval {
-            *asked = (interval, 0);
+            *asked = (interval, Default::default());
         }
-        let hash = siphash_2_4(interval, 0, [holder, address.to_bits().into()]);
-        let bit = 1 << (hash % u64::from(u64::BITS));
-        if asked.1 & bit == 0 {
-            asked.1 |= bit;
+        let hash = siphash_2_4(interval, ports.into(), [holder, address.to_bits().into()]);
+        let (word, bit) = (&mut asked.1[hash as usize % REQUESTS_MAX / 64], 1 << (hash % 64));
+        if *word & bit == 0 {
+            *word |= bit;
             self.events.raise(WorkerEvent::NatPortsLow { holder, address }, context.counters);
         }
     }

@@ -25,9 +25,12 @@ const SMALL_QUIET_MS: u64 = 1_000;
 /// The pause between two log entries with ports, which bounds their share of the log.
 const ENTRY_PAUSE_MS: u64 = 2;
 
-/// The number of new blocks, and of requests, at which a log entry is full. Every member allocates
-/// memory for each block while it applies the entry.
-const BLOCKS_PER_ENTRY: u32 = 32;
+/// The number of requests at which a log entry is full.
+const REQUESTS_PER_ENTRY: u32 = 32;
+
+/// The number of new blocks at which a log entry is full. Every member allocates their memory while
+/// it applies the entry, which takes about as long as the index of a new address.
+const BLOCKS_PER_ENTRY: u32 = 128;
 
 /// The maximum number of blocks by which a peer grows at once.
 const GROWTH_BLOCKS_MAX: u32 = 32;
@@ -35,6 +38,10 @@ const GROWTH_BLOCKS_MAX: u32 = 32;
 /// The number of free blocks, half of an address, from which a growing peer's ports double. With
 /// fewer, the spare ports of early peers would be missing for later ones.
 const PLENTY_BLOCKS: u32 = 512;
+
+/// The number of free blocks from which a peer gets ports that it may never use. It lies well above
+/// [`PLENTY_BLOCKS`], so that idle peers do not slow the growth of busy ones.
+const SPARE_BLOCKS: u32 = 768;
 
 /// The number of free ports below which a peer grows while blocks are not plentiful.
 const SCARCE_SPARE_PORTS: u32 = 16;
@@ -175,7 +182,7 @@ impl Granting {
         let state = cx.replica.state();
         let mut allocator = Allocator::new(state.nat());
         let (mut holdings, mut shrunk) = (Vec::<NatHolding>::new(), Vec::new());
-        for _ in 0..BLOCKS_PER_ENTRY {
+        for _ in 0..REQUESTS_PER_ENTRY {
             let Some(&(holder, request)) = self.queue.front() else { break };
             if allocator.blocks() >= BLOCKS_PER_ENTRY
                 || holdings.iter().any(|it| it.holder == holder)
@@ -314,7 +321,13 @@ fn grow(
         if keeper.table().usage(holder, paired).ports > 0 {
             return Some(paired);
         }
-        keeper.choices(connection).max_by_key(|it| allocator.free(*it, keeper.usable(*it)).count())
+        let free = |it: &Ipv4Addr| allocator.free(*it, keeper.usable(*it)).count();
+        // A peer without source NAT may never use a target, so it gets only spare ports in advance.
+        let is_needed = asked.is_some() || peer.source_nat;
+        keeper
+            .choices(connection)
+            .max_by_key(free)
+            .filter(|it| is_needed || free(it) >= SPARE_BLOCKS)
     })?;
     let usage = keeper.table().usage(holder, address);
     let is_scarce = allocator.free(address, keeper.usable(address)).count() < PLENTY_BLOCKS;

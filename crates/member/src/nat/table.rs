@@ -81,7 +81,7 @@ pub(crate) fn is_stateful(connection: &Connection) -> bool {
 /// A change in a holder's tunnels or ports that the owner must act on.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Activity {
-    /// A tunnel with source NAT has no ports yet.
+    /// A tunnel with source NAT or NAT delivery has no ports yet.
     Login(u64),
     /// The holder's ports have changed, or its last tunnel has ended.
     Changed(u64),
@@ -233,7 +233,7 @@ impl NatKeeper {
             self.remove(spi);
             self.tunnels.entry(holder).or_default().push(spi);
             let mut remote = child.parameters.selectors.remote.iter();
-            if peer.source_nat
+            if peer.address.is_some()
                 && paired.is_none()
                 && remote.any(|it| it.addresses.first().is_ipv4())
             {

@@ -104,6 +104,17 @@ fn nat_ports_are_granted_at_login_and_ahead_of_need_and_are_in_the_session_log()
 }
 
 #[test]
+fn nat_delivery_gives_ports_at_login_before_any_flow() {
+    let (delivery, setup) = (holdfast_member::Delivery::Nat, Setup::with_source_nat());
+    let mut world = world(Setup { delivery, source_nat: false, ..setup });
+    world.run_for_ms(500);
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.connect(now));
+    world.run_for_ms(50);
+    assert_eq!(state(&world).nat().blocks(), 3);
+}
+
+#[test]
 fn nat_flows_keep_their_ports_through_rekeys_and_a_new_login() {
     let mut world = connected(Setup { workers: 2, ..Setup::with_source_nat() });
     let flows = open(&mut world);
