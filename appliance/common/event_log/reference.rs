@@ -37,7 +37,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "successor_ready",
-                "At least one standby is ready to take over again. `ready` is the number of ready standbys.",
+                "At least one standby is ready to take over again. `ready` is the number of ready standbys. The event repeats at most every ten seconds.",
             ),
             ("handover_started", "A switchover to member `to` has begun."),
             (

@@ -393,7 +393,7 @@ pub enum MemberEvent {
         /// The reason why each standby cannot take over, as text.
         missing: String,
     },
-    /// At least one other member could take over again.
+    /// At least one other member could take over again. This is reported at most every ten seconds.
     SuccessorReady {
         /// The common address (cluster VIP) that a standby could take over again.
         address: Ipv4Addr,

@@ -92,6 +92,8 @@ pub(crate) struct Succession {
     trouble_since: Option<Nanos>,
     /// Whether this owner has logged that no standby could take over.
     lacks_successor: bool,
+    /// The earliest time at which a ready successor is reported again.
+    next_ready_event: Nanos,
     /// The worst problem with the traffic that this owner last found, which it reports to the other
     /// members, and the time of the next search.
     traffic_problem: Option<String>,
@@ -126,6 +128,7 @@ impl Succession {
             failed_successor: None,
             trouble_since: None,
             lacks_successor: false,
+            next_ready_event: Nanos::ZERO,
             traffic_problem: None,
             next_traffic_review: now,
             is_new_shard: config.several_shards().is_some()

@@ -233,6 +233,10 @@ impl Readiness<'_> {
     }
 }
 
+/// The shortest time between two reports of a ready successor, so that a standby whose readiness
+/// flaps floods neither the log nor the hooks.
+const READY_EVENT_PAUSE_MS: u64 = 10_000;
+
 /// Formats member IDs as `member 1` or `members 1, 2 and 3`.
 fn named(members: &Lost) -> String {
     let ids: Vec<String> = members.iter().map(ToString::to_string).collect();
@@ -261,8 +265,13 @@ impl Succession {
         let is_alone = readiness.members().len() == 1;
         let Some(survivors) = readiness.after_failover().filter(|_| !is_alone) else { return };
         let lack = survivors.lack();
-        if std::mem::replace(&mut self.lacks_successor, lack.is_some()) == lack.is_some() {
+        let is_held = lack.is_none() && now < self.next_ready_event;
+        if is_held || std::mem::replace(&mut self.lacks_successor, lack.is_some()) == lack.is_some()
+        {
             return;
+        }
+        if lack.is_none() {
+            self.next_ready_event = now.plus_ms(READY_EVENT_PAUSE_MS);
         }
         let address = cx.config.address(Side::Outside);
         cx.out.event(match lack {

@@ -129,5 +129,15 @@ fn lack_of_a_ready_standby_shows_in_status_and_is_logged_once() {
     assert_eq!(cluster_status(&mut world, first).successors_ready, Some(1));
     let cleared = |event: &MemberEvent| matches!(event, MemberEvent::SuccessorReady { .. });
     assert!(count(&world, cleared) > 0);
+
+    let flaps_before = alarms(&world);
+    for is_up in [false, true].repeat(4) {
+        world.set_port(MemberId(3), Side::Inside, is_up);
+        world.run_for_ms(1_000);
+    }
+    assert!(alarms(&world) <= flaps_before + 2, "a flapping standby floods the log");
+    let cleared_before = count(&world, cleared);
+    world.run_for_ms(10_000);
+    assert_eq!(count(&world, cleared), cleared_before + 1, "the last change is logged");
     assert_invariants(&mut world);
 }
