@@ -8,6 +8,19 @@ use serde_json::{Value, json};
 use std::fmt;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
+use std::sync::LazyLock;
+
+/// The commit that is checked out, with the suffix `-dirty` if more than the results has changed.
+static COMMIT: LazyLock<String> = LazyLock::new(|| {
+    let git = |words: &str| {
+        let output = Command::new("git").current_dir(root()).args(words.split(' ')).output();
+        output.map(|it| String::from_utf8_lossy(&it.stdout).trim().to_owned()).unwrap_or_default()
+    };
+    let changes = git("status --porcelain --untracked-files=no -- :!perf/results");
+    git("rev-parse --short=8 HEAD") + if changes.is_empty() { "" } else { "-dirty" }
+});
+static CPU: LazyLock<String> = LazyLock::new(|| clock::machine().replace(',', ""));
 
 /// One row of benchmark results, with the parameters that identify it. Fields that do not apply are
 /// `None`.
@@ -37,10 +50,12 @@ pub(crate) struct Row {
     pub(crate) ratio: Option<[f64; 3]>,
     /// The version of the third-party implementation that this benchmark result measures.
     pub(crate) version: Option<String>,
+    /// The commit and the CPU of a stored row. `None` means those of this run.
+    pub(crate) origin: Option<[Option<&'static str>; 2]>,
 }
 
 /// The number of fields in a row of benchmark results.
-const FIELDS: usize = 19;
+const FIELDS: usize = 21;
 /// The caption text that explains the cells of a results table that compares two implementations.
 pub(crate) const PAIRED: &str = "the median (and quartiles) of the ratios within each round";
 
@@ -69,6 +84,7 @@ impl Row {
         let rounded = |figure: Option<f64>| json!(figure.map(|f| (f * 100.0).round() / 100.0));
         let cycles = |at: usize| rounded(self.cycles.map(|cycles| cycles[at]));
         let ratio = |at: usize| json!(self.ratio.map(|ratio| (ratio[at] * 1e3).round() / 1e3));
+        let [commit, cpu] = self.origin.unwrap_or_else(|| [Some(&*COMMIT), Some(&*CPU)]);
         [
             ("direction", json!(self.direction)),
             ("aead", json!(self.aead)),
@@ -89,6 +105,8 @@ impl Row {
             ("ratio_p50", ratio(1)),
             ("ratio_p75", ratio(2)),
             ("version", json!(self.version)),
+            ("commit", json!(commit)),
+            ("cpu", json!(cpu)),
         ]
     }
 
@@ -120,6 +138,7 @@ impl Row {
             unit: text("unit"),
             ratio: three(["ratio_p25", "ratio_p50", "ratio_p75"]),
             version: text("version").map(str::to_owned),
+            origin: Some([text("commit"), text("cpu")]),
         }
     }
 
@@ -164,7 +183,8 @@ impl Row {
 /// Prints a benchmark result's text fields as they are, and numeric fields as `name=value`.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words = self.fields().into_iter().filter_map(|(name, value)| match value {
+        let without_origin = Self { origin: Some([None; 2]), ..self.clone() };
+        let words = without_origin.fields().into_iter().filter_map(|(name, value)| match value {
             Value::Null => None,
             Value::String(text) => Some(text),
             number => Some(format!("{name}={number}")),
@@ -323,6 +343,9 @@ fn write_readme(file: &Path, bench: &str, text: &str) {
     let (before, rest) = readme.split_once(&begin).expect("the README has the first line");
     let (_, after) = rest.split_once(&end).expect("the README has the second line");
     let (machine, mhz) = (clock::machine(), Tsc::of_this_machine().mhz);
-    let whole = format!("{before}{begin}\n{machine}, {mhz} MHz TSC. {text}{end}{after}");
+    let whole = format!(
+        "{before}{begin}\n{machine}, {mhz} MHz TSC, commit {}. {text}{end}{after}",
+        *COMMIT
+    );
     fs::write(file, whole).expect("the README can be written");
 }
