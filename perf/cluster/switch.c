@@ -16,6 +16,7 @@
 #include <limits.h>
 #include <linux/futex.h>
 #include <netinet/in.h>
+#include <pthread.h>
 #include <rte_ethdev.h>
 #include <rte_memcpy.h>
 #include <sched.h>
@@ -43,6 +44,10 @@ enum {
         TAPE_PREFETCH_BYTES = 2048,
         TUNNELS_MAX = 131072,
         FORWARD_SLOTS = 4096,
+        REAL_SLOTS = 1024,
+        /* The sleeps of the thread that sends real frames: while its worker takes part in a trial, and otherwise. */
+        SENDER_NAP_NS = 200000,
+        SENDER_IDLE_NS = 5000000,
         /* During a switchover, the old owner passes its CPU to the successor after this many frames or this much time.
          * With shorter turns, the context switches would take most of the CPU. */
         TURN_FRAMES = 3072,
@@ -630,6 +635,45 @@ static inline uint16_t mark_of(struct rte_mbuf *packet)
         return packet->port;
 }
 
+/* With a NIC, sending IKE costs a worker no system call. During a trial, the worker therefore queues its real frames in a
+ * ring, and another thread passes them to the driver. */
+static struct {
+        struct { unsigned port; void *queue; struct rte_mbuf *packet; } slot[REAL_SLOTS];
+        uint64_t head;
+        AT(64) uint64_t tail;
+} real;
+
+static void *send_queued(void *unused)
+{
+        cpu_set_t cpus;
+        CPU_ZERO(&cpus);
+        for (int cpu = 0; cpu < last_cpu; cpu++)
+                CPU_SET(cpu, &cpus);
+        sched_setaffinity(0, sizeof cpus, &cpus);
+        for (;;) {
+                __auto_type next = &real.slot[real.tail % REAL_SLOTS];
+                if (real.tail != LOAD(real.head) && port_send[next->port](next->queue, &next->packet, 1)) {
+                        STORE(real.tail, real.tail + 1);
+                        continue;
+                }
+                struct timespec nap = timespec_of(LOAD(worker.trial) ? SENDER_NAP_NS : SENDER_IDLE_NS);
+                nanosleep(&nap, NULL);
+        }
+        return unused;
+}
+
+static uint16_t send_or_queue(unsigned port, void *queue, struct rte_mbuf **packets, uint16_t count)
+{
+        uint64_t waiting = real.head - LOAD(real.tail);
+        if (!worker.trial && !waiting)
+                return port_send[port](queue, packets, count);
+        count = RTE_MIN((uint64_t)count, REAL_SLOTS - waiting);
+        for (uint16_t i = 0; i < count; i++)
+                real.slot[(real.head + i) % REAL_SLOTS] = (__typeof__(real.slot[0])){ port, queue, packets[i] };
+        STORE(real.head, real.head + count);
+        return count;
+}
+
 static uint16_t send_real(unsigned port, void *queue, struct rte_mbuf **packets, uint16_t count)
 {
         bool is_tagged = port == 0 && shared->vlan;
@@ -639,7 +683,7 @@ static uint16_t send_real(unsigned port, void *queue, struct rte_mbuf **packets,
                 learn(port, packets[i]);
         }
         worker.quiet_polls = 0;
-        uint16_t sent = port_send[port](queue, packets, count);
+        uint16_t sent = send_or_queue(port, queue, packets, count);
         for (uint16_t i = sent; is_tagged && i < count; i++)
                 tag(packets[i]);
         return sent;
@@ -715,6 +759,9 @@ int rte_eth_dev_start(uint16_t port)
                 calls->rx_pkt_burst = port ? receive_1 : receive_0;
                 calls->tx_pkt_burst = port ? send_1 : send_0;
         }
+        static pthread_t sender;
+        if (!sender && pthread_create(&sender, NULL, send_queued, NULL))
+                return -EAGAIN;
         return code;
 }
 
