@@ -19,8 +19,10 @@ use holdfast_testbed::probe::Prober;
 use holdfast_testbed::process::run;
 use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::time::Timestamp;
+use holdfast_testbed::topology::{COMMON, ECHO_PORT};
 use holdfast_testbed::wait::wait_until;
 use serde_json::{Value, json};
+use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -32,6 +34,10 @@ const FILE: &str = "/var/tmp/holdfast.system";
 /// The timeout for the appliance's disk image to start as a cluster member. With half a core, the
 /// emulated machine takes minutes to boot and catch up.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);
+/// The interval between probes. Each probe makes the owner exchange replay marks with the other
+/// members, and an emulated CPU cannot do that a thousand times a second. A failover in place of a
+/// switchover still loses about twenty probes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[test]
 fn appliance_image_boots_serves_as_owner_and_fails_over() {
@@ -144,7 +150,7 @@ fn appliance_upgrades_and_rolls_back_a_bad_release_automatically() {
     machine.send(&setup.testbed, &release, FILE).expect("the release fits on the machine");
 
     hand_over_to_machine(&setup);
-    let prober = setup.testbed.start_prober().expect("a prober");
+    let prober = start_prober(&setup);
     setup.wait_for("an answer", |_| prober.answered() > 0);
     let plainly = probes_lost_during(&setup, &prober, || {
         machine.run(&setup.testbed, "holdfast handover").expect("the switchover succeeds");
@@ -217,7 +223,7 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     .expect("the machine boots");
     wait_until_eligible(&setup, &machine);
 
-    let prober = setup.testbed.start_prober().expect("a prober");
+    let prober = start_prober(&setup);
     setup.wait_for("an answer", |_| prober.answered() > 0);
     hand_over_to(&setup, &machine, 2);
     let plainly = probes_lost_during(&setup, &prober, || hand_over_to(&setup, &machine, 1));
@@ -257,6 +263,11 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     wait_until_eligible(&setup, &machine);
     setup.expect_traffic();
     assert!(upgraded.max(returned) <= plainly, "more than by a handover");
+}
+
+fn start_prober(setup: &TestSetup) -> Prober {
+    let server = SocketAddrV4::new(COMMON, ECHO_PORT);
+    Prober::start_paced(&setup.testbed.topology.client, server, PROBE_INTERVAL).expect("a prober")
 }
 
 /// Runs `holdfast cluster upgrade` for all members and returns its JSON output.
