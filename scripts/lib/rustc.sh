@@ -19,8 +19,6 @@ esac
 # gains from having several.
 case " $* " in
   *" incremental="* | *" --test "*) ;;
-  # A dozen daemons run at once in the sites. Unoptimized, their heartbeats alone leave little of two cores.
-  *" appliance/lib.rs "*) set -- "$@" -C opt-level=1 -C debug-assertions=on ;;
   *" opt-level=2 "*) set -- "$@" -C codegen-units=1 ;;
 esac
 exec "$HOLDFAST_CLIPPY" "$@"
