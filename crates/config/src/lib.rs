@@ -429,8 +429,10 @@ pub struct Port {
     /// The device of a network port: the name of a kernel interface, a PCI address, or a virtual
     /// DPDK device with its arguments.
     pub device: String,
-    /// The method of receiving from an interface that is shared with the kernel.
+    /// The value of the option `driver`, which has no effect.
     pub driver: Driver,
+    /// Whether a shared interface must send each ESP packet in a frame of its own.
+    pub sends_esp_singly: bool,
     /// The VLAN ID of the network, or `None` for untagged frames.
     pub vlan: Option<VlanId>,
     /// This member's own IPv4 address on the network, which does not fail over.
@@ -451,15 +453,15 @@ pub struct Port {
     pub mtu: Option<u16>,
 }
 
-/// The method of receiving from an interface that is shared with the kernel.
+/// The value of `outside.driver`. A shared interface uses packet sockets with each of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Driver {
-    /// Packet sockets, which leave the NIC and its offloads alone.
+    /// The default.
     #[default]
     Auto,
-    /// AF_XDP, except where it would miss frames. The daemon does not start if the NIC refuses it.
+    /// The value with which earlier releases received ESP through AF_XDP.
     AfXdp,
-    /// Packet sockets only.
+    /// The value with which earlier releases avoided AF_XDP.
     AfPacket,
 }
 

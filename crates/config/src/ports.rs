@@ -64,6 +64,7 @@ fn outside(s: Section<'_, '_>, places: &mut Offsets) -> Option<Port> {
         &[("auto", Driver::Auto), ("af_xdp", Driver::AfXdp), ("af_packet", Driver::AfPacket)];
 
     let driver = s.keyword(options::outside::DRIVER, DRIVERS).value;
+    let sends_esp_singly = !s.flag(options::outside::MERGE_ESP);
     let network = s.optional(options::outside::NETWORK, from_str).map(|at| at.value);
     let gateway =
         s.optional(options::outside::GATEWAY, parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
@@ -78,6 +79,7 @@ fn outside(s: Section<'_, '_>, places: &mut Offsets) -> Option<Port> {
     ];
     let has_left = network.is_some_and(|it| places.machine.has_left(it));
     port(s, declared, driver, places)
+        .map(|port| Port { sends_esp_singly, ..port })
         .map(|port| if has_left { port } else { Port { network, gateway, ..port } })
 }
 

@@ -48,9 +48,6 @@ pub(crate) enum Helper {
     TailCall = 12,
     Redirect = 23,
     SkbLoadBytes = 26,
-    RedirectMap = 51,
-    XdpLength = 188,
-    XdpLoadBytes = 189,
 }
 
 /// A program under construction. Jumps lead forward, to named labels.
@@ -77,6 +74,10 @@ impl Assembler {
 
     pub(crate) fn copy(&mut self, to: Register, from: Register) -> &mut Self {
         self.emit(0xbf, [to, from], 0, 0)
+    }
+
+    pub(crate) fn add(&mut self, to: Register, from: Register) -> &mut Self {
+        self.emit(0x0f, [to, from], 0, 0)
     }
 
     /// Points a register at a place on the stack.
@@ -139,6 +140,11 @@ impl Assembler {
     ) -> &mut Self {
         self.open_jumps.push((self.instructions.len(), label));
         self.emit(0x05 | test as u8, [left, Register::R0], 0, right)
+    }
+
+    pub(crate) fn jump_if_equal(&mut self, both: [Register; 2], label: &'static str) -> &mut Self {
+        self.open_jumps.push((self.instructions.len(), label));
+        self.emit(0x0d | Test::Equal as u8, both, 0, 0)
     }
 
     /// Makes the earlier jumps to `label` lead here. The name may then be used again.

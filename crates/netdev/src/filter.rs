@@ -16,7 +16,7 @@ use crate::sys::bpf::{Hook, Map, MapKind, load};
 use holdfast_packet::ethernet::{TYPE_ARP, TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::ipv4::{PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP};
 use holdfast_packet::ipv6::PROTOCOL_ICMPV6;
-use holdfast_packet::{MacAddr, probe, tcp};
+use holdfast_packet::{MacAddr, probe, tcp, udp};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
@@ -36,7 +36,7 @@ pub(crate) enum Verdict {
     Kernel,
     Both,
     Holdfast,
-    /// Holdfast, through AF_XDP if the frame is ESP.
+    /// Holdfast, at an address and port that receive ESP.
     Tunnel,
     /// Holdfast while the port is in use (see [`PortAges`]), except for the kernel's own flows.
     Translated,
@@ -116,17 +116,15 @@ const OFFSET: Register = R7;
 const FRAGMENT: Register = R8;
 const VERDICT: Register = R9;
 
-/// The offsets of fields in `struct __sk_buff` and `struct xdp_md`.
+/// The offsets of fields in `struct __sk_buff`.
 const SKB_PACKET_TYPE: i16 = 4;
 const SKB_HAS_VLAN: i16 = 20;
 const SKB_VLAN_TAG: i16 = 24;
 const SKB_PRIORITY: i16 = 32;
 const SKB_SEGMENT_SIZE: i16 = 176;
-const XDP_QUEUE: i16 = 16;
 
 pub(crate) const TC_CONTINUE: i32 = -1;
 const TC_DROP: i32 = 2;
-const XDP_PASS: i32 = 2;
 
 const IPV6_FRAGMENT_HEADER: i32 = 44;
 const IPV6_MULTICAST_MAC: i32 = 0x3333;
@@ -138,6 +136,14 @@ fn wire(value: u16) -> i32 {
     value.to_be().into()
 }
 
+/// The TAP device that gets the frames which must not enter a packet ring.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tap {
+    pub(crate) index: u32,
+    /// Whether merged ESP in UDP needs the device too, because the kernel cannot describe it.
+    pub(crate) takes_esp: bool,
+}
+
 /// The tables of one interface's filter.
 #[derive(Debug)]
 pub(crate) struct Filter {
@@ -146,20 +152,19 @@ pub(crate) struct Filter {
     /// The flows on NAT ports whose last packet the kernel has sent, for a socket or by masquerading.
     kernel_flows: Arc<Map<16>>,
     macs: Vec<MacAddr>,
-    /// The index of the TAP device that gets the frames which must not enter a packet ring.
-    tap: u32,
+    tap: Tap,
     pub(crate) ages: Arc<PortAges>,
 }
 
 impl Filter {
     /// Creates a filter without rules for the frames that are sent to `macs`.
-    pub(crate) fn new(macs: Vec<MacAddr>, tap: u32, ages: Arc<PortAges>) -> io::Result<Self> {
+    pub(crate) fn new(macs: Vec<MacAddr>, tap: Tap, ages: Arc<PortAges>) -> io::Result<Self> {
         Self::with_flows(macs, tap, ages, Map::new(MapKind::LeastRecentlyUsed, FLOWS_MAX)?.into())
     }
 
     fn with_flows(
         macs: Vec<MacAddr>,
-        tap: u32,
+        tap: Tap,
         ages: Arc<PortAges>,
         kernel_flows: Arc<Map<16>>,
     ) -> io::Result<Self> {
@@ -194,34 +199,35 @@ impl Filter {
 
     /// Loads the program that admits frames to the packet sockets.
     pub(crate) fn for_sockets(&self) -> io::Result<OwnedFd> {
-        let mut code = self.classifier(Hook::Socket);
+        let mut code = self.classifier();
         code.jump_if(VERDICT, Equal, Verdict::Kernel as i32, "kernel");
-        jump_if_fit_for_ring(&mut code, "ring").jump("kernel");
+        self.jump_if_fit_for_ring(&mut code, "ring");
+        code.jump("kernel");
         code.label("ring").set(R0, i32::MAX).exit();
         load(Hook::Socket, code.label("kernel").set(R0, 0).exit().finish())
     }
 
     /// Loads the program that keeps Holdfast's frames from the kernel.
     pub(crate) fn for_ingress(&self) -> io::Result<OwnedFd> {
-        let mut code = self.classifier(Hook::TrafficControl);
+        let mut code = self.classifier();
         code.jump_if(VERDICT, Above, Verdict::Both as i32, "claimed");
         code.label("kernel").set(R0, TC_CONTINUE).exit();
-        jump_if_fit_for_ring(code.label("claimed"), "drop");
-        code.set(R1, self.tap.cast_signed()).set(R2, 0).call(Helper::Redirect).exit();
+        self.jump_if_fit_for_ring(code.label("claimed"), "drop");
+        code.set(R1, self.tap.index.cast_signed()).set(R2, 0).call(Helper::Redirect).exit();
         load(Hook::TrafficControl, code.label("drop").set(R0, TC_DROP).exit().finish())
     }
 
     /// Loads the program that records the kernel's flows on NAT ports. It runs before a packet leaves, so
     /// no reply can be earlier.
     pub(crate) fn for_egress(&self) -> io::Result<OwnedFd> {
-        let (mut code, hook) = (prologue(), Hook::TrafficControl);
-        read(&mut code, hook, FRAME, 34);
+        let mut code = prologue();
+        read(&mut code, FRAME, 34);
         code.load(R0, U16, Stack, FRAME + 12).jump_if(R0, Differs, wire(TYPE_IPV4), "kernel");
         code.load(R0, U16, Stack, IP + 6)
             .apply(R0, And, wire(0x1fff))
             .jump_if(R0, Differs, 0, "kernel");
         ipv4_key(&mut code, IP + 12);
-        read(&mut code, hook, NEXT_HEADER, 4);
+        read(&mut code, NEXT_HEADER, 4);
         flow_key(&mut code, [IP + 16, IP + 12], [NEXT_HEADER + 2, NEXT_HEADER]);
         code.map(R1, self.kernel_flows.number()).point(R2, FLOW).call(Helper::MapLookup);
         code.load(R1, U32, CONTEXT, SKB_PRIORITY).jump_if(
@@ -237,7 +243,7 @@ impl Filter {
         code.jump_if(R0, Differs, Verdict::Translated as i32, "kernel");
         // The kernel's reset of a stray segment starts no flow.
         code.load(R0, U8, Stack, IP + 9).jump_if(R0, Differs, PROTOCOL_TCP.into(), "record");
-        read(code.apply(OFFSET, Add, 12), hook, NEXT_HEADER, 4);
+        read(code.apply(OFFSET, Add, 12), NEXT_HEADER, 4);
         code.load(R0, U8, Stack, NEXT_HEADER + 1).apply(R0, And, tcp::FLAG_RST.into());
         code.jump_if(R0, Differs, 0, "kernel").label("record").put(VALUE, 0);
         code.map(R1, self.kernel_flows.number()).point(R2, FLOW).point(R3, VALUE).set(R4, 0);
@@ -245,46 +251,29 @@ impl Filter {
         // Entries have no timeout, so a peer's packet must end an earlier flow of the kernel.
         code.label("ours").jump_if(R0, Equal, 0, "kernel");
         code.map(R1, self.kernel_flows.number()).point(R2, FLOW).call(Helper::MapDelete);
-        load(hook, code.label("kernel").set(R0, TC_CONTINUE).exit().finish())
+        load(Hook::TrafficControl, code.label("kernel").set(R0, TC_CONTINUE).exit().finish())
     }
 
     /// Loads the program that drops Holdfast's frames while no daemon takes them.
     pub(crate) fn for_guard(&self) -> io::Result<OwnedFd> {
-        let mut code = self.classifier(Hook::TrafficControl);
+        let mut code = self.classifier();
         code.jump_if(VERDICT, Above, Verdict::Both as i32, "drop");
         code.label("kernel").set(R0, TC_CONTINUE).exit();
         load(Hook::TrafficControl, code.label("drop").set(R0, TC_DROP).exit().finish())
     }
 
-    /// Loads the program that redirects ESP of up to `len_max` bytes to the socket of its queue. The
-    /// frames that it passes still reach the packet sockets.
-    pub(crate) fn for_xdp(&self, sockets: &Map<4>, len_max: i32) -> io::Result<OwnedFd> {
-        let mut code = self.classifier(Hook::Xdp);
-        code.jump_if(VERDICT, Differs, Verdict::Tunnel as i32, "kernel");
-        code.jump_if(FRAGMENT, Differs, 0, "kernel");
-        code.load(R0, U8, Stack, KEY_PROTOCOL).jump_if(R0, Differs, PROTOCOL_UDP.into(), "esp");
-        // IKE has four zero bytes in place of an SPI, and its checksum may be incomplete.
-        read(code.apply(OFFSET, Add, 8), Hook::Xdp, NEXT_HEADER, 4);
-        code.load(R0, U32, Stack, NEXT_HEADER).jump_if(R0, Equal, 0, "kernel");
-        code.label("esp").copy(R1, CONTEXT).call(Helper::XdpLength);
-        code.jump_if(R0, Above, len_max, "kernel");
-        code.map(R1, sockets.number()).load(R2, U32, CONTEXT, XDP_QUEUE).set(R3, XDP_PASS);
-        code.call(Helper::RedirectMap).exit();
-        load(Hook::Xdp, code.label("kernel").set(R0, XDP_PASS).exit().finish())
-    }
-
     /// Returns code that either sets [`VERDICT`] or jumps to the label `kernel`.
-    fn classifier(&self, hook: Hook) -> Assembler {
+    fn classifier(&self) -> Assembler {
         let mut code = prologue();
-        self.ethernet(&mut code, hook);
+        self.ethernet(&mut code);
         ipv4(&mut code);
-        ipv6(code.label("ipv6"), hook);
+        ipv6(code.label("ipv6"));
 
         code.label("later fragment").set(R1, 1).insert(KEY_IS_LATER);
         code.map(R1, self.datagrams.number()).point(R2, DATAGRAM).call(Helper::MapLookup);
         code.jump_if(R0, Equal, 0, "lookup").load(VERDICT, U32, R0, 0).jump("decided");
 
-        read(code.label("ports"), hook, NEXT_HEADER, 4);
+        read(code.label("ports"), NEXT_HEADER, 4);
         code.load(R1, U16, Stack, NEXT_HEADER).load(R0, U8, Stack, KEY_PROTOCOL);
         code.jump_if(R0, Equal, PROTOCOL_ICMP.into(), "port");
         code.jump_if(R0, Equal, PROTOCOL_ICMPV6.into(), "port");
@@ -323,16 +312,41 @@ impl Filter {
         code
     }
 
-    /// Adds the code for the link layer, which falls through for IPv4.
-    fn ethernet(&self, code: &mut Assembler, hook: Hook) {
-        if hook != Hook::Xdp {
-            code.load(R0, U32, CONTEXT, SKB_PACKET_TYPE);
-            code.jump_if(R0, Equal, libc::PACKET_OUTGOING.into(), "kernel");
-            code.load(R0, U32, CONTEXT, SKB_HAS_VLAN).jump_if(R0, Equal, 0, "untagged");
-            code.load(R0, U32, CONTEXT, SKB_VLAN_TAG).apply(R0, And, 0xfff);
-            code.jump_if(R0, Differs, 0, "kernel").label("untagged");
+    /// Adds a jump for single packets, merged TCP segments and merged ESP in UDP. They stay in order,
+    /// because they share a ring.
+    ///
+    /// If the kernel cannot describe a merged frame in a virtio header, `tpacket_rcv` drops the frame.
+    /// Many releases also keep its slot, which stops the ring for good. That applies to SCTP, to UDP
+    /// fragmentation offload, and before Linux 6.2 to all UDP. For a TAP device, the kernel splits such
+    /// a frame itself.
+    fn jump_if_fit_for_ring(&self, code: &mut Assembler, label: &'static str) {
+        code.load(R0, U32, CONTEXT, SKB_SEGMENT_SIZE).jump_if(R0, Equal, 0, label);
+        code.load(R0, U8, Stack, KEY_PROTOCOL).jump_if(R0, Equal, PROTOCOL_TCP.into(), label);
+        if self.tap.takes_esp {
+            return;
         }
-        read(code, hook, FRAME, 34);
+        code.jump_if(R0, Differs, PROTOCOL_UDP.into(), "unfit");
+        code.jump_if(VERDICT, Differs, Verdict::Tunnel as i32, "unfit");
+        // A program cannot see the kind of offload. But only in separate datagrams does the SPI repeat
+        // with another sequence number.
+        let (first, second) = (NEXT_HEADER, NEXT_HEADER + 8);
+        read_or(code.apply(OFFSET, Add, udp::HEADER_LEN as i32), first, 8, "unfit");
+        code.load(R0, U32, CONTEXT, SKB_SEGMENT_SIZE).add(OFFSET, R0);
+        read_or(code, second, 8, "unfit");
+        code.load(R0, U64, Stack, first).load(R1, U64, Stack, second);
+        code.jump_if_equal([R0, R1], "unfit");
+        code.load(R0, U32, Stack, first).load(R1, U32, Stack, second);
+        code.jump_if(R0, Equal, 0, "unfit").jump_if_equal([R0, R1], label).label("unfit");
+    }
+
+    /// Adds the code for the link layer, which falls through for IPv4.
+    fn ethernet(&self, code: &mut Assembler) {
+        code.load(R0, U32, CONTEXT, SKB_PACKET_TYPE);
+        code.jump_if(R0, Equal, libc::PACKET_OUTGOING.into(), "kernel");
+        code.load(R0, U32, CONTEXT, SKB_HAS_VLAN).jump_if(R0, Equal, 0, "untagged");
+        code.load(R0, U32, CONTEXT, SKB_VLAN_TAG).apply(R0, And, 0xfff);
+        code.jump_if(R0, Differs, 0, "kernel").label("untagged");
+        read(code, FRAME, 34);
         code.load(R1, U16, Stack, FRAME + 12).jump_if(R1, Equal, wire(TYPE_ARP), "both");
         for mac in &self.macs {
             for (at, part) in [0, 2, 4].into_iter().zip(mac.0.as_chunks().0) {
@@ -378,22 +392,17 @@ fn ipv4_key(code: &mut Assembler, address: i16) {
     code.apply(OFFSET, ShiftLeft, 2).apply(OFFSET, Add, 14);
 }
 
-/// Adds a jump for single packets and merged TCP segments.
-///
-/// If the kernel cannot describe a merged frame in a virtio header, `tpacket_rcv` drops the frame. Many
-/// releases also keep its slot, which stops the ring for good. That applies to SCTP, to UDP fragmentation
-/// offload, and before Linux 6.2 to all UDP. For a TAP device, the kernel splits such a frame itself.
-fn jump_if_fit_for_ring<'a>(code: &'a mut Assembler, label: &'static str) -> &'a mut Assembler {
-    code.load(R0, U32, CONTEXT, SKB_SEGMENT_SIZE).jump_if(R0, Equal, 0, label);
-    code.load(R0, U8, Stack, KEY_PROTOCOL).jump_if(R0, Equal, PROTOCOL_TCP.into(), label)
+/// Adds code that copies `len` bytes at [`OFFSET`] to the stack, and leaves a shorter frame to the
+/// kernel.
+fn read(code: &mut Assembler, to: i16, len: i32) {
+    read_or(code, to, len, "kernel");
 }
 
-/// Adds code that copies `len` bytes at [`OFFSET`] to the stack. Direct packet access would need
-/// `CAP_PERFMON` on Linux 6.1.
-fn read(code: &mut Assembler, hook: Hook, to: i16, len: i32) {
+/// Adds code that copies `len` bytes at [`OFFSET`] to the stack, or else jumps to `label`. Direct
+/// packet access would need `CAP_PERFMON` on Linux 6.1.
+fn read_or(code: &mut Assembler, to: i16, len: i32, label: &'static str) {
     code.copy(R1, CONTEXT).copy(R2, OFFSET).point(R3, to).set(R4, len);
-    code.call(if hook == Hook::Xdp { Helper::XdpLoadBytes } else { Helper::SkbLoadBytes });
-    code.jump_if(R0, Differs, 0, "kernel");
+    code.call(Helper::SkbLoadBytes).jump_if(R0, Differs, 0, label);
 }
 
 /// Adds the code for an IPv4 header, which continues at `ports` or `later fragment`.
@@ -408,12 +417,12 @@ fn ipv4(code: &mut Assembler) {
 }
 
 /// Adds the code for an IPv6 header, which continues at `ports` or falls through for a later fragment.
-fn ipv6(code: &mut Assembler, hook: Hook) {
-    read(code, hook, FRAME, 54);
+fn ipv6(code: &mut Assembler) {
+    read(code, FRAME, 54);
     code.set(R1, 6).insert(KEY_VERSION).set(OFFSET, 54);
     code.transfer(KEY_ADDRESS, U64, IP + 24).transfer(KEY_ADDRESS + 8, U64, IP + 32);
     code.transfer(KEY_PROTOCOL, U8, IP + 6).jump_if(R0, Differs, IPV6_FRAGMENT_HEADER, "ports");
-    read(code, hook, NEXT_HEADER, 8);
+    read(code, NEXT_HEADER, 8);
     code.transfer(KEY_PROTOCOL, U8, NEXT_HEADER).apply(OFFSET, Add, 8);
     code.transfer(DATAGRAM, U32, IP + 20)
         .load(R1, U32, Stack, NEXT_HEADER + 4)

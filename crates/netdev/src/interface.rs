@@ -1,16 +1,17 @@
 //! Opens a shared interface, and counts its losses.
 //!
-//! Merged frames other than TCP all reach the first worker, through the interface `hf-gsoN`, so
-//! single packets of the same flow can overtake them.
+//! Merged frames other than TCP and ESP in UDP all reach the first worker, through the interface
+//! `hf-gsoN`, so single packets of the same flow can overtake them.
 
-use crate::filter::Filter;
+use crate::filter::{Filter, Tap};
 use crate::host_link::HostLink;
 use crate::ingress::{Egress, Ingress};
 use crate::netlink::Link;
+use crate::offloads::damages_merged_udp;
 use crate::packet_ring::{self, PacketRing};
 use crate::port_ages::PortAges;
-use crate::sys::{set_option, word_at};
-use crate::{Keeper, Queue, cannot, device, xdp};
+use crate::sys::{offer_merged_udp, set_option, word_at};
+use crate::{Keeper, Queue, cannot, device};
 use holdfast_packet::MacAddr;
 use std::io;
 use std::net::Ipv4Addr;
@@ -36,6 +37,8 @@ pub struct Options<'a> {
     pub virtual_macs: Vec<MacAddr>,
     /// Whether all multicast frames are needed, for IPv6 neighbour discovery.
     pub all_multicast: bool,
+    /// Whether ESP in UDP is sent in merged frames, if the kernel can split them.
+    pub merges_esp: bool,
     /// Whether peers reach the machine through this interface's queues.
     pub reaches_host: bool,
 }
@@ -64,9 +67,7 @@ pub struct Interface {
     pub(crate) filter: Arc<Filter>,
     pub(crate) _egress: Option<Egress>,
     pub(crate) _ingress: Ingress,
-    _xdp: Option<OwnedFd>,
     packet_sockets: Vec<OwnedFd>,
-    xdp_sockets: Vec<OwnedFd>,
     losses: Arc<Losses<AtomicU64>>,
 }
 
@@ -82,10 +83,12 @@ impl Interface {
         let mtu = word_at(link.get(libc::IFLA_MTU), 0).min(options.mtu_max.into()) as u16;
         let index = link.index();
         let (tap, tap_index) = device::open(&format!("hf-gso{index}"), libc::IFF_TAP, mtu)?;
-        let mut tap = Some(tap);
+        let has_merged_udp = offer_merged_udp(&tap);
+        let (mut tap, of_filter) =
+            (Some(tap), Tap { index: tap_index, takes_esp: !has_merged_udp });
         let macs = [&[mac], &options.virtual_macs[..]].concat();
         let filter =
-            PortAges::new(options.own).and_then(|it| Filter::new(macs, tap_index, it.into()));
+            PortAges::new(options.own).and_then(|it| Filter::new(macs, of_filter, it.into()));
         let filter = Arc::new(filter.map_err(cannot("create a BPF map, which needs CAP_BPF"))?);
         let program = filter.for_sockets().map_err(cannot("load the socket filter"))?;
         let rings = PacketRing::open(index, &program, options.workers)
@@ -102,15 +105,15 @@ impl Interface {
             filter: Arc::clone(&filter),
             _ingress: ingress.map_err(cannot("attach the tc ingress filter"))?,
             _egress: None,
-            _xdp: None,
             packet_sockets: Vec::new(),
-            xdp_sockets: Vec::new(),
             losses,
         };
         if options.reaches_host {
             let egress = filter.for_egress().and_then(|program| Egress::attach(&program, index));
             interface._egress = Some(egress.map_err(cannot("attach the tc egress filter"))?);
         }
+        let release = rustix::system::uname().release().to_string_lossy().into_owned();
+        let joins_esp = options.merges_esp && has_merged_udp && !damages_merged_udp(&release);
         let mut queues = Vec::new();
         for ring in rings {
             interface.packet_sockets.push(ring.socket.try_clone()?);
@@ -121,6 +124,7 @@ impl Interface {
             // With one reader, the host's packets stay in order.
             queue.from_host = queue.to_host.clone().filter(|_| queues.is_empty());
             queue.tap = tap.take();
+            queue.joins_esp = joins_esp;
             queue.ages = options.reaches_host.then(|| Arc::clone(&filter.ages));
             queues.push(queue);
         }
@@ -128,21 +132,6 @@ impl Interface {
             interface.subscribe(true, libc::PACKET_MR_ALLMULTI, MacAddr::ZERO)?;
         }
         Ok((interface, queues, keeper))
-    }
-
-    /// Makes `queues` receive ESP through AF_XDP.
-    ///
-    /// # Errors
-    /// Returns the reason why AF_XDP is not available. The queues then work as before.
-    pub fn attach_xdp(&mut self, queues: &mut [Queue]) -> io::Result<()> {
-        let (attached, sockets) = xdp::attach(self.index, &self.filter)?;
-        self.xdp_sockets =
-            sockets.iter().map(|it| it.socket.try_clone()).collect::<Result<_, _>>()?;
-        for (socket, worker) in sockets.into_iter().zip((0..queues.len()).cycle()) {
-            queues[worker].xdp.push(socket);
-        }
-        self._xdp = Some(attached);
-        Ok(())
     }
 
     /// Returns the interface's MAC address.
@@ -175,7 +164,7 @@ impl Interface {
         let Losses { missed, no_buffer, too_long, malformed, unsent } = &*self.losses;
         missed.fetch_add(self.packet_sockets.iter().map(packet_ring::take_drops).sum(), Relaxed);
         Losses {
-            missed: missed.load(Relaxed) + self.xdp_sockets.iter().map(xdp::drops).sum::<u64>(),
+            missed: missed.load(Relaxed),
             no_buffer: no_buffer.load(Relaxed),
             too_long: too_long.load(Relaxed),
             malformed: malformed.load(Relaxed),

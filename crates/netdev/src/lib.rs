@@ -3,25 +3,25 @@
 //! This crate is internal to Holdfast and has no stable API.
 //!
 //! ```text
-//!   interface --> XDP --> GRO --> packet socket --> tc ingress --> firewall, sockets
-//!                  | ESP               | claimed        | claimed        ^  | routes to peers
-//!                  v                   v                v                |  v
-//!               AF_XDP -----------> Queue            dropped          TUN device
-//!                                    | ^                                  ^
-//!   interface <-- packet socket -----' '----------------------------------'
+//!   interface --> GRO --> packet socket --> tc ingress --> firewall, sockets
+//!                           | claimed        | claimed        ^  | routes to peers
+//!                           v                v                |  v
+//!                         Queue            dropped          TUN device
+//!                          | ^                                  ^
+//!   interface <-- packet --' '----------------------------------'
+//!                 socket
 //! ```
 //!
-//! One BPF filter with one table of rules runs at all three hooks, and [`Keeper`] derives the rules
+//! One BPF filter with one table of rules runs at both hooks, and [`Keeper`] derives the rules
 //! from the gateway's [`Claims`] and the machine's addresses. The filter stops working when its file
 //! descriptors close, so a crash leaves the interface to the kernel. Only the gateway's ports can
 //! stay closed until the next start; see [`Keeper::guard_ports`].
 //!
-//! Merged frames other than TCP reach the queue from tc ingress, through a TAP device.
+//! Merged frames other than TCP and ESP in UDP reach the queue from tc ingress, through a TAP device.
 //!
 //! DPDK's `net_af_packet` and `net_af_xdp` cannot do this: the first neither filters nor splits merged
-//! frames, and the second cannot give a frame to both the kernel and the application. XDP is optional,
-//! and takes only ESP, because cleartext TCP is cheaper after GRO, and because XDP does not show whether a checksum
-//! is complete.
+//! frames, and the second cannot give a frame to both the kernel and the application. AF_XDP sockets
+//! beside the packet sockets were no faster, and XDP turns off the receive offloads of some NICs.
 //!
 //! The `unsafe` code is in `sys`, for system calls and shared rings that have no safe interface.
 
@@ -47,7 +47,6 @@ mod port_guard;
 mod queue;
 mod sockets;
 mod sys;
-mod xdp;
 
 pub use attachment::Attachment;
 pub use claims::{Claims, Network};
@@ -70,7 +69,7 @@ const BUSY_RETRIES: u32 = 50;
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Repeats `acquire` while it finds its resource busy. The kernel may still be releasing the devices
-/// and queues of a process that was just killed.
+/// of a process that was just killed.
 fn when_free<T>(acquire: impl Fn() -> io::Result<T>) -> io::Result<T> {
     for _ in 0..BUSY_RETRIES {
         match acquire() {

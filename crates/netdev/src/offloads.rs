@@ -1,5 +1,6 @@
-//! Keeps large receive offload (LRO) off, as Linux does on an interface that forwards packets.
+//! Avoids the offloads that damage forwarded packets.
 //!
+//! Large receive offload (LRO) is kept off, as Linux does on an interface that forwards packets.
 //! LRO loses the size of the segments that it merges, so they cannot be restored for a tunnel. The
 //! kernel's own merging (GRO) keeps the size. LRO stays off after the daemon has ended, because each
 //! change can reset the NIC.
@@ -11,6 +12,13 @@ use std::fs;
 const LRO: u32 = 1 << 15;
 /// The limit on the interfaces of one stack, which is that of a bridge's ports.
 const STACK_MAX: usize = 1_024;
+
+/// Returns whether a release of Linux may accept merged UDP datagrams from a packet socket, and then
+/// split them wrongly. Until commit 9840036786d9, it makes IP fragments of them. Early updates of 7.0
+/// write wrong lengths and checksums (commits 78effd896eee and 5f17ae0f595a).
+pub(crate) fn damages_merged_udp(release: &str) -> bool {
+    ["6.2.", "6.3.", "6.4.", "7.0."].iter().any(|series| release.starts_with(series))
+}
 
 /// Returns an interface and all below it, such as a VLAN's bond and that bond's NICs.
 fn stack(interface: &str) -> Vec<String> {
@@ -61,6 +69,12 @@ impl Lro {
 mod tests {
     use super::*;
     use std::cell::Cell;
+
+    #[test]
+    fn only_the_faulty_kernel_series_get_no_merged_udp() {
+        let releases = ["6.2.0-39-generic", "7.0.3", "6.20.1", "6.12.43+deb13-amd64"];
+        assert_eq!(releases.map(damages_merged_udp), [true, true, false, false]);
+    }
 
     #[test]
     fn lro_is_turned_off_whenever_it_is_on_and_a_refusing_nic_is_asked_once() {

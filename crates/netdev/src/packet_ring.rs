@@ -83,7 +83,7 @@ impl PacketRing {
             set(SOL_PACKET, IGNORE_OUTGOING, &[1])?;
             let layout = [BLOCK_BYTES, SLOTS * SLOT_BYTES / BLOCK_BYTES, SLOT_BYTES, SLOTS];
             set(SOL_PACKET, libc::PACKET_RX_RING, &layout.map(|it| it as u32))?;
-            let slots = Mapping::new(Some((&socket, 0)), SLOTS * SLOT_BYTES)?;
+            let slots = Mapping::new(&socket, SLOTS * SLOT_BYTES)?;
             bind(&socket, interface, libc::ETH_P_ALL as u16)?;
             if count > 1 {
                 set_option(&socket, SOL_PACKET, libc::PACKET_FANOUT, &group)?;

@@ -8,8 +8,7 @@ use crate::host_link::HostPort;
 use crate::packet_ring::{PacketRing, Slot};
 use crate::port_ages::PortAges;
 use crate::sys::send_batch;
-use crate::xdp::XdpSocket;
-use holdfast_packet::virtio::{HEADER_LEN, Headers, Merged, Offload, Run, Segment};
+use holdfast_packet::virtio::{EspRun, HEADER_LEN, Headers, Merged, Offload, Run, Segment};
 use holdfast_packet::{ArrayVec, BURST, MacAddr, PacketBuf, ethernet, icmp, ipv4};
 use rustix::event::epoll;
 use rustix::io::{read, readv};
@@ -22,12 +21,21 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// The size of the longest merged packet (BIG TCP) with its virtio and Ethernet headers.
 pub(crate) const LONG_BYTES: usize = HEADER_LEN + ethernet::HEADER_LEN + 8 * u16::MAX as usize;
 
+/// The places from which a queue receives.
+#[derive(Debug, Clone, Copy)]
+enum Source {
+    Ring,
+    Host,
+    Tap,
+}
+
 /// A worker's receive and transmit queue on a shared interface.
 #[derive(Debug)]
 pub struct Queue {
     ring: PacketRing,
-    pub(crate) xdp: Vec<XdpSocket>,
     sender: OwnedFd,
+    /// Whether the kernel accepts merged UDP datagrams.
+    pub(crate) joins_esp: bool,
     pub(crate) ages: Option<Arc<PortAges>>,
     pub(crate) cluster_ports: Arc<ClusterPorts>,
     pub(crate) to_host: Option<Arc<HostPort>>,
@@ -38,8 +46,8 @@ pub struct Queue {
     long: Box<[u8]>,
     /// The packets in `long` that did not fit into the last burst.
     merged: Option<Merged>,
-    /// The source that is read first. It rotates, so that a flood on one starves no other.
-    turn: usize,
+    /// The order of reading. It rotates, so that a flood on one source starves no other.
+    sources: [Source; 3],
     mac: MacAddr,
     mtu: u16,
     losses: Arc<Losses<AtomicU64>>,
@@ -102,12 +110,12 @@ impl Queue {
         mtu: u16,
         losses: Arc<Losses<AtomicU64>>,
     ) -> Self {
-        let (xdp, cluster_ports, to_host, from_host, tap, merged, turn) = Default::default();
+        let (cluster_ports, to_host, from_host, tap, merged) = Default::default();
         let long = vec![0; LONG_BYTES].into();
         Self {
             ring,
-            xdp,
             sender,
+            joins_esp: false,
             ages: None,
             cluster_ports,
             to_host,
@@ -115,7 +123,7 @@ impl Queue {
             tap,
             long,
             merged,
-            turn,
+            sources: [Source::Ring, Source::Host, Source::Tap],
             mac,
             mtu,
             losses,
@@ -138,9 +146,8 @@ impl Queue {
     /// Returns the error of `epoll`.
     pub fn readiness(&self) -> io::Result<OwnedFd> {
         let all = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let xdp = self.xdp.iter().map(|it| &it.socket);
         let host = self.from_host.as_ref().map(|it| &it.tun);
-        for source in xdp.chain([&self.ring.socket]).chain(host).chain(&self.tap) {
+        for source in [&self.ring.socket].into_iter().chain(host).chain(&self.tap) {
             epoll::add(&all, source, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
         }
         Ok(all)
@@ -153,31 +160,28 @@ impl Queue {
         into: &mut ArrayVec<B, BURST>,
         alloc: impl FnMut(usize) -> Option<B>,
     ) -> usize {
-        let Self { ring, xdp, from_host, tap, long, merged, turn, mac, mtu, losses, .. } = self;
-        let (before, sources) = (into.len(), xdp.len() + 3);
+        let Self { ring, from_host, tap, long, merged, sources, mac, mtu, losses, .. } = self;
+        let before = into.len();
         let mut burst = Burst { frames: into, alloc, mtu: *mtu, losses };
         burst.split(merged, long);
-        *turn = (*turn + 1) % sources;
-        for source in (*turn..sources).chain(0..*turn) {
-            if let Some(socket) = xdp.get_mut(source) {
-                let room = burst.frames.remaining_capacity();
-                socket
-                    .receive(room, |frame| burst.push(frame.len(), |to| to.copy_from_slice(frame)));
-                continue;
-            }
+        sources.rotate_left(1);
+        for source in *sources {
             for _ in 0..BURST {
-                let has_read = if burst.frames.is_full() {
-                    false
-                } else if source == xdp.len() {
-                    ring.receive(|slot| *merged = take_slot(slot, long, &mut burst))
-                } else {
-                    let message = if source == xdp.len() + 1 {
-                        from_host.as_ref().and_then(|host| read_host(&host.tun, *mac, long))
-                    } else {
-                        tap.as_ref().and_then(|tap| read_tap(tap, long))
-                    };
-                    *merged = message.and_then(|message| burst.add(message));
-                    message.is_some()
+                let has_read = match source {
+                    _ if burst.frames.is_full() => false,
+                    Source::Ring => {
+                        ring.receive(|slot| *merged = take_slot(slot, long, &mut burst))
+                    }
+                    Source::Host => from_host
+                        .as_ref()
+                        .and_then(|host| read_host(&host.tun, *mac, long))
+                        .map(|message| *merged = burst.add(message))
+                        .is_some(),
+                    Source::Tap => tap
+                        .as_ref()
+                        .and_then(|tap| read_tap(tap, long))
+                        .map(|message| *merged = burst.add(message))
+                        .is_some(),
                 };
                 if !has_read {
                     break;
@@ -225,7 +229,7 @@ impl Queue {
     }
 
     /// Writes at least one of `frames` to the interface or to `host`, and returns their number.
-    /// Consecutive TCP segments are joined, so that they pass through the kernel once.
+    /// Consecutive TCP segments, and ESP in UDP, are joined so that they pass through the kernel once.
     fn write(
         &self,
         frames: &[&[u8]],
@@ -237,13 +241,11 @@ impl Queue {
         let mut messages = ArrayVec::<(Headers, Range<usize>, usize), BURST>::new();
         let mut next = 0;
         while next < frames.len() {
-            let (headers, len, skipped) = match may_join.then(|| run_of(&frames[next..])).flatten()
-            {
-                Some((run, len)) => {
-                    (run.headers(&frames[next][link.clone()]), len, link.end + run.headers_len())
-                }
-                None => (Headers::from_iter([0; HEADER_LEN]), 1, link.start),
-            };
+            let (rest, joins_esp) = (&frames[next..], self.joins_esp && host.is_none());
+            let (headers, len, skipped) = may_join
+                .then(|| join(rest, link.clone(), joins_esp))
+                .flatten()
+                .unwrap_or_else(|| (Headers::from_iter([0; HEADER_LEN]), 1, link.start));
             messages.push((headers, next..next + len, skipped));
             next += len;
         }
@@ -326,12 +328,21 @@ pub(crate) fn disguise_error(packet: &mut [u8], kind: &[u8]) -> Option<()> {
     ipv4::Repr { source: quoted.into(), ..ipv4::Repr::of(&view) }.emit(packet).ok()
 }
 
-/// Joins the TCP segments at the front of `frames`, and returns them with their number if there are
-/// several.
-fn run_of<'a>(frames: &[&'a [u8]]) -> Option<(Run<'a>, usize)> {
-    let link = frames.first()?.get(..ethernet::HEADER_LEN)?;
-    let mut segments = frames.iter().map_while(|frame| Segment::parse(frame.strip_prefix(link)?));
-    let mut run = Run::new(segments.next()?);
+/// Joins the frames at the front of `frames`, if several belong together. Returns their new headers
+/// with the part `link` of the Ethernet header, their number, and the offset of their payloads.
+fn join(frames: &[&[u8]], link: Range<usize>, joins_esp: bool) -> Option<(Headers, usize, usize)> {
+    let ethernet = frames.first()?.get(..ethernet::HEADER_LEN)?;
+    let packets = frames.iter().map_while(|frame| frame.strip_prefix(ethernet));
+    let mut segments = packets.clone().map_while(Segment::parse);
+    let Some(mut run) = segments.next().map(Run::new) else {
+        let run = joins_esp.then(|| EspRun::of(packets))??;
+        return Some((
+            run.headers(&ethernet[link]),
+            run.count(),
+            ethernet.len() + run.headers_len(),
+        ));
+    };
     let others = segments.take_while(|next| run.append(*next)).count();
-    (others > 0).then_some((run, 1 + others))
+    (others > 0)
+        .then(|| (run.headers(&ethernet[link]), 1 + others, ethernet.len() + run.headers_len()))
 }

@@ -87,14 +87,22 @@ pub(crate) fn open_tun(name: &str, kind: c_int) -> io::Result<OwnedFd> {
     request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());
     // SAFETY: TUNSETIFF reads and writes one `ifreq`, and uses no pointer in it.
     checked(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) })?;
-    let offer = |offloads: u32| {
-        let offloads = libc::c_ulong::from(offloads | libc::TUN_F_CSUM | libc::TUN_F_TSO4);
-        // SAFETY: TUNSETOFFLOAD takes a number.
-        checked(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETOFFLOAD, offloads) })
-    };
-    // Merged UDP datagrams need Linux 6.2.
-    offer(libc::TUN_F_USO4 | libc::TUN_F_USO6).or_else(|_| offer(0))?;
+    if !offer_merged_udp(&tun) {
+        offer(&tun, 0)?;
+    }
     Ok(tun)
+}
+
+/// Lets a TUN or TAP device pass merged UDP datagrams, and returns whether the kernel has a virtio
+/// header for them. Linux 6.2 added it to these devices and to packet sockets.
+pub(crate) fn offer_merged_udp(tun: &OwnedFd) -> bool {
+    offer(tun, libc::TUN_F_USO4 | libc::TUN_F_USO6).is_ok()
+}
+
+fn offer(tun: &OwnedFd, offloads: u32) -> io::Result<usize> {
+    let offloads = libc::c_ulong::from(offloads | libc::TUN_F_CSUM | libc::TUN_F_TSO4);
+    // SAFETY: TUNSETOFFLOAD takes a number.
+    checked(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETOFFLOAD, offloads) })
 }
 
 /// A request about an interface's offloads.
@@ -151,26 +159,19 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
-    /// Maps a socket's ring, which the offset selects, or anonymous memory.
-    pub(crate) fn new(ring: Option<(&OwnedFd, i64)>, len: usize) -> io::Result<Self> {
-        let (flags, fd, offset) = match ring {
-            Some((socket, offset)) => (libc::MAP_SHARED, socket.as_raw_fd(), offset),
-            None => (libc::MAP_PRIVATE | libc::MAP_ANONYMOUS, -1, 0),
-        };
+    /// Maps a socket's ring or a BPF array.
+    pub(crate) fn new(of: &OwnedFd, len: usize) -> io::Result<Self> {
+        let (flags, fd) = (libc::MAP_SHARED, of.as_raw_fd());
         let access = libc::PROT_READ | libc::PROT_WRITE;
         // SAFETY: the kernel chooses an unused address.
-        let start = unsafe { libc::mmap(ptr::null_mut(), len, access, flags, fd, offset) };
+        let start = unsafe { libc::mmap(ptr::null_mut(), len, access, flags, fd, 0) };
         if start == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
         Ok(Self { start: start.cast(), len })
     }
 
-    pub(crate) fn address(&self) -> u64 {
-        self.start.expose_provenance() as u64
-    }
-
-    /// Returns a ring's index or status field.
+    /// Returns a slot's status field or an array's entry.
     pub(crate) fn word(&self, at: usize) -> &AtomicU32 {
         assert!(at.is_multiple_of(4) && at / 4 < self.len / 4);
         // SAFETY: the word is aligned and lies in the mapping, which `self` keeps alive.

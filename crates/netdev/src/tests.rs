@@ -1,5 +1,6 @@
 //! Tests against the kernel. Each has a veth pair in a network namespace of its own, and needs root.
 
+mod esp;
 mod host;
 mod linux_6_1;
 mod networks;
@@ -107,6 +108,7 @@ impl Site {
             mtu_max: 1_500,
             virtual_macs: Vec::new(),
             all_multicast: true,
+            merges_esp: true,
             reaches_host: true,
         })
         .unwrap();
@@ -249,26 +251,6 @@ fn kernel_accepts_a_floating_address_only_while_a_load_balancer_probes_it() {
 }
 
 #[test]
-fn af_xdp_receives_esp_and_leaves_no_program_behind() {
-    let mut site = Site::new();
-    site.interface.attach_xdp(&mut site.queues).unwrap();
-    assert!(site.queues.iter().all(|queue| queue.xdp.len() == 1));
-    expect_division(&mut site);
-    let esp = site.framed(&datagram(OWN, 4_500));
-    // The rings wrap around.
-    for _ in 0..5_000 {
-        rustix::io::write(&site.wire, &[&[0; 10], &esp[..]].concat()).unwrap();
-        let socket = &mut site.queues[0].xdp[0];
-        let timeout = Timespec::try_from(TIMEOUT).unwrap();
-        assert_eq!(poll(&mut [PollFd::new(&socket.socket, PollFlags::IN)], Some(&timeout)), Ok(1));
-        socket.receive(1, |frame| assert_eq!(frame, esp));
-    }
-    drop(site);
-    let links = sh("ip link");
-    assert!(!links.contains("xdp") && !links.contains(HOST_INTERFACE), "{links}");
-}
-
-#[test]
 fn tc_filter_of_older_kernels_stops_at_a_crash_and_is_removed_by_the_next_process() {
     let mut site = Site::new();
     let program = site.interface.filter.for_ingress().unwrap();
@@ -392,9 +374,10 @@ fn merged_udp_arrives_as_datagrams_and_does_not_stall_the_ring() {
         assert_eq!(frame[26..], frame::udp_packet(NEIGHBOUR, 9, PEER, 443, data)[12..]);
     }
     expect_division(&mut site);
-    // The kernel in `linux_6_1` has no AF_XDP, but its verifier accepts this map in the same place.
-    let devices = sys::bpf::Map::new(sys::bpf::MapKind::Devices, 1).unwrap();
-    site.interface.filter.for_xdp(&devices, 1_500).unwrap();
+    // Kernels that have merged UDP can have the verifier of the one in `linux_6_1`.
+    let (tap, ages) = (filter::Tap { index: 1, takes_esp: false }, &site.interface.filter.ages);
+    let filter = filter::Filter::new(vec![mac], tap, std::sync::Arc::clone(ages)).unwrap();
+    filter.for_sockets().and_then(|_| filter.for_ingress()).unwrap();
 }
 
 #[test]

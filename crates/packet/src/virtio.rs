@@ -5,12 +5,14 @@
 //! ```
 //!
 //! The kernel passes TCP and UDP packets around merged (GRO, TSO) and with incomplete checksums.
-//! [`Merged`] splits such a frame, and [`Run`] builds one.
+//! [`Merged`] splits such a frame, and [`Run`] and [`EspRun`] build one.
 
 mod join;
+mod join_esp;
 mod split;
 
 pub use join::{Headers, Run, Segment, addresses};
+pub use join_esp::EspRun;
 pub use split::Merged;
 
 use crate::checksum::checksum;

@@ -5,8 +5,8 @@ use crate::common::{TIMEOUT, TestPlan};
 use crate::{PORTS, change_settings};
 use holdfast_testbed::member::Driver;
 
-/// Member 1 shares one interface through AF_XDP, member 2 shares two through packet sockets, and
-/// member 3 has one DPDK port. All are on one segment.
+/// Member 1 shares one interface, and has the `driver` of an earlier release. Member 2 shares two
+/// interfaces, and member 3 has one DPDK port. All are on one segment.
 #[test]
 fn shared_interfaces_and_single_ports_serve_and_fail_over() {
     let plan = TestPlan { large_file_bytes: 2 << 20, ..TestPlan::default() };
@@ -40,7 +40,7 @@ fn shared_interfaces_and_single_ports_serve_and_fail_over() {
         }
         let topology = &setup.testbed.topology;
         let link = topology.member(member).and_then(|it| it.run(&["ip", "link"])).expect("links");
-        assert_eq!(link.contains("xdp"), member == 1, "{link}");
+        assert!(!link.contains("xdp"), "{link}");
         if member != 3 {
             for target in &topology.targets {
                 target
@@ -60,7 +60,7 @@ fn shared_interfaces_and_single_ports_serve_and_fail_over() {
     setup.cluster.reap(1).expect("the killed member is reaped");
     let links =
         setup.testbed.topology.member(1).and_then(|it| it.run(&["ip", "link"])).expect("links");
-    assert!(!links.contains("xdp") && !links.contains("holdfast-host"), "{links}");
+    assert!(!links.contains("holdfast-host"), "{links}");
     setup.wait_for_new_owner(1);
     setup.expect_traffic();
 }

@@ -95,23 +95,23 @@ fn graceful_restart_of_a_partner_loses_no_packet_and_removes_stale_routes() {
     });
 }
 
-/// Puts all hosts on one segment. Members 1 and 2 share their NIC with the kernel, through AF_XDP
-/// and packet sockets, and member 3 has one DPDK port.
+/// Puts all hosts on one segment. Members 1 and 2 share their NIC with the kernel, and member 3 has
+/// one DPDK port.
 fn use_one_nic(testbed: &Testbed, cluster: &Cluster) -> Result {
     let topology = &testbed.topology;
     topology
         .bridges
         .ip_batch("link set t1-in master outside\nlink set core-in master outside\n")?;
-    for (member, driver) in [(1, Some("af_xdp")), (2, Some("af_packet")), (3, None)] {
+    for member in 1..=3 {
         let path = cluster.config_path(member).expect("a member");
         let text = std::fs::read_to_string(path).expect("a configuration");
         let (head, rest) = text.split_once("[outside]").expect("an outside port");
         let (_, tail) = rest.split_once("[dpdk]").expect("DPDK's settings");
         let mut port = "device = \"net_af_packet0,iface=outside\"".to_owned();
-        if let Some(driver) = driver {
+        if member != 3 {
             let address = format!("198.51.100.20{member}");
             topology.member(member)?.ip_batch(&format!("addr add {address}/24 dev outside\n"))?;
-            port = format!("device = \"outside\"\naddress = \"{address}\"\ndriver = \"{driver}\"");
+            port = format!("device = \"outside\"\naddress = \"{address}\"");
         }
         write_file(path, &format!("{head}[outside]\n{port}\n\n[dpdk]{tail}"))?;
     }

@@ -250,14 +250,12 @@ def wait_for_owner(*machines: Container) -> Container:
     return eventually(find)
 
 
-def expect_driver(machine: Container, driver: str) -> None:
-    """Checks how the daemon shares the interface, and that it has neither hugepages nor CAP_SYS_ADMIN."""
+def expect_sharing(machine: Container) -> None:
+    """Checks that the daemon shares the interface, and that it has neither hugepages nor CAP_SYS_ADMIN."""
     pid = machine.run("systemctl show --value --property=MainPID holdfastd").strip()
-    eventually(lambda: machine.run(f"journalctl _PID={pid} | grep 'eth0 is shared with the kernel through {driver}'"))
+    eventually(lambda: machine.run(f"journalctl _PID={pid} | grep 'eth0 is shared with the kernel through af_packet'"))
     eventually(lambda: machine.expect_confined("holdfastd"))
     machine.expect_confined("holdfast-guardian")
-    has_filter = "xdp" in machine.run("ip link show eth0")
-    expect(has_filter == (driver == "af_xdp"), f"the XDP program on eth0 does not match {driver}")
     status = dict(it.split(":", 1) for it in machine.run(f"cat /proc/{pid}/status").splitlines())
     expect(not int(status["CapBnd"], 16) >> CAP_SYS_ADMIN & 1, "the daemon may use CAP_SYS_ADMIN")
     expect(status.get("HugetlbPages", "0").split()[0] == "0", "the daemon uses hugepages")

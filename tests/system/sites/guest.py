@@ -107,23 +107,12 @@ def build(site: Site, manual: Manual) -> Hypervisor:
 
 
 def virtio_net(lab: Hypervisor) -> None:
-    """The machine keeps its receive offloads, unless the operator asks for AF_XDP. The status then says so."""
-
-    def expect_offloads(are_on: bool) -> None:
-        # The tap device sends merged frames only if the guest accepts them.
-        features = subprocess.check_output(["ethtool", "-k", vm.cable(vm.network)], text=True)
-        expect(("\ntcp-segmentation-offload: on" in features) == are_on, f"the tap device has:\n{features}")
-
+    """The machine keeps its receive offloads."""
     vm = lab.install("virtio", "virtio-net-pci")
     lab.follow_page(vm)
-    expect_offloads(True)
-    vm.run(f"""sed -i '/^.outside.$/a driver = "af_xdp"' {CONFIG}; systemctl restart holdfastd""")
-    vm.wait_for("holdfast --json status | grep xdp_disables_offloads")
-    expect_offloads(False)
-    vm.run(f"sed -i '/^driver/d' {CONFIG}; systemctl restart holdfastd")
-    lab.expect_service(vm)
-    expect("AF_XDP" not in vm.run("holdfast status"), "the notice about AF_XDP stays")
-    expect_offloads(True)
+    # The tap device sends merged frames only if the guest accepts them.
+    features = subprocess.check_output(["ethtool", "-k", vm.cable(vm.network)], text=True)
+    expect("\ntcp-segmentation-offload: on" in features, f"the tap device has:\n{features}")
     vm.power_off()
 
 

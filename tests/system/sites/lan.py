@@ -9,7 +9,7 @@ from gateway import (
     PUBLIC,
     START,
     Gateway,
-    expect_driver,
+    expect_sharing,
     wait_for_owner,
 )
 from harness.advice import advice
@@ -42,14 +42,12 @@ def build(site: Site, manual: Manual) -> Gateway:
     vm1 = lab.machines[0]
     lab.install(vm1)
     manual.follow(START, "Create the gateway").run(vm1, "holdfast init")
-    vm1.add_options("/etc/holdfast/holdfast.toml", '[outside]\ndriver = "af_xdp"')
-    vm1.run("holdfast host allow-sharing; systemctl restart holdfastd")
     lab.wait_until_ok()
     lab.connect()
     findings = vm1.run("holdfast config check /etc/holdfast/holdfast.toml")
     expect("nobody can log in" not in findings, findings)
     lab.expect_service(FIRST)
-    expect_driver(vm1, "af_xdp")
+    expect_sharing(vm1)
     return lab
 
 
@@ -76,7 +74,7 @@ def grow(lab: Gateway) -> None:
     lab.install(vm2)
     lab.join(lab.manual.follow(PAGE, "Add a standby"), vm2)
     lab.expect_service(FLOATING)
-    expect_driver(vm2, "af_xdp")
+    expect_sharing(vm2)
     move_tunnels(lab)
     lab.boot(vm3)
     vm3.run(ALLOW_REAL_TIME)

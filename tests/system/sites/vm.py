@@ -9,7 +9,7 @@ from gateway import (
     SSH,
     START,
     Gateway,
-    expect_driver,
+    expect_sharing,
     is_open,
     network_of,
     one_to_one_nat,
@@ -98,7 +98,7 @@ def build(site: Site, manual: Manual) -> OneMachine:
     lab.add_user(manual.follow(START, "Add a user"))
     lab.connect()
     lab.expect_service(OWN)
-    expect_driver(lab.vm, "af_packet")
+    expect_sharing(lab.vm)
     return lab
 
 
@@ -159,7 +159,7 @@ def restart(lab: OneMachine) -> None:
         replace_daemon(lab, command)
         lab.expect_service(OWN)
         lab.exchange(OWN, SSH)
-        expect_driver(lab.vm, "af_packet")
+        expect_sharing(lab.vm)
         expect(child_sas(lab) == before, "the tunnel was rekeyed")
         stored = int(lab.vm.run("systemctl show --value --property=NFileDescriptorStore holdfastd"))
         expect(stored == STORED_DESCRIPTORS, f"systemd holds {stored} descriptors")
@@ -192,7 +192,7 @@ def stop(lab: OneMachine) -> None:
         eventually(lambda: lab.exchange(WEB, HTTP))
         lab.expect_service(OWN)
         lab.exchange(OWN, SSH)
-        expect_driver(lab.vm, "af_packet")
+        expect_sharing(lab.vm)
 
     lab.end_downloads()
     before = child_sas(lab)

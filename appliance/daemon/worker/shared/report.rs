@@ -41,29 +41,15 @@ pub(super) struct Reporter {
     /// The step that keeps failing in the thread's rounds.
     pub(super) failure: Option<Problem>,
     rounds: u8,
-    driver_notice: Option<Problem>,
 }
 
 impl Reporter {
-    pub(super) fn new(
-        sides: &[Side],
-        own: Ipv4Addr,
-        driver_notice: Option<Problem>,
-    ) -> (Self, Reports) {
+    pub(super) fn new(sides: &[Side], own: Ipv4Addr) -> (Self, Reports) {
         let ((to_controller, reports), (to_thread, tables)) = (sync_channel(1), sync_channel(1));
         let side = if sides.contains(&Side::Inside) { Side::Inside } else { Side::Outside };
         let lro = Lro::default();
         (
-            Self {
-                reports: to_controller,
-                tables,
-                side,
-                own,
-                lro,
-                failure: None,
-                rounds: 0,
-                driver_notice,
-            },
+            Self { reports: to_controller, tables, side, own, lro, failure: None, rounds: 0 },
             Reports { reports, tables: to_thread },
         )
     }
@@ -101,7 +87,7 @@ impl Reporter {
                 .chain(self.failure.clone())
                 .chain(keeper.pool_overlaps().iter().map(Problem::pool_overlaps_subnet))
                 .collect(),
-            notices: shortage.into_iter().chain(self.driver_notice.clone()).collect(),
+            notices: shortage.into_iter().collect(),
         });
     }
 }

@@ -282,9 +282,6 @@ problems! {
     LroEnabled = lro_enabled(interface) about interface:
         "{interface} refuses to turn off large receive offload (LRO), so downloads through tunnels can stall",
         "turn off LRO or receive segment coalescing in the hypervisor, or use another NIC model";
-    XdpDisablesOffloads = xdp_disables_offloads(interface) about interface:
-        "AF_XDP turns off this machine's receive offloads on {interface}, and blocks its jumbo frames",
-        "remove `outside.driver`, and restart holdfastd before you raise the MTU";
     /// A peer has used up its share of the NAT ports.
     NatShareExhausted = nat_share_exhausted(what):
         "{what}",

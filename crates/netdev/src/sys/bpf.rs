@@ -45,9 +45,6 @@ pub(crate) enum MapKind {
     Programs = 3,
     LeastRecentlyUsed = 9,
     LongestPrefix = 11,
-    #[cfg(test)]
-    Devices = 14,
-    XdpSockets = 17,
 }
 
 /// A map from keys of `KEY` bytes to 32-bit values.
@@ -72,7 +69,7 @@ impl<const KEY: usize> Map<KEY> {
 
     /// Maps the entries of a [`MapKind::SharedArray`] into this process.
     pub(crate) fn share(&self, len: usize) -> io::Result<Mapping> {
-        Mapping::new(Some((&self.0, 0)), len)
+        Mapping::new(&self.0, len)
     }
 
     pub(crate) fn number(&self) -> u32 {
@@ -95,7 +92,6 @@ impl<const KEY: usize> Map<KEY> {
 pub(crate) enum Hook {
     Socket = 1,
     TrafficControl = 3,
-    Xdp = 6,
 }
 
 /// Loads a program. A refusal includes the verifier's reason.

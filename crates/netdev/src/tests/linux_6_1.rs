@@ -22,8 +22,14 @@ mkdir /dev/net /dev/lib; ln -s /usr/lib/uml/modules /dev/lib/modules
 mknod /dev/null c 1 3; mknod /dev/net/tun c 10 200
 modprobe -d /dev -a ipv6 veth tun sch_ingress cls_bpf";
 
-const TESTS: [&str; 5] =
-    ["ports::new_socket_", "merged_udp_", "host::clear_", "port_guard_keeps_", "ports::nat_port_"];
+const TESTS: [&str; 6] = [
+    "esp::joined_esp_",
+    "ports::new_socket_",
+    "merged_udp_",
+    "host::clear_",
+    "port_guard_keeps_",
+    "ports::nat_port_",
+];
 
 #[test]
 fn filter_and_routes_work_on_the_oldest_supported_kernel() {

@@ -155,11 +155,16 @@ section! {
         values: "interface name, PCI address or virtual device", default: Required, level: Original,
         content: Public, access: Neutral, change: Restart;
 
-    /// How ESP is received from a shared interface. `"auto"` uses packet sockets. `"af_xdp"` can
-    /// restart the link and turn off offloads.
+    /// Has no effect, and is accepted for the files of earlier releases. A shared interface always
+    /// uses packet sockets.
     DRIVER => name: "driver", aliases: &[], kind: Keyword(&["auto", "af_xdp", "af_packet"]),
         values: "", default: Word("auto"), level: Original, content: Public, access: Neutral,
         change: Restart;
+
+    /// Lets a shared interface send ESP in UDP in merged frames, which is faster and gives each
+    /// datagram a UDP checksum.
+    MERGE_ESP => name: "merge_esp", aliases: &[], kind: Boolean, values: "", default: Flag(true),
+        level: Original, content: Public, access: Neutral, change: Restart;
 
     /// The number of NIC queues (RSS). Each queue has one worker thread. Both sides need the same
     /// number.

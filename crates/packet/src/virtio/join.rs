@@ -1,20 +1,20 @@
 //! Joins consecutive TCP segments of a flow into one merged packet.
 
 use super::{
-    GSO_TCP_V4, GSO_TCP_V6, HEADER_LEN, NEEDS_CHECKSUM, PSH, TCP_CHECKSUM_AT, TCP_FLAGS_AT, put,
-    set_length,
+    GSO_TCP_V4, GSO_TCP_V6, GSO_UDP, HEADER_LEN, NEEDS_CHECKSUM, PSH, TCP_CHECKSUM_AT,
+    TCP_FLAGS_AT, UDP_CHECKSUM_AT, put, set_length,
 };
 use crate::checksum::Sum;
 use crate::field::{self, u16_at, u32_at};
-use crate::ipv4::{self, PROTOCOL_TCP};
+use crate::ipv4::{self, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::tcp::{self, FLAG_ACK};
 use crate::{ArrayVec, ethernet, ipv6};
 
 /// The maximum length of a joined packet, which must fit into the length field of its IP header.
-const JOINED_BYTES_MAX: usize = u16::MAX as usize;
+pub(super) const JOINED_BYTES_MAX: usize = u16::MAX as usize;
 const TCP_HEADER_MAX: usize = 60;
 
-/// The virtio, Ethernet, IP and TCP headers of a joined packet.
+/// The virtio, Ethernet, IP and transport headers of a joined packet.
 pub type Headers =
     ArrayVec<u8, { HEADER_LEN + ethernet::HEADER_LEN + ipv6::HEADER_LEN + TCP_HEADER_MAX }>;
 
@@ -124,20 +124,39 @@ impl<'a> Run<'a> {
     pub fn headers(&self, link: &[u8]) -> Headers {
         let Segment { ip, tcp, payload } = self.first;
         let kind = if self.first.is_v4() { GSO_TCP_V4 } else { GSO_TCP_V6 };
-        let (mut headers, tcp_at) =
-            (Headers::from_iter([NEEDS_CHECKSUM, kind]), link.len() + ip.len());
-        for field in [tcp_at + tcp.len(), payload.len(), tcp_at, TCP_CHECKSUM_AT] {
-            headers.extend((field as u16).to_ne_bytes());
-        }
-        headers.extend(link.iter().chain(ip).chain(tcp).copied());
-        let packet = headers.split_at_mut(HEADER_LEN + link.len()).1;
-        let (ip, tcp) = packet.split_at_mut(ip.len());
-        set_length(ip, self.headers_len() + self.payload_len);
-        field::put(tcp, TCP_FLAGS_AT, &[self.last.flags()]);
-        let sum = pseudo_header(ip, PROTOCOL_TCP, tcp.len() + self.payload_len);
-        put(tcp, TCP_CHECKSUM_AT, !sum.finish());
+        let mut headers = merged_headers(kind, [link, ip, tcp], payload.len(), self.payload_len);
+        let flags_at = HEADER_LEN + link.len() + ip.len() + TCP_FLAGS_AT;
+        field::put(&mut headers, flags_at, &[self.last.flags()]);
         headers
     }
+}
+
+/// Returns the headers of a merged packet with `payload_len` bytes, from those of its first packet.
+pub(super) fn merged_headers(
+    kind: u8,
+    [link, ip, transport]: [&[u8]; 3],
+    segment_size: usize,
+    payload_len: usize,
+) -> Headers {
+    let (protocol, checksum_at) = if kind == GSO_UDP {
+        (PROTOCOL_UDP, UDP_CHECKSUM_AT)
+    } else {
+        (PROTOCOL_TCP, TCP_CHECKSUM_AT)
+    };
+    let (start, len) = (link.len() + ip.len(), transport.len() + payload_len);
+    let mut headers = Headers::from_iter([NEEDS_CHECKSUM, kind]);
+    for field in [start + transport.len(), segment_size, start, checksum_at] {
+        headers.extend((field as u16).to_ne_bytes());
+    }
+    headers.extend(link.iter().chain(ip).chain(transport).copied());
+    let packet = headers.split_at_mut(HEADER_LEN + link.len()).1;
+    let (ip, transport) = packet.split_at_mut(ip.len());
+    set_length(ip, ip.len() + len);
+    if kind == GSO_UDP {
+        put(transport, 4, len as u16);
+    }
+    put(transport, checksum_at, !pseudo_header(ip, protocol, len).finish());
+    headers
 }
 
 /// Returns the source and destination addresses of an IP packet.

@@ -50,6 +50,53 @@ fn merged_udp_packet_is_split_into_datagrams() {
     assert_eq!(split(offload, &datagram(b"onetwo")), [datagram(b"one"), datagram(b"two")]);
 }
 
+/// Builds ESP in UDP over IPv4 as the workers send it: without a checksum, and with DF.
+fn esp(spi: u8, len: usize) -> Vec<u8> {
+    let ports = crate::udp::Repr { source_port: 4_500, destination_port: 9 };
+    let payload = [&ports.bytes_without_checksum(len)[..], &vec![spi; len]].concat();
+    let ip = ipv4::Repr::new(HOST, HOST, ipv4::PROTOCOL_UDP, 0);
+    frame::ipv4_packet(&ipv4::Repr { dont_fragment: true, ..ip }, &payload)
+}
+
+fn joined_count(packets: &[Vec<u8>]) -> Option<usize> {
+    EspRun::of(packets.iter().map(Vec::as_slice)).map(|run| run.count())
+}
+
+#[test]
+fn joined_esp_is_split_into_the_same_datagrams() {
+    let host = Ipv6Addr::LOCALHOST;
+    let mut packets = [&b"SPI one."[..], b"SPI two.", b"SPI 3"]
+        .map(|data| frame::udp_packet_v6(host, 4_500, host, 9, data));
+    let run = EspRun::of(packets.iter().map(Vec::as_slice)).unwrap();
+    let headers = run.headers(&[]);
+    let (virtio, front) = headers.split_first_chunk().unwrap();
+    let payloads = packets.iter().flat_map(|it| &it[run.headers_len()..]);
+    let joined: Vec<u8> = front.iter().chain(payloads).copied().collect();
+    assert_eq!(split(Offload::parse(virtio), &joined), packets);
+    *packets[2].last_mut().unwrap() ^= 1;
+    assert_eq!(joined_count(&packets), Some(2), "a damaged datagram goes alone");
+}
+
+#[test]
+fn esp_is_joined_only_while_splitting_restores_it() {
+    assert_eq!(joined_count(&[esp(1, 40), esp(1, 40), esp(1, 20), esp(1, 20)]), Some(3));
+    assert_eq!(joined_count(&[esp(1, 40), esp(1, 40), esp(1, 44)]), Some(2));
+    assert_eq!(joined_count(&[esp(1, 40), esp(2, 40)]), None, "another SA");
+    assert_eq!(joined_count(&[esp(0, 40), esp(0, 40)]), None, "IKE");
+    assert_eq!(joined_count(&vec![esp(1, 40); 70]), Some(64));
+    assert_eq!(joined_count(&vec![esp(1, 1_400); 64]), Some(46));
+    // These are the ECN mark, the TTL, the destination and its port.
+    for at in [1, 8, 19, 23] {
+        let mut other = esp(1, 40);
+        other[at] ^= 1;
+        set_length(&mut other[..ipv4::HEADER_LEN], 68);
+        assert_eq!(joined_count(&[esp(1, 40), other]), None, "byte {at}");
+    }
+    let mut fragmentable = esp(1, 40);
+    ipv4::allow_fragmentation(&mut fragmentable);
+    assert_eq!(joined_count(&vec![fragmentable; 2]), None);
+}
+
 #[test]
 fn sctp_checksum_is_crc32c() {
     assert_eq!(crc32c(b"123456789"), 0xe306_9283);
