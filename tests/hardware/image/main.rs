@@ -21,6 +21,7 @@ use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::time::Timestamp;
 use holdfast_testbed::topology::{COMMON, ECHO_PORT};
 use holdfast_testbed::wait::wait_until;
+use rustix::process::setpriority_process;
 use serde_json::{Value, json};
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
@@ -38,6 +39,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// members, and an emulated CPU cannot do that a thousand times a second. A failover in place of a
 /// switchover still loses about twenty probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+const EMULATOR_NICENESS: i32 = -5;
 
 #[test]
 fn appliance_image_boots_serves_as_owner_and_fails_over() {
@@ -212,6 +214,9 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     setup.connect_all().expect("the tunnel comes up");
     let programs = plan.programs.holdfastd.parent().expect("a directory");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    // While another member restarts, the owner's lease depends on the emulator. That member's work
+    // would run on a machine of its own, so it must not take the emulator's CPU time.
+    setpriority_process(None, EMULATOR_NICENESS).expect("this test needs root");
     let machine = Machine::start(
         &setup.testbed,
         &setup.cluster,
@@ -221,6 +226,9 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
         programs,
     )
     .expect("the machine boots");
+    setpriority_process(None, 0).expect("a priority can be lowered");
+    wait_until_eligible(&setup, &machine);
+    let (release, bad) = (signed_release(&setup, &machine), bad_release(&setup));
     wait_until_eligible(&setup, &machine);
 
     let prober = start_prober(&setup);
@@ -228,7 +236,6 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     hand_over_to(&setup, &machine, 2);
     let plainly = probes_lost_during(&setup, &prober, || hand_over_to(&setup, &machine, 1));
     let first = [1, 2].map(|member| started(&setup, member));
-    let release = signed_release(&setup, &machine);
     let mut output = None;
     let upgraded = probes_lost_during(&setup, &prober, || {
         output = Some(upgrade_all(&setup, &machine, &release));
@@ -243,7 +250,7 @@ fn rolling_upgrade_stops_at_a_member_that_does_not_come_back() {
     setup.expect_traffic();
 
     hand_over_to(&setup, &machine, 2);
-    let bad = bad_release(&setup);
+    wait_until_eligible(&setup, &machine);
     let mut output = None;
     let returned = probes_lost_during(&setup, &prober, || {
         output = Some(upgrade_all(&setup, &machine, &bad));
