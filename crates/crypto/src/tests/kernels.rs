@@ -145,7 +145,7 @@ fn aead_kernels_stay_within_packets_that_fill_their_allocations() {
 #[test]
 fn kernels_are_skipped_only_if_the_cpu_lacks_their_instructions() {
     use std::arch::is_x86_feature_detected as has;
-    let aesni = has!("aes") && has!("pclmulqdq") && has!("avx");
+    let aesni = has!("aes") && has!("pclmulqdq") && has!("sse4.1");
     let avx2 = aesni && has!("avx2") && has!("bmi2");
     let avx512 = avx2 && has!("avx512bw") && has!("avx512dq") && has!("avx512vl");
     for (kernels, level, is_possible) in [
