@@ -10,12 +10,14 @@ CONTAINER_DEBIAN=systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,librte-met
 PREVIOUS_RELEASE=2b4802cf
 container_options=()
 
-# build_for_sites: builds the programs. With a test among its targets, Cargo reuses the build of `scripts/test`.
+# build_for_sites: builds the programs. With a test among its targets, Cargo reuses the libraries of `scripts/test`.
 build_for_sites() {
   need_namespaces
   step "packages" install_packages "${SITE_PACKAGES[@]}"
   lint_while_building
-  step "lints, build" cargo build --locked --workspace --bins --test pages
+  # A dozen daemons run at once in the sites. Unoptimized, they lose their leases on two cores.
+  step "lints, build" cargo build --locked --workspace --bins --test pages \
+    --config profile.dev.package.holdfast.opt-level=1
 }
 
 # prepare_containers DIRECTORY PACKAGES: installs the Debian that the containers boot, and builds our packages for it.
@@ -45,12 +47,15 @@ sites() {
   build_for_sites
   [[ ${1:-} =~ ^(aws|faults|lifecycle|upgrade)$ ]] || HOLDFAST_COMPRESSION=none \
     step "system and package for containers" prepare_containers "$TARGET/containers" "$CONTAINER_DEBIAN"
+  # Members that are set up as the manual says reserve pages on this machine.
+  remember_hugepages
   if [ $# -gt 0 ]; then
     step "sites" run_sites "$@"
     return
   fi
   step "the reader of the manual" /usr/bin/python3 -B -m unittest discover --start-directory tests/system/sites
   step "sites" run_sites
+  give_back_hugepages
   slow
 }
 
