@@ -24,6 +24,7 @@ mod measure;
 mod mix;
 mod mixed;
 mod nat;
+mod packet;
 #[path = "../support/report.rs"]
 #[allow(
     dead_code,

@@ -1,10 +1,8 @@
-//! The workloads of the mixed benchmark: their peers, their configuration and their packets.
+//! The workloads of the mixed benchmark: their peers and their configuration.
 
-use crate::case::Direction;
-use holdfast_packet::checksum::Sum;
-use holdfast_packet::{frame, ipv4, udp};
-use holdfast_testbed::swarm::{Peer, Population, SWARM_KEY, connection_table};
-use holdfast_testbed::topology::COMMON;
+use crate::nat::nat_section;
+use holdfast_ipsec::TrafficSelector;
+use holdfast_testbed::swarm::{Peer, Population, SWARM_KEY, connection_table, inner};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// The VLAN of the mix's outside network.
@@ -13,13 +11,16 @@ const SWARM_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x20);
 /// The network that the partners use themselves, and the network that targets see instead.
 const PARTNERS: Ipv4Addr = Ipv4Addr::new(172, 16, 0, 0);
 const PARTNERS_MAPPED: Ipv4Addr = Ipv4Addr::new(10, 104, 0, 0);
+const USERS: Ipv4Addr = Ipv4Addr::new(10, 112, 0, 0);
+const SPOKES: Ipv4Addr = Ipv4Addr::new(10, 116, 0, 0);
+const SITES: Ipv4Addr = Ipv4Addr::new(10, 120, 0, 0);
+/// The part of the inside network that has the targets' own addresses.
+const SERVERS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 0);
+const SERVERS_LENGTH: u8 = 26;
+/// The number of peers beyond which none is a [`Role::Site`], because each needs a connection.
+const SITE_PEERS_END: usize = 10_000;
 const ACCESS_RULES: &str = r#"allow = ["10.0.0.53 udp:53", "10.0.0.53 tcp:53", "192.0.2.50 tcp:22",
   "deny 192.0.2.0/24", "10.77.0.0/16 icmp", "web", "files", "media"]"#;
-const ECT_0: u8 = 2;
-const TCP_SYN: u8 = 0x02;
-const TCP_ACK: u8 = 0x10;
-/// The MSS option of a SYN. The value fits every tunnel, so the gateway does not change it.
-const MSS_OPTION: [u8; 4] = [2, 4, 0x04, 0xb0];
 
 /// A cipher of the mix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,9 +71,9 @@ impl Cipher {
 #[derive(Debug)]
 pub(crate) struct Service {
     name: &'static str,
-    is_tcp: bool,
-    port: u16,
-    target_port: u16,
+    pub(crate) is_tcp: bool,
+    pub(crate) port: u16,
+    pub(crate) target_port: u16,
 }
 
 pub(crate) const SERVICES: [Service; 3] = [
@@ -82,47 +83,109 @@ pub(crate) const SERVICES: [Service; 3] = [
     Service { name: "files", is_tcp: true, port: 445, target_port: 445 },
 ];
 
-/// The tunnels and the configuration of one cluster: the mix, or one cipher with no other feature.
+/// The tunnels and the configuration of one cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Workload {
+    /// The mix with source NAT, ECMP and forwarding between peers.
+    Full,
     Mix,
+    /// One cipher with no other feature.
     Plain(Cipher),
+}
+
+/// The use that a peer makes of its tunnel.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// The peer uses the services.
+    #[default]
+    Client,
+    /// The peer uses the services, and has a `map_remote`.
+    Partner,
+    /// The peer reaches inside hosts with source NAT.
+    User,
+    /// The peer is one of two ECMP tunnels to a site that uses the services. Their indexes differ in
+    /// the lowest bit.
+    Site,
+    /// The peer sends to the spoke whose index differs in the lowest bit.
+    Spoke,
+}
+
+impl Role {
+    /// Returns the address that the peer with this index has in its tunnel.
+    pub(crate) fn address(self, index: usize) -> Ipv4Addr {
+        match self {
+            Self::Client => inner(index),
+            Self::Partner => host(PARTNERS, index),
+            Self::User => host(USERS, index),
+            Self::Site => host(SITES, index & !1),
+            Self::Spoke => host(SPOKES, index),
+        }
+    }
+
+    /// Returns that address after `map_remote`.
+    pub(crate) fn inside_address(self, index: usize) -> Ipv4Addr {
+        if self == Self::Partner { host(PARTNERS_MAPPED, index) } else { self.address(index) }
+    }
 }
 
 /// The properties of one tunnel, other than its cipher.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Tunnel {
+    pub(crate) role: Role,
     pub(crate) is_v6: bool,
-    is_mapped: bool,
-    has_ecn: bool,
+    pub(crate) has_ecn: bool,
 }
 
 impl Workload {
-    /// Returns the properties of a peer's tunnel. In the mix, they are independent of each other and
+    pub(crate) const fn is_mixed(self) -> bool {
+        !matches!(self, Self::Plain(_))
+    }
+
+    /// Returns the properties of a peer's tunnel. In the mixes, they are independent of each other and
     /// of the cipher, so all combinations occur.
     pub(crate) fn tunnel(self, index: usize) -> Tunnel {
-        let (group, block) = (index / 20, index / 100);
-        let mixed = Tunnel {
-            is_v6: group.is_multiple_of(5),
-            is_mapped: block.is_multiple_of(10),
-            has_ecn: (group + index / 1_000).is_multiple_of(2),
+        let group = index / 20;
+        let role = match (self, index / 100 % 10) {
+            (Self::Plain(_), _) => return Tunnel::default(),
+            (_, 0) => Role::Partner,
+            (Self::Full, 1..=5) => Role::User,
+            (Self::Full, 6) if index < SITE_PEERS_END => Role::Site,
+            (Self::Full, 7) => Role::Spoke,
+            _ => Role::Client,
         };
-        if self == Self::Mix { mixed } else { Tunnel::default() }
+        let has_ecn = (group + index / 1_000).is_multiple_of(2);
+        Tunnel { role, is_v6: group.is_multiple_of(5), has_ecn }
     }
 
     pub(crate) fn vlan(self) -> Option<u16> {
-        (self == Self::Mix).then_some(VLAN)
+        self.is_mixed().then_some(VLAN)
     }
 
     pub(crate) fn population(self) -> Population {
         let peer: fn(usize) -> Peer = match self {
-            Self::Mix => mixed_peer,
+            Self::Full => |index| Self::Full.mixed_peer(index),
+            Self::Mix => |index| Self::Mix.mixed_peer(index),
             Self::Plain(Cipher::Gcm) => |index| Cipher::Gcm.peer(index),
             Self::Plain(Cipher::Cbc) => |index| Cipher::Cbc.peer(index),
             Self::Plain(Cipher::ChaCha) => |index| Cipher::ChaCha.peer(index),
         };
-        let addresses = if self == Self::Mix { vec![SWARM_V6.into()] } else { Vec::new() };
+        let addresses = if self.is_mixed() { vec![SWARM_V6.into()] } else { Vec::new() };
         Population { addresses, peer, ..Population::default() }
+    }
+
+    fn mixed_peer(self, index: usize) -> Peer {
+        let (usual, Tunnel { role, is_v6, .. }) =
+            (Cipher::of_peer(index).peer(index), self.tunnel(index));
+        let (domain, remote_ts) = match role {
+            Role::Client => ("holdfast", usual.remote_ts),
+            Role::Partner => ("partners", usual.remote_ts),
+            Role::User => ("users", TrafficSelector::prefix(SERVERS, SERVERS_LENGTH)),
+            Role::Site => ("sites", usual.remote_ts),
+            Role::Spoke => ("spokes", TrafficSelector::prefix(SPOKES, 14)),
+        };
+        let outer = if is_v6 { SWARM_V6.into() } else { usual.outer };
+        let identity = format!("swarm-{index}@{domain}.example");
+        Peer { outer, inner: role.address(index), remote_ts, identity, ..usual }
     }
 
     /// Returns the members' connections and services, for the `targets` with these names.
@@ -130,15 +193,34 @@ impl Workload {
         let proposals = Cipher::ALL.map(Cipher::proposal);
         let ciphers = format!("esp_proposals = {proposals:?}\nesn = \"require\"\n");
         let mut text = connection_table() + &ciphers;
-        if self != Self::Mix {
+        if !self.is_mixed() {
             return text;
         }
-        text += &format!(
-            "{ACCESS_RULES}\n\n[[connection]]\nname = \"partners\"\n\
-             remote_id = \"*@partners.example\"\npsk = \"{SWARM_KEY}\"\nliveness_s = 0\n\
-             remote_ts = [\"{PARTNERS}/14\"]\n\
-             map_remote = [\"{PARTNERS}/14 -> {PARTNERS_MAPPED}/14\"]\n{ciphers}{ACCESS_RULES}\n"
-        );
+        let connection = |name: &str, peers: &str, network: String, options: String| {
+            format!(
+                "\n[[connection]]\nname = \"{name}\"\nremote_id = \"{peers}.example\"\n\
+                 psk = \"{SWARM_KEY}\"\nliveness_s = 0\nremote_ts = [\"{network}\"]\n{ciphers}{options}\n"
+            )
+        };
+        text += &format!("{ACCESS_RULES}\n");
+        let mapped = format!("map_remote = [\"{PARTNERS}/14 -> {PARTNERS_MAPPED}/14\"]\n");
+        text +=
+            &connection("partners", "*@partners", format!("{PARTNERS}/14"), mapped + ACCESS_RULES);
+        if self == Self::Full {
+            let users = reaching(&format!("{SERVERS}/{SERVERS_LENGTH}")) + "source_nat = true";
+            text += &connection("users", "*@users", format!("{USERS}/14"), users);
+            let spokes = reaching(&format!("{SPOKES}/14")) + "forward_to_peers = true";
+            text += &connection("spokes", "*@spokes", format!("{SPOKES}/14"), spokes);
+            for index in (0..SITE_PEERS_END).filter(|it| self.tunnel(*it).role == Role::Site) {
+                let (name, site) = (format!("swarm-{index}"), index / 2);
+                let options = format!(
+                    "routing = \"static\"\nsite = \"site-{site}\"\necmp = true\n{ACCESS_RULES}"
+                );
+                let network = format!("{}/32", Role::Site.address(index));
+                text += &connection(&name, &format!("{name}@sites"), network, options);
+            }
+            text += &nat_section();
+        }
         for Service { name, is_tcp, port, target_port } in SERVICES {
             let protocol = if is_tcp { "tcp" } else { "udp" };
             text += &format!(
@@ -153,122 +235,18 @@ impl Workload {
     }
 }
 
-fn mixed_peer(index: usize) -> Peer {
-    let (mut peer, tunnel) = (Cipher::of_peer(index).peer(index), Workload::Mix.tunnel(index));
-    if tunnel.is_v6 {
-        peer.outer = SWARM_V6.into();
-    }
-    if tunnel.is_mapped {
-        peer.identity = format!("swarm-{index}@partners.example");
-        peer.inner = host(PARTNERS, index);
-    }
-    peer
+/// Returns the options of a connection whose peers reach `network` at the ports of the [`SERVICES`],
+/// with as many rules as [`ACCESS_RULES`].
+fn reaching(network: &str) -> String {
+    let others = ["10.0.0.53 udp:53", "10.0.0.53 tcp:53", "10.77.0.0/16 icmp", "deny 192.0.2.50"];
+    let ports = SERVICES.map(|it| format!("{}:{}", if it.is_tcp { "tcp" } else { "udp" }, it.port));
+    let own = ["tcp:22".to_owned()].into_iter().chain(ports).map(|it| format!("{network} {it}"));
+    let rules: Vec<String> = others.map(str::to_owned).into_iter().chain(own).collect();
+    format!("local_ts = [\"{network}\"]\nallow = {rules:?}\n")
 }
 
 const fn host(network: Ipv4Addr, index: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(network.to_bits() + index as u32)
-}
-
-/// The place at which an inner packet is seen. The gateway translates between the two.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seen {
-    InTunnel,
-    Inside,
-}
-
-/// The description of one inner packet, from which both the input and the expected output follow.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Packet {
-    /// The number that identifies the packet on its tape. It is the packet's last four bytes.
-    pub(crate) serial: u32,
-    pub(crate) direction: Direction,
-    pub(crate) peer: usize,
-    pub(crate) tunnel: Tunnel,
-    pub(crate) service: &'static Service,
-    pub(crate) peer_port: u16,
-    pub(crate) length: usize,
-    /// Whether this is the first packet of its flow in this direction.
-    pub(crate) is_first: bool,
-    /// Whether a router marks the outer header as congested, if the tunnel uses ECN.
-    pub(crate) meets_congestion: bool,
-}
-
-impl Packet {
-    pub(crate) const fn outer_ecn(&self) -> u8 {
-        match (self.tunnel.has_ecn, self.meets_congestion) {
-            (false, _) => 0,
-            (true, false) => ECT_0,
-            (true, true) => ipv4::ECN_CE,
-        }
-    }
-
-    /// Builds the inner IPv4 packet, with valid checksums.
-    pub(crate) fn bytes(&self, seen: Seen) -> Vec<u8> {
-        let Self { service, tunnel, .. } = self;
-        let address = match (tunnel.is_mapped, seen) {
-            (false, _) => holdfast_testbed::swarm::inner(self.peer),
-            (true, Seen::InTunnel) => host(PARTNERS, self.peer),
-            (true, Seen::Inside) => host(PARTNERS_MAPPED, self.peer),
-        };
-        let (port, ecn) = match seen {
-            Seen::InTunnel => (service.port, if tunnel.has_ecn { ECT_0 } else { 0 }),
-            Seen::Inside => (service.target_port, self.outer_ecn()),
-        };
-        let (from, to) = match self.direction {
-            Direction::Decrypt => ((address, self.peer_port), (COMMON, port)),
-            Direction::Encrypt => ((COMMON, port), (address, self.peer_port)),
-        };
-        let length = self.length - ipv4::HEADER_LEN;
-        let mut segment = vec![self.peer as u8 | 1; length];
-        segment[length - 4..].copy_from_slice(&self.serial.to_be_bytes());
-        let ports = udp::Repr { source_port: from.1, destination_port: to.1 };
-        let header = ports.bytes_without_checksum(length - udp::HEADER_LEN);
-        segment[..udp::HEADER_LEN].copy_from_slice(&header);
-        let (protocol, checksum_at) = if service.is_tcp {
-            self.write_tcp_header(&mut segment);
-            (ipv4::PROTOCOL_TCP, 16)
-        } else {
-            (ipv4::PROTOCOL_UDP, 6)
-        };
-        let sum = Sum::new().with_pseudo_header(from.0, to.0, protocol, length as u16);
-        let sum = match sum.with(&segment).finish() {
-            0 if !service.is_tcp => 0xffff,
-            sum => sum,
-        };
-        segment[checksum_at..][..2].copy_from_slice(&sum.to_be_bytes());
-        let header = ipv4::Repr::new(from.0, to.0, protocol, 0);
-        frame::ipv4_packet(&ipv4::Repr { ecn, dont_fragment: true, ..header }, &segment)
-    }
-
-    /// Writes the fields that follow the ports.
-    fn write_tcp_header(&self, segment: &mut [u8]) {
-        let (words, flags) = match (self.is_first, self.direction) {
-            (false, _) => (5, TCP_ACK),
-            (true, Direction::Decrypt) => (6, TCP_SYN),
-            (true, Direction::Encrypt) => (6, TCP_SYN | TCP_ACK),
-        };
-        segment[4..20].copy_from_slice(&[
-            0,
-            0,
-            0,
-            1,
-            0,
-            0,
-            0,
-            1,
-            words << 4,
-            flags,
-            1,
-            0,
-            0,
-            0,
-            0,
-            0,
-        ]);
-        if self.is_first {
-            segment[20..24].copy_from_slice(&MSS_OPTION);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -278,15 +256,24 @@ mod tests {
     #[test]
     fn mixed_benchmark_has_the_documented_shares_of_tunnels_within_each_cipher() {
         assert_eq!(Cipher::ALL.map(Cipher::share), [0.85, 0.1, 0.05]);
-        for cipher in Cipher::ALL {
-            let peers = (0..10_000).filter(|index| Cipher::of_peer(*index) == cipher);
-            let tunnels: Vec<Tunnel> = peers.map(|index| Workload::Mix.tunnel(index)).collect();
-            let percent = |has: fn(&Tunnel) -> bool| {
-                100 * tunnels.iter().filter(|it| has(it)).count() / tunnels.len()
-            };
-            let shares =
-                [percent(|it| it.is_v6), percent(|it| it.is_mapped), percent(|it| it.has_ecn)];
-            assert_eq!(shares, [20, 10, 50], "{cipher:?}");
+        for (workload, expected) in
+            [(Workload::Mix, [20, 50, 10, 0, 0, 0]), (Workload::Full, [20, 50, 10, 50, 10, 10])]
+        {
+            for cipher in Cipher::ALL {
+                let peers = (0..10_000).filter(|index| Cipher::of_peer(*index) == cipher);
+                let tunnels: Vec<Tunnel> = peers.map(|index| workload.tunnel(index)).collect();
+                let properties: [fn(&Tunnel) -> bool; 6] = [
+                    |it| it.is_v6,
+                    |it| it.has_ecn,
+                    |it| it.role == Role::Partner,
+                    |it| it.role == Role::User,
+                    |it| it.role == Role::Site,
+                    |it| it.role == Role::Spoke,
+                ];
+                let shares = properties
+                    .map(|has| 100 * tunnels.iter().filter(|it| has(it)).count() / tunnels.len());
+                assert_eq!(shares, expected, "{workload:?}, {cipher:?}");
+            }
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::clock::{self, Tsc};
 use crate::mix::{Cipher, Workload};
 use crate::report::{self, Row};
 use crate::rig::{LONG_NAP_NS, Plan, Rig, Variant};
-use crate::switch::Setting;
+use crate::switch::{SAMPLES, Setting};
 use crate::tape::Tape;
 use crate::trial::{System, Trial};
 use crate::{Arguments, Result};
@@ -34,13 +34,17 @@ const CHURN_LIMIT: Duration = Duration::from_secs(30);
 const COMMIT_NS: u64 = 2_000_000;
 /// The number of attempts at a slice that loses packets. Only a slice without loss counts.
 const ATTEMPTS: u32 = 4;
+/// The rate of the first packets of the peers with source NAT.
+const FIRST_FLOWS_PER_S: f64 = 20_000.0;
 const MIX_RATIO_MAX: f64 = 1.25;
 const CHURN_RATIO_MIN: f64 = 0.95;
 
 /// One line of the results: a workload, and whether peers rekey and log in during its slices.
 type Line = (Workload, bool);
 
-const LINES: [Line; 5] = [
+/// The lines of the results. Consecutive lines with one workload share a cluster.
+const LINES: [Line; 6] = [
+    (Workload::Full, true),
     (Workload::Mix, true),
     (Workload::Mix, false),
     (Workload::Plain(Cipher::Gcm), false),
@@ -76,19 +80,21 @@ impl Site {
             variant,
             witnesses: &[],
             // The plain fast path is the same in a cluster of one, which starts much sooner.
-            size: Size { members: if workload == Workload::Mix { 3 } else { 1 }, targets: TARGETS },
+            size: Size { members: if workload.is_mixed() { 3 } else { 1 }, targets: TARGETS },
             // All controllers share their CPUs, so they delay each other.
             profile: Profile::Relaxed,
             memory_mb: MEMORY_MB,
             vlan: workload.vlan(),
             settings: &|targets| workload.settings(targets),
             has_nat_targets: false,
+            has_inside_hosts: workload == Workload::Full,
             population: workload.population(),
         };
         let mut rig = Rig::start(arguments, plan, |_| Tape::new(workload))?;
         let tunnels = arguments.tunnels as usize;
         rig.swarm.grow_to(tunnels)?;
         rig.settle()?;
+        learn_mappings(&mut rig, tunnels)?;
         for (setting, value) in [
             (Setting::SyncNs, COMMIT_NS),
             (Setting::NapNs, LONG_NAP_NS),
@@ -145,7 +151,8 @@ impl Site {
             return Ok(None);
         }
         let counts = outcome.counts;
-        if (counts.received, counts.encrypted) != (2 * FRAMES as u64, FRAMES as u64) {
+        let to_encrypt = self.rig.traffic().to_encrypt() as u64;
+        if (counts.received, counts.encrypted) != (2 * FRAMES as u64, to_encrypt) {
             return Err(format!("packets left through the wrong port: {counts:?}").into());
         }
         let per_packet = |cycles: u64| cycles as f64 / counts.timed_frames as f64;
@@ -154,6 +161,30 @@ impl Site {
             with_source: per_packet(counts.timed_cycles),
             wall_clock: per_packet(counts.wall_cycles),
         }))
+    }
+}
+
+/// Opens the first flow of each peer with source NAT, and notes the port to which its replies go.
+fn learn_mappings(rig: &mut Rig<Tape>, tunnels: usize) -> Result {
+    rig.switch.set(Setting::SamplesAll, 1)?;
+    let mut failures = 0;
+    loop {
+        let frames = rig.traffic().record_first_flows(&rig.switch, tunnels, SAMPLES as usize)?;
+        if frames == 0 {
+            return rig.switch.set(Setting::SamplesAll, 0);
+        }
+        rig.switch.set(Setting::TapeFrames, frames as u64)?;
+        let trial = Trial::start(rig, System::Cluster, FIRST_FLOWS_PER_S)?;
+        trial.run(rig, 1.0, |counts| counts.sent >= frames as u64)?;
+        let outcome = trial.finish(rig)?;
+        rig.traffic().learn(&rig.switch.samples(&outcome.counts)?);
+        // The first packets to a host are lost while the gateway asks for its MAC address.
+        failures += u32::from(outcome.lost() > 0);
+        if failures == ATTEMPTS {
+            return Err(
+                format!("the first flows of NAT lose packets: {}", outcome.reasons()).into()
+            );
+        }
     }
 }
 
@@ -168,11 +199,12 @@ struct Build {
 impl Build {
     fn start(arguments: &Arguments, variant: Variant<'_>) -> Result<Self> {
         let name = variant.name;
-        let start = |(workload, _): &Line| {
+        let start = |lines: &[Line]| {
+            let (workload, _) = lines[0];
             println!("Connecting {} peers: {name}, {workload:?}", arguments.tunnels);
-            Site::start(arguments, variant, *workload)
+            Site::start(arguments, variant, workload)
         };
-        let sites = LINES[1..].iter().map(start).collect::<Result<_>>()?;
+        let sites = LINES.chunk_by(|a, b| a.0 == b.0).map(start).collect::<Result<_>>()?;
         Ok(Self { name, sites, slices: Default::default() })
     }
 
@@ -187,21 +219,22 @@ impl Build {
         self.slices.each_ref().map(|slices| slices.iter().map(|it| it.worker).collect())
     }
 
-    /// Returns the mix's cycles per packet by the wall clock in each round.
-    fn wall_clock(&self) -> Vec<f64> {
-        self.slices[0].iter().map(|it| it.wall_clock).collect()
+    /// Returns one kind of cycles per packet in each round, for the full mix and for the mix.
+    fn of_mixes(&self, kind: fn(&Cycles) -> f64) -> [Vec<f64>; 2] {
+        [0, 1].map(|line| self.slices[line].iter().map(kind).collect())
     }
 
     /// Returns the results as rows and as Markdown.
     fn results(&self, tsc: Tsc) -> (Vec<Row>, String) {
         let cycles = self.cycles();
-        let [mix, quiet, plain @ ..] = &cycles;
+        let [full, mix, quiet, plain @ ..] = &cycles;
         let weighted = |round: usize| {
             Cipher::ALL.iter().zip(plain).map(|(cipher, of)| cipher.share() * of[round]).sum()
         };
         let mean: Vec<f64> = (0..mix.len()).map(weighted).collect();
-        let with_source: Vec<f64> = self.slices[0].iter().map(|it| it.with_source).collect();
-        let site = &self.sites[0];
+        let [with_source, wall_clock] =
+            [self.of_mixes(|it| it.with_source), self.of_mixes(|it| it.wall_clock)];
+        let site = &self.sites[1];
         let base = Row {
             direction: Some("both"),
             aead: Some("mixed"),
@@ -221,10 +254,13 @@ impl Build {
         };
         let mut rows = vec![
             row("mix", mix),
-            row("mix with the traffic source", &with_source),
+            row("mix with the traffic source", &with_source[1]),
             compared("mix without rekeys and logins", quiet),
             compared("weighted mean of the plain ciphers", &mean),
-            row("mix by the wall clock", &self.wall_clock()),
+            row("mix by the wall clock", &wall_clock[1]),
+            compared("full mix", full),
+            row("full mix with the traffic source", &with_source[0]),
+            row("full mix by the wall clock", &wall_clock[0]),
         ];
         for (cipher, cycles) in Cipher::ALL.iter().zip(plain) {
             rows.push(Row { aead: Some(cipher.name()), ..row("plain", cycles) });
@@ -248,12 +284,14 @@ impl Build {
             "\nRatios, as {}:\n\n\
              * Cycles of the mix against the weighted mean (target: at most {MIX_RATIO_MAX}): {}\n\
              * Rate of the mix against the mix without rekeys and logins (target: at least \
-             {CHURN_RATIO_MIN}): {}\n\n\
+             {CHURN_RATIO_MIN}): {}\n\
+             * Cycles of the full mix against the mix: {}\n\n\
              The mix had {} tunnels, and {churn:.1} rekeys and as many logins per second. Packets \
              lost in slices that were repeated: {lost}.",
             report::PAIRED,
             rows[3].cycles_ratio(),
             rows[2].speed_ratio(),
+            rows[5].speed_ratio(),
             site.tunnels,
         );
         rows.push(base.clone().counted("rekeys and logins", churn, "1/s"));
@@ -289,7 +327,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
         for ((line, ours), earlier) in LINES.iter().zip(ours.cycles()).zip(earlier.cycles()) {
             print(&name_of(*line), &ours, &earlier);
         }
-        print("mix by the wall clock", &ours.wall_clock(), &earlier.wall_clock());
+        let [ours, earlier] = [ours, earlier].map(|build| build.of_mixes(|it| it.wall_clock));
+        print("full mix by the wall clock", &ours[0], &earlier[0]);
+        print("mix by the wall clock", &ours[1], &earlier[1]);
     }
     let all: Vec<Row> = results.iter().flat_map(|(rows, _)| rows.clone()).collect();
     report::write_json("mixed", &all);
@@ -321,6 +361,7 @@ fn measure(arguments: &Arguments, builds: &mut [Build]) -> Result {
 
 fn name_of(line: Line) -> String {
     match line {
+        (Workload::Full, _) => "full mix".to_owned(),
         (Workload::Mix, true) => "mix".to_owned(),
         (Workload::Mix, false) => "mix without rekeys and logins".to_owned(),
         (Workload::Plain(cipher), _) => format!("plain {}", cipher.name()),

@@ -34,8 +34,15 @@ const PROBES: usize = 64;
 const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 const REKEY_LIMIT: Duration = Duration::from_secs(30);
 
-fn nat_addresses() -> impl Iterator<Item = Ipv4Addr> {
+/// Returns the addresses to which peers are translated.
+pub(crate) fn nat_addresses() -> impl Iterator<Item = Ipv4Addr> {
     (128..160).map(|host| Ipv4Addr::new(192, 0, 2, host))
+}
+
+/// Returns the members' `[nat]` section.
+pub(crate) fn nat_section() -> String {
+    let addresses: Vec<String> = nat_addresses().map(|address| address.to_string()).collect();
+    format!("\n[nat]\naddresses = {addresses:?}\n")
 }
 
 /// The peers' SAs towards the gateway.
@@ -76,8 +83,6 @@ impl Source for Senders {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result {
-    let addresses: Vec<String> = nat_addresses().map(|address| address.to_string()).collect();
-    let options = format!("\n[nat]\naddresses = {addresses:?}\n");
     let plan = Plan {
         variant: arguments.own_variant(),
         witnesses: &[],
@@ -85,8 +90,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
         profile: Profile::Default,
         memory_mb: MEMORY_MB,
         vlan: None,
-        settings: &|_| connection_table() + &options,
+        settings: &|_| connection_table() + &nat_section(),
         has_nat_targets: true,
+        has_inside_hosts: false,
         population: Population::default(),
     };
     let mut rig = Rig::start(arguments, plan, |_| Senders::default())?;

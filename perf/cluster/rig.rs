@@ -75,6 +75,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) settings: &'a dyn Fn(&[String]) -> String,
     /// Whether the targets get their packets by NAT delivery.
     pub(crate) has_nat_targets: bool,
+    /// Whether peers may reach the hosts of the inside network.
+    pub(crate) has_inside_hosts: bool,
     pub(crate) population: Population,
 }
 
@@ -127,6 +129,7 @@ impl<S: Source> Rig<S> {
             vlan,
             settings,
             has_nat_targets,
+            has_inside_hosts,
             population,
         } = plan;
         let free_mb =
@@ -153,7 +156,8 @@ impl<S: Source> Rig<S> {
                 .replace("[[connection]]", &format!("[[connection]]\n{connection_option}")),
         };
         let cluster = Cluster::prepare_with(&testbed, options, witnesses, None)?;
-        cluster.configure_benchmark(&testbed, Benchmark { memory_mb, vlan, has_nat_targets })?;
+        let benchmark = Benchmark { memory_mb, vlan, has_nat_targets, has_inside_hosts };
+        cluster.configure_benchmark(&testbed, benchmark)?;
         let traffic = Arc::new(Mutex::new(source(&switch)));
         let of_swarm = Arc::clone(&traffic);
         let pace = Pace { concurrency: AT_ONCE, nice: 0 };
@@ -285,6 +289,7 @@ impl Rig {
                 connection_table() + "esp_proposals = [\"aes128gcm16\"]\nesn = \"require\"\n"
             },
             has_nat_targets: false,
+            has_inside_hosts: false,
             population: Population::default(),
         };
         Self::start(arguments, plan, |switch| Traffic::new(Arc::clone(switch)))

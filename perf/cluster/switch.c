@@ -98,6 +98,8 @@ static struct shared {
         uint64_t vlan;
         /* The frames on each port's tape, or 0 for templates, and those of both ports that are played before the timing. */
         uint64_t tape_frames, tape_warm_up;
+        /* Whether every frame of a tape is sampled. */
+        uint64_t samples_all;
         /* The harness clears these before each trial. */
         AT(256) uint64_t sent;
         uint64_t received, missed, unreachable, misnumbered, longest_gap_ns, stalls, stalled_ns, longest_poll_ns;
@@ -167,14 +169,20 @@ static void raise_to(uint64_t *most, uint64_t value)
 
 enum cpus { LAST_CPU = 1, OTHER_CPUS = 2 };
 
-static void place(unsigned member, enum cpus allowed)
+/* Thread 0 is the caller. */
+static void place_thread(pid_t thread, enum cpus allowed)
 {
         cpu_set_t cpus;
         CPU_ZERO(&cpus);
         for (int cpu = 0; cpu <= last_cpu; cpu++)
                 if (allowed & (cpu == last_cpu ? LAST_CPU : OTHER_CPUS))
                         CPU_SET(cpu, &cpus);
-        sched_setaffinity(shared->threads[member], sizeof cpus, &cpus);
+        sched_setaffinity(thread, sizeof cpus, &cpus);
+}
+
+static void place(unsigned member, enum cpus allowed)
+{
+        place_thread(shared->threads[member], allowed);
 }
 
 static void sleep_while_turn_is(uint32_t turn, uint64_t until_ns)
@@ -600,9 +608,9 @@ static void count_received(unsigned port, struct rte_mbuf **packets, uint16_t co
 
 static void count_played(unsigned port, struct rte_mbuf **packets, uint16_t count)
 {
-        uint64_t to_sample = TAPE_SAMPLE_FRAMES - 1 - shared->received % TAPE_SAMPLE_FRAMES;
-        if (to_sample < count)
-                copy_out(&shared->sample[shared->samples++ % SAMPLES], packets[to_sample]);
+        uint64_t every = shared->samples_all ? 1 : TAPE_SAMPLE_FRAMES;
+        for (uint64_t at = every - 1 - shared->received % every; at < count; at += every)
+                copy_out(&shared->sample[shared->samples++ % SAMPLES], packets[at]);
         shared->encrypted += port == 0 ? count : 0;
         STORE(shared->received, shared->received + count);
 }
@@ -645,11 +653,7 @@ static struct {
 
 static void *send_queued(void *unused)
 {
-        cpu_set_t cpus;
-        CPU_ZERO(&cpus);
-        for (int cpu = 0; cpu < last_cpu; cpu++)
-                CPU_SET(cpu, &cpus);
-        sched_setaffinity(0, sizeof cpus, &cpus);
+        place_thread(0, OTHER_CPUS);
         for (;;) {
                 __auto_type next = &real.slot[real.tail % REAL_SLOTS];
                 if (real.tail != LOAD(real.head) && port_send[next->port](next->queue, &next->packet, 1)) {

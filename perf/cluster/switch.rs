@@ -22,7 +22,7 @@ const PATTERN: u64 = 4_096;
 const TIMELINE: u64 = 8_192;
 const TIMELINE_MS: usize = 32_768;
 const SAMPLE: u64 = 1 << 18;
-const SAMPLES: u64 = 256;
+pub(crate) const SAMPLES: u64 = 256;
 const SAMPLE_BYTES: usize = 1_600;
 const TUNNEL: u64 = 1 << 23;
 const TUNNEL_BYTES: u64 = 32;
@@ -57,6 +57,7 @@ pub(crate) enum Setting {
     Vlan,
     TapeFrames,
     TapeWarmUp,
+    SamplesAll,
 }
 
 /// The counters of the benchmark's traffic generator and sink for the current traffic run.

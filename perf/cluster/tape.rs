@@ -6,7 +6,9 @@
 use crate::Result;
 use crate::case::{Direction, Size};
 use crate::esp::Receivers;
-use crate::mix::{Packet, SERVICES, Seen, Workload};
+use crate::mix::{Role, SERVICES, Workload};
+use crate::nat::nat_addresses;
+use crate::packet::{End, Packet, Seen};
 use crate::rig::Source;
 use crate::switch::Switch;
 use holdfast_ipsec::{ChildSaParameters, OutboundSa, SequenceRange};
@@ -30,12 +32,23 @@ const STAGGER: usize = 64;
 const TYPE_VLAN: [u8; 2] = [0x81, 0x00];
 const TYPE_AT: usize = 12;
 
+/// A flow of an emulated peer.
+#[derive(Debug, Clone, Copy)]
+struct Flow {
+    service: usize,
+    port: u16,
+    /// The peer's end after source NAT, if the benchmark has seen it.
+    translated: Option<End>,
+}
+
 /// An emulated peer's current SA and flow.
 #[derive(Debug)]
 struct Sender {
     sa: OutboundSa,
-    service: usize,
-    port: u16,
+    flow: Flow,
+    /// The first flow of a [`Role::User`], which gets all its replies. The gateway chooses the ports
+    /// of later flows only while the tape is played.
+    answered: Option<Flow>,
     /// Whether the flow has had a packet, by [`Direction`].
     has_sent: [bool; 2],
 }
@@ -77,19 +90,70 @@ impl Tape {
         for _ in 0..frames {
             for direction in [Direction::Decrypt, Direction::Encrypt] {
                 let mut peer = self.draw(tunnels);
-                while direction == Direction::Decrypt && rekeying.contains(&peer) {
+                while !self.may_send(direction, peer, tunnels, rekeying) {
                     peer = self.draw(tunnels);
                 }
-                let frame = self.next_frame(direction, peer)?;
+                let opens = direction == Direction::Decrypt
+                    && self.workload.is_mixed()
+                    && self.draw(NEW_FLOW_EVERY) == 0;
+                let frame = self.next_frame(direction, peer, opens)?;
                 recorders[direction as usize].push(&frame)?;
             }
         }
         recorders.iter_mut().try_for_each(|recorder| recorder.flush())
     }
 
-    fn next_frame(&mut self, direction: Direction, peer: usize) -> Result<Vec<u8>> {
+    fn may_send(&self, direction: Direction, peer: usize, end: usize, rekeying: &[usize]) -> bool {
+        let is_spoke = self.workload.tunnel(peer).role == Role::Spoke;
+        match direction {
+            Direction::Decrypt => !rekeying.contains(&peer) && (!is_spoke || peer ^ 1 < end),
+            Direction::Encrypt => !is_spoke,
+        }
+    }
+
+    /// Returns the number of the recorded frames that have to leave encrypted.
+    pub(crate) fn to_encrypt(&self) -> usize {
+        let is_for_peer =
+            |it: &&Packet| it.direction == Direction::Encrypt || it.tunnel.role == Role::Spoke;
+        self.packets.iter().filter(is_for_peer).count()
+    }
+
+    /// Gives the switch one frame from each of at most `most` users among the first `tunnels` peers
+    /// whose NAT mappings are not known yet. Returns the number of frames.
+    pub(crate) fn record_first_flows(
+        &mut self,
+        switch: &Switch,
+        tunnels: usize,
+        most: usize,
+    ) -> Result<usize> {
+        let is_unknown = |peer: &usize| {
+            self.workload.tunnel(*peer).role == Role::User
+                && self.senders.get(peer).is_some_and(|it| it.answered.is_none())
+        };
+        let users: Vec<usize> = (0..tunnels).filter(is_unknown).take(most).collect();
+        self.packets.clear();
+        let mut recorder = switch.recorder(Direction::Decrypt);
+        for peer in &users {
+            recorder.push(&self.next_frame(Direction::Decrypt, *peer, false)?)?;
+        }
+        recorder.flush().map(|()| users.len())
+    }
+
+    /// Notes the NAT mappings of the first flows that the gateway has sent in `frames`.
+    pub(crate) fn learn(&mut self, frames: &[Vec<u8>]) {
+        for frame in frames {
+            let Some(Packet { peer, translated, .. }) = self.check_decrypted(frame) else {
+                continue;
+            };
+            if let Some(sender) = self.senders.get_mut(&peer) {
+                sender.flow.translated = translated;
+                sender.answered = Some(sender.flow);
+            }
+        }
+    }
+
+    fn next_frame(&mut self, direction: Direction, peer: usize, opens: bool) -> Result<Vec<u8>> {
         let (is_inbound, tunnel) = (direction == Direction::Decrypt, self.workload.tunnel(peer));
-        let opens = is_inbound && self.workload == Workload::Mix && self.draw(NEW_FLOW_EVERY) == 0;
         let service = self.draw(SERVICES.len());
         let meets_congestion = is_inbound && self.draw(CONGESTED_EVERY) == 0;
         let mix = Size::Imix.mix().iter();
@@ -97,24 +161,26 @@ impl Tape {
         let length = lengths.nth(self.draw(12)).ok_or("IMIX has twelve packets")?;
         let sender = self.senders.get_mut(&peer).ok_or("a peer has no Child SA")?;
         if opens {
-            (sender.service, sender.has_sent) = (service, [false; 2]);
-            sender.port = sender.port.wrapping_add(1) | FIRST_PORT;
+            let port = sender.flow.port.wrapping_add(1) | FIRST_PORT;
+            (sender.flow, sender.has_sent) = (Flow { service, port, translated: None }, [false; 2]);
         }
+        let flow = sender.answered.filter(|_| !is_inbound).unwrap_or(sender.flow);
         let is_first = !std::mem::replace(&mut sender.has_sent[direction as usize], true);
         let packet = Packet {
             serial: self.packets.len() as u32,
             direction,
             peer,
             tunnel,
-            service: &SERVICES[sender.service],
-            peer_port: sender.port,
+            service: &SERVICES[flow.service],
+            peer_port: flow.port,
+            translated: flow.translated,
             length: if tunnel.is_v6 { length.min(LENGTH_MAX_V6) } else { length },
             is_first,
             meets_congestion,
         };
         self.packets.push(packet);
         if !is_inbound {
-            let (to, from) = (MacAddr(member_inside_mac(0)), MacAddr(target_mac(1)));
+            let (to, from) = (MacAddr(member_inside_mac(0)), MacAddr(target_mac(packet.server())));
             return Ok(frame::ethernet_frame(to, from, &packet.bytes(Seen::Inside)));
         }
         let mut esp = HeapBuf::from_frame(&packet.bytes(Seen::InTunnel));
@@ -128,24 +194,26 @@ impl Tape {
         Ok(frame)
     }
 
-    /// Returns the description of the packet that became `inner`, if the gateway has forwarded and
-    /// translated that packet correctly.
-    fn original(&self, inner: &[u8], direction: Direction, seen: Seen) -> Option<&Packet> {
-        let packet = self.packets.get(u32::from_be_bytes(*inner.last_chunk()?) as usize)?;
-        let expected = packet.bytes(seen);
-        // Forwarding changes the TTL and the header checksum.
-        let is_same = inner.len() == expected.len()
-            && [0..8, 9..10, 12..inner.len()]
-                .into_iter()
-                .all(|at| inner[at.clone()] == expected[at]);
-        let is_valid = ipv4::View::parse(inner).ok()?.checksum_is_valid();
-        (is_same && is_valid && packet.direction == direction).then_some(packet)
+    /// Returns the description of the packet that became `inner`.
+    fn original(&self, inner: &[u8]) -> Option<Packet> {
+        self.packets.get(u32::from_be_bytes(*inner.last_chunk()?) as usize).copied()
     }
 
-    fn check_decrypted(&self, frame: &[u8]) -> Option<()> {
-        let is_to_target = (1..=crate::mixed::TARGETS).any(|it| frame.starts_with(&target_mac(it)));
-        let inner = frame.get(ethernet::HEADER_LEN..).filter(|_| is_to_target)?;
-        self.original(inner, Direction::Decrypt, Seen::Inside).map(drop)
+    /// Returns the description of a correct frame to the inside network, with its NAT mapping.
+    fn check_decrypted(&self, frame: &[u8]) -> Option<Packet> {
+        let inner = frame.get(ethernet::HEADER_LEN..)?;
+        let mut packet = self.original(inner).filter(|it| it.direction == Direction::Decrypt)?;
+        let mut receivers = 1..=crate::mixed::TARGETS;
+        if packet.tunnel.role == Role::User {
+            let ip = ipv4::View::parse(inner).ok()?;
+            let address = nat_addresses().find(|it| *it == ip.source())?;
+            let port = u16::from_be_bytes(*ip.payload().first_chunk()?);
+            packet.translated.get_or_insert((address, port));
+            receivers = packet.server()..=packet.server();
+        }
+        let is_delivered = packet.tunnel.role != Role::Spoke
+            && receivers.any(|it| frame.starts_with(&target_mac(it)));
+        (is_delivered && is_forwarded(inner, &packet.bytes(Seen::Inside))).then_some(packet)
     }
 
     fn check_encrypted(&self, frame: &[u8]) -> Option<()> {
@@ -166,10 +234,24 @@ impl Tape {
                 (ip.destination().into(), ip.ecn(), udp::View::parse(ip.payload()).ok()?)
             };
         let opened = self.receivers.open(datagram.payload())?;
-        let packet = self.original(&opened.inner, Direction::Encrypt, Seen::InTunnel)?;
-        let peer = self.senders.get(&packet.peer)?.sa.local();
-        ((opened.peer, to, ecn) == (packet.peer, peer, packet.outer_ecn())).then_some(())
+        let packet = self.original(&opened.inner)?;
+        let (is_receiver, seen) = match (packet.direction, packet.tunnel.role) {
+            (Direction::Decrypt, Role::Spoke) => (opened.peer == packet.peer ^ 1, Seen::Inside),
+            (Direction::Decrypt, _) => return None,
+            (_, Role::Site) => (opened.peer / 2 == packet.peer / 2, Seen::InTunnel),
+            _ => (opened.peer == packet.peer, Seen::InTunnel),
+        };
+        let peer = self.senders.get(&opened.peer)?.sa.local();
+        let is_addressed = is_receiver && (to, ecn) == (peer, packet.outer_ecn());
+        (is_addressed && is_forwarded(&opened.inner, &packet.bytes(seen))).then_some(())
     }
+}
+
+/// Returns whether a packet is the `expected` one, apart from the TTL and the header checksum.
+fn is_forwarded(packet: &[u8], expected: &[u8]) -> bool {
+    packet.len() == expected.len()
+        && [0..8, 9..10, 12..packet.len()].into_iter().all(|at| packet[at.clone()] == expected[at])
+        && ipv4::View::parse(packet).is_ok_and(|it| it.checksum_is_valid())
 }
 
 impl Source for Tape {
@@ -177,10 +259,11 @@ impl Source for Tape {
         self.receivers.add(peer, sa);
         let first = 1 + (peer % STAGGER) as u64;
         let sa = OutboundSa::new(sa, SequenceRange::new(first, u32::MAX.into()));
-        let service = if self.workload == Workload::Mix { peer % SERVICES.len() } else { 0 };
+        let service = if self.workload.is_mixed() { peer % SERVICES.len() } else { 0 };
+        let flow = Flow { service, port: FIRST_PORT, translated: None };
         let sender = match self.senders.remove(&peer) {
             Some(sender) => Sender { sa, ..sender },
-            None => Sender { sa, service, port: FIRST_PORT, has_sent: [false; 2] },
+            None => Sender { sa, flow, answered: None, has_sent: [false; 2] },
         };
         self.senders.insert(peer, sender);
     }
@@ -188,10 +271,12 @@ impl Source for Tape {
     fn check(&self, samples: &[Vec<u8>]) -> Result {
         for frame in samples {
             let is_to_peer = frame.starts_with(&SWARM_MAC);
-            if is_to_peer { self.check_encrypted(frame) } else { self.check_decrypted(frame) }
-                .ok_or_else(|| {
-                    format!("a sampled frame is not as expected: {}", hex::encode(frame))
-                })?;
+            if is_to_peer {
+                self.check_encrypted(frame)
+            } else {
+                self.check_decrypted(frame).map(drop)
+            }
+            .ok_or_else(|| format!("a sampled frame is not as expected: {}", hex::encode(frame)))?;
         }
         Ok(())
     }

@@ -126,6 +126,8 @@ pub struct Peer {
     pub outer: IpAddr,
     /// The address inside the tunnel.
     pub inner: Ipv4Addr,
+    /// The traffic selector that the peer proposes for the gateway's side.
+    pub remote_ts: TrafficSelector,
     /// The e-mail address that is the peer's IKE identity.
     pub identity: String,
     /// The only ESP proposal that the peer accepts, in configuration syntax. `None` means AES-GCM.
@@ -136,7 +138,8 @@ impl Peer {
     /// Returns the peer with this index in a default swarm.
     pub fn usual(index: usize) -> Self {
         let identity = format!("swarm-{index}@holdfast.example");
-        Self { outer: SWARM.into(), inner: inner(index), identity, esp_proposal: None }
+        let remote_ts = TrafficSelector::host(COMMON);
+        Self { outer: SWARM.into(), inner: inner(index), remote_ts, identity, esp_proposal: None }
     }
 }
 
@@ -681,7 +684,7 @@ fn client(index: usize, peer: Peer) -> Client {
     }
     config.identity = Identity::Email(peer.identity);
     config.local_ts = vec![TrafficSelector::host(peer.inner)];
-    config.remote_ts = vec![TrafficSelector::host(COMMON)];
+    config.remote_ts = vec![peer.remote_ts];
     config.initial_contact = false;
     let mut seed = [0x5a; 32];
     if let Some(start) = seed.first_chunk_mut() {

@@ -34,6 +34,8 @@ pub struct Benchmark {
     pub vlan: Option<u16>,
     /// Whether the targets get their packets by NAT delivery.
     pub has_nat_targets: bool,
+    /// Whether peers may reach the hosts of the inside network.
+    pub has_inside_hosts: bool,
 }
 
 impl Cluster {
@@ -143,6 +145,8 @@ key = \"{shared}/member-{number}.key\"
         let service_v6 = if_v6(format!(
             "service = [\"{COMMON}\", \"{SERVICE_V6}\"]\ninside_ipv6 = \"{INSIDE_V6}\"\n"
         ));
+        let has_hosts = host.benchmark.is_some_and(|it| it.has_inside_hosts);
+        let hosts = if has_hosts { "inside_hosts = true\n" } else { "" };
         let client_v6 = if_v6(format!(", \"{CLIENT_INNER_V6}/128\""));
         let _ = write!(
             text,
@@ -154,7 +158,7 @@ inside = \"{INSIDE}\"
 common_ipv6 = \"{COMMON_V6}\"
 outside_prefix_ipv6 = \"2001:db8:1::/64\"
 inside_prefix = \"192.0.2.0/24\"
-
+{hosts}
 [outside]
 {vlan}device = \"{outside}\"
 {mtu}
