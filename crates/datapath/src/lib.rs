@@ -31,7 +31,8 @@
 //! * Outbound sequence numbers come only from granted ranges, and the worker requests more in time.
 //! * An inbound packet has no effect until its [`MarkCells`] release it, unless its SA is exempt.
 //! * A poll takes bounded time: it handles one burst from each port (a few more while a backlog is
-//!   released), a few bursts from other workers, and at most [`COMMANDS_PER_POLL`] commands.
+//!   released), a few bursts from other workers, and at most [`COMMANDS_PER_POLL`] commands, or up to
+//!   1,024 ahead of new lookup tables.
 //! * A poll does not lock, log or wait. It allocates only the copy of a punted frame, within the
 //!   limits of its [`PuntClass`]. It frees nothing: commands carry the memory for their replies, and
 //!   all memory returns to the controller in [`WorkerEvent`]s.

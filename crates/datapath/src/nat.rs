@@ -25,7 +25,6 @@ mod from_inside;
 mod from_peer;
 mod many_to_one;
 mod mapping;
-mod peers;
 mod ports;
 mod replication;
 mod search;

@@ -274,7 +274,7 @@ impl AccessTable {
         };
         self.has_wide_sas
             || self.book.has_joined_ranges()
-            || !self.connections.get(spi).and_then(|it| self.find(it)).is_some_and(is_owner)
+            || !self.connections.get(spi).and_then(|it| self.find(*it)).is_some_and(is_owner)
     }
 
     /// Returns the [policy](Self::policy) for an outbound flow while selectors are checked, and the
@@ -292,13 +292,13 @@ impl AccessTable {
 
     /// Returns [`Scope::width`] for the connection of the SA `spi`.
     pub(crate) fn width(&self, spi: Spi, inbound: &Flow) -> Option<u128> {
-        let (rules, book) = self.find(self.connections.get(spi)?)?;
+        let (rules, book) = self.find(*self.connections.get(spi)?)?;
         Scope { selectors: &rules.selectors, book }.width(inbound)
     }
 
     /// Returns the rules of the connection of the SA `spi`, whichever worker has that SA.
     pub(crate) fn rules_on(&self, spi: Spi) -> Option<&ConnectionRules> {
-        self.find(self.connections.get(spi)?).map(|(rules, _)| rules)
+        self.find(*self.connections.get(spi)?).map(|(rules, _)| rules)
     }
 
     /// Lowers the length of the longest packet that fits the path of the SA `spi` to its connection's

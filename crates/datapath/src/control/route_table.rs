@@ -207,7 +207,7 @@ impl RouteTable {
     }
 
     pub(crate) fn tunnel_of(&self, spi: Spi) -> Option<SaTunnel> {
-        self.sas.get(spi)
+        self.sas.get(spi).copied()
     }
 
     /// Returns whether the SA `spi` is one of the paths for an outbound flow, best or not.

@@ -1,9 +1,9 @@
 //! The table of NAT peers, addresses and port blocks that the controller publishes.
 
+use crate::control::spi_map::SpiMap;
 use crate::nat::address::{Address, Mapped};
 use crate::nat::block::{NatBlock, PORTS};
 use crate::nat::mapping::State;
-use crate::nat::peers::Peers;
 use crate::nat::skipped::SkippedPorts;
 use holdfast_ipsec::Spi;
 use holdfast_packet::PackedFlow;
@@ -48,7 +48,7 @@ impl NatUsage {
 /// The state of stateful NAT. A clone has its own peers and blocks, but shares the mappings.
 #[derive(Clone, Default)]
 pub struct NatTable {
-    pub(super) peers: Peers,
+    pub(super) peers: SpiMap<NatPeer>,
     peer_count: usize,
     /// Whether any peer has ever had source NAT or an address for NAT delivery.
     has_hidden_peers: bool,

@@ -16,7 +16,9 @@ use super::address::Address;
 pub(super) struct Shard<A: Address, T> {
     /// The slots of one SPD shard's hash table. Their number is zero or a power of two.
     slots: Arc<[Option<Entry<A, T>>]>,
-    len: usize,
+    len: u32,
+    /// Whether the shard may still have addresses that now belong to other shards. No lookup finds them.
+    is_unsplit: bool,
     /// The older security policies of remote addresses that have several, newest first. Allocated
     /// on first use.
     older: Option<Arc<Older<A, T>>>,
@@ -39,7 +41,7 @@ const _: () = assert!(size_of::<Option<Entry<Ipv6Addr, u64>>>() == 128);
 
 impl<A: Address, T> Shard<A, T> {
     pub(super) fn new() -> Self {
-        Self { slots: Arc::new([]), len: 0, older: None }
+        Self { slots: Arc::new([]), len: 0, is_unsplit: false, older: None }
     }
 
     /// Returns the newest security policy for the remote address `address` that matches the flow.
@@ -108,6 +110,20 @@ impl<A: Address, T> Shard<A, T> {
 }
 
 impl<A: Address, T: Clone> Shard<A, T> {
+    /// Returns a clone that is to keep only some of the addresses; see [`Self::split`].
+    pub(super) fn unsplit_clone(&self) -> Self {
+        Self { is_unsplit: true, ..self.clone() }
+    }
+
+    /// Drops the addresses that are not the shard's own, if it may have any.
+    pub(super) fn split(&mut self, is_own: impl Fn(A) -> bool) {
+        if self.is_unsplit {
+            let mut whole = std::mem::replace(self, Self::new());
+            let own: Vec<A> = whole.addresses().filter(|address| is_own(*address)).collect();
+            own.into_iter().for_each(|address| self.put(address, whole.take(address)));
+        }
+    }
+
     /// Removes and returns all security policies for the remote address `address`, newest first.
     pub(super) fn take(&mut self, address: A) -> Vec<Policy<A, T>> {
         let Some(entry) = self.remove(address) else { return Vec::new() };
@@ -127,7 +143,7 @@ impl<A: Address, T: Clone> Shard<A, T> {
         if has_older {
             Arc::make_mut(self.older.get_or_insert_default()).insert(address, older);
         }
-        if self.len >= self.slots.len() / 2 {
+        if self.len as usize >= self.slots.len() / 2 {
             self.grow();
         }
         self.place(Entry { address, has_older, newest });
