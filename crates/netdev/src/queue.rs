@@ -34,7 +34,7 @@ enum Source {
 pub struct Queue {
     ring: PacketRing,
     sender: OwnedFd,
-    /// Whether the kernel accepts merged UDP datagrams.
+    /// Whether merged ESP is wanted, and the kernel is known to split it correctly.
     pub(crate) joins_esp: bool,
     pub(crate) ages: Option<Arc<PortAges>>,
     pub(crate) cluster_ports: Arc<ClusterPorts>,

@@ -101,6 +101,10 @@ impl Site {
     }
 
     fn start() -> Self {
+        Self::start_with(true)
+    }
+
+    fn start_with(merges_esp: bool) -> Self {
         let (interface, queues, mut keeper) = Interface::open(Options {
             name: "eth0",
             own: OWN,
@@ -108,7 +112,7 @@ impl Site {
             mtu_max: 1_500,
             virtual_macs: Vec::new(),
             all_multicast: true,
-            merges_esp: true,
+            merges_esp,
             reaches_host: true,
         })
         .unwrap();

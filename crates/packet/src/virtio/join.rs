@@ -18,8 +18,40 @@ const TCP_HEADER_MAX: usize = 60;
 pub type Headers =
     ArrayVec<u8, { HEADER_LEN + ethernet::HEADER_LEN + ipv6::HEADER_LEN + TCP_HEADER_MAX }>;
 
-/// A TCP segment directly behind an IPv6 header, or behind an IPv4 header that has no options and
-/// forbids fragmentation, so that its identification has no meaning (RFC 6864).
+/// Divides an IP packet of `protocol` into its header and its payload, if it can be joined with others.
+/// It then has no padding, and no IPv6 extension header. An IPv4 header has no options and forbids
+/// fragmentation, so that its identification has no meaning (RFC 6864).
+#[inline]
+pub(super) fn divide(packet: &[u8], protocol: u8) -> Option<(&[u8], &[u8])> {
+    let (ip_len, len) = match *packet {
+        [0x45, _, _, _, _, _, 0x40, 0, _, own, ..] if own == protocol => {
+            (ipv4::HEADER_LEN, usize::from(u16_at(packet, 2)))
+        }
+        [0x60..=0x6f, _, _, _, _, _, own, ..] if own == protocol => {
+            (ipv6::HEADER_LEN, ipv6::HEADER_LEN + usize::from(u16_at(packet, 4)))
+        }
+        _ => return None,
+    };
+    packet.split_at_checked(ip_len).filter(|_| len == packet.len())
+}
+
+pub(super) const fn is_v4(ip: &[u8]) -> bool {
+    ip.len() == ipv4::HEADER_LEN
+}
+
+/// Returns whether two IP headers have the same addresses, traffic class with its ECN mark, flow label
+/// and hop limit.
+pub(super) fn is_same_ip(one: &[u8], other: &[u8]) -> bool {
+    let fields = if is_v4(one) { [0..2, 8..9, 12..20] } else { [0..4, 7..8, 8..40] };
+    fields.into_iter().all(|range| one.get(range.clone()) == other.get(range))
+}
+
+/// Returns whether an IP header has a correct checksum or needs none.
+pub(super) fn is_intact_ip(ip: &[u8]) -> bool {
+    !is_v4(ip) || Sum::new().with(ip).is_valid()
+}
+
+/// A TCP segment that can be joined with others.
 #[derive(Debug, Clone, Copy)]
 pub struct Segment<'a> {
     /// The IP header.
@@ -33,22 +65,9 @@ pub struct Segment<'a> {
 impl<'a> Segment<'a> {
     /// Divides an IP packet, if it is such a segment and has no padding.
     pub fn parse(packet: &'a [u8]) -> Option<Self> {
-        let (ip_len, len) = match packet {
-            [0x45, _, _, _, _, _, 0x40, 0, _, PROTOCOL_TCP, ..] => {
-                (ipv4::HEADER_LEN, usize::from(u16_at(packet, 2)))
-            }
-            [0x60..=0x6f, _, _, _, _, _, PROTOCOL_TCP, ..] => {
-                (ipv6::HEADER_LEN, ipv6::HEADER_LEN + usize::from(u16_at(packet, 4)))
-            }
-            _ => return None,
-        };
-        let (ip, rest) = packet.split_at_checked(ip_len)?;
+        let (ip, rest) = divide(packet, PROTOCOL_TCP)?;
         let (tcp, payload) = rest.split_at_checked(usize::from(rest.get(12)? >> 4) * 4)?;
-        (tcp.len() >= tcp::HEADER_LEN && len == packet.len()).then_some(Self { ip, tcp, payload })
-    }
-
-    const fn is_v4(&self) -> bool {
-        self.ip.len() == ipv4::HEADER_LEN
+        (tcp.len() >= tcp::HEADER_LEN).then_some(Self { ip, tcp, payload })
     }
 
     /// Returns both ports as one number.
@@ -64,21 +83,18 @@ impl<'a> Segment<'a> {
         self.tcp.get(TCP_FLAGS_AT).copied().unwrap_or(0)
     }
 
-    /// Returns whether a segment has the same flow, traffic class with its ECN mark, flow label, hop
-    /// limit, acknowledgement, window and options.
+    /// Returns whether a segment has the same IP header, ports, acknowledgement, window and options.
     fn has_headers_of(&self, other: &Self) -> bool {
-        let ip = if self.is_v4() { [0..2, 8..9, 12..20] } else { [0..4, 7..8, 8..40] };
         let options = TCP_CHECKSUM_AT + 2..self.tcp.len();
         let tcp = [0..4, 8..TCP_FLAGS_AT, TCP_FLAGS_AT + 1..TCP_CHECKSUM_AT, options];
-        ip.into_iter().all(|range| self.ip.get(range.clone()) == other.ip.get(range))
+        is_same_ip(self.ip, other.ip)
             && tcp.into_iter().all(|range| self.tcp.get(range.clone()) == other.tcp.get(range))
     }
 
     /// Returns whether the checksums are correct.
     pub fn is_intact(&self) -> bool {
         let sum = pseudo_header(self.ip, PROTOCOL_TCP, self.tcp.len() + self.payload.len());
-        (!self.is_v4() || Sum::new().with(self.ip).is_valid())
-            && sum.with(self.tcp).with(self.payload).is_valid()
+        is_intact_ip(self.ip) && sum.with(self.tcp).with(self.payload).is_valid()
     }
 }
 
@@ -123,7 +139,7 @@ impl<'a> Run<'a> {
     /// Returns the headers of the joined packet. `link` is an Ethernet header, or empty.
     pub fn headers(&self, link: &[u8]) -> Headers {
         let Segment { ip, tcp, payload } = self.first;
-        let kind = if self.first.is_v4() { GSO_TCP_V4 } else { GSO_TCP_V6 };
+        let kind = if is_v4(ip) { GSO_TCP_V4 } else { GSO_TCP_V6 };
         let mut headers = merged_headers(kind, [link, ip, tcp], payload.len(), self.payload_len);
         let flags_at = HEADER_LEN + link.len() + ip.len() + TCP_FLAGS_AT;
         field::put(&mut headers, flags_at, &[self.last.flags()]);

@@ -1,17 +1,17 @@
 //! Joins consecutive ESP-in-UDP datagrams of an SA into one merged packet.
 
-use super::join::{JOINED_BYTES_MAX, merged_headers, pseudo_header};
+use super::join::{
+    JOINED_BYTES_MAX, divide, is_intact_ip, is_same_ip, is_v4, merged_headers, pseudo_header,
+};
 use super::{GSO_UDP, Headers, UDP_CHECKSUM_AT};
-use crate::checksum::Sum;
 use crate::field::{u16_at, u32_at};
-use crate::ipv4::{self, PROTOCOL_UDP};
-use crate::{ipv6, udp};
+use crate::ipv4::PROTOCOL_UDP;
+use crate::udp;
 
 /// The number of datagrams in a merged packet that Linux 6.2 accepts.
 const DATAGRAMS_MAX: usize = 64;
 
-/// ESP from the port for NAT traversal, directly behind an IPv6 header, or behind an IPv4 header that
-/// has no options and forbids fragmentation, so that its identification has no meaning (RFC 6864).
+/// ESP from the port for NAT traversal that can be joined with other datagrams.
 #[derive(Debug, Clone, Copy)]
 struct Datagram<'a> {
     ip: &'a [u8],
@@ -21,32 +21,17 @@ struct Datagram<'a> {
 
 impl<'a> Datagram<'a> {
     fn parse(packet: &'a [u8]) -> Option<Self> {
-        let (ip_len, len) = match packet {
-            [0x45, _, _, _, _, _, 0x40, 0, _, PROTOCOL_UDP, ..] => {
-                (ipv4::HEADER_LEN, usize::from(u16_at(packet, 2)))
-            }
-            [0x60..=0x6f, _, _, _, _, _, PROTOCOL_UDP, ..] => {
-                (ipv6::HEADER_LEN, ipv6::HEADER_LEN + usize::from(u16_at(packet, 4)))
-            }
-            _ => return None,
-        };
-        let (ip, rest) = packet.split_at_checked(ip_len)?;
+        let (ip, rest) = divide(packet, PROTOCOL_UDP)?;
         let (udp, esp) = rest.split_at_checked(udp::HEADER_LEN)?;
         // IKE has four zero bytes in place of an SPI.
         let is_esp = u16_at(udp, 0) == udp::PORT_NAT_TRAVERSAL
             && esp.first_chunk().is_some_and(|spi| *spi != [0; 4]);
-        (is_esp && len == packet.len() && usize::from(u16_at(udp, 4)) == rest.len())
-            .then_some(Self { ip, udp, esp })
+        (is_esp && usize::from(u16_at(udp, 4)) == rest.len()).then_some(Self { ip, udp, esp })
     }
 
-    const fn is_v4(&self) -> bool {
-        self.ip.len() == ipv4::HEADER_LEN
-    }
-
-    /// Returns whether a datagram has the same flow, SPI, traffic class, flow label and hop limit.
+    /// Returns whether a datagram has the same IP header, ports and SPI.
     fn has_headers_of(&self, other: &Self) -> bool {
-        let ip = if self.is_v4() { [0..2, 8..9, 12..20] } else { [0..4, 7..8, 8..40] };
-        ip.into_iter().all(|range| self.ip.get(range.clone()) == other.ip.get(range))
+        is_same_ip(self.ip, other.ip)
             && u32_at(self.udp, 0) == u32_at(other.udp, 0)
             && u32_at(self.esp, 0) == u32_at(other.esp, 0)
     }
@@ -54,9 +39,8 @@ impl<'a> Datagram<'a> {
     /// Returns whether no checksum is wrong. Splitting would replace it with a correct one.
     fn is_intact(&self) -> bool {
         let sum = pseudo_header(self.ip, PROTOCOL_UDP, self.udp.len() + self.esp.len());
-        let has_none = self.is_v4() && u16_at(self.udp, UDP_CHECKSUM_AT) == 0;
-        (!self.is_v4() || Sum::new().with(self.ip).is_valid())
-            && (has_none || sum.with(self.udp).with(self.esp).is_valid())
+        let has_none = is_v4(self.ip) && u16_at(self.udp, UDP_CHECKSUM_AT) == 0;
+        is_intact_ip(self.ip) && (has_none || sum.with(self.udp).with(self.esp).is_valid())
     }
 }
 
