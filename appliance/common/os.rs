@@ -455,6 +455,12 @@ pub fn set_realtime_priority(priority: i32) -> io::Result<()> {
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Returns the number of receive queues that an interface uses. `interfaces` is `/sys/class/net`.
+pub(crate) fn receive_queues(interfaces: &std::path::Path, interface: &str) -> Option<usize> {
+    let queues = std::fs::read_dir(interfaces.join(interface).join("queues")).ok()?.flatten();
+    Some(queues.filter(|it| it.file_name().to_string_lossy().starts_with("rx-")).count())
+}
+
 #[cfg(test)]
 mod tests {
     /// Returns the scheduling policy of the calling thread: field 41 of its `stat` file, see

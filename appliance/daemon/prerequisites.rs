@@ -130,7 +130,20 @@ pub(super) fn missing_devices(config: &Config) -> Vec<String> {
             format!("waiting for the {part} ({option}), which this machine does not have")
         }));
     }
+    // Before Linux 6.13, packet sockets cannot share the frames of an interface that is down.
+    let ports = [&traffic.outside, &traffic.inside].into_iter().filter(|port| port.queues > 1);
+    let down = ports.filter_map(|port| port.shared_interface());
+    let down = down.filter(|name| is_set_down(Path::new("/sys/class/net"), name));
+    absent.extend(down.map(|name| format!("waiting for the interface {name} to be set up")));
+    absent.dedup();
     absent
+}
+
+/// Returns whether an interface is administratively down. `interfaces` is `/sys/class/net`.
+fn is_set_down(interfaces: &Path, name: &str) -> bool {
+    let flags = std::fs::read_to_string(interfaces.join(name).join("flags")).unwrap_or_default();
+    let flags = i32::from_str_radix(flags.trim().trim_start_matches("0x"), 16);
+    flags.is_ok_and(|flags| flags & libc::IFF_UP == 0)
 }
 
 /// Returns the status of a member that has not started, and so knows no members and no addresses.
@@ -176,4 +189,19 @@ fn serve(
         server.handle_timeout(clock::now());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn interface_is_set_down_only_if_its_flags_say_so() {
+        let interfaces = tempfile::tempdir().unwrap();
+        for (name, flags) in [("up", "0x1003\n"), ("down", "0x1002\n")] {
+            std::fs::create_dir(interfaces.path().join(name)).unwrap();
+            std::fs::write(interfaces.path().join(name).join("flags"), flags).unwrap();
+        }
+        let found =
+            ["up", "down", "missing"].map(|name| super::is_set_down(interfaces.path(), name));
+        assert_eq!(found, [false, true, false]);
+    }
 }

@@ -64,6 +64,7 @@ use port_monitor::PortMonitor;
 use ports::Ports;
 use queues::{QueueCounts, QueueWatch, Sample};
 use shared::ClaimsThread;
+use sleep::Sleep;
 use std::sync::Arc;
 use std::{fmt, io};
 use thread::{ThreadOptions, WakeSignals, WorkerThread};
@@ -239,9 +240,14 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
         .dpdk()
         .map(|port| steering::steer_esp(port, plan.outside.queues, plan.nat_traversal_port));
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
-    // With several workers, packets also arrive from other workers, which no port signals.
-    let mut sockets =
-        if let [only] = &queues[..] { ports::sockets(&ports, only) } else { Vec::new() };
+    let mut cipher_groups = cipher_groups::of_workers(&plan.dpdk.cpus, queues.len());
+    let sleep = |(worker, own)| {
+        // Nothing signals the batches of a cipher group, so its workers have to poll.
+        let polls = queues.len() > 1 && cipher_groups.contains_key(&worker);
+        Sleep::new(if polls { Vec::new() } else { ports::sockets(&ports, own, queues.len()) })
+    };
+    let sleeps: io::Result<Arc<[Sleep]>> = queues.iter().enumerate().map(sleep).collect();
+    let sleeps = sleeps.map_err(WorkerError::Thread)?;
     let monitor = PortMonitor::start(ports, plan.lease.clone(), Arc::clone(&plan.wake))
         .map_err(WorkerError::Thread)?;
     let mut set = WorkerSet {
@@ -256,7 +262,6 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
     let vlans = [plan.outside.vlan, plan.inside.vlan];
     let is_plain =
         vlans == [None; 2] && ![&plan.outside, &plan.inside].into_iter().any(config::Port::is_bond);
-    let mut cipher_groups = cipher_groups::of_workers(&plan.dpdk.cpus, queues.len());
     for ((number, marks), (queues, handoff)) in (0..count)
         .zip(&plan.marks)
         .zip(queues.into_iter().zip(Handoff::<Mbuf>::mesh_with_budget(count, handoff)))
@@ -283,7 +288,7 @@ pub fn start(plan: &WorkerOptions, tables: &mut TablesPublisher) -> Result<Worke
             cpu: plan.dpdk.cpus.get(number as usize).copied(),
             idle: idle_policy(plan.dpdk.idle),
             locks: plan.locks,
-            ports: std::mem::take(&mut sockets),
+            sleeps: Arc::clone(&sleeps),
         };
         let build = move || builder.build();
         let (thread, rings) = WorkerThread::start(eal, options, Arc::clone(&wake_signals), build)?;

@@ -130,14 +130,8 @@ mod tests {
 
     const ADAPTIVE: IdlePolicy = IdlePolicy::Adaptive { sleep_us: 50 };
 
-    const fn found(packets: usize, is_active: bool) -> PollResult {
-        PollResult {
-            packets,
-            events_pushed: false,
-            punts_pushed: false,
-            marks_pushed: false,
-            is_active,
-        }
+    fn found(packets: usize, is_active: bool) -> PollResult {
+        PollResult { packets, is_active, ..PollResult::default() }
     }
 
     fn sleep_us(pause: Pause) -> Option<u128> {

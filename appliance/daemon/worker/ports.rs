@@ -6,6 +6,7 @@ use super::shared::{self, ClaimsThread};
 use super::{WorkerError, WorkerOptions};
 use crate::common::log;
 use crate::common::os::interface_mtu;
+use crate::common::os::receive_queues;
 use crate::config;
 use crate::config::packet_memory::{Demand, MTU_STANDARD};
 use holdfast_dpdk_wrap::{
@@ -161,11 +162,12 @@ impl PortQueries for OpenPort {
     }
 }
 
-/// Returns a file descriptor for each of these single-queue ports that is readable while a received
-/// frame waits. Returns none unless every port has one.
+/// Returns a file descriptor for each port that is readable while a frame waits in these queues of one
+/// of the `workers`. Returns none unless every port has one.
 pub(super) fn sockets(
     ports: &[Option<OpenPort>],
     (outside, inside): &(AnyQueue, Option<AnyQueue>),
+    workers: usize,
 ) -> Vec<OwnedFd> {
     let handles: Vec<_> = ports.iter().flatten().filter_map(OpenPort::dpdk).collect();
     let readiness = |queue: &AnyQueue| match queue {
@@ -173,7 +175,8 @@ pub(super) fn sockets(
         AnyQueue::Dpdk(_) => None,
     };
     let shared = || iter::once(outside).chain(inside).map(readiness).collect();
-    if handles.is_empty() { shared() } else { packet_sockets(&handles) }.unwrap_or_default()
+    let dedicated = || (workers == 1).then(|| packet_sockets(&handles)).flatten();
+    if handles.is_empty() { shared() } else { dedicated() }.unwrap_or_default()
 }
 
 /// Returns an interface's carrier state from sysfs, which changes immediately, whereas the
@@ -320,8 +323,7 @@ fn start(
 /// opens. This is not an error, because the operator may steer all traffic to the opened queues.
 fn unread_queues(interfaces: &Path, device: &Device, opened: u16) -> Option<String> {
     let interface = device.interface().filter(|_| device.is_af_xdp())?;
-    let queues = fs::read_dir(interfaces.join(interface).join("queues")).ok()?.flatten();
-    let count = queues.filter(|it| it.file_name().to_string_lossy().starts_with("rx-")).count();
+    let count = receive_queues(interfaces, interface)?;
     (count > opened.into()).then(|| {
         format!(
             "{interface} has {count} receive queues, but net_af_xdp reads only {opened}, so frames on the \

@@ -1,4 +1,4 @@
-//! A worker's sleep, which ends on a timeout, a wake-up from the controller or an incoming frame.
+//! A worker's sleep, which ends on a timeout, a wake-up from another thread or an incoming frame.
 
 use super::port_monitor::PORTS;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
@@ -9,6 +9,8 @@ use std::time::Duration;
 
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
+/// The state of a worker thread in a sleep that a frame ends.
+const WATCHING: u8 = 3;
 /// The state of a worker thread for which a wake-up is pending. If the thread is awake, its next
 /// sleep ends immediately.
 const WAKE_PENDING: u8 = 2;
@@ -43,10 +45,26 @@ impl Sleep {
 
     /// Ends a worker thread's current sleep, or else the next one. Never blocks.
     pub(super) fn interrupt(&self) {
-        if self.state.swap(WAKE_PENDING, Ordering::AcqRel) == ASLEEP {
-            // The write fails only if the counter is full, and then the eventfd is readable anyway.
-            let _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
+        if matches!(self.state.swap(WAKE_PENDING, Ordering::AcqRel), ASLEEP | WATCHING) {
+            self.signal();
         }
+    }
+
+    /// Has the effect of a frame on a port: it interrupts the worker thread unless that is in a sleep
+    /// without `watching`. Never blocks.
+    pub(super) fn hand_over(&self) {
+        // Writing in every case orders the handed packets before the thread's next poll.
+        let next = |state| Some(if state == ASLEEP { ASLEEP } else { WAKE_PENDING });
+        if self.has_ports()
+            && self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, next) == Ok(WATCHING)
+        {
+            self.signal();
+        }
+    }
+
+    fn signal(&self) {
+        // The write fails only if the counter is full, and then the eventfd is readable anyway.
+        let _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
     }
 
     /// Puts the worker thread to sleep for at most `time`. With `watching`, a frame on a network
@@ -59,7 +77,8 @@ impl Sleep {
         let mut all: [PollFd<'_>; 1 + PORTS] = std::array::from_fn(fd);
         let count = 1 + if watching { self.ports.len() } else { 0 };
         let watched = all.get_mut(..count).unwrap_or_default();
-        if self.state.swap(ASLEEP, Ordering::AcqRel) != WAKE_PENDING {
+        let state = if watching { WATCHING } else { ASLEEP };
+        if self.state.swap(state, Ordering::AcqRel) != WAKE_PENDING {
             // An interruption only shortens the sleep.
             let _ = poll(watched, Some(&Timespec::try_from(time).unwrap_or_default()));
         }
@@ -89,7 +108,7 @@ mod tests {
         assert!(!sleep.sleep_for(FOREVER, true));
         thread::scope(|scope| {
             scope.spawn(|| {
-                while sleep.state.load(Ordering::Acquire) != ASLEEP {
+                while sleep.state.load(Ordering::Acquire) != WATCHING {
                     thread::yield_now();
                 }
                 sleep.interrupt();
@@ -99,6 +118,28 @@ mod tests {
         let (started_at, time) = (Instant::now(), Duration::from_millis(2));
         sleep.sleep_for(time, true);
         assert!(started_at.elapsed() >= time, "no call is left");
+    }
+
+    #[test]
+    fn packets_from_another_worker_end_only_a_sleep_that_a_frame_would_end() {
+        let (_sender, port) = UnixDatagram::pair().unwrap();
+        let sleep = Sleep::new(vec![port.into()]).unwrap();
+        sleep.hand_over();
+        sleep.sleep_for(FOREVER, true);
+        for (state, after) in [(WATCHING, None), (ASLEEP, Some(ASLEEP))] {
+            thread::scope(|scope| {
+                scope.spawn(|| sleep.sleep_for(FOREVER, state == WATCHING));
+                while sleep.state.load(Ordering::Acquire) != state {
+                    thread::yield_now();
+                }
+                sleep.hand_over();
+                if let Some(expected) = after {
+                    let seen = sleep.state.load(Ordering::Acquire);
+                    sleep.interrupt();
+                    assert_eq!(seen, expected);
+                }
+            });
+        }
     }
 
     #[test]

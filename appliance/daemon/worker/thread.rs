@@ -14,7 +14,6 @@ use holdfast_worker::PortWorker;
 use rustix::thread::{CpuSet, Pid, gettid, sched_setaffinity, set_current_timer_slack};
 use std::mem::replace;
 use std::num::NonZeroU64;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
@@ -29,9 +28,8 @@ pub(super) struct ThreadOptions {
     pub(super) cpu: Option<usize>,
     pub(super) idle: IdlePolicy,
     pub(super) locks: Option<&'static LifeLocks>,
-    /// One descriptor per port that is readable while a frame waits. Empty if the ports must be
-    /// polled.
-    pub(super) ports: Vec<OwnedFd>,
+    /// The sleeps of all workers, by index.
+    pub(super) sleeps: Arc<[Sleep]>,
 }
 
 /// The interface through which a worker thread's loop polls the packet-processing code.
@@ -74,13 +72,19 @@ struct Shared {
     /// The end of a worker thread's intended sleep, in nanoseconds. Until then, the thread does not
     /// count as stuck.
     wakes_at: AtomicU64,
-    sleep: Sleep,
+    worker: usize,
+    /// The sleeps of all workers, by index.
+    sleeps: Arc<[Sleep]>,
 }
 
 impl Shared {
-    fn new(ports: Vec<OwnedFd>) -> std::io::Result<Self> {
-        let sleep = Sleep::new(ports)?;
-        Ok(Self { stop: AtomicBool::new(false), wakes_at: AtomicU64::new(0), sleep })
+    fn new(worker: u32, sleeps: Arc<[Sleep]>) -> Self {
+        let (stop, wakes_at) = Default::default();
+        Self { stop, wakes_at, worker: worker as usize, sleeps }
+    }
+
+    fn sleep(&self) -> &Sleep {
+        &self.sleeps[self.worker]
     }
 }
 
@@ -131,7 +135,7 @@ impl GateSignals {
 
     /// Ends the worker's sleep, because some of its packets were released.
     pub fn wake(&self) {
-        self.shared.sleep.interrupt();
+        self.shared.sleep().interrupt();
     }
 }
 
@@ -143,7 +147,7 @@ impl WorkerThread {
     /// See [`WorkerError`]. The thread has ended in that case.
     pub(super) fn start<P, C>(
         eal: Eal,
-        mut options: ThreadOptions,
+        options: ThreadOptions,
         signals: Arc<WakeSignals>,
         build: impl FnOnce() -> (P, C) + Send + 'static,
     ) -> Result<(Self, C), WorkerError>
@@ -151,8 +155,7 @@ impl WorkerThread {
         P: Polled,
         C: Send + 'static,
     {
-        let shared = Shared::new(std::mem::take(&mut options.ports));
-        let shared = Arc::new(shared.map_err(WorkerError::Thread)?);
+        let shared = Arc::new(Shared::new(options.worker, Arc::clone(&options.sleeps)));
         let (report, set_up) = mpsc::channel();
         let of_thread = Arc::clone(&shared);
         let worker = options.worker;
@@ -189,7 +192,7 @@ impl WorkerThread {
     /// Wakes the worker if it is sleeping.
     pub(super) fn wake(&self) {
         self.shared.wakes_at.store(0, Ordering::Relaxed);
-        self.shared.sleep.interrupt();
+        self.shared.sleep().interrupt();
     }
 
     /// Returns whether the worker is in an intended sleep and has not been woken.
@@ -272,12 +275,8 @@ fn set_up_this_thread(eal: Eal, options: &ThreadOptions) -> Result<RegisteredThr
     Ok(RegisteredThread::register(eal)?)
 }
 
-fn run(
-    worker: &mut impl Polled,
-    policy: IdlePolicy,
-    Shared { stop, wakes_at, sleep }: &Shared,
-    signals: &WakeSignals,
-) {
+fn run(worker: &mut impl Polled, policy: IdlePolicy, shared: &Shared, signals: &WakeSignals) {
+    let (Shared { stop, wakes_at, sleeps, .. }, sleep) = (shared, shared.sleep());
     let mut idle = Idle::new(policy, clock::now());
     let usual = if sleep.has_ports() { PortWakeup::Supported } else { PortWakeup::Unsupported };
     let mut ports = usual;
@@ -293,6 +292,11 @@ fn run(
         }
         if result.punts_pushed {
             signals.punts.raise();
+        }
+        if result.workers_rung != 0 {
+            let rung =
+                sleeps.iter().enumerate().filter(|(at, _)| result.workers_rung >> at & 1 == 1);
+            rung.for_each(|(_, other)| other.hand_over());
         }
         let (time, watching) = match idle.after_poll(now, result, replace(&mut ports, usual)) {
             Pause::None => {
@@ -363,8 +367,10 @@ mod tests {
     }
 
     #[test]
-    fn the_worker_loop_polls_wakes_the_controller_and_stops() {
-        let shared = Shared::new(Vec::new()).unwrap();
+    fn the_worker_loop_polls_wakes_the_controller_and_other_workers_and_stops() {
+        let (_sender, port) = std::os::unix::net::UnixDatagram::pair().unwrap();
+        let sleeps = [Vec::new(), vec![port.into()]].map(|ports| Sleep::new(ports).unwrap());
+        let shared = Shared::new(0, sleeps.into());
         let wakes = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&wakes);
         let wake: Arc<dyn Fn() + Send + Sync> = Arc::new(move || {
@@ -379,6 +385,7 @@ mod tests {
                 events_pushed: polls == 7,
                 punts_pushed: polls > 9,
                 marks_pushed: polls > 20,
+                workers_rung: if polls == 30 { 0b10 } else { 0 },
                 is_active: true,
             }
         };
@@ -395,5 +402,7 @@ mod tests {
             "the last sleep was announced and has ended"
         );
         assert_eq!((polls, wakes.load(Ordering::Relaxed)), (500, 3), "each bell rings once");
+        // This hangs unless the second worker was woken.
+        shared.sleeps[1].sleep_for(std::time::Duration::from_secs(86_400), true);
     }
 }

@@ -125,6 +125,8 @@ pub struct PollResult {
     pub punts_pushed: bool,
     /// Whether new packets wait for the replication of their marks; see [`MarkCells`].
     pub marks_pushed: bool,
+    /// The other workers that were handed packets and have to be woken if they sleep, one bit each.
+    pub workers_rung: u32,
     /// Whether the worker must be ready for traffic, because the ownership lease is valid or a
     /// switchover is in progress.
     pub is_active: bool,
@@ -201,6 +203,8 @@ pub(crate) struct Nodes<P: Port> {
     /// The IP fragments that the worker holds for reassembly.
     pub(crate) reassembly: Reassembly<P::Buf>,
     pub(crate) handoff: Handoff<P::Buf>,
+    /// The time since which the rings to other workers have been congested.
+    pub(crate) congested_since: Option<Nanos>,
     pub(crate) sharing: Sharing<P::Buf>,
     pub(crate) load: Load,
     pub(crate) handover: Handover<P::Buf>,
@@ -243,6 +247,7 @@ impl<P: Port> Worker<P> {
                 has_waiting: false,
                 reassembly: Reassembly::new(),
                 handoff: parts.handoff,
+                congested_since: None,
                 sharing: Sharing::new(None),
                 load: Load::default(),
                 handover: Handover::new(holding_budget, parts.limits.held),
@@ -332,7 +337,8 @@ impl<P: Port> Worker<P> {
         }
         let (events_pushed, punts_pushed) = (nodes.events.pushed(), nodes.events.punted());
         let marks_pushed = std::mem::take(&mut nodes.gate.has_queued);
-        PollResult { packets, events_pushed, punts_pushed, marks_pushed, is_active }
+        let workers_rung = nodes.handoff.take_rung();
+        PollResult { packets, events_pushed, punts_pushed, marks_pushed, workers_rung, is_active }
     }
 
     /// Executes the controller's commands and rechecks the targets of existing flows, so that the
@@ -460,6 +466,9 @@ impl<P: Port> Nodes<P> {
     /// Processes new packets from the ports and from other workers, and returns their number.
     #[inline(always)]
     fn receive_all(&mut self, context: &Context<'_>) -> usize {
+        if self.spi_mask != 0 && self.waits_for_receivers(context) {
+            return self.receive_handoffs(context);
+        }
         let outside = self.receive(context, Side::Outside);
         let inside = self.receive(context, Side::Inside);
         let mut packets = outside + inside;

@@ -27,7 +27,9 @@ const IGNORE_OUTGOING: i32 = 23;
 /// they are queued like any others.
 pub(crate) const OWN_PRIORITY: u32 = 0x4846_0000;
 const VERSION_2: u32 = 1;
-const NEW_FANOUT_GROUP: u32 = 0x2000 << 16;
+/// The flags for a group with an unused ID that ignores outgoing frames. A group does not follow its
+/// sockets' [`IGNORE_OUTGOING`]. Before Linux 6.2 it has no such flag, and the filter drops those frames.
+const NEW_FANOUT_GROUP: u32 = (0x2000 | 0x4000) << 16;
 
 fn open() -> io::Result<OwnedFd> {
     let socket = sys::raw_socket(AddressFamily::PACKET)?;

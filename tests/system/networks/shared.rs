@@ -5,8 +5,8 @@ use crate::common::{TIMEOUT, TestPlan};
 use crate::{PORTS, change_settings};
 use holdfast_testbed::member::Driver;
 
-/// Member 1 shares one interface, and has the `driver` of an earlier release. Member 2 shares two
-/// interfaces, and member 3 has one DPDK port. All are on one segment.
+/// Member 1 shares one interface with two workers, and has the `driver` of an earlier release. Member 2
+/// shares two interfaces, and member 3 has one DPDK port. All are on one segment.
 #[test]
 fn shared_interfaces_and_single_ports_serve_and_fail_over() {
     let plan = TestPlan { large_file_bytes: 2 << 20, ..TestPlan::default() };
@@ -22,7 +22,7 @@ fn shared_interfaces_and_single_ports_serve_and_fail_over() {
             "addr add 198.51.100.202/24 dev outside\naddr add 192.0.2.202/24 dev inside\n",
         )?;
         let inside = format!("[inside]\ndevice = \"{}", PORTS[1]);
-        let first = "outside\"\naddress = \"198.51.100.201\"\ndriver = \"af_xdp\"";
+        let first = "outside\"\nqueues = 2\naddress = \"198.51.100.201\"\ndriver = \"af_xdp\"";
         change_settings(cluster, 1, &[(PORTS[0], first), (&inside, "")])?;
         let second =
             ["outside\"\naddress = \"198.51.100.202\"", "inside\"\naddress = \"192.0.2.202\""];

@@ -149,6 +149,9 @@ pub struct Handoff<B> {
     sent: Sent,
     /// The worker whose ring of handed-off packets is read next, in round-robin order.
     next_sender: u32,
+    /// The workers whose doorbells this worker has rung since [`take_rung`](Self::take_rung), one bit
+    /// each.
+    rung: u32,
 }
 
 impl<B> Handoff<B> {
@@ -174,6 +177,7 @@ impl<B> Handoff<B> {
             has_outgoing: false,
             sent: Sent::default(),
             next_sender: 0,
+            rung: 0,
         };
         let mut mesh: Vec<Self> = Vec::new();
         for mut new in (0..workers).map(unconnected) {
@@ -295,9 +299,17 @@ impl<B> Handoff<B> {
                 && doorbell.load(Ordering::Relaxed) & own_bit == 0
             {
                 doorbell.fetch_or(own_bit, Ordering::Release);
+                self.rung |= 1 << worker;
             }
         }
         std::mem::take(&mut self.sent)
+    }
+
+    /// Returns the workers that may be asleep although they were given packets, one bit each. A worker
+    /// does not sleep while its doorbell is set.
+    #[inline]
+    pub(crate) fn take_rung(&mut self) -> u32 {
+        std::mem::take(&mut self.rung)
     }
 
     /// Returns whether no other worker has signalled packets for this worker. A signal stays set

@@ -26,6 +26,10 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet};
 
+/// The longest time for which a worker on a shared interface leaves frames in the kernel because
+/// another worker is behind. It covers a time slice of the scheduler, but not a worker that is stuck.
+const CONGESTION_WAIT_MS: u64 = 10;
+
 /// A burst of packets of one kind, such as ESP, that other workers handed off to this worker.
 struct HandoffBurst<B> {
     kind: Kind,
@@ -55,6 +59,18 @@ impl<P: Port> Nodes<P> {
     #[inline]
     pub(crate) fn may_hand_off(&self, origin: Origin) -> bool {
         self.spi_mask != 0 && origin == Origin::Port
+    }
+
+    /// Returns whether this worker should leave new frames in the kernel until the other workers have
+    /// caught up. The kernel's queue for a shared interface is far longer than the rings between workers,
+    /// and a few merged frames fill a ring.
+    #[inline(never)]
+    pub(crate) fn waits_for_receivers(&mut self, context: &Context<'_>) -> bool {
+        if !context.tables.member.is_shared.contains(&true) || !self.handoff.is_congested() {
+            self.congested_since = None;
+            return false;
+        }
+        context.now.ms_since(*self.congested_since.get_or_insert(context.now)) < CONGESTION_WAIT_MS
     }
 
     /// Returns the worker whose index is encoded in an SPI, if that is an existing worker other
@@ -128,7 +144,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Processes the packets from other workers in as few bursts as possible, and returns their
-    /// number.
+    /// number, or 1 if there are none yet but the doorbell is still set.
     #[inline(never)]
     pub(crate) fn receive_handoffs(&mut self, context: &Context<'_>) -> usize {
         let mut taken = Taken::new();
@@ -158,7 +174,7 @@ impl<P: Port> Nodes<P> {
             }
         }
         bundles.into_iter().for_each(|bundle| self.process_handoff_burst(context, bundle));
-        count
+        count.max((!self.handoff.is_empty()).into())
     }
 
     /// Processes a burst of packets that other workers handed off, and leaves it empty.

@@ -266,6 +266,33 @@ fn full_handoff_ring_drops_and_counts_packets() {
 }
 
 #[test]
+fn shared_interface_keeps_frames_for_a_late_worker_but_not_for_a_stuck_one() {
+    let (mut first, mut second) = two_workers();
+    first.tables.member.is_shared = [true; 2];
+    publish_to_both([&mut first, &mut second]);
+    let inner = frame::udp_packet(second_client(), 5, COMMON, 80, b"hello");
+    let offer = |first: &mut Bench, second: &mut Bench| {
+        for _ in 0..2 * HANDOFF_RING / BURST {
+            (0..BURST).for_each(|_| first.receive(Side::Outside, &second.peer.seal(&inner)));
+            first.poll();
+        }
+    };
+    offer(&mut first, &mut second);
+    let mut arrived = 0;
+    for _ in 0..2 * HANDOFF_RING / BURST {
+        second.poll();
+        arrived += second.sent(Side::Inside).len();
+        first.poll();
+    }
+    assert_eq!((arrived, first.drops()), (2 * HANDOFF_RING, BTreeMap::new()));
+
+    offer(&mut first, &mut second);
+    first.now = first.now.plus_ms(10);
+    (0..2 * HANDOFF_RING / BURST).for_each(|_| _ = first.poll());
+    assert_eq!(first.dropped(DropReason::HandoffFull), HANDOFF_RING as u64);
+}
+
+#[test]
 fn four_workers_lose_no_packet_while_one_waits_2_ms_for_a_helper_at_its_full_rate() {
     /// The time between two bursts at 3.2 million packets per second, which is two polls.
     const BURST_US: usize = 20;
