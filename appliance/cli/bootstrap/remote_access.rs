@@ -31,6 +31,7 @@ pub struct RemoteAccess {
     pub(in crate::cli) pool: Prefix,
     pub(in crate::cli) dns: Vec<Ipv4Addr>,
     pub(in crate::cli) timing: &'static str,
+    pub(in crate::cli) workers: usize,
     pub(in crate::cli) credential: GatewayCredential,
     /// The backup whose configuration, with its certificate, replaces that of a new gateway.
     pub(in crate::cli) restored: Option<Backup>,
@@ -76,6 +77,9 @@ impl RemoteAccess {
             &format!("address_ipv6 = \"{MACHINE}\""),
             "Peers may connect over IPv6 too.",
         );
+        if self.workers > 1 {
+            explained(&mut text, &format!("queues = {}", self.workers), "The number of workers.");
+        }
         text += "\n[addresses]\n";
         let common = self.floating.map_or_else(|| MACHINE.to_owned(), |it| it.to_string());
         let about = match self.floating {

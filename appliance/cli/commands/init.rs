@@ -205,6 +205,7 @@ fn gateway(
         public: arguments.public().to_owned(),
         pool: choose::pool(arguments.pool, &uplink, host, &used)?,
         timing: choose::timing(root, moved_by != MovedBy::Arp),
+        workers: crate::cli::host_setup::network::workers_for(&uplink.interface),
         credential: if restored.is_some() {
             GatewayCredential::default()
         } else {
@@ -339,7 +340,7 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments, probe_port: u16) -
     if let Some(backup) = &gateway.restored {
         return restore::summary(gateway, backup, arguments);
     }
-    let RemoteAccess { public, uplink, pool, timing, .. } = gateway;
+    let RemoteAccess { public, uplink, pool, timing, workers, .. } = gateway;
     let Uplink { interface, address, network, router } = uplink;
     let (file, common) = (arguments.config.display(), gateway.common());
     let state = match arguments.no_start {
@@ -387,6 +388,7 @@ fn summary(gateway: &RemoteAccess, arguments: &InitArguments, probe_port: u16) -
   Pool              {pool}, translated to {translated}
   Certificate       {certificate}
   Timing            {timing}
+  Workers           {workers}
   Configuration     {file}
 
 Next steps:

@@ -3,14 +3,19 @@
 use crate::cli::answer::Fault;
 use crate::cli::render::escape;
 use crate::common::child_output::collect;
-use crate::config::Prefix;
+use crate::common::os::receive_queues;
 pub(in crate::cli) use crate::config::machine::is_routable;
+use crate::config::{DEFAULT_QUEUES_MAX, Prefix};
 use holdfast_netdev::{HOST_INTERFACE, MachineNetworks, PEER_METRICS, netlink};
 use holdfast_packet::route::{MachineRoute, NextHop};
 use serde::Deserialize;
 use std::io;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::{Command, Stdio};
+
+/// The memory of the machine, in bytes, that allows one more worker. A worker takes about a tenth.
+const MEMORY_PER_WORKER: u64 = 900 << 20;
 
 /// Runs a system tool, and returns its standard output.
 pub(super) fn output_of(program: &str, arguments: &[&str]) -> io::Result<String> {
@@ -191,6 +196,26 @@ impl HostNetwork {
     }
 }
 
+/// Returns the number of workers that a new gateway gets on a shared interface of this machine.
+pub(in crate::cli) fn workers_for(interface: &str) -> usize {
+    let queues = receive_queues(Path::new("/sys/class/net"), interface).unwrap_or(1);
+    affordable_workers(queues.min(DEFAULT_QUEUES_MAX.into()))
+}
+
+/// Lowers a number of workers on shared interfaces to what this machine or container can run.
+pub(in crate::cli) fn affordable_workers(wanted: usize) -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let machine = rustix::system::sysinfo();
+    let memory = machine.totalram.saturating_mul(machine.mem_unit.into());
+    let limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
+    workers(wanted, cpus, memory.min(limit.trim().parse().unwrap_or(u64::MAX)))
+}
+
+/// Returns a power of two of at most `wanted`. The kernel and the rest of the daemon need half of the CPUs.
+fn workers(wanted: usize, cpus: usize, memory: u64) -> usize {
+    1 << wanted.min(cpus / 2).min((memory / MEMORY_PER_WORKER) as usize).max(1).ilog2()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,6 +226,21 @@ mod tests {
         {"ifname":"eth1","link_type":"ether","addr_info":[{"local":"203.0.113.9","prefixlen":32}]},
         {"ifname":"eth2","link_type":"ether","master":"br0"},
         {"ifname":"wg0","link_type":"none","addr_info":[{"local":"10.8.0.2","prefixlen":24}]}]"#;
+
+    #[test]
+    fn workers_are_a_power_of_two_that_leaves_half_of_the_cpus_and_most_of_the_memory() {
+        for (wanted, cpus, memory_mb, expected) in [
+            (0, 1, 400, 1),
+            (4, 2, 8_000, 1),
+            (1, 16, 8_000, 1),
+            (4, 4, 1_900, 2),
+            (4, 8, 950, 1),
+            (3, 8, 8_000, 2),
+            (4, 8, 3_800, 4),
+        ] {
+            assert_eq!(workers(wanted, cpus, memory_mb << 20), expected);
+        }
+    }
 
     #[test]
     fn uplink_follows_the_best_default_route_and_is_never_guessed() {

@@ -117,6 +117,9 @@ pub const RADIUS_MAX: usize = 2;
 /// The maximum number of queues per port. Each queue has its own worker.
 pub const QUEUES_MAX: u16 = holdfast_datapath::WORKERS_MAX as u16;
 
+/// The most queues that `holdfast init` gives a shared interface.
+pub const DEFAULT_QUEUES_MAX: u16 = 4;
+
 /// Returns the wall-clock time in Unix seconds, against which certificates are checked.
 pub fn now_unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()

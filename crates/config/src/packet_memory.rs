@@ -387,7 +387,7 @@ impl<'a> Demand<'a> {
             let with_holding = |_| self.in_use(HALVINGS_MAX) + self.holding_wanted(false);
             let mut buffers = self.dpdk.peak_pps_per_worker.map_or(0, with_holding);
             if self.nics().is_empty() && !self.has_af_xdp() {
-                let holding = (HOLDING_VIRTUAL * self.workers).min(HOLDING_MODEST);
+                let holding = (HOLDING_VIRTUAL * self.workers).min(self.holding_max(false));
                 buffers = buffers.max(self.in_use(HALVINGS_MAX) + holding);
             }
             let bytes = self.pools_bytes(buffers.max(self.buffers_min()), HALVINGS_MAX, false);
@@ -405,6 +405,9 @@ impl<'a> Demand<'a> {
     fn holding_max(&self, is_huge: bool) -> u64 {
         if is_huge && !self.has_af_xdp() {
             HELD_PACKETS_MAX as u64 * self.workers
+        } else if self.devices.is_empty() {
+            // A machine that gets more workers by default must not cover a shorter wait.
+            HOLDING_MODEST.max(HOLDING_VIRTUAL * self.workers.min(crate::DEFAULT_QUEUES_MAX.into()))
         } else {
             HOLDING_MODEST
         }

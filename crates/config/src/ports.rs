@@ -49,7 +49,7 @@ pub(super) fn both(file: &Section<'_, '_>, places: &mut Offsets) -> [Option<Port
                 options::inside::QUEUES,
                 options::inside::MTU,
             ],
-            Driver::Auto,
+            (Driver::Auto, outside.as_ref().map(|it| it.queues)),
             places,
         ),
         None => outside.clone().map(|port| Port { kernel: None, ..port }),
@@ -78,16 +78,17 @@ fn outside(s: Section<'_, '_>, places: &mut Offsets) -> Option<Port> {
         options::outside::MTU,
     ];
     let has_left = network.is_some_and(|it| places.machine.has_left(it));
-    port(s, declared, driver, places)
+    port(s, declared, (driver, None), places)
         .map(|port| Port { sends_esp_singly, ..port })
         .map(|port| if has_left { port } else { Port { network, gateway, ..port } })
 }
 
-/// Parses the options that both ports have.
+/// Parses the options that both ports have. `other_queues` is the other port's number of queues, which
+/// is the default.
 fn port(
     s: Section<'_, '_>,
     declared: [&Declaration; 7],
-    driver: Driver,
+    (driver, other_queues): (Driver, Option<u16>),
     places: &mut Offsets,
 ) -> Option<Port> {
     let [device, address, address_ipv6, kernel, vlan, queues, mtu] = declared;
@@ -104,7 +105,8 @@ fn port(
     let serves_ipv6 = shared.is_some() && address_ipv6.is_some();
     let kernel = s.optional(kernel, interface_name).map(|at| at.value);
     let vlan = s.optional_number(vlan);
-    let queues = s.number(queues);
+    let default = other_queues.unwrap_or_else(|| default_number(options::outside::QUEUES));
+    let queues = s.or(queues, default, integer(queues));
     let mtu = s.optional_number(mtu).map(|at| at.value);
     let problems = s.problems();
     s.finish();

@@ -181,6 +181,15 @@ fn virtual_dpdk_port_beside_a_pci_nic_keeps_small_descriptor_rings() {
 }
 
 #[test]
+fn each_default_worker_of_a_shared_interface_holds_as_much_as_a_single_one() {
+    let dpdk = automatic();
+    for workers in [1, 2, crate::DEFAULT_QUEUES_MAX] {
+        let (_, layout) = with_free(&demand(["eth0"; 2], workers, &dpdk), 0);
+        assert!(layout.held as u64 >= HOLDING_VIRTUAL, "{workers}: {}", layout.held);
+    }
+}
+
+#[test]
 fn packet_memory_is_taken_on_the_numa_node_of_the_nics() {
     let (machine, dpdk) = (two_nodes([1, 1]), automatic());
     let (root, one) = (machine.path(), demand(NICS, 1, &dpdk));

@@ -221,7 +221,8 @@ section! {
 
     /// The number of NIC queues (RSS). It must equal `outside.queues`.
     QUEUES => name: "queues", aliases: &[], kind: Integer(1, 32), values: "a power of two",
-        default: Number(1), level: Original, content: Public, access: Neutral, change: Restart;
+        default: Sampled("outside.queues", "1"), level: Original, content: Public, access: Neutral,
+        change: Restart;
 
     /// The MTU in bytes. If both sides share one NIC, it must equal `outside.mtu`.
     MTU => name: "mtu", aliases: &[], kind: Integer(1_280, 9_600), values: "",

@@ -3,6 +3,7 @@
 
 use super::{JoinArguments, address_or_port, ports};
 use crate::cli::bootstrap::is_interface_name;
+use crate::cli::host_setup::network::affordable_workers;
 use crate::cli::host_setup::{Verdict, sharing};
 use crate::common::joining::client::{CONNECT_TIMEOUT, unexpected};
 use crate::common::joining::machine::{Draft, Joiner, ask, directory, has_data, require, unusable};
@@ -72,7 +73,13 @@ impl MemberFile {
             let socket = std::path::absolute(socket).unwrap_or_else(|_| socket.to_owned());
             draft.set("member", "socket", socket.display().to_string());
         }
+        let fewer = lower_queues(&mut draft, &template);
         joiner.apply_options(&mut draft);
+        if let Some(count) = fewer.filter(|it| draft.get("outside", "queues") == Some(it)) {
+            choices.push(format!(
+                "using queues = {count}, because this machine is too small for the owner's workers"
+            ));
+        }
         if !offer.witness {
             let shared = Draft(offer.shared.parse().map_err(|_| unexpected())?);
             let common = shared.get("addresses", "common");
@@ -245,6 +252,17 @@ fn common_part(template: &Draft, is_witness: bool) -> Draft {
     draft
 }
 
+/// Lowers the number of workers on shared interfaces if this machine is too small, and returns it then.
+fn lower_queues(draft: &mut Draft, template: &Draft) -> Option<Value> {
+    template.get("outside", "device")?.as_str().filter(|it| is_interface_name(it))?;
+    let owners = usize::try_from(draft.get("outside", "queues")?.as_integer()?).ok()?;
+    let own = Some(affordable_workers(owners)).filter(|own| *own < owners)?;
+    let own = Value::from(i64::try_from(own).ok()?);
+    draft.remove("inside", "queues");
+    draft.set("outside", "queues", own.clone());
+    Some(own)
+}
+
 /// Sets this member's own addresses on the ports, and asks for those that only the owner has.
 fn own_addresses(
     draft: &mut Draft,
@@ -320,4 +338,23 @@ fn agent_address(draft: &mut Draft, template: &Draft, cluster: IpAddr) {
 /// Returns the address from which this machine reaches a port of a member, if it does.
 fn source_towards(member: SocketAddr) -> Option<IpAddr> {
     Some(TcpStream::connect_timeout(&member, CONNECT_TIMEOUT).ok()?.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joining_machine_gets_no_more_workers_than_it_can_run_on_shared_interfaces() {
+        let lowered = |device: &str| {
+            let text =
+                format!("[outside]\ndevice = '{device}'\nqueues = 65536\n[inside]\nqueues = 65536");
+            let template = Draft(text.parse().unwrap());
+            let mut draft = common_part(&template, false);
+            lower_queues(&mut draft, &template);
+            ports::SIDES.map(|side| draft.get(side, "queues").and_then(Value::as_integer))
+        };
+        assert_eq!(lowered("eth0"), [i64::try_from(affordable_workers(65_536)).ok(), None]);
+        assert_eq!(lowered("0000:41:00.0"), [Some(65_536); 2]);
+    }
 }
