@@ -87,6 +87,10 @@ struct Arguments {
     /// Set dpdk.memory_mb of each member, which determines its holding buffers.
     #[arg(long, default_value_t = MEMORY_MB, value_parser = clap::value_parser!(u32).range(64..=1 << 20))]
     memory_mb: u32,
+    /// Use the relaxed timing in all cases. On a slow machine, the heartbeats of three members leave
+    /// the peers too little of the CPU that they share.
+    #[arg(long, conflicts_with_all = ["mixed", "against", "followers", "results"])]
+    relaxed: bool,
     /// Measure the cycles per packet with mixed traffic instead, as ./perf/run mixed does.
     #[arg(long, conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "mpps", "memory_mb"])]
     mixed: bool,
@@ -134,6 +138,11 @@ struct Arguments {
 }
 
 impl Arguments {
+    /// Returns the members' timing in the cases with up to 1000 tunnels.
+    const fn profile(&self) -> Profile {
+        if self.relaxed { Profile::Relaxed } else { Profile::Default }
+    }
+
     fn own_variant(&self) -> Variant<'_> {
         Variant { name: "holdfast", programs: self.programs.as_deref(), connection_option: "" }
     }
@@ -193,7 +202,7 @@ fn perform(arguments: &Arguments) -> Result {
     let mut findings = Vec::new();
     // The three controllers share their CPUs. With many tunnels, they delay each other by more than
     // the default lease.
-    let measured = measure_all(arguments, Profile::Default, few, &mut findings)
+    let measured = measure_all(arguments, arguments.profile(), few, &mut findings)
         .and_then(|()| measure_all(arguments, Profile::Relaxed, many, &mut findings));
     // The cases before a failure took minutes, so they are reported too.
     publish(arguments, &findings, measured.is_ok())?;

@@ -11,7 +11,6 @@ use crate::trial::{System, Trial};
 use crate::{Arguments, Result, clock};
 use holdfast_ipsec::{ChildSaParameters, OutboundSa, SequenceRange};
 use holdfast_packet::{HeapBuf, MacAddr, PacketBuf, ethernet, frame, ipv4};
-use holdfast_testbed::member::Profile;
 use holdfast_testbed::swarm::{Population, SWARM_MAC, connection_table, inner};
 use holdfast_testbed::topology::{COMMON, Size, member_outside_mac};
 use serde_json::Value;
@@ -87,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result {
         variant: arguments.own_variant(),
         witnesses: &[],
         size: Size { members: 3, targets: 1 },
-        profile: Profile::Default,
+        profile: arguments.profile(),
         memory_mb: MEMORY_MB,
         vlan: None,
         settings: &|_| connection_table() + &nat_section(),
