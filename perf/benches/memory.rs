@@ -69,7 +69,10 @@ fn preallocated() -> Vec<Row> {
         let mut spd = Spd::new();
         for n in 0..MANY {
             let parameters = parameters(AeadAlgorithm::Aes128Gcm16, n, 64);
-            spd.insert(parameters.selectors, SaRef { worker: 0, spi: parameters.inbound_spi });
+            spd.insert(
+                parameters.selectors,
+                SaRef { worker: 0, slot: parameters.inbound_spi.into() },
+            );
         }
         spd
     });

@@ -14,7 +14,7 @@ use holdfast_dpdk_wrap::{
 };
 use holdfast_ipsec::{
     ChildSaParameters, Encapsulation, FULL_SIZE_KEY_PAIRS_MAX, InboundSa, Mode, OutboundSa, SaKey,
-    Selectors, SequenceRange, Spi, TrafficSelector,
+    SaSlot, Selectors, SequenceRange, Spd, Spi, TrafficSelector,
 };
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
 use holdfast_packet::{MacAddr, Nanos, Port as _};
@@ -49,7 +49,7 @@ fn main() -> Result<()> {
     let (outside, inside) = (outside.remove(0), inside.remove(0));
     let _thread = RegisteredThread::register(eal)?;
 
-    let (first, others) = sas.split_first().ok_or("the file lists no SA")?;
+    let first = sas.first().ok_or("the file lists no SA")?;
     let target = (target_address(1), MacAddr(target_mac(1)));
     let mut tables = Tables::single_tunnel(
         first,
@@ -58,8 +58,9 @@ fn main() -> Result<()> {
         MacAddr(SWARM_MAC),
         target,
     );
-    for sa in others {
-        tables.spd.insert(sa.selectors.clone(), SaRef { worker: 0, spi: sa.inbound_spi });
+    tables.spd = Spd::new();
+    for (index, sa) in sas.iter().enumerate() {
+        tables.spd.insert(sa.selectors.clone(), SaRef { worker: 0, slot: SaSlot::first_at(index) });
     }
     let (mut parts, mut controls) =
         WorkerParts::single_worker(outside, inside, Box::new(Engine), WorkerLimits::default());
@@ -126,6 +127,8 @@ fn parse_sa(line: &str) -> Result<ChildSaParameters> {
 fn installation((index, sa): (usize, &ChildSaParameters)) -> [WorkerCommand; 2] {
     let mut inbound = Box::new(InboundSa::new(sa, 0, LAST_NUMBER));
     let mut outbound = Box::new(OutboundSa::new(sa, SequenceRange::new(1, LAST_NUMBER)));
+    inbound.set_slot(SaSlot::first_at(index));
+    outbound.set_slot(SaSlot::first_at(index));
     if index >= FULL_SIZE_KEY_PAIRS_MAX {
         inbound.compact_key();
         outbound.compact_key();

@@ -11,13 +11,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// The commit that is checked out, with the suffix `-dirty` if more than the results has changed.
+/// The commit that is checked out, with the suffix `-dirty` if more than results and documents have
+/// changed.
 static COMMIT: LazyLock<String> = LazyLock::new(|| {
     let git = |words: &str| {
         let output = Command::new("git").current_dir(root()).args(words.split(' ')).output();
         output.map(|it| String::from_utf8_lossy(&it.stdout).trim().to_owned()).unwrap_or_default()
     };
-    let changes = git("status --porcelain --untracked-files=no -- :!perf/results");
+    let changes = git("status --porcelain --untracked-files=no -- :!perf/results :!*.md");
     git("rev-parse --short=8 HEAD") + if changes.is_empty() { "" } else { "-dirty" }
 });
 static CPU: LazyLock<String> = LazyLock::new(|| clock::machine().replace(',', ""));
@@ -339,7 +340,10 @@ pub(crate) fn merged<K: PartialEq>(bench: &str, rows: &[Row], case: fn(&Row) -> 
 fn write_readme(file: &Path, bench: &str, text: &str) {
     let begin = format!("<!-- {bench}: rendered from results/{bench}.csv -->");
     let end = format!("<!-- {bench}: end -->");
-    let readme = fs::read_to_string(file).expect("the README can be read");
+    let mut readme = fs::read_to_string(file).expect("the README can be read");
+    if !readme.contains(&begin) {
+        readme += &format!("\n## The `{bench}` benchmark\n\n{begin}\n{end}\n");
+    }
     let (before, rest) = readme.split_once(&begin).expect("the README has the first line");
     let (_, after) = rest.split_once(&end).expect("the README has the second line");
     let (machine, mhz) = (clock::machine(), Tsc::of_this_machine().mhz);

@@ -29,6 +29,6 @@ pub(crate) mod services;
 pub(crate) mod shards;
 pub(crate) mod siblings;
 pub(crate) mod single_worker;
-pub(crate) mod spi_map;
+pub(crate) mod slot_map;
 pub(crate) mod tables;
 pub(crate) mod versions;

@@ -122,7 +122,7 @@ pub use control::services::{BackendState, Services};
 pub use control::shards::{PinnedPeers, ShardTable};
 pub use control::siblings::Siblings;
 pub use control::single_worker::Controls;
-pub use control::spi_map::SpiMap;
+pub use control::slot_map::SlotMap;
 pub use control::tables::{
     AddressesV6, ConnectionCount, DontFragment, FlowLabel, FurtherCommon, Keeps, OutsideV6,
     PortMacs, Prefix, SaRef, Tables, TablesPublisher, TablesReader, TargetDelivery, TargetEntry,

@@ -50,6 +50,7 @@ mod shards;
 mod sharing;
 mod sharing_hazards;
 mod sites;
+mod slots;
 mod source_nat;
 mod targets;
 mod transport;

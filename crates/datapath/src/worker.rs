@@ -526,12 +526,12 @@ impl<P: Port> Nodes<P> {
 
     fn execute_command(&mut self, context: &Context<'_>, command: WorkerCommand) {
         let retired = match command {
-            WorkerCommand::InstallInbound(sa) => {
-                self.v4.allowed.forget(sa.spi());
-                self.v6.allowed.forget(sa.spi());
-                self.sad.install_inbound(sa, self.gate.tail())
-            }
+            WorkerCommand::InstallInbound(sa) => self.sad.install_inbound(sa, self.gate.tail()),
             WorkerCommand::InstallOutbound { id, sa } => self.sad.install_outbound(id, sa),
+            WorkerCommand::Activate(id) => {
+                self.sad.activate(id);
+                None
+            }
             WorkerCommand::RemoveInbound(spi) => self.sad.remove_inbound(spi),
             WorkerCommand::RemoveOutbound(id) => self.sad.remove_outbound(id),
             WorkerCommand::Grant { id, range } => {

@@ -212,7 +212,7 @@ fn access_rules_and_mapped_prefixes_allocate_and_free_nothing() {
             selectors,
         });
         let connection = ConnectionId::of("test");
-        access.set_exception(spi(SPI), Some(SaException { connection, mapping }));
+        access.set_exception(spi(SPI).into(), Some(SaException { connection, mapping }));
         let tables = Tables { generation: n + 1, access, ..tables(&parameters) };
         bench.controls.publisher.publish(Arc::new(tables));
         for port in [80, 81] {
@@ -240,7 +240,7 @@ fn nat_mappings_and_waiting_for_ports_allocate_and_free_nothing() {
         entry.delivery = TargetDelivery::Nat { next_hop: target };
     }
     let peer = NatPeer { holder: 1, address: Some(address), previous: None, source_nat: false };
-    tables.nat.set_peer(spi(SPI), Some(peer));
+    tables.nat.set_peer(spi(SPI).into(), Some(peer));
     for n in 0..RARE_PATH_POLLS as u16 {
         // Each block arrives three packets late.
         if n % 64 == 3 {

@@ -21,7 +21,7 @@ use crate::parameters::SALT_LEN;
 use crate::selector::{PairOfPrefixes, PairOfSelectors};
 use crate::{
     ChildSaParameters, Cipher, CipherKind, DropReason, Encapsulation, EtmLayout, Limiter, Limits,
-    Mode, PacketLayout, Replay, ReplayWindow, Selectors, Spi, Width,
+    Mode, PacketLayout, Replay, ReplayWindow, SaSlot, Selectors, Spi, Width,
 };
 pub use fast_path::{FastPathBatch, PlainPacket};
 
@@ -59,16 +59,17 @@ pub struct InboundSa {
     key: AeadKey,
     /// The fast-path form of the IPv6 selectors, in its own cache line.
     pair_v6: PairOfPrefixes,
-    // These three are read only after the decryption.
+    // These five are read only after the decryption.
     /// The highest sequence number that was authenticated without being accepted at once.
     authenticated: u64,
     connection: ConnectionId,
     /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
     /// other peers.
     networks: Option<Box<Selectors>>,
+    id: SaId,
+    slot: SaSlot,
     // Rarely used fields.
     floor: u64,
-    id: SaId,
     /// The inbound SA's traffic selectors. Empty for a tunnel to remote networks, whose selectors
     /// are in `networks` instead.
     selectors: Selectors,
@@ -131,6 +132,7 @@ impl InboundSa {
             authenticated: 0,
             floor,
             id: SaId::of(parameters),
+            slot: parameters.inbound_spi.into(),
             pair,
             pair_v6: pair_v6.unwrap_or_default(),
             mode: parameters.mode,
@@ -141,6 +143,18 @@ impl InboundSa {
             remote: parameters.remote,
             encapsulation: parameters.encapsulation,
         }
+    }
+
+    /// Returns the SA's slot in the lookup tables.
+    #[must_use]
+    #[inline]
+    pub const fn slot(&self) -> SaSlot {
+        self.slot
+    }
+
+    /// Sets the SA's slot in the lookup tables, before the SA is installed.
+    pub const fn set_slot(&mut self, slot: SaSlot) {
+        self.slot = slot;
     }
 
     /// Halves the memory used by the expanded key. Intended for use with more than

@@ -77,6 +77,7 @@ mod replay;
 mod selector;
 mod sequence;
 pub mod shard;
+mod slot;
 mod spd;
 mod spi;
 
@@ -103,6 +104,7 @@ pub use selector::{
     AddressRange, CompiledSelectors, NARROWED_MAX, Selectors, TrafficSelector, narrow,
 };
 pub use sequence::{SequenceRange, Width};
+pub use slot::SaSlot;
 pub use spd::Spd;
 pub use spi::{SaId, Spi};
 

@@ -10,7 +10,7 @@ use crate::esp::{Aad, NEXT_HEADER_IPV4, NEXT_HEADER_IPV6};
 use crate::parameters::SALT_LEN;
 use crate::{
     AeadLayout, ChildSaParameters, Cipher, CipherKind, DropReason, Encapsulation, EtmLayout,
-    Limiter, Limits, Mode, PacketLayout, SequenceRange, Spi, Width,
+    Limiter, Limits, Mode, PacketLayout, SaSlot, SequenceRange, Spi, Width,
 };
 
 /// An outbound SA, owned by one worker.
@@ -38,6 +38,7 @@ pub struct OutboundSa {
     remote: IpAddr,
     limiter: Option<Box<Limiter>>,
     reserve: u32,
+    slot: SaSlot,
 }
 
 const _: () = assert!(std::mem::offset_of!(OutboundSa, encapsulation) == 64);
@@ -54,6 +55,7 @@ impl OutboundSa {
             kind: CipherKind::of(&key),
             limiter: None,
             reserve: 0,
+            slot: parameters.inbound_spi.into(),
             range,
             packets: 0,
             bytes: 0,
@@ -66,6 +68,18 @@ impl OutboundSa {
             mode: parameters.mode,
             key,
         }
+    }
+
+    /// Returns the SA's slot in the lookup tables.
+    #[must_use]
+    #[inline]
+    pub const fn slot(&self) -> SaSlot {
+        self.slot
+    }
+
+    /// Sets the SA's slot in the lookup tables, before the SA is installed.
+    pub const fn set_slot(&mut self, slot: SaSlot) {
+        self.slot = slot;
     }
 
     /// Halves the memory used by the expanded key. Intended for use with more than

@@ -91,7 +91,7 @@ impl Member {
         }
         if !gone.is_empty() {
             self.tables.begin_lingering(now, &gone, self.cx.replica.state());
-            self.tables.remove(&gone, self.cx.replica.state(), self.cx.config.spi_mask());
+            self.tables.remove(&gone);
             if ours {
                 self.sas.remove_once_published(gone);
             }

@@ -159,7 +159,7 @@ impl Member {
         member.crls = CrlKeeper::start(&mut member.cx);
         member.reload_records(now);
         member.networks.finish_next_hops(&member.cx, now);
-        member.tables.reload_rest(member.cx.replica.state(), member.cx.config.spi_mask());
+        member.tables.reload_rest(member.cx.replica.state());
         member.run_until_idle(now);
         Ok(member)
     }
@@ -425,16 +425,34 @@ impl Member {
         had_output
     }
 
+    /// Returns when [`Self::change_sas`] is due.
+    pub(crate) fn sa_changes_due(&self) -> Option<Nanos> {
+        let may_remove = !self.sas.are_removed() && !self.tables.are_outdated();
+        let is_due = may_remove || self.tables.slots.has_new_senders();
+        is_due.then_some(Nanos::ZERO).or(self.tables.lingering_due())
+    }
+
+    /// Makes the changes to the workers' SAs that need no new tables, which are all those of a rekey.
+    pub(crate) fn change_sas(&mut self, now: Nanos) {
+        let Self { cx, sas, tables, .. } = self;
+        sas.remove_once_published(tables.end_lingering(now, cx.replica.state()));
+        sas.activate_senders(cx, tables);
+        if !tables.are_outdated() {
+            sas.remove_from_workers(cx, tables, now);
+        }
+    }
+
     /// Publishes the forwarding tables to the workers, then removes from the workers
     /// the SAs that the tables no longer refer to.
     pub(crate) fn publish(&mut self, now: Nanos) {
         let Self { cx, ike, tables, networks, succession, targets, .. } = self;
-        self.sas.remove_once_published(tables.end_lingering(now, cx.replica.state()));
+        self.sas.activate_senders(cx, tables);
         let tables = tables.publish(cx, networks, succession, targets, now, ike.unix_s(now));
         let Some(tables) = tables else { return };
         self.cx.out.push(Output::PublishTables(tables));
         self.tables.take_events().into_iter().for_each(|event| self.cx.out.event(event));
         self.sas.remove_from_workers(&mut self.cx, &self.tables, now);
+        self.tables.slots.recycle();
     }
 
     /// Returns the time of the latest input or timeout.

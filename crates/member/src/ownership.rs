@@ -183,7 +183,7 @@ impl Member {
                     // A missing route would send its packets along a wider one. The wait ends,
                     // because no route changes while nobody serves.
                     && self.tables.routing.is_complete()
-                    && self.sas.finish_installing(&mut self.cx, &self.tables, now)
+                    && self.sas.finish_installing(&mut self.cx, &mut self.tables, now)
                     && let Some(resumption) =
                         self.sas.take_resumption(&mut self.cx, self.marks.take_adopted())
                 {
@@ -229,7 +229,7 @@ impl Member {
         let is_planned = self.succession.is_switchover_from(now, previous);
         self.sas.begin_takeover(&mut self.cx, &mut self.ike, now, seed, is_planned);
         resumption.deleted.iter().for_each(|sa| self.marks.forget(*sa));
-        self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
+        self.tables.reload_rest(self.cx.replica.state());
         self.tables.suspend_outdated_rules(self.settings.used(), self.cx.replica.state());
         let (weights, inherited) = self.targets.inherit_connections(&self.cx, now);
         self.tables.begin_ownership(

@@ -139,7 +139,7 @@ impl Sas {
     }
 
     /// Installs the next batch of Child SAs on this standby's workers, if it is due.
-    pub(crate) fn install_some(&mut self, cx: &mut Context, tables: &TablesKeeper, now: Nanos) {
+    pub(crate) fn install_some(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) {
         self.installed.step(cx, tables, now);
     }
 
@@ -147,7 +147,7 @@ impl Sas {
     pub(crate) fn finish_installing(
         &mut self,
         cx: &mut Context,
-        tables: &TablesKeeper,
+        tables: &mut TablesKeeper,
         now: Nanos,
     ) -> bool {
         self.are_warm() && self.installed.step(cx, tables, now)
@@ -171,15 +171,17 @@ impl Sas {
         }
     }
 
-    /// Applies the options of a Child SA's new connection on the owner.
+    /// Applies the options of a Child SA's new connection to all SAs in its slot, on the owner.
     pub(crate) fn on_connection_changed(
         &mut self,
         cx: &mut Context,
         tables: &TablesKeeper,
         spi: Spi,
     ) {
-        self.installed.update_limits(cx, tables, spi);
-        self.exemptions.review(spi);
+        for spi in tables.slots.sharing_with(spi) {
+            self.installed.update_limits(cx, tables, *spi);
+            self.exemptions.review(*spi);
+        }
     }
 
     /// Gives Child SAs the rate limits that their connections have now.
@@ -372,7 +374,9 @@ impl Sas {
         } else if !cx.config.is_witness() {
             self.installed.schedule(spi);
         }
-        tables.add(&child, cx.replica.state(), cx.config.spi_mask());
+        if tables.add(&child, cx.replica.state()) && ours {
+            self.on_connection_changed(cx, tables, spi);
+        }
         if let Some(hop) = cx.config.next_hop(child.parameters.local, child.parameters.remote) {
             networks.want_next_hop(now, hop);
         }
@@ -419,6 +423,13 @@ impl Sas {
         self.grants.proposed(now, &grants);
         if mutated(Mutation::RangeNotCommitted) {
             self.use_uncommitted(cx, &grants);
+        }
+    }
+
+    /// Tells the workers which SAs have begun to carry the traffic of their slots.
+    pub(crate) fn activate_senders(&self, cx: &mut Context, tables: &mut TablesKeeper) {
+        for spi in tables.slots.take_new_senders() {
+            self.installed.activate(cx, tables, spi);
         }
     }
 

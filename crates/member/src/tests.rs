@@ -31,6 +31,14 @@ fn next_moment(member: &Member, now: Nanos) -> Nanos {
     member.next_deadline().unwrap().max(now)
 }
 
+/// Returns the SA pair that would send a flow.
+fn sender_of(
+    tables: &crate::networks::tables::TablesKeeper,
+    flow: holdfast_packet::FlowKey,
+) -> holdfast_ipsec::Spi {
+    tables.slots.sender(tables.policy(&holdfast_packet::Flow::V4(flow)).unwrap().slot).unwrap()
+}
+
 /// Returns a cluster member whose stored state has one IKE SA and one Child SA for each of
 /// `numbers`.
 fn member_of(numbers: impl Iterator<Item = u32>) -> Member {

@@ -161,11 +161,11 @@ fn map_prefixes(tables: &mut Tables, load: &Load) {
         let ChildSaParameters { inbound_spi: spi, selectors, .. } = load.parameters(sa);
         let remote = mapped_selectors(&[map(sa)], &selectors.remote);
         let selectors = Arc::new(Selectors { remote, ..selectors });
-        tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi });
+        tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, slot: spi.into() });
         let mapping =
             Some(Mapping { maps: [map(sa)].into(), local: Default::default(), selectors });
         let exception = SaException { connection: ConnectionId::of(&name), mapping };
-        tables.access.set_exception(spi, Some(exception));
+        tables.access.set_exception(spi.into(), Some(exception));
     }
 }
 

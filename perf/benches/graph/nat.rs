@@ -3,7 +3,6 @@
 //!
 //! Run it with `cargo bench -p holdfast-datapath --bench graph -- --nat [--runs N] [--quick]`.
 
-use crate::Options;
 use crate::gateway::{Gateway, PACKETS_PER_RUN, Peers, packet};
 use crate::support::clock::Tsc;
 use crate::support::frames::{
@@ -11,6 +10,7 @@ use crate::support::frames::{
 };
 use crate::support::report;
 use crate::support::setup::{self, Direction};
+use crate::{Options, paths};
 use holdfast_datapath::{
     DropReason, NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer, NatRecord, NatTable, Tables,
 };
@@ -47,7 +47,7 @@ fn table(load: &Load) -> NatTable {
         let (holder, address) =
             (sa.into(), Ipv4Addr::new(203, 0, 113, 128 + (sa % ADDRESSES) as u8));
         let peer = NatPeer { holder, address: Some(address), previous: None, source_nat: true };
-        nat.set_peer(load.parameters(sa).inbound_spi, Some(peer));
+        nat.set_peer(load.parameters(sa).inbound_spi.into(), Some(peer));
         let first = FIRST_PORT + (sa / ADDRESSES) as u16 * PORTS_PER_PEER;
         for first_port in (first..first + PORTS_PER_PEER).step_by(NAT_BLOCK_PORTS.into()) {
             nat.add_block(NatBlock { address, first_port }, holder);
@@ -107,6 +107,7 @@ fn compare(
 ) {
     let mut plain = router(&peers.0, NatTable::default());
     let mut flows = mappings.iter().cycle().zip(Size::Imix.order().into_iter().cycle());
+    let mut rows = Vec::new();
     for direction in [Direction::Decrypt, Direction::Encrypt] {
         let (mut with, mut without) = (Vec::new(), Vec::new());
         for _ in 0..runs {
@@ -129,13 +130,10 @@ fn compare(
             without.push(plain.forward(direction.from(), &routed, tsc));
             with.push(gateway.forward(direction.from(), &translated, tsc));
         }
-        let [low, ratio, high] = report::paired(&with, &without);
-        let [with, without] = [with, without].map(report::median);
-        println!(
-            "{} imix: routed {without:.0} cycles, source NAT {with:.0}, ratio {ratio:.2} ({low:.2} to {high:.2})",
-            direction.name()
-        );
+        let name = format!("source-nat-{}", mappings.len());
+        rows.push(paths::compared(&name, (direction, Size::Imix), with, &without, tsc));
     }
+    paths::publish(&rows);
 }
 
 /// Lets one peer open more flows than it has ports, and checks that no other flow suffers.

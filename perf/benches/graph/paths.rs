@@ -9,7 +9,7 @@ use crate::support::clock::Tsc;
 use crate::support::frames::{
     self, COMMON, INSIDE_MAC, Load, OTHER_MAC, PORT, SERVICE, Size, host,
 };
-use crate::support::report;
+use crate::support::report::{self, Row};
 use crate::support::setup::{self, Direction, INSIDE};
 use holdfast_datapath::{
     AccessTable, HostTable, MachineRoutes, Mapping, NAT_BLOCK_PORTS, NatBlock, NatCursor, NatPeer,
@@ -125,31 +125,32 @@ impl Path {
         tables.inside_routes.hosts = Some(Prefix { address: INSIDE.into(), length: 24 });
         tables.inside_routes.neighbours.insert(ROUTER.into(), OTHER_MAC);
         let connection = ConnectionId::of(CONNECTION);
-        let reference = |sa| SaRef { worker: 0, spi: load.parameters(sa).inbound_spi };
+        let reference = |sa| SaRef { worker: 0, slot: load.parameters(sa).inbound_spi.into() };
         for sa in 0..load.sas {
-            let (spi, mut selectors) = (reference(sa).spi, self.selectors(sa));
-            tables.access.set_connection(spi, Some(connection));
+            let (spi, mut selectors) = (load.parameters(sa).inbound_spi, self.selectors(sa));
+            tables.access.set_connection(spi.into(), Some(connection));
             if self == Self::Ecmp {
                 let (id, site, selectors) = (RouteId(sa / 2), (sa / 2).into(), Arc::new(selectors));
                 let path = |sa: u32| RoutePath::new(sa.into(), 0, reference(sa), selectors.clone());
                 tables.routes.set_route(id, Some(Route::new(site, vec![path(sa), path(sa ^ 1)])));
                 tables.routes.set_range(network(self.host(sa), 24)[0].addresses, Some(id));
-                tables.routes.set_sa(spi, Some(SaTunnel { site, tunnel: sa.into() }));
+                tables.routes.set_sa(spi.into(), Some(SaTunnel { site, tunnel: sa.into() }));
                 continue;
             }
             if self == Self::ManyToOne {
                 selectors.local.clone_from(&servers);
                 let selectors = Arc::new(selectors.clone());
                 let mapping = Some(Mapping { maps: [].into(), local: local.clone(), selectors });
-                tables.access.set_exception(spi, Some(SaException { connection, mapping }));
+                tables.access.set_exception(spi.into(), Some(SaException { connection, mapping }));
             }
             tables.spd.insert(selectors, reference(sa));
             if matches!(self, Self::Default | Self::NatDelivery | Self::ManyToOne) {
                 let address = (self != Self::ManyToOne).then_some(NAT_ADDRESS);
                 let (holder, source_nat) = (sa.into(), self == Self::Default);
-                tables
-                    .nat
-                    .set_peer(spi, Some(NatPeer { holder, address, previous: None, source_nat }));
+                tables.nat.set_peer(
+                    spi.into(),
+                    Some(NatPeer { holder, address, previous: None, source_nat }),
+                );
                 let first_port = (1 + sa as u16) * NAT_BLOCK_PORTS;
                 tables.nat.add_block(NatBlock { address: NAT_ADDRESS, first_port }, holder);
             }
@@ -256,8 +257,7 @@ impl Subject {
 }
 
 pub(crate) fn run(options: &Options, tsc: Tsc) {
-    println!("| path | direction | size | compared with | cycles without | cycles with | ratio |");
-    println!("|---|---|---|---|---|---|---|");
+    let mut rows = Vec::new();
     for (name, path, base) in CASES {
         let mut subjects = None;
         for direction in [Direction::Decrypt, Direction::Encrypt] {
@@ -278,13 +278,44 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
                     (without, own.measure(direction, size, tsc))
                 };
                 let (without, with): (Vec<_>, Vec<_>) = (0..options.runs).map(run).unzip();
-                let [low, ratio, high] = report::paired(&with, &without);
-                let [without, with] = [without, with].map(report::median);
-                let (words, base) = (words.join(" | "), format!("{base:?}").to_lowercase());
-                println!(
-                    "| {words} | {base} | {without:.0} | {with:.0} | {ratio:.2} ({low:.2} to {high:.2}) |"
-                );
+                rows.push(compared(name, (direction, size), with, &without, tsc));
             }
         }
     }
+    publish(&rows);
+}
+
+/// Returns the result for a feature, from the cycles per packet of the runs `with` and `without` it.
+pub(crate) fn compared(
+    name: &str,
+    (direction, size): (Direction, Size),
+    with: Vec<f64>,
+    without: &[f64],
+    tsc: Tsc,
+) -> Row {
+    let row = Row {
+        what: Some(name.to_owned()),
+        direction: Some(direction.name()),
+        size: Some(size.to_string()),
+        ratio: Some(report::paired(&with, without)),
+        ..Row::default()
+    };
+    row.timed("holdfast", with, tsc)
+}
+
+/// Prints the results. With `--results`, they replace the stored ones of the same cases.
+pub(crate) fn publish(rows: &[Row]) {
+    let table = |rows: &[Row]| {
+        let cell = |row: &Row| format!("{}; {} cycles", row.cycles_ratio(), row.cycles());
+        report::table(rows, &["what", "size"], "direction", cell)
+    };
+    print!("{}", table(rows));
+    report::write_json("paths", rows);
+    let all =
+        report::merged("paths", rows, |row| ["what", "size", "direction"].map(|it| row.text(it)));
+    let caption = format!(
+        "Cycles per packet against the path without the feature, as {}, and the minimum / median.",
+        report::PAIRED
+    );
+    report::store("paths", &all, &format!("{caption}\n\n{}", table(&all)));
 }

@@ -45,7 +45,9 @@ fn policy_based(load: &Load) -> Gateway {
     let mut tables = Tables { spd: Spd::new(), ..setup::tables(load) };
     let of_site = |sa| selectors(host(load, sa), u32::BITS - site_bits(load));
     for sa in 0..load.sas {
-        tables.spd.insert(of_site(sa), SaRef { worker: 0, spi: load.parameters(sa).inbound_spi });
+        tables
+            .spd
+            .insert(of_site(sa), SaRef { worker: 0, slot: load.parameters(sa).inbound_spi.into() });
     }
     Gateway::new(load, tables, |sa| ChildSaParameters {
         selectors: of_site(sa),
@@ -62,10 +64,11 @@ fn route_based(load: &Load) -> Gateway {
     let mut tables = Tables { spd: Spd::new(), access, ..setup::tables(load) };
     for sa in 0..load.sas {
         let (spi, site) = (load.parameters(sa).inbound_spi, sa.into());
-        let path = RoutePath::new(site, 0, SaRef { worker: 0, spi }, Arc::clone(&configured));
+        let path =
+            RoutePath::new(site, 0, SaRef { worker: 0, slot: spi.into() }, Arc::clone(&configured));
         tables.routes.set_route(RouteId(sa), Some(Route::new(site, vec![path])));
-        tables.routes.set_sa(spi, Some(SaTunnel { site, tunnel: site }));
-        tables.access.set_connection(spi, Some(ConnectionId::of(name)));
+        tables.routes.set_sa(spi.into(), Some(SaTunnel { site, tunnel: site }));
+        tables.access.set_connection(spi.into(), Some(ConnectionId::of(name)));
     }
     let start = Instant::now();
     for n in 0..ROUTES {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   inbound SA --its connection's ID--------------------------> rules of the connection
-//!        '--SPI--> exception: another connection, a mapping --^
+//!        '--slot--> exception: another connection, a mapping -^
 //! ```
 //!
 //! An SA carries the ID of its connection from the moment that it is installed. The rules therefore
@@ -15,22 +15,16 @@
 
 use crate::control::mutation::{Mutation, mutated};
 use crate::control::route_table::RouteTable;
-use crate::control::spi_map::SpiMap;
+use crate::control::slot_map::SlotMap;
 use crate::control::tables::SaRef;
 use holdfast_ipsec::{
     AllowList, ConfiguredSelectors, ConnectionId, ConnectionOptions, ConnectionRules, InboundSa,
-    LocalMaps, PrefixMap, RuleBook, Selectors, Spd, Spi,
+    LocalMaps, PrefixMap, RuleBook, SaSlot, Selectors, Spd,
 };
 use holdfast_packet::Flow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
-
-/// The number of copy-on-write shards of the table of per-SA overrides (connection and address
-/// translation), so that a change copies only a small part of the table.
-const SHARDS: u8 = 251;
-/// A number that no SA's shard has, so that only changes for all SAs raise its version.
-pub(crate) const NO_SHARD: u8 = SHARDS;
 
 /// The address translation (prefix NAT) of the networks at both ends of one SA. It is published to
 /// the workers together with the SA's outbound policy, so the two always agree.
@@ -61,21 +55,6 @@ pub struct SaException {
     pub connection: ConnectionId,
     /// The address translation (prefix NAT) of the networks behind the SA's peer, if any.
     pub mapping: Option<Mapping>,
-}
-
-/// One shard of the table of per-SA overrides.
-#[derive(Debug, Clone, Default)]
-struct ExceptionShard {
-    by_spi: Arc<BTreeMap<Spi, SaException>>,
-    /// The union of the [bits](Self::bit) of these SAs, which rules out most others without a search.
-    summary: u128,
-}
-
-impl ExceptionShard {
-    #[inline]
-    const fn bit(spi: Spi) -> u128 {
-        1 << (spi.get() / SHARDS as u32 % u128::BITS)
-    }
 }
 
 /// The access rules and address translations that apply to the packets of one inbound SA.
@@ -159,9 +138,9 @@ pub struct AccessTable {
     /// The connections whose access rules may be outdated. Their packets are denied until the next
     /// configuration is loaded.
     suspended: Arc<BTreeSet<ConnectionId>>,
-    exceptions: Arc<Vec<ExceptionShard>>,
-    /// The connections of the SAs for outbound packets, because a security policy has only an SPI.
-    connections: SpiMap<ConnectionId>,
+    exceptions: SlotMap<SaException>,
+    /// The connections of the SAs for outbound packets, because a security policy has only a slot.
+    connections: SlotMap<ConnectionId>,
 }
 
 impl AccessTable {
@@ -242,8 +221,8 @@ impl AccessTable {
     }
 
     /// Sets or removes the connection whose selectors limit an SA's outbound packets.
-    pub fn set_connection(&mut self, spi: Spi, connection: Option<ConnectionId>) {
-        self.connections.set(spi, connection);
+    pub fn set_connection(&mut self, slot: SaSlot, connection: Option<ConnectionId>) {
+        self.connections.set(slot, connection);
     }
 
     /// Returns the SA of the best security policy for an outbound flow, or else that of its route,
@@ -255,17 +234,18 @@ impl AccessTable {
             Flow::V6(flow) => spd.lookup_v6(flow).copied(),
         };
         if self.checks_selectors
-            && by_policy.is_some_and(|sa| self.is_disputed(sa.spi, flow.addresses().1))
+            && by_policy.is_some_and(|sa| self.is_disputed(sa.slot, flow.addresses().1))
         {
             by_policy = self.ranked_policy(spd, flow).map(|(sa, _)| sa);
         }
-        let may_carry = |spi| !self.checks_selectors || self.width(spi, &flow.reversed()).is_some();
+        let may_carry =
+            |slot| !self.checks_selectors || self.width(slot, &flow.reversed()).is_some();
         by_policy.or_else(|| routes.route_to(flow.addresses().1)?.select(flow, may_carry))
     }
 
-    /// Returns whether the narrowest policy for `address`, which has the SA `spi`, may lose to another.
+    /// Returns whether the narrowest policy for `address`, which has the SA in `slot`, may lose to another.
     #[inline(never)]
-    fn is_disputed(&self, spi: Spi, address: IpAddr) -> bool {
+    fn is_disputed(&self, slot: SaSlot, address: IpAddr) -> bool {
         let is_owner = |(rules, book): (&ConnectionRules, &RuleBook)| {
             rules
                 .selectors
@@ -274,7 +254,7 @@ impl AccessTable {
         };
         self.has_wide_sas
             || self.book.has_joined_ranges()
-            || !self.connections.get(spi).and_then(|it| self.find(*it)).is_some_and(is_owner)
+            || !self.connections.get(slot).and_then(|it| self.find(*it)).is_some_and(is_owner)
     }
 
     /// Returns the [policy](Self::policy) for an outbound flow while selectors are checked, and the
@@ -285,26 +265,26 @@ impl AccessTable {
         let inbound = flow.reversed();
         let limit = |sa: &SaRef| match *sa {
             SaRef::MEMBER => Some(0),
-            SaRef { spi, .. } => self.width(spi, &inbound),
+            SaRef { slot, .. } => self.width(slot, &inbound),
         };
         spd.lookup_limited(flow, limit).map(|(sa, width)| (*sa, width))
     }
 
-    /// Returns [`Scope::width`] for the connection of the SA `spi`.
-    pub(crate) fn width(&self, spi: Spi, inbound: &Flow) -> Option<u128> {
-        let (rules, book) = self.find(*self.connections.get(spi)?)?;
+    /// Returns [`Scope::width`] for the connection of the SA in `slot`.
+    pub(crate) fn width(&self, slot: SaSlot, inbound: &Flow) -> Option<u128> {
+        let (rules, book) = self.find(*self.connections.get(slot)?)?;
         Scope { selectors: &rules.selectors, book }.width(inbound)
     }
 
-    /// Returns the rules of the connection of the SA `spi`, whichever worker has that SA.
-    pub(crate) fn rules_on(&self, spi: Spi) -> Option<&ConnectionRules> {
-        self.find(*self.connections.get(spi)?).map(|(rules, _)| rules)
+    /// Returns the rules of the connection of the SA in `slot`, whichever worker has that SA.
+    pub(crate) fn rules_on(&self, slot: SaSlot) -> Option<&ConnectionRules> {
+        self.find(*self.connections.get(slot)?).map(|(rules, _)| rules)
     }
 
-    /// Lowers the length of the longest packet that fits the path of the SA `spi` to its connection's
+    /// Lowers the length of the longest packet that fits the path of the SA in `slot` to its connection's
     /// `tunnel_mtu`.
-    pub(crate) fn limit_mtu(&self, spi: Spi, largest: usize) -> usize {
-        let mtu = self.rules_on(spi).and_then(|rules| rules.options.tunnel_mtu);
+    pub(crate) fn limit_mtu(&self, slot: SaSlot, largest: usize) -> usize {
+        let mtu = self.rules_on(slot).and_then(|rules| rules.options.tunnel_mtu);
         mtu.map_or(largest, |mtu| largest.min(mtu.into()))
     }
 
@@ -320,33 +300,26 @@ impl AccessTable {
     /// Returns an SA's entry in the access rule table, which it has if its peer's addresses are
     /// translated or it has ever moved to another configured connection.
     #[must_use]
-    pub fn exception(&self, spi: Spi) -> Option<&SaException> {
-        self.exceptions.get(usize::from(shard_of(spi)))?.by_spi.get(&spi)
+    #[inline]
+    pub fn exception(&self, slot: SaSlot) -> Option<&SaException> {
+        self.exceptions.get(slot)
+    }
+
+    #[inline(always)]
+    pub(crate) fn prefetch_exception(&self, slot: SaSlot) {
+        self.exceptions.prefetch(slot);
     }
 
     /// Returns whether the rules for an SA's packets are certain to depend only on the connection
     /// that it was installed with.
     #[inline]
     pub(crate) fn shares_verdicts(&self, sa: &InboundSa) -> bool {
-        let shard = self.exceptions.get(usize::from(shard_of(sa.spi())));
-        !self.checks_selectors
-            && !sa.is_transport()
-            && shard.is_none_or(|shard| shard.summary & ExceptionShard::bit(sa.spi()) == 0)
+        !self.checks_selectors && !sa.is_transport() && !self.exceptions.may_contain(sa.slot())
     }
 
     /// Sets or removes an SA's overrides of its connection and address translation.
-    pub fn set_exception(&mut self, spi: Spi, exception: Option<SaException>) {
-        let shards = Arc::make_mut(&mut self.exceptions);
-        shards.resize_with(SHARDS.into(), ExceptionShard::default);
-        let Some(shard) = shards.get_mut(usize::from(shard_of(spi))) else {
-            return;
-        };
-        let by_spi = Arc::make_mut(&mut shard.by_spi);
-        match exception {
-            Some(exception) => by_spi.insert(spi, exception),
-            None => by_spi.remove(&spi),
-        };
-        shard.summary = by_spi.keys().fold(0, |bits, spi| bits | ExceptionShard::bit(*spi));
+    pub fn set_exception(&mut self, slot: SaSlot, exception: Option<SaException>) {
+        self.exceptions.set(slot, exception);
     }
 
     /// Returns whether both tables are known to agree, apart from their per-SA overrides.
@@ -356,26 +329,22 @@ impl AccessTable {
             == (other.is_enforced, other.checks_selectors, &other.suspended, books(other))
     }
 
-    /// Returns the [shards](shard_of) in which the per-SA overrides of both tables may differ.
-    pub(crate) fn changed_shards(&self, other: &Self) -> impl Iterator<Item = u8> {
-        let shard = |it: &Self, at: u8| {
-            it.exceptions.get(usize::from(at)).map(|it| Arc::as_ptr(&it.by_spi))
-        };
-        let count = if Arc::ptr_eq(&self.exceptions, &other.exceptions) { 0 } else { SHARDS };
-        (0..count).filter(move |at| shard(self, *at) != shard(other, *at))
+    /// Returns the indexes of the slots whose overrides differ between both tables.
+    pub(crate) fn changed_exceptions<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = usize> {
+        self.exceptions.changed(&other.exceptions)
     }
 
     /// Returns the translation of an SA's remote addresses, if it has one.
     #[must_use]
     #[inline]
-    pub fn mapping(&self, spi: Spi) -> Option<&Mapping> {
-        if self.is_enforced { self.exception(spi)?.mapping.as_ref() } else { None }
+    pub fn mapping(&self, slot: SaSlot) -> Option<&Mapping> {
+        if self.is_enforced { self.exception(slot)?.mapping.as_ref() } else { None }
     }
 
     /// Returns the access rules and address translations for the packets of an SA, or `None` if its
     /// rules are not known.
     pub(crate) fn rules_of(&self, sa: &InboundSa) -> Option<SaRules<'_>> {
-        let exception = self.exception(sa.spi());
+        let exception = self.exception(sa.slot());
         let connection = exception.map_or(sa.connection(), |it| it.connection);
         let (rules, book) = self.find(connection)?;
         let mapping = exception.and_then(|it| it.mapping.as_ref());
@@ -398,10 +367,4 @@ impl AccessTable {
             scope,
         })
     }
-}
-
-/// Returns the shard of the table of per-SA overrides that holds an SA.
-#[inline]
-pub(crate) const fn shard_of(spi: Spi) -> u8 {
-    (spi.get() % SHARDS as u32) as u8
 }

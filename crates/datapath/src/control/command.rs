@@ -16,13 +16,16 @@ use std::sync::Arc;
 pub enum WorkerCommand {
     /// Install this inbound SA on the worker. Replaces an SA of the same SPI.
     InstallInbound(Box<InboundSa>),
-    /// Install an outbound SA for the policies that refer to `id`. Replaces an SA with the same ID.
+    /// Install an outbound SA. Replaces an SA with the same ID.
     InstallOutbound {
         /// The ID of the SA pair: its inbound SPI.
         id: Spi,
         /// The outbound SA to install, with its first range of sequence numbers.
         sa: Box<OutboundSa>,
     },
+    /// Let the SA pair with this inbound SPI carry the traffic of its slot, as after a rekey. An SA that
+    /// is installed in a slot without an active SA needs no such command.
+    Activate(Spi),
     /// Remove the inbound SA with this SPI from the worker.
     RemoveInbound(Spi),
     /// Remove the outbound SA of this SA pair from the worker.

@@ -108,17 +108,17 @@ impl<P: Port> Nodes<P> {
         let onward = tables.onward_sa(flow);
         Explanation {
             sa,
-            pair: sa.and_then(|sa| self.sad.info(sa.spi)),
-            reply_pair: reply_sa.and_then(|sa| self.sad.info(sa.spi)),
+            pair: sa.and_then(|sa| self.sad.active_info(sa.slot)),
+            reply_pair: reply_sa.and_then(|sa| self.sad.active_info(sa.slot)),
             peer_address: sa
-                .and_then(|sa| tables.access.mapping(sa.spi)?.peer_address(flow.addresses().0)),
-            rule: sa.and_then(|sa| self.explain_rules(tables, sa.spi, flow).0),
+                .and_then(|sa| tables.access.mapping(sa.slot)?.peer_address(flow.addresses().0)),
+            rule: sa.and_then(|sa| self.explain_rules(tables, sa.slot, flow).0),
             known,
             row: (tables.targets.table.slot(hash), tables.targets.table.size()),
             service: target.map(|backend| backend.service).or_else(|| tables.service_of(flow)),
             target: target.map(|backend| backend.id),
             onward: onward.and_then(Result::ok),
-            is_nat_exempt: match (sa.and_then(|sa| tables.nat.peer(sa.spi)), flow) {
+            is_nat_exempt: match (sa.and_then(|sa| tables.nat.peer(sa.slot)), flow) {
                 (Some(peer), Flow::V4(flow)) => {
                     tables.is_nat_exempt(&peer, *flow)
                         || tables.neighbour_for(&Flow::V4(*flow), destination) == Ok(None)
@@ -145,9 +145,9 @@ impl<P: Port> Nodes<P> {
         context.lease.refusal().map_or(Ok(()), Err)?;
         // Without a policy, no SA's selectors would accept the packet.
         let sa = sa.ok_or(DropReason::SelectorMismatch)?;
-        let inbound = self.sad.peek_inbound(sa.spi);
+        let inbound = self.sad.peek_inbound(sa.slot);
         let sa = &inbound.ok_or(DropReason::UnknownSpi)?.sa;
-        let mapping = context.tables.access.mapping(sa.spi());
+        let mapping = context.tables.access.mapping(sa.slot());
         let selectors = mapping.map_or(sa.selectors(), |mapping| &*mapping.selectors);
         let allowed = match flow {
             Flow::V4(flow) => selectors.matches_inbound(flow),
@@ -156,12 +156,12 @@ impl<P: Port> Nodes<P> {
         if !allowed {
             return Err(DropReason::SelectorMismatch);
         }
-        self.explain_rules(context.tables, sa.spi(), flow).1?;
+        self.explain_rules(context.tables, sa.slot(), flow).1?;
         if let Some(onward) = context.tables.onward_sa(flow) {
-            let SaRef { spi, .. } = onward?;
-            let pair = self.sad.peek_inbound(spi);
+            let SaRef { slot, .. } = onward?;
+            let pair = self.sad.peek_inbound(slot);
             let largest = self.largest_in_tunnel_of(context.tables, pair.map(|it| &*it.sa));
-            return Ok(context.tables.access.limit_mtu(spi, largest));
+            return Ok(context.tables.access.limit_mtu(slot, largest));
         }
         let (_, destination) = flow.addresses();
         if !context.tables.serves(destination) {
@@ -195,7 +195,7 @@ impl<P: Port> Nodes<P> {
             return Err(DropReason::NotIpv4);
         }
         let sa = sa.ok_or(DropReason::NoPolicy)?;
-        let place = self.sad.find_outbound(sa.spi).ok_or(DropReason::NoSa)?;
+        let place = self.sad.find_sender(sa.slot).ok_or(DropReason::NoSa)?;
         let outbound = self.sad.outbound(place).ok_or(DropReason::NoSa)?;
         let sa = &outbound.sa;
         let (tables, peer) = (context.tables, sa.remote());
@@ -206,6 +206,6 @@ impl<P: Port> Nodes<P> {
             return Err(sa.exhaustion_reason());
         }
         let mtu = tables.path_mtu(peer, self.io.mtu(Side::Outside));
-        Ok(tables.access.limit_mtu(outbound.outer.id(), Tunnel::of_outbound(sa).longest_over(mtu)))
+        Ok(tables.access.limit_mtu(outbound.slot, Tunnel::of_outbound(sa).longest_over(mtu)))
     }
 }

@@ -16,7 +16,7 @@ use crate::nodes::classify::InnerPacket;
 use crate::sync::{AtomicU32, Consumer, Producer, RingBuffer, fence};
 use arrayvec::ArrayVec;
 use crossbeam::utils::CachePadded;
-use holdfast_ipsec::Spi;
+use holdfast_ipsec::SaSlot;
 use holdfast_packet::BURST;
 use std::fmt;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl Kind {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PolicyMatch {
     /// The ID (inbound SPI) of the SA pair that the matching security policy selects.
-    pub(crate) spi: Spi,
+    pub(crate) slot: SaSlot,
     pub(crate) inner: InnerPacket,
 }
 

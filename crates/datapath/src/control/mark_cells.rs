@@ -186,6 +186,7 @@ impl MarkCells {
         (0..self.capacity()).filter_map(|cell| self.read(cell))
     }
 
+    #[inline]
     fn read(&self, cell: usize) -> Option<(SaId, u64)> {
         let [id, mark] = self.cells().get(cell)?;
         let (sa, mark) = (id.load(Acquire), mark.load(Acquire));

@@ -9,9 +9,9 @@
 //! that no policy matches. All addresses are those after prefix NAT.
 
 use crate::control::range_map::{RangeMap, UNSET};
-use crate::control::spi_map::SpiMap;
+use crate::control::slot_map::SlotMap;
 use crate::control::tables::SaRef;
-use holdfast_ipsec::{AddressRange, CompiledSelectors, Selectors, Spi};
+use holdfast_ipsec::{AddressRange, CompiledSelectors, SaSlot, Selectors};
 use holdfast_packet::{Flow, siphash_2_4};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -116,13 +116,13 @@ impl Route {
 
     /// Returns the best SA for an outbound flow among those that `is_usable` accepts.
     #[inline(always)]
-    pub(crate) fn select(&self, flow: &Flow, is_usable: impl Fn(Spi) -> bool) -> Option<SaRef> {
+    pub(crate) fn select(&self, flow: &Flow, is_usable: impl Fn(SaSlot) -> bool) -> Option<SaRef> {
         let mut best: Option<&RoutePath> = None;
         for path in self.paths.iter() {
             if best.is_some_and(|best| best.rank < path.rank) {
                 break;
             }
-            if path.selectors.matches_outbound(flow) && is_usable(path.sa.spi) {
+            if path.selectors.matches_outbound(flow) && is_usable(path.sa.slot) {
                 // The outcome is random, so a branch would often be mispredicted.
                 let wins = best.is_none_or(|best| path.score(flow) > best.score(flow));
                 best = std::hint::select_unpredictable(wins, Some(path), best);
@@ -139,7 +139,7 @@ pub struct RouteTable {
     /// IPv6 has longer lists, because a list that overflows may cost a node on each of 16 levels.
     v6: RangeMap<u128, 64>,
     routes: Arc<Vec<Arc<[Option<Route>; ROUTES_PER_SHARD]>>>,
-    sas: SpiMap<SaTunnel>,
+    sas: SlotMap<SaTunnel>,
 }
 
 impl RouteTable {
@@ -163,8 +163,8 @@ impl RouteTable {
     }
 
     /// Sets or removes the tunnel of an SA, which the SA needs in order to receive from its site.
-    pub fn set_sa(&mut self, spi: Spi, tunnel: Option<SaTunnel>) {
-        self.sas.set(spi, tunnel);
+    pub fn set_sa(&mut self, slot: SaSlot, tunnel: Option<SaTunnel>) {
+        self.sas.set(slot, tunnel);
     }
 
     /// Returns whether no address has a route.
@@ -206,31 +206,31 @@ impl RouteTable {
         }
     }
 
-    pub(crate) fn tunnel_of(&self, spi: Spi) -> Option<SaTunnel> {
-        self.sas.get(spi).copied()
+    pub(crate) fn tunnel_of(&self, slot: SaSlot) -> Option<SaTunnel> {
+        self.sas.get(slot).copied()
     }
 
-    /// Returns whether the SA `spi` is one of the paths for an outbound flow, best or not.
+    /// Returns whether the SA in `slot` is one of the paths for an outbound flow, best or not.
     #[inline(always)]
-    pub(crate) fn has_path(&self, spi: Spi, flow: &Flow) -> bool {
+    pub(crate) fn has_path(&self, slot: SaSlot, flow: &Flow) -> bool {
         let Some(route) = self.route_to(flow.addresses().1) else { return false };
         let selectors = match &route.preferred {
-            Some((sa, selectors)) if sa.spi == spi => Some(selectors),
-            _ => route.paths.iter().find(|path| path.sa.spi == spi).map(|path| &path.selectors),
+            Some((sa, selectors)) if sa.slot == slot => Some(selectors),
+            _ => route.paths.iter().find(|path| path.sa.slot == slot).map(|path| &path.selectors),
         };
         selectors.is_some_and(|selectors| selectors.matches_outbound(flow))
     }
 
-    /// Returns whether the route to `address` leads to the site of the SA `spi`.
-    pub(crate) fn is_at_site_of(&self, spi: Spi, address: IpAddr) -> bool {
-        let both = self.route_to(address).zip(self.tunnel_of(spi));
+    /// Returns whether the route to `address` leads to the site of the SA in `slot`.
+    pub(crate) fn is_at_site_of(&self, slot: SaSlot, address: IpAddr) -> bool {
+        let both = self.route_to(address).zip(self.tunnel_of(slot));
         both.is_some_and(|(route, sa)| route.site == sa.site)
     }
 
-    /// Returns whether the SA `spi` may send from `address`: the route to it leads to the SA's site,
+    /// Returns whether the SA in `slot` may send from `address`: the route to it leads to the SA's site,
     /// or has a path through the SA's tunnel, as for the standby router of a trusted spoke.
-    pub(crate) fn admits_source(&self, spi: Spi, address: IpAddr) -> bool {
-        let both = self.route_to(address).zip(self.tunnel_of(spi));
+    pub(crate) fn admits_source(&self, slot: SaSlot, address: IpAddr) -> bool {
+        let both = self.route_to(address).zip(self.tunnel_of(slot));
         both.is_some_and(|(route, sa)| route.site == sa.site || route.has_tunnel(sa.tunnel))
     }
 }

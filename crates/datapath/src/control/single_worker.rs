@@ -98,7 +98,7 @@ impl Tables {
             connections: ConnectionCount::default(),
         };
         let mut spd = Spd::new();
-        spd.insert(sa.selectors.clone(), SaRef { worker: 0, spi: sa.inbound_spi });
+        spd.insert(sa.selectors.clone(), SaRef { worker: 0, slot: sa.inbound_spi.into() });
         Self {
             generation: 1,
             common,

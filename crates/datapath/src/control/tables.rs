@@ -13,12 +13,12 @@ use crate::control::routes::InsideRoutes;
 use crate::control::services::Services;
 use crate::control::shards::ShardTable;
 use crate::control::siblings::Siblings;
-use crate::control::spi_map::SpiMap;
+use crate::control::slot_map::SlotMap;
 use crate::control::versions::Versions;
 use crate::nat::NatTable;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
 use crate::state::placement::Placement;
-use holdfast_ipsec::{Spd, Spi};
+use holdfast_ipsec::{SaSlot, Spd};
 use holdfast_maglev::Table;
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
 use holdfast_packet::{Flow, MacAddr, Nanos, Side, ipv4};
@@ -27,19 +27,26 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A reference to a security policy's outbound SA: its packet worker and the ID of its SA pair.
+/// A reference to a security policy's outbound SA: its packet worker and its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaRef {
     /// The index of the packet worker on which the outbound SA is installed.
     pub worker: u32,
-    /// The ID of the SA pair: its inbound SPI.
-    pub spi: Spi,
+    /// The slot, whose [active](crate::WorkerCommand::Activate) SA carries the packets.
+    pub slot: SaSlot,
 }
 
 impl SaRef {
     /// A pseudo-SA for packets to one of the cluster members' own addresses ([`MemberAddresses`]).
     /// No SA protects such packets, whatever other security policies match.
-    pub const MEMBER: Self = Self { worker: u32::MAX, spi: Spi::MAX };
+    pub const MEMBER: Self = Self { worker: u32::MAX, slot: SaSlot::NONE };
+
+    /// Returns the worker that has the slot's inbound SAs; see
+    /// [`Spi::outbound_worker`](holdfast_ipsec::Spi::outbound_worker).
+    #[must_use]
+    pub const fn inbound_worker(self, mask: u32) -> u32 {
+        (self.worker ^ 1) & mask
+    }
 }
 
 /// A target (backend) of the load balancer.
@@ -354,7 +361,7 @@ pub struct Tables {
     pub siblings: Siblings,
     /// For each SA of a peer that has SAs for several networks, a number that these SAs share. The
     /// source address checks must not treat them as different peers.
-    pub peers: SpiMap<u64>,
+    pub peers: SlotMap<u64>,
     /// The access rules and address translations (prefix NAT) of the SAs.
     pub access: AccessTable,
     /// The port blocks and mappings of stateful NAT.
@@ -412,7 +419,7 @@ impl Tables {
             identities: Spd::default(),
             on_demand: Arc::default(),
             siblings: Siblings::default(),
-            peers: SpiMap::default(),
+            peers: SlotMap::default(),
             access: AccessTable::default(),
             nat: NatTable::default(),
             targets: TargetTable {

@@ -1,11 +1,10 @@
 //! The versions of the parts of the lookup tables that workers cache.
 //!
-//! Every login and every rekey publishes new tables. The publisher compares them with the previous
+//! Every login publishes new tables. The publisher compares them with the previous
 //! ones, so that a worker rebuilds only the cache entries that the change may affect.
 
-use crate::control::access::shard_of;
 use crate::control::tables::{Tables, TargetDelivery, TargetEntry};
-use holdfast_ipsec::Spi;
+use holdfast_ipsec::SaSlot;
 use holdfast_packet::Side;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,7 +14,7 @@ use std::sync::Arc;
 /// for one peer or SA affects only its group.
 const GROUPS: usize = 1 << u8::BITS;
 
-/// The groups of an SA's peer address and of its SPI in [`Versions`].
+/// The groups of an SA's peer address and of its slot in [`Versions`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Groups {
     peer: u8,
@@ -23,9 +22,18 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    pub(crate) fn of(peer: IpAddr, id: Spi) -> Self {
-        Self { peer: group_of(peer), sa: shard_of(id) }
+    pub(crate) fn of(peer: IpAddr, slot: SaSlot) -> Self {
+        Self { peer: group_of(peer), sa: group_of_slot(slot.index()) }
     }
+}
+
+/// A group without any SA, so that only changes for all SAs raise its version.
+pub(crate) const NO_GROUP: u8 = u8::MAX;
+
+/// Returns the group of the SAs whose slot has this index.
+#[inline]
+pub(crate) const fn group_of_slot(index: usize) -> u8 {
+    (index % NO_GROUP as usize) as u8
 }
 
 fn group_of(peer: IpAddr) -> u8 {
@@ -178,7 +186,11 @@ impl Versions {
                 .map(delivery_inputs));
         Self {
             paths: raised(versions.paths, keeps_routes, peers.map(group_of)),
-            rules: raised(versions.rules, keeps_rules, access.changed_shards(&new.access)),
+            rules: raised(
+                versions.rules,
+                keeps_rules,
+                access.changed_exceptions(&new.access).map(group_of_slot),
+            ),
             deliveries: versions.deliveries + u64::from(!keeps_deliveries),
             destinations: versions.destinations.wrapping_add((!keeps_destinations).into()),
             has_more_services: !new.more_services.is_empty() || !new.services.map.is_empty(),

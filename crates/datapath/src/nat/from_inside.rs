@@ -20,7 +20,7 @@ use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_crypto::prefetch_near;
-use holdfast_ipsec::{DropReason, Spi};
+use holdfast_ipsec::{DropReason, SaSlot};
 use holdfast_packet::napt::{self, End, Message, Plain};
 use holdfast_packet::{BURST, PackedFlow, PacketBuf, Port, Side, ethernet, icmp, ipv4};
 
@@ -74,10 +74,10 @@ impl NatTable {
         slots.iter().for_each(|slot| prefetch_near(*slot, 1));
     }
 
-    /// Prefetches the holders for [`Nodes::restore_replies`].
+    /// Prefetches the holders for [`Nodes::restore_replies`] and [`Nodes::map_local_sources`].
     #[inline(never)]
     pub(crate) fn prefetch_holders(&self, sas: &Runs<Option<SaRef>>) {
-        sas.keys().flatten().for_each(|sa| self.peers.prefetch(sa.spi));
+        sas.keys().flatten().for_each(|sa| self.peers.prefetch(sa.slot));
     }
 
     /// Classifies the flow of a TCP or UDP packet.
@@ -102,11 +102,11 @@ impl NatTable {
 }
 
 impl Tables {
-    /// Translates any packet for the SA `spi` if it is a reply to a NAT port.
+    /// Translates any packet for the SA in `slot` if it is a reply to a NAT port.
     #[inline(never)]
-    pub(crate) fn restore_reply(&self, spi: Spi, packet: &mut [u8]) -> Result<(), DropReason> {
+    pub(crate) fn restore_reply(&self, slot: SaSlot, packet: &mut [u8]) -> Result<(), DropReason> {
         let Some(flow) = self.nat.reply_flow(packet) else { return Ok(()) };
-        let holder = self.nat.peer(spi).map(|peer| peer.holder);
+        let holder = self.nat.peer(slot).map(|peer| peer.holder);
         let mapped = self.nat.destination_of(flow).filter(|it| Some(it.holder) == holder);
         let mapped = mapped.ok_or(DropReason::NatNoMapping)?;
         let (state, from) = accept(mapped, flow).ok_or(DropReason::NatNoMapping)?;
@@ -169,10 +169,10 @@ impl<P: Port> Nodes<P> {
         let tables = context.tables;
         for (place, packets) in places.over(outgoing) {
             let Some(outbound) = place.and_then(|place| self.sad.outbound(place)) else { continue };
-            let spi = outbound.outer.id();
-            let holder = tables.nat.peers.get(spi).map(|peer| peer.holder);
-            for OutboundPacket { buf: slot, .. } in packets {
-                let Some(buf) = slot else { continue };
+            let slot = outbound.slot;
+            let holder = tables.nat.peers.get(slot).map(|peer| peer.holder);
+            for OutboundPacket { buf: kept, .. } in packets {
+                let Some(buf) = kept else { continue };
                 let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
                 if let Some(mut plain) = Plain::of(packet) {
                     let flow = plain.flow();
@@ -188,8 +188,8 @@ impl<P: Port> Nodes<P> {
                         continue;
                     }
                 }
-                if let Err(reason) = tables.restore_reply(spi, packet) {
-                    *slot = None;
+                if let Err(reason) = tables.restore_reply(slot, packet) {
+                    *kept = None;
                     context.drop_packet(reason);
                 }
             }

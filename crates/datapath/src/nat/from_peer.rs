@@ -27,7 +27,7 @@ use crate::state::destinations::SourceNat;
 use crate::state::flows::TargetNumber;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::{DropReason, Spi};
+use holdfast_ipsec::{DropReason, SaSlot};
 use holdfast_packet::ethernet::{HEADER_LEN, TYPE_IPV4};
 use holdfast_packet::napt::{self, End, Plain};
 use holdfast_packet::{
@@ -49,7 +49,7 @@ pub(crate) struct Request {
     hidden: Hidden,
     /// The position of the run in its burst.
     run: u8,
-    reply_sa: Option<Spi>,
+    reply_sa: Option<SaSlot>,
 }
 
 impl Request {
@@ -72,19 +72,19 @@ impl Request {
 impl Tables {
     /// Returns the SA that carries the replies of a flow from a peer.
     #[inline(always)]
-    fn reply_sa(&self, connection: PackedFlow) -> Option<Spi> {
+    fn reply_sa(&self, connection: PackedFlow) -> Option<SaSlot> {
         let replies = connection.key().reversed();
         let sa = if !self.versions.has_only_policies {
             self.policy(&Flow::V4(replies))
         } else {
             self.spd.lookup(&replies).copied()
         };
-        sa.map(|sa| sa.spi)
+        sa.map(|sa| sa.slot)
     }
 
-    /// Returns the peer of the SA `spi` if its flow gets source NAT.
-    fn translated_peer(&self, spi: Spi, connection: PackedFlow) -> Option<NatPeer> {
-        self.nat.peer(spi).filter(|it| it.source_nat && !self.is_nat_exempt(it, connection.key()))
+    /// Returns the peer of the SA in `slot` if its flow gets source NAT.
+    fn translated_peer(&self, slot: SaSlot, connection: PackedFlow) -> Option<NatPeer> {
+        self.nat.peer(slot).filter(|it| it.source_nat && !self.is_nat_exempt(it, connection.key()))
     }
 
     /// Returns whether a flow keeps its source because it is for another peer. The inside router may
@@ -110,13 +110,13 @@ impl Tables {
         searches: &mut Searches<'a>,
     ) {
         for Request { flow, reply_sa, .. } in requests.iter_mut() {
-            *reply_sa = self.reply_sa(*flow).inspect(|spi| self.nat.peers.prefetch(*spi));
+            *reply_sa = self.reply_sa(*flow).inspect(|slot| self.nat.peers.prefetch(*slot));
         }
         for &Request { flow, hidden, run, reply_sa } in requests.iter() {
-            let (Some(spi), Some(way)) = (reply_sa, ways.get_mut(usize::from(run))) else {
+            let (Some(slot), Some(way)) = (reply_sa, ways.get_mut(usize::from(run))) else {
                 continue;
             };
-            let peer = self.nat.peers.get(spi);
+            let peer = self.nat.peers.get(slot);
             let is_translated = |peer: &NatPeer, nat| {
                 peer.source_nat
                     && (nat == SourceNat::Always || !self.is_nat_exempt(peer, flow.key()))
@@ -201,12 +201,17 @@ impl<P: Port> Nodes<P> {
     ) -> bool {
         let (Passed { flow, connection, .. }, tables) = (&passed, context.tables);
         let (flow, connection) = (*flow, *connection);
-        let Some(spi) = tables.reply_sa(connection) else {
+        let Some(slot) = tables.reply_sa(connection) else {
             // A new SA can decrypt before the tables say whether its peer is translated.
-            self.wait_or_drop(context, Spi::MAX, Waiter::FromPeer(passed), DropReason::NoPolicy);
+            self.wait_or_drop(
+                context,
+                SaSlot::NONE,
+                Waiter::FromPeer(passed),
+                DropReason::NoPolicy,
+            );
             return false;
         };
-        let peer = tables.translated_peer(spi, connection);
+        let peer = tables.translated_peer(slot, connection);
         let is_hairpin = connection.protocol() != ipv4::PROTOCOL_ICMP
             && tables.nat.has_port(flow.key().dst, connection.key().dst_port)
             && !tables.nat.is_for_machine(connection);
@@ -227,14 +232,14 @@ impl<P: Port> Nodes<P> {
             context.drop_packet(DropReason::NotForUs);
             return false;
         }
-        if is_hairpin && let Err(reason) = check_hairpin(tables, spi, &passed) {
+        if is_hairpin && let Err(reason) = check_hairpin(tables, slot, &passed) {
             context.drop_packet(reason);
             return false;
         }
         if flow.protocol() == ipv4::PROTOCOL_TCP && tcp::is_syn(passed.buf.bytes()) {
             self.clamp_request(context, &mut passed.buf, &flow);
         }
-        let Some(mut buf) = self.hide_peer(context, passed, (spi, &peer), None) else {
+        let Some(mut buf) = self.hide_peer(context, passed, (slot, &peer), None) else {
             return false;
         };
         context.counters.add(Metric::Routed, 1);
@@ -250,7 +255,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         mut passed: Passed<P::Buf>,
-        (spi, peer): (Spi, &NatPeer),
+        (slot, peer): (SaSlot, &NatPeer),
         target: Option<Ipv4Addr>,
     ) -> Option<P::Buf> {
         let purpose = if target.is_some() { Purpose::Target } else { Purpose::Source };
@@ -258,7 +263,7 @@ impl<P: Port> Nodes<P> {
         match self.hide_source(context, packet, passed.connection, peer, (purpose, target)) {
             Ok(()) => Some(passed.buf),
             Err(reason) => {
-                self.wait_or_drop(context, spi, Waiter::FromPeer(passed), reason);
+                self.wait_or_drop(context, slot, Waiter::FromPeer(passed), reason);
                 None
             }
         }
@@ -273,23 +278,23 @@ impl<P: Port> Nodes<P> {
         target: Ipv4Addr,
         link: &[u8; HEADER_LEN],
     ) -> bool {
-        let spi = context.tables.reply_sa(passed.connection).unwrap_or(Spi::MAX);
-        let Some(peer) = context.tables.nat.peer(spi) else {
-            self.wait_or_drop(context, spi, Waiter::FromPeer(passed), DropReason::NoPolicy);
+        let slot = context.tables.reply_sa(passed.connection).unwrap_or(SaSlot::NONE);
+        let Some(peer) = context.tables.nat.peer(slot) else {
+            self.wait_or_drop(context, slot, Waiter::FromPeer(passed), DropReason::NoPolicy);
             return false;
         };
-        self.hide_peer(context, passed, (spi, &peer), Some(target)).is_some_and(|mut buf| {
+        self.hide_peer(context, passed, (slot, &peer), Some(target)).is_some_and(|mut buf| {
             napt::set_address(buf.bytes_mut(), End::Destination, target);
             self.send_linked(context, buf, link)
         })
     }
 }
 
-/// Checks that the access rules of the SA `spi` also allow the endpoint behind the NAT port to which
+/// Checks that the access rules of the SA in `slot` also allow the endpoint behind the NAT port to which
 /// a packet is addressed. Hairpinning would otherwise lead around a rule that keeps peers apart.
 fn check_hairpin<B: PacketBuf>(
     tables: &Tables,
-    spi: Spi,
+    slot: SaSlot,
     passed: &Passed<B>,
 ) -> Result<(), DropReason> {
     let Passed { buf, flow, connection } = passed;
@@ -298,6 +303,6 @@ fn check_hairpin<B: PacketBuf>(
     let is_established = flow.protocol() == ipv4::PROTOCOL_ICMP
         || PackedFlow::transport(buf.bytes()).is_none()
         || connection.is_established(buf.bytes());
-    let is_allowed = allows_on(tables, spi, &Flow::V4(behind.key()), is_established);
+    let is_allowed = allows_on(tables, slot, &Flow::V4(behind.key()), is_established);
     is_allowed.then_some(()).ok_or(DropReason::AccessDenied)
 }

@@ -20,7 +20,7 @@ use crate::nodes::outbound::{OutboundPacket, Places};
 use crate::nodes::outer::Extras;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::{DropReason, InboundSa, LocalMaps, Spi};
+use holdfast_ipsec::{DropReason, InboundSa, LocalMaps, SaSlot};
 use holdfast_packet::address_translation::change_address;
 use holdfast_packet::napt::{self, End, Message, Plain};
 use holdfast_packet::{BURST, FlowKey, PackedFlow, PacketBuf, Port, ethernet, icmp, ipv4};
@@ -51,7 +51,7 @@ impl SharedFragment {
         }
         // Two partners may use the same addresses at both ends.
         let [addresses, _] = opened.flow.words();
-        let rest = u64::from(sa.spi().get()) << 32 | u64::from(packet.protocol()) << 16;
+        let rest = u64::from(sa.slot().get()) << 32 | u64::from(packet.protocol()) << 16;
         let datagram =
             PackedFlow::from_words([addresses, rest | u64::from(packet.identification())]);
         // A later fragment that could lead around the access rules follows nothing, and is dropped.
@@ -64,12 +64,12 @@ impl SharedFragment {
 }
 
 impl NatTable {
-    /// Returns the inside endpoint behind the shared port to which the SA `spi` has carried `flow`.
-    #[inline(never)]
-    pub(crate) fn hidden_host(&self, spi: Spi, flow: PackedFlow) -> Option<SocketAddrV4> {
+    /// Returns the inside endpoint behind the shared port to which the SA in `slot` has carried `flow`.
+    #[inline(always)]
+    fn hidden_host(&self, slot: SaSlot, flow: PackedFlow) -> Option<SocketAddrV4> {
         let mapped = self.destination_of(flow)?;
         let state = mapped.state();
-        let is_own = state.is_for(Purpose::Local) && mapped.holder == self.peers.get(spi)?.holder;
+        let is_own = state.is_for(Purpose::Local) && mapped.holder == self.peers.get(slot)?.holder;
         is_own.then(|| state.inner().socket())
     }
 
@@ -89,24 +89,25 @@ impl NatTable {
 }
 
 impl Tables {
-    /// Returns the inside endpoint of a flow that the SA `spi`, whose `map_local` is `local`, has
+    /// Returns the inside endpoint of a flow that the SA in `slot`, whose `map_local` is `local`, has
     /// carried to a shared address.
+    #[inline(never)]
     pub(crate) fn inside_host(
         &self,
-        spi: Spi,
+        slot: SaSlot,
         local: &LocalMaps,
         flow: PackedFlow,
     ) -> Option<SocketAddrV4> {
         // The mapping may be older than the connection's `map_local`.
         let is_current =
             |host: &SocketAddrV4| local.shared_address((*host.ip()).into()) == Some(flow.key().dst);
-        self.nat.hidden_host(spi, flow).filter(is_current)
+        self.nat.hidden_host(slot, flow).filter(is_current)
     }
 
-    /// Gives a packet that the SA `spi` has carried to a shared address its inside destination.
-    pub(crate) fn restore_inside_host(&self, spi: Spi, packet: &mut [u8]) -> Option<()> {
+    /// Gives a packet that the SA in `slot` has carried to a shared address its inside destination.
+    pub(crate) fn restore_inside_host(&self, slot: SaSlot, packet: &mut [u8]) -> Option<()> {
         let message = Message::of(packet, icmp::TYPE_ECHO_REPLY)?;
-        let host = self.inside_host(spi, &self.access.mapping(spi)?.local, message.flow()?)?;
+        let host = self.inside_host(slot, &self.access.mapping(slot)?.local, message.flow()?)?;
         if let Message::Data(flow, flags) = message {
             let mapped = self.nat.destination_of(flow)?;
             let remote = Endpoint::both(flow).0.as_remote(mapped.protocol);
@@ -134,48 +135,49 @@ impl<P: Port> Nodes<P> {
         let Tables { access, nat, .. } = context.tables;
         let (mut searches, mut pending) = (Searches::new(), ArrayVec::<_, BURST>::new());
         for (place, packets) in places.over(outgoing) {
-            let outer = place.and_then(|place| self.sad.outbound(place)).map(|it| &it.outer);
-            let Some(outer) = outer.filter(|it| it.extras().has(Extras::MAPPED_LOCAL)) else {
+            let outbound = place.and_then(|place| self.sad.outbound(place));
+            let outbound = outbound.map(|it| (it.slot, it.outer.extras()));
+            let Some((slot, extras)) = outbound.filter(|it| it.1.has(Extras::MAPPED_LOCAL)) else {
                 continue;
             };
-            let (spi, is_counted_later) = (outer.id(), outer.extras().has(Extras::MAPPED));
-            let Some(Mapping { local, .. }) = access.mapping(spi) else { continue };
-            let peer = nat.peers.get(spi).filter(|_| K::ETHER_TYPE == ethernet::TYPE_IPV4);
+            let is_counted_later = extras.has(Extras::MAPPED);
+            let Some(Mapping { local, .. }) = access.mapping(slot) else { continue };
+            let peer = nat.peers.get(slot).filter(|_| K::ETHER_TYPE == ethernet::TYPE_IPV4);
             for OutboundPacket { buf, .. } in packets {
                 let search = peer.and_then(|peer| {
                     let flow = plain_in(buf.as_mut()?)?.flow();
                     let address = nat.address(local.shared_address(flow.key().src.into())?)?;
                     searches.add(address, peer.holder, flow, Purpose::Local)
                 });
-                pending.push((buf, spi, local, search, is_counted_later));
+                pending.push((buf, slot, local, search, is_counted_later));
             }
         }
         searches.run();
-        for (buf, spi, local, search, is_counted_later) in pending.drain(..) {
+        for (buf, slot, local, search, is_counted_later) in pending.drain(..) {
             match (search.and_then(|it| searches.found(it)), buf.as_mut().and_then(plain_in)) {
                 (Some(found), Some(mut plain)) => found.hide_source(&mut plain),
                 _ => {
-                    *buf = buf.take().and_then(|it| self.map_local_source(context, spi, local, it))
+                    *buf = buf.take().and_then(|it| self.map_local_source(context, slot, local, it))
                 }
             }
             context.counters.add(Metric::MappedOut, u64::from(buf.is_some() && !is_counted_later));
         }
     }
 
-    /// Applies `map_local` to the source of any frame for the SA `spi`. Returns the frame unless it has to
+    /// Applies `map_local` to the source of any frame for the SA in `slot`. Returns the frame unless it has to
     /// wait for a port or is dropped.
     #[inline(never)]
     fn map_local_source(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         local: &LocalMaps,
         mut frame: P::Buf,
     ) -> Option<P::Buf> {
         let Some((header, packet)) = frame.bytes_mut().split_first_chunk_mut() else {
             return Some(frame);
         };
-        let Err(reason) = self.hide_inside_host(context, spi, local, packet) else {
+        let Err(reason) = self.hide_inside_host(context, slot, local, packet) else {
             return Some(frame);
         };
         // A fragment that was cut here has no Ethernet header yet.
@@ -185,14 +187,14 @@ impl<P: Port> Nodes<P> {
         }) {
             *header = own;
         }
-        self.wait_or_drop(context, spi, Waiter::FromInside(frame), reason);
+        self.wait_or_drop(context, slot, Waiter::FromInside(frame), reason);
         None
     }
 
     fn hide_inside_host(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         local: &LocalMaps,
         packet: &mut [u8],
     ) -> Result<(), DropReason> {
@@ -207,7 +209,7 @@ impl<P: Port> Nodes<P> {
         if address.is_some() && message == Some(Message::LaterFragment) {
             napt::scramble_identification(packet, context.tables.flow_seed);
         } else if let Some(flow) = flow.filter(|_| address.is_some()) {
-            let peer = context.tables.nat.peer(spi).ok_or(DropReason::NatPortsExhausted)?;
+            let peer = context.tables.nat.peer(slot).ok_or(DropReason::NatPortsExhausted)?;
             let peer = NatPeer { address, previous: None, ..peer };
             return self.hide_source(context, packet, flow, &peer, (Purpose::Local, None));
         }
@@ -224,7 +226,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn begin_shared_datagram(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         datagram: PackedFlow,
         flow: PackedFlow,
     ) {
@@ -232,7 +234,7 @@ impl<P: Port> Nodes<P> {
         let known = Known { datagram, connection: flow, is_established: false, seen: context.now };
         self.shared_fragments.remember(known, seed);
         while let Some((_, buf)) = self.shared_fragments.pop_ready() {
-            match self.follow_first(context, spi, buf, flow) {
+            match self.follow_first(context, slot, buf, flow) {
                 Ok(Some(passed)) => {
                     let mut burst = DecryptedPackets::new();
                     burst.add(passed, &self.v4.flows, context.tables);
@@ -249,29 +251,29 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn follow_shared(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         datagram: PackedFlow,
         buf: P::Buf,
     ) -> Result<Option<Passed<P::Buf>>, DropReason> {
         if let Some(first) =
             self.shared_fragments.find(&datagram, context.now, context.tables.flow_seed)
         {
-            return self.follow_first(context, spi, buf, first.connection);
+            return self.follow_first(context, slot, buf, first.connection);
         }
         self.has_waiting = true;
-        let lost = self.shared_fragments.wait(datagram, spi, buf, context.now);
+        let lost = self.shared_fragments.wait(datagram, slot, buf, context.now);
         lost.map_or(Ok(None), |_| Err(DropReason::FragmentsFull))
     }
 
     fn follow_first(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         mut buf: P::Buf,
         flow: PackedFlow,
     ) -> Result<Option<Passed<P::Buf>>, DropReason> {
         napt::set_address(buf.bytes_mut(), End::Source, flow.key().src);
         napt::set_address(buf.bytes_mut(), End::Destination, flow.key().dst);
-        self.follow(context, spi, buf, flow)
+        self.follow(context, slot, buf, flow)
     }
 }

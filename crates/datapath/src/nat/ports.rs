@@ -10,7 +10,7 @@ use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::state::wait_queue::WaitQueue;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::{DropReason, Spi};
+use holdfast_ipsec::{DropReason, SaSlot};
 use holdfast_packet::napt::{self, End, Message};
 use holdfast_packet::{Nanos, PackedFlow, PacketBuf, Port, icmp, siphash_2_4, tcp};
 use std::net::Ipv4Addr;
@@ -126,12 +126,12 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Holds a packet of the SA `spi` if newer tables may remove `reason`, and drops it otherwise.
+    /// Holds a packet of the SA in `slot` if newer tables may remove `reason`, and drops it otherwise.
     #[cold]
     pub(crate) fn wait_or_drop(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         waiter: Waiter<P::Buf>,
         reason: DropReason,
     ) {
@@ -140,7 +140,7 @@ impl<P: Port> Nodes<P> {
         }
         self.has_waiting = true;
         let PortQueue { waiting, retrying, .. } = &mut self.port_queue;
-        let lost = waiting.push(spi, (waiter, reason), retrying.unwrap_or(context.now));
+        let lost = waiting.push(slot, (waiter, reason), retrying.unwrap_or(context.now));
         if let Some((_, reason)) = lost {
             context.drop_packet(reason);
         }

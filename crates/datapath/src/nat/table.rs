@@ -1,11 +1,11 @@
 //! The table of NAT peers, addresses and port blocks that the controller publishes.
 
-use crate::control::spi_map::SpiMap;
+use crate::control::slot_map::SlotMap;
 use crate::nat::address::{Address, Mapped};
 use crate::nat::block::{NatBlock, PORTS};
 use crate::nat::mapping::State;
 use crate::nat::skipped::SkippedPorts;
-use holdfast_ipsec::Spi;
+use holdfast_ipsec::SaSlot;
 use holdfast_packet::PackedFlow;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -48,7 +48,7 @@ impl NatUsage {
 /// The state of stateful NAT. A clone has its own peers and blocks, but shares the mappings.
 #[derive(Clone, Default)]
 pub struct NatTable {
-    pub(super) peers: SpiMap<NatPeer>,
+    pub(super) peers: SlotMap<NatPeer>,
     peer_count: usize,
     /// Whether any peer has ever had source NAT or an address for NAT delivery.
     has_hidden_peers: bool,
@@ -135,10 +135,10 @@ impl NatTable {
     }
 
     /// Sets or removes the translation of an SA. Publish this no later than the SA's policy.
-    pub fn set_peer(&mut self, spi: Spi, peer: Option<NatPeer>) {
+    pub fn set_peer(&mut self, slot: SaSlot, peer: Option<NatPeer>) {
         self.peer_count += usize::from(peer.is_some());
-        self.peer_count -= usize::from(self.peer(spi).is_some());
-        self.peers.set(spi, peer);
+        self.peer_count -= usize::from(self.peer(slot).is_some());
+        self.peers.set(slot, peer);
         self.has_hidden_peers |=
             peer.is_some_and(|it| it.source_nat || it.address.or(it.previous).is_some());
         for address in peer.iter().flat_map(|it| [it.address, it.previous]).flatten() {
@@ -151,8 +151,8 @@ impl NatTable {
     /// Returns the translation of an SA, if it has one.
     #[must_use]
     #[inline(always)]
-    pub fn peer(&self, spi: Spi) -> Option<NatPeer> {
-        self.peers.get(spi).copied()
+    pub fn peer(&self, slot: SaSlot) -> Option<NatPeer> {
+        self.peers.get(slot).copied()
     }
 
     /// Adds a block that the cluster has committed to `holder`. A block that another holder had loses
@@ -209,6 +209,12 @@ impl NatTable {
             }
         }
         None
+    }
+
+    /// Returns whether `address` has blocks, for any purpose.
+    #[inline(always)]
+    pub(crate) fn has_blocks_on(&self, address: Ipv4Addr) -> bool {
+        self.address(address).is_some()
     }
 
     /// Returns the port to which a flow is addressed, if it is in a block.

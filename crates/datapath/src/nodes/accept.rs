@@ -30,7 +30,7 @@ use crate::state::sad::Inbound;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{
-    AeadLayout, DropReason, EtmLayout, InboundSa, Opened, PacketLayout, PlainPacket, Spi,
+    AeadLayout, DropReason, EtmLayout, InboundSa, Opened, PacketLayout, PlainPacket, SaSlot,
 };
 use holdfast_packet::address_translation::{End, change_address};
 use holdfast_packet::napt::has_room_for_header;
@@ -413,7 +413,7 @@ impl<P: Port> Nodes<P> {
         let needs_source = is_source_check_due || is_sampled;
         let source = needs_source.then(|| udp_source(&mut buf, packet.start())).flatten();
         let sa = &mut inbound.sa;
-        let spi = sa.spi();
+        let (spi, slot) = (sa.spi(), sa.slot());
         let identification = outer.is_some().then(|| identification(spi, sequence));
         let finished = match outer {
             Some(OuterHeader::V4(outer)) => {
@@ -436,7 +436,7 @@ impl<P: Port> Nodes<P> {
                     allow = map_source(context, &inbound.sa, &mut finished, buf.bytes_mut())?;
                 }
             } else if let Some(networks) = inbound.sa.networks() {
-                check_sources(context.tables, spi, networks, finished.flows(buf.bytes())?)?;
+                check_sources(context.tables, slot, networks, finished.flows(buf.bytes())?)?;
             }
             Ok(finished)
         });
@@ -452,20 +452,22 @@ impl<P: Port> Nodes<P> {
             }
         })?;
         if is_link {
-            return self.receive_on_link(context, spi, &finished, buf.bytes_mut());
+            return self.receive_on_link(context, (spi, slot), &finished, buf.bytes_mut());
         }
         if let Some(allow) = allow {
             self.enforce_rules(context, place, allow, &finished, buf.bytes())?;
         }
         match finished {
             Finished::V4(opened) => {
-                if let Some(passed) = self.arrive(context, spi, buf, &opened, packet.ecn, shared)? {
+                if let Some(passed) =
+                    self.arrive(context, slot, buf, &opened, packet.ecn, shared)?
+                {
                     onward.v4.add(passed, &self.v4.flows, context.tables);
                 }
             }
             Finished::V6(opened) => {
                 let ecn = packet.ecn;
-                let passed = self.arrive_v6(context, spi, buf, &opened, ecn, identification)?;
+                let passed = self.arrive_v6(context, slot, buf, &opened, ecn, identification)?;
                 if let Some(passed) = passed {
                     onward.v6.add(passed, &self.v6.flows, context.tables);
                 }
@@ -479,7 +481,7 @@ impl<P: Port> Nodes<P> {
     fn arrive(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         mut buf: P::Buf,
         opened: &Opened,
         outer_ecn: u8,
@@ -488,14 +490,14 @@ impl<P: Port> Nodes<P> {
         match decapsulate(&mut buf, opened, outer_ecn) {
             Ok(Extent::Whole) => Ok(Some(Passed::whole(buf, opened.flow))),
             Ok(Extent::Fragment) => match shared {
-                None => self.follow(context, spi, buf, opened.flow.packed()),
+                None => self.follow(context, slot, buf, opened.flow.packed()),
                 Some(SharedFragment::First(datagram)) => {
-                    let first = self.follow(context, spi, buf, opened.flow.packed())?;
-                    self.begin_shared_datagram(context, spi, datagram, opened.flow.packed());
+                    let first = self.follow(context, slot, buf, opened.flow.packed())?;
+                    self.begin_shared_datagram(context, slot, datagram, opened.flow.packed());
                     Ok(first)
                 }
                 Some(SharedFragment::Later(datagram)) => {
-                    self.follow_shared(context, spi, datagram, buf)
+                    self.follow_shared(context, slot, datagram, buf)
                 }
             },
             Err(reason) => {

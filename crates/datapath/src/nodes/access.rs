@@ -28,7 +28,7 @@ use crate::state::shift::Shift;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{
-    AccessRule, AddressRange, AllowList, DropReason, InboundSa, Opened, Spi, TrafficSelector,
+    AccessRule, AddressRange, AllowList, DropReason, InboundSa, Opened, SaSlot, TrafficSelector,
 };
 use holdfast_packet::address_translation::{End, change_address};
 use holdfast_packet::rewrite::set_address;
@@ -59,10 +59,10 @@ fn allows(tables: &Tables, allow: &AllowList, flow: &Flow, is_established: bool)
     rule_for(tables, allow, flow, is_established).is_some_and(|rule| !rule.denies())
 }
 
-/// Returns whether the access rules of the SA `spi` allow a packet of a flow.
-pub(crate) fn allows_on(tables: &Tables, spi: Spi, flow: &Flow, is_established: bool) -> bool {
+/// Returns whether the access rules of the SA in `slot` allow a packet of a flow.
+pub(crate) fn allows_on(tables: &Tables, slot: SaSlot, flow: &Flow, is_established: bool) -> bool {
     !tables.access.is_enforced()
-        || tables.access.rules_on(spi).is_some_and(|rules| {
+        || tables.access.rules_on(slot).is_some_and(|rules| {
             rules.allow.as_deref().is_none_or(|allow| allows(tables, allow, flow, is_established))
         })
 }
@@ -74,6 +74,9 @@ pub(crate) enum Passing {
     Flow,
     /// All packets with the flow's destination address, protocol and destination port pass.
     Destination,
+    /// All packets with the flow's shared destination address and protocol pass, if their port has a
+    /// mapping.
+    SharedAddress,
 }
 
 /// Returns the packets that the access rules of `sa` allow along with `flow`, and their
@@ -109,7 +112,7 @@ pub(crate) fn passing<K: Inner>(
         };
         selects_all_sources = sa.selectors().remote.iter().any(|it| it.covers(&sources));
         let (destination, shared_port) = if rules.local.is_shared(destination) {
-            let host = tables.inside_host(sa.spi(), rules.local, *{ flow }.as_v4()?)?;
+            let host = tables.inside_host(sa.slot(), rules.local, *{ flow }.as_v4()?)?;
             (IpAddr::V4(*host.ip()), Some(NonZeroU16::new(host.port())?))
         } else {
             (rules.local.to_inside(destination).unwrap_or(destination), None)
@@ -125,7 +128,16 @@ pub(crate) fn passing<K: Inner>(
         _ if tables.access.checks_selectors() && !is_only_source(sa, &unmapped) => Passing::Flow,
         _ => Passing::Destination,
     };
-    let Some(allow) = rules.allow else { return Some((at_most, allowed)) };
+    let Some(allow) = rules.allow else {
+        let has_all_ports = |it: &TrafficSelector| {
+            it.ports == (0, u16::MAX) && it.contains(flow.protocol(), destination, 0)
+        };
+        let is_any_port = at_most == Passing::Destination
+            && rules.scope.is_none()
+            && rules.local.is_shared(destination)
+            && sa.selectors().local.iter().any(has_all_ports);
+        return Some((if is_any_port { Passing::SharedAddress } else { at_most }, allowed));
+    };
     let is_open = |flow: &Flow| allow.allows_destination(flow, || tables.service_of(flow));
     if is_open(&flow) && tables.with_service_port(&flow).is_none_or(|it| is_open(&it)) {
         return Some((at_most, allowed));
@@ -178,7 +190,7 @@ pub(crate) fn map_source<'a>(
         let translate = |packet: &mut [u8]| {
             change_address(packet, End::Source, |address| rules.mapped_address(address));
             if is_shared {
-                has_destination = tables.restore_inside_host(sa.spi(), packet).is_some();
+                has_destination = tables.restore_inside_host(sa.slot(), packet).is_some();
             } else if !rules.local.is_empty() {
                 change_address(packet, End::Destination, |address| rules.local.to_inside(address));
             }
@@ -201,10 +213,10 @@ pub(crate) fn map_source<'a>(
         check_scope(scope, flows)?;
     }
     if rules.options.is_routed {
-        check_site(tables, sa.spi(), flows)?;
+        check_site(tables, sa.slot(), flows)?;
     } else if let Some(networks) = sa.networks() {
         let networks = rules.mapped_selectors.unwrap_or(networks);
-        check_sources(tables, sa.spi(), networks, flows)?;
+        check_sources(tables, sa.slot(), networks, flows)?;
     }
     Ok(rules.allow)
 }
@@ -291,7 +303,7 @@ impl<P: Port> Nodes<P> {
         for (place, packets) in places.over(outgoing) {
             let outbound = place.and_then(|place| self.sad.outbound_mut(place));
             let outbound = outbound.filter(|it| it.outer.extras().has(Extras::MAPPED));
-            let Some(Outbound { outer, .. }) = outbound else { continue };
+            let Some(Outbound { outer, slot, .. }) = outbound else { continue };
             for buf in packets.iter_mut().filter_map(|packet| packet.buf.as_mut()) {
                 count += 1;
                 let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
@@ -302,7 +314,7 @@ impl<P: Port> Nodes<P> {
                     set_address::<K::Unpacked>(packet, End::Destination, address)
                 };
                 if known.and_then(set).is_none()
-                    && let Some(mapping) = context.tables.access.mapping(outer.id())
+                    && let Some(mapping) = context.tables.access.mapping(*slot)
                     && let Some(shift) = unmap_destination(mapping, packet, K::address(to).into())
                 {
                     outer.set_shift(is_v6, shift);
@@ -376,16 +388,16 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Returns the access rule that decides about the first packet of a flow on the SA `spi`, if
+    /// Returns the access rule that decides about the first packet of a flow on the SA in `slot`, if
     /// any, and its verdict. If only the replies of a TCP flow are allowed, returns the rule that
     /// allows them, together with the denial.
     pub(crate) fn explain_rules(
         &self,
         tables: &Tables,
-        spi: Spi,
+        slot: SaSlot,
         flow: &Flow,
     ) -> (Option<AccessRule>, Result<(), DropReason>) {
-        let allow = match self.allow_list_of(tables, spi) {
+        let allow = match self.allow_list_of(tables, slot) {
             Ok(Some(allow)) => allow,
             other => return (None, other.map(drop)),
         };
@@ -396,16 +408,16 @@ impl<P: Port> Nodes<P> {
         (reply.filter(|rule| !rule.denies()).or(first), Err(DropReason::AccessDenied))
     }
 
-    /// Returns the access rules of the SA `spi`, or `None` if no access rules apply to the SA.
+    /// Returns the access rules of the SA in `slot`, or `None` if no access rules apply to the SA.
     fn allow_list_of<'a>(
         &self,
         tables: &'a Tables,
-        spi: Spi,
+        slot: SaSlot,
     ) -> Result<Option<&'a AllowList>, DropReason> {
         if !tables.access.is_enforced() {
             return Ok(None);
         }
-        let inbound = self.sad.peek_inbound(spi);
+        let inbound = self.sad.peek_inbound(slot);
         let sa = &inbound.ok_or(DropReason::UnknownSpi)?.sa;
         Ok(tables.access.rules_of(sa).ok_or(DropReason::AccessDenied)?.allow)
     }

@@ -380,10 +380,10 @@ impl<P: Port> Nodes<P> {
     ) {
         let answers = context.tables.policy(&flow.reversed().into_flow());
         let pair = answers.map(|named| self.decrypted_here(context, named));
-        let inbound = pair.and_then(|pair| self.sad.peek_inbound(pair.spi));
+        let inbound = pair.and_then(|pair| self.sad.peek_inbound(pair.slot));
         let largest = self.largest_in_tunnel_of(context.tables, inbound.map(|it| &*it.sa));
         let largest = self.largest_both_ways(context.tables, largest);
-        clamp(context, pair.map(|pair| pair.spi), buf.bytes_mut(), largest);
+        clamp(context, pair.map(|pair| pair.slot), buf.bytes_mut(), largest);
     }
 
     /// Selects a target and forwards any packet to it. Returns whether the packet was queued for

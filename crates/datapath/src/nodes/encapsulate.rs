@@ -118,6 +118,6 @@ impl<P: Port> Nodes<P> {
     fn clamp_reply(&self, context: &Context<'_>, outbound: &Outbound, buf: &mut P::Buf) {
         let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
         let largest = self.largest_both_ways(context.tables, outbound.outer.largest());
-        clamp(context, Some(outbound.outer.id()), packet, largest);
+        clamp(context, Some(outbound.slot), packet, largest);
     }
 }

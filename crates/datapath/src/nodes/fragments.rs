@@ -17,7 +17,7 @@ use crate::state::key::Key;
 use crate::state::wait_queue::WaitQueue;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::{DropReason, Spi};
+use holdfast_ipsec::{DropReason, SaSlot};
 use holdfast_packet::{BURST, Nanos, PackedFlow, PackedFlowV6, PacketBuf, Port};
 
 /// The number of sets in the cache that maps fragmented datagrams to their connections. With
@@ -122,10 +122,10 @@ impl<B, K: Key> FragmentTable<B, K> {
         Some(*known)
     }
 
-    /// Holds a fragment from the SA `spi` until the first fragment arrives. If the queue is full,
+    /// Holds a fragment from the SA in `slot` until the first fragment arrives. If the queue is full,
     /// the SA with the most fragments loses one, which is returned.
-    pub(crate) fn wait(&mut self, datagram: K, spi: Spi, buf: B, since: Nanos) -> Option<B> {
-        self.waiting.push(spi, (datagram, buf), since).map(|(_, buf)| buf)
+    pub(crate) fn wait(&mut self, datagram: K, slot: SaSlot, buf: B, since: Nanos) -> Option<B> {
+        self.waiting.push(slot, (datagram, buf), since).map(|(_, buf)| buf)
     }
 
     /// Removes a held fragment whose first fragment has arrived, and returns it with its datagram's
@@ -157,7 +157,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn follow<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         buf: P::Buf,
         flow: K,
     ) -> Result<Option<Passed<P::Buf, K>>, DropReason> {
@@ -171,7 +171,7 @@ impl<P: Port> Nodes<P> {
         } else if let Some(known) = fragments.find(&datagram, now, seed) {
             known.connection
         } else {
-            let lost = fragments.wait(datagram, spi, (buf, flow), now);
+            let lost = fragments.wait(datagram, slot, (buf, flow), now);
             self.has_waiting = true;
             return lost.map_or(Ok(None), |_| Err(DropReason::FragmentsFull));
         };

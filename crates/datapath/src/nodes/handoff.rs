@@ -11,8 +11,8 @@
 //!
 //! A handoff costs a slot in a ring, two half bursts instead of one, and for ESP a second parse of
 //! the header. Between distant cores, the workers mostly wait for the packet's cache lines and for
-//! their rings, even though the lines are prefetched. `perf/results/README.md` has the
-//! measurements.
+//! their rings, even though the lines are prefetched. The `graph` benchmark measures this with
+//! `--handing`.
 
 use crate::control::counters::Metric;
 use crate::control::handoff::{HandoffPacket, Kind, PolicyMatch, Sent, Taken};
@@ -104,8 +104,8 @@ impl<P: Port> Nodes<P> {
             let others = sa.filter(|sa| sa.worker != own && *sa != SaRef::MEMBER);
             for packet in packets {
                 let (inner, Some(buf)) = (packet.inner(), packet.buf.take()) else { continue };
-                if let Some(SaRef { worker, spi }) = others {
-                    let policy_match = Some(PolicyMatch { spi, inner });
+                if let Some(SaRef { worker, slot }) = others {
+                    let policy_match = Some(PolicyMatch { slot, inner });
                     self.handoff.give(worker, kind, generation, buf, policy_match);
                 } else {
                     own_named.extend(sa, 1);
@@ -129,7 +129,7 @@ impl<P: Port> Nodes<P> {
     /// if there is none.
     pub(crate) fn decrypted_here(&self, context: &Context<'_>, named: SaRef) -> SaRef {
         let mut pairs = context.tables.siblings.group_of(named).iter().copied();
-        pairs.find(|pair| pair.spi.worker(self.spi_mask) == self.handoff.own()).unwrap_or(named)
+        pairs.find(|pair| self.sad.peek_inbound(pair.slot).is_some()).unwrap_or(named)
     }
 
     /// Notifies the other workers to which this worker has handed off packets, and counts those
@@ -218,10 +218,10 @@ impl<P: Port> Nodes<P> {
     ) {
         let worker = self.handoff.own();
         let (mut named, mut outgoing) = (Runs::new(), ArrayVec::new());
-        for (buf, &PolicyMatch { spi, inner }) in
+        for (buf, &PolicyMatch { slot, inner }) in
             bundle.packets.drain(..).zip(&bundle.policy_matches)
         {
-            named.extend(Some(SaRef { worker, spi }), 1);
+            named.extend(Some(SaRef { worker, slot }), 1);
             outgoing.push(OutboundPacket::new(buf, inner));
         }
         self.protect::<K>(context, &named, &mut outgoing, Origin::OtherWorker);

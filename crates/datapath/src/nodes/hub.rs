@@ -36,11 +36,11 @@ impl Tables {
         let Some(from) = self.policy(&flow.reversed()) else {
             return Some(Err(DropReason::NoPolicy));
         };
-        self.access.rules_on(from.spi).filter(|rules| rules.options.forwards_to_peers)?;
+        self.access.rules_on(from.slot).filter(|rules| rules.options.forwards_to_peers)?;
         let to = self.policy(flow).ok_or(DropReason::NoPolicy);
         // A site that has sent a packet here would only send it here again.
-        let is_loop = to.is_ok_and(|to| is_same_peer(self, from.spi, to.spi))
-            || self.routes.is_at_site_of(from.spi, destination);
+        let is_loop = to.is_ok_and(|to| is_same_peer(self, from.slot, to.slot))
+            || self.routes.is_at_site_of(from.slot, destination);
         Some(if is_loop { Err(DropReason::NoRoute) } else { to })
     }
 }

@@ -14,7 +14,7 @@ use crate::nodes::classify::source_of;
 use crate::nodes::inner::{Inner, packet_in};
 use crate::nodes::outbound::OutboundBurst;
 use crate::worker::{Context, Nodes, Origin};
-use holdfast_ipsec::{DropReason, Spi};
+use holdfast_ipsec::{DropReason, SaSlot};
 use holdfast_packet::address_translation::change_address;
 use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::{
@@ -132,7 +132,12 @@ impl<P: Port> Nodes<P> {
                 || context.tables.is_peer_address(source_of(frame)))
         {
             // The sender is a peer. The error waits, because this burst is being numbered.
-            self.wait_or_drop(context, Spi::MAX, Waiter::FromInside(error), DropReason::NoPolicy);
+            self.wait_or_drop(
+                context,
+                SaSlot::NONE,
+                Waiter::FromInside(error),
+                DropReason::NoPolicy,
+            );
         } else {
             self.io.send(Side::Inside, error);
         }
@@ -340,7 +345,8 @@ pub(crate) fn fit_to_tunnel<K: Inner>(tables: &Tables, error: &mut [u8]) -> Opti
     let policy = |flow: K| tables.policy(&flow.into_flow());
     let sa = policy(replies);
     // With ECMP, the error's own header may select another tunnel although it fits this one.
-    if policy(own) != sa && !sa.is_some_and(|sa| tables.routes.has_path(sa.spi, &own.into_flow())) {
+    if policy(own) != sa && !sa.is_some_and(|sa| tables.routes.has_path(sa.slot, &own.into_flow()))
+    {
         let (source, _) = replies.into_flow().addresses();
         change_address(error, End::Source, |address| (address != source).then_some(source));
     }

@@ -6,7 +6,7 @@ use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::outer::combine_ecn;
 use crate::state::mark::mark_overhead;
 use crate::worker::{Context, Nodes};
-use holdfast_ipsec::{DropReason, Opened, Spi};
+use holdfast_ipsec::{DropReason, Opened, SaSlot};
 use holdfast_packet::{FlowKeyV6, PackedFlowV6, PacketBuf, Port, Side, ipv6};
 
 impl<P: Port> Nodes<P> {
@@ -19,7 +19,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn arrive_v6(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        slot: SaSlot,
         mut buf: P::Buf,
         opened: &Opened<FlowKeyV6>,
         outer_ecn: u8,
@@ -39,7 +39,7 @@ impl<P: Port> Nodes<P> {
         }
         let flow = opened.flow.packed();
         if is_fragment {
-            return self.follow(context, spi, buf, flow);
+            return self.follow(context, slot, buf, flow);
         }
         let passed = Passed { buf, flow, connection: connection.packed() };
         if let Some(identification) = identification {

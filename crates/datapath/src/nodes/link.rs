@@ -19,7 +19,9 @@ use crate::nodes::outer::{Outer, OuterRules, TosAndDf, complete_checksum, identi
 use crate::state::sad::Outbound;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
-use holdfast_ipsec::{AeadLayout, DropReason, EtmLayout, InboundSa, Opened, PacketLayout, Spi};
+use holdfast_ipsec::{
+    AeadLayout, DropReason, EtmLayout, InboundSa, Opened, PacketLayout, SaSlot, Spi,
+};
 use holdfast_packet::{
     Flow, FlowKey, FlowKeyV6, IpFlow, PacketBuf, Port, Side, ethernet, icmp, icmpv6, ipv4, ipv6,
 };
@@ -56,7 +58,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn receive_on_link(
         &mut self,
         context: &Context<'_>,
-        spi: Spi,
+        (spi, slot): (Spi, SaSlot),
         finished: &Finished,
         esp: &mut [u8],
     ) -> Result<(), DropReason> {
@@ -80,7 +82,8 @@ impl<P: Port> Nodes<P> {
             _ => return Err(DropReason::LinkUnsupported),
         };
         // More Child SAs must not give a tunnel a larger share.
-        let tunnel = context.tables.routes.tunnel_of(spi).map_or(spi.get().into(), |it| it.tunnel);
+        let tunnel =
+            context.tables.routes.tunnel_of(slot).map_or(slot.get().into(), |it| it.tunnel);
         self.punt(context, class, [(0, tunnel); _], tagged);
         Ok(())
     }
@@ -104,8 +107,8 @@ impl<P: Port> Nodes<P> {
             self.seal_and_send::<AeadLayout>(context, place, packet)
         };
         // A template from tables that do not know the SA yet lacks its connection's MTU.
-        if context.tables.access.rules_on(id).is_none()
-            && let Some(Outbound { sa, outer, .. }) = self.sad.outbound_mut(place)
+        if let Some(Outbound { sa, outer, slot, .. }) = self.sad.outbound_mut(place)
+            && context.tables.access.rules_on(*slot).is_none()
         {
             *outer = Outer::unknown(id, sa);
         }

@@ -149,7 +149,7 @@ impl<B, K: Inner> OutboundBurst<B, K> {
     }
 }
 
-/// Runs of consecutive packets that use the same SA, each with the SA's table slot. The slot is
+/// Runs of consecutive packets that use the same SA, each with the SA's table position. That is
 /// `None` for packets that have left the outbound processing pipeline.
 pub(crate) type Places = Runs<Option<Place>>;
 
@@ -200,8 +200,11 @@ impl<P: Port> Nodes<P> {
             self.enforce_outbound_limits(context, &places, outgoing);
         }
         let has_nat = extras.has(Extras::NAT) && K::ETHER_TYPE == ethernet::TYPE_IPV4;
-        if has_nat {
+        if has_nat || extras.has(Extras::MAPPED_LOCAL) {
             context.tables.nat.prefetch_holders(named);
+        }
+        if extras.has(Extras::MAPPED_LOCAL) {
+            named.keys().flatten().for_each(|sa| context.tables.access.prefetch_exception(sa.slot));
         }
         let mut numbers = ArrayVec::new();
         self.number::<K>(context, &places, outgoing, origin, &mut numbers);
@@ -238,11 +241,11 @@ impl<P: Port> Nodes<P> {
         outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         places: &mut Places,
     ) {
-        named.keys().flatten().for_each(|named| self.sad.prefetch_outbound_index(named.spi));
+        named.keys().flatten().for_each(|named| self.sad.prefetch_sender_index(named.slot));
         let own = self.handoff.own();
         for (sa, packets) in named.over(outgoing) {
             let here = sa.filter(|sa| sa.worker == own);
-            let place = here.and_then(|sa| self.sad.find_outbound(sa.spi));
+            let place = here.and_then(|sa| self.sad.find_sender(sa.slot));
             places.extend(place, packets.len());
             if place.is_some() {
                 continue;
@@ -259,9 +262,8 @@ impl<P: Port> Nodes<P> {
     /// Prefetches the SAs of a burst, renews their templates if needed, and returns the further
     /// steps that any of them needs.
     ///
-    /// With 100,000 SAs, a packet misses the caches on ten lines to encrypt and twelve to decrypt
-    /// (policy, index, SA, anti-replay window, flow, and five for the key), so each node prefetches
-    /// what the next nodes read. Prefetching the keys later, between the cipher's work, is slower.
+    /// Each node prefetches what the next nodes read; `docs/contributing/internals.md` counts the
+    /// lines. Prefetching the keys later, between the cipher's work, is slower.
     #[inline(never)]
     fn prefetch_outbound_sas(
         &mut self,
@@ -402,14 +404,14 @@ impl<P: Port> Nodes<P> {
         } else {
             return packet.remaining.add(Remaining::FRAGMENTATION);
         };
-        let (spi, Some(mut buf)) = (outbound.outer.id(), packet.buf.take()) else { return };
+        let (slot, Some(mut buf)) = (outbound.slot, packet.buf.take()) else { return };
         self.report_inside(context, buf.bytes(), error_kind);
         let IcmpErrorKind::TooBig(largest) = error_kind else {
             return context.drop_packet(DropReason::TtlExpired);
         };
         // The fragments will have no ports by which to find a NAT mapping.
         let whole = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
-        if let Err(reason) = context.tables.restore_reply(spi, whole) {
+        if let Err(reason) = context.tables.restore_reply(slot, whole) {
             return context.drop_packet(reason);
         }
         match K::parse_packet(packet_in(&buf))

@@ -200,7 +200,7 @@ impl Outer {
             id,
             sum: [0; 2],
             largest: 0,
-            groups: Groups::of(sa.remote(), id),
+            groups: Groups::of(sa.remote(), sa.slot()),
             // 62 at most.
             len: (ethernet::HEADER_LEN + Tunnel::of_outbound(sa).headers_len()) as u8,
             extras: Extras::default(),
@@ -223,9 +223,10 @@ impl Outer {
         outer.version = tables.versions.of_template(outer.groups);
         // The casts are safe: a port's MTU has 16 bits.
         outer.largest =
-            tables.access.limit_mtu(id, Tunnel::of_outbound(sa).longest_over(path_mtu)) as u16;
+            tables.access.limit_mtu(sa.slot(), Tunnel::of_outbound(sa).longest_over(path_mtu))
+                as u16;
         outer.path_mtu = path_mtu as u16;
-        let mapping = tables.access.mapping(id);
+        let mapping = tables.access.mapping(sa.slot());
         outer.extras = Extras::SEPARATE_INTEGRITY
             .only_if(sa.has_separate_integrity())
             .and(Extras::TRANSPORT.only_if(sa.is_transport()))

@@ -7,28 +7,28 @@ use crate::control::tables::{SaRef, Tables};
 use crate::nodes::inbound::InboundPacket;
 use crate::nodes::inner::Inner;
 use crate::state::allowed::MappedFlow;
-use holdfast_ipsec::{AddressRange, DropReason, ESP_HEADER_LEN, InboundSa, Selectors, Spi};
+use holdfast_ipsec::{AddressRange, DropReason, ESP_HEADER_LEN, InboundSa, SaSlot, Selectors};
 use holdfast_packet::{Flow, IpFlow, PacketBuf};
 
 /// Returns whether two SAs lead to the same peer.
-pub(crate) fn is_same_peer(tables: &Tables, one: Spi, other: Spi) -> bool {
+pub(crate) fn is_same_peer(tables: &Tables, one: SaSlot, other: SaSlot) -> bool {
     one == other || tables.peers.get(one).is_some_and(|peer| tables.peers.get(other) == Some(peer))
 }
 
-/// Returns whether the inner source address of a flow received on SA `spi` belongs to another peer.
+/// Returns whether the inner source address of a flow received on SA in `slot` belongs to another peer.
 /// It does if replies would match a security policy of that peer which is narrower than `around`,
 /// the SA's own address range that contains the source.
 #[inline]
 fn belongs_to_other_peer<K: Inner>(
     tables: &Tables,
-    spi: Spi,
+    slot: SaSlot,
     flow: &K,
     around: &AddressRange,
 ) -> bool {
-    let is_other = |owner: SaRef| !is_same_peer(tables, spi, owner.spi);
+    let is_other = |owner: SaRef| !is_same_peer(tables, slot, owner.slot);
     flow.reversed().narrower_policy(&tables.spd, around).is_some_and(is_other)
         && (!tables.access.checks_selectors()
-            || narrower_owner(tables, spi, &flow.into_flow(), around).is_some_and(is_other))
+            || narrower_owner(tables, slot, &flow.into_flow(), around).is_some_and(is_other))
 }
 
 /// Returns whether a plain packet matches the selectors of `sa` and comes from an address that no
@@ -41,7 +41,7 @@ pub(crate) fn is_own_flow<K: Inner>(tables: &Tables, sa: &InboundSa, flow: &K) -
     let key = K::Unpacked::of_packed(flow);
     let is_own = |networks: &Selectors| {
         let around = networks.narrowest_remote_range(key.source().0.into());
-        around.is_some_and(|around| !belongs_to_other_peer(tables, sa.spi(), flow, &around))
+        around.is_some_and(|around| !belongs_to_other_peer(tables, sa.slot(), flow, &around))
     };
     sa.selects(&key) && sa.networks().is_none_or(is_own)
 }
@@ -51,14 +51,14 @@ pub(crate) fn is_own_flow<K: Inner>(tables: &Tables, sa: &InboundSa, flow: &K) -
 #[inline(never)]
 pub(crate) fn is_site_flow<K: Inner>(tables: &Tables, sa: &InboundSa, flow: &K) -> bool {
     // A site nearly always sends on a tunnel on which it has announced the source.
-    tables.routes.has_path(sa.spi(), &flow.reversed().into_flow())
+    tables.routes.has_path(sa.slot(), &flow.reversed().into_flow())
         || is_asymmetric_site_flow(tables, sa, flow)
 }
 
 #[inline(never)]
 fn is_asymmetric_site_flow<K: Inner>(tables: &Tables, sa: &InboundSa, flow: &K) -> bool {
     sa.selects(&K::Unpacked::of_packed(flow))
-        && tables.routes.admits_source(sa.spi(), flow.into_flow().addresses().0)
+        && tables.routes.admits_source(sa.slot(), flow.into_flow().addresses().0)
 }
 
 /// Prefetches the routes to the sources of a decrypted burst. It assumes AEAD tunnels, because a
@@ -77,14 +77,14 @@ pub(crate) fn prefetch_routes<B: PacketBuf>(tables: &Tables, burst: &[InboundPac
     }
 }
 
-/// Rejects a decrypted packet of the route-based SA `spi` unless its source, or that of the flow that
+/// Rejects a decrypted packet of the route-based SA in `slot` unless its source, or that of the flow that
 /// an ICMP error is about, belongs to the SA's site.
 pub(crate) fn check_site(
     tables: &Tables,
-    spi: Spi,
+    slot: SaSlot,
     (own, quoted): (Flow, Option<Flow>),
 ) -> Result<(), DropReason> {
-    let is_own = |flow: Flow| tables.routes.admits_source(spi, flow.addresses().0);
+    let is_own = |flow: Flow| tables.routes.admits_source(slot, flow.addresses().0);
     // The router that sends an ICMP error may have an address without a route, such as that of a link.
     let is_allowed =
         is_own(quoted.unwrap_or(own)) && (is_own(own) || tables.policy(&own.reversed()).is_none());
@@ -103,19 +103,24 @@ pub(crate) fn own_mapped_flow<K: Inner>(
     let mapped = translation.apply(flow)?;
     let around = K::range(translation.shift.reversed().ends());
     let is_own = if translation.is_routed {
-        tables.routes.admits_source(sa.spi(), mapped.into_flow().addresses().0)
+        tables.routes.admits_source(sa.slot(), mapped.into_flow().addresses().0)
     } else {
-        sa.networks().is_none() || !belongs_to_other_peer(tables, sa.spi(), &mapped, &around)
+        sa.networks().is_none() || !belongs_to_other_peer(tables, sa.slot(), &mapped, &around)
     };
     is_own.then_some(mapped)
 }
 
-/// Returns the SA for replies to a flow on SA `spi` if its policy is narrower than `around`. It
+/// Returns the SA for replies to a flow on SA in `slot` if its policy is narrower than `around`. It
 /// ignores the policies and the parts of selectors that their connections must not use.
 #[cold]
-fn narrower_owner(tables: &Tables, spi: Spi, flow: &Flow, around: &AddressRange) -> Option<SaRef> {
+fn narrower_owner(
+    tables: &Tables,
+    slot: SaSlot,
+    flow: &Flow,
+    around: &AddressRange,
+) -> Option<SaRef> {
     let (owner, width) = tables.access.ranked_policy(&tables.spd, &flow.reversed())?;
-    let configured = tables.access.width(spi, flow).unwrap_or(u128::MAX);
+    let configured = tables.access.width(slot, flow).unwrap_or(u128::MAX);
     (width < around.span().min(configured)).then_some(owner)
 }
 
@@ -139,33 +144,33 @@ pub(crate) fn is_only_source(sa: &InboundSa, flow: &Flow) -> bool {
 }
 
 /// Rejects a decrypted packet if its source address belongs to another peer, or if it is
-/// an ICMP error about another peer's flow. `networks` are the selectors of the SA `spi`. Both they
+/// an ICMP error about another peer's flow. `networks` are the selectors of the SA in `slot`. Both they
 /// and the packet have the addresses after prefix NAT.
 pub(crate) fn check_sources(
     tables: &Tables,
-    spi: Spi,
+    slot: SaSlot,
     networks: &Selectors,
     (own, quoted): (Flow, Option<Flow>),
 ) -> Result<(), DropReason> {
-    check_source(tables, spi, networks, &own)?;
+    check_source(tables, slot, networks, &own)?;
     let Some(quoted) = quoted else { return Ok(()) };
     let is_selected = match &quoted {
         Flow::V4(flow) => networks.matches_inbound(flow),
         Flow::V6(flow) => networks.matches_inbound(flow),
     };
     if is_selected {
-        return check_source(tables, spi, networks, &quoted);
+        return check_source(tables, slot, networks, &quoted);
     }
     // A peer with one SA for each subnet chooses the SA by the address of the router that sends the
     // error. Path MTU discovery for its other subnets depends on these errors.
     let owner = tables.policy(&quoted.reversed());
-    let is_own = owner.is_some_and(|owner| is_same_peer(tables, spi, owner.spi));
+    let is_own = owner.is_some_and(|owner| is_same_peer(tables, slot, owner.slot));
     if is_own { Ok(()) } else { Err(DropReason::SelectorMismatch) }
 }
 
 fn check_source(
     tables: &Tables,
-    spi: Spi,
+    slot: SaSlot,
     networks: &Selectors,
     flow: &Flow,
 ) -> Result<(), DropReason> {
@@ -177,8 +182,8 @@ fn check_source(
         return Ok(());
     };
     let belongs_to_other_peer = match flow {
-        Flow::V4(flow) => belongs_to_other_peer(tables, spi, &flow.packed(), &around),
-        Flow::V6(flow) => belongs_to_other_peer(tables, spi, &flow.packed(), &around),
+        Flow::V4(flow) => belongs_to_other_peer(tables, slot, &flow.packed(), &around),
+        Flow::V6(flow) => belongs_to_other_peer(tables, slot, &flow.packed(), &around),
     };
     if belongs_to_other_peer { Err(DropReason::SelectorMismatch) } else { Ok(()) }
 }

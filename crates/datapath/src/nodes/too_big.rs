@@ -4,7 +4,7 @@ use crate::control::counters::Metric;
 use crate::control::tables::Tables;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{
-    AeadLayout, Encapsulation, EtmLayout, InboundSa, OutboundSa, PacketLayout, Spi,
+    AeadLayout, Encapsulation, EtmLayout, InboundSa, OutboundSa, PacketLayout, SaSlot,
 };
 use holdfast_packet::{Port, Side, ipv4, ipv6, tcp, udp};
 use std::net::IpAddr;
@@ -69,15 +69,20 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Clamps the MSS of the SYN in `packet` to the `tcp_mss` of the SA `spi`. If clamping is enabled,
+/// Clamps the MSS of the SYN in `packet` to the `tcp_mss` of the SA in `slot`. If clamping is enabled,
 /// packets must also fit into `largest` bytes and into that SA's `tunnel_mtu`.
 #[cold]
-pub(crate) fn clamp(context: &Context<'_>, spi: Option<Spi>, packet: &mut [u8], largest: usize) {
+pub(crate) fn clamp(
+    context: &Context<'_>,
+    slot: Option<SaSlot>,
+    packet: &mut [u8],
+    largest: usize,
+) {
     let Tables { access, tunnel, .. } = context.tables;
-    let largest = spi.map_or(largest, |spi| access.limit_mtu(spi, largest));
+    let largest = slot.map_or(largest, |slot| access.limit_mtu(slot, largest));
     let ip_len =
         if ipv4::View::parse(packet).is_ok() { ipv4::HEADER_LEN } else { ipv6::HEADER_LEN };
-    let mss = spi.and_then(|spi| access.rules_on(spi)?.options.tcp_mss);
+    let mss = slot.and_then(|slot| access.rules_on(slot)?.options.tcp_mss);
     let configured = mss.map(|mss| ip_len + tcp::HEADER_LEN + usize::from(mss));
     let limit = configured.into_iter().chain(tunnel.clamp_segment_size.then_some(largest)).min();
     if limit.is_some_and(|limit| tcp::clamp_mss(packet, limit)) {

@@ -38,12 +38,12 @@ impl<P: Port> Nodes<P> {
         for (place, packets) in places.over(outgoing) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let outbound = outbound.filter(|it| it.outer.extras().has(Extras::TRANSPORT));
-            let Some(spi) = outbound.map(|it| it.outer.id()) else { continue };
+            let Some(slot) = outbound.map(|it| it.slot) else { continue };
             let is_unusual = |buf: &mut P::Buf| K::plain_protocol(packet_in(buf)).is_none();
             for buf in packets.iter_mut().filter_map(|packet| packet.buf.take_if(is_unusual)) {
                 let joined = self.join_and_send::<K>(
                     context,
-                    SaRef { worker: self.handoff.own(), spi },
+                    SaRef { worker: self.handoff.own(), slot },
                     buf,
                 );
                 joined.unwrap_or_else(|reason| context.drop_packet(reason));

@@ -4,13 +4,13 @@
 //! The SAs of one connection share their entries where they can. With thousands of peers, the entries
 //! then stay in the CPU's cache, and survive rekeys.
 
-use crate::control::access::{NO_SHARD, shard_of};
 use crate::control::tables::Tables;
+use crate::control::versions::{NO_GROUP, group_of_slot};
 use crate::nodes::access::{Passing, passing};
 use crate::nodes::inner::Inner;
 use crate::state::key::Key;
 use crate::state::shift::Shift;
-use holdfast_ipsec::{InboundSa, Spi};
+use holdfast_ipsec::{InboundSa, SaSlot};
 use std::num::NonZeroU16;
 use std::ops::BitXor;
 
@@ -53,34 +53,52 @@ impl<A: Copy + Ord + BitXor<Output = A>> MappedFlow<A> {
         Some(self.shared_port.map_or(flow, |port| flow.with_destination_port(port.get())))
     }
 
-    /// Returns whether a cached translation holds for another flow to the same destination. A shared
-    /// port may have passed to another inside host, or belong to another SA's partner.
+    /// Returns the cached translation for another flow to the same destination. A shared port may have
+    /// passed to another inside host, or belong to another SA's partner. That host gets the flow if the
+    /// verdict is `for_any_port`.
     #[inline(always)]
-    fn holds_for<K: Inner<Bits = A>>(&self, tables: &Tables, spi: Spi, mut flow: K) -> bool {
-        let Some(port) = self.shared_port else {
-            return self.shift.apply(flow.addresses().0).is_some();
-        };
-        self.shift.apply(flow.addresses().0).is_some()
-            && flow.as_v4().and_then(|flow| tables.nat.hidden_host(spi, *flow)).is_some_and(
-                |host| {
-                    (K::bits(host.ip().to_bits().into()), host.port())
-                        == (self.destination, port.get())
-                },
-            )
+    fn reused<K: Inner<Bits = A>>(
+        self,
+        tables: &Tables,
+        slot: SaSlot,
+        mut flow: K,
+        for_any_port: bool,
+    ) -> Option<Self> {
+        self.shift.apply(flow.addresses().0)?;
+        if self.shared_port.is_none() {
+            return Some(self);
+        }
+        let host = tables.inside_host(slot, &tables.access.mapping(slot)?.local, *flow.as_v4()?)?;
+        let destination = K::bits(host.ip().to_bits().into());
+        let own = Self { destination, shared_port: Some(NonZeroU16::new(host.port())?), ..self };
+        (for_any_port || own == self).then_some(own)
     }
 }
 
 /// A destination that an SA may reach from every source, or from every source that is mapped alike.
 #[derive(Debug, Clone, Copy)]
-struct Entry<A> {
-    /// The ID of the connection if `tag` has the group [`NO_SHARD`], and otherwise the SPI.
+struct Entry<A: Copy> {
+    question: Question<A>,
+    allowed: Allowed<A>,
+}
+
+/// The key of an [`Entry`]. It is packed so that the verdict can use its padding.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C, packed(4))]
+struct Question<A> {
+    /// The ID of the connection if `tag` has the group [`NO_GROUP`], and otherwise that of the SA,
+    /// which no later SA inherits.
     holder: u64,
     /// The holder's group, the protocol and the destination port.
     tag: u32,
+    /// The version of the group's rules. It is inverted for a verdict on all ports, which therefore
+    /// differs from one on port 0.
     version: u32,
     destination: A,
-    allowed: Allowed<A>,
 }
+
+/// The bits of [`Question::tag`] that hold the port.
+const PORT_BITS: u32 = 0xffff;
 
 const _: () = assert!(size_of::<Entry<u32>>() == 40);
 
@@ -88,25 +106,14 @@ const _: () = assert!(size_of::<Entry<u32>>() == 40);
 #[derive(Debug)]
 pub(crate) struct AllowedCache<K: Key> {
     entries: Box<[Entry<K::Bits>]>,
-    /// The number of SAs installed in each group of SPIs, which is part of an entry's version. A new
-    /// SA must not inherit the verdicts of an earlier SA with its SPI.
-    installed: [u32; 1 << u8::BITS],
 }
 
 impl<K: Key> AllowedCache<K> {
     /// Creates an empty cache for a worker with room for `flows` flows.
     pub(crate) fn new(flows: usize) -> Self {
-        let allowed = Allowed::Unchanged;
-        let empty =
-            Entry { holder: 0, tag: 0, version: 0, destination: K::Bits::default(), allowed };
+        let empty = Entry { question: Question::default(), allowed: Allowed::Unchanged };
         let entries = vec![empty; flows.next_power_of_two().min(ENTRIES_MAX)].into();
-        Self { entries, installed: [0; _] }
-    }
-
-    /// Forgets the verdicts for an SPI, because a new SA gets it.
-    pub(crate) const fn forget(&mut self, spi: Spi) {
-        let installed = &mut self.installed[shard_of(spi) as usize];
-        *installed = installed.wrapping_add(1);
+        Self { entries }
     }
 
     /// Returns how the plain packets of a flow on `sa` pass, or `None` if each packet has to be
@@ -121,33 +128,52 @@ impl<K: Key> AllowedCache<K> {
     where
         K: Inner,
     {
-        let (_, destination) = flow.addresses();
-        let (holder, group) = if tables.access.shares_verdicts(sa) {
-            (sa.connection().get(), NO_SHARD)
+        let is_shared = tables.access.shares_verdicts(sa);
+        let (holder, group) = if is_shared {
+            (sa.connection().get(), NO_GROUP)
         } else {
-            (sa.spi().get().into(), shard_of(sa.spi()))
+            (sa.id().0, group_of_slot(sa.slot().index()))
         };
         // No cached answer depends on the source port.
         let tag = (flow.protocol_and_ports() >> 16) as u32 | u32::from(group) << 24;
+        let version = tables.versions.of_rules(group);
+        let exact = Question { holder, tag, version, destination: flow.addresses().1 };
+        // Every flow to a shared address has a port of its own, so their verdicts would crowd the cache.
+        let any_port = Question { tag: tag & !PORT_BITS, version: !version, ..exact };
+        if !is_shared
+            && { *flow }.as_v4().is_some_and(|it| tables.nat.has_blocks_on(it.key().dst))
+            && let Some(Allowed::Mapped(mapped)) = self.find(any_port)
+            && let Some(mapped) = mapped.reused(tables, sa.slot(), *flow, true)
+        {
+            return Some(Allowed::Mapped(mapped));
+        }
+        match self.find(exact) {
+            Some(Allowed::Mapped(it)) if it.reused(tables, sa.slot(), *flow, false).is_none() => {}
+            None => {}
+            allowed => return allowed,
+        }
+        let (passing, allowed) = passing(tables, sa, *flow)?;
+        let question = match passing {
+            Passing::Flow => return Some(allowed),
+            Passing::Destination => exact,
+            Passing::SharedAddress => any_port,
+        };
+        *self.entry(question)? = Entry { question, allowed };
+        Some(allowed)
+    }
+
+    #[inline(always)]
+    fn find(&mut self, question: Question<K::Bits>) -> Option<Allowed<K::Bits>> {
+        self.entry(question).filter(|it| it.question == question).map(|it| it.allowed)
+    }
+
+    #[inline(always)]
+    fn entry(&mut self, question: Question<K::Bits>) -> Option<&mut Entry<K::Bits>> {
+        let Question { holder, tag, destination, .. } = question;
         let folded = (destination.into() >> 64) as u64 ^ destination.into() as u64;
         let hash = (folded.wrapping_mul(MULTIPLIER) ^ holder.rotate_left(32) ^ u64::from(tag))
             .wrapping_mul(MULTIPLIER);
         let at = (hash >> (u64::BITS - ENTRIES_MAX.ilog2())) as usize & (self.entries.len() - 1);
-        let entry = self.entries.get_mut(at)?;
-        let version =
-            tables.versions.of_rules(group).wrapping_add(self.installed[usize::from(group)]);
-        if (entry.holder, entry.tag, entry.destination, entry.version)
-            == (holder, tag, destination, version)
-        {
-            match entry.allowed {
-                Allowed::Mapped(mapped) if !mapped.holds_for(tables, sa.spi(), *flow) => {}
-                allowed => return Some(allowed),
-            }
-        }
-        let (passing, allowed) = passing(tables, sa, *flow)?;
-        if passing == Passing::Destination {
-            *entry = Entry { holder, tag, version, destination, allowed };
-        }
-        Some(allowed)
+        self.entries.get_mut(at)
     }
 }

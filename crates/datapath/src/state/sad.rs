@@ -9,10 +9,11 @@ use crate::control::events::EventSink;
 use crate::control::mark_cells::MarkCells;
 use crate::nodes::nat_rebinding::UdpEnds;
 use crate::nodes::outer::Outer;
+use crate::state::active::ActiveSas;
 use crate::state::rate::{RateMeter, RequestBackoff};
 use crate::state::spi_table::{Place, SpiTable};
 use holdfast_ipsec::{
-    DropReason, Encapsulation, InboundSa, Limiter, OutboundSa, SequenceRange, Spi,
+    DropReason, Encapsulation, InboundSa, Limiter, OutboundSa, SaSlot, SequenceRange, Spi,
 };
 use holdfast_packet::Nanos;
 use resume::Phase;
@@ -202,6 +203,8 @@ pub(crate) struct Outbound {
     end_raised: bool,
     /// The ownership for which the SA's numbers are valid; see [`resume`].
     ownership: u32,
+    /// A copy of the SA's slot, which the SA itself keeps among its rarely used fields.
+    pub(crate) slot: SaSlot,
     /// The outer headers that are put on the outbound SA's ESP packets.
     pub(crate) outer: Outer,
 }
@@ -215,6 +218,7 @@ impl Outbound {
         Self {
             request_threshold: outbound_request_threshold(&sa),
             outer: Outer::unknown(id, &sa),
+            slot: sa.slot(),
             sa,
             rate: RateMeter::default(),
             request_backoff: RequestBackoff::default(),
@@ -316,11 +320,13 @@ fn outbound_request_threshold(sa: &OutboundSa) -> u64 {
 }
 
 /// The SAs of one worker. Inbound SAs are keyed by SPI, and outbound SAs by the inbound SPI of
-/// their pair.
+/// their pair. The lookup tables reach them through their slots.
 #[derive(Debug)]
 pub(crate) struct Sad {
     inbound: SpiTable<Inbound>,
     outbound: SpiTable<Outbound>,
+    receivers: ActiveSas,
+    senders: ActiveSas,
     /// The marks of the inbound SAs, by table position.
     cells: Arc<MarkCells>,
     phase: Phase,
@@ -338,6 +344,8 @@ impl Sad {
         Self {
             inbound: SpiTable::new(pairs.min(cells.capacity()), worker_bits),
             outbound: SpiTable::new(pairs, worker_bits),
+            receivers: ActiveSas::new(pairs),
+            senders: ActiveSas::new(pairs),
             cells,
             phase: Phase::Serving,
             term: 0,
@@ -353,11 +361,11 @@ impl Sad {
         self.inbound.prefetch_index(spi);
     }
 
-    /// Prefetches the index slot for [`find_outbound`](Self::find_outbound), so that the cache
-    /// misses of many SAs overlap.
+    /// Prefetches the index entry for [`find_sender`](Self::find_sender), so that the cache misses
+    /// of many SAs overlap.
     #[inline]
-    pub(crate) fn prefetch_outbound_index(&self, id: Spi) {
-        self.outbound.prefetch_index(id.get());
+    pub(crate) fn prefetch_sender_index(&self, slot: SaSlot) {
+        self.senders.prefetch(slot);
     }
 
     /// Returns the SA table position of the inbound SA for `spi`. The position is valid until the
@@ -376,9 +384,9 @@ impl Sad {
         self.inbound.prefetch(place, 1);
     }
 
-    /// Returns an inbound SA for its parameters. Its sequence numbers may be outdated.
-    pub(crate) fn peek_inbound(&self, spi: Spi) -> Option<&Inbound> {
-        self.inbound.get(spi).filter(|_| !matches!(self.phase, Phase::Dormant))
+    /// Returns a slot's active inbound SA for its parameters. Its sequence numbers may be outdated.
+    pub(crate) fn peek_inbound(&self, slot: SaSlot) -> Option<&Inbound> {
+        self.inbound.at(self.receivers.get(slot)?).filter(|_| !matches!(self.phase, Phase::Dormant))
     }
 
     /// Notes that a packet leaves the gate. Returns `false` if its SA has been removed or replaced.
@@ -398,11 +406,20 @@ impl Sad {
         self.inbound.at_mut(place)
     }
 
-    /// Returns the SA table position of an SA pair's outbound SA. The position is valid until the
+    /// Returns the SA table position of a slot's active outbound SA. The position is valid until the
     /// worker executes its next control command.
     #[inline]
+    pub(crate) fn find_sender(&mut self, slot: SaSlot) -> Option<Place> {
+        self.use_outbound(self.senders.get(slot)?)
+    }
+
+    /// Returns the position of an SA pair's outbound SA, like [`find_sender`](Self::find_sender).
     pub(crate) fn find_outbound(&mut self, id: Spi) -> Option<Place> {
-        let place = self.outbound.find(id.get())?;
+        self.use_outbound(self.outbound.find(id.get())?)
+    }
+
+    #[inline]
+    fn use_outbound(&mut self, place: Place) -> Option<Place> {
         self.outbound.prefetch(place, 2);
         if matches!(self.phase, Phase::Serving) { Some(place) } else { self.resume_outbound(place) }
     }
@@ -420,11 +437,13 @@ impl Sad {
     /// Installs an inbound SA. Returns the SA that it replaced, or the new SA if the table is full.
     /// `ticket` is that of the next packet at the gate.
     pub(crate) fn install_inbound(&mut self, sa: Box<InboundSa>, ticket: u64) -> Option<Retired> {
-        let (spi, id) = (sa.spi(), sa.id());
+        let (spi, id, slot) = (sa.spi(), sa.id(), sa.slot());
         let old =
             self.inbound.insert(spi, Inbound::new(sa, self.ownership, ticket)).unwrap_or_else(Some);
         if let Some(place) = self.inbound.find(spi.get()) {
             self.cells.assign(place.index(), Some(id));
+            old.iter().for_each(|old| self.receivers.withdraw(old.sa.slot(), place));
+            self.receivers.offer(slot, place);
         }
         old.map(|old| Retired::Inbound(old.sa))
     }
@@ -432,18 +451,37 @@ impl Sad {
     /// Installs an outbound SA. Returns the SA that it replaced, or the new SA if the table is
     /// full.
     pub(crate) fn install_outbound(&mut self, id: Spi, sa: Box<OutboundSa>) -> Option<Retired> {
+        let slot = sa.slot();
         let old =
             self.outbound.insert(id, Outbound::new(id, sa, self.ownership)).unwrap_or_else(Some);
+        if let Some(place) = self.outbound.find(id.get()) {
+            old.iter().for_each(|old| self.senders.withdraw(old.slot, place));
+            self.senders.offer(slot, place);
+        }
         old.map(|old| Retired::Outbound(old.sa))
     }
 
+    /// Makes the SAs of a pair that this worker has the active ones of their slot.
+    pub(crate) fn activate(&mut self, id: Spi) {
+        if let Some((place, inbound)) = self.inbound.find(id.get()).zip(self.inbound.get(id)) {
+            self.receivers.activate(inbound.sa.slot(), place);
+        }
+        if let Some((place, outbound)) = self.outbound.find(id.get()).zip(self.outbound.get(id)) {
+            self.senders.activate(outbound.slot, place);
+        }
+    }
+
     pub(crate) fn remove_inbound(&mut self, spi: Spi) -> Option<Retired> {
-        self.cells.assign(self.inbound.find(spi.get())?.index(), None);
-        self.inbound.remove(spi).map(|old| Retired::Inbound(old.sa))
+        let (place, old) = (self.inbound.find(spi.get())?, self.inbound.remove(spi)?);
+        self.cells.assign(place.index(), None);
+        self.receivers.withdraw(old.sa.slot(), place);
+        Some(Retired::Inbound(old.sa))
     }
 
     pub(crate) fn remove_outbound(&mut self, id: Spi) -> Option<Retired> {
-        self.outbound.remove(id).map(|old| Retired::Outbound(old.sa))
+        let (place, old) = (self.outbound.find(id.get())?, self.outbound.remove(id)?);
+        self.senders.withdraw(old.slot, place);
+        Some(Retired::Outbound(old.sa))
     }
 
     pub(crate) fn grant(&mut self, id: Spi, range: SequenceRange) {
@@ -486,6 +524,13 @@ impl Sad {
             outbound.outer = Outer::unknown(id, &outbound.sa);
         }
         Retired::Limiters(limiters)
+    }
+
+    /// Returns the [counters](Self::info) of a slot's active SA pair.
+    pub(crate) fn active_info(&mut self, slot: SaSlot) -> Option<SaInfo> {
+        let sender = self.senders.get(slot).and_then(|place| self.outbound(place));
+        let receiver = || Some(self.peek_inbound(slot)?.sa.spi());
+        self.info(sender.map(|it| it.outer.id()).or_else(receiver)?)
     }
 
     /// Returns the traffic counters of an SA pair, if this worker has one of its SAs. The counters

@@ -1,6 +1,6 @@
 //! A short queue of waiting packets that SAs share fairly.
 
-use holdfast_ipsec::Spi;
+use holdfast_ipsec::SaSlot;
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
 
@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub(crate) struct WaitQueue<T> {
     /// The items, each with its SA and its arrival time.
-    items: VecDeque<(T, Spi, Nanos)>,
+    items: VecDeque<(T, SaSlot, Nanos)>,
     /// The SAs that have items, each with their number.
-    shares: Vec<(Spi, usize)>,
+    shares: Vec<(SaSlot, usize)>,
     capacity: usize,
 }
 
@@ -32,29 +32,29 @@ impl<T> WaitQueue<T> {
     }
 
     /// Adds an item. If the queue is full, the SA with the most items loses one, which is returned.
-    pub(crate) fn push(&mut self, spi: Spi, item: T, since: Nanos) -> Option<T> {
+    pub(crate) fn push(&mut self, slot: SaSlot, item: T, since: Nanos) -> Option<T> {
         let mut lost = None;
         if self.items.len() >= self.capacity {
-            let own = self.shares.iter().find(|(it, _)| *it == spi).map_or(0, |(_, held)| *held);
+            let own = self.shares.iter().find(|(it, _)| *it == slot).map_or(0, |(_, held)| *held);
             let largest = self.shares.iter().copied().max_by_key(|(_, held)| *held);
             let Some((largest, _)) = largest.filter(|(_, held)| *held > own + 1) else {
                 return Some(item);
             };
-            let oldest = self.items.iter().position(|(_, spi, _)| *spi == largest);
+            let oldest = self.items.iter().position(|(_, slot, _)| *slot == largest);
             lost = oldest.and_then(|at| self.take(at));
         }
-        match self.shares.iter_mut().find(|(it, _)| *it == spi) {
+        match self.shares.iter_mut().find(|(it, _)| *it == slot) {
             Some((_, held)) => *held += 1,
-            None => self.shares.push((spi, 1)),
+            None => self.shares.push((slot, 1)),
         }
-        self.items.push_back((item, spi, since));
+        self.items.push_back((item, slot, since));
         lost.map(|(item, _)| item)
     }
 
     fn take(&mut self, at: usize) -> Option<(T, Nanos)> {
         let (item, own, since) = self.items.remove(at)?;
-        self.shares.retain_mut(|(spi, held)| {
-            *held -= usize::from(*spi == own);
+        self.shares.retain_mut(|(slot, held)| {
+            *held -= usize::from(*slot == own);
             *held > 0
         });
         Some((item, since))

@@ -234,7 +234,7 @@ fn sa_follows_its_connections_access_rules_and_is_blocked_if_the_connection_is_u
     assert_eq!(reaches(&mut bench), [1, 0], "a removed connection keeps its rules");
     bench.tables.access.follow(book(&[("free", None)]));
     assert_eq!(reaches(&mut bench), [0, 0], "an unknown connection allows nothing");
-    bench.tables.access.set_exception(spi, moved("free"));
+    bench.tables.access.set_exception(spi.into(), moved("free"));
     assert_eq!(reaches(&mut bench), [1, 1]);
     bench.tables.access.suspend([ConnectionId::of("free")].into());
     assert_eq!(reaches(&mut bench), [0, 0]);
@@ -250,7 +250,7 @@ fn sa_that_moves_to_another_connection_does_not_use_the_cached_verdicts_of_the_f
     let (spi, moved) =
         (bench.spi(), SaException { connection: ConnectionId::of("other"), mapping: None });
     for (exception, expected) in [(None, [1, 0]), (Some(moved), [0, 1]), (None, [1, 0])] {
-        bench.tables.access.set_exception(spi, exception);
+        bench.tables.access.set_exception(spi.into(), exception);
         bench.publish();
         assert_eq!([80, 81].map(|port| forwarded(&mut bench, &[to_port(port)])), expected);
     }

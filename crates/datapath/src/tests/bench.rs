@@ -382,7 +382,7 @@ impl Bench {
     }
 
     pub(super) fn add_policy(&mut self, parameters: &ChildSaParameters, worker: u32) {
-        let reference = SaRef { worker, spi: parameters.inbound_spi };
+        let reference = SaRef { worker, slot: parameters.inbound_spi.into() };
         self.tables.spd.insert(parameters.selectors.clone(), reference);
         self.publish();
     }

@@ -82,7 +82,7 @@ fn predicted(bench: &mut Bench) -> Explanation {
 fn flow_explanation_reports_sa_maglev_row_and_target() {
     let mut bench = Bench::new();
     let new = predicted(&mut bench);
-    assert_eq!(new.sa, Some(SaRef { worker: 0, spi: bench.spi() }));
+    assert_eq!(new.sa, Some(SaRef { worker: 0, slot: bench.spi().into() }));
     assert_eq!((new.known, new.pair.unwrap().inbound_packets), (None, 0));
     let (row, rows) = new.row;
     assert!(row < rows && rows == bench.tables.targets.table.size());

@@ -322,7 +322,10 @@ fn reset_from_a_target_ends_the_flow_whichever_worker_receives_and_encrypts_it()
         if encrypts_itself {
             let pair = parameters(0, Encapsulation::Esp);
             let own = parameters(1, Encapsulation::Esp).inbound_spi;
-            let group = [SaRef { worker: 0, spi: pair.inbound_spi }, SaRef { worker: 1, spi: own }];
+            let group = [
+                SaRef { worker: 0, slot: pair.inbound_spi.into() },
+                SaRef { worker: 1, slot: own.into() },
+            ];
             other.tables.siblings.insert(group);
             other.publish();
         }

@@ -235,7 +235,9 @@ fn icmp_error_may_be_about_another_subnet_only_if_the_same_peer_has_it() {
         let sas = [between(0, local, subnet), between(1, local, AddressRange::only(client))];
         let mut bench = bench_of(&sas);
         let reaches = [[None, None], [Some(1), Some(2)], [Some(1), Some(1)]].map(|peers| {
-            sas.iter().zip(peers).for_each(|(sa, it)| bench.tables.peers.set(sa.inbound_spi, it));
+            sas.iter()
+                .zip(peers)
+                .for_each(|(sa, it)| bench.tables.peers.set(sa.inbound_spi.into(), it));
             bench.publish();
             forwarded(&mut bench, &[too_big(router, service, &ends.reply(1))])
         });

@@ -45,7 +45,7 @@ fn ping() -> Vec<u8> {
 }
 
 fn encrypt(sites: &mut Sites, n: usize, packet: &[u8]) -> Vec<Vec<u8>> {
-    let (id, worker) = (sites.sa(n).spi, &mut sites.workers[0]);
+    let (id, worker) = (sites.tunnels[n].sa.inbound_spi, &mut sites.workers[0]);
     worker.command(WorkerCommand::Encrypt { id, packet: packet.into() });
     worker.poll();
     worker.sent(Side::Outside)
@@ -59,7 +59,7 @@ fn link_packets_pass_unchanged_between_the_controller_and_their_own_tunnel() {
             assert_eq!(sites.peer_sends(n, &sent), []);
             let events = sites.workers[0].other_events();
             let [WorkerEvent::Link { spi, packet }] = &events[..] else { panic!("{events:?}") };
-            assert_eq!((*spi, &packet[..]), (sites.sa(n).spi, &sent[..]));
+            assert_eq!((*spi, &packet[..]), (sites.tunnels[n].sa.inbound_spi, &sent[..]));
             let frames = encrypt(&mut sites, n, &sent);
             assert_eq!(sites.peers[n].open(&frames[0]).as_ref(), Ok(&sent));
         }
@@ -98,7 +98,7 @@ fn flood_on_a_link_limits_only_that_kind_of_packet_from_that_tunnel() {
 #[test]
 fn link_packet_needs_the_lease_an_sa_and_a_granted_sequence_number() {
     let mut sites = partners();
-    let id = sites.sa(0).spi;
+    let id = sites.tunnels[0].sa.inbound_spi;
     let sa = Box::new(OutboundSa::new(&sites.tunnels[0].sa, SequenceRange::new(1, 2)));
     sites.workers[0].command(WorkerCommand::InstallOutbound { id, sa });
     assert_eq!([(); 2].map(|()| encrypt(&mut sites, 0, &ping()).len()), [1, 0]);

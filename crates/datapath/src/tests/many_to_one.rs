@@ -37,7 +37,7 @@ fn partners(allow: Option<&[AccessRule]>) -> (Bench, Peer) {
         bench.install(&sa);
         let (spi, address) = (sa.inbound_spi, Ipv4Addr::new(10, 201, n, 7));
         let selectors = Arc::new(Selectors { local: vec![inside], remote: host(address) });
-        bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi });
+        bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, slot: spi.into() });
         let [peer, mapped] = [CLIENT, address].map(|it| AddressRange::only(it.into()));
         let mapping = Some(Mapping {
             maps: [PrefixMap { peer, mapped }].into(),
@@ -45,11 +45,11 @@ fn partners(allow: Option<&[AccessRule]>) -> (Bench, Peer) {
             selectors,
         });
         bench.tables.access.set_exception(
-            spi,
+            spi.into(),
             Some(SaException { connection: ConnectionId::of("test"), mapping }),
         );
         let peer = NatPeer { holder: n.into(), address: None, previous: None, source_nat: false };
-        bench.tables.nat.set_peer(spi, Some(peer));
+        bench.tables.nat.set_peer(spi.into(), Some(peer));
         Peer::new(&sa)
     });
     bench.peer = first;

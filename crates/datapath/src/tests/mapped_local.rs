@@ -43,10 +43,10 @@ fn connect(
     let book = RuleBook::new([(name, allow, maps)]).with_local_maps([(name, &local)]);
     bench.tables.access = AccessTable::new(Arc::new(book));
     bench.tables.spd = Spd::new();
-    bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi });
+    bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, slot: spi.into() });
     let mapping = Some(Mapping { maps: maps.into(), local, selectors });
     let exception = SaException { connection: ConnectionId::of(name), mapping };
-    bench.tables.access.set_exception(spi, Some(exception));
+    bench.tables.access.set_exception(spi.into(), Some(exception));
     bench.publish();
     bench.poll();
     Peer::new(&sa)

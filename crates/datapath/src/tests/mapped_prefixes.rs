@@ -49,13 +49,16 @@ fn publish(
     for (sa, map) in sas {
         let remote = mapped_selectors(&[*map], &sa.selectors.remote);
         let selectors = Arc::new(Selectors { local: sa.selectors.local.clone(), remote });
-        bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi: sa.inbound_spi });
+        bench
+            .tables
+            .spd
+            .insert(Arc::clone(&selectors), SaRef { worker: 0, slot: sa.inbound_spi.into() });
         let mapping = Some(Mapping { maps: [*map].into(), local: Default::default(), selectors });
         let connection = ConnectionId::of(&sa.connection);
         bench
             .tables
             .access
-            .set_exception(sa.inbound_spi, Some(SaException { connection, mapping }));
+            .set_exception(sa.inbound_spi.into(), Some(SaException { connection, mapping }));
     }
     bench.publish();
     bench.poll();

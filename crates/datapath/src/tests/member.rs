@@ -70,7 +70,7 @@ fn catch_all_policy_does_not_capture_traffic_to_the_members_own_address() {
     let all = vec![TrafficSelector::any_of(everything)];
     let to_all = Selectors { local: all.clone(), remote: all.clone() };
     let to_member = Selectors { local: all, remote: vec![TrafficSelector::host(OWN[1])] };
-    bench.tables.spd.insert(to_all, SaRef { worker: 0, spi: bench.spi() });
+    bench.tables.spd.insert(to_all, SaRef { worker: 0, slot: bench.spi().into() });
     bench.tables.spd.insert_with_priority(u64::MAX, to_member, SaRef::MEMBER);
     bench.publish();
     expect_answers(&mut bench);

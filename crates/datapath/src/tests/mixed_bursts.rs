@@ -63,10 +63,10 @@ fn every_kind() -> (Bench, Vec<Tunnel>) {
             let maps = [PrefixMap { peer: network(host), mapped: network(seen_as) }];
             let remote = mapped_selectors(&maps, &sa.selectors.remote);
             let selectors = Arc::new(Selectors { remote, ..sa.selectors.clone() });
-            bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, spi: id });
+            bench.tables.spd.insert(Arc::clone(&selectors), SaRef { worker: 0, slot: id.into() });
             let mapping = Some(Mapping { maps: maps.into(), local: Default::default(), selectors });
             let exception = SaException { connection: ConnectionId::of("mapped"), mapping };
-            bench.tables.access.set_exception(id, Some(exception));
+            bench.tables.access.set_exception(id.into(), Some(exception));
             bench.publish();
         }
         bench.poll();
@@ -177,14 +177,14 @@ fn outer_header_follows_a_new_mac_address_of_the_peer_or_of_the_gateway() {
 /// Returns how many of 10000 SAs lose their header template and their access verdicts through a
 /// change of the tables, and whether the backends lose their rewrite records.
 fn invalidated(change: impl FnOnce(&mut Tables)) -> (usize, usize, bool) {
-    let mut old = Bench::new().tables;
-    old.access.set_exception(Spi::MAX, None);
+    let old = Bench::new().tables;
     let mut new = old.clone();
     change(&mut new);
     let (before, after) = (&old.versions, Versions::after(&old, &new));
     let spis = (0..10_000).map(|n| Spi::new(0x1000 + n).unwrap());
-    let groups = spis.clone().map(|spi| Groups::of(Ipv4Addr::from_bits(spi.get()).into(), spi));
-    let shards = spis.map(crate::control::access::shard_of);
+    let groups =
+        spis.clone().map(|spi| Groups::of(Ipv4Addr::from_bits(spi.get()).into(), spi.into()));
+    let shards = spis.map(|spi| crate::control::versions::group_of_slot(spi.get() as usize));
     (
         groups.filter(|it| before.of_template(*it) != after.of_template(*it)).count(),
         shards.filter(|it| before.of_rules(*it) != after.of_rules(*it)).count(),
@@ -197,8 +197,8 @@ fn change_of_the_tables_invalidates_only_the_caches_that_it_affects() {
     let (newcomer, spi) = (IpAddr::from([198, 51, 100, 77]), Spi::new(0x1234).unwrap());
     let login = invalidated(|tables| {
         tables.generation += 1;
-        tables.spd.insert(parameters(1, NAT).selectors, SaRef { worker: 0, spi });
-        tables.access.set_connection(spi, Some(ConnectionId::of("test")));
+        tables.spd.insert(parameters(1, NAT).selectors, SaRef { worker: 0, slot: spi.into() });
+        tables.access.set_connection(spi.into(), Some(ConnectionId::of("test")));
         tables.neighbours.insert(newcomer, PEER_MAC);
     });
     assert_eq!(login, (0, 0, false));
@@ -206,7 +206,7 @@ fn change_of_the_tables_invalidates_only_the_caches_that_it_affects() {
         invalidated(|tables| _ = tables.path_mtus.insert(newcomer, 1400));
     assert!((1..100).contains(&templates) && verdicts == 0 && !records, "{templates}");
     let exception = SaException { connection: ConnectionId::of("other"), mapping: None };
-    let moved = invalidated(|tables| tables.access.set_exception(spi, Some(exception)));
+    let moved = invalidated(|tables| tables.access.set_exception(spi.into(), Some(exception)));
     assert_eq!(moved, (40, 40, false));
     let new_rules = invalidated(|tables| tables.access = AccessTable::default());
     assert_eq!(new_rules, (10_000, 10_000, false));

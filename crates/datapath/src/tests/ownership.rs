@@ -35,7 +35,10 @@ fn configure(bench: &mut Bench, remote: &[(&str, TrafficSelector)], sas: &[&Chil
     bench.tables.access = AccessTable::new(Arc::new(book.with_selectors(all, [])));
     bench.tables.access.check_selectors();
     for sa in sas {
-        bench.tables.access.set_connection(sa.inbound_spi, Some(ConnectionId::of(&sa.connection)));
+        bench
+            .tables
+            .access
+            .set_connection(sa.inbound_spi.into(), Some(ConnectionId::of(&sa.connection)));
     }
     bench.publish();
     bench.poll();

@@ -141,7 +141,7 @@ fn ecmp_shares_flows_evenly_and_moves_only_those_of_a_lost_tunnel() {
     let selectors = Arc::new(Tunnel::policy(0, "10.0.0.0/8").configured);
     let choices = |tunnels: &[u32], first_spi: u32| -> Vec<u32> {
         let path = |n: &u32| {
-            let sa = SaRef { worker: *n, spi: Spi::new(first_spi + n).unwrap() };
+            let sa = SaRef { worker: *n, slot: Spi::new(first_spi + n).unwrap().into() };
             RoutePath::new((*n).into(), n / 4, sa, Arc::clone(&selectors))
         };
         let route = Route::new(1, tunnels.iter().map(path).collect());
@@ -183,9 +183,9 @@ fn routes_work_with_mapped_prefixes_and_access_rules() {
 #[test]
 fn source_nat_follows_the_route_but_does_not_reach_a_bgp_neighbour() {
     let (mut sites, router) = (two_sites(1), end("192.0.2.1:179"));
-    for spi in [0, 1].map(|n| sites.sa(n).spi) {
+    for spi in [0, 1].map(|n| sites.tunnels[n].sa.inbound_spi) {
         let peer = NatPeer { holder: 1, address: Some(INSIDE), previous: None, source_nat: true };
-        sites.tables.nat.set_peer(spi, Some(peer));
+        sites.tables.nat.set_peer(spi.into(), Some(peer));
     }
     sites.tables.nat.add_block(NatBlock { address: INSIDE, first_port: 1_024 }, 1);
     sites.tables.bgp_neighbours = [router.0.into()].into();

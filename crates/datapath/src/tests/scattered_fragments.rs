@@ -119,7 +119,8 @@ fn cleartext_fragments_received_by_different_workers_are_reassembled_for_transpo
         // The peer has a single SA, or one on each of three workers.
         for sas in [&sas[..1], &sas[..]] {
             let mut benches = workers(sas);
-            let family = (1..).zip(sas).map(|(worker, sa)| SaRef { worker, spi: sa.inbound_spi });
+            let family =
+                (1..).zip(sas).map(|(worker, sa)| SaRef { worker, slot: sa.inbound_spi.into() });
             let family: Vec<_> = family.collect();
             for bench in &mut benches {
                 if family.len() > 1 {

@@ -110,7 +110,10 @@ impl Sites {
     }
 
     pub(super) fn sa(&self, n: usize) -> SaRef {
-        SaRef { worker: (n % self.workers.len()) as u32, spi: self.tunnels[n].sa.inbound_spi }
+        SaRef {
+            worker: (n % self.workers.len()) as u32,
+            slot: self.tunnels[n].sa.inbound_spi.into(),
+        }
     }
 
     /// Applies the connections' current options.
@@ -125,18 +128,20 @@ impl Sites {
         (self.tables.access, self.tables.spd) = (AccessTable::new(Arc::new(book)), Spd::new());
         for (n, (name, it)) in all.enumerate() {
             let (sa, connection) = (self.sa(n), ConnectionId::of(name));
-            self.tables.access.set_connection(sa.spi, Some(connection));
+            self.tables.access.set_connection(sa.slot, Some(connection));
             if it.options.is_routed {
                 self.tables
                     .routes
-                    .set_sa(sa.spi, Some(SaTunnel { site: it.site, tunnel: n as u64 }));
+                    .set_sa(sa.slot, Some(SaTunnel { site: it.site, tunnel: n as u64 }));
             } else {
                 self.tables.spd.insert(it.effective(), sa);
             }
             if !it.maps.is_empty() {
                 let (maps, selectors) = (it.maps[..].into(), it.effective());
                 let mapping = Some(Mapping { maps, local: Default::default(), selectors });
-                self.tables.access.set_exception(sa.spi, Some(SaException { connection, mapping }));
+                self.tables
+                    .access
+                    .set_exception(sa.slot, Some(SaException { connection, mapping }));
             }
         }
         self.run();

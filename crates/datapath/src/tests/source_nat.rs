@@ -121,7 +121,7 @@ impl Bench {
     }
 
     fn set_holder(&mut self, spi: Spi, holder: u64) {
-        self.tables.nat.set_peer(spi, Some(peer(holder)));
+        self.tables.nat.set_peer(spi.into(), Some(peer(holder)));
         self.publish();
     }
 
@@ -350,7 +350,7 @@ fn nat_mappings_on_the_previous_address_stay_in_use() {
     let mut bench = Bench::with_source_nat();
     let (seen, address) = (bench.map(udp(ALICE, SERVER)), Ipv4Addr::new(192, 0, 2, 104));
     let moved = NatPeer { address: Some(address), previous: Some(INSIDE), ..peer(0) };
-    bench.tables.nat.set_peer(bench.spi(), Some(moved));
+    bench.tables.nat.set_peer(bench.spi().into(), Some(moved));
     bench.grant(NatBlock { address, ..block(0) }, 0);
     assert_eq!(bench.map(udp(ALICE, SERVER)), seen);
     assert_eq!(bench.map(udp((CLIENT, 1), SERVER)).0, address);
@@ -462,7 +462,7 @@ fn hairpinning_shows_the_nat_address_and_obeys_the_access_rules() {
         bench
             .tables
             .access
-            .set_connection(full_tunnel(1).inbound_spi, Some(ConnectionId::of("test")));
+            .set_connection(full_tunnel(1).inbound_spi.into(), Some(ConnectionId::of("test")));
         bench.publish();
         assert!(bench.upload(&[udp(BOB, alice_seen)]).is_empty());
         let got: Vec<_> = bench
@@ -511,7 +511,10 @@ fn nat_reply_that_is_held_during_a_switchover_is_translated_afterwards() {
 fn fragmented_nat_reply_to_the_common_address_may_arrive_on_the_outside() {
     let mut bench = Bench::with_source_nat();
     (bench.tables.inside, bench.tables.inside_mac) = (COMMON, OUTSIDE_MAC);
-    bench.tables.nat.set_peer(bench.spi(), Some(NatPeer { address: Some(COMMON), ..peer(0) }));
+    bench
+        .tables
+        .nat
+        .set_peer(bench.spi().into(), Some(NatPeer { address: Some(COMMON), ..peer(0) }));
     bench.grant(NatBlock { address: COMMON, ..block(0) }, 0);
     let seen = bench.map(udp(ALICE, SERVER));
     let pieces = cut(&long_udp(SERVER, seen, 1_000), 600);

@@ -23,7 +23,7 @@ pub(super) fn two_workers() -> (Bench, Bench) {
     first.add_policy(&pairs[1], 1);
     second.add_policy(&pairs[0], 0);
     second.install(&pairs[1]);
-    second.tables.spd.retain(|reference| reference.spi != pairs[1].inbound_spi);
+    second.tables.spd.retain(|reference| reference.slot != pairs[1].inbound_spi.into());
     second.add_policy(&pairs[1], 1);
     second.peer = Peer::new(&pairs[1]);
     publish_to_both([&mut first, &mut second]);
@@ -184,8 +184,8 @@ fn packet_handoff_between_workers_keeps_up_with_full_bursts_from_both_ports() {
 fn replies_use_the_receiving_workers_own_per_worker_sa_without_handoff() {
     let (mut first, mut second) = two_workers();
     // The policy names the SA of worker 1, but the SA of worker 0 protects the same traffic.
-    let [own, others] =
-        [0, 1].map(|n| SaRef { worker: n, spi: parameters(n, Encapsulation::Esp).inbound_spi });
+    let [own, others] = [0, 1]
+        .map(|n| SaRef { worker: n, slot: parameters(n, Encapsulation::Esp).inbound_spi.into() });
     first.tables.siblings.insert([own, others]);
     first.publish();
     let packet = frame::udp_packet(COMMON, 80, second_client(), 5, b"hello");
@@ -226,7 +226,10 @@ fn packets_reach_the_sas_of_all_32_workers() {
     for bench in &mut benches {
         for worker in 0..32 {
             let pair = parameters(worker, Encapsulation::Esp);
-            bench.tables.spd.insert(pair.selectors, SaRef { worker, spi: pair.inbound_spi });
+            bench
+                .tables
+                .spd
+                .insert(pair.selectors, SaRef { worker, slot: pair.inbound_spi.into() });
         }
         bench.publish();
     }

@@ -5,13 +5,14 @@ use crate::config::{Delivery, MemberConfig};
 use crate::context::Context;
 use crate::limits;
 use crate::networks::access::connection_of;
+use crate::networks::tables::Slots;
 use crate::replacement::Relisting;
 use crate::scheduler::{Budget, Walk};
 use crate::settings::prepare::Lookups;
 use holdfast_cluster::limits::NAT_BLOCK_PORTS;
 use holdfast_cluster::{BlockSet, ChildRecord, NatHolding, State};
 use holdfast_datapath::{NatBlock, NatPeer, NatTable, SkippedPorts};
-use holdfast_ipsec::Spi;
+use holdfast_ipsec::{SaSlot, Spi};
 use holdfast_packet::{Nanos, udp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -95,7 +96,7 @@ pub(crate) struct NatKeeper {
     is_witness: bool,
     /// The blocks of the machine's own address whose ports the machine uses up.
     skipped_blocks: BlockSet,
-    peers: BTreeMap<Spi, NatPeer>,
+    peers: BTreeMap<Spi, (SaSlot, NatPeer)>,
     /// The Child SAs of each holder.
     tunnels: BTreeMap<u64, Vec<Spi>>,
     /// The holder of each block in the table.
@@ -124,11 +125,17 @@ impl NatKeeper {
     }
 
     /// Starts to apply a new configuration to all Child SAs.
-    pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State, budget: &mut Budget) {
+    pub(crate) fn follow(
+        &mut self,
+        config: &MemberConfig,
+        state: &State,
+        slots: &Slots,
+        budget: &mut Budget,
+    ) {
         self.options = Options::of(config).unwrap_or_default();
         self.sweep = (self.options.is_on || !self.peers.is_empty()).then_some(None);
         if self.review_due().is_some() && budget.admit_first(Walk::Nat, state.children().len()) {
-            self.review(state, budget);
+            self.review(state, slots, budget);
         }
     }
 
@@ -158,9 +165,9 @@ impl NatKeeper {
         (self.sweep.is_some() || !self.is_complete()).then_some(self.review_due)
     }
 
-    pub(crate) fn review_some(&mut self, cx: &mut Context, now: Nanos) {
+    pub(crate) fn review_some(&mut self, cx: &mut Context, slots: &Slots, now: Nanos) {
         self.review_due = now.plus_ms(limits::WARM_PAUSE_MS);
-        self.review(cx.replica.state(), &mut cx.budget);
+        self.review(cx.replica.state(), slots, &mut cx.budget);
     }
 
     /// Finishes the rebuild at once, because an owner must not use a block of an earlier holder.
@@ -173,7 +180,7 @@ impl NatKeeper {
         }
     }
 
-    fn review(&mut self, state: &State, budget: &mut Budget) {
+    fn review(&mut self, state: &State, slots: &Slots, budget: &mut Budget) {
         self.list_some(state);
         let mut blocks = 0;
         while blocks < BLOCKS_PER_REVIEW
@@ -191,26 +198,27 @@ impl NatKeeper {
         if let Some(last) = self.sweep.take() {
             for child in state.children_after(last).take(limits::REVIEW_POLICIES_PER_ROUND) {
                 budget.spend(1);
-                self.update(child, state);
-                self.sweep = Some(Some(child.parameters.inbound_spi));
+                let spi = child.parameters.inbound_spi;
+                slots.of(spi).into_iter().for_each(|slot| self.update(child, slot, state));
+                self.sweep = Some(Some(spi));
             }
         }
     }
 
     /// Gives a Child SA the translation of the connection that it belongs to now.
-    pub(crate) fn update(&mut self, child: &ChildRecord, state: &State) {
-        let spi = child.parameters.inbound_spi;
-        if !self.options.is_on {
-            return self.remove(spi);
+    pub(crate) fn update(&mut self, child: &ChildRecord, slot: SaSlot, state: &State) {
+        let (spi, connection) = (child.parameters.inbound_spi, self.connection(child, state));
+        if !self.options.is_on
+            || connection.is_some_and(|it| !is_stateful(it)) && !self.options.has_targets
+        {
+            self.remove(spi);
+            return self.set_translation(slot, None);
         }
         // An SA whose connection is gone is about to move or to end.
-        let Some(connection) = self.connection(child, state) else { return };
-        if !is_stateful(connection) && !self.options.has_targets {
-            return self.remove(spi);
-        }
-        let before = self.peers.get(&spi).copied();
+        let Some(connection) = connection else { return };
+        let before = self.peers.get(&spi).map(|(_, peer)| *peer);
         let holder = state.sessions().holder_of(child.ike);
-        let holder = holder.or(before.map(|it| it.holder)).unwrap_or(child.ike.0);
+        let holder = holder.or(self.table.peer(slot).map(|it| it.holder)).unwrap_or(child.ike.0);
         let held = || {
             let ranges = state.nat().of(holder).into_iter().flat_map(NatHolding::in_use);
             ranges.map(|range| Ipv4Addr::from(range.address))
@@ -226,9 +234,6 @@ impl NatKeeper {
                 .last(),
             source_nat: connection.source_nat.is_on(),
         };
-        if before == Some(peer) {
-            return;
-        }
         if before.is_none_or(|before| before.holder != holder) {
             self.remove(spi);
             self.tunnels.entry(holder).or_default().push(spi);
@@ -240,15 +245,20 @@ impl NatKeeper {
                 self.note(Activity::Login(holder));
             }
         }
-        self.peers.insert(spi, peer);
-        self.table.set_peer(spi, Some(peer));
-        self.is_changed = true;
+        self.peers.insert(spi, (slot, peer));
+        self.set_translation(slot, Some(peer));
     }
 
+    pub(crate) fn set_translation(&mut self, slot: SaSlot, peer: Option<NatPeer>) {
+        if self.table.peer(slot) != peer {
+            self.table.set_peer(slot, peer);
+            self.is_changed = true;
+        }
+    }
+
+    /// Forgets a Child SA. Its slot keeps the translation for its other SAs.
     pub(crate) fn remove(&mut self, spi: Spi) {
-        let Some(NatPeer { holder, .. }) = self.peers.remove(&spi) else { return };
-        self.table.set_peer(spi, None);
-        self.is_changed = true;
+        let Some((_, NatPeer { holder, .. })) = self.peers.remove(&spi) else { return };
         let tunnels = self.tunnels.entry(holder).or_default();
         tunnels.retain(|other| *other != spi);
         if tunnels.is_empty() {
@@ -274,8 +284,11 @@ impl NatKeeper {
         }
         self.index = state.applied();
         self.note(Activity::Changed(holder));
-        let tunnels = self.tunnels.get(&holder).cloned().unwrap_or_default();
-        tunnels.into_iter().filter_map(|it| state.child(it)).for_each(|it| self.update(it, state));
+        for spi in self.tunnels.get(&holder).cloned().unwrap_or_default() {
+            if let Some((child, &(slot, _))) = state.child(spi).zip(self.peers.get(&spi)) {
+                self.update(child, slot, state);
+            }
+        }
     }
 
     /// Removes the holder's blocks that are not in use in `holding` from the table.
@@ -318,7 +331,7 @@ impl NatKeeper {
         state: &'a State,
     ) -> impl Iterator<Item = (&'a NatPeer, Option<&'a Connection>)> {
         self.tunnels.get(&holder).into_iter().flatten().filter_map(move |spi| {
-            Some((self.peers.get(spi)?, self.connection(state.child(*spi)?, state)))
+            Some((&self.peers.get(spi)?.1, self.connection(state.child(*spi)?, state)))
         })
     }
 

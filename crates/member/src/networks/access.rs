@@ -10,7 +10,9 @@ use crate::Connection;
 use crate::routing::rules::{RouteRules, options_of};
 use holdfast_cluster::{ChildRecord, Mutation, Settings, State, mutated};
 use holdfast_datapath::{AccessTable, Mapping, SaException};
-use holdfast_ipsec::{AddressRange, ConnectionId, RuleBook, Selectors, Spi, mapped_selectors};
+use holdfast_ipsec::{
+    AddressRange, ConnectionId, RuleBook, SaSlot, Selectors, Spi, mapped_selectors,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -64,15 +66,15 @@ pub(super) struct Access {
     /// The first Child SA to which the changed access rules and NAT prefix mappings have not been
     /// applied yet.
     pub(super) sweep: Option<Bound<Spi>>,
-    /// The Child SAs whose connection is not in the configuration. They are about to move or end.
-    orphans: BTreeSet<Spi>,
-    /// The Child SAs whose negotiated selectors are wider than those of their connection.
-    exceeding: BTreeSet<Spi>,
-    /// The removed Child SAs that still have an entry in the access rule table. A worker gets the
+    /// The slots of the Child SAs whose connection is not in the configuration. They are about to move or end.
+    orphans: BTreeSet<SaSlot>,
+    /// The slots of the Child SAs whose negotiated selectors are wider than those of their connection.
+    exceeding: BTreeSet<SaSlot>,
+    /// The empty slots that still have an entry in the access rule table. A worker gets the
     /// tables without an SA's policy before it removes the SA, and needs the entry until then.
-    removed: BTreeSet<Spi>,
+    removed: BTreeSet<SaSlot>,
     /// The part of each route-based Child SA's selectors that its connection allows.
-    effective: BTreeMap<Spi, Arc<Selectors>>,
+    effective: BTreeMap<SaSlot, Arc<Selectors>>,
     has_unpublished_rules: bool,
 }
 
@@ -121,26 +123,25 @@ impl Access {
         self.has_unpublished_rules
     }
 
-    pub(super) fn is_mapped(&self, spi: Spi) -> bool {
-        self.table.mapping(spi).is_some()
+    pub(super) fn is_mapped(&self, slot: SaSlot) -> bool {
+        self.table.mapping(slot).is_some()
     }
 
     /// Returns a Child SA's selectors on the inside network, unless they are the negotiated ones.
-    fn changed_selectors(&self, spi: Spi) -> Option<&Arc<Selectors>> {
-        self.table.mapping(spi).map(|it| &it.selectors).or_else(|| self.effective.get(&spi))
+    fn changed_selectors(&self, slot: SaSlot) -> Option<&Arc<Selectors>> {
+        self.table.mapping(slot).map(|it| &it.selectors).or_else(|| self.effective.get(&slot))
     }
 
     /// Returns a Child SA's effective traffic selectors, with the addresses translated by its NAT
     /// prefix mappings.
-    pub(super) fn selectors<'a>(&'a self, child: &'a ChildRecord) -> &'a Selectors {
-        self.changed_selectors(child.parameters.inbound_spi)
-            .map_or(&child.parameters.selectors, |it| it)
+    pub(super) fn selectors<'a>(&'a self, child: &'a ChildRecord, slot: SaSlot) -> &'a Selectors {
+        self.changed_selectors(slot).map_or(&child.parameters.selectors, |it| it)
     }
 
     /// Returns a Child SA's traffic selectors after NAT ([`Self::selectors`]) in an `Arc`, as the
     /// security policies store them.
-    pub(super) fn shared_selectors(&self, child: &ChildRecord) -> Arc<Selectors> {
-        match self.changed_selectors(child.parameters.inbound_spi) {
+    pub(super) fn shared_selectors(&self, child: &ChildRecord, slot: SaSlot) -> Arc<Selectors> {
+        match self.changed_selectors(slot) {
             Some(selectors) => Arc::clone(selectors),
             None => Arc::new(child.parameters.selectors.clone()),
         }
@@ -151,33 +152,34 @@ impl Access {
     pub(super) fn update(
         &mut self,
         child: &ChildRecord,
+        slot: SaSlot,
         state: &State,
         routes: &RouteRules,
     ) -> Change {
-        let (spi, name) = (child.parameters.inbound_spi, connection_of(child, state));
+        let name = connection_of(child, state);
         let connection = ConnectionId::of(name);
-        self.table.set_connection(spi, Some(connection));
+        self.table.set_connection(slot, Some(connection));
         let effective = routes.effective(connection, &child.parameters.selectors);
-        let is_changed = effective.as_ref() != self.effective.get(&spi).map(|it| &**it)
+        let is_changed = effective.as_ref() != self.effective.get(&slot).map(|it| &**it)
             && self.table.current(connection).is_some();
         if is_changed {
-            self.effective.remove(&spi);
-            self.effective.extend(effective.map(|it| (spi, Arc::new(it))));
+            self.effective.remove(&slot);
+            self.effective.extend(effective.map(|it| (slot, Arc::new(it))));
         }
-        let change = self.update_exception(child, name, connection);
+        let change = self.update_exception(child, slot, name, connection);
         let change = if is_changed { Change::Mapping } else { change };
         let rules = self.table.current(connection);
-        match rules.map(|rules| rules.selectors.covers(self.selectors(child))) {
+        match rules.map(|rules| rules.selectors.covers(self.selectors(child, slot))) {
             None => {
-                self.orphans.insert(spi);
+                self.orphans.insert(slot);
             }
             Some(true) => {
-                self.orphans.remove(&spi);
-                self.exceeding.remove(&spi);
+                self.orphans.remove(&slot);
+                self.exceeding.remove(&slot);
             }
             Some(false) => {
-                self.orphans.remove(&spi);
-                self.exceeding.insert(spi);
+                self.orphans.remove(&slot);
+                self.exceeding.insert(slot);
                 self.has_unpublished_rules |= !self.table.has_wide_sas();
                 self.table.check_selectors();
             }
@@ -188,14 +190,11 @@ impl Access {
     fn update_exception(
         &mut self,
         child: &ChildRecord,
+        slot: SaSlot,
         name: &str,
         connection: ConnectionId,
     ) -> Change {
-        let spi = child.parameters.inbound_spi;
-        if self.removed.remove(&spi) {
-            self.table.set_exception(spi, None);
-        }
-        let before = self.table.exception(spi);
+        let before = self.table.exception(slot);
         // An SA keeps its entry when it moves back, because its worker may know it under any of its
         // earlier connections.
         let has_moved = before.is_some() || name != child.parameters.connection;
@@ -210,7 +209,7 @@ impl Access {
             Some(rules) if rules.maps.is_empty() && rules.local.is_empty() => None,
             Some(rules) => {
                 let Selectors { local, remote } =
-                    self.effective.get(&spi).map_or(&child.parameters.selectors, |it| it);
+                    self.effective.get(&slot).map_or(&child.parameters.selectors, |it| it);
                 let (local, remote) =
                     (rules.local.inside_selectors(local), mapped_selectors(&rules.maps, remote));
                 let selectors = Arc::new(Selectors { local, remote });
@@ -228,18 +227,18 @@ impl Access {
         } else {
             return Change::Nothing;
         };
-        self.table.set_exception(spi, Some(SaException { connection, mapping }));
+        self.table.set_exception(slot, Some(SaException { connection, mapping }));
         change
     }
 
-    /// Schedules the removal of a deleted Child SA from the access rule table.
-    pub(super) fn remove(&mut self, spi: Spi) {
-        self.orphans.remove(&spi);
-        self.exceeding.remove(&spi);
-        self.effective.remove(&spi);
-        self.table.set_connection(spi, None);
-        if self.table.exception(spi).is_some() {
-            self.removed.insert(spi);
+    /// Schedules the removal of an empty slot from the access rule table.
+    pub(super) fn remove(&mut self, slot: SaSlot) {
+        self.orphans.remove(&slot);
+        self.exceeding.remove(&slot);
+        self.effective.remove(&slot);
+        self.table.set_connection(slot, None);
+        if self.table.exception(slot).is_some() {
+            self.removed.insert(slot);
         }
     }
 
@@ -248,8 +247,8 @@ impl Access {
     pub(super) fn publish(&mut self, has_current_routes: bool) -> AccessTable {
         self.has_unpublished_rules = false;
         let table = self.table.clone();
-        for spi in std::mem::take(&mut self.removed) {
-            self.table.set_exception(spi, None);
+        for slot in std::mem::take(&mut self.removed) {
+            self.table.set_exception(slot, None);
         }
         // This follows the clone, because the last orphans leave the workers after these tables.
         if self.sweep.is_none() && self.orphans.is_empty() && has_current_routes {

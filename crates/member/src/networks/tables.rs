@@ -5,8 +5,11 @@ mod connections;
 mod host;
 mod lingering;
 mod on_link;
+mod policies;
+mod slots;
 
 pub(crate) use connections::ConnectionTables;
+pub(crate) use slots::{Sender, Slots};
 
 use crate::config::{MemberConfig, Traffic};
 use crate::context::Context;
@@ -15,7 +18,7 @@ use crate::limits;
 use crate::liveness::Unresponsive;
 use crate::nat::table::NatKeeper;
 use crate::networks::Networks;
-use crate::networks::access::{Access, connection_of};
+use crate::networks::access::{Access, Change, connection_of};
 use crate::networks::balancing::Balancer;
 use crate::networks::identities::Identities;
 use crate::networks::proxy::Proxied;
@@ -27,31 +30,18 @@ use crate::targets::Targets;
 use crate::targets::retention::Retention;
 use holdfast_cluster::{ChildRecord, IkeSpi, State, TargetId};
 use holdfast_datapath::{
-    Identities as PeerIdentities, IkeSpis, InsideRoutes, Placement, SaRef, Siblings, SpiMap,
-    Tables, Versions, VirtualRouter,
+    Identities as PeerIdentities, IkeSpis, InsideRoutes, Placement, SaRef, SlotMap, Tables,
+    Versions, VirtualRouter,
 };
-use holdfast_ipsec::{AddressRange, Limits, Selectors, Spd, Spi, TrafficSelector};
+use holdfast_ipsec::{AddressRange, Limits, SaSlot, Selectors, Spd, Spi, TrafficSelector};
 use holdfast_maglev::rendezvous;
 use holdfast_packet::{Flow, Nanos, Side};
 use lingering::Lingering;
-use std::cmp::Reverse;
+use policies::{HeldBack, age_of};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::Bound;
 use std::sync::Arc;
-
-/// The bit of a security policy's priority that puts it before those of unresponsive peers.
-const RESPONSIVE: u64 = 1 << 63;
-
-/// A Child SA from a peer's rekey that is not yet used for sending, because the peer may not have
-/// it yet.
-#[derive(Debug, Clone)]
-struct HeldBack {
-    replaces: Spi,
-    sa: SaRef,
-    metric: u8,
-    selectors: Arc<Selectors>,
-}
 
 /// A sweep that reorders the security policies of connections whose routing metric has changed.
 #[derive(Debug)]
@@ -72,17 +62,15 @@ pub(crate) struct TablesKeeper {
     pub(crate) routing: Routing,
     pub(crate) unresponsive: Unresponsive,
     pub(super) machine_routes: Arc<holdfast_datapath::MachineRoutes>,
-    spi_mask: u32,
+    pub(crate) slots: Slots,
+    is_witness: bool,
     /// The [creation rank](age_of) of the newest Child SA that has a security policy.
     newest: u64,
     /// Child SAs created by a peer's rekey. Traffic stays on the old SA until the peer is known to
     /// have the new SA. The list is short, because the peer's next message clears an entry.
     held_back: Vec<HeldBack>,
     lingering: Lingering,
-    /// The traffic selectors of each Child SA, for finding its security policies when it is
-    /// removed.
-    selectors: BTreeMap<Spi, Arc<Selectors>>,
-    peers: SpiMap<u64>,
+    peers: SlotMap<u64>,
     ike_spis: IkeSpis,
     proxied: Proxied,
     identities: Identities,
@@ -92,9 +80,8 @@ pub(crate) struct TablesKeeper {
     /// The Child SAs whose remote traffic selectors cover whole networks. Without such an SA, no
     /// source address check asks which SAs lead to one peer.
     wide: BTreeSet<Spi>,
-    /// The Child SAs of the connections that have the option `per_worker`, each with its
-    /// [age](age_of).
-    spread: BTreeMap<Spi, (u64, SaRef)>,
+    /// The Child SAs of the connections that have the option `per_worker`.
+    spread: BTreeSet<Spi>,
     /// The Child SAs whose security policies may differ from the replicated SA records.
     unreviewed: VecDeque<Spi>,
     /// The SAs that have yet to enter `unreviewed` and `ike_spis` after a snapshot.
@@ -110,28 +97,12 @@ pub(crate) struct TablesKeeper {
     /// Whether a Child SA has come into use since the forwarding tables were last published to the
     /// workers.
     has_unpublished_sas: bool,
-    /// The number of Child SAs that were added since the last publication.
+    /// The number of slots that were filled since the last publication.
     added_sas: u64,
     /// The minimum number of pauses before the next publication, which grows in a wave of new SAs.
     /// It is 0 if packets may be lost until that publication.
     wave_pauses: u64,
     published: Option<Nanos>,
-}
-
-/// Returns the competing Child SA after the gateway and the peer rekeyed at once: the SA in use for
-/// the same traffic and worker as `held`, which the peer is known to have.
-fn competing_sa(
-    held: &HeldBack,
-    in_use: &BTreeMap<Spi, Arc<Selectors>>,
-    state: &State,
-    mask: u32,
-) -> Option<Spi> {
-    let ike = state.child(held.sa.spi)?.ike;
-    let same = |selectors: &Arc<Selectors>| *selectors == held.selectors;
-    state
-        .children_of(ike)
-        .filter(|spi| spi.outbound_worker(mask) == held.sa.worker)
-        .find(|spi| in_use.get(spi).is_some_and(same))
 }
 
 /// Returns the policies that keep packets for this member's own inside addresses out of all
@@ -163,17 +134,17 @@ impl TablesKeeper {
         let mut routing = Routing::default();
         routing.follow(config, 0);
         Self {
-            spread: BTreeMap::new(),
+            spread: BTreeSet::new(),
             policies: own_policies(config),
             machine_routes: Arc::default(),
             routing,
             unresponsive: Unresponsive::default(),
-            spi_mask: config.spi_mask(),
+            slots: Slots::new(config.spi_mask()),
+            is_witness: config.is_witness(),
             newest: 0,
             held_back: Vec::new(),
             lingering: Lingering::default(),
-            selectors: BTreeMap::new(),
-            peers: SpiMap::default(),
+            peers: SlotMap::default(),
             wide: BTreeSet::new(),
             ike_spis: IkeSpis::default(),
             proxied: Proxied::default(),
@@ -212,7 +183,7 @@ impl TablesKeeper {
         if is_admitted {
             self.review_some_access(state, budget);
         }
-        self.nat.follow(config, state, budget);
+        self.nat.follow(config, state, &self.slots, budget);
         self.balancer.follow(config);
         self.dirty = true;
     }
@@ -223,7 +194,7 @@ impl TablesKeeper {
         let mut connections = self.reordering.take().map(|it| it.connections).unwrap_or_default();
         connections.extend(self.configured.to_reorder.iter().cloned());
         for held in &mut self.held_back {
-            if let Some(child) = state.child(held.sa.spi) {
+            if let Some(child) = state.child(held.spi) {
                 held.metric = self.configured.metric(connection_of(child, state));
             }
         }
@@ -238,7 +209,7 @@ impl TablesKeeper {
         budget.spend(batch.len());
         for child in batch.into_iter().filter_map(|spi| state.child(spi)) {
             if connections.contains(connection_of(child, state)) {
-                self.replace_policy(child, state, self.access.shared_selectors(child));
+                self.replace_policy(child, state);
             }
         }
         self.reordering = next.map(|next| Reordering { connections, next });
@@ -292,8 +263,8 @@ impl TablesKeeper {
     /// Returns the SA pairs that protect the same traffic as `sa`, starting with `sa`.
     pub(crate) fn pairs_like(&self, state: &State, sa: SaRef) -> Vec<Spi> {
         let siblings = self.siblings(state);
-        let others = siblings.group_of(sa).iter().map(|sibling| sibling.spi);
-        std::iter::once(sa.spi).chain(others.filter(|spi| *spi != sa.spi)).collect()
+        let others = siblings.group_of(sa).iter().filter(|sibling| **sibling != sa);
+        std::iter::once(&sa).chain(others).filter_map(|it| self.slots.sender(it.slot)).collect()
     }
 
     /// Returns the backend that a new flow would get if all targets were in service, including
@@ -343,52 +314,66 @@ impl TablesKeeper {
         self.dirty = true;
     }
 
+    /// Returns the slot of a recorded Child SA, which it keeps for as long as this member knows it.
+    pub(crate) fn slot_for(&mut self, child: &ChildRecord, state: &State) -> SaSlot {
+        if self.slots.is_outdated(child) {
+            self.forget(child.parameters.inbound_spi);
+        }
+        self.slots.assign(child, state)
+    }
+
     /// Adds a Child SA to the security policies. It is used for sending immediately, unless the
     /// peer may not know it yet. In that case it waits until the SA that it replaces is removed or
-    /// it is [confirmed](Self::confirm).
-    pub(crate) fn add(&mut self, child: &ChildRecord, state: &State, mask: u32) {
+    /// it is [confirmed](Self::confirm). Returns whether this has changed the connection or the mapped
+    /// prefixes of earlier SAs in its slot, in which their own review would then find no change.
+    pub(crate) fn add(&mut self, child: &ChildRecord, state: &State) -> bool {
         // The policy depends on the peer's identity. It is added when the state is unlocked.
         if state.is_locked() {
-            return;
+            return false;
         }
-        let spi = child.parameters.inbound_spi;
-        let sa = SaRef { worker: spi.outbound_worker(mask), spi };
-        self.access.update(child, state, &self.configured.routes);
+        let (spi, slot) = (child.parameters.inbound_spi, self.slot_for(child, state));
+        let change = self.access.update(child, slot, state, &self.configured.routes);
         self.unresponsive.update(spi, child.ike, state);
-        self.review_tunnel(child, state);
-        self.review_proxied(child, state);
-        self.nat.update(child, state);
-        let selectors = self.access.shared_selectors(child);
-        // The peer's first packets on a mapped SA need its mapped selectors, and those on a
-        // route-based SA need its site.
-        if self.access.is_mapped(spi) || self.routing.tunnel_of(spi).is_some() {
-            (self.has_unpublished_sas, self.wave_pauses) = (true, 0);
+        self.review_tunnel(child, slot, state);
+        self.review_proxied(child, slot, state);
+        self.nat.update(child, slot, state);
+        if self.slots.set_selectors(slot, self.access.shared_selectors(child, slot)) {
+            // The peer's first packets on a mapped SA need its mapped selectors, and those on a
+            // route-based SA need its site.
+            if self.access.is_mapped(slot) || self.routing.tunnel_of(spi).is_some() {
+                (self.has_unpublished_sas, self.wave_pauses) = (true, 0);
+            }
+            self.added_sas = self.added_sas.saturating_add(1);
+        }
+        self.note_peer(child, slot, state);
+        let affects_others = change != Change::Nothing && self.slots.sharing_with(spi).len() > 1;
+        if affects_others {
+            self.apply_change(spi, slot, state);
         }
         self.dirty |= self.has_unpublished_sas || self.access.has_unpublished_rules();
-        self.added_sas = self.added_sas.saturating_add(1);
-        let age = age_of(child);
-        self.note_peer(child, &selectors, state);
         let connection = connection_of(child, state);
         if self.configured.per_worker.contains(connection) {
-            self.spread.insert(spi, (age, sa));
+            self.spread.insert(spi);
         }
         let metric = self.configured.metric(connection);
         match child.replaces.filter(|_| !state.is_known_to_peer(child)) {
-            Some(replaces) => self.held_back.push(HeldBack { replaces, sa, metric, selectors }),
-            None => self.install_policy(sa, metric, Some(age), selectors),
+            Some(replaces) => self.held_back.push(HeldBack { replaces, spi, metric }),
+            None => self.install_policy(spi, metric, Some(age_of(child))),
         }
+        affects_others
     }
 
     /// Records the identity behind a Child SA's addresses, and that the Child SAs of its IKE SA lead
     /// to one peer if they are for different networks. All of them get the IKE SA's current SPI,
     /// which a rekey may have changed. For a route-based SA, its site serves both purposes.
-    fn note_peer(&mut self, child: &ChildRecord, selectors: &Arc<Selectors>, state: &State) {
-        if self.routing.tunnel_of(child.parameters.inbound_spi).is_some() {
-            return self.identities.remove(child.parameters.inbound_spi);
-        }
+    fn note_peer(&mut self, child: &ChildRecord, slot: SaSlot, state: &State) {
+        let spi = child.parameters.inbound_spi;
+        let selectors =
+            self.slots.selectors(slot).filter(|_| self.routing.tunnel_of(spi).is_none());
+        let Some(selectors) = selectors else { return self.identities.remove(spi) };
         self.identities.add(child, age_of(child), selectors, state);
         if child.parameters.selectors.has_remote_networks() {
-            self.wide.insert(child.parameters.inbound_spi);
+            self.wide.insert(spi);
         }
         if self.wide.is_empty() {
             return;
@@ -397,70 +382,14 @@ impl TablesKeeper {
         if all().any(|it| it.parameters.selectors != child.parameters.selectors)
             && all().any(|it| it.parameters.selectors.has_remote_networks())
         {
-            all().for_each(|it| self.peers.set(it.parameters.inbound_spi, Some(child.ike.0)));
-        }
-    }
-
-    /// Installs the security policy of a Child SA, ordered by routing metric and age. Without an
-    /// age, the SA takes precedence over all others with that metric.
-    fn install_policy(
-        &mut self,
-        sa: SaRef,
-        metric: u8,
-        age: Option<u64>,
-        selectors: Arc<Selectors>,
-    ) {
-        let age = age.unwrap_or_else(|| self.newest.saturating_add(1));
-        self.newest = self.newest.max(age);
-        self.insert_policy(place(metric, age), selectors, sa);
-        (self.dirty, self.has_unpublished_sas) = (true, true);
-    }
-
-    fn insert_policy(&mut self, place: u64, selectors: Arc<Selectors>, sa: SaRef) {
-        let place = if self.unresponsive.contains(sa.spi) { place } else { place | RESPONSIVE };
-        if !self.routing.add_sender(place, &selectors, sa) {
-            self.policies.insert_with_priority(place, Arc::clone(&selectors), sa);
-        }
-        self.selectors.insert(sa.spi, selectors);
-    }
-
-    /// Stops sending on a Child SA, and returns whether it was in use.
-    fn remove_policy(&mut self, spi: Spi) -> bool {
-        let Some(selectors) = self.selectors.remove(&spi) else { return false };
-        self.policies.remove(&selectors, |sa| sa.spi == spi);
-        self.routing.remove_sender(spi);
-        true
-    }
-
-    /// Starts sending on a new Child SA that was held back after a rekey, because the peer has now
-    /// used it.
-    pub(crate) fn confirm(&mut self, spi: Spi) {
-        self.use_held_back(|held| held.sa.spi == spi);
-    }
-
-    /// Starts sending on the Child SA that replaces the Child SA `old`, which can no longer send.
-    pub(crate) fn release(&mut self, old: Spi) {
-        self.use_held_back(|held| held.replaces == old);
-        self.wave_pauses = 0;
-    }
-
-    fn use_held_back(&mut self, which: impl Fn(&HeldBack) -> bool) {
-        for held in self.held_back.extract_if(.., |held| which(held)).collect::<Vec<_>>() {
-            self.install_policy(held.sa, held.metric, None, held.selectors);
+            let slots = all().filter_map(|it| self.slots.of(it.parameters.inbound_spi));
+            slots.for_each(|slot| self.peers.set(slot, Some(child.ike.0)));
         }
     }
 
     /// Removes Child SAs from the security policies.
-    pub(crate) fn remove(&mut self, gone: &BTreeSet<Spi>, state: &State, mask: u32) {
-        self.held_back.retain(|held| !gone.contains(&held.sa.spi));
-        for held in &mut self.held_back {
-            if gone.contains(&held.replaces)
-                && let Some(competing_sa) = competing_sa(held, &self.selectors, state, mask)
-            {
-                held.replaces = competing_sa;
-            }
-        }
-        self.use_held_back(|held| gone.contains(&held.replaces));
+    pub(crate) fn remove(&mut self, gone: &BTreeSet<Spi>) {
+        self.release_successors(gone);
         for spi in gone {
             if self.is_lingering(*spi) {
                 self.remove_policy(*spi);
@@ -468,7 +397,6 @@ impl TablesKeeper {
                 self.forget(*spi);
             }
         }
-        self.dirty = true;
     }
 
     fn forget(&mut self, spi: Spi) {
@@ -476,44 +404,26 @@ impl TablesKeeper {
         self.spread.remove(&spi);
         self.lingering.forget(spi);
         self.wide.remove(&spi);
-        self.proxied.set(spi, Vec::new());
-        self.peers.set(spi, None);
+        self.dirty |= self.proxied.set(spi, Vec::new());
         self.identities.remove(spi);
-        self.access.remove(spi);
         self.nat.remove(spi);
         self.unresponsive.remove(spi);
         self.routing.remove(spi);
-    }
-
-    /// Returns the groups of Child SAs that protect the same traffic of the same peer on different
-    /// workers. Each group has the newest SA of each worker.
-    fn siblings(&self, state: &State) -> Siblings {
-        let mut families: BTreeMap<IkeSpi, Vec<(&Selectors, Vec<SaRef>)>> = BTreeMap::new();
-        let mut spread: Vec<&(u64, SaRef)> = self.spread.values().collect();
-        spread.sort_unstable_by_key(|(order, _)| Reverse(*order));
-        for (_, sa) in spread {
-            // An SA that is held back has no selectors here yet.
-            let Some((selectors, child)) = self.selectors.get(&sa.spi).zip(state.child(sa.spi))
-            else {
-                continue;
-            };
-            let of_peer = families.entry(child.ike).or_default();
-            match of_peer.iter_mut().find(|(known, _)| *known == &**selectors) {
-                Some((_, family)) if family.iter().any(|other| other.worker == sa.worker) => {}
-                Some((_, family)) => family.push(*sa),
-                None => of_peer.push((selectors, vec![*sa])),
-            }
+        let Some(slot) = self.slots.release(spi) else { return };
+        self.peers.set(slot, None);
+        self.access.remove(slot);
+        self.nat.set_translation(slot, None);
+        self.routing.vacate(slot);
+        self.dirty = true;
+        if self.is_witness {
+            self.slots.recycle();
         }
-        let mut siblings = Siblings::default();
-        let families = families.into_values().flatten().map(|(_, family)| family);
-        families.filter(|family| family.len() > 1).for_each(|family| siblings.insert(family));
-        siblings
     }
 
     /// Schedules the security policies of all old and new SAs to be rebuilt after the replicated
     /// state was replaced.
     fn reload(&mut self, state: &State) {
-        std::mem::take(&mut self.held_back).into_iter().for_each(|held| self.forget(held.sa.spi));
+        std::mem::take(&mut self.held_back).into_iter().for_each(|held| self.forget(held.spi));
         self.routing.reload();
         self.nat.reload(state);
         self.balancer.reload();
@@ -524,7 +434,7 @@ impl TablesKeeper {
 
     fn list_some(&mut self, state: &State) {
         let children = |last| state.children_after(last).map(|it| it.parameters.inbound_spi);
-        self.unreviewed.extend(self.unlisted.0.next_batch(&self.selectors, children).concat());
+        self.unreviewed.extend(self.unlisted.0.next_batch(self.slots.pairs(), children).concat());
         let ike_sas = |last| state.ike_sas_after(last).map(|(spi, _)| spi);
         for spi in self.unlisted.1.next_batch(&BTreeMap::<_, ()>::new(), ike_sas).concat() {
             self.ike_spis.set(spi.0, true);
@@ -558,37 +468,35 @@ impl TablesKeeper {
         let dirty = self.dirty;
         self.list_some(state);
         budget.spend(self.unreviewed.len().min(limits::REVIEW_POLICIES_PER_ROUND));
-        self.review(limits::REVIEW_POLICIES_PER_ROUND, state, self.spi_mask);
+        self.review(limits::REVIEW_POLICIES_PER_ROUND, state);
         self.dirty = dirty || self.is_complete();
     }
 
     /// Rebuilds all outdated security policies from the replicated SA records at once instead of in
     /// batches, because they are needed now.
-    pub(crate) fn reload_rest(&mut self, state: &State, mask: u32) {
+    pub(crate) fn reload_rest(&mut self, state: &State) {
         while !self.is_listed() {
             self.list_some(state);
             self.dirty = true;
         }
-        self.review(usize::MAX, state, mask);
+        self.review(usize::MAX, state);
     }
 
-    fn review(&mut self, most: usize, state: &State, mask: u32) {
+    fn review(&mut self, most: usize, state: &State) {
         let count = self.unreviewed.len().min(most);
         for spi in self.unreviewed.drain(..count).collect::<Vec<_>>() {
-            let child = state.child(spi);
-            self.review_access(spi, state);
-            let known = self.selectors.get(&spi);
-            let stands = child.zip(known);
-            let stands =
-                stands.is_some_and(|(child, known)| *self.access.selectors(child) == **known);
-            if stands || self.held_back.iter().any(|held| held.sa.spi == spi) {
+            let Some(child) = state.child(spi) else {
+                self.forget(spi);
                 continue;
-            }
-            self.dirty |= self.remove_policy(spi);
-            self.spread.remove(&spi);
-            match child {
-                Some(child) => self.add(child, state, mask),
-                None => self.forget(spi),
+            };
+            let slot = self.slot_for(child, state);
+            self.review_access(spi, state);
+            let known = self.slots.selectors(slot).filter(|_| self.slots.may_send(spi));
+            let stands = known.is_some_and(|known| *self.access.selectors(child, slot) == **known);
+            if !stands && self.held_back.iter().all(|held| held.spi != spi) {
+                self.remove_policy(spi);
+                self.spread.remove(&spi);
+                self.add(child, state);
             }
         }
     }
@@ -599,10 +507,14 @@ impl TablesKeeper {
         self.dirty |= self.routing.advance(now, cx.replica.state(), &mut cx.budget, are_classified);
     }
 
-    /// Returns whether the forwarding tables published to the workers include every Child SA that
-    /// should be used for sending.
-    pub(crate) const fn published_all_active_sas(&self) -> bool {
-        !self.has_unpublished_sas
+    /// Returns whether the workers have been told about every Child SA that should be used for sending.
+    pub(crate) fn published_all_active_sas(&self) -> bool {
+        !self.has_unpublished_sas && !self.slots.has_new_senders()
+    }
+
+    /// Returns whether the workers' tables may still lead to a deleted Child SA.
+    pub(crate) const fn are_outdated(&self) -> bool {
+        self.dirty
     }
 
     /// Returns whether the forwarding tables have been published to the workers at least once.
@@ -621,7 +533,7 @@ impl TablesKeeper {
         let pause = |published: Nanos| published.plus_ms(pause_ms);
         let changed = (self.dirty || self.nat.is_changed()).then_some(Nanos::ZERO);
         let earliest = self.published.map_or(Nanos::ZERO, pause);
-        let changed = changed.or(self.lingering.due()).map(|due| due.max(earliest));
+        let changed = changed.map(|due| due.max(earliest));
         let ends = self.balancer.timers();
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }
@@ -715,24 +627,4 @@ impl Subscriber for TablesKeeper {
     fn on_state_replaced(&mut self, cx: &mut Context, _: Nanos) {
         self.reload(cx.replica.state());
     }
-}
-
-/// Returns a Child SA's rank in creation order, which is the same on every member. SAs from the
-/// snapshot of an earlier release have no recorded order and rank as the oldest.
-fn age_of(child: &ChildRecord) -> u64 {
-    // The number of distinct ranks within one log entry, which is more than a peer can have SAs.
-    const IN_ENTRY_MAX: u64 = (1 << 12) - 1;
-    let (entry, in_entry) = (child.order >> 16, child.order & u64::from(u16::MAX));
-    match child.order {
-        0 => child.parameters.inbound_spi.get().into(),
-        // Leave gaps for SAs that come into use later than they were created.
-        _ => (1 << u32::BITS) + (entry << 16 | in_entry.min(IN_ENTRY_MAX) << 4),
-    }
-}
-
-/// Returns a security policy's priority among those for the same addresses: by metric, then by age.
-/// The age field has room for 2^39 log entries.
-const fn place(metric: u8, age: u64) -> u64 {
-    const AGES: u64 = (1 << 55) - 1;
-    ((u8::MAX - metric) as u64) << 55 | if age < AGES { age } else { AGES }
 }

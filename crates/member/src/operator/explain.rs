@@ -151,7 +151,7 @@ impl PendingExplanation {
     fn conclusion(&self, mask: u32) -> Option<(u32, Explanation)> {
         // A worker still has the flows of an SA that has moved away at a rekey.
         let knowing = self.answers.iter().find(|(worker, answer)| {
-            answer.known.is_some() && answer.sa.is_none_or(|sa| sa.spi.worker(mask) == **worker)
+            answer.known.is_some() && answer.sa.is_none_or(|sa| sa.inbound_worker(mask) == **worker)
         });
         let first = self.workers.first().filter(|_| self.answers.len() == self.workers.len());
         let (worker, answer) = knowing.or_else(|| self.answers.get_key_value(first?))?;
@@ -267,7 +267,8 @@ impl Member {
         };
         let PendingExplanation { operator, flow, ports_known, length, .. } = asked.swap_remove(at);
         let readiness = self.succession.readiness(&self.cx, now).of_sas();
-        let record = explanation.sa.and_then(|sa| self.cx.replica.state().child(sa.spi));
+        let spi = explanation.sa.and_then(|sa| self.tables.slots.sender(sa.slot));
+        let record = spi.and_then(|spi| self.cx.replica.state().child(spi));
         let child = record.map(|child| child_sa(&self.cx, &self.sas, child, &readiness));
         let targets = self.target_replies(now);
         let find = |id: u64| self.as_backend(&targets, TargetId(id));
@@ -287,13 +288,14 @@ impl Member {
                 Translation::of_source(it, source, config.traffic.as_ref()?.nat_addresses())
             });
         let onward = explanation.onward.and_then(|sa| {
+            let spi = self.tables.slots.sender(sa.slot)?;
             let child =
-                child_sa(&self.cx, &self.sas, self.cx.replica.state().child(sa.spi)?, &readiness);
-            Some((child, self.route_step(destination, Some(sa.spi))))
+                child_sa(&self.cx, &self.sas, self.cx.replica.state().child(spi)?, &readiness);
+            Some((child, self.route_step(destination, Some(spi))))
         });
         let findings = Findings {
             kernel: config.traffic.as_ref().and_then(|it| it.own.host_address()),
-            route: self.route_step(source, explanation.sa.map(|sa| sa.spi)),
+            route: self.route_step(source, spi),
             onward,
             map_local: connection
                 .and_then(|it| Translation::of_local(it, destination))

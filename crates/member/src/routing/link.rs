@@ -4,7 +4,7 @@ use super::{Routing, TunnelId};
 use crate::context::Context;
 use crate::member::Member;
 use crate::networks::frames::parse_ip;
-use holdfast_datapath::{SaRef, WorkerCommand};
+use holdfast_datapath::WorkerCommand;
 use holdfast_ike::Link;
 use holdfast_ipsec::{Spi, TrafficSelector};
 use holdfast_packet::{Nanos, checksum, frame, icmp, icmpv6, ipv4, ipv6};
@@ -52,13 +52,14 @@ impl Routing {
     pub(crate) fn send(&self, cx: &mut Context, id: TunnelId, packet: Vec<u8>) -> bool {
         let Some((source, destination, ..)) = parse_ip(&packet) else { return false };
         let has = |all: &[TrafficSelector], own| all.iter().any(|it| it.addresses.contains(own));
-        let covers = |sa: &SaRef| {
-            let negotiated = cx.replica.state().child(sa.spi).map(|it| &it.parameters.selectors);
+        let covers = |spi: &Spi| {
+            let negotiated = cx.replica.state().child(*spi).map(|it| &it.parameters.selectors);
             negotiated.is_some_and(|it| has(&it.local, source) && has(&it.remote, destination))
         };
-        let senders = self.tunnels.get(&id).into_iter().flat_map(|it| it.senders.values().rev());
-        let Some(sa) = senders.map(|(sa, _)| *sa).find(covers) else { return false };
-        cx.out.command(sa.worker, WorkerCommand::Encrypt { id: sa.spi, packet: packet.into() });
+        let senders = self.tunnels.get(&id).into_iter().flat_map(|it| it.senders.keys().rev());
+        let Some(id) = senders.map(|(_, spi)| *spi).find(covers) else { return false };
+        let worker = id.outbound_worker(cx.config.spi_mask());
+        cx.out.command(worker, WorkerCommand::Encrypt { id, packet: packet.into() });
         true
     }
 }

@@ -46,7 +46,12 @@ impl Fixture {
             Routing { rules, exports: Some(Exports::default()), ..Routing::default() };
         routing.reload();
         let ids = state.children().filter_map(|it| {
-            routing.classify(it, ConnectionId::of(&it.parameters.connection), &state);
+            routing.classify(
+                it,
+                it.parameters.inbound_spi.into(),
+                ConnectionId::of(&it.parameters.connection),
+                &state,
+            );
             routing.tunnel_of(it.parameters.inbound_spi)
         });
         let mut fixture = Self { ids: ids.collect(), routing, state };
@@ -156,7 +161,7 @@ fn large_table_loads_in_bounded_rounds_and_delays_neither_other_tunnels_nor_reke
     fixture.update(0, vec![prefixes[5]], None);
     let mut new = fixture.state.children().next().unwrap().clone();
     let old = std::mem::replace(&mut new.parameters, Arc::new(child(9))).inbound_spi;
-    fixture.routing.classify(&new, ConnectionId::of("0"), &fixture.state);
+    fixture.routing.classify(&new, old.into(), ConnectionId::of("0"), &fixture.state);
     fixture.routing.remove(old);
     assert_eq!(fixture.run(usize::MAX), 1);
     assert_eq!([4, 5].map(|it| fixture.best(prefixes[it].addr())), [Some(0), None]);

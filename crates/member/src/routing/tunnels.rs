@@ -10,11 +10,12 @@ use super::Routing;
 use super::prefixes::range_of;
 use super::rules::Routed;
 use crate::liveness::is_unresponsive;
+use crate::networks::tables::Sender;
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_crypto::PrfAlgorithm;
 use holdfast_datapath::{SaRef, SaTunnel};
 use holdfast_ike::{IkeSpi, Link, full_identity_of};
-use holdfast_ipsec::{AddressRange, ConnectionId, Selectors, Spi};
+use holdfast_ipsec::{AddressRange, ConnectionId, SaSlot, Selectors, Spi};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -52,12 +53,12 @@ pub(crate) struct Tunnel {
     pub(super) site: u64,
     /// See [`Routed::claimant_of`].
     pub(super) claimant: u64,
-    pub(super) children: BTreeSet<Spi>,
+    pub(super) children: BTreeMap<Spi, SaSlot>,
     /// The Child SAs whose peer is not [unresponsive](crate::liveness).
     responsive: BTreeSet<Spi>,
     /// The Child SAs whose selectors let the BGP session pass.
     with_link: BTreeSet<Spi>,
-    /// The Child SAs that may send, with their effective selectors, in ascending order of priority.
+    /// The sender of each slot, with its effective selectors, in ascending order of priority.
     pub(super) senders: BTreeMap<(u64, Spi), (SaRef, Arc<Selectors>)>,
 }
 
@@ -98,16 +99,18 @@ impl Routing {
     }
 
     /// Puts a Child SA into the tunnel that it belongs to now, if any. Returns whether its tunnel or
-    /// site has changed, in which case it must be [added as a sender](Self::add_sender) again.
+    /// site has changed, in which case it must be [added as a sender](Self::replace_sender) again.
     pub(crate) fn classify(
         &mut self,
         child: &ChildRecord,
+        slot: SaSlot,
         connection: ConnectionId,
         state: &State,
     ) -> bool {
         let spi = child.parameters.inbound_spi;
         let rules = Arc::clone(&self.rules);
         let Some(routed) = rules.get(connection) else {
+            self.vacate(slot);
             return self.leave(spi);
         };
         let identity = state
@@ -127,17 +130,20 @@ impl Routing {
             connection_id: routed.id,
             site,
             claimant,
-            children: BTreeSet::new(),
+            children: BTreeMap::new(),
             responsive: BTreeSet::new(),
             with_link: BTreeSet::new(),
             senders: BTreeMap::new(),
         });
-        let is_changed =
-            tunnel.children.insert(spi) || (tunnel.site, tunnel.claimant) != (site, claimant);
-        if is_changed {
+        let is_new_slot = tunnel.children.values().all(|other| *other != slot);
+        let has_moved = (tunnel.site, tunnel.claimant) != (site, claimant);
+        let is_changed = tunnel.children.insert(spi, slot).is_none() || has_moved;
+        if is_new_slot || has_moved {
             (tunnel.site, tunnel.claimant) = (site, claimant);
-            for spi in &tunnel.children {
-                self.fib.table.set_sa(*spi, Some(SaTunnel { site, tunnel: id.0 }));
+            let affected =
+                |other: &Spi| *other == spi || has_moved && state.child(*other).is_some();
+            for (_, slot) in tunnel.children.iter().filter(|(other, _)| affected(other)) {
+                self.fib.table.set_sa(*slot, Some(SaTunnel { site, tunnel: id.0 }));
             }
             self.fib.on_tunnel_changed(id);
         }
@@ -170,14 +176,22 @@ impl Routing {
         self.set_exported(spi, Vec::new());
     }
 
+    /// Takes a slot out of the workers' table of tunnels.
+    pub(crate) fn vacate(&mut self, slot: SaSlot) {
+        self.fib.table.set_sa(slot, None);
+    }
+
     /// Takes a Child SA out of its tunnel, and returns whether it had one.
     fn leave(&mut self, spi: Spi) -> bool {
-        self.remove_sender(spi);
         let Some(id) = self.tunnel_of.remove(&spi) else { return false };
-        self.fib.table.set_sa(spi, None);
+        if let Some(tunnel) = self.tunnels.get_mut(&id)
+            && tunnel.senders.extract_if(.., |(_, other), _| *other == spi).count() > 0
+        {
+            self.fib.on_tunnel_changed(id);
+        }
         self.set_state(id, spi, false, false);
         if let Some(tunnel) = self.tunnels.get_mut(&id)
-            && tunnel.children.remove(&spi)
+            && tunnel.children.remove(&spi).is_some()
             && tunnel.children.is_empty()
         {
             self.tunnels.remove(&id);
@@ -192,26 +206,23 @@ impl Routing {
         self.on_session_replaced(id);
     }
 
-    /// Lets a Child SA send its tunnel's traffic. Returns false if the SA is policy-based.
-    pub(crate) fn add_sender(
-        &mut self,
-        priority: u64,
-        selectors: &Arc<Selectors>,
-        sa: SaRef,
-    ) -> bool {
-        let senders = self.changed_tunnel_of(sa.spi).map(|it| &mut it.senders);
-        senders.map(|it| it.insert((priority, sa.spi), (sa, Arc::clone(selectors)))).is_some()
-    }
-
-    pub(crate) fn remove_sender(&mut self, spi: Spi) {
-        if let Some(tunnel) = self.changed_tunnel_of(spi) {
-            tunnel.senders.retain(|(_, other), _| *other != spi);
+    /// Replaces the sender of a slot in its tunnel, unless it is policy-based. Returns whether the
+    /// tunnel's paths have changed.
+    pub(crate) fn replace_sender(&mut self, old: Option<&Sender>, new: Option<&Sender>) -> bool {
+        let [from, to] = [old, new].map(|sender| self.tunnel_of(sender?.spi));
+        let mut is_changed = false;
+        for id in from.into_iter().chain(to.filter(|_| to != from)) {
+            let Some(Tunnel { senders, .. }) = self.tunnels.get_mut(&id) else { continue };
+            let before: Vec<_> = senders.values().cloned().collect();
+            old.inspect(|it| _ = senders.remove(&(it.priority, it.spi)));
+            if let Some(it) = new.filter(|_| to == Some(id)) {
+                senders.insert((it.priority, it.spi), (it.sa, Arc::clone(&it.selectors)));
+            }
+            if !senders.values().eq(&before) {
+                self.fib.on_tunnel_changed(id);
+                is_changed = true;
+            }
         }
-    }
-
-    fn changed_tunnel_of(&mut self, spi: Spi) -> Option<&mut Tunnel> {
-        let id = self.tunnel_of(spi)?;
-        self.fib.on_tunnel_changed(id);
-        self.tunnels.get_mut(&id)
+        is_changed
     }
 }

@@ -96,7 +96,7 @@ impl Routing {
     pub(crate) fn take_refusal(&mut self, state: &State) -> Option<RefusedPeer> {
         let (id, (prefix, holder)) = self.waiting.pop_first()?;
         let tunnel = self.tunnels.get(&id)?;
-        let child = tunnel.children.iter().find_map(|spi| state.child(*spi))?;
+        let child = tunnel.children.keys().find_map(|spi| state.child(*spi))?;
         let holder = match self.rules.of_static(holder) {
             Some(routed) => &*routed.name,
             None => &self.tunnels.get(&holder)?.identity,

@@ -14,8 +14,8 @@ use crate::scheduler::Walk;
 use holdfast_cluster::{ChildRecord, Mutation, State, mutated, small};
 use holdfast_datapath::{Allowance, WorkerCommand};
 use holdfast_ipsec::{
-    ConnectionId, FULL_SIZE_KEY_PAIRS_MAX, InboundSa, Limits, OutboundSa, SaId, SequenceRange, Spi,
-    TrafficSelector,
+    ConnectionId, FULL_SIZE_KEY_PAIRS_MAX, InboundSa, Limits, OutboundSa, SaId, SaSlot,
+    SequenceRange, Spi, TrafficSelector,
 };
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,6 +34,7 @@ const URGENT_PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD
 #[derive(Debug)]
 struct Pair {
     id: SaId,
+    slot: SaSlot,
     /// The rate limits that the pair has on the workers.
     limits: Option<Limits>,
     /// A recent mark, for display.
@@ -116,7 +117,7 @@ impl Installed {
 
     /// Installs the next batch if it is due, and returns whether all pairs are installed. A member
     /// that is taking over works faster.
-    pub(crate) fn step(&mut self, cx: &mut Context, tables: &TablesKeeper, now: Nanos) -> bool {
+    pub(crate) fn step(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) -> bool {
         let is_urgent = cx.ownership.claim().is_some();
         let (most, pause) = match is_urgent {
             true => {
@@ -148,7 +149,7 @@ impl Installed {
     pub(crate) fn install(
         &mut self,
         cx: &mut Context,
-        tables: &TablesKeeper,
+        tables: &mut TablesKeeper,
         child: &ChildRecord,
         allowance: Option<Allowance>,
     ) {
@@ -166,6 +167,9 @@ impl Installed {
             inbound.compact_key();
             outbound.compact_key();
         }
+        let slot = tables.slot_for(child, state);
+        inbound.set_slot(slot);
+        outbound.set_slot(slot);
         outbound.set_reserve(child.outbound_reserve);
         let connection = connection_of(child, state);
         let limits = tables.limits(connection);
@@ -178,7 +182,7 @@ impl Installed {
             inbound.set_connection(ConnectionId::of(connection));
         }
         self.leaving.remove(&spi);
-        self.pairs.insert(spi, Pair { id: inbound.id(), limits, mark: self.mark(spi) });
+        self.pairs.insert(spi, Pair { id: inbound.id(), slot, limits, mark: self.mark(spi) });
         let mask = cx.config.spi_mask();
         cx.out.command(spi.worker(mask), WorkerCommand::InstallInbound(inbound));
         cx.out.command(
@@ -187,6 +191,19 @@ impl Installed {
         );
         if let Some(allowance) = allowance {
             cx.out.command(spi.worker(mask), WorkerCommand::Allow(spi, allowance));
+        }
+        if tables.slots.sender(slot) == Some(spi) {
+            self.activate(cx, tables, spi);
+        }
+    }
+
+    /// Lets a pair carry the traffic of its slot, if it is installed there. After a snapshot, the
+    /// workers may have it in an earlier slot, whose index belongs to another SA by now.
+    pub(crate) fn activate(&self, cx: &mut Context, tables: &TablesKeeper, spi: Spi) {
+        let is_current =
+            self.pairs.get(&spi).is_some_and(|it| tables.slots.of(spi) == Some(it.slot));
+        for worker in spi.workers(cx.config.spi_mask()).filter(|_| is_current) {
+            cx.out.command(worker, WorkerCommand::Activate(spi));
         }
     }
 

@@ -78,7 +78,7 @@ pub(super) fn timers(tasks: &mut impl Tasks) {
     tasks.watch(
         Always,
         |m| m.sas.installation_due(),
-        |m, now| m.sas.install_some(&mut m.cx, &m.tables, now),
+        |m, now| m.sas.install_some(&mut m.cx, &mut m.tables, now),
     );
     tasks.walk(
         Walk::Policies,
@@ -160,7 +160,7 @@ pub(super) fn round(tasks: &mut impl Tasks, is_first: bool) {
         Walk::Nat,
         Always,
         |m| m.tables.nat.review_due(),
-        |m, now| m.tables.nat.review_some(&mut m.cx, now),
+        |m, now| m.tables.nat.review_some(&mut m.cx, &m.tables.slots, now),
     );
     tasks.watch(Always, |m| m.nat.due(&m.cx), Member::advance_nat);
     tasks.watch(Always, never, Member::wake_bgp);
@@ -184,6 +184,7 @@ pub(super) fn closing(tasks: &mut impl Tasks) {
         |m| m.targets.due(),
         |m, now| m.targets.announce_owner(&mut m.cx, &mut m.tables, now),
     );
+    tasks.timer(Full, Member::sa_changes_due, Member::change_sas);
     tasks.timer(Full, |m| m.tables.due(), Member::publish);
     tasks.watch(Always, never, |m, now| m.targets.observe_sas(&m.cx, now));
     tasks.watch(

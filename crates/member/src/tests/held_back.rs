@@ -5,10 +5,11 @@ use super::*;
 use crate::networks::tables::TablesKeeper;
 use holdfast_cluster::{ChildRecord, Command, State, StateChange, UnknownFields};
 use holdfast_ipsec::{ChildSaParameters, Spi};
-use holdfast_packet::{Flow, FlowKey};
+use holdfast_packet::FlowKey;
 
 /// A test fixture with the security policies and replicated SA records of one IPsec peer.
 struct Fixture {
+    member: Member,
     tables: TablesKeeper,
     state: State,
     child: ChildRecord,
@@ -21,8 +22,8 @@ impl Fixture {
         let state = member.state().clone();
         let child = state.children().next().unwrap().clone();
         let mut tables = TablesKeeper::new(&member.cx.config);
-        tables.add(&child, &state, 0);
-        Self { tables, owner: state.owner().unwrap(), state, child }
+        tables.add(&child, &state);
+        Self { member, tables, owner: state.owner().unwrap(), state, child }
     }
 
     fn change(&mut self, change: StateChange) {
@@ -32,18 +33,28 @@ impl Fixture {
 
     fn add(&mut self, spi: u32, replaces: Option<Spi>) -> Spi {
         let inbound_spi = Spi::new(spi).unwrap();
-        let parameters = ChildSaParameters { inbound_spi, ..(*self.child.parameters).clone() };
-        let (ike, later) = (self.child.ike, UnknownFields::NONE);
+        self.put(ChildSaParameters { inbound_spi, ..(*self.child.parameters).clone() }, replaces)
+    }
+
+    fn put(&mut self, parameters: ChildSaParameters, replaces: Option<Spi>) -> Spi {
+        let (inbound_spi, ike, later) =
+            (parameters.inbound_spi, self.child.ike, UnknownFields::NONE);
         let parameters = Box::new(parameters);
         self.change(StateChange::PutChildSa { ike, parameters, replaces, unknown_fields: later });
         let child = self.state.child(inbound_spi).unwrap().clone();
-        self.tables.add(&child, &self.state, 0);
+        self.tables.add(&child, &self.state);
         inbound_spi
     }
 
     fn remove(&mut self, inbound_spi: Spi) {
         self.change(StateChange::DeleteChildSa { inbound_spi, expected_owner: None });
-        self.tables.remove(&BTreeSet::from([inbound_spi]), &self.state, 0);
+        self.tables.remove(&BTreeSet::from([inbound_spi]));
+    }
+
+    fn publish(&mut self) {
+        let Member { cx, networks, succession, targets, .. } = &self.member;
+        self.tables.publish(cx, networks, succession, targets, Nanos::ZERO, 0).unwrap();
+        self.tables.slots.recycle();
     }
 
     /// Returns the outbound SA that carries the load-balanced service's replies to the test peer.
@@ -55,7 +66,7 @@ impl Fixture {
         };
         let (src, dst) = (first(&selectors.local), first(&selectors.remote));
         let flow = FlowKey { src, dst, protocol: 6, src_port: 443, dst_port: 40_000 };
-        self.tables.policy(&Flow::V4(flow)).unwrap().spi
+        sender_of(&self.tables, flow)
     }
 }
 
@@ -107,26 +118,71 @@ fn newest_sa_wins_among_equal_selectors_after_restoring_a_snapshot() {
     let service = Ipv4Addr::new(198, 51, 100, 100);
     let client = Ipv4Addr::from_bits(0x0a00_0007);
     let answer = FlowKey { src: service, dst: client, protocol: 17, src_port: 7, dst_port: 7 };
-    let used = member.tables.policy(&Flow::V4(answer)).unwrap();
-    assert_eq!(used.spi.get(), 5_000);
+    assert_eq!(sender_of(&member.tables, answer).get(), 5_000);
 }
 
 #[test]
-fn tables_are_published_less_often_in_a_wave_of_rekeys_unless_an_sa_cannot_send() {
-    let (mut fixture, member) = (Fixture::new(), member_with([child(0)]));
+fn tables_are_published_less_often_in_a_wave_of_new_tunnels_unless_an_sa_cannot_send() {
+    let mut fixture = Fixture::new();
     let old = fixture.child.parameters.inbound_spi;
-    let pause_ms = |tables: &mut TablesKeeper| {
-        let Member { cx, networks, succession, targets, .. } = &member;
-        tables.publish(cx, networks, succession, targets, Nanos::ZERO, 0).unwrap();
-        tables.mark_changed();
-        tables.due().unwrap().ms()
+    let pause_ms = |fixture: &mut Fixture| {
+        fixture.publish();
+        fixture.tables.mark_changed();
+        fixture.tables.due().unwrap().ms()
     };
-    assert_eq!(pause_ms(&mut fixture.tables), 2);
-    for spi in 0x7000..0x700a {
-        fixture.add(spi, Some(old));
+    assert_eq!(pause_ms(&mut fixture), 2);
+    for number in 1..=10 {
+        fixture.put(child(number), None);
     }
-    assert_eq!(pause_ms(&mut fixture.tables), 16);
+    assert_eq!(pause_ms(&mut fixture), 16);
     fixture.tables.release(old);
     assert_eq!(fixture.tables.due(), Some(Nanos::from_ms(2)));
-    assert_eq!(pause_ms(&mut fixture.tables), 2);
+    assert_eq!(pause_ms(&mut fixture), 2);
+}
+
+#[test]
+fn rekey_needs_new_tables_only_if_it_changes_the_worker_or_another_sa_competes() {
+    let mut fixture = Fixture::new();
+    let mut old = fixture.child.parameters.inbound_spi;
+    let (same, other) = (old.get() + 0x100, old.get() + 0x101);
+    let mut rekey = |fixture: &mut Fixture, spi| {
+        fixture.publish();
+        let new = fixture.add(spi, Some(old));
+        fixture.remove(std::mem::replace(&mut old, new));
+        assert_eq!(fixture.outbound_sa(), new);
+        assert!(fixture.tables.slots.take_new_senders().contains(&new));
+        fixture.tables.are_outdated()
+    };
+    assert!(!rekey(&mut fixture, same));
+    assert!(rekey(&mut fixture, other));
+    assert!(!rekey(&mut fixture, other + 2));
+    fixture.add(same + 4, None);
+    assert!(rekey(&mut fixture, other + 4));
+}
+
+#[test]
+fn index_of_a_slot_is_used_again_only_after_tables_without_it_were_published() {
+    let mut fixture = Fixture::new();
+    let old = fixture.child.parameters.inbound_spi;
+    let first = fixture.tables.slots.of(old).unwrap();
+    fixture.remove(old);
+    let early = fixture.put(child(1), None);
+    assert_ne!(fixture.tables.slots.of(early).unwrap().index(), first.index());
+    fixture.publish();
+    let late = fixture.put(child(2), None);
+    assert_eq!(fixture.tables.slots.of(late), Some(first.next()));
+}
+
+#[test]
+fn sa_from_a_snapshot_does_not_inherit_the_slot_of_an_earlier_sa_with_its_spi() {
+    let mut fixture = Fixture::new();
+    let old = fixture.child.parameters.inbound_spi;
+    let twin = fixture.add(old.get() + 2, None);
+    let shared = fixture.tables.slots.of(twin);
+    assert_eq!(fixture.tables.slots.of(old), shared);
+    let parameters = ChildSaParameters { inbound_spi: old, ..child(1) }.into();
+    let mut later = fixture.child.clone();
+    (later.parameters, later.order) = (parameters, u64::MAX);
+    assert_ne!(Some(fixture.tables.slot_for(&later, &fixture.state)), shared);
+    assert_eq!(fixture.outbound_sa(), twin);
 }

@@ -60,7 +60,7 @@ fn child_sa_moved_to_another_connection_is_prioritized_by_that_connections_metri
     // With equal metrics, the newer SA carries the traffic.
     for (connection, used) in [("backup", FIRST_SPI), ("peers", FIRST_SPI + 1)] {
         let sa = move_to(&mut member, &mut state, IkeSpi(2), connection);
-        assert_eq!(sa.spi.get(), used, "{connection}");
+        assert_eq!(member.tables.slots.sender(sa.slot).unwrap().get(), used, "{connection}");
     }
 }
 

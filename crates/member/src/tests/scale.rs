@@ -7,7 +7,7 @@ use holdfast_cluster::{Command, limits::COMMAND_BYTES_MAX};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::{WorkerCommand, WorkerEvent};
 use holdfast_ipsec::Spi;
-use holdfast_packet::{Flow, FlowKey};
+use holdfast_packet::FlowKey;
 use holdfast_replica::{Compaction, LogEntry, Recovered, WriteBatch};
 use std::collections::VecDeque;
 
@@ -421,7 +421,7 @@ fn changed_connection_metric_reorders_security_policies_in_batches() {
         let has_moved = |number: &u32| {
             let dst = Ipv4Addr::from_bits(0x0a00_0000 + number);
             let flow = FlowKey { src: COMMON, dst, protocol: 17, src_port: 7, dst_port: 7 };
-            member.tables.policy(&Flow::V4(flow)).unwrap().spi.get() == FIRST_SPI + number
+            sender_of(&member.tables, flow).get() == FIRST_SPI + number
         };
         (0..SAS).filter(has_moved).count()
     };

@@ -48,6 +48,7 @@ impl Tally {
             drops: reasons.map(dropped).collect(),
             work: ControllerWork {
                 grants: nodes().map(|node| node.controller_work().grants).sum(),
+                publications: nodes().map(|node| node.controller_work().publications).sum(),
                 busy_ns: nodes().map(|node| node.controller_work().busy_ns).sum(),
             },
         }

@@ -10,6 +10,8 @@ pub struct ControllerWork {
     /// The number of committed reservations of ESP sequence numbers, inbound and outbound, that the
     /// control thread passed to its workers.
     pub grants: u64,
+    /// The number of lookup tables that the control thread has published.
+    pub publications: u64,
     /// The simulated CPU time that the control thread has used.
     pub busy_ns: u64,
 }

@@ -685,6 +685,7 @@ impl Node {
                     // Earlier commands must reach the rings before the new tables are published.
                     self.fill_rings();
                     self.publisher.publish(tables);
+                    self.controller.work.publications += 1;
                 }
                 Output::Lease(end) => self.lease.set(end),
                 Output::NotifyTarget { target, notice } => {

@@ -56,6 +56,18 @@ fn failover_of_tunnels_with_only_keepalives_resumes_bgp_at_once_and_sends_no_upd
 }
 
 #[test]
+fn rekeys_of_route_based_and_mapped_tunnels_publish_no_tables() {
+    let map = "'a'\nmap_remote = ['10.48.0.0/12 -> 10.208.0.0/12']";
+    let mut site = Site::up(Setup::default(), &[("'a'", map)]);
+    let publications = rekeys::publications_in_rekeys(&mut site, |site, ms| {
+        site.run(ms);
+        &mut site.world
+    });
+    assert_eq!(publications, 0);
+    site.assert_resets([0; 3]);
+}
+
+#[test]
 fn revoking_the_owner_rekeys_the_tunnels_and_keeps_their_bgp_sessions() {
     let mut site = usual();
     site.run(1_200);

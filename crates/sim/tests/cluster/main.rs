@@ -56,6 +56,7 @@ mod readiness;
 mod reassignments;
 mod records;
 mod redundancy;
+mod rekeys;
 mod restart;
 mod restored;
 mod revoke;

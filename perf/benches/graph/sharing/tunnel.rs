@@ -48,7 +48,7 @@ impl<'a> TunnelBench<'a> {
         let (pair, mask) = (tunnel.load.parameters(0), N as u32 - 1);
         let spi = pair.inbound_spi;
         let mut spd = Spd::new();
-        spd.insert(pair.selectors, SaRef { worker: spi.outbound_worker(mask), spi });
+        spd.insert(pair.selectors, SaRef { worker: spi.outbound_worker(mask), slot: spi.into() });
         let tables = Arc::new(Tables { generation: 2, spd, ..setup::tables(tunnel.load) });
         let mut handoffs = Handoff::mesh(N as u32).into_iter();
         let mut benches = arrivals.map(|arrivals| {

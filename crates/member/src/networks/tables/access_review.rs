@@ -1,14 +1,13 @@
 //! Applies changes of access rules and mapped prefixes, and moves to another connection, to the
 //! policies of established Child SAs.
 
-use super::{TablesKeeper, age_of, place};
+use super::{TablesKeeper, age_of};
 use crate::limits;
 use crate::liveness::is_unresponsive;
 use crate::networks::access::{Change, connection_of};
 use crate::scheduler::Budget;
 use holdfast_cluster::{ChildRecord, State};
-use holdfast_datapath::SaRef;
-use holdfast_ipsec::{ConnectionId, Selectors, Spi};
+use holdfast_ipsec::{ConnectionId, SaSlot, Spi};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -20,7 +19,7 @@ impl TablesKeeper {
         let keeps_selectors =
             !affects_routes && self.configured.keeps_selectors_of(self.access.table().book());
         self.access.follow(Arc::clone(&self.configured.rules), keeps_selectors);
-        for spi in self.held_back.iter().map(|held| held.sa.spi).collect::<Vec<_>>() {
+        for spi in self.held_back.iter().map(|held| held.spi).collect::<Vec<_>>() {
             self.review_access(spi, state);
         }
     }
@@ -45,14 +44,20 @@ impl TablesKeeper {
 
     /// Returns a batch of the Child SAs in use, and the start of the next batch.
     pub(super) fn batch_from(&self, first: Bound<Spi>) -> (Vec<Spi>, Option<Bound<Spi>>) {
-        let mut rest = self.selectors.range((first, Bound::Unbounded)).map(|(spi, _)| *spi);
+        let rest = self.slots.pairs().range((first, Bound::Unbounded)).map(|(spi, _)| *spi);
+        let mut rest = rest.filter(|spi| self.slots.may_send(*spi));
         let batch = rest.by_ref().take(limits::REVIEW_POLICIES_PER_ROUND).collect();
         (batch, rest.next().map(Bound::Included))
     }
 
     /// Updates a Child SA's tunnel and its routes for inside neighbours, and returns whether the
     /// tunnel has changed.
-    pub(super) fn review_tunnel(&mut self, child: &ChildRecord, state: &State) -> bool {
+    pub(super) fn review_tunnel(
+        &mut self,
+        child: &ChildRecord,
+        slot: SaSlot,
+        state: &State,
+    ) -> bool {
         let spi = child.parameters.inbound_spi;
         if !self.routing.is_on() && self.routing.tunnel_of(spi).is_none() {
             return false;
@@ -60,63 +65,67 @@ impl TablesKeeper {
         // An SA whose connection is gone stays in its tunnel, where it can capture no traffic.
         let connection = ConnectionId::of(connection_of(child, state));
         let Some(rules) = self.configured.rules.get(connection) else { return false };
-        let is_changed = self.routing.classify(child, connection, state);
+        let is_changed = self.routing.classify(child, slot, connection, state);
         if is_unresponsive(state, child.ike) {
             self.routing.set_exported(spi, Vec::new());
         } else if !child.parameters.mode.is_transport() {
-            self.routing.export_sa(spi, self.access.selectors(child), &rules.selectors);
+            self.routing.export_sa(spi, self.access.selectors(child, slot), &rules.selectors);
         }
         is_changed
     }
 
     /// Gives a Child SA the access rules, the metric and the `per_worker` option of the connection
-    /// that its IKE SA belongs to now. Returns whether its connection or its mapped prefixes
+    /// that its IKE SA belongs to now. Returns whether the connection or the mapped prefixes of its slot
     /// changed.
     pub(crate) fn review_access(&mut self, spi: Spi, state: &State) -> bool {
-        let is_held = || self.held_back.iter().any(|held| held.sa.spi == spi);
-        let is_added = self.selectors.contains_key(&spi) || is_held();
-        let Some(child) = state.child(spi).filter(|_| is_added) else { return false };
-        self.nat.update(child, state);
-        let change = self.access.update(child, state, &self.configured.routes);
-        let change = if self.review_tunnel(child, state) { Change::Mapping } else { change };
-        self.review_proxied(child, state);
+        let Some((child, slot)) = self.added(spi, state) else { return false };
+        self.nat.update(child, slot, state);
+        let change = self.access.update(child, slot, state, &self.configured.routes);
+        let is_changed = self.review_tunnel(child, slot, state) || change != Change::Nothing;
+        self.review_proxied(child, slot, state);
         self.dirty |= self.access.has_unpublished_rules();
         if self.unresponsive.update(spi, child.ike, state) {
-            self.replace_policy(child, state, self.access.shared_selectors(child));
+            self.replace_policy(child, state);
             self.dirty = true;
         }
-        if change == Change::Nothing {
-            return false;
+        if is_changed {
+            self.slots.set_selectors(slot, self.access.shared_selectors(child, slot));
+            self.apply_change(spi, slot, state);
         }
-        self.lingering.end_predecessor_of(spi);
-        let selectors = self.access.shared_selectors(child);
-        if change == Change::Mapping {
-            self.note_peer(child, &selectors, state);
-        }
-        self.replace_policy(child, state, selectors);
-        self.dirty = true;
-        true
+        is_changed
     }
 
-    /// Replaces a Child SA's security policy by one with these traffic selectors and the options of
+    /// Returns the record and the slot of a Child SA that sends or is held back.
+    fn added<'a>(&self, spi: Spi, state: &'a State) -> Option<(&'a ChildRecord, SaSlot)> {
+        let is_added = self.slots.may_send(spi) || self.held_back.iter().any(|it| it.spi == spi);
+        let child = state.child(spi).filter(|it| is_added && !self.slots.is_outdated(it))?;
+        Some((child, self.slots.of(spi)?))
+    }
+
+    /// Applies a change of connection, selectors or tunnel to all pairs in the slot of `spi`.
+    pub(super) fn apply_change(&mut self, spi: Spi, slot: SaSlot, state: &State) {
+        for spi in self.slots.sharing_with(spi).to_vec() {
+            let Some((child, _)) = self.added(spi, state) else { continue };
+            self.lingering.end_predecessor_of(spi);
+            self.review_tunnel(child, slot, state);
+            self.note_peer(child, slot, state);
+            self.replace_policy(child, state);
+        }
+        self.dirty = true;
+    }
+
+    /// Replaces a Child SA's security policy by one with the selectors of its slot and the options of
     /// its connection.
-    pub(super) fn replace_policy(
-        &mut self,
-        child: &ChildRecord,
-        state: &State,
-        selectors: Arc<Selectors>,
-    ) {
-        let (spi, age) = (child.parameters.inbound_spi, age_of(child));
-        let connection = connection_of(child, state);
+    pub(super) fn replace_policy(&mut self, child: &ChildRecord, state: &State) {
+        let (spi, connection) = (child.parameters.inbound_spi, connection_of(child, state));
         let metric = self.configured.metric(connection);
-        let sa = SaRef { worker: spi.outbound_worker(self.spi_mask), spi };
-        if let Some(held) = self.held_back.iter_mut().find(|held| held.sa.spi == spi) {
-            (held.selectors, held.metric) = (selectors, metric);
-        } else if self.remove_policy(spi) {
-            self.insert_policy(place(metric, age), selectors, sa);
+        if let Some(held) = self.held_back.iter_mut().find(|held| held.spi == spi) {
+            held.metric = metric;
+        } else if self.slots.may_send(spi) {
+            self.insert_policy(spi, metric, age_of(child));
         }
         match self.configured.per_worker.contains(connection) {
-            true => self.spread.insert(spi, (age, sa)),
+            true => self.spread.insert(spi),
             false => self.spread.remove(&spi),
         };
     }

@@ -23,18 +23,11 @@ pub(super) struct Lingering {
     kept: BTreeMap<Spi, Spi>,
     /// The keys of `kept` with their deadlines, the earliest first.
     deadlines: VecDeque<(Nanos, Spi)>,
-    /// The SAs that leave with the next tables.
+    /// The SAs that leave at once.
     ended: Vec<Spi>,
 }
 
 impl Lingering {
-    pub(super) fn due(&self) -> Option<Nanos> {
-        match self.ended.is_empty() {
-            true => self.deadlines.front().map(|(deadline, _)| *deadline),
-            false => Some(Nanos::ZERO),
-        }
-    }
-
     pub(super) fn end_predecessor_of(&mut self, successor: Spi) {
         self.ended.extend(self.kept.remove(&successor));
     }
@@ -80,6 +73,14 @@ impl TablesKeeper {
     /// Returns whether a deleted Child SA still receives.
     pub(crate) fn is_lingering(&self, deleted: Spi) -> bool {
         self.lingering.successors.contains_key(&deleted)
+    }
+
+    /// Returns when the next SA stops lingering.
+    pub(crate) fn lingering_due(&self) -> Option<Nanos> {
+        match self.lingering.ended.is_empty() {
+            true => self.lingering.deadlines.front().map(|(deadline, _)| *deadline),
+            false => Some(Nanos::ZERO),
+        }
     }
 
     /// Takes the SAs that linger no longer out of the tables, and returns them.

@@ -5,12 +5,13 @@ use crate::context::Context;
 use crate::networks::access::connection_of;
 use crate::networks::{Networks, proxy};
 use holdfast_cluster::{ChildRecord, State};
+use holdfast_ipsec::SaSlot;
 use holdfast_packet::{Nanos, Side};
 
 impl TablesKeeper {
     /// Updates the addresses that the owner answers ARP and ND for on behalf of a Child SA.
-    pub(super) fn review_proxied(&mut self, child: &ChildRecord, state: &State) {
-        let remote = self.access.selectors(child).remote.iter().map(|it| it.addresses);
+    pub(super) fn review_proxied(&mut self, child: &ChildRecord, slot: SaSlot, state: &State) {
+        let remote = self.access.selectors(child, slot).remote.iter().map(|it| it.addresses);
         let hosts = remote.filter(|it| it.span() == 0).map(|it| it.first());
         let leased = hosts.filter(|host| {
             self.configured.on_link.at(*host).is_some()
