@@ -313,11 +313,13 @@ fn run(worker: &mut impl Polled, policy: IdlePolicy, shared: &Shared, signals: &
         let end = now.plus_ns(u64::try_from(time.as_nanos()).unwrap_or(0));
         wakes_at.store(end.0, Ordering::Relaxed);
         if sleep.sleep_for(time, watching) {
-            wakes_at.store(0, Ordering::Relaxed);
             ports = PortWakeup::JustWoke;
         }
+        // A frame or another worker may have ended the sleep early.
+        let woke = clock::now().min(end);
+        wakes_at.fetch_min(woke.0, Ordering::Relaxed);
         if watching {
-            worker.watched_until(clock::now().min(end));
+            worker.watched_until(woke);
         }
     }
 }
