@@ -89,7 +89,7 @@ struct Arguments {
     memory_mb: u32,
     /// Use the relaxed timing in all cases. On a slow machine, the heartbeats of three members leave
     /// the peers too little of the CPU that they share.
-    #[arg(long, conflicts_with_all = ["mixed", "against", "followers", "results"])]
+    #[arg(long, conflicts_with_all = ["mixed", "against", "followers"])]
     relaxed: bool,
     /// Measure the cycles per packet with mixed traffic instead, as ./perf/run mixed does.
     #[arg(long, conflicts_with_all = ["only", "seconds", "rounds", "trials", "kills", "mpps", "memory_mb"])]

@@ -370,9 +370,26 @@ static uint8_t *fill(struct rte_mbuf *packet, const uint8_t *bytes, uint32_t len
         return frame;
 }
 
+/* Takes the oldest buffers of a receive ring, and refills it. Like a NIC's, they have left the CPU's caches, whereas the
+ * pool would return the buffers of the previous burst. */
+static bool take_buffers(struct rte_mbuf **packets, uint16_t count)
+{
+        static struct rte_mbuf *ring[RX_DESCRIPTORS];
+        static unsigned oldest;
+        if ((!ring[0] && rte_pktmbuf_alloc_bulk(pool, ring, RX_DESCRIPTORS)) || rte_pktmbuf_alloc_bulk(pool, packets, count))
+                return false;
+        for (uint16_t i = 0; i < count; i++, oldest = (oldest + 1) % RX_DESCRIPTORS) {
+                struct rte_mbuf *fresh = packets[i];
+                packets[i] = ring[oldest];
+                ring[oldest] = fresh;
+                rte_prefetch0(packets[i]);
+        }
+        return true;
+}
+
 static uint16_t generate(struct rte_mbuf **packets, uint64_t first, uint16_t count)
 {
-        if (!count || rte_pktmbuf_alloc_bulk(pool, packets, count))
+        if (!count || !take_buffers(packets, count))
                 return 0;
         if (!claim(first, count)) {
                 rte_pktmbuf_free_bulk(packets, count);
