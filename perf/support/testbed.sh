@@ -2,6 +2,7 @@
 # Builds and runs the testbed's benchmark $BENCHMARK with the caller's arguments, after installing MORE_PACKAGES.
 # Sourced, never run.
 
+. perf/support/origin.sh
 need_namespaces
 
 program=${HOLDFAST_PROGRAMS:-$TARGET/release}/$BENCHMARK
@@ -34,4 +35,5 @@ bench=$!
 status=0
 # A caught signal ends `wait` early, so wait again until the benchmark itself has ended.
 while wait "$bench" || status=$?; kill -0 "$bench" 2>/dev/null; do status=0; done
+add_origin "${0##*/}"
 exit "$status"
