@@ -94,17 +94,22 @@ impl Site {
         let tunnels = arguments.tunnels as usize;
         rig.swarm.grow_to(tunnels)?;
         rig.settle()?;
-        learn_mappings(&mut rig, tunnels)?;
+        let losses = BTreeMap::new();
+        let site = Self { workload, rig, tunnels, churned: 0, churn_time: Duration::ZERO, losses };
+        site.set_up_slices()?;
+        Ok(site)
+    }
+
+    fn set_up_slices(&self) -> Result {
         for (setting, value) in [
             (Setting::SyncNs, COMMIT_NS),
             (Setting::NapNs, LONG_NAP_NS),
             (Setting::TapeFrames, FRAMES as u64),
             (Setting::TapeWarmUp, WARM_UP_FRAMES),
         ] {
-            rig.switch.set(setting, value)?;
+            self.rig.switch.set(setting, value)?;
         }
-        let losses = BTreeMap::new();
-        Ok(Self { workload, rig, tunnels, churned: 0, churn_time: Duration::ZERO, losses })
+        Ok(())
     }
 
     fn slice(&mut self, has_churn: bool) -> Result<Cycles> {
@@ -304,6 +309,11 @@ impl Build {
 pub(crate) fn run(arguments: &Arguments) -> Result {
     let builds = arguments.variants().map(|variant| Build::start(arguments, variant));
     let mut builds = builds.collect::<Result<Vec<_>>>()?;
+    // Starting the other clusters can take longer than an unanswered TCP flow keeps its mapping.
+    for site in builds.iter_mut().flat_map(|build| &mut build.sites) {
+        learn_mappings(&mut site.rig, site.tunnels)?;
+        site.set_up_slices()?;
+    }
     let measured = measure(arguments, &mut builds);
     if let Some(directory) = &arguments.output {
         for (number, site) in builds.iter().flat_map(|build| &build.sites).enumerate() {
