@@ -20,6 +20,10 @@ const _: () = assert!(4 * holdfast_cluster::limits::CHILD_SAS_MAX <= SaSlot::IND
 /// entries.
 pub(super) const AGES: u64 = (1 << 55) - 1;
 
+/// The number of an IKE SA's Child SAs among which a new one looks for a slot to share. Loading them
+/// would otherwise take quadratic time. An SA that finds none gets a slot of its own.
+const SEARCHED_SAS_MAX: usize = 128;
+
 /// An SA pair in a slot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pair {
@@ -96,11 +100,13 @@ impl Slots {
         }
         let is_alike = |other: &&ChildRecord| {
             let theirs = &other.parameters;
-            theirs.inbound_spi.worker(self.spi_mask) == spi.worker(self.spi_mask)
+            other.ike == child.ike
+                && theirs.inbound_spi.worker(self.spi_mask) == spi.worker(self.spi_mask)
                 && (theirs.mode, &theirs.selectors) == (own.mode, &own.selectors)
                 && !self.is_outdated(other)
         };
-        let others = state.children_of(child.ike).filter_map(|other| state.child(other));
+        let others = child.replaces.into_iter().chain(state.children_of(child.ike));
+        let others = others.take(SEARCHED_SAS_MAX).filter_map(|other| state.child(other));
         let shared = others.filter(is_alike).find_map(|it| self.of(it.parameters.inbound_spi));
         let slot = shared.or_else(|| self.free.pop_front()).unwrap_or_else(|| {
             self.by_index.push(Occupancy::default());
