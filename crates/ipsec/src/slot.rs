@@ -7,8 +7,8 @@ use crate::Spi;
 /// The place of a Child SA in the lookup tables. The SAs that replace it by rekeys get the same slot, so
 /// a rekey changes no table.
 ///
-/// A slot has a small index, which addresses arrays, and a generation, which tells the users of that
-/// index apart. Each member assigns its own slots.
+/// A slot has a small index, which addresses arrays, and a generation, which distinguishes the users of
+/// that index. Each member assigns its own slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SaSlot(NonZeroU32);
 

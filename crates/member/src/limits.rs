@@ -37,7 +37,7 @@ pub const PUBLISH_POLICIES: u64 = 16_384;
 pub const PUBLISH_PAUSE_MS: u64 = 2;
 
 /// The largest multiple of [`PUBLISH_PAUSE_MS`] after an update that added several Child SAs. Each
-/// update costs as much as a login, so a wave of logins ends sooner with fewer updates.
+/// update copies parts of the tables, so a wave of logins ends sooner with fewer updates.
 pub const PUBLISH_WAVE_PAUSES_MAX: u64 = 8;
 
 /// The number of outputs of the member's state machine that the daemon may leave unfetched before

@@ -426,7 +426,7 @@ impl Sas {
         }
     }
 
-    /// Tells the workers which SAs have begun to carry the traffic of their slots.
+    /// Activates on the workers the SAs that have begun to carry the traffic of their slots.
     pub(crate) fn activate_senders(&self, cx: &mut Context, tables: &mut TablesKeeper) {
         for spi in tables.slots.take_new_senders() {
             self.installed.activate(cx, tables, spi);

@@ -15,7 +15,7 @@ pub(crate) fn is_same_peer(tables: &Tables, one: SaSlot, other: SaSlot) -> bool 
     one == other || tables.peers.get(one).is_some_and(|peer| tables.peers.get(other) == Some(peer))
 }
 
-/// Returns whether the inner source address of a flow received on SA in `slot` belongs to another peer.
+/// Returns whether the inner source address of a flow received on the SA in `slot` belongs to another peer.
 /// It does if replies would match a security policy of that peer which is narrower than `around`,
 /// the SA's own address range that contains the source.
 #[inline]
@@ -110,7 +110,7 @@ pub(crate) fn own_mapped_flow<K: Inner>(
     is_own.then_some(mapped)
 }
 
-/// Returns the SA for replies to a flow on SA in `slot` if its policy is narrower than `around`. It
+/// Returns the SA for replies to a flow on the SA in `slot` if its policy is narrower than `around`. It
 /// ignores the policies and the parts of selectors that their connections must not use.
 #[cold]
 fn narrower_owner(

@@ -66,7 +66,8 @@ pub(super) struct Access {
     /// The first Child SA to which the changed access rules and NAT prefix mappings have not been
     /// applied yet.
     pub(super) sweep: Option<Bound<Spi>>,
-    /// The slots of the Child SAs whose connection is not in the configuration. They are about to move or end.
+    /// The slots of the Child SAs whose connection is not in the configuration. They are about to
+    /// move or end.
     orphans: BTreeSet<SaSlot>,
     /// The slots of the Child SAs whose negotiated selectors are wider than those of their connection.
     exceeding: BTreeSet<SaSlot>,

@@ -507,7 +507,7 @@ impl TablesKeeper {
         self.dirty |= self.routing.advance(now, cx.replica.state(), &mut cx.budget, are_classified);
     }
 
-    /// Returns whether the workers have been told about every Child SA that should be used for sending.
+    /// Returns whether every Child SA that should be used for sending is published and activated.
     pub(crate) fn published_all_active_sas(&self) -> bool {
         !self.has_unpublished_sas && !self.slots.has_new_senders()
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The bit of a security policy's priority that puts it before those of unresponsive peers.
 const RESPONSIVE: u64 = 1 << 63;
 
-/// The number of selector comparisons that cost about as much as a publication, which they may save.
+/// The maximum number of selector comparisons that are made to save a publication.
 const COMPARISONS_MAX: usize = 4_096;
 
 /// A Child SA from a peer's rekey that is not yet used for sending, because the peer may not have
@@ -80,8 +80,8 @@ impl TablesKeeper {
                 (None, None) => false,
                 (Some(old), Some(new)) if old.selectors == new.selectors => {
                     // The published priority may stay behind unless a policy for the same remote prefix
-                    // competes. An equally wide range that is no prefix may then keep the traffic until
-                    // the next publication.
+                    // competes. An equally wide range that is not a prefix may then keep the traffic
+                    // until the next publication.
                     let others = others.iter().filter_map(|it| self.slots.selectors(*it));
                     old.priority != new.priority
                         && (self.access.table().has_wide_sas()

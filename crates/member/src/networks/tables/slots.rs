@@ -6,7 +6,7 @@
 //!
 //! The Child SAs of one IKE SA share a slot if they have the same selectors, mode and worker, as an
 //! SA and its replacement do. They have the same rights, because those belong to the IKE SA. A rekey
-//! therefore changes no table, and only tells the workers which pair is active.
+//! therefore changes no table, and only activates another pair on the workers.
 
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_datapath::SaRef;
@@ -60,7 +60,7 @@ pub(crate) struct Slots {
     /// The slots whose last pair is gone, but may still be on a worker.
     vacated: Vec<SaSlot>,
     free: VecDeque<SaSlot>,
-    /// The senders that the workers have not been told about.
+    /// The senders that have yet to be activated on the workers.
     unannounced: BTreeSet<Spi>,
 }
 
