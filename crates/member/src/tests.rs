@@ -10,6 +10,7 @@ mod sa_changes;
 mod scale;
 mod service_commands;
 mod settings;
+mod shared_slots;
 mod sizes;
 mod targets;
 
