@@ -295,6 +295,7 @@ pub struct RuleBook {
     sites: RangeWidths,
     forwards_to_peers: bool,
     mixes_routing: bool,
+    has_shared_addresses: bool,
 }
 
 impl RuleBook {
@@ -334,6 +335,7 @@ impl RuleBook {
         for (name, local) in all.into_iter().filter(|(_, local)| !local.is_empty()) {
             let Some(rules) = self.named_mut(name) else { continue };
             rules.local = local.clone();
+            self.has_shared_addresses |= !local.many_to_one().is_empty();
             self.has_rules = true;
         }
         self
@@ -404,6 +406,12 @@ impl RuleBook {
     #[must_use]
     pub const fn mixes_routing(&self) -> bool {
         self.mixes_routing
+    }
+
+    /// Returns whether any connection has a many-to-one `map_local`.
+    #[must_use]
+    pub const fn has_shared_addresses(&self) -> bool {
+        self.has_shared_addresses
     }
 
     /// Returns whether any connection's packets may go straight into other tunnels.

@@ -22,11 +22,11 @@ pub const fn has_room_for_header(protocol: u8, len: u16) -> bool {
     len as usize >= ipv4::HEADER_LEN + header_len
 }
 
-/// Adds two numbers in ones' complement.
+/// Reduces a sum of words to 16 bits in ones' complement.
 #[inline(always)]
-const fn add(one: u16, other: u16) -> u16 {
-    let (sum, carry) = one.overflowing_add(other);
-    sum + carry as u16
+const fn folded(sum: u64) -> u16 {
+    let half = (sum.wrapping_add(sum.rotate_left(32)) >> 32) as u32;
+    (half.wrapping_add(half.rotate_left(16)) >> 16) as u16
 }
 
 /// An unfragmented TCP or UDP packet without IP options.
@@ -74,20 +74,40 @@ impl<'a> Plain<'a> {
     /// Sets the address and port of one end, and updates both checksums.
     #[inline(always)]
     pub fn set(&mut self, end: End, to: SocketAddrV4) {
+        let changes = self.replace(end, to);
+        self.correct(changes);
+    }
+
+    /// Sets the addresses and ports of both ends, and updates both checksums.
+    #[inline(always)]
+    pub fn set_both(&mut self, source: SocketAddrV4, destination: SocketAddrV4) {
+        let one = self.replace(End::Source, source);
+        let other = self.replace(End::Destination, destination);
+        self.correct([one[0] + other[0], one[1] + other[1]]);
+    }
+
+    /// Overwrites one end, and returns the changes in the sums of its address and of its port. Like
+    /// [`corrected`], it adds words as they are in memory.
+    #[inline(always)]
+    fn replace(&mut self, end: End, to: SocketAddrV4) -> [u64; 2] {
         let (address_at, port_at) = (12 + 2 * end.port_at(), ipv4::HEADER_LEN + end.port_at());
-        // `corrected` takes sums of words as they are in memory.
-        let (sum, carry) =
-            (!u32_at(self.front, address_at).to_be()).overflowing_add(to.ip().to_bits().to_be());
-        let sum = sum + u32::from(carry);
-        let of_address = (sum.wrapping_add(sum.rotate_left(16)) >> 16) as u16;
-        let of_both = add(add(of_address, !u16_at(self.front, port_at).to_be()), to.port().to_be());
-        let header_sum = corrected([self.front[10], self.front[11]], of_address);
-        put(self.front, 10, &header_sum);
+        let changes = [
+            u64::from(!u32_at(self.front, address_at).to_be())
+                + u64::from(to.ip().to_bits().to_be()),
+            u64::from(!u16_at(self.front, port_at).to_be()) + u64::from(to.port().to_be()),
+        ];
         put(self.front, address_at, &to.ip().octets());
         put(self.front, port_at, &to.port().to_be_bytes());
+        changes
+    }
+
+    #[inline(always)]
+    fn correct(&mut self, [of_addresses, of_ports]: [u64; 2]) {
+        let header_sum = corrected([self.front[10], self.front[11]], folded(of_addresses));
+        put(self.front, 10, &header_sum);
         let is_udp = self.front[9] == PROTOCOL_UDP;
         if !is_udp || *self.checksum != [0; 2] {
-            let sum = corrected(*self.checksum, of_both);
+            let sum = corrected(*self.checksum, folded(of_addresses + of_ports));
             *self.checksum = if is_udp && sum == [0; 2] { [0xff; 2] } else { sum };
         }
     }
@@ -191,5 +211,28 @@ pub fn scramble_identification(packet: &mut [u8], seed: u64) {
         let new = old ^ siphash_2_4(seed, 0, [u32_at(packet, 12).into()]) as u16;
         put(packet, 4, &new.to_be_bytes());
         correct(packet, 10, old, new, false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn translated_packet_equals_one_that_was_built_with_the_new_ends(ends: [(u32, u16); 4]) {
+            let [from, to, source, destination] =
+                ends.map(|(address, port)| SocketAddrV4::new(address.into(), port));
+            let built = |from: SocketAddrV4, to: SocketAddrV4| {
+                frame::udp_packet(*from.ip(), from.port(), *to.ip(), to.port(), b"payload")
+            };
+            let mut packet = built(from, to);
+            Plain::of(&mut packet).unwrap().set_both(source, destination);
+            prop_assert_eq!(&packet, &built(source, destination));
+            Plain::of(&mut packet).unwrap().set(End::Source, from);
+            prop_assert_eq!(&packet, &built(from, destination));
+        }
     }
 }

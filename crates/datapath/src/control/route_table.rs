@@ -11,6 +11,7 @@
 use crate::control::range_map::{RangeMap, UNSET};
 use crate::control::slot_map::SlotMap;
 use crate::control::tables::SaRef;
+use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::{AddressRange, CompiledSelectors, SaSlot, Selectors};
 use holdfast_packet::{Flow, siphash_2_4};
 use std::net::IpAddr;
@@ -18,6 +19,8 @@ use std::sync::Arc;
 
 /// The number of routes that a change of one route copies.
 const ROUTES_PER_SHARD: usize = 64;
+/// The number of a route's paths that are prefetched. Most sites have two tunnels.
+const PREFETCHED_PATHS_MAX: usize = 2;
 
 /// The position of a [`Route`] in its table. The table grows to the highest ID, so IDs must be dense.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -203,6 +206,15 @@ impl RouteTable {
         match address {
             IpAddr::V4(address) => self.v4.prefetch(address.to_bits()),
             IpAddr::V6(address) => self.v6.prefetch(address.to_bits()),
+        }
+    }
+
+    /// Prefetches what [`has_path`](Self::has_path) reads. The misses on the way overlap if the caller's
+    /// loop does nothing else.
+    #[inline(always)]
+    pub(crate) fn prefetch_paths(&self, address: IpAddr) {
+        if let Some(Route { preferred: None, paths, .. }) = self.route_to(address) {
+            paths.iter().take(PREFETCHED_PATHS_MAX).for_each(|path| prefetch_near(path, 1));
         }
     }
 

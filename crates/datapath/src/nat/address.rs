@@ -140,9 +140,16 @@ impl Address {
     }
 
     #[inline(always)]
-    pub(super) fn hints(&self, hash: u64) -> &[AtomicU32] {
+    fn hints(&self, hash: u64) -> &[AtomicU32] {
         let start = hash as usize % HINTS;
         self.hints.get(start..start + PROBES_MAX).unwrap_or_default()
+    }
+
+    #[inline(always)]
+    pub(super) fn prefetch_hints(&self, hash: u64) {
+        if let Some(first) = self.hints.get(hash as usize % HINTS) {
+            holdfast_crypto::prefetch_near(first, 1);
+        }
     }
 
     /// Returns the ports that the index suggests for a key's hash.

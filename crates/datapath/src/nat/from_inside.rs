@@ -51,14 +51,18 @@ pub(crate) enum Reply {
 }
 
 impl NatTable {
-    /// Prefetches the mappings of the replies in a burst. It assumes plain packets, because a wrong
-    /// guess costs only a useless prefetch.
+    /// Prefetches the mappings of the replies in a burst, whose IP headers begin at `OFFSET`. It assumes
+    /// plain packets, because a wrong guess costs only a useless prefetch.
     #[inline(never)]
-    pub(crate) fn prefetch_replies<B: PacketBuf>(&self, frames: &[B], has_targets: bool) {
+    pub(crate) fn prefetch_replies<'a, const OFFSET: usize>(
+        &self,
+        buffers: impl Iterator<Item = &'a (impl PacketBuf + 'a)>,
+        has_targets: bool,
+    ) {
         let mut slots = ArrayVec::<_, BURST>::new();
-        for frame in frames {
+        for packet in buffers.filter_map(|buf| buf.bytes().get(OFFSET..)) {
             if let Some(&[.., protocol, _, _, _, _, _, _, a, b, c, d, _, _, e, f]) =
-                frame.bytes().first_chunk::<{ ethernet::HEADER_LEN + ipv4::HEADER_LEN + 4 }>()
+                packet.first_chunk::<{ ipv4::HEADER_LEN + 4 }>()
                 && let Some(address) = self.address([a, b, c, d].into())
                 && let Some(protocol) = Protocol::of(protocol)
                 && let Some(mapped) = address.port(protocol, u16::from_be_bytes([e, f]))
@@ -181,9 +185,10 @@ impl<P: Port> Nodes<P> {
                         && let Some((state, from)) = accept(mapped, flow)
                     {
                         mapped.note_reply(state, from, plain.tcp_flags());
-                        plain.set(End::Destination, state.inner().socket());
                         if state.is_for(Purpose::Target) {
-                            plain.set(End::Source, from.socket());
+                            plain.set_both(from.socket(), state.inner().socket());
+                        } else {
+                            plain.set(End::Destination, state.inner().socket());
                         }
                         continue;
                     }

@@ -15,12 +15,13 @@ use crate::nodes::access::OFFSET_OVER_TCP_FLAGS;
 use crate::nodes::delivery::link;
 use crate::nodes::distribute::{DecryptedPackets, Passed};
 use crate::nodes::fragments::Known;
+use crate::nodes::inbound::InboundPacket;
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{OutboundPacket, Places};
 use crate::nodes::outer::Extras;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
-use holdfast_ipsec::{DropReason, InboundSa, LocalMaps, SaSlot};
+use holdfast_ipsec::{DropReason, ESP_HEADER_LEN, InboundSa, LocalMaps, SaSlot};
 use holdfast_packet::address_translation::change_address;
 use holdfast_packet::napt::{self, End, Message, Plain};
 use holdfast_packet::{BURST, FlowKey, PackedFlow, PacketBuf, Port, ethernet, icmp, ipv4};
@@ -81,9 +82,10 @@ impl NatTable {
         if let Some(mapped) = self.destination_of(seen) {
             mapped.note_reply(mapped.state(), from, plain.tcp_flags());
         }
-        plain.set(End::Destination, to.socket());
-        if seen.key().src != from.address() {
-            plain.set(End::Source, from.socket());
+        if seen.key().src == from.address() {
+            plain.set(End::Destination, to.socket());
+        } else {
+            plain.set_both(from.socket(), to.socket());
         }
     }
 }
@@ -91,7 +93,7 @@ impl NatTable {
 impl Tables {
     /// Returns the inside endpoint of a flow that the SA in `slot`, whose `map_local` is `local`, has
     /// carried to a shared address.
-    #[inline(never)]
+    #[inline(always)]
     pub(crate) fn inside_host(
         &self,
         slot: SaSlot,
@@ -124,6 +126,22 @@ fn plain_in(frame: &mut impl PacketBuf) -> Option<Plain<'_>> {
 }
 
 impl<P: Port> Nodes<P> {
+    /// Prefetches what [`Tables::inside_host`] reads for a decrypted burst. It assumes AEAD tunnels.
+    #[inline(never)]
+    pub(crate) fn prefetch_shared_ports(
+        &self,
+        tables: &Tables,
+        places: &Places,
+        burst: &[InboundPacket<P::Buf>],
+    ) {
+        for inbound in places.keys().filter_map(|place| self.sad.inbound(place?)) {
+            tables.access.prefetch_exception(inbound.sa.slot());
+            tables.nat.peers.prefetch(inbound.sa.slot());
+        }
+        let packets = burst.iter().filter_map(InboundPacket::buf);
+        tables.nat.prefetch_replies::<ESP_HEADER_LEN>(packets, false);
+    }
+
     /// Applies `map_local` to the sources of an outbound burst.
     #[inline(never)]
     pub(crate) fn map_local_sources<K: Inner>(

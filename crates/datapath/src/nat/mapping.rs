@@ -35,12 +35,15 @@ impl Protocol {
 
     #[inline(always)]
     pub(super) const fn of(number: u8) -> Option<Self> {
-        match number {
-            ipv4::PROTOCOL_TCP => Some(Self::Tcp),
-            ipv4::PROTOCOL_UDP => Some(Self::Udp),
-            ipv4::PROTOCOL_ICMP => Some(Self::Icmp),
-            _ => None,
-        }
+        // A table needs no branch, which a mix of TCP and UDP would mispredict.
+        const BY_NUMBER: [Option<Protocol>; 1 << u8::BITS] = {
+            let mut all = [None; _];
+            all[ipv4::PROTOCOL_TCP as usize] = Some(Protocol::Tcp);
+            all[ipv4::PROTOCOL_UDP as usize] = Some(Protocol::Udp);
+            all[ipv4::PROTOCOL_ICMP as usize] = Some(Protocol::Icmp);
+            all
+        };
+        BY_NUMBER[number as usize]
     }
 
     pub(super) const fn number(self) -> u8 {

@@ -211,12 +211,6 @@ impl NatTable {
         None
     }
 
-    /// Returns whether `address` has blocks, for any purpose.
-    #[inline(always)]
-    pub(crate) fn has_blocks_on(&self, address: Ipv4Addr) -> bool {
-        self.address(address).is_some()
-    }
-
     /// Returns the port to which a flow is addressed, if it is in a block.
     #[inline(always)]
     pub(super) fn destination_of(&self, flow: PackedFlow) -> Option<Mapped<'_>> {

@@ -282,6 +282,9 @@ impl<P: Port> Nodes<P> {
             if !context.tables.routes.is_empty() {
                 prefetch_routes(context.tables, burst);
             }
+            if context.tables.access.book().has_shared_addresses() {
+                self.prefetch_shared_ports(context.tables, places, burst);
+            }
             self.accept::<true>(context, places, burst, &mut onward);
         } else {
             self.accept::<false>(context, places, burst, &mut onward);

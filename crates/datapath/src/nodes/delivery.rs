@@ -303,9 +303,8 @@ impl<P: Port> Nodes<P> {
             else {
                 return Some(buf);
             };
-            found.hide_source(&mut plain);
             let port = rewrite.port.unwrap_or(plain.flow().key().dst_port);
-            plain.set(End::Destination, SocketAddrV4::new(target, port));
+            found.redirect(&mut plain, SocketAddrV4::new(target, port));
             *count += u64::from(self.send_linked(context, buf, &rewrite.link));
         }
         None

@@ -54,7 +54,8 @@ impl<P: Port> Nodes<P> {
         // A worker that hands a packet off has already translated its ports.
         let has_ports = TRANSLATES && tables.translates_ports() && origin == Origin::Port;
         if has_nat {
-            tables.nat.prefetch_replies(burst, tables.versions.delivers_by_nat);
+            let has_targets = tables.versions.delivers_by_nat;
+            tables.nat.prefetch_replies::<{ ethernet::HEADER_LEN }>(burst.iter(), has_targets);
         }
         let (own, mut last, mut last_v6) = (PackedMac::from(tables.inside_mac), None, None);
         for mut buf in burst.drain(..) {

@@ -69,9 +69,11 @@ pub(crate) fn prefetch_routes<B: PacketBuf>(tables: &Tables, burst: &[InboundPac
         let packet = esp.bytes().get(ESP_HEADER_LEN..).unwrap_or_default();
         match packet.first_chunk::<24>() {
             Some(&[0x45, .., a, b, c, d, _, _, _, _, _, _, _, _]) => {
-                tables.routes.prefetch([a, b, c, d].into())
+                tables.routes.prefetch_paths([a, b, c, d].into())
             }
-            Some(&[_, _, _, _, _, _, _, _, source @ ..]) => tables.routes.prefetch(source.into()),
+            Some(&[_, _, _, _, _, _, _, _, source @ ..]) => {
+                tables.routes.prefetch_paths(source.into())
+            }
             None => {}
         }
     }

@@ -138,11 +138,36 @@ impl<K: Key> AllowedCache<K> {
         let tag = (flow.protocol_and_ports() >> 16) as u32 | u32::from(group) << 24;
         let version = tables.versions.of_rules(group);
         let exact = Question { holder, tag, version, destination: flow.addresses().1 };
+        // Nearly all flows end here, so the rest is out of line and leaves the caller its registers.
+        if is_shared || !tables.access.book().has_shared_addresses() {
+            match self.entry(exact).filter(|it| it.question == exact).map(|it| &it.allowed) {
+                Some(Allowed::Unchanged) => return Some(Allowed::Unchanged),
+                Some(Allowed::Routed) => return Some(Allowed::Routed),
+                Some(Allowed::Mapped(it))
+                    if it.shared_port.is_none() && it.shift.apply(flow.addresses().0).is_some() =>
+                {
+                    return Some(Allowed::Mapped(*it));
+                }
+                _ => {}
+            }
+        }
+        self.look_further(tables, sa, flow, exact)
+    }
+
+    #[inline(never)]
+    fn look_further(
+        &mut self,
+        tables: &Tables,
+        sa: &InboundSa,
+        flow: &K,
+        exact: Question<K::Bits>,
+    ) -> Option<Allowed<K::Bits>>
+    where
+        K: Inner,
+    {
         // Every flow to a shared address has a port of its own, so their verdicts would crowd the cache.
-        let any_port = Question { tag: tag & !PORT_BITS, version: !version, ..exact };
-        if !is_shared
-            && { *flow }.as_v4().is_some_and(|it| tables.nat.has_blocks_on(it.key().dst))
-            && let Some(Allowed::Mapped(mapped)) = self.find(any_port)
+        let any_port = Question { tag: exact.tag & !PORT_BITS, version: !exact.version, ..exact };
+        if let Some(Allowed::Mapped(mapped)) = self.find(any_port)
             && let Some(mapped) = mapped.reused(tables, sa.slot(), *flow, true)
         {
             return Some(Allowed::Mapped(mapped));
