@@ -369,6 +369,23 @@ mod tests {
     }
 
     #[test]
+    fn a_sleep_that_ends_early_no_longer_excuses_the_worker_from_polling() {
+        let shared = Shared::new(0, [Sleep::new(Vec::new()).unwrap()].into());
+        let wake: Arc<dyn Fn() + Send + Sync> = Arc::new(|| {});
+        let mut polls = 0;
+        let mut poll = |_| {
+            polls += 1;
+            shared.stop.store(polls == 500, Ordering::Relaxed);
+            shared.sleep().interrupt();
+            PollResult::default()
+        };
+        let (before, policy) = (clock::now(), IdlePolicy::Adaptive { sleep_us: u32::MAX });
+        run(&mut poll, policy, &shared, &WakeSignals::new(&wake, &wake));
+        let wakes_at = Nanos(shared.wakes_at.load(Ordering::Relaxed));
+        assert!(before < wakes_at && wakes_at <= clock::now());
+    }
+
+    #[test]
     fn the_worker_loop_polls_wakes_the_controller_and_other_workers_and_stops() {
         let (_sender, port) = std::os::unix::net::UnixDatagram::pair().unwrap();
         let sleeps = [Vec::new(), vec![port.into()]].map(|ports| Sleep::new(ports).unwrap());
