@@ -10,7 +10,7 @@ use crate::tape::outer_packet;
 use crate::trial::{System, Trial};
 use crate::{Arguments, Result, clock};
 use holdfast_ipsec::{ChildSaParameters, OutboundSa, SequenceRange};
-use holdfast_packet::{HeapBuf, MacAddr, PacketBuf, ethernet, frame, ipv4};
+use holdfast_packet::{HeapBuf, MacAddr, PacketBuf, ethernet, frame, ipv4, udp};
 use holdfast_testbed::swarm::{Population, SWARM_MAC, connection_table, inner};
 use holdfast_testbed::topology::{COMMON, Size, member_outside_mac};
 use serde_json::Value;
@@ -73,7 +73,11 @@ impl Source for Senders {
     fn check(&self, samples: &[Vec<u8>]) -> Result {
         for frame in samples {
             let ip = ipv4::View::parse(ethernet::View::parse(frame)?.payload())?;
-            if !nat_addresses().any(|address| address == ip.source()) {
+            // A member that has lost its lease passes ESP on to the new owner.
+            let is_esp = ip.protocol() == ipv4::PROTOCOL_ESP
+                || ip.payload().get(2..4) == Some(&udp::PORT_NAT_TRAVERSAL.to_be_bytes())
+                    && ip.destination() == COMMON;
+            if !is_esp && !nat_addresses().any(|address| address == ip.source()) {
                 return Err(format!("a packet from {} was not translated", ip.source()).into());
             }
         }
@@ -138,7 +142,10 @@ fn pass(rig: &mut Rig<Senders>, rate: f64, packets: u64) -> Result<String> {
         counts.sent >= packets
     })?;
     let after = rig.commits(owner)?;
-    let outcome = trial.finish(rig)?;
+    let mut outcome = trial.finish(rig)?;
+    // The switch does not deliver the frames of a tape that return to the outside network.
+    let relayed = outcome.counts.encrypted;
+    outcome.losses.extend((relayed > 0).then(|| ("relayed".to_owned(), relayed)));
     rig.swarm.wait_for_rekeys(REKEY_LIMIT)?;
     leases_us.sort_unstable();
     let lease_ms =
@@ -150,7 +157,7 @@ fn pass(rig: &mut Rig<Senders>, rate: f64, packets: u64) -> Result<String> {
         lease_ms(0),
         lease_ms(leases_us.len() / 2),
         outcome.control_stall.as_secs_f64() * 1e3,
-        outcome.lost(),
+        outcome.lost() + relayed,
         outcome.reasons(),
     ))
 }
