@@ -128,6 +128,7 @@ pub use policy::peer_address::{ParsePeerAddressError, PeerAddress};
 pub use policy::routing::{Link, Routing};
 pub use policy::subnet_pairs::SubnetPair;
 pub use ready::{Change, Datagram, Outcome, Ready};
+pub use sa::CHILDREN_MAX;
 pub use sa::accounting::{SessionChange, SessionEvent};
 pub use sa::session_log::{EndReason, SessionFact};
 #[cfg(any(test, feature = "testing"))]

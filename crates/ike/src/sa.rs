@@ -52,7 +52,7 @@ pub(crate) use table::SaTable;
 
 /// The maximum number of Child SAs per IKE SA, including replaced ones. Most peers use one or two.
 /// Some use one per subnet pair, and this limit allows eleven subnets on each side.
-pub(crate) const CHILDREN_MAX: usize = 128;
+pub const CHILDREN_MAX: usize = 128;
 /// The limit on traffic selectors across all Child SAs of an IKE SA, which bounds the size of its
 /// record.
 const SELECTORS_MAX: usize = 4_096;

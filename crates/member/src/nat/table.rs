@@ -207,7 +207,8 @@ impl NatKeeper {
 
     /// Gives a Child SA the translation of the connection that it belongs to now.
     pub(crate) fn update(&mut self, child: &ChildRecord, slot: SaSlot, state: &State) {
-        let (spi, connection) = (child.parameters.inbound_spi, self.connection(child, state));
+        let spi = child.parameters.inbound_spi;
+        let connection = self.options.is_on.then(|| self.connection(child, state)).flatten();
         if !self.options.is_on
             || connection.is_some_and(|it| !is_stateful(it)) && !self.options.has_targets
         {

@@ -107,6 +107,29 @@ fn after_simultaneous_rekeys_the_sa_that_the_peer_sends_on_is_used() {
 }
 
 #[test]
+fn older_duplicate_does_not_keep_a_rekeyed_sa_from_sending() {
+    let mut fixture = Fixture::new();
+    let newer = fixture.add(0x7000, None);
+    let rekeyed = fixture.add(0x8000, Some(newer));
+    fixture.remove(newer);
+    assert_eq!(fixture.outbound_sa(), rekeyed);
+}
+
+#[test]
+fn rekeyed_sa_takes_over_from_an_sa_whose_policy_was_replaced() {
+    let mut fixture = Fixture::new();
+    let first = fixture.child.parameters.inbound_spi;
+    let second = fixture.add(0x7000, Some(first));
+    fixture.remove(first);
+    // A change of the peer's liveness or of the connection's metric does this.
+    fixture.tables.replace_policy(fixture.state.child(second).unwrap(), &fixture.state);
+    let third = fixture.add(0x8000, Some(second));
+    assert_eq!(fixture.outbound_sa(), second);
+    fixture.tables.release(second);
+    assert_eq!(fixture.outbound_sa(), third);
+}
+
+#[test]
 fn newest_sa_wins_among_equal_selectors_after_restoring_a_snapshot() {
     // The newer SA has the lower SPI.
     let with_spi = |spi| {

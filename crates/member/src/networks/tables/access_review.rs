@@ -116,7 +116,7 @@ impl TablesKeeper {
 
     /// Replaces a Child SA's security policy by one with the selectors of its slot and the options of
     /// its connection.
-    pub(super) fn replace_policy(&mut self, child: &ChildRecord, state: &State) {
+    pub(crate) fn replace_policy(&mut self, child: &ChildRecord, state: &State) {
         let (spi, connection) = (child.parameters.inbound_spi, connection_of(child, state));
         let metric = self.configured.metric(connection);
         if let Some(held) = self.held_back.iter_mut().find(|held| held.spi == spi) {

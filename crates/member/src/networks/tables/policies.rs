@@ -41,7 +41,6 @@ impl TablesKeeper {
     /// over all others with that metric.
     pub(super) fn install_policy(&mut self, spi: Spi, metric: u8, age: Option<u64>) {
         let age = age.unwrap_or_else(|| self.newest.saturating_add(1));
-        self.newest = self.newest.max(age);
         if self.insert_policy(spi, metric, age) {
             (self.dirty, self.has_unpublished_sas) = (true, true);
         }
@@ -50,6 +49,7 @@ impl TablesKeeper {
     /// Gives a Child SA its priority among those for the same addresses: by liveness, by metric, then by
     /// age. Returns whether the workers need new tables.
     pub(super) fn insert_policy(&mut self, spi: Spi, metric: u8, age: u64) -> bool {
+        self.newest = self.newest.max(age);
         let liveness = if self.unresponsive.contains(spi) { 0 } else { RESPONSIVE };
         let priority = liveness | u64::from(u8::MAX - metric) << AGES.count_ones() | age.min(AGES);
         self.set_priority(spi, Some(priority))
@@ -111,12 +111,16 @@ impl TablesKeeper {
 
     /// Starts sending on the SAs that were held back in favour of those that are `gone`. After the
     /// gateway and the peer rekeyed at once, an SA goes on waiting for its competitor instead, which the
-    /// peer is known to have.
+    /// peer is known to have. An older duplicate is no competitor, because the peer may have dropped it.
     pub(super) fn release_successors(&mut self, gone: &BTreeSet<Spi>) {
         self.held_back.retain(|held| !gone.contains(&held.spi));
         for held in self.held_back.iter_mut().filter(|held| gone.contains(&held.replaces)) {
             let mut others = self.slots.sharing_with(held.spi).iter().copied();
-            let competitor = others.find(|spi| !gone.contains(spi) && self.slots.may_send(*spi));
+            let competitor = others.find(|spi| {
+                !gone.contains(spi)
+                    && self.slots.may_send(*spi)
+                    && self.slots.order(*spi) > self.slots.order(held.replaces)
+            });
             held.replaces = competitor.unwrap_or(held.replaces);
         }
         self.use_held_back(|held| gone.contains(&held.replaces));

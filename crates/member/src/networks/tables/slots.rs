@@ -20,10 +20,6 @@ const _: () = assert!(4 * holdfast_cluster::limits::CHILD_SAS_MAX <= SaSlot::IND
 /// entries.
 pub(super) const AGES: u64 = (1 << 55) - 1;
 
-/// The number of an IKE SA's Child SAs among which a new one looks for a slot to share. Loading them
-/// would otherwise take quadratic time. An SA that finds none gets a slot of its own.
-const SEARCHED_SAS_MAX: usize = 128;
-
 /// An SA pair in a slot.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pair {
@@ -73,6 +69,11 @@ impl Slots {
         self.pairs.get(&spi).map(|pair| pair.slot)
     }
 
+    /// Returns the [order](ChildRecord::order) in which a pair was created.
+    pub(super) fn order(&self, spi: Spi) -> Option<u64> {
+        self.pairs.get(&spi).map(|pair| pair.order)
+    }
+
     pub(super) const fn pairs(&self) -> &BTreeMap<Spi, Pair> {
         &self.pairs
     }
@@ -89,7 +90,7 @@ impl Slots {
 
     /// Returns whether the slot of a record's SPI was assigned to an earlier SA.
     pub(super) fn is_outdated(&self, child: &ChildRecord) -> bool {
-        self.pairs.get(&child.parameters.inbound_spi).is_some_and(|pair| pair.order != child.order)
+        self.order(child.parameters.inbound_spi).is_some_and(|order| order != child.order)
     }
 
     /// Returns the slot of a Child SA, and assigns one if it has none.
@@ -105,8 +106,9 @@ impl Slots {
                 && (theirs.mode, &theirs.selectors) == (own.mode, &own.selectors)
                 && !self.is_outdated(other)
         };
-        let others = child.replaces.into_iter().chain(state.children_of(child.ike));
-        let others = others.take(SEARCHED_SAS_MAX).filter_map(|other| state.child(other));
+        // Only IKE enforces this limit, and loading more SAs must not take quadratic time.
+        let siblings = state.children_of(child.ike).take(holdfast_ike::CHILDREN_MAX);
+        let others = child.replaces.into_iter().chain(siblings).filter_map(|it| state.child(it));
         let shared = others.filter(is_alike).find_map(|it| self.of(it.parameters.inbound_spi));
         let slot = shared.or_else(|| self.free.pop_front()).unwrap_or_else(|| {
             self.by_index.push(Occupancy::default());
