@@ -139,8 +139,8 @@ pub struct ChildRecord {
     /// The Child SA's final ESP sequence numbers, once the current owner (active node) has stopped
     /// for a switchover.
     pub(crate) settled: Option<Box<Settled>>,
-    /// The Child SA that this one replaces, if the peer initiated the rekey. See
-    /// [`crate::State::is_known_to_peer`].
+    /// The Child SA that this one replaces, if the peer initiated the rekey, or the one that stays if
+    /// this one is redundant. See [`crate::State::is_known_to_peer`].
     pub replaces: Option<Spi>,
     /// The creation order: of two Child SAs for the same traffic, the one with the higher value is
     /// newer. It is 0 if the record came from an older release's snapshot, so it is not part of the

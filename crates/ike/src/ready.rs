@@ -62,8 +62,8 @@ pub enum Change {
         /// The SPIs, keys, algorithms and traffic selectors of both directions of a Child SA.
         parameters: Box<ChildSaParameters>,
         /// The old Child SA, if the peer initiated a rekey and may not have installed the new SA
-        /// yet. Outbound traffic must use the old SA until it is deleted or a packet arrives on the
-        /// new SA (RFC 7296 section 2.8).
+        /// yet, or the SA that stays if the new one is redundant. Outbound traffic must use that SA
+        /// until it is deleted or a packet arrives on the new SA (RFC 7296 sections 2.8 and 2.8.1).
         replaces: Option<Spi>,
     },
     /// Updates the peer address or port of a Child SA (RFC 7296 section 2.23). The keys and

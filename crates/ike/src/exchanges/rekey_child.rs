@@ -211,9 +211,10 @@ impl IkeSa {
                     close_with_replacements(self, old, replacements);
                 } else if let Some(peers) = competing.filter(|peers| lowest < peers.lowest) {
                     yield_to_peer_rekey(cx.now, self, old, peers.made);
-                    close(self, inbound);
+                    let is_made = self.children.contains_key(&peers.made);
+                    self.discard_new_child(cx.out, inbound, if is_made { peers.made } else { old });
                 } else if self.judge_replacement(cx, old, inbound) {
-                    close(self, inbound);
+                    self.discard_new_child(cx.out, inbound, old);
                 } else {
                     close(self, old);
                 }
@@ -233,6 +234,17 @@ impl IkeSa {
                 self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));
             }
         }
+    }
+
+    /// Starts deleting the Child SA `new`, which was just installed, and leaves the traffic on `kept`.
+    /// The peer drops what arrives on `new` after our Delete.
+    fn discard_new_child(&mut self, out: &mut Outbox, new: Spi, kept: Spi) {
+        for (_, parameters, replaces) in &mut out.step.installed {
+            if parameters.inbound_spi == new {
+                *replaces = Some(kept);
+            }
+        }
+        close(self, new);
     }
 
     /// Handles the peer's refusal of a Child SA rekey or of a new Child SA. Without an `error`, the
