@@ -676,10 +676,6 @@ impl Peer {
                 parameters,
             };
             self.pairs.insert(spi, pair);
-            // RFC 7296 section 2.8: the initiator of a rekey sends with the new pair at once.
-            if std::mem::take(&mut self.rekeying) {
-                self.switch_to(Some(spi));
-            }
         }
         // A new connection is used at once.
         let newest = self.pairs.iter().max_by_key(|(_, pair)| pair.order);
@@ -694,7 +690,9 @@ impl Peer {
         // The responder keeps using the old pair until it is deleted or traffic arrives on the new
         // pair.
         if self.sending.is_none_or(|spi| !self.pairs.contains_key(&spi)) {
-            let newest = self.pairs.iter().max_by_key(|(_, pair)| pair.order);
+            let ike = self.ike.ike();
+            let newest =
+                self.pairs.iter().max_by_key(|(spi, it)| (!ike.is_closing_child(**spi), it.order));
             self.switch_to(newest.map(|(spi, _)| *spi));
         }
     }

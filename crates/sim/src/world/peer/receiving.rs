@@ -121,7 +121,15 @@ impl Peer {
         self.run_ike();
         if flags & RESPONSE_FLAG != 0 {
             let new = self.pairs.iter().filter(|(spi, _)| !before.contains(spi));
-            self.acknowledged.extend(new.map(|(_, pair)| pair.parameters.outbound_spi));
+            self.acknowledged.extend(new.clone().map(|(_, pair)| pair.parameters.outbound_spi));
+            // The initiator of a rekey sends with the new pair at once, unless that is the redundant one
+            // of a collision (RFC 7296 sections 2.8 and 2.8.1).
+            if let Some(spi) = new.map(|(spi, _)| *spi).next()
+                && std::mem::take(&mut self.rekeying)
+                && !self.ike.ike().is_closing_child(spi)
+            {
+                self.switch_to(Some(spi));
+            }
         }
     }
 
