@@ -68,7 +68,7 @@ fn apply(state: &mut State, changes: Vec<StateChange>) {
     assert!(!effects.iter().any(|it| matches!(it, Effect::Refused(_))), "{effects:?}");
 }
 
-/// Gives a member's replica another state, without telling the member's other components.
+/// Gives a member's replica another state, without notifying the member's other components.
 fn replace_state(member: &mut Member, state: &State) {
     let index = state.applied();
     let disk = Recovered {

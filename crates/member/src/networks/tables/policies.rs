@@ -111,7 +111,7 @@ impl TablesKeeper {
 
     /// Starts sending on the SAs that were held back in favour of those that are `gone`. After the
     /// gateway and the peer rekeyed at once, an SA goes on waiting for its competitor instead, which the
-    /// peer is known to have. An older duplicate is no competitor, because the peer may have dropped it.
+    /// peer is known to have. An older duplicate does not count, because the peer may have dropped it.
     pub(super) fn release_successors(&mut self, gone: &BTreeSet<Spi>) {
         self.held_back.retain(|held| !gone.contains(&held.spi));
         for held in self.held_back.iter_mut().filter(|held| gone.contains(&held.replaces)) {
