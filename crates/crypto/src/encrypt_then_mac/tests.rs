@@ -12,12 +12,13 @@ fn available() -> impl Iterator<Item = Level> {
     Level::ALL.iter().copied().filter(|level| level.is_available())
 }
 
-/// Returns the AES-CBC and HMAC key as it would be on a CPU without SHA-NI.
-#[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "only x86-64 has SHA-NI"))]
-pub(crate) fn without_sha(mut key: EtmKey) -> EtmKey {
+/// Returns the AES-CBC and HMAC key as it would be on a CPU without SHA-NI, and without
+/// AVX-512VL unless it `keeps_vl`.
+#[cfg_attr(not(target_arch = "x86_64"), expect(unused, reason = "only x86-64 has SHA-NI"))]
+pub(crate) fn without_sha(mut key: EtmKey, keeps_vl: bool) -> EtmKey {
     #[cfg(target_arch = "x86_64")]
     if let Keys::Vectors(keys) = &mut key.keys {
-        keys.forget_sha();
+        keys.forget_sha(keeps_vl);
     }
     key
 }
@@ -100,7 +101,11 @@ fn random_keys(rng: &mut ChaCha8Rng, level: Level, count: usize) -> Vec<Pair> {
     let pair = |_| {
         let composition = all[rng.next_u32() as usize % all.len()];
         let Pair { tested, oracle } = random_key(rng, level, composition);
-        let tested = if rng.next_u32().is_multiple_of(2) { tested } else { without_sha(tested) };
+        let tested = if rng.next_u32().is_multiple_of(2) {
+            tested
+        } else {
+            without_sha(tested, rng.next_u32().is_multiple_of(2))
+        };
         Pair { tested, oracle }
     };
     (0..count).map(pair).collect()
@@ -164,7 +169,7 @@ fn encrypt_then_mac_matches_portable_code_at_every_length() {
     {
         let bytes: Vec<u8> = (3_u8..).take(composition.key_len()).collect();
         let at = |level| EtmKey::new(level, composition, &bytes).expect("the length is right");
-        for tested in [at(level), without_sha(at(level))] {
+        for tested in [at(level), without_sha(at(level), true), without_sha(at(level), false)] {
             let keys = [Pair { tested, oracle: at(Level::Portable) }];
             // Includes lengths that are invalid for the cipher, and packets too short for the IV
             // and ICV.

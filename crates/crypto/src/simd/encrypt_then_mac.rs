@@ -10,8 +10,8 @@
 //! | Hash | Messages in parallel | Instructions |
 //! |---|---|---|
 //! | SHA-1, SHA-256 | 4 | SHA-NI |
-//! | SHA-1, SHA-256 | 8 | AVX2 |
-//! | SHA-384, SHA-512 | 4 | AVX2 |
+//! | SHA-1, SHA-256 | 8 | AVX2 or AVX-512VL |
+//! | SHA-384, SHA-512 | 4 | AVX2 or AVX-512VL |
 //! | All, given enough packets of similar length | 16 or 8 | AVX-512 |
 
 mod decrypt;
@@ -167,6 +167,8 @@ struct Kind {
     lanes: Lanes,
     /// Whether the CPU has the SHA-1 and SHA-256 instructions (SHA-NI).
     has_sha: bool,
+    /// Whether the CPU has the instructions of AVX-512 for 256-bit vectors (AVX-512VL).
+    has_vl: bool,
 }
 
 impl CbcHmac {
@@ -207,14 +209,18 @@ impl CbcHmac {
             Level::Vaes512 | Level::Vaes256 if has_vector_aes() => Lanes::Narrow,
             _ => Lanes::Single,
         };
-        let kind = Kind { composition, lanes, has_sha: std::arch::is_x86_feature_detected!("sha") };
-        Some(Self { schedule, kind })
+        let has_sha = std::arch::is_x86_feature_detected!("sha");
+        let has_vl = std::arch::is_x86_feature_detected!("avx512f")
+            && std::arch::is_x86_feature_detected!("avx512vl");
+        Some(Self { schedule, kind: Kind { composition, lanes, has_sha, has_vl } })
     }
 
-    /// Makes this AES-CBC and HMAC key behave as on a CPU without the SHA instructions (SHA-NI).
+    /// Makes this AES-CBC and HMAC key behave as on a CPU without the SHA instructions (SHA-NI), and
+    /// without AVX-512VL unless it `keeps_vl`.
     #[cfg(test)]
-    pub(crate) const fn forget_sha(&mut self) {
+    pub(crate) const fn forget_sha(&mut self, keeps_vl: bool) {
         self.kind.has_sha = false;
+        self.kind.has_vl &= keeps_vl;
     }
 }
 
@@ -360,22 +366,24 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
             // SAFETY: CPU support for the instructions was checked when the keys were created.
             unsafe { wide_hash::run::<K, SEALS>(&mut left) };
         }
-        if left.count > 0 {
-            left.hash_with_lane_refill::<SEALS>();
+        match left.count {
+            0 => {}
+            _ if kind.has_vl => left.hash_with_lane_refill::<SEALS, true>(),
+            _ => left.hash_with_lane_refill::<SEALS, false>(),
         }
     }
 
     /// Computes the packets' HMACs with SIMD kernels in which a lane takes the next packet as soon
     /// as it has finished one.
-    fn hash_with_lane_refill<const SEALS: bool>(&mut self) {
+    fn hash_with_lane_refill<const SEALS: bool, const VL: bool>(&mut self) {
         use IntegrityAlgorithm::{HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256};
         match (self.kind.composition.integrity, self.kind.has_sha) {
             (HmacSha1_96, true) => hash::run::<Sha1Ni, K, SEALS, _, _>(self),
-            (HmacSha1_96, false) => hash::run::<Sha1Lanes, K, SEALS, _, _>(self),
+            (HmacSha1_96, false) => hash::run::<Sha1Lanes<VL>, K, SEALS, _, _>(self),
             (HmacSha256_128, true) => hash::run::<Sha256Ni, K, SEALS, _, _>(self),
-            (HmacSha256_128, false) => hash::run::<Sha256Lanes, K, SEALS, _, _>(self),
-            (HmacSha384_192, _) => hash::run::<Sha384Lanes, K, SEALS, _, _>(self),
-            (HmacSha512_256, _) => hash::run::<Sha512Lanes, K, SEALS, _, _>(self),
+            (HmacSha256_128, false) => hash::run::<Sha256Lanes<VL>, K, SEALS, _, _>(self),
+            (HmacSha384_192, _) => hash::run::<Sha384Lanes<VL>, K, SEALS, _, _>(self),
+            (HmacSha512_256, _) => hash::run::<Sha512Lanes<VL>, K, SEALS, _, _>(self),
         }
     }
 

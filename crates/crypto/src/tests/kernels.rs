@@ -73,7 +73,10 @@ fn etm_keys(integrity: IntegrityAlgorithm, key: &[u8]) -> impl Iterator<Item = (
     let fits = |it: &Composition| it.integrity == integrity && it.key_len() == key.len();
     let composition = Composition::all().find(fits).expect("the length of an AES key");
     let at = move |level| EtmKey::new(level, composition, key).expect("the length is right");
-    levels().flat_map(move |level| [(level, at(level)), (level, without_sha(at(level)))])
+    levels().flat_map(move |level| {
+        [at(level), without_sha(at(level), true), without_sha(at(level), false)]
+            .map(|it| (level, it))
+    })
 }
 
 /// Runs `operation` on a burst of copies of `packet`, and returns their common result.
@@ -152,6 +155,7 @@ fn kernels_are_skipped_only_if_the_cpu_lacks_their_instructions() {
         ("aesni: AES-GCM", Level::Aesni, aesni),
         ("aesni with AVX2: ChaCha20-Poly1305, AES-CBC, HMAC", Level::Aesni, avx2),
         ("aesni with SHA-NI: HMAC", Level::Aesni, avx2 && has!("sha")),
+        ("aesni with AVX-512VL: HMAC", Level::Aesni, avx2 && has!("avx512vl")),
         ("vaes256: AES-GCM, AES-CBC", Level::Vaes256, avx2),
         ("vaes512: AES-GCM, AES-CBC, HMAC", Level::Vaes512, avx512),
         ("vaes512 with IFMA: ChaCha20-Poly1305", Level::Vaes512, avx512 && has!("avx512ifma")),

@@ -149,22 +149,49 @@ macro_rules! sha1_rounds {
 pub(super) use sha1_rounds;
 
 /// Defines the hash compression function `$name`, which absorbs `count` blocks of several messages
-/// in parallel with `$rounds`, in 256-bit vectors. The calling module must define `words_of`, which
-/// loads one block of each message, as well as `to_vectors` and `from_vectors`.
+/// in parallel, in 256-bit vectors. The macro `$rounds` defines the rounds from the arguments in the
+/// two brackets. The calling module must define `words_of`, which loads one block of each message,
+/// as well as `to_vectors` and `from_vectors`.
+///
+/// The function is compiled twice, and its parameter `VL` selects AVX-512VL. Those encodings halve the
+/// instructions, and do not lower the clock as 512-bit vectors would.
 macro_rules! compress_by {
-    ($name:ident, $rounds:ident, $word:ty, $lanes:literal, $block_len:literal) => {
-        #[target_feature(enable = "avx2")]
-        fn $name(
+    (
+        $name:ident, $word:ty, $lanes:literal, $block_len:literal,
+        $rounds:ident [$($hash:tt)*] [$($operations:tt)*]
+    ) => {
+        /// # Safety
+        /// The CPU must support AVX2, and also AVX-512VL if `VL` is set.
+        #[inline(always)]
+        unsafe fn $name<const VL: bool>(
             states: &mut [[$word; 8]; $lanes],
             blocks: [&[[u8; $block_len]]; $lanes],
             count: usize,
         ) {
-            let mut now = to_vectors(states);
-            for number in 0..count {
-                let Some(words) = words_of(&blocks, number) else { return };
-                $rounds(&mut now, words);
+            macro_rules! compiled_for {
+                ($own:ident, $features:tt) => {
+                    #[target_feature(enable = $features)]
+                    fn $own(
+                        states: &mut [[$word; 8]; $lanes],
+                        blocks: [&[[u8; $block_len]]; $lanes],
+                        count: usize,
+                    ) {
+                        super::rounds::$rounds! {
+                            $($hash)* rounds, $features, __m256i, ymm_reg, $($operations)*
+                        }
+                        let mut now = to_vectors(states);
+                        for number in 0..count {
+                            let Some(words) = words_of(&blocks, number) else { return };
+                            rounds(&mut now, words);
+                        }
+                        from_vectors(now, states);
+                    }
+                };
             }
-            *states = from_vectors(now);
+            compiled_for!(avx2, "avx2");
+            compiled_for!(avx512vl, "avx2,avx512vl");
+            // SAFETY: the caller guarantees that the CPU supports the required instructions.
+            unsafe { if VL { avx512vl(states, blocks, count) } else { avx2(states, blocks, count) } }
         }
     };
 }

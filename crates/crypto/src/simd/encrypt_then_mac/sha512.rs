@@ -3,7 +3,7 @@
 use std::arch::x86_64::*;
 
 use super::hash::Hash;
-use super::rounds::{compress_by, sha2_rounds};
+use super::rounds::compress_by;
 use super::{load_wide, store_wide};
 
 /// The number of messages that the AVX2 SHA-512 kernel hashes in parallel.
@@ -117,13 +117,13 @@ const INITIAL_384: [u64; 8] = [
     0x47b5_481d_befa_4fa4,
 ];
 
-/// The AVX2 kernel for SHA-512.
-pub(super) struct Sha512Lanes;
+/// The AVX2 kernel for SHA-512. `VL` selects the encodings of AVX-512VL.
+pub(super) struct Sha512Lanes<const VL: bool = false>;
 
-/// The AVX2 kernel for SHA-384.
-pub(super) struct Sha384Lanes;
+/// The AVX2 kernel for SHA-384. `VL` selects the encodings of AVX-512VL.
+pub(super) struct Sha384Lanes<const VL: bool = false>;
 
-impl Hash<LANES, 128> for Sha512Lanes {
+impl<const VL: bool> Hash<LANES, 128> for Sha512Lanes<VL> {
     type Word = u64;
     const INITIAL: [u64; 8] = INITIAL_512;
     const OUTPUT_LEN: usize = 64;
@@ -134,11 +134,11 @@ impl Hash<LANES, 128> for Sha512Lanes {
         count: usize,
     ) {
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
-        unsafe { compress(states, blocks, count) }
+        unsafe { compress::<VL>(states, blocks, count) }
     }
 }
 
-impl Hash<LANES, 128> for Sha384Lanes {
+impl<const VL: bool> Hash<LANES, 128> for Sha384Lanes<VL> {
     type Word = u64;
     const INITIAL: [u64; 8] = INITIAL_384;
     const OUTPUT_LEN: usize = 48;
@@ -149,15 +149,16 @@ impl Hash<LANES, 128> for Sha384Lanes {
         count: usize,
     ) {
         // SAFETY: as above.
-        unsafe { compress(states, blocks, count) }
+        unsafe { compress::<VL>(states, blocks, count) }
     }
 }
 
-sha2_rounds! {
-    sha512 rounds, "avx2", __m256i, ymm_reg, _mm256_add_epi64, _mm256_set1_epi64x,
-    _mm256_srli_epi64, _mm256_slli_epi64, _mm256_or_si256, _mm256_xor_si256, _mm256_and_si256
+compress_by! {
+    compress, u64, 4, 128, sha2_rounds [sha512] [
+        _mm256_add_epi64, _mm256_set1_epi64x, _mm256_srli_epi64, _mm256_slli_epi64,
+        _mm256_or_si256, _mm256_xor_si256, _mm256_and_si256
+    ]
 }
-compress_by!(compress, rounds, u64, 4, 128);
 
 /// Transposes a 4×4 matrix of 64-bit words.
 #[inline]
@@ -214,9 +215,8 @@ fn to_vectors(states: &[[u64; 8]; LANES]) -> [__m256i; 8] {
 
 #[inline]
 #[target_feature(enable = "avx2")]
-fn from_vectors([a, b, c, d, e, f, g, h]: [__m256i; 8]) -> [[u64; 8]; LANES] {
+fn from_vectors([a, b, c, d, e, f, g, h]: [__m256i; 8], states: &mut [[u64; 8]; LANES]) {
     let (first, second) = (transpose([a, b, c, d]), transpose([e, f, g, h]));
-    let mut states = [[0; 8]; LANES];
     for ((state, first), second) in states.iter_mut().zip(first).zip(second) {
         for (words, half) in state.as_chunks_mut::<4>().0.iter_mut().zip([first, second]) {
             let mut bytes = [0; 32];
@@ -226,5 +226,4 @@ fn from_vectors([a, b, c, d, e, f, g, h]: [__m256i; 8]) -> [[u64; 8]; LANES] {
             }
         }
     }
-    states
 }

@@ -4,52 +4,54 @@
 use std::arch::x86_64::*;
 
 use super::hash::Hash;
-use super::rounds::{compress_by, sha1_rounds, sha2_rounds};
+use super::rounds::compress_by;
 use super::{load_wide, sha1, sha256};
 use crate::simd::words::{load_words, store_words, transpose};
 
 /// The number of messages that the AVX2 SHA-1 and SHA-256 kernels hash in parallel.
 const LANES: usize = 8;
 
-/// The AVX2 kernel for SHA-256.
-pub(super) struct Sha256Lanes;
+/// The AVX2 kernel for SHA-256. `VL` selects the encodings of AVX-512VL.
+pub(super) struct Sha256Lanes<const VL: bool = false>;
 
-/// The AVX2 kernel for SHA-1.
-pub(super) struct Sha1Lanes;
+/// The AVX2 kernel for SHA-1. `VL` selects the encodings of AVX-512VL.
+pub(super) struct Sha1Lanes<const VL: bool = false>;
 
-impl Hash<LANES, 64> for Sha256Lanes {
+impl<const VL: bool> Hash<LANES, 64> for Sha256Lanes<VL> {
     type Word = u32;
     const INITIAL: [u32; 8] = sha256::INITIAL;
     const OUTPUT_LEN: usize = 32;
 
     unsafe fn compress(states: &mut [[u32; 8]; LANES], blocks: [&[[u8; 64]]; LANES], count: usize) {
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
-        unsafe { compress(states, blocks, count) }
+        unsafe { compress::<VL>(states, blocks, count) }
     }
 }
 
-impl Hash<LANES, 64> for Sha1Lanes {
+impl<const VL: bool> Hash<LANES, 64> for Sha1Lanes<VL> {
     type Word = u32;
     const INITIAL: [u32; 8] = sha1::INITIAL;
     const OUTPUT_LEN: usize = 20;
 
     unsafe fn compress(states: &mut [[u32; 8]; LANES], blocks: [&[[u8; 64]]; LANES], count: usize) {
         // SAFETY: as above.
-        unsafe { compress_sha1(states, blocks, count) }
+        unsafe { compress_sha1::<VL>(states, blocks, count) }
     }
 }
 
-sha2_rounds! {
-    sha256 rounds, "avx2", __m256i, ymm_reg, _mm256_add_epi32, _mm256_set1_epi32,
-    _mm256_srli_epi32, _mm256_slli_epi32, _mm256_or_si256, _mm256_xor_si256, _mm256_and_si256
+compress_by! {
+    compress, u32, 8, 64, sha2_rounds [sha256] [
+        _mm256_add_epi32, _mm256_set1_epi32, _mm256_srli_epi32, _mm256_slli_epi32,
+        _mm256_or_si256, _mm256_xor_si256, _mm256_and_si256
+    ]
 }
-compress_by!(compress, rounds, u32, 8, 64);
 
-sha1_rounds! {
-    rounds_sha1, "avx2", __m256i, ymm_reg, _mm256_add_epi32, _mm256_set1_epi32,
-    _mm256_srli_epi32, _mm256_slli_epi32, _mm256_or_si256, _mm256_xor_si256, _mm256_and_si256
+compress_by! {
+    compress_sha1, u32, 8, 64, sha1_rounds [] [
+        _mm256_add_epi32, _mm256_set1_epi32, _mm256_srli_epi32, _mm256_slli_epi32,
+        _mm256_or_si256, _mm256_xor_si256, _mm256_and_si256
+    ]
 }
-compress_by!(compress_sha1, rounds_sha1, u32, 8, 64);
 
 /// Loads SHA-1 or SHA-256 block `number` of each message, so that each vector holds one word of all
 /// messages.
@@ -86,10 +88,8 @@ fn to_vectors(states: &[[u32; 8]; LANES]) -> [__m256i; 8] {
 
 #[inline]
 #[target_feature(enable = "avx2")]
-fn from_vectors(words: [__m256i; 8]) -> [[u32; 8]; LANES] {
-    let mut states = [[0; 8]; LANES];
+fn from_vectors(words: [__m256i; 8], states: &mut [[u32; 8]; LANES]) {
     for (state, row) in states.iter_mut().zip(transpose(words)) {
         store_words(state, row);
     }
-    states
 }
