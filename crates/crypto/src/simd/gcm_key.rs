@@ -136,9 +136,9 @@ impl GcmKey {
     #[inline]
     pub(crate) fn prefetch(&self) {
         let (size, half) = match &self.0 {
-            Storage::Wide(size, whole)
-            | Storage::Narrow(size, whole)
-            | Storage::Single(size, whole) => (size, whole.half()),
+            Storage::Wide(size, whole) | Storage::Narrow(size, whole) => (size, whole.half()),
+            // These kernels are slow enough to hide the misses, so they prefetch their keys themselves.
+            Storage::Single(..) => return,
             Storage::Half(size, half) => (size, &**half),
         };
         half.prefetch_l2(*size);

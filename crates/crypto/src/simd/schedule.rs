@@ -223,6 +223,12 @@ impl Schedule {
         self.lines(first, size).for_each(|line| prefetch_l1(line, 1));
     }
 
+    /// Prefetches the powers of the GHASH key that are not in the [second half](Self::half).
+    #[inline(always)]
+    pub(super) fn prefetch_higher_powers(&self) {
+        prefetch_l1(self, BLOCKS / 2 / LINE);
+    }
+
     /// Returns the first block of each cache line of the key schedule, from block `first` to the
     /// last round key.
     #[inline(always)]

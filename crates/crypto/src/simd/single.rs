@@ -29,6 +29,7 @@ use super::counters::{SPAN, counter_low_bytes};
 use super::header::{last_aad_block, lengths};
 use super::job::{Expanded, Job, finish};
 use super::schedule::{Schedule, power_of_next};
+use super::upcoming::prefetch_head;
 use super::width::{Key, Lanes, Single, Width};
 use crate::algorithm::{DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
 use hash::Products;
@@ -41,6 +42,8 @@ const GROUP_LEN: usize = 16 * GROUP;
 /// The number of 16-byte data blocks that the 128-bit AES-GCM kernel encrypts together in its first
 /// step on a packet.
 const HEAD: usize = GROUP - 2;
+/// The number of packets by which prefetching runs ahead.
+const PREFETCH_JOBS: usize = 3;
 
 impl Width for Single {
     const LANES: Lanes = Lanes::Single;
@@ -112,7 +115,11 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 fn each<const AVX: bool, J: Job>(jobs: &mut [J]) {
-    for job in jobs {
+    let mut last = std::ptr::null();
+    jobs.iter().take(PREFETCH_JOBS).for_each(|job| prefetch(job, &mut last));
+    let mut jobs = jobs.iter_mut();
+    while let Some(job) = jobs.next() {
+        jobs.as_slice().get(PREFETCH_JOBS - 1).into_iter().for_each(|job| prefetch(job, &mut last));
         let is_too_long = job.data_len() as u64 > DATA_LEN_MAX;
         let (key, nonce, aad, data) = job.parts();
         match key.vectors::<Single>() {
@@ -124,6 +131,23 @@ fn each<const AVX: bool, J: Job>(jobs: &mut [J]) {
             }
             _ => job.run_portable(),
         }
+    }
+}
+
+/// Prefetches a packet's data behind its headers, and its key unless that is the `last` one.
+#[inline(always)]
+fn prefetch<J: Job>(job: &J, last: &mut *const J::Key) {
+    let is_long = job.data_len() > 16 * HEAD;
+    if std::mem::replace(last, job.key()) != job.key()
+        && let Some(key) = job.key().vectors::<Single>()
+    {
+        key.schedule.half().prefetch(key.size);
+        if is_long {
+            key.schedule.prefetch_higher_powers();
+        }
+    }
+    if is_long {
+        prefetch_head(job.data());
     }
 }
 
