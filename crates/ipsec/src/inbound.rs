@@ -34,8 +34,7 @@ pub use fast_path::{FastPathBatch, PlainPacket};
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct InboundSa {
-    // Fields used for every packet come first. The window's bitmap and the expanded key are behind
-    // pointers.
+    // Fields used for every packet come first. The expanded key is behind a pointer.
     spi: Spi,
     salt: [u8; SALT_LEN],
     /// The highest sequence number that may have been used before this SA was installed here.
@@ -428,15 +427,14 @@ impl InboundSa {
         holdfast_crypto::prefetch(&self.authenticated, 1);
     }
 
-    /// Prefetches the replay window. Call this after [`prefetch`](Self::prefetch) has loaded the SA
-    /// itself.
+    /// Prefetches what only SAs with IPv6 selectors or with other ciphers than AES-GCM need. Call this
+    /// after [`prefetch`](Self::prefetch) has loaded the SA itself.
     #[inline]
-    pub fn prefetch_window(&self) {
+    pub fn prefetch_rest(&self) {
         if self.v6 == PairV6::Alone {
             holdfast_crypto::prefetch(&self.pair_v6, 1);
         }
         self.cipher().prefetch_description();
-        self.window.prefetch();
     }
 
     /// Returns the inbound SA's SPI, which was chosen locally.

@@ -1,8 +1,8 @@
 //! The anti-replay window (RFC 4303 section 3.4.3 and appendix A2), stored as blocks (RFC 6479).
 //!
-//! The bitmap is a ring of 64-bit blocks. The number of blocks is a power of two and at least one
-//! more than the window spans, so advancing the right edge clears whole blocks and never shifts
-//! bits.
+//! The bitmap consists of 64-bit blocks, so advancing the right edge clears whole blocks and never
+//! shifts bits. The block at the right edge is stored in the window itself, and the older ones in a
+//! ring. Packets that arrive in order therefore touch the ring's memory only once in 64 times.
 
 mod edge;
 
@@ -32,10 +32,29 @@ pub enum Replay {
 pub struct ReplayWindow {
     right_edge: u64,
     packets: u64,
-    /// The replay window's bitmap of accepted sequence numbers, as a ring of 64-bit blocks. Storing
-    /// the blocks inside the SA instead, or aligning them to pairs of cache lines, was measured and
-    /// is no faster.
-    blocks: Box<[u64]>,
+    /// The block of the bitmap that contains the right edge.
+    newest: u64,
+    older: Box<Ring>,
+}
+
+/// The blocks before the newest one. Their number is a power of two. This type has a box of its own,
+/// so that the window fits into an SA's first cache line.
+#[derive(Clone, PartialEq, Eq)]
+struct Ring(Box<[u64]>);
+
+impl Ring {
+    const fn index(&self, block: u64) -> usize {
+        block as usize & (self.0.len() - 1)
+    }
+
+    /// Stores the `bits` of block `old`, and clears the blocks between it and block `new`.
+    #[inline(never)]
+    fn turn(&mut self, (old, bits): (u64, u64), new: u64) {
+        self.0[self.index(old)] = bits;
+        for block in (old + 1..new).take(self.0.len()) {
+            self.0[self.index(block)] = 0;
+        }
+    }
 }
 
 impl ReplayWindow {
@@ -57,9 +76,9 @@ impl ReplayWindow {
             .clamp(WINDOW_PACKETS_MIN, WINDOW_PACKETS_MAX)
             .next_multiple_of(u64::BITS);
         let packets = u64::from(packets);
-        let block_count = (packets / BLOCK_BITS + 1).next_power_of_two();
-        let blocks = (0..block_count).map(|_| u64::MAX).collect();
-        let mut window = Self { right_edge: 0, packets, blocks };
+        let older =
+            Box::new(Ring(vec![0; (packets / BLOCK_BITS).next_power_of_two() as usize].into()));
+        let mut window = Self { right_edge: 0, packets, newest: 0, older };
         window.set_edge(edge);
         window
     }
@@ -68,11 +87,8 @@ impl ReplayWindow {
     /// unseen.
     pub(crate) fn set_edge(&mut self, edge: u64) {
         self.right_edge = edge;
-        self.blocks.fill(u64::MAX);
-        // Higher numbers in the same block as the edge must be marked as unseen.
-        if let Some(block) = self.block_mut(edge) {
-            *block = u64::MAX >> (BLOCK_BITS - 1 - edge % BLOCK_BITS);
-        }
+        self.older.0.fill(u64::MAX);
+        self.newest = u64::MAX >> (BLOCK_BITS - 1 - edge % BLOCK_BITS);
     }
 
     /// Returns the highest accepted sequence number (T in RFC 4303 appendix A2).
@@ -101,19 +117,10 @@ impl ReplayWindow {
         if self.right_edge - sequence >= self.packets {
             return Err(Replay::TooOld);
         }
-        let bit = 1 << (sequence % BLOCK_BITS);
-        match self.block(sequence) {
-            Some(block) if block & bit == 0 => Ok(()),
-            _ => Err(Replay::Seen),
-        }
-    }
-
-    /// Prefetches the replay bitmap block at the right edge, where the next sequence numbers are
-    /// recorded.
-    #[inline]
-    pub(crate) fn prefetch(&self) {
-        if let Some(block) = self.blocks.get(self.index(self.right_edge)) {
-            holdfast_crypto::prefetch(block, 1);
+        if self.block(sequence) >> (sequence % BLOCK_BITS) & 1 == 0 {
+            Ok(())
+        } else {
+            Err(Replay::Seen)
         }
     }
 
@@ -136,9 +143,7 @@ impl ReplayWindow {
         if sequence > self.right_edge {
             self.advance(sequence);
         }
-        if let Some(block) = self.block_mut(sequence) {
-            *block |= 1 << (sequence % BLOCK_BITS);
-        }
+        *self.block_mut(sequence) |= 1 << (sequence % BLOCK_BITS);
     }
 
     /// Accepts all sequence numbers above the replay window's right edge and below `next`, which
@@ -154,14 +159,12 @@ impl ReplayWindow {
         }
         self.advance(last);
         // Skip numbers that are too old to be stored in the ring.
-        let kept = last.saturating_sub((self.blocks.len() as u64 - 1) * BLOCK_BITS);
+        let kept = last.saturating_sub(self.older.0.len() as u64 * BLOCK_BITS);
         let mut at = first.max(kept / BLOCK_BITS * BLOCK_BITS);
         while at <= last {
             let end = last.min(at | (BLOCK_BITS - 1));
             let numbers = u64::MAX >> (BLOCK_BITS - 1 - (end - at)) << (at % BLOCK_BITS);
-            if let Some(block) = self.block_mut(at) {
-                *block |= numbers;
-            }
+            *self.block_mut(at) |= numbers;
             let Some(behind) = end.checked_add(1) else { return };
             at = behind;
         }
@@ -194,29 +197,31 @@ impl ReplayWindow {
     #[inline]
     fn advance(&mut self, to: u64) {
         let (old, new) = (self.right_edge / BLOCK_BITS, to / BLOCK_BITS);
-        let moved = (new - old).min(self.blocks.len() as u64);
-        for step in 0..moved {
-            if let Some(block) = self.block_mut((new - step) * BLOCK_BITS) {
-                *block = 0;
-            }
+        if new != old {
+            self.older.turn((old, std::mem::take(&mut self.newest)), new);
         }
         self.right_edge = to;
     }
 
+    /// Returns the position in the ring of the block for a number in the window, or `None` if that is
+    /// the newest block.
     #[inline]
-    fn block(&self, sequence: u64) -> Option<u64> {
-        self.blocks.get(self.index(sequence)).copied()
+    fn position(&self, sequence: u64) -> Option<usize> {
+        let block = sequence / BLOCK_BITS;
+        (block != self.right_edge / BLOCK_BITS).then(|| self.older.index(block))
     }
 
     #[inline]
-    fn block_mut(&mut self, sequence: u64) -> Option<&mut u64> {
-        let index = self.index(sequence);
-        self.blocks.get_mut(index)
+    fn block(&self, sequence: u64) -> u64 {
+        self.position(sequence).map_or(self.newest, |at| self.older.0[at])
     }
 
     #[inline]
-    const fn index(&self, sequence: u64) -> usize {
-        (sequence / BLOCK_BITS) as usize & (self.blocks.len() - 1)
+    fn block_mut(&mut self, sequence: u64) -> &mut u64 {
+        match self.position(sequence) {
+            None => &mut self.newest,
+            Some(at) => &mut self.older.0[at],
+        }
     }
 }
 

@@ -190,7 +190,7 @@ impl<P: Port> Nodes<P> {
             inbound.sa.prefetch();
         }
         for inbound in sas() {
-            inbound.sa.prefetch_window();
+            inbound.sa.prefetch_rest();
             is_limited |= inbound.sa.is_limited();
         }
         is_limited

@@ -121,11 +121,17 @@ fn replay_window_size_is_clamped_and_rounded_up_to_whole_blocks() {
 }
 
 #[test]
-fn replay_bitmap_has_more_blocks_than_the_window_spans() {
-    for packets in [64, 128, 1024, 131_072] {
-        let window = ReplayWindow::new(packets);
-        let blocks = window.blocks.len() as u64;
-        assert!(blocks.is_power_of_two() && blocks > window.packets() / BLOCK_BITS);
+fn replay_window_remembers_every_number_wherever_its_right_edge_lies_in_a_block() {
+    for packets in [WINDOW_PACKETS_MIN, 192, 1_024, WINDOW_PACKETS_MAX] {
+        let (mut window, len) = (ReplayWindow::new(packets), u64::from(packets));
+        let is_sent = |sequence: &u64| !sequence.is_multiple_of(3);
+        for edge in (1..2 * len + 130).filter(is_sent) {
+            window.accept(edge).unwrap();
+            // A ring that is too small would first confuse the oldest numbers with the newest.
+            for old in (edge.saturating_sub(len) + 1..edge).take(3) {
+                assert_eq!(window.check(old).is_ok(), !is_sent(&old), "{old} at {edge} of {len}");
+            }
+        }
     }
 }
 
