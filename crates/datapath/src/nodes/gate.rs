@@ -87,6 +87,8 @@ pub(crate) struct Gate<B> {
     released: u64,
     /// The ticket before which packets are dropped.
     discarded: u64,
+    /// The tickets before which the two steps of [`Self::prefetch`] are done.
+    prefetched: [u64; 2],
     /// The ticket from which the queue may have packets of SAs that have become exempt.
     exempt_from: Option<u64>,
     /// Whether this poll has queued packets.
@@ -102,6 +104,7 @@ impl<B: PacketBuf> Gate<B> {
             head: 0,
             released: 0,
             discarded: 0,
+            prefetched: [0; 2],
             exempt_from: None,
             has_queued: false,
         }
@@ -150,21 +153,27 @@ impl<B: PacketBuf> Gate<B> {
         self.queue.iter_mut().filter_map(|waiting| waiting.copy.take())
     }
 
-    /// Prefetches the next packets, which have left the CPU caches while waiting. A buffer's
+    /// Prefetches the next released packets, which have left the CPU caches while waiting. A buffer's
     /// metadata says where its packet lies, so the metadata is fetched one step earlier.
-    fn prefetch(&self, sad: &Sad) {
-        let mut waiting = self.queue.iter().take(self.released.saturating_sub(self.head) as usize);
-        for buf in waiting.by_ref().take(RELEASED_TOGETHER).filter_map(|it| it.packet.buf()) {
+    fn prefetch(&mut self, sad: &Sad) {
+        let Self { queue, head, released, prefetched: [early, late], .. } = self;
+        let next = |done: &mut u64, bursts: usize| {
+            let from = done.saturating_sub(*head) as usize;
+            let to = (released.saturating_sub(*head) as usize).min(bursts * RELEASED_TOGETHER);
+            *done = *head + to.max(from) as u64;
+            queue.range(from.min(to)..to)
+        };
+        next(early, 3).for_each(|Waiting { packet, place, .. }| {
+            packet.buf().into_iter().for_each(B::prefetch);
+            sad.prefetch_inbound(*place);
+        });
+        next(late, 2).filter_map(|it| it.packet.buf()).for_each(|buf| {
             // The inner headers follow the ESP header, and the trailer precedes the ICV.
             let esp = buf.bytes();
             let trailer = esp.get(esp.len().wrapping_sub(ICV_LEN + 1));
             esp.first().into_iter().for_each(|first| prefetch_near(first, 2));
             trailer.into_iter().for_each(|trailer| prefetch_near(trailer, 1));
-        }
-        for Waiting { packet, place, .. } in waiting.take(RELEASED_TOGETHER) {
-            packet.buf().into_iter().for_each(B::prefetch);
-            sad.prefetch_inbound(*place);
-        }
+        });
     }
 
     /// Takes the packets of exempt SAs from the next part of the queue.
@@ -301,6 +310,7 @@ impl<P: Port> Nodes<P> {
             }
             let mut leaving = Leaving { places: Runs::new(), burst: ArrayVec::new(), copy: None };
             if self.gate.head < self.gate.released {
+                self.gate.prefetch(&self.sad);
                 self.take_released(context, &mut leaving);
             } else {
                 self.gate.take_exempt(&mut self.sad, &mut leaving);
@@ -308,7 +318,6 @@ impl<P: Port> Nodes<P> {
             let Leaving { places, burst, copy } = &mut leaving;
             packets += burst.len().max(1);
             self.prefetch_inbound_sas(places);
-            self.gate.prefetch(&self.sad);
             match copy.take() {
                 None => self.accept_decrypted(context, places, burst),
                 Some(copy) => self
