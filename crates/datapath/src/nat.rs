@@ -34,11 +34,11 @@ mod table;
 mod tests;
 
 pub use block::{NAT_BLOCK_PORTS, NatBlock};
-pub(crate) use from_inside::Reply;
-pub(crate) use from_peer::{Hidden, Request};
+pub(crate) use from_inside::{Replies, Reply};
+pub(crate) use from_peer::{Hidden, RequestId, Requests};
 pub(crate) use many_to_one::SharedFragment;
 pub(crate) use ports::{PortQueue, Waiter};
 pub use replication::{NatCursor, NatRecord};
-pub(crate) use search::{Found, SearchId, Searches};
+pub(crate) use search::Found;
 pub use skipped::SkippedPorts;
 pub use table::{NatPeer, NatTable, NatUsage};

@@ -161,11 +161,9 @@ pub fn update(checksum: u16, old: u16, new: u16) -> u16 {
 /// the lower part. The steps leave at most 33, 18, 17 and 16 bits.
 #[inline]
 const fn fold(sum: u64) -> u16 {
-    let sum = (sum >> 32) + (sum & 0xffff_ffff);
-    let sum = (sum >> 16) + (sum & 0xffff);
-    let sum = (sum >> 16) + (sum & 0xffff);
-    let sum = (sum >> 16) + (sum & 0xffff);
-    sum as u16
+    // Adding the rotated value leaves the sum of both halves, including the carry, in the upper half.
+    let half = (sum.wrapping_add(sum.rotate_left(32)) >> 32) as u32;
+    (half.wrapping_add(half.rotate_left(16)) >> 16) as u16
 }
 
 #[cfg(test)]

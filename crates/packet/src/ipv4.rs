@@ -208,8 +208,8 @@ pub fn decrement_ttl_in_place(header: &mut [u8; HEADER_LEN]) -> u8 {
 #[inline]
 #[must_use]
 pub const fn is_plain(header: &[u8; HEADER_LEN]) -> bool {
-    let [version, _, _, _, _, _, flags, offset, ..] = *header;
-    version == 0x45 && flags & 0xbf == 0 && offset == 0
+    const CHECKED: u64 = u64::from_le_bytes([0xff, 0, 0, 0, 0, 0, 0xbf, 0xff]);
+    matches!(header.first_chunk(), Some(front) if u64::from_le_bytes(*front) & CHECKED == 0x45)
 }
 
 /// Returns the protocol field of the IPv4 `header`.

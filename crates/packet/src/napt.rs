@@ -22,11 +22,11 @@ pub const fn has_room_for_header(protocol: u8, len: u16) -> bool {
     len as usize >= ipv4::HEADER_LEN + header_len
 }
 
-/// Reduces a sum of words to 16 bits in ones' complement.
+/// Adds in ones' complement.
 #[inline(always)]
-const fn folded(sum: u64) -> u16 {
-    let half = (sum.wrapping_add(sum.rotate_left(32)) >> 32) as u32;
-    (half.wrapping_add(half.rotate_left(16)) >> 16) as u16
+const fn add(one: u64, other: u64) -> u64 {
+    let (sum, carry) = one.overflowing_add(other);
+    sum + carry as u64
 }
 
 /// An unfragmented TCP or UDP packet without IP options.
@@ -71,43 +71,22 @@ impl<'a> Plain<'a> {
         self.tcp_flags
     }
 
-    /// Sets the address and port of one end, and updates both checksums.
-    #[inline(always)]
-    pub fn set(&mut self, end: End, to: SocketAddrV4) {
-        let changes = self.replace(end, to);
-        self.correct(changes);
-    }
-
-    /// Sets the addresses and ports of both ends, and updates both checksums.
-    #[inline(always)]
-    pub fn set_both(&mut self, source: SocketAddrV4, destination: SocketAddrV4) {
-        let one = self.replace(End::Source, source);
-        let other = self.replace(End::Destination, destination);
-        self.correct([one[0] + other[0], one[1] + other[1]]);
-    }
-
-    /// Overwrites one end, and returns the changes in the sums of its address and of its port. Like
+    /// Sets the addresses and ports to those of `flow`, and updates both checksums. Like
     /// [`corrected`], it adds words as they are in memory.
     #[inline(always)]
-    fn replace(&mut self, end: End, to: SocketAddrV4) -> [u64; 2] {
-        let (address_at, port_at) = (12 + 2 * end.port_at(), ipv4::HEADER_LEN + end.port_at());
-        let changes = [
-            u64::from(!u32_at(self.front, address_at).to_be())
-                + u64::from(to.ip().to_bits().to_be()),
-            u64::from(!u16_at(self.front, port_at).to_be()) + u64::from(to.port().to_be()),
-        ];
-        put(self.front, address_at, &to.ip().octets());
-        put(self.front, port_at, &to.port().to_be_bytes());
-        changes
-    }
-
-    #[inline(always)]
-    fn correct(&mut self, [of_addresses, of_ports]: [u64; 2]) {
-        let header_sum = corrected([self.front[10], self.front[11]], folded(of_addresses));
-        put(self.front, 10, &header_sum);
+    pub fn set_flow(&mut self, flow: PackedFlow) {
+        let ([old_addresses, old_ports], [addresses, ports]) = (self.flow().words(), flow.words());
+        let of_addresses = add(!old_addresses, addresses);
+        let of_both = add(of_addresses, u64::from(!old_ports as u32) + u64::from(ports as u32));
+        let correct =
+            |sum, change: u64| corrected(sum, u16::from_ne_bytes(checksum::folded(change.to_le())));
         let is_udp = self.front[9] == PROTOCOL_UDP;
+        let header_sum = correct([self.front[10], self.front[11]], of_addresses);
+        put(self.front, 10, &header_sum);
+        put(self.front, 12, &addresses.to_le_bytes());
+        put(self.front, ipv4::HEADER_LEN, &(ports as u32).to_le_bytes());
         if !is_udp || *self.checksum != [0; 2] {
-            let sum = corrected(*self.checksum, folded(of_addresses + of_ports));
+            let sum = correct(*self.checksum, of_both);
             *self.checksum = if is_udp && sum == [0; 2] { [0xff; 2] } else { sum };
         }
     }
@@ -171,7 +150,13 @@ pub fn set_address(packet: &mut [u8], end: End, address: Ipv4Addr) {
 /// Sets the address and port of one end of a packet that is a [`Message`], like [`set_address`].
 pub fn set_endpoint(packet: &mut [u8], end: End, to: SocketAddrV4) {
     if let Some(mut plain) = Plain::of(packet) {
-        return plain.set(end, to);
+        let key = match end {
+            End::Source => FlowKey { src: *to.ip(), src_port: to.port(), ..plain.flow().key() },
+            End::Destination => {
+                FlowKey { dst: *to.ip(), dst_port: to.port(), ..plain.flow().key() }
+            }
+        };
+        return plain.set_flow(key.packed());
     }
     set_address(packet, end, *to.ip());
     set_any_port(packet, end, to.port());
@@ -229,10 +214,13 @@ mod tests {
                 frame::udp_packet(*from.ip(), from.port(), *to.ip(), to.port(), b"payload")
             };
             let mut packet = built(from, to);
-            Plain::of(&mut packet).unwrap().set_both(source, destination);
+            let flow = Plain::of(&mut built(source, destination)).unwrap().flow();
+            Plain::of(&mut packet).unwrap().set_flow(flow);
             prop_assert_eq!(&packet, &built(source, destination));
-            Plain::of(&mut packet).unwrap().set(End::Source, from);
+            set_endpoint(&mut packet, End::Source, from);
             prop_assert_eq!(&packet, &built(from, destination));
+            set_endpoint(&mut packet, End::Destination, to);
+            prop_assert_eq!(&packet, &built(from, to));
         }
     }
 }

@@ -39,7 +39,7 @@ pub(super) struct Address {
     pub(super) address: Ipv4Addr,
     pub(super) seed: u64,
     /// The index. An entry has 16 bits of a key's hash above its port, or is zero.
-    hints: Arc<[AtomicU32]>,
+    hints: Arc<[AtomicU32; HINTS + PROBES_MAX]>,
     blocks: Arc<[Option<Assigned>; BLOCKS]>,
     holdings: Arc<BTreeMap<u64, Arc<Holding>>>,
     pub(super) skipped: Arc<SkippedPorts>,
@@ -54,10 +54,11 @@ const fn tag(hash: u64) -> u32 {
 
 impl Address {
     pub(super) fn new(address: Ipv4Addr, seed: u64, skipped: Arc<SkippedPorts>) -> Self {
+        let hints: Arc<[_]> = (0..HINTS + PROBES_MAX).map(|_| AtomicU32::new(0)).collect();
         Self {
             address,
             seed,
-            hints: (0..HINTS + PROBES_MAX).map(|_| AtomicU32::new(0)).collect(),
+            hints: hints.try_into().unwrap_or_else(|_| unreachable!()),
             blocks: Arc::new([const { None }; BLOCKS]),
             holdings: Arc::default(),
             skipped,
@@ -203,7 +204,7 @@ pub(super) struct Mapped<'a> {
 
 impl<'a> Mapped<'a> {
     #[inline(always)]
-    const fn ports(self) -> &'a Ports {
+    pub(super) const fn ports(self) -> &'a Ports {
         &self.block.protocols[self.protocol as usize]
     }
 
@@ -271,7 +272,7 @@ impl<'a> Mapped<'a> {
 
     /// Records a packet from `remote` to the inner endpoint of a mapping that was found in `state`.
     #[inline(always)]
-    pub(super) fn note_reply(self, state: State, remote: Endpoint, flags: u8) {
+    pub(super) fn note_reply(&self, state: State, remote: Endpoint, flags: u8) {
         if self.remote() != remote {
             self.note_other_reply(state, remote, flags);
         } else if state.after_reply(flags) != state {
@@ -297,7 +298,7 @@ impl<'a> Mapped<'a> {
     }
 
     #[inline(never)]
-    fn note_other_reply(self, state: State, remote: Endpoint, flags: u8) {
+    fn note_other_reply(&self, state: State, remote: Endpoint, flags: u8) {
         if state.is_shared()
             || self.change_others(|it| it.changed(remote, |state| state.after_reply(flags)))
         {
@@ -330,7 +331,7 @@ impl<'a> Mapped<'a> {
 
     /// Changes the flags of the mapping that was `seen`, unless it has expired meanwhile.
     #[cold]
-    fn update(self, seen: State, after: impl Fn(State) -> State) {
+    fn update(&self, seen: State, after: impl Fn(State) -> State) {
         for _ in 0..UPDATES_MAX {
             let state = self.state();
             if state == State::FREE

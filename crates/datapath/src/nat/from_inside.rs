@@ -40,56 +40,79 @@ fn restored(mapped: Mapped<'_>, flow: PackedFlow) -> Option<PackedFlow> {
     accept(mapped, flow).map(|(state, from)| from.flow_to(state.inner(), flow.protocol()))
 }
 
-/// The meaning of a plain packet from the inside network for NAT.
-pub(crate) enum Reply {
+/// The meaning of an IPv4 packet for NAT, if the packet turns out to be plain.
+#[derive(Clone, Copy)]
+// A tag of its own is quicker to test than one that is hidden in the protocol.
+#[repr(u8)]
+pub(crate) enum Reply<'a> {
     /// The packet is not addressed to a NAT address.
     None,
-    /// The packet belongs to this flow, as the peer sees it.
-    Restored(PackedFlow),
-    /// The packet is addressed to a NAT address, but no mapping accepts it.
-    Unmapped,
+    /// The packet is addressed to this TCP or UDP port in a block.
+    ToPort(NatPort<'a>),
+    /// The slow path has to examine the packet.
+    Unknown,
+}
+
+/// The [`Reply`] for each packet of a burst. It is found once, and serves both nodes.
+pub(crate) type Replies<'a> = ArrayVec<Reply<'a>, BURST>;
+
+#[derive(Clone, Copy)]
+pub(crate) struct NatPort<'a>(Mapped<'a>);
+
+impl NatPort<'_> {
+    /// Returns a flow to this port as the peer sees it, if the port's mapping accepts it.
+    #[inline(always)]
+    pub(crate) fn restored(self, flow: PackedFlow) -> Option<PackedFlow> {
+        restored(self.0, flow)
+    }
 }
 
 impl NatTable {
-    /// Prefetches the mappings of the replies in a burst, whose IP headers begin at `OFFSET`. It assumes
-    /// plain packets, because a wrong guess costs only a useless prefetch.
+    /// Finds the ports of a burst of packets, whose IP headers begin at `OFFSET`, and prefetches their
+    /// mappings.
     #[inline(never)]
-    pub(crate) fn prefetch_replies<'a, const OFFSET: usize>(
-        &self,
-        buffers: impl Iterator<Item = &'a (impl PacketBuf + 'a)>,
+    pub(crate) fn find_replies<'a, 'b, const OFFSET: usize>(
+        &'a self,
+        packets: impl Iterator<Item = &'b [u8]>,
         has_targets: bool,
+        replies: &mut Replies<'a>,
     ) {
-        let mut slots = ArrayVec::<_, BURST>::new();
-        for packet in buffers.filter_map(|buf| buf.bytes().get(OFFSET..)) {
-            if let Some(&[.., protocol, _, _, _, _, _, _, a, b, c, d, _, _, e, f]) =
-                packet.first_chunk::<{ ipv4::HEADER_LEN + 4 }>()
-                && let Some(address) = self.address([a, b, c, d].into())
-                && let Some(protocol) = Protocol::of(protocol)
-                && let Some(mapped) = address.port(protocol, u16::from_be_bytes([e, f]))
-            {
-                slots.push(mapped.slot);
+        for packet in packets {
+            self.add_reply(packet.get(OFFSET..).unwrap_or_default(), replies);
+        }
+        // A prefetch holds up the CPU until its page is found, so they overlap only in a loop that does
+        // nothing else.
+        for reply in replies {
+            if let Reply::ToPort(NatPort(mapped)) = reply {
+                prefetch_near(mapped.slot, 1);
                 if has_targets {
                     mapped.prefetch_target();
                 }
             }
         }
-        // A prefetch holds up the CPU until its page is found, so they overlap only in a loop that does
-        // nothing else.
-        slots.iter().for_each(|slot| prefetch_near(*slot, 1));
+    }
+
+    /// Appends the meaning of `packet` to `replies`. A returned value would take a detour over the stack.
+    #[inline(always)]
+    fn add_reply<'a>(&'a self, packet: &[u8], replies: &mut Replies<'a>) {
+        let Some(front) = packet.first_chunk::<{ ipv4::HEADER_LEN + 4 }>() else {
+            return replies.push(Reply::Unknown);
+        };
+        let to = front[16..].first_chunk::<4>().and_then(|to| self.address((*to).into()));
+        let Some(address) = to else { return replies.push(Reply::None) };
+        let Some(protocol @ (Protocol::Tcp | Protocol::Udp)) = Protocol::of(front[9]) else {
+            return replies.push(Reply::Unknown);
+        };
+        match address.port(protocol, u16::from_be_bytes([front[22], front[23]])) {
+            Some(mapped) => replies.push(Reply::ToPort(NatPort(mapped))),
+            None => replies.push(Reply::Unknown),
+        }
     }
 
     /// Prefetches the holders for [`Nodes::restore_replies`] and [`Nodes::map_local_sources`].
     #[inline(never)]
     pub(crate) fn prefetch_holders(&self, sas: &Runs<Option<SaRef>>) {
         sas.keys().flatten().for_each(|sa| self.peers.prefetch(sa.slot));
-    }
-
-    /// Classifies the flow of a TCP or UDP packet.
-    #[inline(always)]
-    pub(crate) fn reply(&self, flow: PackedFlow) -> Reply {
-        let Some(address) = self.address(flow.key().dst) else { return Reply::None };
-        let restored = address.destination_of(flow).and_then(|mapped| restored(mapped, flow));
-        restored.map_or(Reply::Unmapped, Reply::Restored)
     }
 
     /// Returns a flow to a NAT port as the peer sees it, if a mapping accepts it.
@@ -162,36 +185,45 @@ impl<P: Port> Nodes<P> {
         None
     }
 
-    /// Translates the replies to NAT ports in an outbound IPv4 burst.
+    /// Translates the replies to NAT ports in an outbound IPv4 burst. `replies` is empty unless this
+    /// worker has just classified the burst.
     #[inline(never)]
     pub(crate) fn restore_replies(
         &self,
         context: &Context<'_>,
         places: &Places,
         outgoing: &mut [OutboundPacket<P::Buf>],
+        replies: &[Reply<'_>],
     ) {
-        let tables = context.tables;
+        let (tables, mut found) = (context.tables, Replies::new());
+        if replies.is_empty() {
+            let frames =
+                outgoing.iter().map(|it| it.buf.as_ref().map_or(&[][..], PacketBuf::bytes));
+            let has_targets = tables.versions.delivers_by_nat;
+            tables.nat.find_replies::<{ ethernet::HEADER_LEN }>(frames, has_targets, &mut found);
+        }
+        let (replies, mut next) = (if replies.is_empty() { &found } else { replies }, 0);
         for (place, packets) in places.over(outgoing) {
+            let first = next;
+            next += packets.len();
             let Some(outbound) = place.and_then(|place| self.sad.outbound(place)) else { continue };
             let slot = outbound.slot;
-            let holder = tables.nat.peers.get(slot).map(|peer| peer.holder);
-            for OutboundPacket { buf: kept, .. } in packets {
+            for (OutboundPacket { buf: kept, .. }, at) in packets.iter_mut().zip(first..) {
                 let Some(buf) = kept else { continue };
                 let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
-                if let Some(mut plain) = Plain::of(packet) {
-                    let flow = plain.flow();
-                    let Some(mapped) = tables.nat.destination_of(flow) else { continue };
-                    if Some(mapped.holder) == holder
-                        && let Some((state, from)) = accept(mapped, flow)
-                    {
-                        mapped.note_reply(state, from, plain.tcp_flags());
-                        if state.is_for(Purpose::Target) {
-                            plain.set_both(from.socket(), state.inner().socket());
-                        } else {
-                            plain.set(End::Destination, state.inner().socket());
+                match replies.get(at) {
+                    Some(Reply::None) => continue,
+                    Some(Reply::ToPort(NatPort(mapped))) => {
+                        if tables.nat.peers.get(slot).is_some_and(|it| it.holder == mapped.holder)
+                            && let Some(mut plain) = Plain::of(packet)
+                            && let Some((state, from)) = accept(*mapped, plain.flow())
+                        {
+                            plain.set_flow(from.flow_to(state.inner(), plain.flow().protocol()));
+                            mapped.note_reply(state, from, plain.tcp_flags());
+                            continue;
                         }
-                        continue;
                     }
+                    _ => {}
                 }
                 if let Err(reason) = tables.restore_reply(slot, packet) {
                     *kept = None;

@@ -16,15 +16,14 @@ use crate::control::counters::Metric;
 use crate::control::tables::{SaRef, Tables};
 use crate::nat::mapping::Purpose;
 use crate::nat::ports::Waiter;
-use crate::nat::search::{Found, Searches};
+use crate::nat::search::{Found, SearchId, Searches};
 use crate::nat::table::NatPeer;
 use crate::nodes::access::allows_on;
-use crate::nodes::delivery::{link, put_link};
-use crate::nodes::distribute::{Passed, Way};
+use crate::nodes::delivery::{link, put_link, send_linked};
+use crate::nodes::distribute::Passed;
 use crate::nodes::inner::Inner;
 use crate::nodes::link::is_bgp;
 use crate::state::destinations::SourceNat;
-use crate::state::flows::TargetNumber;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, SaSlot};
@@ -38,34 +37,71 @@ use std::net::Ipv4Addr;
 /// The receiver from which a peer's address may be hidden.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Hidden {
-    Hop(MacAddr, SourceNat),
-    Backend(TargetNumber),
+    Hop(SourceNat),
+    Backend,
 }
 
 /// A run of decrypted packets that may need stateful NAT.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Request {
+struct Request {
     flow: PackedFlow,
     hidden: Hidden,
-    /// The position of the run in its burst.
-    run: u8,
     reply_sa: Option<SaSlot>,
+    answer: Answer,
 }
 
-impl Request {
-    /// Adds a request for an IPv4 flow to `requests`, and prefetches the policy for its replies.
+#[derive(Debug, Clone, Copy)]
+enum Answer {
+    Unknown,
+    Untranslated,
+    Searched(SearchId),
+}
+
+/// The requests of a burst, and then their answers.
+pub(crate) struct Requests<'a> {
+    list: ArrayVec<Request, BURST>,
+    searches: Searches<'a>,
+}
+
+/// The position of a request in its [`Requests`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestId(u8);
+
+impl Requests<'_> {
+    #[inline(always)]
+    pub(crate) const fn new() -> Self {
+        Self { list: ArrayVec::new_const(), searches: Searches::new() }
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    /// Adds a request if the flow is IPv4, and prefetches the policy for its replies.
     #[inline(always)]
     pub(crate) fn add<K: Inner>(
-        requests: &mut ArrayVec<Self, BURST>,
+        &mut self,
         tables: &Tables,
-        run: usize,
         mut flow: K,
         hidden: Hidden,
-    ) {
-        if let Some(&mut flow) = flow.as_v4() {
-            tables.spd.prefetch(flow.key().src);
-            requests.push(Self { flow, hidden, run: run as u8, reply_sa: None });
-        }
+    ) -> Option<RequestId> {
+        let (flow, id) = (*flow.as_v4()?, RequestId(self.list.len() as u8));
+        tables.spd.prefetch(flow.key().src);
+        self.list.push(Request { flow, hidden, reply_sa: None, answer: Answer::Unknown });
+        Some(id)
+    }
+
+    /// Returns whether the flow of a request keeps its source address.
+    #[inline(always)]
+    pub(crate) fn is_untranslated(&self, RequestId(at): RequestId) -> bool {
+        matches!(self.list.get(usize::from(at)), Some(Request { answer: Answer::Untranslated, .. }))
+    }
+
+    /// Returns the mapping for a request. Without one, the slow path has to look further.
+    #[inline(always)]
+    pub(crate) fn found(&self, RequestId(at): RequestId) -> Option<Found<'_>> {
+        let Answer::Searched(search) = self.list.get(usize::from(at))?.answer else { return None };
+        self.searches.found(search)
     }
 }
 
@@ -100,45 +136,34 @@ impl Tables {
                 || peer.address.into_iter().chain(peer.previous).any(enters_tunnel))
     }
 
-    /// Searches for the mappings of `requests`, whose policies have been prefetched, and gives their
-    /// runs faster `ways` where that is possible.
+    /// Answers `requests`, whose policies have been prefetched.
     #[inline(never)]
-    pub(crate) fn find_mappings<'a>(
-        &'a self,
-        requests: &mut [Request],
-        ways: &mut [Way],
-        searches: &mut Searches<'a>,
-    ) {
-        for Request { flow, reply_sa, .. } in requests.iter_mut() {
+    pub(crate) fn find_mappings<'a>(&'a self, Requests { list, searches }: &mut Requests<'a>) {
+        for Request { flow, reply_sa, .. } in list.iter_mut() {
             *reply_sa = self.reply_sa(*flow).inspect(|slot| self.nat.peers.prefetch(*slot));
         }
-        for &Request { flow, hidden, run, reply_sa } in requests.iter() {
-            let (Some(slot), Some(way)) = (reply_sa, ways.get_mut(usize::from(run))) else {
-                continue;
-            };
+        for Request { flow, hidden, reply_sa, answer } in list {
+            let Some(slot) = *reply_sa else { continue };
             let peer = self.nat.peers.get(slot);
             let is_translated = |peer: &NatPeer, nat| {
                 peer.source_nat
                     && (nat == SourceNat::Always || !self.is_nat_exempt(peer, flow.key()))
             };
-            let purpose = match hidden {
-                Hidden::Hop(_, nat) if peer.is_some_and(|it| is_translated(it, nat)) => {
+            let purpose = match *hidden {
+                Hidden::Backend => Purpose::Target,
+                Hidden::Hop(nat) if peer.is_some_and(|it| is_translated(it, nat)) => {
                     Purpose::Source
                 }
-                Hidden::Hop(mac, _) => {
-                    *way = Way::Hop(mac);
+                Hidden::Hop(_) => {
+                    *answer = Answer::Untranslated;
                     continue;
                 }
-                Hidden::Backend(_) => Purpose::Target,
             };
             if let Some(&NatPeer { holder, address: Some(address), .. }) = peer
                 && let Some(address) = self.nat.address(address)
-                && let Some(search) = searches.add(address, holder, flow, purpose)
+                && let Some(search) = searches.add(address, holder, *flow, purpose)
             {
-                *way = match hidden {
-                    Hidden::Hop(mac, _) => Way::SourceNat(mac, search),
-                    Hidden::Backend(number) => Way::NatDelivery(number, search),
-                };
+                *answer = Answer::Searched(search);
             }
         }
         searches.run();
@@ -172,24 +197,9 @@ impl<P: Port> Nodes<P> {
             };
             found.hide_source(&mut plain);
             context.counters.add(Metric::Routed, 1);
-            *count += u64::from(self.send_linked(context, buf, &link));
+            *count += u64::from(send_linked(context, &mut self.io, buf, &link));
         }
         None
-    }
-
-    #[inline(always)]
-    pub(crate) fn send_linked(
-        &mut self,
-        context: &Context<'_>,
-        mut buf: P::Buf,
-        link: &[u8; HEADER_LEN],
-    ) -> bool {
-        let linked = put_link(&mut buf, link);
-        match linked {
-            Ok(()) => self.io.send(Side::Inside, buf),
-            Err(reason) => context.drop_packet(reason),
-        }
-        linked.is_ok()
     }
 
     /// Does the work of [`Self::route_any`] while any peer may have source NAT.
@@ -247,7 +257,7 @@ impl<P: Port> Nodes<P> {
             self.inside(context, &mut ArrayVec::from_iter([buf]), Origin::Port);
             return true;
         }
-        self.send_linked(context, buf, &link)
+        send_linked(context, &mut self.io, buf, &link)
     }
 
     /// Returns a peer's packet with its source translated, unless it has to wait or is dropped.
@@ -285,7 +295,7 @@ impl<P: Port> Nodes<P> {
         };
         self.hide_peer(context, passed, (slot, &peer), Some(target)).is_some_and(|mut buf| {
             napt::set_address(buf.bytes_mut(), End::Destination, target);
-            self.send_linked(context, buf, link)
+            send_linked(context, &mut self.io, buf, link)
         })
     }
 }

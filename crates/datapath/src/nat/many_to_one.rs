@@ -6,6 +6,7 @@
 use crate::control::access::Mapping;
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;
+use crate::nat::from_inside::Replies;
 use crate::nat::mapping::{Endpoint, Purpose};
 use crate::nat::ports::Waiter;
 use crate::nat::search::Searches;
@@ -78,15 +79,10 @@ impl NatTable {
     #[inline]
     pub(crate) fn restore_plain(&self, packet: &mut [u8], inside: PackedFlow) {
         let Some(mut plain) = Plain::of(packet) else { return };
-        let (seen, (from, to)) = (plain.flow(), Endpoint::both(inside));
-        if let Some(mapped) = self.destination_of(seen) {
-            mapped.note_reply(mapped.state(), from, plain.tcp_flags());
+        if let Some(mapped) = self.destination_of(plain.flow()) {
+            mapped.note_reply(mapped.state(), Endpoint::both(inside).0, plain.tcp_flags());
         }
-        if seen.key().src == from.address() {
-            plain.set(End::Destination, to.socket());
-        } else {
-            plain.set_both(from.socket(), to.socket());
-        }
+        plain.set_flow(inside);
     }
 }
 
@@ -138,8 +134,8 @@ impl<P: Port> Nodes<P> {
             tables.access.prefetch_exception(inbound.sa.slot());
             tables.nat.peers.prefetch(inbound.sa.slot());
         }
-        let packets = burst.iter().filter_map(InboundPacket::buf);
-        tables.nat.prefetch_replies::<ESP_HEADER_LEN>(packets, false);
+        let packets = burst.iter().filter_map(InboundPacket::buf).map(PacketBuf::bytes);
+        tables.nat.find_replies::<ESP_HEADER_LEN>(packets, false, &mut Replies::new());
     }
 
     /// Applies `map_local` to the sources of an outbound burst.

@@ -63,6 +63,11 @@ impl Endpoint {
     const ADDRESS: u64 = 0xffff_ffff;
     const MASK: u64 = (1 << 48) - 1;
 
+    #[inline(always)]
+    pub(super) const fn new(address: Ipv4Addr, port: u16) -> Self {
+        Self(u32::from_le_bytes(address.octets()) as u64 | (port.swap_bytes() as u64) << 32)
+    }
+
     /// Returns the source and the destination of a flow.
     #[inline(always)]
     pub(super) const fn both(flow: PackedFlow) -> (Self, Self) {

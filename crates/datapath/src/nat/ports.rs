@@ -92,7 +92,7 @@ impl<P: Port> Nodes<P> {
                 let new =
                     tables.nat.address(address).and_then(|it| it.create(&key, target, random));
                 let usage = tables.nat.usage(peer.holder, address);
-                if usage.is_low() {
+                if usage.is_half_used() {
                     self.ask_for_ports(context, peer.holder, address, usage.ports);
                 }
                 counters.add(Metric::NatMappings, u64::from(new.is_some()));

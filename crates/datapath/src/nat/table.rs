@@ -12,7 +12,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// The smallest number of free ports with which a holder needs no further block.
+/// The smallest number of free ports with which a holder is not short of ports.
 const SPARE_PORTS_MIN: u32 = 32;
 
 /// The stateful translation of one Child SA's traffic.
@@ -38,9 +38,15 @@ pub struct NatUsage {
 }
 
 impl NatUsage {
-    /// Returns whether the holder should get more blocks, before any packet has to wait for them.
+    /// Returns whether the holder should get more blocks if there are plenty. In a rush, the other half
+    /// of its ports has to last until the blocks of all busy holders are committed.
     #[must_use]
-    pub fn is_low(&self) -> bool {
+    pub const fn is_half_used(&self) -> bool {
+        2 * self.used > self.ports || self.ports == 0
+    }
+
+    /// Returns whether the holder is short of ports, so that unneeded mappings end early.
+    pub(super) fn is_low(&self) -> bool {
         self.ports.saturating_sub(self.used) < SPARE_PORTS_MIN.max(self.ports / 4)
     }
 }
@@ -209,6 +215,11 @@ impl NatTable {
             }
         }
         None
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_blocks_on(&self, address: Ipv4Addr) -> bool {
+        self.address(address).is_some()
     }
 
     /// Returns the port to which a flow is addressed, if it is in a block.

@@ -21,7 +21,7 @@ use holdfast_packet::napt::Plain;
 use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::rewrite::set_port;
 use holdfast_packet::{MacAddr, PacketBuf, Port, Side, ipv4};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The changes that turn a decrypted packet into a frame for one backend.
 #[derive(Debug, Clone, Copy)]
@@ -130,6 +130,22 @@ pub(crate) fn put_link(
     let frame = start.and_then(|start| buf.reframe(start, HEADER_LEN + len).ok());
     *frame.and_then(<[u8]>::first_chunk_mut).ok_or(DropReason::NoRoom)? = *link;
     Ok(())
+}
+
+/// Prepends an Ethernet header to a packet, and returns whether it was queued for the inside port.
+#[inline(always)]
+pub(crate) fn send_linked<P: Port>(
+    context: &Context<'_>,
+    io: &mut Io<P>,
+    mut buf: P::Buf,
+    link: &[u8; HEADER_LEN],
+) -> bool {
+    let linked = put_link(&mut buf, link);
+    match linked {
+        Ok(()) => io.send(Side::Inside, buf),
+        Err(reason) => context.drop_packet(reason),
+    }
+    linked.is_ok()
 }
 
 /// Rewrites the destination port of a packet from a peer to the port on which its service's targets
@@ -290,7 +306,8 @@ impl<P: Port> Nodes<P> {
         packets: &mut impl Iterator<Item = P::Buf>,
         count: &mut u64,
     ) -> Option<P::Buf> {
-        let (Some(found), Some(&rewrite)) = (found, self.v4.rewrites.get(number)) else {
+        let Self { v4, io, .. } = self;
+        let (Some(found), Some(rewrite)) = (found, v4.rewrites.get(number)) else {
             return packets.next();
         };
         let Some((target, _)) = rewrite.nat.filter(|(target, _)| *target == found.target()) else {
@@ -303,9 +320,8 @@ impl<P: Port> Nodes<P> {
             else {
                 return Some(buf);
             };
-            let port = rewrite.port.unwrap_or(plain.flow().key().dst_port);
-            found.redirect(&mut plain, SocketAddrV4::new(target, port));
-            *count += u64::from(self.send_linked(context, buf, &rewrite.link));
+            found.redirect(&mut plain, target, rewrite.port);
+            *count += u64::from(send_linked(context, io, buf, &rewrite.link));
         }
         None
     }

@@ -12,7 +12,7 @@
 
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;
-use crate::nat::{Hidden, Request, SearchId, Searches};
+use crate::nat::{Hidden, RequestId, Requests};
 use crate::nodes::balance::role_of;
 use crate::nodes::classify::from_local;
 use crate::nodes::icmp_errors::IcmpErrorKind;
@@ -33,11 +33,11 @@ pub(crate) enum Way {
     /// The flow is for a service, and has this backend if it is in the flow table.
     Backend(Option<TargetNumber>),
     /// The flow's backend has NAT delivery.
-    NatDelivery(TargetNumber, SearchId),
+    NatDelivery(TargetNumber, RequestId),
     /// The flow is routed to this neighbour, untranslated.
     Hop(MacAddr),
-    /// The flow is routed to this neighbour with source NAT.
-    SourceNat(MacAddr, SearchId),
+    /// The flow is routed to this neighbour, with source NAT if its peer has that.
+    SourceNat(MacAddr, RequestId),
     /// The flow is for an address behind another tunnel.
     Peer,
     /// Each packet is examined by itself.
@@ -194,11 +194,10 @@ impl<P: Port> Nodes<P> {
         if !context.tables.mapped_ports.is_empty() {
             context.map_ports_in(packets);
         }
-        let (mut ways, mut requests) = (ArrayVec::new(), ArrayVec::new());
+        let (mut ways, mut requests) = (ArrayVec::new(), Requests::new());
         self.find_ways(context, forwarding_keys, hashes, &mut ways, &mut requests);
-        let mut searches = Searches::new();
         if !requests.is_empty() {
-            context.tables.find_mappings(&mut requests, &mut ways, &mut searches);
+            context.tables.find_mappings(&mut requests);
         }
         let (mut count, mut to_peers) = (0, OutboundBurst::new());
         let (mut packets, mut flows) = (packets.drain(..), flows.drain(..));
@@ -209,12 +208,14 @@ impl<P: Port> Nodes<P> {
             let (flow, rest, sent) = (&connection, &mut packets, &mut count);
             let left = match *way {
                 Way::Backend(known) => self.deliver_link_only(flow, known, rest, sent),
-                Way::NatDelivery(number, search) => {
-                    self.deliver_mapped(context, number, searches.found(search), rest, sent)
+                Way::NatDelivery(number, request) => {
+                    self.deliver_mapped(context, number, requests.found(request), rest, sent)
                 }
-                Way::Hop(mac) => self.route_plain(context, flow, mac, rest, sent),
-                Way::SourceNat(mac, search) => {
-                    self.route_mapped(context, mac, searches.found(search), rest, sent)
+                Way::SourceNat(mac, request) if !requests.is_untranslated(request) => {
+                    self.route_mapped(context, mac, requests.found(request), rest, sent)
+                }
+                Way::Hop(mac) | Way::SourceNat(mac, _) => {
+                    self.route_plain(context, flow, mac, rest, sent)
                 }
                 Way::Peer | Way::Examine => rest.next(),
             };
@@ -222,6 +223,10 @@ impl<P: Port> Nodes<P> {
             let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
             count += match *way {
                 Way::Backend(known) => {
+                    self.forward_run(context, (flow, connection), *hash, known, first, packets)
+                }
+                Way::NatDelivery(number, _) => {
+                    let known = Some(number);
                     self.forward_run(context, (flow, connection), *hash, known, first, packets)
                 }
                 way => {
@@ -241,8 +246,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Appends the way of each run to `ways`. A run that may need stateful NAT gets a slow way for now,
-    /// and an entry in `requests`.
+    /// Appends the way of each run to `ways`. A run that may need stateful NAT also gets an entry in
+    /// `requests`.
     #[inline]
     fn find_ways<K: Inner>(
         &mut self,
@@ -250,7 +255,7 @@ impl<P: Port> Nodes<P> {
         forwarding_keys: &Runs<ForwardingKey<K>>,
         hashes: &[u64],
         ways: &mut ArrayVec<Way, BURST>,
-        requests: &mut ArrayVec<Request, BURST>,
+        requests: &mut Requests<'_>,
     ) {
         let tables = context.tables;
         self.refresh_rewrites::<K>(tables);
@@ -267,23 +272,24 @@ impl<P: Port> Nodes<P> {
             } else {
                 destinations.look_up(tables, &connection)
             };
-            let run = ways.len();
             match destination {
                 Destination::Service => {
                     let known = flows.lookup(*hash, &connection.words(), context.now);
                     if delivers_by_nat
                         && let Some(number) = known
                         && rewrites.has_nat(number, connection.protocol())
+                        && let Some(request) = requests.add(tables, connection, Hidden::Backend)
                     {
-                        Request::add(requests, tables, run, connection, Hidden::Backend(number));
+                        ways.push(Way::NatDelivery(number, request));
+                    } else {
+                        ways.push(Way::Backend(known));
                     }
-                    ways.push(Way::Backend(known));
                 }
                 Destination::Hop(mac, nat)
                     if nat != SourceNat::Never && tables.nat.hides_peers() =>
                 {
-                    Request::add(requests, tables, run, connection, Hidden::Hop(mac, nat));
-                    ways.push(Way::Examine);
+                    let request = requests.add(tables, connection, Hidden::Hop(nat));
+                    ways.push(request.map_or(Way::Examine, |it| Way::SourceNat(mac, it)));
                 }
                 Destination::Hop(mac, _) => ways.push(Way::Hop(mac)),
                 Destination::Peer => {

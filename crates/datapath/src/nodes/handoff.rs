@@ -114,7 +114,7 @@ impl<P: Port> Nodes<P> {
             }
         }
         outgoing.clear();
-        self.protect::<K>(context, &own_named, &mut staying, Origin::Port);
+        self.protect::<K>(context, &own_named, &mut staying, &[], Origin::Port);
     }
 
     /// Returns this worker's own SA for the same traffic as the SA that a security policy selected,
@@ -224,7 +224,7 @@ impl<P: Port> Nodes<P> {
             named.extend(Some(SaRef { worker, slot }), 1);
             outgoing.push(OutboundPacket::new(buf, inner));
         }
-        self.protect::<K>(context, &named, &mut outgoing, Origin::OtherWorker);
+        self.protect::<K>(context, &named, &mut outgoing, &[], Origin::OtherWorker);
     }
 }
 

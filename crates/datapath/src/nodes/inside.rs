@@ -1,7 +1,7 @@
 //! Node: dispatches frames received on the inside port.
 
 use crate::control::lease::LeaseState;
-use crate::nat::Reply;
+use crate::nat::{Replies, Reply};
 use crate::nodes::classify::{FromInside, fast_path_packet, fast_path_packet_v6, from_inside};
 use crate::nodes::io::finish_checksums;
 use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
@@ -10,6 +10,10 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::napt::has_room_for_header;
 use holdfast_packet::{BURST, PackedFlowV6, PackedMac, PacketBuf, Port, Side, ethernet};
+
+/// The results of classification: the IPv4 and IPv6 packets to encrypt, and the NAT ports of the former.
+type Lists<'l, 'a, B> =
+    (&'l mut OutboundBurst<B>, &'l mut OutboundBurst<B, PackedFlowV6>, &'l mut Replies<'a>);
 
 impl<P: Port> Nodes<P> {
     /// Processes a burst from the inside port: passes the packets to be encrypted on as a burst,
@@ -25,13 +29,15 @@ impl<P: Port> Nodes<P> {
         }
         let mut outgoing = OutboundBurst::new();
         let mut outgoing_v6 = OutboundBurst::new();
+        let mut replies = Replies::new();
+        let lists = (&mut outgoing, &mut outgoing_v6, &mut replies);
         if context.tables.versions.translates_replies {
-            self.classify_inside::<true>(context, burst, origin, &mut outgoing, &mut outgoing_v6);
+            self.classify_inside::<true>(context, burst, origin, lists);
         } else {
-            self.classify_inside::<false>(context, burst, origin, &mut outgoing, &mut outgoing_v6);
+            self.classify_inside::<false>(context, burst, origin, lists);
         }
         if !outgoing.is_empty() {
-            self.outbound(context, &mut outgoing, origin);
+            self.outbound_with(context, &mut outgoing, &replies, origin);
         }
         if !outgoing_v6.is_empty() {
             self.outbound(context, &mut outgoing_v6, origin);
@@ -39,36 +45,42 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Moves the packets to be encrypted to `outgoing` and `outgoing_v6`, each with its flow as the peer
-    /// sees it. `TRANSLATES` says whether there are target ports or NAT mappings.
+    /// sees it. With NAT, `replies` gets an entry for each packet in `outgoing`. `TRANSLATES` says whether
+    /// there are target ports or NAT mappings.
     #[inline(always)]
-    fn classify_inside<const TRANSLATES: bool>(
+    fn classify_inside<'a, const TRANSLATES: bool>(
         &mut self,
-        context: &Context<'_>,
+        context: &Context<'a>,
         burst: &mut ArrayVec<P::Buf, BURST>,
         origin: Origin,
-        outgoing: &mut OutboundBurst<P::Buf>,
-        outgoing_v6: &mut OutboundBurst<P::Buf, PackedFlowV6>,
+        (outgoing, outgoing_v6, replies): Lists<'_, 'a, P::Buf>,
     ) {
         let Context { tables, lease, .. } = *context;
         let has_nat = TRANSLATES && tables.nat.hides_peers() && lease == LeaseState::Valid;
         // A worker that hands a packet off has already translated its ports.
         let has_ports = TRANSLATES && tables.translates_ports() && origin == Origin::Port;
         if has_nat {
-            let has_targets = tables.versions.delivers_by_nat;
-            tables.nat.prefetch_replies::<{ ethernet::HEADER_LEN }>(burst.iter(), has_targets);
+            let (frames, has_targets) =
+                (burst.iter().map(PacketBuf::bytes), tables.versions.delivers_by_nat);
+            tables.nat.find_replies::<{ ethernet::HEADER_LEN }>(frames, has_targets, replies);
         }
         let (own, mut last, mut last_v6) = (PackedMac::from(tables.inside_mac), None, None);
-        for mut buf in burst.drain(..) {
+        for (at, mut buf) in burst.drain(..).enumerate() {
+            // Frames that leave the burst leave no gap in `replies`.
+            let next = outgoing.len();
+            if has_nat && next != at {
+                replies.swap(next, at);
+            }
             if let Some((flow, inner)) = fast_path_packet(buf.bytes(), own, lease) {
-                let flow = match if has_nat { tables.nat.reply(flow) } else { Reply::None } {
-                    Reply::Restored(flow) if has_room_for_header(flow.protocol(), inner.len) => {
-                        Some(flow)
+                let flow = match replies.get(next).filter(|_| has_nat).unwrap_or(&Reply::None) {
+                    Reply::ToPort(port) if has_room_for_header(flow.protocol(), inner.len) => {
+                        port.restored(flow)
                     }
-                    Reply::Restored(_) => {
+                    Reply::ToPort(port) if port.restored(flow).is_some() => {
                         context.drop_packet(DropReason::NatUnsupported);
                         continue;
                     }
-                    Reply::Unmapped => None,
+                    Reply::ToPort(_) | Reply::Unknown => None,
                     Reply::None if flow.key().dst == tables.inside => None,
                     Reply::None if has_ports => {
                         Some(context.restore_service_port(&mut buf, flow, &mut last))
@@ -88,8 +100,12 @@ impl<P: Port> Nodes<P> {
                 outgoing_v6.push_and_prefetch(flow, OutboundPacket::new(buf, inner), &tables.spd);
                 continue;
             }
-            let other =
-                if has_nat { self.take_any_reply(context, buf, outgoing) } else { Some(buf) };
+            let other = if has_nat {
+                replies[next] = Reply::Unknown;
+                self.take_any_reply(context, buf, outgoing)
+            } else {
+                Some(buf)
+            };
             if let Some(buf) = other {
                 self.other_from_inside(context, buf, has_ports, outgoing, outgoing_v6);
             }

@@ -19,6 +19,7 @@
 use crate::control::counters::Metric;
 use crate::control::events::EventSink;
 use crate::control::tables::SaRef;
+use crate::nat::Reply;
 use crate::nodes::cipher::SealJobs;
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::fragmentation::TooLong;
@@ -140,6 +141,10 @@ impl<B, K: Inner> OutboundBurst<B, K> {
         }
     }
 
+    pub(crate) const fn len(&self) -> usize {
+        self.packets.len()
+    }
+
     pub(crate) const fn is_empty(&self) -> bool {
         self.packets.is_empty()
     }
@@ -161,6 +166,17 @@ impl<P: Port> Nodes<P> {
         burst: &mut OutboundBurst<P::Buf, K>,
         origin: Origin,
     ) {
+        self.outbound_with(context, burst, &[], origin);
+    }
+
+    /// Does the work of [`Self::outbound`] for a burst whose NAT `replies` may be known.
+    pub(crate) fn outbound_with<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        burst: &mut OutboundBurst<P::Buf, K>,
+        replies: &[Reply<'_>],
+        origin: Origin,
+    ) {
         let OutboundBurst { packets: outgoing, flows } = burst;
         let mut named = Runs::new();
         policies(context, flows, outgoing, &mut named);
@@ -169,7 +185,7 @@ impl<P: Port> Nodes<P> {
         if self.may_hand_off(origin) && named.keys().flatten().any(belongs_to_other_peer) {
             return self.hand_off_or_encrypt::<K>(context, &named, outgoing);
         }
-        self.protect::<K>(context, &named, outgoing, origin);
+        self.protect::<K>(context, &named, outgoing, replies, origin);
     }
 
     /// Encrypts and sends packets with the SAs in `named`, which the packets' IPsec policies
@@ -180,6 +196,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         named: &Runs<Option<SaRef>>,
         outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
+        replies: &[Reply<'_>],
         origin: Origin,
     ) {
         // Without an early exit, the loop is unrolled.
@@ -209,7 +226,7 @@ impl<P: Port> Nodes<P> {
         let mut numbers = ArrayVec::new();
         self.number::<K>(context, &places, outgoing, origin, &mut numbers);
         if has_nat {
-            self.restore_replies(context, &places, outgoing);
+            self.restore_replies(context, &places, outgoing, replies);
         }
         if extras.has(Extras::MAPPED_LOCAL) {
             self.map_local_sources::<K>(context, &places, outgoing);

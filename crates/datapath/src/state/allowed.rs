@@ -75,6 +75,13 @@ impl<A: Copy + Ord + BitXor<Output = A>> MappedFlow<A> {
     }
 }
 
+/// Returns whether a flow may be for an address of many-to-one `map_local`.
+#[inline(always)]
+fn may_be_for_shared_port<K: Inner>(tables: &Tables, mut flow: K) -> bool {
+    tables.access.book().has_shared_addresses()
+        && flow.as_v4().is_some_and(|flow| tables.nat.has_blocks_on(flow.key().dst))
+}
+
 /// A destination that an SA may reach from every source, or from every source that is mapped alike.
 #[derive(Debug, Clone, Copy)]
 struct Entry<A: Copy> {
@@ -139,7 +146,7 @@ impl<K: Key> AllowedCache<K> {
         let version = tables.versions.of_rules(group);
         let exact = Question { holder, tag, version, destination: flow.addresses().1 };
         // Nearly all flows end here, so the rest is out of line and leaves the caller its registers.
-        if is_shared || !tables.access.book().has_shared_addresses() {
+        if is_shared || !may_be_for_shared_port(tables, *flow) {
             match self.entry(exact).filter(|it| it.question == exact).map(|it| &it.allowed) {
                 Some(Allowed::Unchanged) => return Some(Allowed::Unchanged),
                 Some(Allowed::Routed) => return Some(Allowed::Routed),

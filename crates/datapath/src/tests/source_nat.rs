@@ -202,6 +202,38 @@ fn source_nat_leaves_services_pings_to_the_gateway_and_other_peers_alone() {
 }
 
 #[test]
+fn nat_replies_keep_their_mappings_among_frames_that_leave_the_burst_or_take_the_slow_path() {
+    let mut bench = Bench::with_source_nat();
+    let (mut burst, mut expected) = (Vec::new(), Vec::new());
+    for (n, (request, reply)) in (0..).zip(PROTOCOLS.into_iter().cycle()).take(15) {
+        let inner = (CLIENT, 5_000 + n);
+        let seen = bench.map(request(inner, SERVER));
+        burst.extend([reply(SERVER, seen), udp(SERVER, inner)]);
+        expected.extend([reply(SERVER, inner), udp(SERVER, inner)]);
+        let mut damaged = udp(SERVER, seen);
+        damaged[10] ^= 1;
+        let (unmapped, without_policy) = (udp(SERVER, (INSIDE, 9)), udp(SERVER, OTHER_HOST));
+        burst.extend([damaged, unmapped, without_policy].into_iter().take(usize::from(n) % 4));
+    }
+    assert!(burst.len() <= holdfast_packet::BURST);
+    let expected: Vec<_> = expected.iter().map(|it| with_ttl_decremented(it)).collect();
+    assert_eq!(bench.download(&burst), expected);
+}
+
+#[test]
+fn segment_after_a_reset_in_the_same_burst_keeps_its_nat_mapping_established() {
+    let mut bench = Bench::with_source_nat();
+    let seen = bench.map(tcp(ALICE, SERVER, SYN));
+    bench.download(&[tcp(SERVER, seen, SYN | ACK)]);
+    assert_eq!(bench.download(&[RST, ACK].map(|flags| tcp(SERVER, seen, flags))).len(), 2);
+    [0, 7_440].into_iter().for_each(|second| bench.expire_at(second));
+    assert!(!bench.tables.nat.is_idle(block(0)));
+    assert_eq!(bench.upload(&[ACK, RST, ACK].map(|flags| tcp(ALICE, SERVER, flags))).len(), 3);
+    [8_000, 8_061].into_iter().for_each(|second| bench.expire_at(second));
+    assert!(bench.tables.nat.is_idle(block(0)));
+}
+
+#[test]
 fn source_nat_keeps_an_absent_udp_checksum_and_drops_what_it_cannot_translate() {
     let mut bench = Bench::with_source_nat();
     let mut unchecked = udp(ALICE, SERVER);

@@ -25,8 +25,8 @@ const SMALL_QUIET_MS: u64 = 1_000;
 /// The pause between two log entries with ports, which bounds their share of the log.
 const ENTRY_PAUSE_MS: u64 = 2;
 
-/// The number of requests at which a log entry is full.
-const REQUESTS_PER_ENTRY: u32 = 32;
+/// The number of requests at which a log entry is full. A rush begins with one block for each peer.
+const REQUESTS_PER_ENTRY: u32 = BLOCKS_PER_ENTRY;
 
 /// The number of new blocks at which a log entry is full. Every member allocates their memory while
 /// it applies the entry, which takes about as long as the index of a new address.
@@ -331,8 +331,11 @@ fn grow(
     })?;
     let usage = keeper.table().usage(holder, address);
     let is_scarce = allocator.free(address, keeper.usable(address)).count() < PLENTY_BLOCKS;
-    let is_low =
-        if is_scarce { usage.used + SCARCE_SPARE_PORTS > usage.ports } else { usage.is_low() };
+    let is_low = if is_scarce {
+        usage.used + SCARCE_SPARE_PORTS > usage.ports
+    } else {
+        usage.is_half_used()
+    };
     if usage.ports > 0 && !is_low {
         return None;
     }

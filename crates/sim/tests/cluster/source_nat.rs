@@ -104,6 +104,35 @@ fn nat_ports_are_granted_at_login_and_ahead_of_need_and_are_in_the_session_log()
 }
 
 #[test]
+fn nat_ports_keep_up_with_a_rush_of_200_peers_if_commits_take_20_ms() {
+    /// The time in which a peer sends on each of its 64 source ports: 400 new flows a second.
+    const ROUND_MS: u64 = 160;
+    let timing = holdfast_replica::Timing::RELAXED;
+    let setup = Setup {
+        swarm_peers: 200,
+        held_packets: 16_384,
+        timing,
+        sync_us: 20_000,
+        ..Setup::with_source_nat()
+    };
+    let mut world = connected(setup);
+    world.connect_swarm(2_000, 10_000_000).expect("all peers connect");
+    world.run_for_ms(500);
+    let start = world.now();
+    world.change_swarm(|peer| peer.set_traffic(start, Some(ROUND_MS * 1_000 / 64)));
+    for _ in 0..3 {
+        world.change_swarm(Peer::new_flows);
+        world.run_for_ms(ROUND_MS);
+    }
+    let end = world.now();
+    world.change_swarm(|peer| peer.set_traffic(end, None));
+    world.run_for_ms(100);
+    assert_eq!(world.swarm().iter().map(|peer| peer.unanswered_since(start)).sum::<u64>(), 0);
+    assert!(world.nat_flows(start).len() >= 200 * 3 * 64);
+    assert_invariants(&mut world);
+}
+
+#[test]
 fn nat_delivery_gives_ports_at_login_before_any_flow() {
     let (delivery, setup) = (holdfast_member::Delivery::Nat, Setup::with_source_nat());
     let mut world = world(Setup { delivery, source_nat: false, ..setup });
