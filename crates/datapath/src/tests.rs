@@ -42,6 +42,7 @@ mod outside_v6;
 mod ownership;
 mod proxy;
 mod reassembly;
+mod reports;
 mod resume;
 mod route_based;
 mod scattered_fragments;

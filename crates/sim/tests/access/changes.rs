@@ -7,8 +7,10 @@ mod table;
 
 use holdfast_api::SettingsPlan;
 use holdfast_ike::testing::RekeyRefusal;
+use holdfast_ipsec::TrafficSelector;
 use holdfast_options::Content;
 use holdfast_options::daemon::connection;
+use holdfast_packet::frame;
 use holdfast_sim::world::setting;
 use site::{INITIATING, Site, settings};
 use table::{CLIENT, Effect, ROWS, Row};
@@ -177,6 +179,45 @@ fn each_edit_reaches_a_running_tunnel_as_previewed_whichever_side_initiated() {
 #[test]
 fn peer_that_refuses_new_sas_after_an_edit_keeps_its_old_ones() {
     check_rows(Course::PeerRefuses);
+}
+
+/// The peer answers the rekey with the old selectors, and the request for a new Child SA that follows
+/// with narrower ones. Of the two inside hosts, that SA would carry only the first.
+#[test]
+fn child_sa_stays_and_loses_no_packet_if_the_peer_narrows_its_replacement() {
+    const ROUNDS: usize = 4 * EXCHANGES_MS as usize;
+    let flows = [5, 100].map(|host| site::packet(host, 0));
+    let narrow = vec![TrafficSelector::prefix(std::net::Ipv4Addr::new(203, 0, 113, 0), 26)];
+    for start in ["", INITIATING] {
+        let mut site = Site::connected(start);
+        assert!(flows.iter().all(|it| site.probe(Some(0), *it).is_some()));
+        let old = site.children().remove(0).selectors;
+        site.client().edit_connection(|it| it.remote_ts.clone_from(&narrow));
+        site.cluster.apply(&settings(&format!("{start}; local_ts = ['203.0.113.0/24']"))).unwrap();
+        let mut kept = None;
+        for _ in 0..ROUNDS {
+            let world = &mut site.cluster.world;
+            for it in flows {
+                world.send_from_inside(&frame::udp_packet(it.local, 53, it.remote, 2_000, b"down"));
+                world
+                    .send_from_peer(0, &frame::udp_packet(it.remote, 2_000, it.local, 53, b"sent"));
+            }
+            world.run_for_us(250);
+            let children = site.children();
+            if children.iter().any(|it| it.selectors.local == narrow) {
+                kept = children.iter().find(|it| it.selectors == old).map(|it| it.inbound_spi);
+            }
+        }
+        site.cluster.await_review();
+        let left = Vec::from_iter(site.children().iter().map(|it| it.inbound_spi));
+        assert_eq!(left, [kept.expect("a narrow Child SA beside the old one")]);
+        assert_eq!(site.cluster.world.peers()[0].child_sas(), 1);
+        let inside = site.cluster.world.take_inside_packets();
+        let up = inside.iter().filter(|it| it[28..].starts_with(b"sent"));
+        let down = site.cluster.received.iter().filter(|(_, it)| it[28..].starts_with(b"down"));
+        assert_eq!([up.count(), down.count()], [flows.len() * ROUNDS; 2], "{start}");
+        site.cluster.check_invariants().unwrap();
+    }
 }
 
 #[test]
