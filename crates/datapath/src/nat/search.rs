@@ -117,20 +117,18 @@ impl Found<'_> {
         self.ports.targets[usize::from(self.search.port) % PORTS].load(Relaxed).into()
     }
 
-    /// Records a packet of the flow, translates its source, and addresses it to `target`. The port
-    /// stays if `port` is `None`.
+    /// Records a packet of the flow, translates its source, and addresses it to `target`. Without a
+    /// `port`, the packet keeps its own, which `mapped_ports` may have made differ from the flow's.
     #[inline(always)]
     pub(crate) fn redirect(self, packet: &mut Plain<'_>, target: Ipv4Addr, port: Option<u16>) {
-        self.translate(
-            packet,
-            Endpoint::new(target, port.unwrap_or(self.search.key.remote.port())),
-        );
+        let port = port.unwrap_or(packet.flow().key().dst_port);
+        self.translate(packet, Endpoint::new(target, port));
     }
 
     /// Records a packet of the flow, and translates its source.
     #[inline(always)]
     pub(crate) fn hide_source(self, packet: &mut Plain<'_>) {
-        self.translate(packet, self.search.key.remote);
+        self.translate(packet, Endpoint::both(packet.flow()).1);
     }
 
     #[inline(always)]

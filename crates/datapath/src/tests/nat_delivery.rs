@@ -3,7 +3,9 @@
 use super::bench::*;
 use super::services::{configure, service};
 use super::source_nat::*;
-use crate::{DropReason, ServiceDefinition, TargetDelivery, WorkerCommand, WorkerEvent};
+use crate::{
+    DropReason, MappedPort, ServiceDefinition, TargetDelivery, WorkerCommand, WorkerEvent,
+};
 use holdfast_packet::tcp::{FLAG_ACK, FLAG_RST, FLAG_SYN};
 use std::net::Ipv4Addr;
 
@@ -88,6 +90,22 @@ fn nat_delivery_uses_the_target_port_and_notices_the_end_of_a_flow() {
             panic!("no list")
         };
         assert_eq!(flows.iter().any(|flow| flow.is_open), is_open);
+    }
+}
+
+#[test]
+fn nat_delivery_uses_the_mapped_port_for_every_packet() {
+    let (mut bench, (address, _)) = with_one_target();
+    let (target, mapped) =
+        ((address, 8_080), MappedPort { service: None, port: 80, served: 8_080 });
+    bench.tables.mapped_ports = [mapped].into();
+    bench.publish();
+    for &(request, reply) in &PROTOCOLS[..2] {
+        let seen = bench.map(request(ALICE, SERVICE));
+        for _ in 0..2 {
+            assert_eq!(bench.upload(&[request(ALICE, SERVICE)]), only(&request(seen, target)));
+            assert_eq!(bench.download(&[reply(target, seen)]), only(&reply(SERVICE, ALICE)));
+        }
     }
 }
 
