@@ -49,11 +49,6 @@ impl<'a> Allocator<'a> {
         Self { committed, chosen: BTreeMap::new(), shares: BTreeMap::new(), blocks: 0 }
     }
 
-    /// Returns the number of blocks that were chosen so far.
-    pub(super) const fn blocks(&self) -> u32 {
-        self.blocks
-    }
-
     pub(super) fn free(&self, address: Ipv4Addr, usable: BlockSet) -> BlockSet {
         let chosen = self.chosen.get(&address).copied().unwrap_or_default();
         usable.without(&self.committed.taken(address)).without(&chosen)

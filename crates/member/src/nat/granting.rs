@@ -28,8 +28,9 @@ const ENTRY_PAUSE_MS: u64 = 2;
 /// The number of requests at which a log entry is full. A rush begins with one block for each peer.
 const REQUESTS_PER_ENTRY: u32 = BLOCKS_PER_ENTRY;
 
-/// The number of new blocks at which a log entry is full. Every member allocates their memory while
-/// it applies the entry, which takes about as long as the index of a new address.
+/// The number of blocks that come into or go out of use at which a log entry is full. Every member
+/// allocates or frees their memory while it applies the entry, which takes about as long as the index
+/// of a new address.
 const BLOCKS_PER_ENTRY: u32 = 128;
 
 /// The maximum number of blocks by which a peer grows at once.
@@ -182,17 +183,20 @@ impl Granting {
         let state = cx.replica.state();
         let mut allocator = Allocator::new(state.nat());
         let (mut holdings, mut shrunk) = (Vec::<NatHolding>::new(), Vec::new());
+        let in_use = |holding: &NatHolding| holding.in_use().map(|it| it.blocks).sum::<u32>();
+        let change =
+            |new: &NatHolding| in_use(new).abs_diff(state.nat().of(new.holder).map_or(0, in_use));
+        let mut blocks = 0;
         for _ in 0..REQUESTS_PER_ENTRY {
             let Some(&(holder, request)) = self.queue.front() else { break };
-            if allocator.blocks() >= BLOCKS_PER_ENTRY
-                || holdings.iter().any(|it| it.holder == holder)
-            {
+            if blocks >= BLOCKS_PER_ENTRY || holdings.iter().any(|it| it.holder == holder) {
                 break;
             }
             self.queue.pop_front();
             self.queued.remove(&(holder, request));
             let Request::Grow(asked) = request else {
                 let new = state.nat().of(holder).and_then(|it| self.shrink(it, state, keeper, now));
+                blocks += new.as_ref().map_or(0, change);
                 shrunk.extend(new.clone());
                 holdings.extend(new);
                 continue;
@@ -202,6 +206,7 @@ impl Granting {
                     // The first block of an address makes every member allocate a large index.
                     let is_costly =
                         holding.in_use().any(|it| !keeper.has_blocks_of(it.address.into()));
+                    blocks += change(&holding);
                     holdings.push(holding);
                     if is_costly {
                         break;
@@ -262,7 +267,8 @@ impl Granting {
             let keeps_room =
                 is_current && (usage.used > 0 || free > usable.count() / RESERVE_ONE_IN);
             let room = match free {
-                PLENTY_BLOCKS.. => usage.used + u32::from(NAT_BLOCK_PORTS),
+                // It grows again at half, so less room would let small changes move blocks to and fro.
+                PLENTY_BLOCKS.. => 2 * usage.used + u32::from(NAT_BLOCK_PORTS),
                 _ => 2 * SCARCE_SPARE_PORTS,
             };
             let needed = if keeps_room { usage.used + room } else { 0 };
