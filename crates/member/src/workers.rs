@@ -32,7 +32,10 @@ impl Member {
             WorkerEvent::InUse { spi } => {
                 sas.load_now(cx, tables, now, spi);
                 sas.note_in_use(spi);
-                tables.confirm(spi);
+                // A peer may send on the loser of a rekey collision until it gets our Delete.
+                if !ike.is_closing_child(spi) {
+                    tables.confirm(spi);
+                }
             }
             WorkerEvent::SequenceEnd { id } => {
                 // Keys retired at a failover were already logged, in one line for all SAs.

@@ -420,6 +420,11 @@ impl Peer {
         }
     }
 
+    /// Makes the simulated peer send on the Child SA with this inbound SPI while that SA exists.
+    pub fn send_on(&mut self, spi: Spi) {
+        self.switch_to(Some(spi));
+    }
+
     /// Makes the simulated peer rekey its IKE SA.
     pub fn rekey_ike(&mut self, now: Nanos) {
         let spi = self.ike().ike().sas().find(|sa| sa.state == "established").map(|sa| sa.spi);

@@ -182,6 +182,36 @@ fn simultaneous_rekeys_lose_no_packet_and_keep_the_nat_ports() {
     assert!(collisions > 0);
 }
 
+#[test]
+fn peer_that_sends_on_the_loser_of_a_rekey_collision_does_not_draw_the_replies_to_it() {
+    let mut losers = 0;
+    for (seed, us) in (1..).zip(moments(1_500, 50)) {
+        let mut world = translated(Setup { seed, ..Setup::default() });
+        let old = children(&mut world)[0];
+        lossless(&mut world, |world| {
+            start_rekey(world, Initiator::Cluster, 0, old);
+            world.run_for_us(us);
+            let now = world.now();
+            _ = world.peers_mut()[0].ike_client().ike().rekey_child(now, old.at_peer);
+            // The peer's own rekey is not complete yet, so a second SA is the one that the cluster has
+            // requested. It is safe to use once the cluster has committed it.
+            world.run_until(EXCHANGES_MS, |it| it.peers()[0].child_sas() > 1).expect("a new SA");
+            let requested = children(world).into_iter().find(|it| *it != old).unwrap();
+            let has_it = |world: &World| {
+                let state = world.node(owner(world)).unwrap().member().state();
+                state.child(requested.at_cluster).is_some()
+            };
+            world.run_until(EXCHANGES_MS, has_it).expect("the new SA");
+            if !world.peers_mut()[0].ike_client().ike().is_closing_child(requested.at_peer) {
+                world.peers_mut()[0].send_on(requested.at_peer);
+            }
+            world.run_for_ms(EXCHANGES_MS);
+            losers += u32::from(!children(world).contains(&requested));
+        });
+    }
+    assert!(losers > 0);
+}
+
 /// The winner of a collision was never used for sending if the other rekey was refused or lost:
 /// <https://github.com/strongswan/strongswan/issues/2477> and
 /// <https://github.com/strongswan/strongswan/issues/1896>.
