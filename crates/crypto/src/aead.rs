@@ -144,7 +144,7 @@ impl AeadKey {
     }
 
     /// Prefetches the part of the expanded AEAD key that a short packet needs, so that the cache
-    /// misses for the keys of a burst overlap.
+    /// misses for the keys of a burst overlap. The 128-bit AES-GCM kernel prefetches its keys itself.
     ///
     /// Call this between other work: a CPU has a limited number of prefetches in flight, and stalls
     /// on further ones.

@@ -157,8 +157,7 @@ pub fn update(checksum: u16, old: u16, new: u16) -> u16 {
     !fold(u64::from(!checksum) + u64::from(!old) + u64::from(new))
 }
 
-/// Folds a ones' complement sum to 16 bits without branches by repeatedly adding the upper part to
-/// the lower part. The steps leave at most 33, 18, 17 and 16 bits.
+/// Folds a ones' complement sum to 16 bits without branches.
 #[inline]
 const fn fold(sum: u64) -> u16 {
     // Adding the rotated value leaves the sum of both halves, including the carry, in the upper half.
