@@ -186,7 +186,8 @@ fn simultaneous_rekeys_lose_no_packet_and_keep_the_nat_ports() {
 fn peer_that_sends_on_the_loser_of_a_rekey_collision_does_not_draw_the_replies_to_it() {
     let mut losers = 0;
     for (seed, us) in (1..).zip(moments(1_500, 50)) {
-        let mut world = translated(Setup { seed, ..Setup::default() });
+        // The peer must have time to send before the Delete reaches it.
+        let mut world = translated(Setup { seed, lan_us: 1_000, ..Setup::default() });
         let old = children(&mut world)[0];
         lossless(&mut world, |world| {
             start_rekey(world, Initiator::Cluster, 0, old);
