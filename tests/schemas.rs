@@ -35,7 +35,8 @@ const SECRET: &str = "cluster.Secret agent.ToTarget";
 const WITH_UNKNOWN_FIELDS: &str = "IkeSa ChildSa PutChildSa ChildParameters";
 
 const BOXED: &str = "member.Status.health Response.kind.status Response.kind.cluster_status
-    Response.kind.store_list Response.kind.explain Response.kind.settings";
+    Response.kind.store_list Response.kind.explain Response.kind.settings api.Done.plan
+    api.Failure.plan";
 
 const COPY: &str = "api.BgpListRequest api.EventsRequest api.RoutingStatus api.ShardStatus
     api.Traffic cluster.Fingerprints cluster.PortRange cluster.SessionTraffic member.NatAck
@@ -64,7 +65,7 @@ const JSON_OPTIONS: &[(&str, &str)] = &[
         MemberInfo.guardian_connected MemberInfo.guardian_problem MemberInfo.successor
         MemberInfo.stop_obstacle Dial.more_missing_subnets FlowList.flows_total Status.routing
         Status.shard Status.replay_wait_us Target.drain_deadline_s Target.open_flows
-        Target.open_flows_complete MemberInfo.healthy",
+        Target.open_flows_complete MemberInfo.healthy api.Done.plan api.Failure.plan",
     ),
     (
         r#"skip_serializing_if = "Vec::is_empty""#,

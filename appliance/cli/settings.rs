@@ -520,6 +520,7 @@ mod tests {
                 ike_sas: 3,
                 identities: vec!["alice".to_owned(), "bob".to_owned()],
             }],
+            ..SettingsPlan::default()
         };
         assert_eq!(
             format_plan(&plan),

@@ -617,7 +617,9 @@ fn cli_list_commands_have_stable_json_field_names() {
 
 #[test]
 fn switchover_and_drain_send_the_requests_given_on_the_command_line() {
-    let done = || ResponseKind::Done(Done { operation: 9, text: "member 2 owns it now".into() });
+    let done = || {
+        ResponseKind::Done(Done { operation: 9, text: "member 2 owns it now".into(), plan: None })
+    };
     let (ran, asked) = against(done(), &["handover", "--to", "2"]);
     assert_eq!(asked, Some(RequestKind::Handover(holdfast_api::Handover { to: Some(2) })));
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Ok, "member 2 owns it now (operation 9)\n"));
@@ -631,7 +633,8 @@ fn switchover_and_drain_send_the_requests_given_on_the_command_line() {
 
 #[test]
 fn backend_drain_deadline_is_sent_to_the_daemon_and_shown_in_the_list() {
-    let done = ResponseKind::Done(Done { operation: 9, text: "target web1 drains".into() });
+    let done =
+        ResponseKind::Done(Done { operation: 9, text: "target web1 drains".into(), plan: None });
     let asked = against(done, &["target", "drain", "web1", "--deadline", "5m"]).1;
     let drain = holdfast_api::TargetDrain { name: "web1".into(), deadline_s: 300 };
     assert_eq!(asked, Some(RequestKind::TargetDrain(drain)));

@@ -47,7 +47,7 @@ fn against_each(answers: Vec<ResponseKind>, words: &[&str]) -> Ran {
 #[test]
 fn reload_and_rollback_warn_only_when_they_install_an_older_crl() {
     let [older, newer] = older_and_newer();
-    let done = ResponseKind::Done(Done { operation: 3, text: "revision 3".into() });
+    let done = ResponseKind::Done(Done { operation: 3, text: "revision 3".into(), plan: None });
     let changes = vec![SettingChange { name: "authority.company".into(), kind: 0 }];
     let plan = ResponseKind::SettingsPlan(SettingsPlan { changes, ..SettingsPlan::default() });
     let warning = "holdfast: warning: CA \"company\": the new CRL is older than the CRL that it replaces, \
@@ -63,7 +63,7 @@ fn reload_and_rollback_warn_only_when_they_install_an_older_crl() {
 
 #[test]
 fn config_reload_warns_if_it_cannot_fetch_the_previous_crls() {
-    let done = ResponseKind::Done(Done { operation: 3, text: "revision 3".into() });
+    let done = ResponseKind::Done(Done { operation: 3, text: "revision 3".into(), plan: None });
     let ran = against_each(vec![done; 3], &["config", "reload"]);
     assert_eq!(ran.exit, Exit::Ok);
     assert!(ran.stderr.contains("cannot compare the new CRLs"), "{}", ran.stderr);

@@ -238,6 +238,7 @@ fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
         | RequestKind::MoreDials(_)
         | RequestKind::Events(_)
         | RequestKind::FindSettings(_)
+        | RequestKind::CheckSettings(_)
         | RequestKind::ListSettings(_)
         | RequestKind::TokenCheck(_)
         | RequestKind::TokenList(_)
@@ -263,12 +264,13 @@ fn describe(request: &RequestKind) -> Option<(&'static str, Value)> {
             let details = json!({
                 "settings": names, "whole": it.whole, "rollback_to": it.back_to,
                 "note": clipped(&it.note), "confirm_within_s": it.confirm_within_s,
-                "preview": it.plan,
+                "preview": it.is_dry_run(),
             });
             (CONFIG_CHANGE, details)
         }
         RequestKind::ConfirmSettings(_) => ("config_confirm", json!({})),
         RequestKind::ReloadSettings(_) => ("config_reload", json!({})),
+        RequestKind::ReloadFile(it) => ("config_reload", json!({ "preview": it.plan })),
         RequestKind::Settings(SettingsRequest { with_keys: true }) => (KEY_EXPORT, json!({})),
         RequestKind::Handover(it) => ("switchover", json!({ "to": it.to })),
         RequestKind::Capture(it) => {

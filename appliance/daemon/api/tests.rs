@@ -72,7 +72,7 @@ fn echo(request: RequestKind) -> ResponseKind {
         RequestKind::Handover(Handover { to }) => to.unwrap_or(0),
         _ => 0,
     };
-    ResponseKind::Done(Done { operation, text: "x".repeat(300_000) })
+    ResponseKind::Done(Done { operation, text: "x".repeat(300_000), plan: None })
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn handover(to: u64) -> RequestKind {
 }
 
 fn done(operation: u64) -> ResponseKind {
-    ResponseKind::Done(Done { operation, text: String::new() })
+    ResponseKind::Done(Done { operation, text: String::new(), plan: None })
 }
 
 /// Returns the responses that have arrived on a control socket connection.
@@ -409,7 +409,7 @@ fn control_client_is_not_read_until_its_previous_response_is_sent() {
     assert!(events.is_empty(), "the client does not even wake the controller");
     assert_eq!(daemon.virtual_turn(working(0)), 0);
 
-    let long = ResponseKind::Done(Done { operation: 0, text: "x".repeat(4_000_000) });
+    let long = ResponseKind::Done(Done { operation: 0, text: "x".repeat(4_000_000), plan: None });
     daemon.server.answer(virtual_now(), open, long);
     assert_eq!((0..100).map(|_| daemon.virtual_turn(working(0))).sum::<usize>(), 0);
     let stream = &daemon.server.clients.values().next().unwrap().stream;

@@ -191,7 +191,11 @@ impl Server {
         }
         let (name, applied) = (name.to_owned(), state.applied());
         if self.relay.serves(id) && is_local(&request) {
-            self.answer(now, id, ResponseKind::Done(Done { operation: applied, text: name }));
+            self.answer(
+                now,
+                id,
+                ResponseKind::Done(Done { operation: applied, text: name, plan: None }),
+            );
             return Ok(None);
         }
         self.grant(now, id, Bearer::new(name, &wrapped.token), &wrapped.source, &request);

@@ -238,7 +238,9 @@ impl Controller {
         let Some(request_id) = request_id else { return };
         let next_action = "fix the problem and try again; the previous certificates stay in use";
         let answer = match outcome {
-            Ok(what) => ResponseKind::Done(Done { operation: 0, text: what.to_owned() }),
+            Ok(what) => {
+                ResponseKind::Done(Done { operation: 0, text: what.to_owned(), plan: None })
+            }
             Err(problem) => refusal(FailureCode::ReloadFailed, &problem, next_action),
         };
         self.parts.server.answer(clock::now(), request_id, answer);

@@ -230,7 +230,7 @@ Err("addresses.common is this machine's own address, as before the cluster grew;
             let operation = self.parts.member.state().settings().generation();
             let text = "the configuration file has no changes to the cluster-wide configuration"
                 .to_owned();
-            self.finish_reload(Ok(Done { operation, text }));
+            self.finish_reload(Ok(Done { operation, text, plan: None }));
         }
         if edits.is_empty() || purpose == Purpose::Review {
             let unused = Discarded::new("a file's settings", (edits, version));

@@ -71,7 +71,7 @@ impl Controller {
         self.log_level_expires = Some(clock::now().plus_secs(seconds.into()));
         let text = format!("the log level is {} for the next {seconds} s", params.filter);
         log::info!(event = "log_level", filter = params.filter, seconds, "{text}");
-        ResponseKind::Done(Done { operation: 0, text })
+        ResponseKind::Done(Done { operation: 0, text, plan: None })
     }
 
     pub(super) fn restore_log_level(&mut self, now: Nanos) {

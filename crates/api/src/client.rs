@@ -144,7 +144,11 @@ mod tests {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut client = Client { stream: ours, reader: FrameReader::default() };
         let answer = Response {
-            kind: Some(ResponseKind::Done(Done { operation: 7, text: "handed over".into() })),
+            kind: Some(ResponseKind::Done(Done {
+                operation: 7,
+                text: "handed over".into(),
+                plan: None,
+            })),
         };
         theirs.write_all(&encode_frame(&answer).unwrap()).unwrap();
 

@@ -90,6 +90,8 @@ failures! {
     RevisionMismatch = "revision_mismatch", Failed, Retry::No;
     /// A member cannot use the resulting configuration.
     ConfigRejected = "config_rejected", Failed, Retry::No;
+    /// The change has a hazard that it does not accept. The failure includes the plan.
+    ConsentNeeded = "consent_needed", Failed, Retry::No;
     /// The member's configuration file or certificate files were not applied.
     ReloadFailed = "reload_failed", Failed, Retry::No;
     /// There is no such SA, agent or membership change.

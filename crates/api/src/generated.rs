@@ -11,4 +11,5 @@ include!("generated/balancing.rs");
 include!("generated/routing.rs");
 include!("generated/diagnostics.rs");
 include!("generated/tokens.rs");
+include!("generated/findings.rs");
 include!("generated/enums.rs");

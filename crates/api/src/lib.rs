@@ -48,6 +48,7 @@
 mod client;
 mod events;
 mod failures;
+mod findings;
 mod frame;
 #[rustfmt::skip]
 mod generated;
@@ -61,6 +62,7 @@ mod tokens;
 pub use client::*;
 pub use events::*;
 pub use failures::FailureCode;
+pub use findings::{FindingCode, SUBJECTS_MAX};
 pub use frame::*;
 pub use generated::request::Kind as RequestKind;
 pub use generated::response::Kind as ResponseKind;

@@ -1,7 +1,8 @@
 //! Names of enum values, for display and for JSON.
 
 use crate::{
-    FailureKind, Health, RecordKind, RecordReadiness, Role, SaChange, SettingChangeKind, TokenRole,
+    FailureKind, Health, RecordKind, RecordReadiness, Role, SaChange, SettingChangeKind, Severity,
+    TokenRole,
 };
 use serde::Serializer;
 
@@ -50,6 +51,17 @@ impl Named for SettingChangeKind {
             Self::Changed => "changed",
             Self::Added => "added",
             Self::Removed => "removed",
+        }
+    }
+}
+
+impl Named for Severity {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Note => "note",
+            Self::Warning => "warning",
+            Self::Hazard => "hazard",
+            Self::Outage => "outage",
         }
     }
 }

@@ -51,6 +51,10 @@ impl RequestKind {
                 spares_users: _,
                 if_revision: _,
                 read_revision: _,
+                consent: _,
+                applies_plan: _,
+                revert: None,
+                intent: None,
             }) => {
                 let [setting] = settings.as_slice() else { return None };
                 Some(if list_of(&setting.name)? == "user" {

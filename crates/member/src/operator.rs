@@ -248,6 +248,8 @@ impl Member {
             | RequestKind::CaptureNext(_)
             | RequestKind::ChangeSettings(_)
             | RequestKind::ReloadSettings(_)
+            | RequestKind::ReloadFile(_)
+            | RequestKind::CheckSettings(_)
             | RequestKind::TakeCertificates(_)
             | RequestKind::Revoke(_)
             | RequestKind::ServiceReport(_)

@@ -716,10 +716,12 @@ impl Keeper {
             (SettingsCommand::Activate(it), None) if *it == generation => Ok(Done {
                 operation: generation,
                 text: format!("revision {generation} is in force"),
+                plan: None,
             }),
             (SettingsCommand::Confirm(it), None) if *it == generation => Ok(Done {
                 operation: generation,
                 text: format!("revision {generation} is confirmed"),
+                plan: None,
             }),
             (SettingsCommand::Withdraw(it), None) if *it == generation => {
                 let reason = change.reason.clone().unwrap_or_default();

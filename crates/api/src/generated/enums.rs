@@ -318,3 +318,41 @@ impl TokenRole {
         }
     }
 }
+/// The severity of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Severity {
+    /// The finding states a consequence that the operator probably intends.
+    Note = 0,
+    /// The configuration works, but may not be what the operator intends.
+    Warning = 1,
+    /// A strict change is refused unless it accepts the finding's code.
+    Hazard = 2,
+    /// The finding is a fault that stops working traffic. Every change is refused unless it accepts the
+    /// finding's code.
+    Outage = 3,
+}
+impl Severity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Note => "SEVERITY_NOTE",
+            Self::Warning => "SEVERITY_WARNING",
+            Self::Hazard => "SEVERITY_HAZARD",
+            Self::Outage => "SEVERITY_OUTAGE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEVERITY_NOTE" => Some(Self::Note),
+            "SEVERITY_WARNING" => Some(Self::Warning),
+            "SEVERITY_HAZARD" => Some(Self::Hazard),
+            "SEVERITY_OUTAGE" => Some(Self::Outage),
+            _ => None,
+        }
+    }
+}

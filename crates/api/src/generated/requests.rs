@@ -4,7 +4,7 @@
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
     /// The request; absent if a newer CLI sent a kind of request that this member does not know.
-    #[prost(oneof = "request::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 103, 101, 102, 110, 120, 213, 130, 133, 131, 132, 140, 210, 150, 160, 170, 171, 190, 191, 250, 251, 252, 255, 256, 300, 301, 302, 303, 304, 305, 306, 307")]
+    #[prost(oneof = "request::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 50, 51, 70, 71, 72, 90, 100, 103, 101, 102, 110, 120, 213, 130, 133, 131, 132, 140, 210, 150, 160, 170, 171, 190, 191, 250, 251, 252, 255, 256, 300, 301, 302, 303, 304, 305, 306, 307, 310, 311")]
     pub kind: ::core::option::Option<request::Kind>,
 }
 /// Nested message and enum types in `Request`.
@@ -155,13 +155,19 @@ pub(crate) mod request {
         /// Turns the HTTPS API on or off on all full members.
         #[prost(message, tag = "307")]
         SetListener(super::SetListener),
+        /// Reloads the member's configuration file like `reload_settings`, with a dry run or consent.
+        #[prost(message, tag = "310")]
+        ReloadFile(super::ReloadFile),
+        /// Checks the running configuration. The response is `checked_settings`.
+        #[prost(message, tag = "311")]
+        CheckSettings(super::CheckSettings),
     }
 }
 /// The daemon's response to one management API `Request`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Response {
     /// The response; absent if a newer member sent a kind of response that this CLI does not know.
-    #[prost(oneof = "response::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 70, 71, 90, 100, 101, 110, 130, 170, 190, 250, 251, 256, 303, 304")]
+    #[prost(oneof = "response::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 70, 71, 90, 100, 101, 110, 130, 170, 190, 250, 251, 256, 303, 304, 311")]
     pub kind: ::core::option::Option<response::Kind>,
 }
 /// Nested message and enum types in `Response`.
@@ -246,6 +252,9 @@ pub(crate) mod response {
         /// The response with the API tokens.
         #[prost(message, tag = "304")]
         TokenList(super::TokenList),
+        /// The response with the findings about the running configuration.
+        #[prost(message, tag = "311")]
+        CheckedSettings(super::CheckedSettings),
     }
 }
 /// A command to drain a target (backend server), so that it gets no new flows, or to return it to
@@ -354,6 +363,10 @@ pub struct Failure {
     /// The option at fault in a change that was made with a token; may be empty.
     #[prost(string, tag = "7")]
     pub field: ::prost::alloc::string::String,
+    /// The plan of a configuration change that was refused for its hazards.
+    #[prost(message, optional, boxed, tag = "8")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: ::core::option::Option<::prost::alloc::boxed::Box<SettingsPlan>>,
 }
 /// The response to an operator's command that succeeded.
 #[derive(Eq)]
@@ -366,4 +379,8 @@ pub struct Done {
     /// A one-line description of the result of an operator's command.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
+    /// The plan that a configuration change has carried out; absent from an earlier release.
+    #[prost(message, optional, boxed, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: ::core::option::Option<::prost::alloc::boxed::Box<SettingsPlan>>,
 }

@@ -55,6 +55,19 @@ pub struct ChangeSettings {
     /// of them has changed since. A member of an older release ignores this field.
     #[prost(uint64, optional, tag = "9")]
     pub read_revision: ::core::option::Option<u64>,
+    /// The hazards that the change may have.
+    #[prost(message, optional, tag = "10")]
+    pub consent: ::core::option::Option<Consent>,
+    /// Whether to make the change although `plan` is set. A member of an older release, which would
+    /// ignore `consent`, then only returns the plan.
+    #[prost(bool, tag = "11")]
+    pub applies_plan: bool,
+    /// A revision to undo, instead of applying `settings`. Later revisions stay.
+    #[prost(uint64, optional, tag = "12")]
+    pub revert: ::core::option::Option<u64>,
+    /// The facts about the request that its settings do not show.
+    #[prost(message, optional, tag = "13")]
+    pub intent: ::core::option::Option<Intent>,
 }
 /// One item of the cluster-wide configuration: an entry of a list, such as one connection, or one
 /// option of a section.
@@ -172,6 +185,16 @@ pub struct SettingsPlan {
     /// The effects of the previewed configuration change on the peers that stay connected.
     #[prost(message, repeated, tag = "7")]
     pub effects: ::prost::alloc::vec::Vec<TunnelEffects>,
+    /// The findings that the change adds, the most severe first.
+    #[prost(message, repeated, tag = "8")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// The connections that the local users whom the change adds or edits get at their next login. The
+    /// list is shortened if there are many.
+    #[prost(message, repeated, tag = "9")]
+    pub logins: ::prost::alloc::vec::Vec<UserLogin>,
+    /// Whether the member has looked for findings, which a member of an older release does not.
+    #[prost(bool, tag = "10")]
+    pub is_judged: bool,
 }
 /// The way in which a configuration change would reach the peers of one connection or pool.
 #[derive(Eq)]

@@ -438,7 +438,10 @@ problems! {
         "{fix}";
     MoreConfigErrors = more_config_errors(more):
         "the configuration has {more}",
-        "run `holdfast config check FILE` to list all errors";
+        "run `holdfast config check` to list all errors";
+    AddressesContested = addresses_contested(overlap):
+        "two partners claim the same addresses: {overlap}",
+        "run `holdfast config check` to see all overlaps and their fixes";
     FileRejected = file_rejected(reason):
         "this member's configuration file was rejected, and nothing was changed: {reason}",
         "correct the file, then run `holdfast config reload`";

@@ -100,6 +100,10 @@ impl CrlKeeper {
             (schedule.is_requested, schedule.due) = (true, schedule.due.min(now));
         }
         self.check_at = now;
-        Ok(Done { operation: 0, text: format!("downloading {}", counted(self.urls.len(), "CRL")) })
+        Ok(Done {
+            operation: 0,
+            text: format!("downloading {}", counted(self.urls.len(), "CRL")),
+            plan: None,
+        })
     }
 }

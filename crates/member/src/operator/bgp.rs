@@ -38,7 +38,7 @@ impl Member {
             self.reset_bgp(now, *id);
         }
         let text = format!("resetting {}", counted(ids.len(), "BGP session"));
-        Ok(Done { operation: self.cx.replica.state().applied(), text })
+        Ok(Done { operation: self.cx.replica.state().applied(), text, plan: None })
     }
 
     /// Reports the inside neighbors without a session, which cannot route replies to the peers.

@@ -38,7 +38,7 @@ impl Operations {
                 "see this member's log for the reason",
             );
         } else {
-            let done = Done { operation: id.index, text: change.text };
+            let done = Done { operation: id.index, text: change.text, plan: None };
             out.reply(change.operator, OperatorReply::Done(done));
         }
     }

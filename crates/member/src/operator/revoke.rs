@@ -140,7 +140,7 @@ fn name_of(revocation: &Revoked) -> String {
 fn answer(cx: &mut Context, operator: u64, revocation: &Revoked) {
     let operation = cx.replica.state().revocations().version;
     let text = format!("the certificate of {} is revoked", name_of(revocation));
-    cx.out.reply(operator, OperatorReply::Done(Done { operation, text }));
+    cx.out.reply(operator, OperatorReply::Done(Done { operation, text, plan: None }));
 }
 
 fn propose(

@@ -261,7 +261,7 @@ impl Keeper {
         if edited.edits.is_empty() {
             let text =
                 format!("nothing to change: revision {generation} already has this configuration");
-            let done = Done { operation: generation, text };
+            let done = Done { operation: generation, text, plan: None };
             cx.out.reply(operator, OperatorReply::Done(done));
             return Ok(());
         }

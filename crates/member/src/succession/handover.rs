@@ -483,6 +483,7 @@ impl Succession {
             };
             let done = holdfast_api::Done {
                 operation: owner.epoch.0,
+                plan: None,
                 text: format!(
                     "the common address is owned by {owner}, {} ms after the request; {traffic}",
                     took_us.div_ceil(1_000),

@@ -435,7 +435,7 @@ impl MemberMessage {
                 let outcome = match (failure, next_action) {
                     (Some(failure), _) => Err(Failure::decode(&*failure).ok()?),
                     (None, Some(fix)) => Err(Failure::of_released_owner(&text, &fix)),
-                    (None, None) => Ok(Done { operation, text }),
+                    (None, None) => Ok(Done { operation, text, plan: None }),
                 };
                 Self::SettingsAnswer { number, outcome }
             }

@@ -1,0 +1,119 @@
+//! The consequences of a configuration change, and the rule that says which need consent. The
+//! findings of `holdfast config check` have codes of their own, which docs/codes.md also lists.
+
+use crate::{ChangeSettings, Consent, Finding, Severity};
+
+/// The maximum number of subjects that one finding lists. Further subjects are only counted.
+pub const SUBJECTS_MAX: usize = 200;
+
+/// Declares an enumeration of finding codes, whose doc comments become the reference page.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! finding_codes {
+    ($(#[$meta:meta])* $codes:ident { $($(#[doc = $description:literal])+ $variant:ident = $name:literal;)* }) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum $codes {
+            $($(#[doc = $description])+ $variant,)*
+        }
+
+        impl $codes {
+            /// Every code of this release.
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            /// Returns the code as it appears in JSON and after `--accept`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+
+            /// Returns the explanation for the reference page.
+            #[must_use]
+            pub const fn description(self) -> &'static str {
+                match self { $(Self::$variant => concat!($($description),+).trim_ascii_start(),)* }
+            }
+        }
+    };
+}
+
+finding_codes! {
+    /// A consequence of a configuration change. A released code never changes its meaning.
+    FindingCode {
+        /// Users or partners get another connection at their next login.
+        LoginMoves = "login_moves";
+        /// Users or partners who can log in today are refused at their next login.
+        LoginLost = "login_lost";
+        /// Users or partners get more access, because a restriction no longer applies to them.
+        AccessWidened = "access_widened";
+        /// A connection takes addresses that belong to another connection.
+        AddressesTaken = "addresses_taken";
+        /// Addresses that a connection gives up go to another connection.
+        AddressesMove = "addresses_move";
+        /// Addresses of the inside network go to a tunnel instead.
+        InsideAddressesTaken = "inside_addresses_taken";
+        /// Peers are told to use a private server or a service that they can no longer reach.
+        ServerUnreachable = "server_unreachable";
+        /// A removed user, or a replaced password or key, works again.
+        CredentialRevived = "credential_revived";
+        /// An entry is replaced by one that omits an option which restricted access.
+        RestrictionOmitted = "restriction_omitted";
+        /// A user does not get the connection that the command names.
+        WrongConnection = "wrong_connection";
+        /// A user is put into a group that nothing uses.
+        GroupUnused = "group_unused";
+        /// A file from `holdfast config show` undoes changes that were made after it was written.
+        FileOutdated = "file_outdated";
+        /// The gateway keeps its address or a newer certificate instead of the requested one.
+        PresentKept = "present_kept";
+        /// A new password can be guessed.
+        PasswordWeak = "password_weak";
+        /// Some VPN clients cannot log in with a new user's name.
+        UserNameUnusable = "user_name_unusable";
+        /// Devices need a new profile after the change.
+        ProfilesOutdated = "profiles_outdated";
+    }
+}
+
+impl Finding {
+    /// Creates a certain finding without subjects.
+    #[must_use]
+    pub fn new(code: FindingCode, severity: Severity, what: String, remedy: &str) -> Self {
+        let (code, remedy) = (code.name().to_owned(), remedy.to_owned());
+        Self { code, severity: severity.into(), what, remedy, ..Self::default() }
+    }
+
+    /// Adds subjects, and counts those beyond [`SUBJECTS_MAX`].
+    #[must_use]
+    pub fn about(mut self, subjects: impl IntoIterator<Item = String>) -> Self {
+        let mut subjects = subjects.into_iter();
+        let room = SUBJECTS_MAX.saturating_sub(self.subjects.len());
+
+        self.subjects.extend(subjects.by_ref().take(room));
+        self.more_subjects += subjects.count() as u64;
+        self
+    }
+
+    /// Returns whether a strict change needs consent for this finding.
+    #[must_use]
+    pub const fn is_hazard(&self) -> bool {
+        self.severity >= Severity::Hazard as i32
+    }
+}
+
+impl Consent {
+    /// Returns whether a change with this finding is refused.
+    #[must_use]
+    pub fn refuses(&self, finding: &Finding) -> bool {
+        let least = if self.strict { Severity::Hazard } else { Severity::Outage };
+        finding.severity >= least as i32 && !self.accept.contains(&finding.code)
+    }
+}
+
+impl ChangeSettings {
+    /// Returns whether the request changes nothing on a member of this release.
+    #[must_use]
+    pub const fn is_dry_run(&self) -> bool {
+        self.plan && !self.applies_plan
+    }
+}
