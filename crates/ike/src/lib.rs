@@ -115,8 +115,9 @@ pub use overload::job::{Job, JobResult};
 pub use persist::eap_login::{full_identity_of, identity_of, user_of};
 pub use persist::record::{RecordFormat, is_unresponsive};
 pub use policy::access::{
-    AccessPolicy, Admission, Groups, LoginRules, Overlap, OverlapKind, Ppk, Reassignment, Verdict,
-    changed_by_level, normal_group, overlaps_of_restricted, shadowed_connections,
+    AccessPolicy, Admission, Forecast, Groups, LoginChange, LoginRules, Overlap, OverlapKind,
+    Party, Ppk, Reassignment, Verdict, changed_by_level, normal_group, overlaps_of_restricted,
+    shadowed_connections,
 };
 pub use policy::adaptation::{Outlook, Terms};
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
@@ -124,6 +125,7 @@ pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};
 pub use policy::config::{Connection, Identity, IkeConfig, OtherKey, TakeoverPolicy, Unique};
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
+pub use policy::mapped_prefixes::address_after;
 pub use policy::peer_address::{ParsePeerAddressError, PeerAddress};
 pub use policy::routing::{Link, Routing};
 pub use policy::subnet_pairs::SubnetPair;

@@ -183,6 +183,7 @@ pub use restart::{RestartCapacity, RestartMemory};
 pub use sas::renewals::Continuity;
 pub use scheduler::Walk;
 pub use settings::change::PreparedChange;
+pub use settings::consequences::user_logins;
 pub use settings::prepare::{Basis, Lookups, PreparedConfig};
 pub use settings::request::{RequestedSettings, SettingsRequest};
 pub use settings::{ReadingPurpose, SettingsReply};

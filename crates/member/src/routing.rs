@@ -13,7 +13,7 @@
 mod exports;
 mod fib;
 mod link;
-mod prefixes;
+pub(crate) mod prefixes;
 mod rib;
 pub(crate) mod rules;
 #[cfg(test)]

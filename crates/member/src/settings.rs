@@ -21,6 +21,7 @@
 mod adaptation;
 mod apply;
 pub(crate) mod change;
+pub(crate) mod consequences;
 mod effects;
 mod plan;
 pub(crate) mod prepare;

@@ -115,6 +115,23 @@ impl CertificatePath {
         Self { links: links.take(LINKS_MAX).collect(), subject: None, holder: Some(holder) }
     }
 
+    /// Creates the path of an unknown certificate that `ca` has issued. `issuer_of` finds the CAs
+    /// above it.
+    pub(crate) fn below<'a>(
+        ca: &'a Certificate,
+        issuer_of: impl Fn(&Certificate) -> Option<&'a Certificate>,
+    ) -> Self {
+        let hint = IssuerHint::new(&ca.subject, ca.key_id.as_deref());
+        let mut links = vec![Link { issuer: ca.key_hash, hint, serial: Vec::new() }];
+
+        let mut lower = ca;
+        while let Some(upper) = issuer_of(lower).filter(|_| links.len() < LINKS_MAX) {
+            links.push(Link::new(lower, Some(upper)));
+            lower = upper;
+        }
+        Self { links, subject: None, holder: None }
+    }
+
     /// Returns the names in the peer's certificate and the expiry of the certificate path, or
     /// `None` if the path was stored in format version 1, which lacks them.
     #[must_use]

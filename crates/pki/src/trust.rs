@@ -174,6 +174,16 @@ impl Trust {
         unrevoked.any(|link| self.keys.contains(&link.issuer))
     }
 
+    /// Returns, for each trusted CA, the path that a certificate from that CA would have. The paths
+    /// are not verified, and only serve to preview a configuration.
+    pub fn sample_paths(&self) -> impl Iterator<Item = CertificatePath> {
+        let issuer_of = |lower: &Certificate| {
+            let mut all = self.store.cas.iter().map(|ca| -> &Certificate { &ca.certificate });
+            all.find(|upper| upper.subject == lower.issuer && lower.subject != lower.issuer)
+        };
+        self.cas().map(move |ca| CertificatePath::below(&ca.certificate, issuer_of))
+    }
+
     /// Verifies the certificates of an EAP-TLS user, and returns the user's name and the path. TLS
     /// must prove that the user has the private key of the first certificate. The name is `claimed`
     /// if the certificate contains it, and otherwise the first of the Windows login name, the

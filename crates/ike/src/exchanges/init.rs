@@ -158,10 +158,10 @@ impl Responder {
         source: Source,
     ) -> Option<(PendingInit, Work)> {
         let Message { datagram, header, .. } = message;
-        let Some((suite, number)) = cx.settings.suites.choose(&request.proposals, request.ke.group)
+        let (sender, offers) = (datagram.remote.ip(), &request.proposals);
+        let Some((suite, number)) = cx.settings.suites.choose(sender, offers, request.ke.group)
         else {
             cx.out.counters.count(Refusal::NoProposal);
-            let offers = &request.proposals;
             cx.out.report_refused_init(cx.settings, datagram.remote, Refusal::NoProposal, offers);
             let notify = Notify::new(NotifyType::NO_PROPOSAL_CHOSEN, &[]);
             cx.out.refuse_init(message, &notify);

@@ -17,9 +17,11 @@ mod domains;
 mod evidence;
 mod expiry;
 mod fall_through;
+mod forecast;
 mod groups;
 mod legacy;
 mod login;
+mod next_login;
 mod ppk;
 mod review;
 mod rules;
@@ -30,6 +32,7 @@ pub use analysis::{
     shadowed_connections,
 };
 pub(crate) use evidence::Authenticated;
+pub use forecast::{Forecast, LoginChange, Party};
 pub use groups::{Groups, normal_group};
 pub use ppk::Ppk;
 pub use review::{AccessPolicy, Verdict};

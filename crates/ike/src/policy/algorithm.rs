@@ -98,7 +98,7 @@ const fn integrity_id(integrity: IntegrityAlgorithm) -> u16 {
 }
 
 /// The negotiated cryptographic algorithms of one IKE SA.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IkeSuite {
     /// The algorithm that encrypts the messages of an IKE SA.
     pub encryption: IkeEncryption,
@@ -139,7 +139,7 @@ impl IkeSuite {
 
 /// The algorithms that may be combined into a suite for an IKE SA. Each list is in order of
 /// preference.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IkeProposal {
     /// The encryption algorithms that an IKE proposal allows. AEAD and non-AEAD algorithms cannot
     /// be mixed.

@@ -27,7 +27,8 @@ impl Connection {
 
     /// Returns whether both connections are tunnels to the same remote network with different route
     /// metrics or in the same site.
-    pub(crate) fn is_alternative_to(&self, other: &Self) -> bool {
+    #[must_use]
+    pub fn is_alternative_to(&self, other: &Self) -> bool {
         (self.metric != other.metric || self.name != other.name && self.shares_site_with(other))
             && self.remote_networks() == other.remote_networks()
             && self.prefix_maps == other.prefix_maps

@@ -1,77 +1,229 @@
 //! Algorithm selection in IKE_SA_INIT, before the peer's connection is known.
 //!
+//! A suite's rank is the number of connections that allow it, counted separately for each of these
+//! classes. A later class only breaks the ties of the earlier ones.
+//!
 //! ```text
-//!   connections --> suites, ranked by how many connections allow them, then by preference
-//!   offer --------> the highest-ranked suite that the peer offers
+//!   named      connections that name the sender's address
+//!   listed     connections whose `allowed_sources` contain it
+//!   open       connections that say nothing about their peers' addresses
+//!   elsewhere  connections that admit the sender, but have their peer at other addresses
 //! ```
 //!
-//! If the peer offers a suite that all connections allow, it therefore never gets a suite that its
-//! own connection forbids.
+//! If the peer offers a suite that all these connections allow, it therefore never gets a suite that
+//! its own connection forbids. A connection that excludes the sender has no vote. Its suites are the
+//! last resort, so that the later refusal can name `allowed_sources`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use holdfast_ipsec::AddressRange;
 
 use crate::codec::Proposal;
 use crate::policy::algorithm::IkeSuite;
-use crate::policy::config::Connection;
-use crate::{IkeEncryption, IkeProposal};
+use crate::policy::config::{Connection, Identity};
+use crate::{IkeEncryption, IkeProposal, PeerAddress, address_after};
 
-/// The combinations of IKE SA algorithms that the connections allow, best first.
+/// The maximum number of different `ike_proposals` that count as named or listed at one address. It
+/// bounds the work for an IKE_SA_INIT request.
+const VOTES_MAX: usize = 16;
+
+/// The combinations of IKE SA algorithms that the connections allow.
 #[derive(Debug, Default)]
 pub(crate) struct Suites {
+    /// The suites, best first for a sender whom no connection names or lists.
     ranked: Vec<Ranked>,
+    /// The different values of `ike_proposals`. Most connections have the same.
+    lists: Vec<Vec<IkeProposal>>,
+    /// The votes that apply from each address up to the next entry's, in ascending order.
+    by_sender: Vec<(IpAddr, Vec<Vote>)>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Ranked {
     suite: IkeSuite,
-    /// The number of configured connections that allow this combination of IKE SA algorithms.
+    /// Whether each of [`Suites::lists`] allows the suite.
+    is_allowed: Vec<bool>,
+    /// The numbers of connections that allow the suite, in the classes "open" and "elsewhere".
+    connections: [usize; 2],
+}
+
+/// The way in which a connection refers to a sender's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Named,
+    Listed,
+}
+
+/// The connections of one class that have the same `ike_proposals`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Vote {
+    class: Class,
+    /// An index into [`Suites::lists`].
+    list: usize,
     connections: usize,
+}
+
+impl Connection {
+    /// Returns the single addresses at which the connection expects and admits its peer.
+    pub(crate) fn named_sources(&self) -> BTreeSet<IpAddr> {
+        let identity = match self.remote_identity {
+            Some(Identity::Ipv4(address)) => Some(address.into()),
+            Some(Identity::Ipv6(address)) => Some(address.into()),
+            _ => None,
+        };
+        let peers = self.remote_addresses.iter().filter_map(PeerAddress::ip).chain(identity);
+        let admitted = peers.filter(|address| self.admission.allows_source(*address));
+
+        let hosts = self.admission.allowed_sources.iter().filter(|range| range.span() == 0);
+        admitted.chain(hosts.map(AddressRange::first)).collect()
+    }
+
+    /// Returns whether `remote_addresses` says at which IP addresses the peer is.
+    pub(crate) fn has_fixed_peer(&self) -> bool {
+        let addresses = &self.remote_addresses;
+        !addresses.is_empty() && addresses.iter().all(|address| address.ip().is_some())
+    }
+
+    pub(crate) fn accepts_suite(&self, suite: &IkeSuite) -> bool {
+        self.ike_proposals.iter().any(|proposal| proposal.allows(suite))
+    }
 }
 
 impl Suites {
     pub(crate) fn of(connections: &[Connection]) -> Self {
-        // Most connections have the same proposals.
-        let mut kinds: Vec<(&[IkeProposal], usize)> = Vec::new();
-        for connection in connections {
-            match kinds.iter_mut().find(|(known, _)| *known == connection.ike_proposals) {
-                Some((_, count)) => *count += 1,
-                None => kinds.push((&connection.ike_proposals, 1)),
+        // The order of the lists breaks ties, so connections for few senders come last.
+        let (open, restricted): (Vec<_>, Vec<_>) =
+            connections.iter().partition(|it| it.admission.allowed_sources.is_empty());
+
+        let mut places: BTreeMap<&[IkeProposal], usize> = BTreeMap::new();
+        let (mut lists, mut counts, mut voters) = (Vec::new(), Vec::new(), Vec::new());
+        for connection in open.into_iter().chain(restricted) {
+            let list = *places.entry(&connection.ike_proposals).or_insert_with(|| {
+                lists.push(connection.ike_proposals.clone());
+                counts.push([0, 0]);
+                lists.len() - 1
+            });
+            if connection.admission.allowed_sources.is_empty() {
+                counts[list][usize::from(connection.has_fixed_peer())] += 1;
             }
+            voters.push((connection, list));
         }
-        let mut ranked: Vec<Ranked> = Vec::new();
-        for suite in kinds.iter().flat_map(|(proposals, _)| proposals.iter()).flat_map(suites_of) {
-            if ranked.iter().any(|known| known.suite == suite) {
-                continue;
-            }
-            let allows = |proposals: &[IkeProposal]| proposals.iter().any(|own| own.allows(&suite));
-            let allowing = kinds.iter().filter(|(proposals, _)| allows(proposals));
-            let connections = allowing.map(|(_, count)| count).sum();
-            ranked.push(Ranked { suite, connections });
-        }
-        // The sort is stable, so ties keep the configured order.
-        ranked.sort_by_key(|ranked| std::cmp::Reverse(ranked.connections));
-        Self { ranked }
+
+        let by_sender = if lists.len() > 1 { votes_by_sender(&voters) } else { Vec::new() };
+        Self { ranked: rank(&lists, &counts), lists, by_sender }
     }
 
-    /// Returns the best offered suite and its proposal number.
+    /// Returns the different values of the connections' `ike_proposals`.
+    pub(crate) fn lists(&self) -> &[Vec<IkeProposal>] {
+        &self.lists
+    }
+
+    /// Returns everything about a sender's address that affects [`Self::choose`].
+    pub(crate) fn votes_at(&self, sender: IpAddr) -> &[Vote] {
+        let end = self.by_sender.partition_point(|(first, _)| *first <= sender);
+        self.by_sender[..end].last().map_or(&[], |(_, votes)| votes)
+    }
+
+    /// Returns the best suite that `sender` offers, and its proposal number.
     ///
     /// Among equally ranked groups, the group of the KE payload is preferred, because any other
     /// costs a round trip. The exception is an expensive MODP group when the peer also offers an
     /// elliptic curve: a round trip costs us less than that computation, which any unauthenticated
     /// client could request.
-    pub(crate) fn choose(&self, offers: &[Proposal], ke_group: u16) -> Option<(IkeSuite, u8)> {
+    pub(crate) fn choose(
+        &self,
+        sender: IpAddr,
+        offers: &[Proposal],
+        ke_group: u16,
+    ) -> Option<(IkeSuite, u8)> {
+        let votes = self.votes_at(sender);
         let offered = |ranked: &Ranked| {
             let offer = offers.iter().find(|offer| ranked.suite.is_in(offer))?;
             Some((ranked.suite, offer.number))
         };
-        let at = self.ranked.iter().position(|ranked| offered(ranked).is_some())?;
-        let best = self.ranked.get(at)?;
-        let with_ke = self.ranked.iter().skip(at).find(|other| {
-            other.connections == best.connections
-                && other.suite.group.transform_id() == ke_group
+
+        let (mut best, mut best_rank) = (None, None);
+        for ranked in &self.ranked {
+            let rank = Some(ranked.rank(votes));
+            if rank > best_rank && offered(ranked).is_some() {
+                (best, best_rank) = (Some(ranked), rank);
+            }
+        }
+        let best = best?;
+
+        let with_ke = self.ranked.iter().find(|other| {
+            other.suite.group.transform_id() == ke_group
                 && (!other.suite.group.is_costly() || best.suite.group.is_costly())
                 && IkeSuite { group: best.suite.group, ..other.suite } == best.suite
+                && Some(other.rank(votes)) == best_rank
         });
         with_ke.and_then(offered).or_else(|| offered(best))
     }
+
+    /// Returns the suite that `sender` would get if it offered all of `proposals`.
+    pub(crate) fn for_peer_with<'a>(
+        &self,
+        sender: IpAddr,
+        proposals: impl IntoIterator<Item = &'a IkeProposal>,
+    ) -> Option<IkeSuite> {
+        let parts = proposals.into_iter().flat_map(IkeProposal::split);
+        let offers: Vec<_> = parts.map(|part| part.offer(1, Vec::new())).collect();
+        self.choose(sender, &offers, 0).map(|(suite, _)| suite)
+    }
+}
+
+impl Ranked {
+    fn rank(&self, votes: &[Vote]) -> [[usize; 2]; 2] {
+        let mut by_class = [0, 0];
+        for vote in votes.iter().filter(|vote| self.is_allowed[vote.list]) {
+            by_class[vote.class as usize] += vote.connections;
+        }
+        [by_class, self.connections]
+    }
+}
+
+/// Ranks the suites of `lists`. `counts` has each list's share of [`Ranked::connections`].
+fn rank(lists: &[Vec<IkeProposal>], counts: &[[usize; 2]]) -> Vec<Ranked> {
+    let (mut ranked, mut seen) = (Vec::new(), BTreeSet::new());
+    for suite in lists.iter().flatten().flat_map(suites_of).filter(|suite| seen.insert(*suite)) {
+        let is_allowed: Vec<bool> =
+            lists.iter().map(|list| list.iter().any(|own| own.allows(&suite))).collect();
+        let allowing = counts.iter().zip(&is_allowed).filter(|(_, allows)| **allows);
+        let connections = [0, 1].map(|class| allowing.clone().map(|(sum, _)| sum[class]).sum());
+        ranked.push(Ranked { suite, is_allowed, connections });
+    }
+
+    // The sort is stable, so ties keep the configured order.
+    ranked.sort_by_key(|ranked| std::cmp::Reverse(ranked.connections));
+    ranked
+}
+
+/// Builds [`Suites::by_sender`] from the connections, each with the index of its proposals.
+fn votes_by_sender(voters: &[(&Connection, usize)]) -> Vec<(IpAddr, Vec<Vote>)> {
+    let mut edges = Vec::new();
+    for (connection, list) in voters {
+        let named = connection.named_sources().into_iter().map(AddressRange::only);
+        let listed = connection.admission.allowed_sources.iter().map(|it| (*it, Class::Listed));
+        for (range, class) in named.map(|it| (it, Class::Named)).chain(listed) {
+            edges.push((range.first(), (class, *list), 1));
+            edges.extend(address_after(&range).map(|end| (end, (class, *list), -1)));
+        }
+    }
+    edges.sort_unstable();
+
+    let (mut current, mut by_sender) = (BTreeMap::<_, usize>::new(), Vec::new());
+    for here in edges.chunk_by(|a, b| a.0 == b.0) {
+        for (_, voter, step) in here {
+            let count = current.remove(voter).unwrap_or(0).saturating_add_signed(*step);
+            current.extend((count > 0).then_some((*voter, count)));
+        }
+
+        let votes = current.iter().take(VOTES_MAX);
+        let votes = votes.map(|(&(class, list), &connections)| Vote { class, list, connections });
+        by_sender.push((here[0].0, votes.collect()));
+    }
+    by_sender
 }
 
 /// Returns every combination of algorithms that an IKE proposal allows, in order of preference.
@@ -115,7 +267,61 @@ mod tests {
 
     fn chosen(connections: &[Connection], ke: Group) -> IkeSuite {
         let suites = Suites::of(connections);
-        suites.choose(&everything(), ke.transform_id()).unwrap().0
+        suites.choose(SENDER, &everything(), ke.transform_id()).unwrap().0
+    }
+
+    const SENDER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(198, 51, 100, 7));
+
+    fn from_network(mut connection: Connection, first: [u8; 4], length: u8) -> Connection {
+        let network = holdfast_ipsec::TrafficSelector::prefix(first.into(), length);
+        connection.admission.allowed_sources = vec![network.addresses];
+        connection
+    }
+
+    #[test]
+    fn ike_suite_follows_the_connections_that_name_or_admit_the_sender() {
+        let with = |group: &str| connection(&[&format!("aes256-sha256-{group}")]);
+        let at = |group, address: IpAddr| Connection {
+            remote_addresses: vec![address.into()],
+            ..with(group)
+        };
+        let classes = [
+            from_network(with("modp3072"), [198, 51, 100, 8], 29),
+            at("modp2048", [203, 0, 113, 1].into()),
+            with("x25519"),
+            from_network(with("ecp256"), [198, 51, 100, 0], 29),
+        ];
+
+        let mut connections = Vec::new();
+        for better in classes {
+            connections.push(better.clone());
+            assert!(better.accepts_suite(&chosen(&connections, Group::Curve25519)));
+            connections.push(better);
+        }
+
+        for named in [
+            at("ecp384", SENDER),
+            from_network(with("ecp384"), [198, 51, 100, 7], 32),
+            Connection { remote_identity: Some(SENDER.into()), ..with("ecp384") },
+        ] {
+            let all = [&connections[..], &[named]].concat();
+            assert_eq!(chosen(&all, Group::Curve25519).group, Group::Ecp384);
+        }
+    }
+
+    #[test]
+    fn each_of_10000_partners_gets_its_ike_suite_without_a_search_of_the_others() {
+        let kinds = [connection(&["aes128-sha256-ecp256"]), connection(&["aes256-sha384-ecp384"])];
+        let partner = |n: u32| from_network(kinds[n as usize % 2].clone(), (!n).to_be_bytes(), 32);
+        let partners: Vec<_> = (0..10_000).map(partner).collect();
+        let (suites, offers) = (Suites::of(&partners), everything());
+
+        for partner in &partners {
+            let sender = partner.admission.allowed_sources[0].first();
+            assert_eq!(suites.votes_at(sender).len(), 2);
+            assert!(partner.accepts_suite(&suites.choose(sender, &offers, 0).unwrap().0));
+        }
+        assert_eq!(suites.votes_at("::1".parse().unwrap()), []);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! connections uses the mapped addresses, so that two peers can use the same network.
 
 use std::borrow::Cow;
+use std::net::{IpAddr, Ipv6Addr};
 
 use holdfast_ipsec::{
     AddressRange, PrefixMap, RangeWidths, RankedRange, TrafficSelector, mapped_selectors,
@@ -45,4 +46,16 @@ impl Connection {
 fn translated(maps: &[PrefixMap], ranges: &[AddressRange]) -> Vec<AddressRange> {
     let selectors: Vec<_> = ranges.iter().copied().map(TrafficSelector::any_of).collect();
     mapped_selectors(maps, &selectors).iter().map(|selector| selector.addresses).collect()
+}
+
+/// Returns the address that follows a range in the order of [`IpAddr`], where IPv6 follows IPv4.
+#[must_use]
+pub fn address_after(range: &AddressRange) -> Option<IpAddr> {
+    match range {
+        AddressRange::V4(_, last) => match last.to_bits().checked_add(1) {
+            Some(next) => Some(IpAddr::V4(next.into())),
+            None => Some(Ipv6Addr::UNSPECIFIED.into()),
+        },
+        AddressRange::V6(_, last) => Some(IpAddr::V6(last.to_bits().checked_add(1)?.into())),
+    }
 }

@@ -83,9 +83,11 @@ pub(super) fn connection_of(pair: &Pair) -> Option<String> {
 pub(super) fn verdict(pair: &mut Pair, config: &IkeConfig) -> Verdict {
     let spi = the_ike_sa(pair);
     let (connections, users) = (config.connections.clone(), config.users.clone());
-    let plan = AccessPolicy::new(connections.clone(), users.clone(), LoginRules::Current);
-    let plan = plan.with_groups(config.groups.clone());
-    let planned = plan.judge(spi, pair.committed.ike_sas[&spi].as_bytes(), false).unwrap();
+    let policy = |connections| AccessPolicy::new(connections, users.clone(), LoginRules::Current);
+    let after = policy(connections.clone()).with_groups(config.groups.clone());
+    let plan = crate::Forecast::new([policy(Vec::new()), after], Default::default(), Vec::new());
+    let record = pair.committed.ike_sas[&spi].as_bytes();
+    let (planned, _) = plan.judge(spi, record, false, &mut 0).unwrap();
     pair.gateway.act_as_release_with(RecordFormat::Newest);
     pair.gateway.swap_connections(&mut crate::PreparedConnections::new(connections));
     pair.gateway.swap_users(&mut crate::PreparedUsers::new(users));

@@ -1,6 +1,6 @@
 //! Decides which targets get the new flows of each service, and which keep their existing flows.
 
-mod services;
+pub(crate) mod services;
 
 use crate::config::{Delivery, MemberConfig, TargetConfig};
 use crate::context::Context;

@@ -44,7 +44,7 @@ pub(super) const fn last_of(range: AddressRange) -> IpAddr {
     }
 }
 
-pub(super) fn range_of(prefix: IpNet) -> AddressRange {
+pub(crate) fn range_of(prefix: IpNet) -> AddressRange {
     between(prefix.network(), prefix.broadcast())
 }
 

@@ -17,14 +17,18 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(super) struct Effects {
     before: Arc<Lookups>,
-    after: Lookups,
+    after: Arc<Lookups>,
     previous: PreviousTerms,
     by_setting: BTreeMap<String, TunnelEffects>,
 }
 
 impl Effects {
     /// Compares two configurations, whose settings are `texts`, outside the time-critical thread.
-    pub(super) fn between(before: Arc<Lookups>, after: Lookups, texts: &[SettingMap; 2]) -> Self {
+    pub(super) fn between(
+        before: Arc<Lookups>,
+        after: Arc<Lookups>,
+        texts: &[SettingMap; 2],
+    ) -> Self {
         let names = texts[0].differences(&texts[1]).into_iter();
         let edited = names.filter_map(|name| Some((name.clone(), edited_options(name, texts)?)));
         let by_setting = edited.take(limits::EXPLAINED_SETTINGS_MAX).collect();

@@ -64,7 +64,8 @@ impl Count {
     /// Counts one batch of the SAs that a configuration change would close, and returns whether
     /// that was the last.
     fn advance(&mut self, state: &State, budget: &mut Budget) -> bool {
-        let Preview { policy, effects, index, withdrawn } = &mut self.preview;
+        let Preview { forecast, consequences, effects, lookups, withdrawn, .. } = &mut self.preview;
+        let (policy, index) = (forecast.after(), &lookups[1].index);
         let rules = Rules { state, connections: policy.connections(), index, withdrawn };
         for (spi, record) in state.ike_sas_after(self.after) {
             if budget.is_spent() {
@@ -72,14 +73,24 @@ impl Count {
             }
             self.after = Some(spi);
             budget.spend(limits::DECODING_STEPS);
+
+            let (mut login, mut steps) = (None, 0);
             let judge = |has_new_selectors| {
                 let ike = holdfast_ike::IkeSpi(spi.0);
-                let verdict = policy.judge(ike, record.state.as_bytes(), has_new_selectors);
+                let found =
+                    forecast.judge(ike, record.state.as_bytes(), has_new_selectors, &mut steps);
+                let (verdict, change) = found.unzip();
+                login = change.flatten();
                 // A login or an initiation that is under way ends with its connection.
                 let is_gone = !index.has(&record.connection);
                 verdict.unwrap_or(if is_gone { Verdict::Ends } else { Verdict::Stays })
             };
             let verdict = rules.verdict(spi, record, budget, judge);
+            if let Some(login) = login {
+                steps += consequences.add_login(forecast, &login);
+            }
+            budget.spend(steps);
+
             match &verdict {
                 Verdict::Ends => {}
                 Verdict::Moves(to) => effects.count(state, (spi, record), to, budget),
@@ -164,6 +175,20 @@ impl Plans {
                 return cx.out.refuse(operator, FailureCode::ConfigInvalid, &problem, next_action);
             }
         };
+
+        // If the previous change was still being parsed, its consequences would pass for this one's.
+        if let Some(preview) = &prepared.preview
+            && cx.config.lookups().is_some_and(|now| !std::ptr::eq(now, &*preview.lookups[0]))
+            && plan.base_revision == Some(cx.replica.state().settings().generation())
+        {
+            self.reading.insert(operator, (plan, spares_users));
+            return super::ask_to_read(
+                cx,
+                ReadingPurpose::Plan { operator },
+                preview.settings.clone(),
+            );
+        }
+
         let Some(mut preview) = prepared.preview.take() else { return };
         if spares_users {
             let spared = std::mem::take(&mut preview.withdrawn.users);
@@ -204,6 +229,8 @@ impl Plans {
                 self.counting.pop_front()
         {
             plan.effects = preview.effects.take();
+            plan.findings.extend(preview.consequences.findings());
+            plan.logins = std::mem::take(&mut preview.logins);
             cx.out.push(Output::Discard(Discarded::new("a previewed configuration", preview)));
             let ends = ends.into_iter().map(|(connection, sum)| EndingSas { connection, ..sum });
             let moves = moves.into_iter().map(|((from, to), sum)| MovingPeers { from, to, ..sum });

@@ -12,20 +12,27 @@
 
 use super::ReadingPurpose;
 use super::adaptation::{PreviousTerms, previous_terms};
+use super::consequences::{self, Change, Consequences};
 use super::effects::Effects;
 use super::rules::{Index, Withdrawn};
 use super::shards::ShardCheck;
 use crate::Connection;
-use crate::config::{MemberConfig, SharedConfig};
+use crate::config::{Addresses, MemberConfig, SharedConfig};
 use crate::context::Context;
 use crate::ike::compat::{LevelNeeds, login_rules, restrict_to_level};
+use crate::networks::balancing::services::service_map;
 use crate::networks::measurements::Plan;
 use crate::networks::shards::Pins;
 use crate::networks::tables::ConnectionTables;
 use crate::succession::config_digests::{PeerDigests, connection_digests};
+use holdfast_api::UserLogin;
 use holdfast_cluster::SettingMap;
+use holdfast_datapath::{Prefix, ServiceMap};
 use holdfast_eap::PasswordHash;
-use holdfast_ike::{AccessPolicy, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start};
+use holdfast_ike::{
+    AccessPolicy, Forecast, Groups, Identity, PreparedConnections, PreparedUsers, RemoteAuth, Start,
+};
+use holdfast_options::daemon::{self, user};
 use holdfast_pki::{CaStore, Trust};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +42,9 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub struct Lookups {
     pub(crate) connections: Vec<Connection>,
-    pub(super) users: BTreeMap<String, PasswordHash>,
+    pub(super) users: Arc<BTreeMap<String, PasswordHash>>,
+    /// The services, which only previews look up here.
+    pub(super) services: ServiceMap,
     pub(super) index: Index,
     /// The indices of the on-demand connections, which matching traffic initiates.
     on_demand: Vec<usize>,
@@ -80,7 +89,8 @@ impl Lookups {
             ca_stores,
             trusts,
             connections: connections.to_vec(),
-            users: users.clone(),
+            users: Arc::new(users.clone()),
+            services: ServiceMap::default(),
             index: Index::of(connections),
             on_demand: on_demand.map(|(place, _)| place).collect(),
             tables: ConnectionTables::of(connections, workers),
@@ -107,7 +117,10 @@ impl MemberConfig {
     pub(crate) fn with_lookups(mut self) -> Self {
         if let Some(traffic) = &mut self.traffic {
             let ike = &traffic.ike;
-            traffic.lookups = Arc::new(Lookups::of(&ike.connections, &ike.users, traffic.workers));
+            let lookups = Lookups::of(&ike.connections, &ike.users, traffic.workers);
+            let services =
+                service_map(&traffic.services, &traffic.targets, Some(&traffic.addresses));
+            traffic.lookups = Arc::new(Lookups { services, ..lookups });
         }
         self
     }
@@ -117,6 +130,9 @@ impl MemberConfig {
 #[derive(Debug, Clone)]
 pub struct Basis {
     in_use: Arc<Lookups>,
+    groups: Arc<Groups>,
+    addresses: Addresses,
+    inside_networks: Vec<Prefix>,
     /// The settings before and after a previewed change.
     pub(super) texts: [SettingMap; 2],
     shard: Option<u8>,
@@ -145,9 +161,14 @@ pub struct PreparedConfig {
 /// The access policy and related data for previewing which SAs a new configuration would end.
 #[derive(Debug)]
 pub(super) struct Preview {
-    pub(super) policy: AccessPolicy,
+    pub(super) forecast: Forecast,
+    pub(super) consequences: Consequences,
+    pub(super) logins: Vec<UserLogin>,
+    /// The previewed settings.
+    pub(super) settings: SettingMap,
+    /// The tables of the configurations before and after the change.
+    pub(super) lookups: [Arc<Lookups>; 2],
     pub(super) effects: Effects,
-    pub(super) index: Index,
     pub(super) withdrawn: Withdrawn,
 }
 
@@ -173,6 +194,9 @@ impl Basis {
         let traffic = cx.config.traffic.as_ref()?;
         Some(Box::new(Self {
             in_use: Arc::clone(&traffic.lookups),
+            groups: Arc::clone(&traffic.ike.groups),
+            addresses: traffic.addresses.clone(),
+            inside_networks: traffic.inside_networks.clone(),
             texts: Default::default(),
             level: cx.level(),
             shard: cx.config.shard(),
@@ -203,16 +227,50 @@ impl Basis {
 
     fn preview(&self, shared: &mut SharedConfig) -> Preview {
         let withdrawn = Withdrawn::between(&self.in_use, shared);
-        let index = Index::of(&shared.connections);
-        let after = Lookups::of(&shared.connections, &BTreeMap::new(), self.workers);
-        let effects = Effects::between(Arc::clone(&self.in_use), after, &self.texts);
-        let connections =
-            std::mem::take(&mut shared.connections).into_iter().map(|it| it.ike).collect();
-        let users = std::mem::take(&mut shared.users);
-        let policy = AccessPolicy::new(connections, users, login_rules(self.level));
-        let policy = policy.with_groups(Arc::clone(&shared.groups)).in_shard(self.shard);
-        let policy = policy.with_local_addresses(self.local_addresses.clone());
-        Preview { policy, effects, index, withdrawn }
+        let after = self.lookups(shared, &BTreeMap::new());
+        let lookups = [Arc::clone(&self.in_use), Arc::new(after)];
+        let effects =
+            Effects::between(Arc::clone(&lookups[0]), Arc::clone(&lookups[1]), &self.texts);
+
+        let change = Change::new(lookups.clone(), &self.texts);
+        let entries = change.named.iter().filter_map(|name| daemon::split(name));
+        let users = entries.filter(|(section, _)| section.name == user::SECTION.name);
+        let users = users.map(|(_, name)| name.to_owned());
+        let users: BTreeSet<_> = users.filter(|name| shared.users.contains_key(name)).collect();
+
+        let commons: Vec<_> = self.addresses.commons().collect();
+        let policies = self.policies(shared);
+        let listed = users.iter().take(crate::limits::PLANNED_LOGINS_MAX);
+        let logins = consequences::logins_of(&policies[1], listed, &commons);
+
+        let forecast = Forecast::new(policies, users, commons);
+        let consequences =
+            Consequences::of(change, &forecast, &self.inside_networks, &shared.services);
+        let settings = self.texts[1].clone();
+        Preview { forecast, consequences, logins, settings, lookups, effects, withdrawn }
+    }
+
+    /// Returns the rules for logins in use and in `shared`, which loses its connections and users.
+    fn policies(&self, shared: &mut SharedConfig) -> [AccessPolicy; 2] {
+        let policy = |connections, users: Arc<_>, groups| {
+            AccessPolicy::new(connections, users, login_rules(self.level))
+                .with_groups(Arc::clone(groups))
+                .in_shard(self.shard)
+                .with_local_addresses(self.local_addresses.clone())
+        };
+
+        let old = self.in_use.connections.iter().map(|it| it.ike.clone()).collect();
+        let new = shared.connections.drain(..).map(|it| it.ike).collect();
+        [
+            policy(old, Arc::clone(&self.in_use.users), &self.groups),
+            policy(new, Arc::new(std::mem::take(&mut shared.users)), &shared.groups),
+        ]
+    }
+
+    fn lookups(&self, shared: &SharedConfig, users: &BTreeMap<String, PasswordHash>) -> Lookups {
+        let addresses = shared.addresses.as_ref().unwrap_or(&self.addresses);
+        let services = service_map(&shared.services, &shared.targets, Some(addresses));
+        Lookups { services, ..Lookups::of(&shared.connections, users, self.workers) }
     }
 
     fn parts(&self, shared: &mut SharedConfig) -> Parts {
@@ -220,7 +278,7 @@ impl Basis {
         let SharedConfig { connections, users, credentials, .. } = &*shared;
         let entries = known.unwrap_or_else(|| connection_digests(self.seeds, connections));
         let gateway = (&self.local_identity, self.nat_traversal_port, credentials.as_slice());
-        let mut lookups = Lookups::of(connections, users, self.workers);
+        let mut lookups = self.lookups(shared, users);
         lookups.tables.compare_with(&self.in_use.tables);
         Parts {
             level: self.level,

@@ -107,6 +107,11 @@ impl<'a> Rules<'a> {
 }
 
 impl Applicant<'_> {
+    /// Replaces the groups that follow from the peer's evidence.
+    pub(super) fn assume_groups(&mut self, groups: BTreeSet<String>) {
+        self.groups = Some(groups).into();
+    }
+
     fn groups(&self, (identity, evidence): Proven<'_>) -> Option<&BTreeSet<String>> {
         self.groups.get_or_init(|| self.configured.of(identity, evidence)).as_ref()
     }

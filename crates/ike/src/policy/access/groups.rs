@@ -75,9 +75,7 @@ impl Groups {
     pub(super) fn of(&self, identity: &Identity, evidence: &Evidence) -> Option<BTreeSet<String>> {
         Some(match evidence {
             Evidence::Key => BTreeSet::new(),
-            Evidence::Password => {
-                self.of_users.get(&identity.plain()).into_iter().flatten().cloned().collect()
-            }
+            Evidence::Password => self.of_local_user(&identity.plain()).iter().cloned().collect(),
             Evidence::Server { groups, .. } => groups.as_ref()?.iter().cloned().collect(),
             Evidence::Certificate(_) | Evidence::Tls(_) => self.of_holder(evidence.holder()?),
         })
@@ -90,10 +88,28 @@ impl Groups {
         });
         let units = subjects.flat_map(|subject| subject.units()).map(|unit| normal_group(&unit));
         let names: Vec<Identity> = holder.names().iter().map(Identity::from).collect();
+        units.chain(self.of_certificate_names(&names)).collect()
+    }
+
+    /// Returns the `[[group]]` entries that match a certificate with these names.
+    pub(super) fn of_certificate_names(&self, names: &[Identity]) -> impl Iterator<Item = String> {
         let matching = self.certificate_names.iter().filter(|(_, patterns)| {
             patterns.iter().any(|pattern| names.iter().any(|name| pattern.matches(name)))
         });
-        units.chain(matching.map(|(group, _)| group.clone())).collect()
+        matching.map(|(group, _)| group.clone())
+    }
+
+    pub(super) fn of_local_user(&self, name: &str) -> &[String] {
+        self.of_users.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the certificate names that `other` does not put into the same group.
+    pub(super) fn certificate_names_beyond(&self, other: &Self) -> Vec<Identity> {
+        let names = self.certificate_names.iter().flat_map(|(group, names)| {
+            let theirs = other.certificate_names.get(group);
+            names.iter().filter(move |name| theirs.is_none_or(|all| !all.contains(name)))
+        });
+        names.cloned().collect()
     }
 }
 

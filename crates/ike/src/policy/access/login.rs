@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use holdfast_crypto::SecretBytes;
 use holdfast_eap::{PasswordHash, Proof, Success, UserNames};
 use holdfast_packet::Nanos;
 use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
 use subtle::ConstantTimeEq;
 
-use super::admission::Applicant;
+use super::admission::{Applicant, Proven};
 use super::evidence::{Authenticated, Evidence};
 use super::groups::normal_group;
 use super::ppk::Ppk;
@@ -23,7 +24,7 @@ use crate::exchanges::responder::Responder;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::PeerProof;
 use crate::sa::half_open::HalfOpen;
-use crate::{IkeSpi, Refusal};
+use crate::{IkeSpi, IkeSuite, Refusal};
 
 const SUITE_FORBIDDEN: Refused = (NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden);
 
@@ -116,12 +117,6 @@ impl Responder {
     }
 }
 
-impl Connection {
-    fn allows_suite_of(&self, half_open: &HalfOpen) -> bool {
-        self.ike_proposals.iter().any(|it| it.allows(&half_open.suite))
-    }
-}
-
 /// Returns the connection of a peer that authenticates with a pre-shared key or a signature, and
 /// the index of the matching key.
 fn by_auth_payload<'a>(
@@ -163,7 +158,7 @@ fn by_auth_payload<'a>(
             }
         }
     };
-    match rules.choose(candidates, opens, |it| it.allows_suite_of(half_open))? {
+    match rules.choose(candidates, opens, |it| it.accepts_suite(&half_open.suite))? {
         Choice::Connection(connection, (proof, _))
             if rules.belongs_to_narrower(&proof, &applicant, connection, half_open.own) =>
         {
@@ -243,6 +238,34 @@ fn proven_by_eap(rules: &Rules<'_>, success: &Success) -> Result<(Identity, Evid
     })
 }
 
+impl<'a> Rules<'a> {
+    /// Selects the connection of a peer whose credentials need no further check. Also returns the
+    /// connections that were passed over for the peer's groups or addresses.
+    pub(super) fn choose_by_evidence(
+        &self,
+        peer @ (identity, evidence): Proven<'_>,
+        key_mark: Option<&SecretBytes>,
+        applicant: &Applicant<'_>,
+        at: IpAddr,
+        suite: Option<IkeSuite>,
+    ) -> (Choice<'a, ()>, Vec<&'a Connection>) {
+        let candidates = self.candidates(None, identity, Some(evidence), Some(at));
+        let accepts = self.accepts_evidence(identity, evidence, key_mark, Some(at));
+
+        let mut skipped = Vec::new();
+        let opens = |connection: &'a Connection| {
+            let is_open = accepts(connection);
+            let is_skipped = is_open && applicant.unmet(connection, peer).is_some();
+            skipped.extend(is_skipped.then_some(connection));
+            Ok::<_, Infallible>((is_open && !is_skipped).then_some(()))
+        };
+        let suits = |it: &Connection| suite.is_some_and(|suite| it.accepts_suite(&suite));
+
+        let Ok(choice) = self.choose(candidates, opens, suits);
+        (choice, skipped)
+    }
+}
+
 /// Selects the configured connection for a peer whose EAP conversation has succeeded.
 fn by_eap<'a>(
     rules: &Rules<'a>,
@@ -252,19 +275,10 @@ fn by_eap<'a>(
     evidence: Evidence,
     ppk: Option<&Ppk>,
 ) -> Result<(Authenticated, &'a Connection), Stop> {
-    let at = Some(half_open.own);
-    let candidates = rules.candidates(None, &identity, Some(&evidence), at);
-    let opens = rules.accepts_evidence(&identity, &evidence, None, at);
     let (applicant, peer) =
         (rules.applicant([half_open.remote.ip(), sender.ip()]), (&identity, &evidence));
-    let mut skipped = Vec::new();
-    let opens = |connection: &'a Connection| {
-        let is_open = opens(connection);
-        let is_skipped = is_open && applicant.unmet(connection, peer).is_some();
-        skipped.extend(is_skipped.then_some(connection));
-        Ok::<_, Infallible>((is_open && !is_skipped).then_some(()))
-    };
-    let Ok(choice) = rules.choose(candidates, opens, |it| it.allows_suite_of(half_open));
+    let (choice, skipped) =
+        rules.choose_by_evidence(peer, None, &applicant, half_open.own, Some(half_open.suite));
     match choice {
         Choice::Connection(connection, ())
             if rules.login_rules.checks_who_vouches() && evidence.lacks_name_for(connection) =>

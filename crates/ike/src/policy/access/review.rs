@@ -7,16 +7,15 @@ use std::sync::Arc;
 
 use holdfast_eap::{PasswordHash, UserNames};
 use holdfast_ipsec::Spi;
-use holdfast_packet::Nanos;
 
 use super::evidence::{Authenticated, Evidence, Login};
 use super::groups::Groups;
 use super::rules::{Choice, ConnectionIndex, LoginRules, Rules, admits};
 use crate::context::SaContext;
-use crate::persist::record::{self, Record};
 use crate::policy::config::Connection;
+use crate::policy::ike_suites::Suites;
 use crate::sa::{IkeSa, Phase, SaTable};
-use crate::{EndReason, IkeSpi, LocalAddresses};
+use crate::{EndReason, LocalAddresses};
 
 /// The effect of a new configuration on an existing IKE SA, which stays, moves or ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,12 +32,13 @@ pub enum Verdict {
     Ends,
 }
 
-/// A configuration that is not active, used to preview its effect on the existing IKE SAs.
+/// A configuration outside an endpoint, used to preview its effect on IKE SAs and logins.
 #[derive(Debug)]
 pub struct AccessPolicy {
     connections: Vec<Connection>,
     index: ConnectionIndex,
-    users: BTreeMap<String, PasswordHash>,
+    pub(super) suites: Suites,
+    users: Arc<BTreeMap<String, PasswordHash>>,
     user_names: UserNames,
     groups: Arc<Groups>,
     login_rules: LoginRules,
@@ -51,13 +51,20 @@ impl AccessPolicy {
     #[must_use]
     pub fn new(
         connections: Vec<Connection>,
-        users: BTreeMap<String, PasswordHash>,
+        users: impl Into<Arc<BTreeMap<String, PasswordHash>>>,
         login_rules: LoginRules,
     ) -> Self {
-        let (index, user_names) = (ConnectionIndex::of(&connections), UserNames::new(users.keys()));
+        // The index of names only tells local users from RADIUS users, and is slow to build.
+        let users = users.into();
+        let user_names = match connections.iter().any(Connection::asks_radius) {
+            true => UserNames::new(users.keys()),
+            false => UserNames::new([]),
+        };
+
         Self {
+            index: ConnectionIndex::of(&connections),
+            suites: Suites::of(&connections),
             connections,
-            index,
             users,
             user_names,
             groups: Arc::default(),
@@ -91,13 +98,9 @@ impl AccessPolicy {
         &self.connections
     }
 
-    /// Previews whether this configuration would keep, move or end the IKE SA in a serialized
-    /// record, as [`Ike::review`](crate::Ike::review) would decide. Returns `None` if the record is
-    /// not an established SA.
-    #[must_use]
-    pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
+    pub(super) fn rules(&self) -> Rules<'_> {
         let Self { connections, index, users, user_names, groups, login_rules, shard, .. } = self;
-        let rules = Rules {
+        Rules {
             connections,
             index,
             users,
@@ -106,12 +109,6 @@ impl AccessPolicy {
             login_rules: *login_rules,
             shard: *shard,
             local_addresses: self.local_addresses.as_ref(),
-        };
-        match record::decode(Nanos::ZERO, spi, record) {
-            // This peer is being disconnected anyway, so the change is not the cause.
-            Ok(Record::Sa(sa)) if sa.phase == Phase::Closing => Some(Verdict::Stays),
-            Ok(Record::Sa(sa)) => Some(rules.judge(&sa, has_new_selectors)),
-            _ => None,
         }
     }
 }

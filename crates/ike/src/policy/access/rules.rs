@@ -149,7 +149,7 @@ impl ConnectionIndex {
 
 /// Returns a hash that is the same for identities that are equal, or that name the same user in any
 /// domain.
-fn key_of(identity: &Identity) -> u64 {
+pub(super) fn key_of(identity: &Identity) -> u64 {
     let mut hasher = DefaultHasher::new();
     match identity {
         Identity::Fqdn(name) | Identity::Email(name) => normal_name(name).hash(&mut hasher),
@@ -281,6 +281,14 @@ impl<'a> Rules<'a> {
         let all = exact.chain(&self.index.broad).filter_map(|place| self.candidate(*place));
         let narrow = all.take_while(|(breadth, _)| limit.is_none_or(|limit| *breadth < limit));
         narrow.filter(|(_, it)| admits(it, identity, evidence)).collect()
+    }
+
+    /// Returns the number of connections that the login of `identity` examines.
+    pub(super) fn search_len(&self, identity: &Identity) -> usize {
+        match self.login_rules {
+            LoginRules::Legacy => self.connections.len(),
+            LoginRules::Current => self.index.broad.len() + self.with_name_of(identity).count(),
+        }
     }
 
     /// Returns the connections whose exact `remote_id` may be `identity`, in any Windows domain.

@@ -5,7 +5,7 @@
 //! their published state.
 
 use super::SlowStart;
-use crate::config::{Addresses, Backend, MemberConfig, ServiceConfig};
+use crate::config::{Addresses, Backend, MemberConfig, ServiceConfig, TargetConfig};
 use crate::event::{MemberEvent, VacateCause};
 use crate::limits;
 use crate::targets::announcements::{Eligibility, QUARTERS};
@@ -66,6 +66,24 @@ fn definition(service: &ServiceConfig) -> ServiceDefinition {
     }
 }
 
+/// Returns the addresses of the default service, or none if it has no target.
+fn default_addresses(targets: &[TargetConfig], addresses: Option<&Addresses>) -> Vec<IpAddr> {
+    let has_default = targets.iter().any(|target| target.in_default_service);
+    addresses.filter(|_| has_default).into_iter().flat_map(Addresses::services).collect()
+}
+
+/// Builds the table in which workers would find the services of a configuration.
+pub(crate) fn service_map(
+    services: &[ServiceConfig],
+    targets: &[TargetConfig],
+    addresses: Option<&Addresses>,
+) -> ServiceMap {
+    ServiceMap::new(
+        services.iter().map(definition).collect(),
+        &default_addresses(targets, addresses),
+    )
+}
+
 impl NamedServices {
     /// Updates the load-balanced services to match `config`. Services and backends that remain keep
     /// their state.
@@ -82,9 +100,7 @@ impl NamedServices {
         }
         self.hosts.clear();
         self.review_all();
-        let has_default = config.targets().iter().any(|target| target.in_default_service);
-        let default = config.addresses().filter(|_| has_default);
-        let default: Vec<IpAddr> = default.into_iter().flat_map(Addresses::services).collect();
+        let default = default_addresses(config.targets(), config.addresses());
         let definitions: Vec<_> = config.services().iter().map(definition).collect();
         // Without named services, the digest does not cover the default addresses.
         if ServiceMap::digest_of(&definitions, &default) != self.published.map.digest()

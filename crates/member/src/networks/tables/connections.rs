@@ -32,7 +32,7 @@ pub(crate) struct ConnectionTables {
     /// The addresses of pools that lie within the inside network.
     pub(super) on_link: Arc<RangeWidths>,
     /// The IKE connections' access rules and prefix NAT mappings, compiled for the packet workers.
-    pub(super) rules: Arc<RuleBook>,
+    pub(crate) rules: Arc<RuleBook>,
     /// The access rules of the previous configuration, which stay in use for a moment. Holding them
     /// here keeps the time-critical thread from freeing them.
     previous_rules: Option<Arc<RuleBook>>,

@@ -1,0 +1,215 @@
+//! Runs the choice of a connection for a login that has not happened yet.
+//!
+//! The configuration does not say where a peer will be, or how its device is set up. A [`Prospect`]
+//! is therefore tried in each [`Attempt`] that the connections can tell apart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use super::evidence::{Authenticated, Evidence, Login};
+use super::review::AccessPolicy;
+use super::rules::Choice;
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::RemoteAuth;
+use crate::{IkeSuite, address_after};
+
+/// The maximum number of attempts that are tried for one prospect.
+pub(super) const ATTEMPTS_MAX: usize = 1_024;
+
+/// A peer that may log in, with the facts that it would prove.
+#[derive(Clone)]
+pub(super) struct Prospect {
+    pub(super) proof: Authenticated,
+    /// The groups that its certificate or its RADIUS server is assumed to give it.
+    pub(super) groups: Option<BTreeSet<String>>,
+}
+
+/// The circumstances of a login.
+#[derive(Clone, Copy)]
+pub(super) struct Attempt<'a> {
+    source: IpAddr,
+    at: IpAddr,
+    /// The connection whose algorithms and PPK the peer's device has.
+    device: &'a Connection,
+}
+
+/// The result of a login.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome<'a> {
+    Gets(&'a str),
+    /// The peer's connection allows none of the algorithms that the peer is known to offer.
+    NeedsOtherSuite,
+    Refused,
+}
+
+impl<'a> Outcome<'a> {
+    pub(super) const fn connection(self) -> Option<&'a str> {
+        match self {
+            Self::Gets(name) => Some(name),
+            Self::NeedsOtherSuite | Self::Refused => None,
+        }
+    }
+}
+
+impl Prospect {
+    pub(super) fn local_user(name: &str) -> Self {
+        let login =
+            Login { evidence: Evidence::Password, at: None, from: None, has_expired: false };
+        let proof = Authenticated {
+            identity: Identity::named(name),
+            connection: String::new(),
+            key_fingerprint: None,
+            ppk_fingerprint: None,
+            login: Some(Arc::new(login)),
+        };
+        Self { proof, groups: None }
+    }
+
+    /// Returns a peer with `identity` for each key, CA or server that `connection` accepts.
+    pub(super) fn of(connection: &Connection, identity: &Identity) -> Vec<Self> {
+        let evidence = match &connection.remote_auth {
+            RemoteAuth::Psk => vec![Evidence::Key],
+            RemoteAuth::Certificate(trust) => {
+                trust.sample_paths().map(Evidence::Certificate).collect()
+            }
+            RemoteAuth::EapTls(trust) => {
+                trust.sample_paths().map(Some).map(Evidence::Tls).collect()
+            }
+            RemoteAuth::Eap(_) if connection.asks_radius() => {
+                vec![Evidence::Server {
+                    name: identity.plain(),
+                    is_name_proven: true,
+                    groups: None,
+                }]
+            }
+            RemoteAuth::Eap(_) => Vec::new(),
+        };
+
+        let key_mark = connection.peer_uses_psk().then(|| connection.key_fingerprint(identity));
+        let prospect = |evidence| Self {
+            proof: Authenticated::new(identity.clone(), connection, key_mark.clone(), evidence),
+            groups: None,
+        };
+        evidence.into_iter().map(prospect).collect()
+    }
+}
+
+/// Returns the logins that `connections` can tell apart, of a device that is set up for one of
+/// `devices`. `commons` are the gateway's addresses.
+pub(super) fn attempts<'a>(
+    connections: &[&Connection],
+    devices: &[&'a Connection],
+    commons: &[IpAddr],
+) -> Vec<Attempt<'a>> {
+    let ranges = connections.iter().flat_map(|it| &it.admission.allowed_sources);
+    let edges = ranges.flat_map(|range| [Some(range.first()), address_after(range)]).flatten();
+    let lowest = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    let sources: BTreeSet<IpAddr> = edges.chain(lowest).collect();
+
+    // Of the addresses to which no connection is bound, one stands for all of its IP version.
+    let mut seen = BTreeSet::new();
+    let is_bound = |at: IpAddr| connections.iter().any(|it| it.common == Some(at));
+    let mut commons = if commons.is_empty() { lowest.to_vec() } else { commons.to_vec() };
+    commons.retain(|at| is_bound(*at) || seen.insert(at.is_ipv4()));
+
+    let mut seen = BTreeSet::new();
+    let mut devices = devices.to_vec();
+    devices.retain(|&it| seen.insert((&it.ike_proposals, it.ppk.as_ref().map(|ppk| &ppk.id))));
+
+    let paths = sources.into_iter().flat_map(|source| commons.iter().map(move |at| (source, *at)));
+    let paths = paths.filter(|(source, at)| source.is_ipv4() == at.is_ipv4());
+    let all = paths
+        .flat_map(|(source, at)| devices.iter().map(move |device| Attempt { source, at, device }));
+    all.take(ATTEMPTS_MAX).collect()
+}
+
+impl AccessPolicy {
+    /// Returns the connections that each of these local users can get at a login. There are several
+    /// if the user's address or device decides. `commons` are the gateway's addresses.
+    pub fn connections_of_users<'u>(
+        &self,
+        users: impl IntoIterator<Item = &'u str>,
+        commons: &[IpAddr],
+    ) -> Vec<(&'u str, Vec<String>)> {
+        let mut known = BTreeMap::new();
+        let of_user = |name| {
+            let prospect = Prospect::local_user(name);
+            let names = known.entry(self.class_of_user(name, &prospect)).or_insert_with(|| {
+                let relevant = self.relevant_to(&prospect);
+                let all = attempts(&relevant, &relevant, commons).into_iter();
+                let names: BTreeSet<_> =
+                    all.filter_map(|it| self.attempt(&prospect, it).connection()).collect();
+                names.into_iter().map(str::to_owned).collect::<Vec<_>>()
+            });
+            (name, names.clone())
+        };
+        users.into_iter().map(of_user).collect()
+    }
+
+    /// Returns a value that is equal for local users whose logins have the same results.
+    pub(super) fn class_of_user(&self, name: &str, user: &Prospect) -> (&[String], [Vec<&str>; 2]) {
+        let rules = self.rules();
+        let relevant = self.relevant_to(user).into_iter().map(|it| it.name.as_str());
+        let namesakes = rules.with_name_of(&user.proof.identity).map(|it| it.name.as_str());
+        (rules.groups.of_local_user(name), [relevant.collect(), namesakes.collect()])
+    }
+
+    /// Returns the connections that admit a peer's identity and its kind of credentials.
+    pub(super) fn relevant_to(&self, prospect: &Prospect) -> Vec<&Connection> {
+        let Some((identity, evidence)) = prospect.proof.proven() else { return Vec::new() };
+        let admitting = self.rules().by_specificity(None, identity, Some(evidence)).into_iter();
+        admitting.map(|(_, it)| it).filter(|it| it.has_method_of(evidence)).collect()
+    }
+
+    pub(super) fn attempt(&self, prospect: &Prospect, attempt: Attempt<'_>) -> Outcome<'_> {
+        let Attempt { source, at, device } = attempt;
+        let suite = self.suites.for_peer_with(source, &device.ike_proposals);
+        let proof = prospect.proof.clone().with_ppk(device.ppk.as_ref());
+        self.next_login(&proof, prospect.groups.as_ref(), [source, at], suite)
+    }
+
+    /// Returns the result of a login from `source` at the gateway's address `at`.
+    pub(super) fn next_login(
+        &self,
+        proof: &Authenticated,
+        groups: Option<&BTreeSet<String>>,
+        [source, at]: [IpAddr; 2],
+        suite: Option<IkeSuite>,
+    ) -> Outcome<'_> {
+        let Some(peer @ (identity, evidence)) = proof.proven() else { return Outcome::Refused };
+        let rules = self.rules();
+
+        let mut applicant = rules.applicant([source; 2]);
+        if let Some(mut groups) = groups.cloned() {
+            if matches!(evidence, Evidence::Certificate(_) | Evidence::Tls(_)) {
+                groups.extend(rules.groups.of_certificate_names(std::slice::from_ref(identity)));
+            }
+            applicant.assume_groups(groups);
+        }
+
+        let key_mark = proof.key_fingerprint.as_ref();
+        match rules.choose_by_evidence(peer, key_mark, &applicant, at, suite).0 {
+            Choice::Connection(chosen, ())
+                if !evidence.lacks_name_for(chosen)
+                    && rules.objection(proof, &applicant, chosen, Some(at)).is_none() =>
+            {
+                Outcome::Gets(&chosen.name)
+            }
+            Choice::Unsuitable => Outcome::NeedsOtherSuite,
+            Choice::Connection(..) | Choice::None => Outcome::Refused,
+        }
+    }
+}
+
+impl Connection {
+    const fn has_method_of(&self, evidence: &Evidence) -> bool {
+        matches!(
+            (evidence, &self.remote_auth),
+            (Evidence::Key, RemoteAuth::Psk)
+                | (Evidence::Certificate(_), RemoteAuth::Certificate(_))
+                | (Evidence::Tls(_), RemoteAuth::EapTls(_))
+                | (Evidence::Password | Evidence::Server { .. }, RemoteAuth::Eap(_))
+        )
+    }
+}

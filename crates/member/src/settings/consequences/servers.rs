@@ -1,0 +1,170 @@
+//! Finds the DNS servers and services that a connection's peers can no longer reach.
+
+use super::reach::{CLIENT_PORT, Reach, flow_to};
+use super::report::{Consequence, Report};
+use super::{Change, subject_of};
+use crate::{Connection, Lookups, ServiceConfig};
+use holdfast_api::{FindingCode, Severity};
+use holdfast_datapath::ServiceDefinition;
+use holdfast_ike::Identity;
+use holdfast_ipsec::{AccessRule, ServiceId, TrafficSelector};
+use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+const PORT_DNS: u16 = 53;
+
+/// The maximum number of flows that are tried for one service.
+const FLOWS_MAX: usize = 256;
+
+/// The way that a peer's queries take to a DNS server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Path {
+    /// The server is private, and outside `local_ts`.
+    Unselected,
+    Denied,
+    /// The server is public, and the peer reaches it without the tunnel.
+    Internet,
+    Service,
+    Inside,
+    /// The server is at another site, and the queries go straight into that site's tunnel.
+    Forwarded,
+    /// The server is at another site, but the queries go to the inside router.
+    Unforwarded,
+}
+
+pub(super) fn compare(change: &Change, services: &[ServiceConfig], report: &mut Report) {
+    let Change { before, after, .. } = change;
+    let has_same_services = before.services.digest() == after.services.digest();
+    // Most connections have the same selectors and rules.
+    let mut known = BTreeMap::new();
+
+    for new in &after.connections {
+        let old = before.connection(&new.name);
+        compare_dns(change, old, new, report);
+
+        let Some(old) = old else { continue };
+        if has_same_services && old.allow == new.allow && old.inside_ts() == new.inside_ts() {
+            continue;
+        }
+
+        let reaches = [Reach::of(before, old), Reach::of(after, new)];
+        let terms = reaches.each_ref().map(|it| (it.selectors.clone(), it.rules));
+        let lost = known.entry(terms).or_insert_with(|| lost_services(change, &reaches));
+        for service in services.iter().filter(|it| lost.contains(&it.id)) {
+            let is_listed =
+                new.allow.as_ref().is_some_and(|it| it.contains(&AccessRule::Service(service.id)));
+            report.add(Consequence {
+                code: FindingCode::ServerUnreachable,
+                severity: if change.names(new) && !is_listed {
+                    Severity::Note
+                } else {
+                    Severity::Warning
+                },
+                subject: subject_of(&new.name),
+                predicate: format!("no longer reach the service {:?}", service.name),
+                is_certain: true,
+                remedy: "add the service's addresses to local_ts, and its name to any allow list",
+            });
+        }
+    }
+}
+
+/// Returns the services that still exist, and that peers reach with `old` but not with `new`.
+fn lost_services(change: &Change, [old, new]: &[Reach<'_>; 2]) -> BTreeSet<ServiceId> {
+    let [before, after] = [&change.before, &change.after].map(|it| it.services.definitions());
+    let reached: BTreeSet<_> =
+        before.iter().filter(|it| reaches(old, it)).map(|it| it.id).collect();
+
+    let lost = after.iter().filter(|it| reached.contains(&it.id) && !reaches(new, it));
+    lost.map(|it| it.id).collect()
+}
+
+/// Returns whether a peer can open any flow to a service.
+fn reaches(reach: &Reach<'_>, service: &ServiceDefinition) -> bool {
+    let protocols = match &service.protocols[..] {
+        [] => &[PROTOCOL_TCP, PROTOCOL_UDP],
+        listed => listed,
+    };
+
+    service.addresses.iter().any(|&address| {
+        let rules = reach.rules.into_iter().flatten().filter_map(AccessRule::filter);
+        let selectors = rules.map(|it| it.destination).chain(reach.selectors.iter().copied());
+        let written = selectors.filter(|it| it.addresses.contains(address)).map(|it| it.ports);
+        let ranges =
+            service.ports.iter().copied().chain([TrafficSelector::ANY_PORT]).chain(written);
+
+        let ports = ranges.flat_map(|(first, last)| [first, last.wrapping_add(1)]);
+        let flows = ports.flat_map(|port| {
+            protocols.iter().map(move |&it| flow_to(address, it, CLIENT_PORT, port))
+        });
+        flows
+            .take(FLOWS_MAX)
+            .any(|it| reach.service_of(&it) == Some(service.id) && reach.passes(&it, false))
+    })
+}
+
+fn compare_dns(change: &Change, old: Option<&Connection>, new: &Connection, report: &mut Report) {
+    for &server in new.pool.iter().flat_map(|pool| &pool.dns) {
+        let before = old.and_then(|old| path_to(server, old, &change.before));
+        let Some(after) = path_to(server, new, &change.after) else { continue };
+
+        let (cause, remedy) = match (before, after) {
+            (Some(Path::Unselected | Path::Denied), _) => continue,
+            (_, Path::Unselected) => {
+                ("is outside local_ts", "add the server to local_ts, or change dns in the pool")
+            }
+            (_, Path::Denied) => {
+                ("the access rules deny", "allow port 53 of the server, or change dns in the pool")
+            }
+            (Some(Path::Inside), Path::Forwarded | Path::Unforwarded) => (
+                "now lies behind another tunnel",
+                "correct that connection's remote_ts, or give it a map_remote",
+            ),
+            (Some(Path::Forwarded), Path::Unforwarded) => {
+                ("lies behind another tunnel", "set forward_to_peers")
+            }
+            (Some(Path::Forwarded | Path::Unforwarded), Path::Inside) => {
+                ("no tunnel leads to any more", "change dns in the pool")
+            }
+            (Some(Path::Service), Path::Inside) => {
+                ("is no longer a service", "change dns in the pool")
+            }
+            _ => continue,
+        };
+        report.add(Consequence {
+            code: FindingCode::ServerUnreachable,
+            severity: Severity::Warning,
+            subject: subject_of(&new.name),
+            predicate: format!("be unable to reach their DNS server {server}, which {cause}"),
+            is_certain: matches!(after, Path::Unselected | Path::Denied),
+            remedy,
+        });
+    }
+}
+
+/// Returns the path to a DNS server, or `None` if the connection's peers are not told to use it.
+fn path_to(server: IpAddr, connection: &Connection, lookups: &Lookups) -> Option<Path> {
+    let has_version = connection.remote_ts.iter().any(|it| it.is_v6() == server.is_ipv6());
+    connection.pool.as_ref().filter(|pool| has_version && pool.dns.contains(&server))?;
+
+    let host = connection.local_maps.to_inside(server).unwrap_or(server);
+    let (reach, query) =
+        (Reach::of(lookups, connection), flow_to(host, PROTOCOL_UDP, CLIENT_PORT, PORT_DNS));
+    let is_service = reach.service_of(&query).is_some();
+    if !reach.selects(&query) {
+        let is_private = is_service || Identity::from(host).is_private_address();
+        return Some(if is_private { Path::Unselected } else { Path::Internet });
+    }
+
+    let book = &lookups.tables.rules;
+    let is_at_site = book.peer_width(host).is_some()
+        && matches!(host, IpAddr::V4(host) if book.is_in_site(host));
+    Some(match (is_at_site, connection.forwarding.forward_to_peers) {
+        _ if !reach.passes(&query, false) => Path::Denied,
+        _ if is_service => Path::Service,
+        (true, true) => Path::Forwarded,
+        (true, false) => Path::Unforwarded,
+        (false, _) => Path::Inside,
+    })
+}
