@@ -59,7 +59,7 @@ pub enum Task {
     /// Sends the present facts.
     View(Sender<View>),
     /// Passes a request to the member, and sends its reply.
-    Request(OperatorRequest, Sender<OperatorReply>),
+    Request(Box<OperatorRequest>, Sender<OperatorReply>),
     /// Writes an audit record.
     Audit(Box<AuditRecord>),
 }

@@ -23,7 +23,7 @@ impl Controller {
                 }
                 Task::Request(request, reply) => {
                     let id = self.parts.invitations.register(reply);
-                    self.handle(Input::Operator { id, request })?;
+                    self.handle(Input::Operator { id, request: *request })?;
                 }
                 Task::Audit(record) => self.parts.server.audit.record(clock::now(), *record),
             }

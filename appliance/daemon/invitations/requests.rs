@@ -447,7 +447,7 @@ impl Session<'_> {
     }
 
     fn request(&self, request: OperatorRequest) -> Result<String, Stop> {
-        match self.shared.call(|reply| Task::Request(request, reply)) {
+        match self.shared.call(|reply| Task::Request(Box::new(request), reply)) {
             Some(OperatorReply::Done(done)) => Ok(done.text),
             Some(OperatorReply::Refused(failure)) => {
                 let may_pass = failure.is_temporary()

@@ -16,7 +16,7 @@
 
 /// The highest cluster feature level (version of the replicated data formats) that this release
 /// supports.
-pub const LEVEL: u32 = TOKENS;
+pub const LEVEL: u32 = HISTORY;
 
 /// Returns descriptions, for operators, of the features in the levels above `from` up to and
 /// including `to`.
@@ -54,6 +54,7 @@ pub fn new_features(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (TUNNELS, "replicated tunnel liveness, sleeping devices, more options for connections"),
         (BALANCER, "failover behind a cloud's load balancer"),
         (TOKENS, "API tokens"),
+        (HISTORY, "a longer configuration history, removing users during a trial"),
     ];
     levels.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level)).map(|(_, it)| it)
 }
@@ -184,3 +185,7 @@ pub const BALANCER: u32 = 29;
 
 /// The cluster feature level from which the log records the tokens of the HTTPS API.
 pub const TOKENS: u32 = 30;
+
+/// The cluster feature level from which the configuration history has more than 50 revisions, and a
+/// user's login can be withdrawn without ending a trial.
+pub const HISTORY: u32 = 31;

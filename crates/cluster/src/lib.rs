@@ -115,7 +115,9 @@ pub use nat::{BlockSet, NatPorts};
 pub use numbers::HorizonKind;
 pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName, RecordOwnership};
 pub use sessions::{Session, SessionLog, SessionPosition, Sessions};
-pub use settings::{ChangeMetadata, Setting, SettingEdit, SettingMap, Settings, SettingsCommand};
+pub use settings::{
+    ChangeMetadata, Revision, Setting, SettingEdit, SettingMap, Settings, SettingsCommand,
+};
 pub use settlement::{SettleItem, Settlement};
 pub use state::{Frozen, State};
 pub use unknown_fields::UnknownFields;

@@ -127,8 +127,9 @@ pub const REVOCATIONS_MAX: usize = 2 * USERS_MAX;
 /// The maximum bytes of the operator's one-line note on a configuration change.
 pub const SETTINGS_NOTE_BYTES_MAX: usize = 255;
 
-/// The number of configuration revisions that are kept for rollback, as on Junos.
-pub const REVISIONS_MAX: usize = 50;
+/// The maximum number of configuration revisions in the history. It bounds the notes and authors,
+/// which [`REVISIONS_BYTES_MAX`] does not count, and the time of a pass over the history.
+pub const REVISIONS_MAX: usize = 4_096;
 
 /// The maximum total bytes of the revisions' rollback data, which every snapshot contains.
 pub const REVISIONS_BYTES_MAX: usize = SETTINGS_BYTES_MAX;
@@ -145,6 +146,7 @@ pub struct SettingsLimits {
     pub(crate) edits: usize,
     pub(crate) bytes: usize,
     pub(crate) revocations: usize,
+    pub(crate) revisions: usize,
     pub(crate) revisions_bytes: usize,
 }
 
@@ -158,6 +160,7 @@ impl SettingsLimits {
         edits: 4_096,
         bytes: 4 * 1024 * 1024,
         revocations: 4_096,
+        revisions: 50,
         revisions_bytes: 4 * 1024 * 1024,
     };
 
@@ -169,13 +172,20 @@ impl SettingsLimits {
         edits: 2 * SETTINGS_MAX,
         bytes: SETTINGS_BYTES_MAX,
         revocations: REVOCATIONS_MAX,
+        revisions: REVISIONS_MAX,
         revisions_bytes: REVISIONS_BYTES_MAX,
     };
+
+    const SHORT_HISTORY: Self = Self { revisions: Self::SMALL.revisions, ..Self::LARGE };
 
     /// Returns the size limits of the replicated configuration at this cluster feature level.
     #[must_use]
     pub const fn at(level: u32) -> &'static Self {
-        if level >= crate::level::SERVICES { &Self::LARGE } else { &Self::SMALL }
+        match level {
+            ..crate::level::SERVICES => &Self::SMALL,
+            crate::level::SERVICES..crate::level::HISTORY => &Self::SHORT_HISTORY,
+            crate::level::HISTORY.. => &Self::LARGE,
+        }
     }
 }
 

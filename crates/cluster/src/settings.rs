@@ -17,7 +17,8 @@
 //!
 //! A revision is *on trial* while it awaits confirmation (a confirmed commit). A revision on trial
 //! that follows another revision on trial extends that trial: without a confirmation, the
-//! configuration from before the first revision is restored (RFC 6241, section 8.4).
+//! configuration from before the first revision is restored (RFC 6241, section 8.4). A permanent
+//! revision confirms the trial, unless it has [`ChangeMetadata::keeps_trial`].
 
 mod codec;
 mod edits;
@@ -41,6 +42,9 @@ use std::sync::Arc;
 
 /// The prefix of the names of the configuration settings that hold one user's password each.
 const USER: &str = "user.";
+
+/// The end of the note of an automatic rollback.
+const NOT_CONFIRMED: &str = "not confirmed";
 
 /// One entry of the configuration, as text. It may contain a secret, and is cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -171,6 +175,13 @@ pub struct ChangeMetadata {
     /// Whether an operator's change restores an earlier revision. It is recorded from feature level
     /// [`crate::level::MACHINE`] on.
     pub is_rollback: Option<bool>,
+    /// Whether the change neither confirms the trial before it nor is rolled back with that trial.
+    /// Its revision repeats the trial's `confirm_within_s`. Set from feature level
+    /// [`crate::level::HISTORY`] on.
+    pub keeps_trial: bool,
+    /// A number that identifies the file from which the change was applied, or 0. Set from feature
+    /// level [`crate::level::HISTORY`] on.
+    pub file_id: u64,
 }
 
 impl ChangeMetadata {
@@ -178,6 +189,12 @@ impl ChangeMetadata {
     /// automatically. The change stays unconfirmed until an operator confirms it or applies
     /// another.
     pub const UNTIL_CONFIRMED: u32 = u32::MAX;
+
+    /// Returns whether the change is the rollback of a trial that nobody confirmed.
+    #[must_use]
+    pub fn is_automatic_rollback(&self) -> bool {
+        self.author.is_empty() && self.is_rollback.is_none() && self.note.ends_with(NOT_CONFIRMED)
+    }
 }
 
 /// A configuration change that is proposed to the members.
@@ -262,7 +279,8 @@ pub struct Settings {
     proposal: Option<Proposal>,
     /// Whether the latest configuration revision awaits confirmation.
     is_on_trial: bool,
-    revisions: VecDeque<Revision>,
+    /// The history, whose revisions are shared because every command copies the settings.
+    revisions: VecDeque<Arc<Revision>>,
     /// The unconfirmed configuration revisions before the latest one, which are rolled back
     /// together with it.
     earlier_trial: Option<EarlierTrial>,
@@ -360,6 +378,24 @@ impl Settings {
         self.is_on_trial.then_some(first)
     }
 
+    /// Returns the last revision that is rolled back if nobody confirms it. That revision started the
+    /// trial's timer.
+    #[must_use]
+    pub fn last_on_trial(&self) -> Option<u64> {
+        let first = self.first_on_trial()?;
+        let last = self.revisions().rfind(|it| !it.metadata.keeps_trial);
+        Some(last.map_or(first, |it| it.generation))
+    }
+
+    /// Returns whether a revision that awaits confirmation has changed the setting `name`.
+    #[must_use]
+    pub fn is_setting_on_trial(&self, name: &str) -> bool {
+        let latest =
+            self.revisions.back().filter(|it| self.is_on_trial && !it.metadata.keeps_trial);
+        latest.is_some_and(|it| it.undo.contains_key(name))
+            || self.earlier_trial.as_ref().is_some_and(|it| it.undo.contains_key(name))
+    }
+
     /// Returns whether a login that `user` made under revision `login` has since been revoked.
     #[must_use]
     pub fn is_login_revoked(&self, user: &str, login: u64) -> bool {
@@ -397,7 +433,23 @@ impl Settings {
 
     /// Returns the history of configuration revisions, oldest first.
     pub fn revisions(&self) -> impl DoubleEndedIterator<Item = &Revision> + ExactSizeIterator {
-        self.revisions.iter()
+        self.revisions.iter().map(Arc::as_ref)
+    }
+
+    /// Returns the revision with this number, if it is in the history.
+    #[must_use]
+    pub fn revision(&self, generation: u64) -> Option<&Revision> {
+        let place = generation.checked_sub(self.revisions.front()?.generation)?;
+        self.revisions.get(usize::try_from(place).ok()?).map(Arc::as_ref)
+    }
+
+    /// Returns the settings that were active in revision `generation`, if the history reaches it.
+    #[must_use]
+    pub fn as_of(&self, generation: u64) -> Option<SettingMap> {
+        if generation == self.generation {
+            return Some(self.active.clone());
+        }
+        Some(self.after(&self.rollback_edits(generation)?))
     }
 
     /// Returns the edits that restore revision `generation`, or `None` if it is not an earlier
@@ -535,7 +587,7 @@ impl Settings {
     }
 
     fn latest_on_trial(&self, generation: u64) -> Result<&Revision, Refusal> {
-        let latest = self.revisions.back().filter(|latest| latest.generation == generation);
+        let latest = self.revisions().next_back().filter(|latest| latest.generation == generation);
         latest.filter(|_| self.is_on_trial).ok_or(Refusal::NoSettingsChange)
     }
 
@@ -548,11 +600,10 @@ impl Settings {
         let latest = self.latest_on_trial(generation)?;
         let (outcome, is_tracked) = (self.rollback_outcome(latest), latest.metadata.is_tracked);
         // The note is part of the replicated state, so every release must write the same text.
-        let note = match &self.earlier_trial {
-            Some(earlier) => {
-                format!("revisions {} to {generation} were not confirmed", earlier.first)
-            }
-            None => format!("revision {generation} was not confirmed"),
+        let last = self.last_on_trial().unwrap_or(generation);
+        let note = match self.first_on_trial().filter(|first| *first < last) {
+            Some(first) => format!("revisions {first} to {last} were {NOT_CONFIRMED}"),
+            None => format!("revision {last} was {NOT_CONFIRMED}"),
         };
         // A pending proposal was based on the revision that is rolled back, so discard it.
         self.proposal = None;
@@ -569,13 +620,22 @@ impl Settings {
         let extends = metadata.is_tracked
             && is_timed(metadata.confirm_within_s)
             && is_timed(latest.metadata.confirm_within_s);
-        extends.then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
+        (extends || metadata.keeps_trial)
+            .then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
 
     /// Makes the edited settings in `outcome` the next revision of the cluster-wide configuration.
-    fn adopt(&mut self, outcome: Outcome, metadata: ChangeMetadata, most: &SettingsLimits) {
+    fn adopt(&mut self, outcome: Outcome, mut metadata: ChangeMetadata, most: &SettingsLimits) {
         let Outcome { active, undo, revocations } = outcome;
-        self.earlier_trial = self.trial_extended_by(&metadata);
+        let mut trial = self.trial_extended_by(&metadata);
+        if let Some(trial) = trial.as_mut().filter(|_| metadata.keeps_trial) {
+            metadata.confirm_within_s = self.on_trial_s().unwrap_or_default();
+            for name in undo.keys() {
+                trial.undo.remove(name);
+            }
+        }
+
+        self.earlier_trial = trial;
         self.rollback = PreparedRollback::default();
         self.active = active;
         self.generation = self.generation.saturating_add(1);
@@ -584,20 +644,24 @@ impl Settings {
             self.revocations = revocations;
             self.revocations.trim(most.revocations);
         }
-        self.revisions.push_back(Revision { generation: self.generation, metadata, undo });
-        self.trim_history(most.revisions_bytes);
+        self.revisions.push_back(Arc::new(Revision {
+            generation: self.generation,
+            metadata,
+            undo,
+        }));
+        self.trim_history(most);
     }
 
     /// Trims the revision history to its limits. The latest revision always stays, because it may
     /// have to be rolled back.
-    fn trim_history(&mut self, bytes_max: usize) {
+    fn trim_history(&mut self, most: &SettingsLimits) {
         let bytes = |revision: &Revision| revision.undo.totals().bytes;
-        let mut total: usize = self.revisions.iter().map(bytes).sum();
+        let mut total: usize = self.revisions().map(bytes).sum();
         while self.revisions.len() > 1
-            && (self.revisions.len() > limits::REVISIONS_MAX || total > bytes_max)
+            && (self.revisions.len() > most.revisions || total > most.revisions_bytes)
         {
             let oldest = self.revisions.pop_front();
-            total = total.saturating_sub(oldest.as_ref().map_or(0, bytes));
+            total = total.saturating_sub(oldest.as_deref().map_or(0, bytes));
         }
     }
 }

@@ -23,9 +23,11 @@ mod apply;
 pub(crate) mod change;
 pub(crate) mod consequences;
 mod effects;
+pub(crate) mod history;
 mod plan;
 pub(crate) mod prepare;
 pub(crate) mod request;
+pub(crate) mod revived;
 mod rules;
 mod shards;
 
@@ -536,13 +538,14 @@ impl Keeper {
             return None;
         };
         let end = now.plus_ms(u64::from(within_s).saturating_mul(1_000));
-        let known = self.trial.filter(|(known, _)| *known == generation);
-        let (_, end) = *self.trial.insert(known.unwrap_or((generation, end)));
+        let tried = settings.last_on_trial()?;
+        let known = self.trial.filter(|(known, _)| *known == tried);
+        let (_, end) = *self.trial.insert(known.unwrap_or((tried, end)));
         if now < end {
             return None;
         }
         // Retry later in case the command is not committed.
-        self.trial = Some((generation, now.plus_ms(limits::SETTINGS_TIMEOUT_MS)));
+        self.trial = Some((tried, now.plus_ms(limits::SETTINGS_TIMEOUT_MS)));
         Some(SettingsCommand::Revert { generation, unix_s: self.unix_s(cx, now) })
     }
 
@@ -711,6 +714,13 @@ impl Keeper {
         command: &SettingsCommand,
         refusal: Option<String>,
     ) {
+        // A withdrawal that has overtaken the trial's rollback must not postpone it.
+        if let (SettingsCommand::Revert { generation, .. }, Some(_)) = (command, &refusal)
+            && let Some((_, end)) = self.trial.as_mut().filter(|(tried, _)| tried <= generation)
+        {
+            *end = Nanos::ZERO;
+        }
+
         let Some(change) = &self.change else { return };
         let generation = change.generation;
         let outcome = match (command, refusal) {

@@ -62,6 +62,10 @@ pub struct Intent {
     /// The connection that the added or edited user is meant to get; may be empty.
     #[prost(string, tag = "6")]
     pub connection: ::prost::alloc::string::String,
+    /// A number that identifies the file with `file_revision`, so that the revisions which the same file
+    /// has made do not count as someone else's; 0 if the file is unknown.
+    #[prost(uint64, tag = "7")]
+    pub file_id: u64,
 }
 /// The connection that a local user gets at the next login.
 #[derive(Eq)]

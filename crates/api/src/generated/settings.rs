@@ -10,7 +10,8 @@ pub struct SettingsRequest {
     pub with_keys: bool,
 }
 /// A request for some settings of the cluster-wide configuration, with digests in place of secret
-/// keys. The response is `Settings`, whose revision history omits the names of the changed settings.
+/// keys. The response is `Settings`, whose revision history has only the latest revisions and omits
+/// the names of the changed settings.
 #[derive(Eq)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindSettings {

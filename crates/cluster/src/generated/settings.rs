@@ -109,6 +109,13 @@ pub struct ChangeMetadata {
     /// Whether an operator's change restores an earlier revision; absent below feature level 27.
     #[prost(bool, optional, tag = "27")]
     pub is_rollback: ::core::option::Option<bool>,
+    /// Whether the change is permanent, and leaves the unconfirmed revisions before it unconfirmed.
+    /// Level 31.
+    #[prost(bool, tag = "310")]
+    pub keeps_trial: bool,
+    /// A number that identifies the file from which the change was applied, or 0. Level 31.
+    #[prost(uint64, tag = "311")]
+    pub file_id: u64,
 }
 /// The rollback of an unconfirmed revision.
 #[derive(Eq)]

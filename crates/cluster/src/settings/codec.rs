@@ -115,7 +115,7 @@ impl Settings {
             active: self.active.iter().map(active).collect(),
             proposal,
             is_on_trial: self.is_on_trial,
-            revisions: self.revisions.iter().map(revision_to_wire).collect(),
+            revisions: self.revisions().map(revision_to_wire).collect(),
             earlier_trial: self.earlier_trial.as_ref().map(|earlier| wire::EarlierTrial {
                 first: earlier.first,
                 undo: undo_to_wire(&earlier.undo),
@@ -131,7 +131,8 @@ impl Settings {
             Some((name, to?))
         });
         let active: Option<SettingMap> = active.collect();
-        let revisions = settings.revisions.into_iter().map(revision_from_wire);
+        let revisions =
+            settings.revisions.into_iter().map(|it| revision_from_wire(it).map(Arc::new));
         let mut restored = Self {
             generation: settings.generation,
             active: active.ok_or(CodecError::Invalid("a configuration entry"))?,
@@ -197,6 +198,8 @@ fn metadata_to_wire(metadata: &ChangeMetadata) -> wire::ChangeMetadata {
         is_tracked,
         author,
         is_rollback,
+        keeps_trial,
+        file_id,
     } = metadata.clone();
     wire::ChangeMetadata {
         note,
@@ -206,6 +209,8 @@ fn metadata_to_wire(metadata: &ChangeMetadata) -> wire::ChangeMetadata {
         is_tracked,
         author,
         is_rollback,
+        keeps_trial,
+        file_id,
     }
 }
 
@@ -220,6 +225,8 @@ fn metadata_from_wire(
         is_tracked,
         author,
         is_rollback,
+        keeps_trial,
+        file_id,
     } = metadata.ok_or(CodecError::Invalid("the description of a configuration change"))?;
     Ok(ChangeMetadata {
         note,
@@ -229,6 +236,8 @@ fn metadata_from_wire(
         is_tracked,
         author,
         is_rollback,
+        keeps_trial,
+        file_id,
     })
 }
 

@@ -57,6 +57,9 @@ impl Settings {
         let Some(EarlierTrial { undo: earlier, .. }) = &self.earlier_trial else {
             return latest.undo.clone();
         };
+        if latest.metadata.keeps_trial {
+            return earlier.clone();
+        }
         // Only the smaller of the two lists is visited.
         let (larger, smaller) = match earlier.len() > latest.undo.len() {
             true => (earlier, &latest.undo),

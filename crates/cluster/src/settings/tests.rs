@@ -19,13 +19,14 @@ struct Log {
     state: State,
     spares_users: bool,
     is_tracked: bool,
+    keeps_trial: bool,
 }
 
 impl Log {
     fn new() -> Self {
         let mut state = State::new();
         state.apply(1, &Command::TakeOwnership { owner: OWNER });
-        Self { state, spares_users: false, is_tracked: true }
+        Self { state, spares_users: false, is_tracked: true, keeps_trial: false }
     }
 
     /// Passes a configuration command through Raft log encoding and decoding, then applies it to
@@ -46,6 +47,8 @@ impl Log {
             is_tracked: self.is_tracked,
             author: "alice on member 1".to_owned(),
             is_rollback: None,
+            keeps_trial: self.keeps_trial,
+            file_id: 7,
         };
         self.apply(SettingsCommand::Propose {
             generation,
@@ -144,14 +147,14 @@ fn unconfirmed_config_change_can_be_reverted_but_a_confirmed_one_cannot() {
 fn config_can_be_rolled_back_to_every_revision_in_the_history() {
     let mut log = Log::new();
     let mut all = vec![log.state.settings().active().clone()];
-    for step in 0..limits::REVISIONS_MAX + 3 {
+    for step in 0..SettingsLimits::SMALL.revisions + 3 {
         let name = ["a", "b", "c"][step % 3];
         let edit = if step % 4 == 3 { without(name) } else { to(name, &step.to_string()) };
         log.change(vec![edit], 0);
         all.push(log.state.settings().active().clone());
     }
     let settings = log.state.settings();
-    assert_eq!(settings.revisions().len(), limits::REVISIONS_MAX);
+    assert_eq!(settings.revisions().len(), SettingsLimits::SMALL.revisions);
     for (generation, expected) in all.iter().enumerate().take(all.len() - 1) {
         let back = settings.rollback_edits(generation as u64);
         let back = back.map(|edits| edited(settings.active(), &edits));
@@ -234,7 +237,7 @@ fn consecutive_unconfirmed_config_changes_are_reverted_together() {
     log.change(vec![to("a", "good"), to("b", "good")], 0);
     log.change(vec![to("a", "bad"), without("b"), to("c", "bad")], 60);
     // The trial outlasts the list of revisions.
-    for step in 0..limits::REVISIONS_MAX {
+    for step in 0..SettingsLimits::SMALL.revisions {
         log.change(vec![to("a", &step.to_string()), to("d", "bad")], 30);
     }
     let settings = log.state.settings();
@@ -400,4 +403,66 @@ fn user_removed_and_restored_within_one_multipart_config_change_keeps_the_vpn_lo
     let settings = log.state.settings();
     assert_eq!(["ann", "bob"].map(|user| settings.is_login_revoked(user, 1)), [false, true]);
     assert_eq!(settings.rollback_edits(1), Some(vec![to("user.bob", "old")]));
+}
+
+#[test]
+fn history_grows_only_from_its_feature_level_and_stays_within_its_size() {
+    let mut log = Log::new();
+    for (level, kept) in [(level::HISTORY - 1, 50), (level::HISTORY, 1_150)] {
+        log.state
+            .apply(log.state.applied() + 1, &Command::Members(MemberCommand::RaiseLevel(level)));
+        for step in 0..1_100 {
+            log.change(vec![to("a", &step.to_string())], 0);
+        }
+        assert_eq!(log.state.settings().revisions().len(), kept);
+    }
+
+    let restored = State::restore(&log.state.snapshot()).unwrap();
+    assert_eq!((&restored, restored.hash()), (&log.state, log.state.hash()));
+    assert_eq!(texts(&restored.settings().as_of(1_101).unwrap()), pairs(&[("a", "0")]));
+
+    for step in 10..50 {
+        log.change(vec![to("a", &step.to_string().repeat(250_000))], 0);
+    }
+    assert_eq!(log.state.settings().revisions().len(), limits::REVISIONS_BYTES_MAX / 500_000);
+}
+
+#[test]
+fn withdrawal_during_a_trial_neither_confirms_it_nor_is_rolled_back() {
+    for is_extended in [false, true] {
+        let mut log = Log::new();
+        log.change(vec![to("a", "good"), to("user.ann", "1"), to("user.bob", "1")], 0);
+        log.change(vec![to("a", "bad"), to("user.ann", "2")], 60);
+        log.state.settings().prepare_rollback();
+
+        log.keeps_trial = true;
+        log.change(vec![without("user.ann")], 0);
+        log.change(vec![to("user.bob", "2")], 0);
+        log.keeps_trial = false;
+        let settings = log.state.settings();
+        assert_eq!((settings.last_on_trial(), settings.on_trial_s()), (Some(2), Some(60)));
+
+        if is_extended {
+            log.change(vec![to("user.ann", "3"), to("user.bob", "3")], 60);
+        }
+        log.state = State::restore(&log.state.snapshot()).unwrap();
+        let generation = log.state.settings().generation();
+        log.apply(SettingsCommand::Revert { generation, unix_s: 9 });
+
+        assert_eq!(log.texts(), pairs(&[("a", "good"), ("user.bob", "2")]));
+        assert!(log.state.settings().is_login_revoked("ann", 2));
+    }
+}
+
+#[test]
+fn withdrawal_does_not_resume_a_trial_that_was_confirmed_before_its_activation() {
+    let mut log = Log::new();
+    log.change(vec![to("user.ann", "1")], 60);
+
+    log.keeps_trial = true;
+    log.propose(2, vec![without("user.ann")], 0);
+    log.apply(SettingsCommand::Confirm(1));
+    log.apply(SettingsCommand::Activate(2));
+
+    assert_eq!((log.state.settings().on_trial_s(), log.texts()), (None, vec![]));
 }

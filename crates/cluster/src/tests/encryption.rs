@@ -65,6 +65,7 @@ fn settings_step(settings: &Settings, random: &mut Prng) -> SettingsCommand {
                 metadata: ChangeMetadata {
                     confirm_within_s,
                     is_tracked: true,
+                    keeps_trial: confirm_within_s == 0 && draw(2) == 0,
                     ..Default::default()
                 },
             }

@@ -452,7 +452,7 @@ fn settings_problems(cx: &Context, keeper: &Keeper, add: &mut impl FnMut(Problem
     }
     let settings = cx.replica.state().settings();
     if settings.on_trial_s() == Some(ChangeMetadata::UNTIL_CONFIRMED)
-        && let Some(latest) = settings.revisions().next_back()
+        && let Some(latest) = settings.last_on_trial().and_then(|it| settings.revision(it))
     {
         add(Problem::config_unconfirmed(&latest.metadata.note));
     }

@@ -3,6 +3,7 @@
 //! Comparing a whole file with the configuration in force takes longer than a lease, so the I/O
 //! shell calls [`SettingsRequest::prepared`] on another thread.
 
+use super::history;
 use super::request::{RequestedSettings, SettingsRequest};
 use crate::context::Outputs;
 use crate::io::{Discarded, Output};
@@ -22,6 +23,10 @@ pub struct PreparedChange {
     pub(super) is_whole: bool,
     /// The configuration revision that the operator's request restores, if it is a rollback.
     pub(super) back_to: Option<u64>,
+    /// Whether a trial is running, and the request only removes users or replaces their passwords.
+    withdraws_during_trial: bool,
+    /// The value for [`ChangeMetadata::file_id`].
+    pub(super) file_id: u64,
     pub(super) edited: Result<Edited, Failure>,
 }
 
@@ -48,7 +53,9 @@ impl SettingsRequest {
                 let edits = change.edited.iter().flat_map(|it| it.edits.iter());
                 edits.map(|it| (it.name.as_str(), it.to.as_ref().map(|to| to.text()))).collect()
             }
-            RequestedSettings::Whole(_) | RequestedSettings::BackTo(_) => Vec::new(),
+            RequestedSettings::Whole(_)
+            | RequestedSettings::BackTo(_)
+            | RequestedSettings::Revert(_) => Vec::new(),
         }
     }
 
@@ -71,28 +78,71 @@ impl SettingsRequest {
         let change = PreparedChange::of(self.change, &self.note, settings);
         Self { change: RequestedSettings::Prepared(change), ..self }
     }
+
+    /// Returns the settings that would result from a valid, [pinned](Self::pinned) request.
+    #[must_use]
+    pub fn resulting_settings(&self) -> Option<&SettingMap> {
+        let RequestedSettings::Prepared(change) = &self.change else { return None };
+        Some(&change.edited.as_ref().ok()?.result)
+    }
+
+    /// Returns whether a [pinned](Self::pinned) request leaves the running trial unconfirmed, in a
+    /// cluster at feature level `level`.
+    #[must_use]
+    pub fn keeps_trial(&self, level: u32) -> bool {
+        matches!(&self.change, RequestedSettings::Prepared(it) if it.may_keep_trial(self.confirm_within_s, level))
+    }
+
+    /// Makes a request that is [pinned](Self::pinned) to `settings` leave the named settings as they are.
+    pub fn leave_out(&mut self, names: &[String], settings: &Settings) {
+        if let RequestedSettings::Prepared(change) = &mut self.change
+            && let Ok(edited) = &change.edited
+        {
+            let others = edited.edits.iter().filter(|it| !names.contains(&it.name));
+            change.edited = Edited::of(&Vec::from_iter(others.cloned()), &self.note, settings);
+        }
+    }
+
+    /// Records the file from which a [pinned](Self::pinned) request comes, for [`crate::outdated_file`].
+    pub fn set_file_id(&mut self, file_id: u64) {
+        if let RequestedSettings::Prepared(change) = &mut self.change {
+            change.file_id = file_id;
+        }
+    }
 }
 
 impl PreparedChange {
     pub(super) fn of(change: RequestedSettings, note: &str, settings: &Settings) -> Box<Self> {
+        let mut withdraws_during_trial = false;
         let (edits, is_whole, back_to) = match change {
             RequestedSettings::Prepared(prepared) => return prepared,
             RequestedSettings::Whole(wanted) => (Ok(settings.diff_to(&wanted)), true, None),
             RequestedSettings::Some(texts) => {
-                (Ok(settings.edits_for(&texts, super::request::is_list_entry)), false, None)
+                let edits = settings.edits_for(&texts, super::request::is_list_entry);
+                withdraws_during_trial = history::withdraws_during_trial(settings, &edits);
+                (Ok(edits), false, None)
             }
             RequestedSettings::BackTo(generation) => {
-                let edits = settings.rollback_edits(generation).ok_or_else(|| {
-                    let message =
-                        format!("revision {generation} is not in the configuration history");
-                    let next_action = "run `holdfast config log` to see the available revisions";
-                    Failure::of(FailureCode::NotFound, &message, next_action)
-                });
-                (edits, false, Some(generation))
+                (history::rollback(settings, generation), false, Some(generation))
+            }
+            RequestedSettings::Revert(generation) => {
+                let is_latest =
+                    generation == settings.last_on_trial().unwrap_or(settings.generation());
+                (
+                    history::revert(settings, generation),
+                    false,
+                    generation.checked_sub(1).filter(|_| is_latest),
+                )
             }
         };
+
         let edited = edits.and_then(|edits| Edited::of(&edits, note, settings));
-        Box::new(Self { base: settings.generation(), is_whole, back_to, edited })
+        let base = settings.generation();
+        Box::new(Self { base, is_whole, back_to, withdraws_during_trial, file_id: 0, edited })
+    }
+
+    pub(super) const fn may_keep_trial(&self, confirm_within_s: u32, level: u32) -> bool {
+        self.withdraws_during_trial && confirm_within_s == 0 && level >= level::HISTORY
     }
 }
 

@@ -69,6 +69,8 @@ pub enum RequestedSettings {
     Some(Vec<(String, Option<SecretBytes>)>),
     /// Return to an earlier revision of the configuration.
     BackTo(u64),
+    /// Undo one revision, and keep the later ones.
+    Revert(u64),
     /// A replacement, edit or rollback of the configuration that [`SettingsRequest::prepared`] has
     /// already converted into edits.
     Prepared(Box<PreparedChange>),
@@ -228,6 +230,8 @@ impl Keeper {
             is_tracked: false,
             is_rollback: (cx.level() >= level::MACHINE).then_some(change.back_to.is_some()),
             author: author_at(cx, &request.author),
+            keeps_trial: change.may_keep_trial(confirm_within_s, cx.level()),
+            file_id: if cx.level() >= level::HISTORY { change.file_id } else { 0 },
         };
         // If this member lags, the owner refuses the change because it names an outdated revision.
         let outcome = check_revision(request.if_revision, &settings).and_then(|()| {
@@ -265,8 +269,7 @@ impl Keeper {
             cx.out.reply(operator, OperatorReply::Done(done));
             return Ok(());
         }
-        let remark =
-            effect_on_trial(&settings, metadata.confirm_within_s, change.back_to, cx.level());
+        let remark = effect_on_trial(&settings, &metadata, change.back_to, cx.level());
         let remark = remark.unwrap_or_default();
         let mut parts =
             Parts::new(generation.saturating_add(1), Arc::clone(&edited.edits), metadata);
@@ -556,20 +559,24 @@ fn check_changeable(cx: &Context, is_whole: bool) -> Result<(), Failure> {
 /// revision that still awaits confirmation, if there is one.
 fn effect_on_trial(
     settings: &Settings,
-    confirm_within_s: u32,
+    metadata: &ChangeMetadata,
     back_to: Option<u64>,
     level: u32,
 ) -> Option<String> {
-    let (first, latest) = settings.first_on_trial().zip(settings.revisions().next_back())?;
+    let (first, latest) =
+        settings.first_on_trial().zip(settings.revision(settings.last_on_trial()?))?;
     let named = |last: u64| match last == first {
         true => format!("revision {first}"),
         false => format!("revisions {first} to {last}"),
     };
     let (all, note) = (named(latest.generation), &latest.metadata.note);
-    let extends = confirm_within_s > 0
+    let extends = metadata.confirm_within_s > 0
         && latest.metadata.confirm_within_s != ChangeMetadata::UNTIL_CONFIRMED
         && level >= level::SAFE_OPERATIONS;
     Some(match back_to {
+        _ if metadata.keeps_trial => format!(
+            "; this change is permanent, and the trial of {all} still waits for `holdfast config confirm`"
+        ),
         _ if extends => format!(
             "; this change extends the trial of {all}: without `holdfast config confirm`, the cluster rolls back to revision {}",
             first.saturating_sub(1)

@@ -383,6 +383,29 @@ fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
 }
 
 #[test]
+fn user_removed_during_a_trial_stays_removed_and_the_trial_keeps_its_deadline() {
+    for (level_max, weight_after) in [(level::HISTORY, 1), (level::HISTORY - 1, 7)] {
+        let mut world = configured(Setup { level_max, ..Setup::default() });
+        let at = others(&world)[0];
+        change(&mut world, at, edit("user.ann", Some("hush")));
+        change(
+            &mut world,
+            at,
+            SettingsRequest { confirm_within_s: 2, ..edit("target.t1", Some("7")) },
+        );
+
+        world.run_for_ms(1_500);
+        change(&mut world, at, edit("user.ann", None));
+        world.run_for_ms(800);
+
+        let after = settings(&mut world, at).settings;
+        assert!(after.as_of(3).unwrap().contains_key("user.ann"));
+        assert!(!after.active().contains_key("user.ann"));
+        assert_eq!(weight(&mut world, at), weight_after);
+    }
+}
+
+#[test]
 fn config_change_reports_whether_it_extends_or_confirms_an_unconfirmed_change() {
     for (level_max, second, weight_after) in [
         (level::LEVEL, "extends the trial of revision 2", 1),

@@ -1,0 +1,280 @@
+//! Relates a change to the revisions before it: undoes revisions, and finds those that a file would
+//! undo by accident. Entries are compared option by option.
+
+#[cfg(test)]
+pub(super) mod tests;
+
+use crate::limits;
+use holdfast_api::{Failure, FailureCode, Finding, FindingCode, Severity};
+use holdfast_cluster::{Revision, Setting, SettingEdit, SettingMap, Settings};
+use holdfast_crypto::SecretBytes;
+use holdfast_options::daemon::{self, user};
+use holdfast_options::stored::{self, Statement};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of names in one sentence. Further names are only counted.
+const NAMES_SHOWN: usize = 5;
+
+/// The statements of a setting, by option. All forms of one secret count as one option.
+type Options<'a> = BTreeMap<Cow<'a, str>, Vec<&'a str>>;
+
+pub(super) fn statements(setting: &Setting) -> impl Iterator<Item = Statement<'_>> {
+    stored::parse(std::str::from_utf8(setting.text().as_bytes()).unwrap_or_default())
+}
+
+fn options(setting: &Setting) -> Options<'_> {
+    let mut all = Options::new();
+    for statement in statements(setting).filter(|it| !it.text.is_empty()) {
+        let name = statement.secret().map_or(statement.name, Cow::Borrowed);
+        all.entry(name).or_default().push(statement.text);
+    }
+    all
+}
+
+fn differing<'a>(one: &Options<'a>, other: &Options<'a>) -> BTreeSet<Cow<'a, str>> {
+    let names = one.keys().chain(other.keys());
+    names.filter(|name| one.get(*name) != other.get(*name)).cloned().collect()
+}
+
+/// Returns a setting's name as the manual spells it.
+pub(super) fn shown(name: &str) -> String {
+    let Some((section, rest)) = daemon::split(name) else { return name.to_owned() };
+    let option = section.option(rest).filter(|_| !section.is_list);
+    format!("{}.{}", section.name, option.map_or(rest, |it| it.name))
+}
+
+/// Joins the first few names, and counts the others.
+pub(super) fn summarized(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_SHOWN) {
+        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
+        _ => names.join(", "),
+    }
+}
+
+fn not_in_history(generation: u64) -> Failure {
+    let message = format!("revision {generation} is not in the configuration history");
+    Failure::of(
+        FailureCode::NotFound,
+        &message,
+        "run `holdfast config log` to see the available revisions",
+    )
+}
+
+/// Returns whether a trial is running, and `edits` only withdraw logins. A trial's rollback restores
+/// whole entries, so a new password for a user whom the trial has edited would confirm that edit.
+pub(super) fn withdraws_during_trial(settings: &Settings, edits: &[SettingEdit]) -> bool {
+    let withdraws = |SettingEdit { name, to }: &SettingEdit| {
+        let Some(before) = settings.active().get(name).filter(|_| name.starts_with("user.")) else {
+            return false;
+        };
+        let Some(after) = to else { return true };
+
+        let edited = differing(&options(before), &options(after));
+        !settings.is_setting_on_trial(name) && edited.iter().all(|it| user::PASSWORD.is_named(it))
+    };
+
+    // The activation visits each of these edits on the controller's thread.
+    let is_small = (1..=limits::SETTINGS_PART_EDITS).contains(&edits.len());
+    settings.first_on_trial().is_some() && is_small && edits.iter().all(withdraws)
+}
+
+/// Returns the edits that restore revision `generation`. A rollback of only the running trial keeps
+/// the withdrawals since, as the trial's automatic rollback would.
+pub(super) fn rollback(settings: &Settings, generation: u64) -> Result<Vec<SettingEdit>, Failure> {
+    let edits = settings.rollback_edits(generation).ok_or_else(|| not_in_history(generation))?;
+    let trial = settings.first_on_trial().zip(settings.last_on_trial());
+    if !trial.is_some_and(|(first, last)| (first..=last).contains(&(generation + 1))) {
+        return Ok(edits);
+    }
+
+    let mut restored = BTreeMap::new();
+    for revision in settings.revisions().filter(|it| it.generation > generation) {
+        for (name, before) in &revision.undo {
+            if revision.metadata.keeps_trial {
+                restored.remove(name);
+            } else {
+                restored.entry(name).or_insert(before);
+            }
+        }
+    }
+
+    Ok(restored
+        .into_iter()
+        .map(|(name, to)| SettingEdit { name: name.clone(), to: to.clone() })
+        .collect())
+}
+
+/// Returns the edits that undo only revision `generation`, or names the later changes in the way.
+pub(super) fn revert(settings: &Settings, generation: u64) -> Result<Vec<SettingEdit>, Failure> {
+    let found = settings.revision(generation).zip(settings.as_of(generation));
+    let (revision, then) = found.ok_or_else(|| not_in_history(generation))?;
+    if generation == 1 {
+        let message = "revision 1 created the configuration, and cannot be reverted";
+        return Err(Failure::of(
+            FailureCode::NotApplicable,
+            message,
+            "choose a later revision from `holdfast config log`",
+        ));
+    }
+
+    let (mut edits, mut conflicts) = (Vec::new(), Vec::new());
+    for (name, before) in &revision.undo {
+        let now = settings.active().get(name);
+        match reverted(before.as_ref(), then.get(name), now) {
+            Ok(to) if to.as_ref() == now => {}
+            Ok(to) => edits.push(SettingEdit { name: name.clone(), to }),
+            Err(conflict) if conflicts.len() < NAMES_SHOWN => {
+                conflicts.push(conflict.describe(settings, name))
+            }
+            Err(_) => conflicts.push(shown(name)),
+        }
+    }
+    if conflicts.is_empty() {
+        return Ok(edits);
+    }
+
+    let message = format!(
+        "nothing has changed: reverting revision {generation} conflicts with later changes to {}",
+        summarized(&conflicts)
+    );
+    Err(Failure::of(
+        FailureCode::Refused,
+        &message,
+        "revert the later revisions first, or edit the entries yourself",
+    ))
+}
+
+/// The part of a setting that both a reverted revision and a later one have changed.
+enum Conflict<'a> {
+    Entry,
+    Position,
+    Option(Cow<'a, str>),
+}
+
+impl Conflict<'_> {
+    /// Names the part of the setting `name`, and the revision that last changed it.
+    fn describe(&self, settings: &Settings, name: &str) -> String {
+        let now = settings.active().get(name);
+        let has_changed = |revision: &&Revision| {
+            let Some(before) = revision.undo.get(name) else { return false };
+            match (self, before.as_ref().zip(now)) {
+                (Self::Option(it), Some((before, now))) => {
+                    options(before).get(it) != options(now).get(it)
+                }
+                (Self::Position, Some((before, now))) => before.rank() != now.rank(),
+                _ => true,
+            }
+        };
+        let revision = settings.revisions().rfind(has_changed).map_or(0, |it| it.generation);
+
+        let list = daemon::split(name).map(|it| it.0).filter(|it| it.is_list);
+        let part = match self {
+            Self::Entry => None,
+            Self::Position => Some("the position"),
+            Self::Option(option) => list.and_then(|it| it.option(option)).map(|it| it.name),
+        };
+        let part = part.map(|it| format!("{it} of ")).unwrap_or_default();
+        format!("{part}{} (revision {revision})", shown(name))
+    }
+}
+
+/// Takes the change from `before` to `after` out of `now`. Returns `None` if `now` is a third value.
+fn undone<T: PartialEq>(before: T, after: T, now: T) -> Option<T> {
+    if before == after {
+        return Some(now);
+    }
+    (now == after || now == before).then_some(before)
+}
+
+/// Applies [`undone`] to a setting's position and to each of its options.
+fn reverted<'a>(
+    before: Option<&'a Setting>,
+    after: Option<&'a Setting>,
+    now: Option<&'a Setting>,
+) -> Result<Option<Setting>, Conflict<'a>> {
+    let [old, new, present] = [before, after, now].map(|it| it.map(Setting::text));
+    let text = undone(old, new, present).ok_or(Conflict::Entry);
+    let (Some(before), Some(after), Some(now)) = (before, after, now) else {
+        return Ok(if text? == present { now.cloned() } else { before.cloned() });
+    };
+
+    let rank = undone(before.rank(), after.rank(), now.rank()).ok_or(Conflict::Position)?;
+    if let Ok(Some(text)) = text {
+        return Ok(Some(Setting::new(rank, text.clone())));
+    }
+
+    let [before, after, mut merged] = [before, after, now].map(options);
+    for name in differing(&before, &after) {
+        let Some(lines) = undone(before.get(&name), after.get(&name), merged.get(&name)) else {
+            return Err(Conflict::Option(name));
+        };
+        let lines = lines.cloned().unwrap_or_default();
+        merged.insert(name, lines);
+    }
+
+    let parts: Vec<&[u8]> =
+        merged.values().flatten().flat_map(|it| [*it, "\n"]).map(str::as_bytes).collect();
+    Ok(Some(Setting::new(rank, SecretBytes::concat(&parts))))
+}
+
+/// Returns a hazard if the settings `after`, from a file that was saved at revision `saved`, undo a
+/// later change. The revisions that were applied from the same `file_id` do not count.
+#[must_use]
+pub fn outdated_file(
+    settings: &Settings,
+    after: &SettingMap,
+    saved: u64,
+    file_id: u64,
+) -> Option<Finding> {
+    let now = settings.active();
+    let known = last_known_revision(settings, saved, file_id);
+    if known >= settings.generation() || after == now {
+        return None;
+    }
+
+    let hazard = |what| {
+        let remedy = "see `holdfast config log`, and repeat your edits in new output of `holdfast config show`";
+        Finding::new(FindingCode::FileOutdated, Severity::Hazard, what, remedy)
+    };
+    let Some(base) = settings.as_of(known) else {
+        let what = format!(
+            "the file is from revision {saved}, which has left the history, and may undo later changes"
+        );
+        return Some(Finding { is_uncertain: true, ..hazard(what) });
+    };
+
+    let is_undone = |name: &&String| overwrites(base.get(*name), now.get(*name), after.get(*name));
+    let names: Vec<_> =
+        base.differences(now).into_iter().filter(is_undone).map(|it| shown(it)).collect();
+    if names.is_empty() {
+        return None;
+    }
+
+    let what = format!(
+        "the file is from revision {saved}, and undoes later changes to {}",
+        summarized(&names)
+    );
+    Some(hazard(what).about(names))
+}
+
+/// Returns the latest revision that a file's author knows: the one that was saved, one that the file
+/// made, or the rollback of the latter.
+fn last_known_revision(settings: &Settings, saved: u64, file_id: u64) -> u64 {
+    let own = settings.revisions().rfind(|it| file_id != 0 && it.metadata.file_id == file_id);
+    let Some(own) = own.map(|it| it.generation).filter(|it| *it > saved) else { return saved };
+
+    let next = settings.revision(own + 1).map(|it| &it.metadata);
+    let is_rolled_back =
+        next.is_some_and(|it| it.is_automatic_rollback() || it.is_rollback == Some(true));
+    own + u64::from(is_rolled_back)
+}
+
+/// Returns whether `wanted` replaces something that has changed from `base` to `now`.
+fn overwrites(base: Option<&Setting>, now: Option<&Setting>, wanted: Option<&Setting>) -> bool {
+    let (Some(now), Some(wanted)) = (now, wanted) else { return now != wanted };
+    let moves_back = base.is_some_and(|it| it.rank() != now.rank()) && wanted.rank() != now.rank();
+
+    let (base, now) = (base.map(options).unwrap_or_default(), options(now));
+    moves_back || !differing(&base, &now).is_disjoint(&differing(&now, &options(wanted)))
+}

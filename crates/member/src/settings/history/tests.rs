@@ -1,0 +1,130 @@
+//! Tests of reverts, rollbacks and outdated files.
+
+use super::*;
+use holdfast_cluster::{
+    ChangeMetadata, Command, Epoch, Incarnation, MemberId, Owner, SettingsCommand, State,
+};
+
+const OWNER: Owner = Owner { member: MemberId(1), incarnation: Incarnation(1), epoch: Epoch(1) };
+
+/// A configuration history. The change `a: x=1, y=2; b` sets the entry `a` and removes `b`.
+pub(crate) struct History(State);
+
+impl History {
+    pub(crate) fn of(changes: &[&str]) -> Self {
+        let mut history = Self(State::new());
+        history.0.apply(1, &Command::TakeOwnership { owner: OWNER });
+        for change in changes {
+            history.change(change, ChangeMetadata::default());
+        }
+        history
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        self.0.settings()
+    }
+
+    pub(crate) fn after(&self, change: &str) -> SettingMap {
+        self.settings().after(&self.edits(change))
+    }
+
+    pub(crate) fn try_out(&mut self, change: &str, file_id: u64) {
+        self.change(change, ChangeMetadata { confirm_within_s: 60, file_id, ..Default::default() });
+    }
+
+    pub(crate) fn expire(&mut self) {
+        self.apply(SettingsCommand::Revert { generation: self.settings().generation(), unix_s: 0 });
+    }
+
+    fn edits(&self, change: &str) -> Vec<SettingEdit> {
+        let texts = change.split("; ").map(|entry| match entry.split_once(": ") {
+            Some((name, text)) => {
+                (name.to_owned(), Some((text.replace(", ", "\n") + "\n").as_bytes().into()))
+            }
+            None => (entry.to_owned(), None),
+        });
+        self.settings().edits_for(&Vec::from_iter(texts), |_| false)
+    }
+
+    fn change(&mut self, change: &str, metadata: ChangeMetadata) {
+        let (generation, edits) = (self.settings().generation() + 1, self.edits(change));
+        self.apply(SettingsCommand::Propose { generation, edits, is_last: true, metadata });
+        self.apply(SettingsCommand::Activate(generation));
+    }
+
+    fn apply(&mut self, command: SettingsCommand) {
+        self.0.apply(self.0.applied() + 1, &Command::Settings { owner: OWNER, command });
+    }
+}
+
+#[test]
+fn revert_undoes_one_revision_and_keeps_later_edits_of_other_options() {
+    for (changes, expected) in [
+        (["a: x=1, y=1", "a: x=2, y=1, z=2", "a: x=2, y=3, z=2"], "a: x=1, y=3"),
+        (["a: x=1, y=1", "a: y=1", "a: y=3"], "a: x=1, y=3"),
+        (["a: x=1", "a; b: x=2", "c: x=3"], "a: x=1; b"),
+        (["a: x=1", "a: x=2", "a: x=1, y=3"], "a: x=1, y=3"),
+    ] {
+        let history = History::of(&changes);
+        assert_eq!(revert(history.settings(), 2), Ok(history.edits(expected)), "{changes:?}");
+    }
+}
+
+#[test]
+fn revert_names_the_option_and_the_revision_in_its_way() {
+    let history = History::of(&[
+        "connection.a: psk='hush'",
+        "connection.a: esn=1; user.b: x=1",
+        "connection.a: esn=1, psk_octets='61'",
+        "connection.a: esn=1, psk_octets='61', x=1; user.b: x=2",
+    ]);
+    let refusal = |revision| revert(history.settings(), revision).unwrap_err();
+
+    assert!(refusal(2).message.ends_with("psk of connection.a (revision 3), user.b (revision 4)"));
+    assert_eq!(refusal(1).known_code(), Some(FailureCode::NotApplicable));
+    for unknown in [0, 5, u64::MAX] {
+        assert_eq!(refusal(unknown).known_code(), Some(FailureCode::NotFound));
+    }
+}
+
+#[test]
+fn only_removals_and_new_passwords_pass_a_trial_and_its_rollback_keeps_them() {
+    let mut history = History::of(&["a: x=1; user.a: password='1'; user.b: password='1'"]);
+    history.try_out("a: x=2; user.b: groups=[], password='1'", 0);
+    let withdrawal = "user.a: password='2'; user.b";
+
+    let passes = |change| withdraws_during_trial(history.settings(), &history.edits(change));
+    assert!(passes(withdrawal));
+    for other in [
+        "a; user.a",
+        "user.c: password='1'",
+        "user.a: groups=[], password='2'",
+        "user.b: groups=[], password='2'",
+    ] {
+        assert!(!passes(other), "{other}");
+    }
+
+    history.change(withdrawal, ChangeMetadata { keeps_trial: true, ..Default::default() });
+    assert_eq!(rollback(history.settings(), 1), Ok(history.edits("a: x=1")));
+}
+
+#[test]
+fn file_is_outdated_only_if_it_undoes_a_change_from_elsewhere() {
+    let undone = |history: &History, change, file_id| {
+        outdated_file(history.settings(), &history.after(change), 1, file_id)
+            .map(|it| it.subjects.join(" "))
+    };
+    let mut history = History::of(&["a: x=1, y=1"]);
+    history.try_out("a: x=2, y=1; b: x=1", 7);
+
+    assert_eq!(undone(&history, "a: x=1, y=3; b", 8).as_deref(), Some("a b"));
+    assert_eq!(undone(&history, "a: x=3, y=1", 0).as_deref(), Some("a"));
+    assert_eq!(undone(&history, "a: x=2, y=3", 8), None);
+    assert_eq!(undone(&history, "a: x=1, y=3; b", 7), None);
+
+    history.expire();
+    assert_eq!(undone(&history, "a: x=2, y=1; b: x=1", 7), None);
+
+    history.change("c: x=1", ChangeMetadata::default());
+    assert_eq!(undone(&history, "a: x=2, y=1; c", 7).as_deref(), Some("c"));
+}

@@ -1,0 +1,256 @@
+//! Finds the removed users and the replaced secrets that a change brings back.
+//!
+//! The result of the change is compared with the history, so the route by which a secret returns does
+//! not matter. Only the earlier versions of the edited entries are parsed.
+
+use super::history::{shown, statements, summarized};
+use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_cluster::{Revision, Setting, SettingMap, Settings};
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::normal_name;
+use holdfast_options::stored::Statement;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use zeroize::Zeroizing;
+
+/// A secret, regardless of its written form and of whether it is the current or the previous key.
+#[derive(PartialEq, Eq)]
+struct Secret {
+    /// The name of the option's plain form, such as `psk`.
+    option: &'static str,
+    value: SecretBytes,
+}
+
+impl Secret {
+    fn of(statement: &Statement<'_>) -> Option<Self> {
+        let (_, statement) = statement.split_previous();
+        let option = statement.secret()?;
+        let text = Zeroizing::new(statement.strings().pop()?.into_owned());
+        if statement.name == option {
+            return Some(Self { option, value: text.as_bytes().into() });
+        }
+
+        // The other form is a key file in hexadecimal, which usually ends with a line break.
+        let mut file = Zeroizing::new(vec![0; text.len() / 2]);
+        hex::decode_to_slice(text.as_str(), &mut file).ok()?;
+        Some(Self { option, value: file.trim_ascii().into() })
+    }
+
+    fn noun(&self) -> &'static str {
+        match self.option {
+            "psk" => "pre-shared key",
+            "ppk" => "post-quantum pre-shared key",
+            "key" => "private key",
+            "bgp_password" => "BGP password",
+            other => other,
+        }
+    }
+}
+
+impl Ord for Secret {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.option, self.value.as_bytes()).cmp(&(other.option, other.value.as_bytes()))
+    }
+}
+
+impl PartialOrd for Secret {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+fn secrets(setting: Option<&Setting>) -> Vec<Secret> {
+    setting.into_iter().flat_map(statements).filter_map(|it| Secret::of(&it)).collect()
+}
+
+/// Returns a setting's name in a form that is the same for all spellings of one user.
+fn identity(name: &str) -> String {
+    name.strip_prefix("user.")
+        .map_or_else(|| name.to_owned(), |it| format!("user.{}", normal_name(it)))
+}
+
+/// An earlier value of a setting, and the revision that replaced or removed it.
+type Version<'a> = (&'a Setting, &'a Revision);
+
+/// Returns the earlier values of the named settings by [`identity`], the newest first.
+fn versions<'a>(
+    settings: &'a Settings,
+    names: &BTreeSet<&String>,
+) -> BTreeMap<String, Vec<Version<'a>>> {
+    let mut all: BTreeMap<_, _> = names.iter().map(|it| (identity(it), Vec::new())).collect();
+
+    // Nobody has withdrawn what an expired trial took with it.
+    for revision in settings.revisions().rev().filter(|it| !it.metadata.is_automatic_rollback()) {
+        for (name, before) in &revision.undo {
+            if let Some(before) = before
+                && let Some(versions) = all.get_mut(&identity(name))
+            {
+                versions.push((before, revision));
+            }
+        }
+    }
+    all
+}
+
+/// Returns findings for the withdrawn credentials that work again if `after` replaces the active
+/// settings. Call this outside the time-critical thread.
+#[must_use]
+pub fn revived_credentials(settings: &Settings, after: &SettingMap) -> Vec<Finding> {
+    let active = settings.active();
+    let edited = active.differences(after);
+    let versions = versions(settings, &edited);
+
+    // The entries that the change removes, by their secrets. A renamed entry is among them.
+    let removed = LazyCell::new(|| {
+        let names = edited.iter().copied().filter(|it| !after.contains_key(*it));
+        let with_secrets =
+            names.flat_map(|name| secrets(active.get(name)).into_iter().map(move |it| (it, name)));
+        with_secrets.collect::<BTreeMap<_, _>>()
+    });
+
+    let mut revived: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for name in edited.iter().copied() {
+        let Some(versions) = versions.get(&identity(name)).filter(|it| !it.is_empty()) else {
+            continue;
+        };
+        let (valid, is_added) = (secrets(active.get(name)), !active.contains_key(name));
+
+        for secret in secrets(after.get(name)).iter().filter(|it| !valid.contains(it)) {
+            let had_secret = |(before, _): &&Version<'_>| secrets(Some(before)).contains(secret);
+            let Some((_, withdrawal)) = versions.iter().find(had_secret) else { continue };
+            if is_added && removed.get(secret).is_some_and(|from| is_rename(from, name, withdrawal))
+            {
+                continue;
+            }
+
+            // Automation deletes a connection and creates it again, with the key that it had last.
+            let is_recreated = is_added
+                && edited.len() == 1
+                && !name.starts_with("user.")
+                && versions.first().is_some_and(|it| had_secret(&it));
+            let severity = if is_recreated { Severity::Warning } else { Severity::Hazard };
+            revived.entry((severity, is_added, secret.noun())).or_default().push(shown(name));
+        }
+    }
+
+    revived
+        .into_iter()
+        .map(|((severity, is_added, noun), names)| finding(severity, is_added, noun, names))
+        .collect()
+}
+
+/// Returns whether two entries with the same secret are one. Different users may have the same
+/// password, so the revision that removed `to` must have added `from`.
+fn is_rename(from: &str, to: &str, removal: &Revision) -> bool {
+    !to.starts_with("user.")
+        || identity(from) == identity(to)
+        || removal.undo.get(from) == Some(&None)
+}
+
+fn finding(severity: Severity, was_removed: bool, noun: &str, mut names: Vec<String>) -> Finding {
+    names.dedup();
+    let listed = summarized(&names);
+    let what = match was_removed {
+        true => format!("the removal of {listed} is undone, and the old {noun} works again"),
+        false => format!("the replaced {noun} of {listed} works again"),
+    };
+
+    let remedy = format!(
+        "set a new {noun} or remove the entry; `holdfast config revert` undoes one revision and keeps the others"
+    );
+    Finding::new(FindingCode::CredentialRevived, severity, what, &remedy).about(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::history::tests::History;
+    use super::*;
+
+    /// Makes all changes but the last, and returns the hazards of the last one.
+    fn hazards(changes: &[&str]) -> String {
+        let (last, earlier) = changes.split_last().unwrap();
+        let history = History::of(earlier);
+
+        let findings = revived_credentials(history.settings(), &history.after(last));
+        findings.into_iter().filter(Finding::is_hazard).map(|it| it.what).collect()
+    }
+
+    #[test]
+    fn removed_user_or_replaced_secret_that_returns_is_a_hazard() {
+        for (changes, expected) in [
+            (
+                ["user.a: password='1'", "user.a: password='2'", "user.a: password = \"1\""],
+                "replaced password of user.a",
+            ),
+            (["user.a: password='1'", "user.a", "user.A: password='1'"], "removal of user.A"),
+            (
+                [
+                    "user.a: password='1'; user.b: password='1'",
+                    "user.a",
+                    "user.a: password='1'; user.b",
+                ],
+                "removal of user.a",
+            ),
+            (
+                [
+                    "connection.a: psk='a'",
+                    "connection.a: psk='b'",
+                    "connection.a: psk='b', former_psk_octets='610a'",
+                ],
+                "pre-shared key",
+            ),
+            (
+                [
+                    "connection.a: psk='a'",
+                    "connection.a",
+                    "connection.a: psk='a'; target.b: weight=1",
+                ],
+                "removal of connection.a",
+            ),
+            (
+                ["radius.a: secret='a'", "radius.a: secret='b'", "radius.a: secret='a'"],
+                "replaced secret",
+            ),
+        ] {
+            assert!(hazards(&changes).contains(expected), "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn new_secret_rename_and_key_rotation_revive_nothing() {
+        let (key, rotating) = ("connection.a: psk='a'", "connection.a: former_psk='a', psk='b'");
+        for changes in [
+            ["user.a: password='1'", "user.a", "user.a: password='2'"],
+            ["user.a: password='1'", "user.a", "user.b: password='1'"],
+            [
+                "user.a: password='1'",
+                "user.a; user.b: password='1'",
+                "user.b; user.a: password='1'",
+            ],
+            [key, "connection.a; connection.b: psk='a'", "connection.b; connection.a: psk='a'"],
+            [key, "connection.a: esn=1, psk='a'", rotating],
+            [key, rotating, "connection.a: psk='b'"],
+            [key, rotating, key],
+            [key, "connection.a", key],
+        ] {
+            assert_eq!(hazards(&changes), "", "{changes:?}");
+        }
+    }
+
+    #[test]
+    fn repeating_an_expired_trial_revives_nothing() {
+        let (mut history, change) = (History::of(&["a: x=1"]), "user.a: password='1'");
+        history.try_out(change, 0);
+        history.expire();
+
+        assert_eq!(revived_credentials(history.settings(), &history.after(change)), []);
+    }
+
+    #[test]
+    fn many_revived_users_are_summarized() {
+        let all = |text| Vec::from_iter((0..300).map(|it| format!("user.{it}{text}"))).join("; ");
+        let what = hazards(&[&all(": password='hush'"), &all(""), &all(": password='hush'")]);
+
+        assert!(what.contains("and 295 more") && !what.contains("hush"), "{what}");
+    }
+}
