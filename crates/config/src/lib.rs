@@ -30,6 +30,7 @@ mod check;
 pub mod clients;
 mod collisions;
 pub mod durable;
+pub mod edit;
 pub mod encoding;
 pub mod files;
 mod findings;

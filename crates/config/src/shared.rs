@@ -422,7 +422,7 @@ pub fn setting(rank: u64, lines: Table) -> Setting {
 }
 
 /// Renders an option and its value on a single line, because secrets are redacted line by line.
-fn line(key: String, value: Value) -> Zeroizing<String> {
+pub(super) fn line(key: String, value: Value) -> Zeroizing<String> {
     let written = |value| {
         let mut table = Table::from_iter([(key, value)]);
         let text = Zeroizing::new(toml::to_string(&table).unwrap_or_default());
@@ -450,7 +450,7 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
 
 /// Replaces the file paths in a configuration entry with the files' contents: pre-shared keys byte
 /// for byte, passwords as text, and certificates as PEM.
-fn embed_files(list: &Section, entry: &mut Table, directory: &Path) -> Result<(), String> {
+pub(super) fn embed_files(list: &Section, entry: &mut Table, directory: &Path) -> Result<(), String> {
     super::certificates::embed_files(entry, directory)?;
     for option in list.options {
         let Content::FileOf(inline) = option.content else { continue };
@@ -466,7 +466,7 @@ fn embed_files(list: &Section, entry: &mut Table, directory: &Path) -> Result<()
     Ok(())
 }
 
-fn problem(text: &str, offset: usize, what: &str) -> Problem {
+pub(super) fn problem(text: &str, offset: usize, what: &str) -> Problem {
     let (line, column) = super::problem::place(text, offset);
     Problem { line, column, what: what.to_owned(), remedy: String::new() }
 }
@@ -478,7 +478,7 @@ pub(super) fn wipe_table(table: &mut Table) {
     }
 }
 
-fn wipe(value: &mut Value) {
+pub(super) fn wipe(value: &mut Value) {
     match value {
         Value::String(text) => text.zeroize(),
         Value::Array(items) => items.iter_mut().for_each(wipe),
