@@ -38,7 +38,7 @@ run_sites() {
     "${container_options[@]}" "$@"
 }
 
-# sites [SITE [PART...]] [--hold]: runs the named site, or else all sites and the slow tests.
+# sites [SITE [PART...]] [--hold]: runs the named site, or else the sites and the slow tests of CI.
 sites() {
   if [[ ${1:-} =~ ^(packages|ansible|container)$ ]]; then
     trial "$@"
@@ -49,14 +49,10 @@ sites() {
     step "system and package for containers" prepare_containers "$TARGET/containers" "$CONTAINER_DEBIAN"
   # Members that are set up as the manual says reserve pages on this machine.
   remember_hugepages
-  if [ $# -gt 0 ]; then
-    step "sites" run_sites "$@"
-    return
-  fi
   step "the reader of the manual" /usr/bin/python3 -B -m unittest discover --start-directory tests/system/sites
-  step "sites" run_sites
+  step "sites" run_sites "$@"
   give_back_hugepages
-  slow
+  [ $# -gt 0 ] || run_slow_tests "not $RELEASE_TESTS"
 }
 
 # hook_against_moto: runs the packaged hook for AWS against an imitation of EC2 that shares no code with ours.

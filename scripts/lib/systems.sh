@@ -55,8 +55,7 @@ systems() {
     for version in "${DEBIAN_VERSIONS[@]}"; do
       rm -rf "$(system_directory "$version")/root"
       step "Debian $version: demo" in_system "$version" ./scripts/demo
-      step "Debian $version: tests" in_system "$version" ./scripts/test
-      step "Debian $version: sites" in_system "$version" ./scripts/test sites
+      step "Debian $version: tests" in_system "$version" ./scripts/test full
     done
     step "cluster with members on both" mixed_cluster
   elif [ "$*" = mixed ]; then

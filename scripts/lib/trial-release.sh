@@ -41,7 +41,7 @@ try_release() (
   trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME" "$builder"' EXIT
   gpg --quiet --batch --passphrase '' --quick-generate-key 'Holdfast test' ed25519 sign 1w
   export_key 'Holdfast test' "$builder/key.gpg"
-  as_builder "$builder" ./scripts/release --public-key ../key.gpg --output ../release "$@"
+  as_builder "$builder" ./scripts/release --public-key ../key.gpg --output ../release --skip-tests "$@"
   cp -r "$builder/release" "$work/out/"
   ./scripts/release --key 'Holdfast test' --sign "$work/out/release"
   (cd "$work/out/release" && sha256sum --quiet --check SHA256SUMS)

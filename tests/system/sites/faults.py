@@ -357,3 +357,5 @@ PARTS: list[Callable[[Lab], None]] = [
     restarts,
 ]
 NEEDS = {part: [grow] for part in (descriptors, expiry.expired_member, standby, witness, restarts)}
+RELEASE_PARTS = [guardian, memory, hooks, resources, neighbors, agents, expiry.cluster_ca, descriptors]
+RELEASE_PARTS += [expiry.expired_member, standby, witness]

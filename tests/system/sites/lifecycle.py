@@ -152,6 +152,7 @@ PARTS: list[Part] = [
     by_hand,
     recover,
 ]
+RELEASE_PARTS = [maintain, renew, replace, revoke, witness, renumber, shrink, by_hand, recover]
 NEEDS: dict[Part, list[Part]] = {
     **{part: [grow] for part in (automate, maintain, renew, upgrade, replace)},
     revoke: [replace],

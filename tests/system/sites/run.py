@@ -2,7 +2,8 @@
 
 A site is a module with `PARTS`, which run in order on one cluster, and `build`, which starts that
 cluster. Each site has its own process and namespaces, so several run side by side.
-After a complete run, every command block of the pages in `PAGES` must have passed.
+Without a site's name or `--full`, the run leaves out `RELEASE_SITES` and each site's `RELEASE_PARTS`.
+Every command block of `PAGES` must pass, and with `--full` also every block of `RELEASE_PAGES`.
 """
 
 import argparse
@@ -53,6 +54,8 @@ SITES = {
     "zones": zones,
     "aws": aws,
 }
+# The sites whose subjects rarely change, and which CI therefore leaves to `./scripts/test full`.
+RELEASE_SITES = {"cloud", "balancer", "zones", "aws"}
 # A site mostly waits, but members that get too little CPU time lose their lease.
 JOBS = len(os.sched_getaffinity(0)) + 1
 # A failure is repeated at the end, because the other sites print thousands of lines after it.
@@ -64,7 +67,8 @@ TRIALS |= {"netplan": netplan, "network_manager": network_manager}
 # The sites that install the Debian package in containers, with their pages.
 PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md", "zones": "cloud.md", "balancer": "cloud.md"}
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
-PAGES = [*PACKAGED.values(), "api.md", "configure.md", "operate.md", "routing.md", "upgrade.md"]
+PAGES = {"api.md", "configure.md", "lan.md", "start.md", "upgrade.md"}
+RELEASE_PAGES = {"cloud.md", "operate.md", "routing.md"}
 FURTHER_SECTIONS = [("services.md", "Drain a target for maintenance")]
 # The blocks of those pages that no site runs, by their first words, each with the reason.
 EXEMPT = {
@@ -77,6 +81,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="./scripts/test sites", description=__doc__)
     parser.add_argument("site", nargs="?", choices=SITES | TRIALS, help="run only this site")
     parser.add_argument("parts", nargs="*", help="run only these parts, and those that they need")
+    parser.add_argument("--full", action="store_true", help="also run the sites and parts that CI leaves out")
     parser.add_argument("--hold", action="store_true", help="keep a failed site until Ctrl-C")
     parser.add_argument("--jobs", type=int, default=JOBS, help="how many sites run at the same time")
     parser.add_argument("--passed", type=Path, help="where one site records the blocks that have passed")
@@ -137,14 +142,19 @@ def check_coverage(manual: Manual, pages: set[str]) -> bool:
     return not untested
 
 
-def run_in_own_process(name: str, manual: Manual) -> str:
+def selected_parts(name: str, is_full: bool) -> list[str]:
+    left_out = [] if is_full else getattr(SITES[name], "RELEASE_PARTS", [])
+    return [part.__name__ for part in SITES[name].PARTS if part not in left_out]
+
+
+def run_in_own_process(name: str, parts: list[str], manual: Manual) -> str:
     """Runs a site, prints its lines under its name, and marks the blocks that it has passed.
 
     Returns the last lines of a site that has failed, and otherwise nothing.
     """
     last: deque[str] = deque(maxlen=REPEATED_LINES)
     with tempfile.NamedTemporaryFile("r") as passed:
-        words = [sys.executable, "-B", sys.argv[0], name, *sys.argv[1:], "--passed", passed.name]
+        words = [sys.executable, "-B", sys.argv[0], name, *parts, *sys.argv[1:], "--passed", passed.name]
         with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as site:
             for line in site.stdout or []:
                 last.append(f"{name:10}{line}")
@@ -161,13 +171,15 @@ def run_all(manual: Manual, arguments: argparse.Namespace) -> bool:
     left_out = {} if arguments.debian else PACKAGED
     for name in left_out:
         say(f"Site {name} is left out, because it {NEEDS_DEBIAN}")
+    names = [it for it in SITES if it not in left_out and (arguments.full or it not in RELEASE_SITES)]
+    pages = PAGES | RELEASE_PAGES if arguments.full else PAGES
     with ThreadPoolExecutor(max(arguments.jobs, 1)) as pool:
-        runs = {it: pool.submit(run_in_own_process, it, manual) for it in SITES if it not in left_out}
+        runs = {it: pool.submit(run_in_own_process, it, selected_parts(it, arguments.full), manual) for it in names}
     failed = {name: run.result() for name, run in runs.items() if run.result()}
     if failed:
         print("", *failed.values(), sep="\n\n")
         say(f"FAILED: {', '.join(failed)}")
-    return not failed and check_coverage(manual, {*PAGES} - {*left_out.values()})
+    return not failed and check_coverage(manual, pages - {*left_out.values()})
 
 
 def main() -> int:

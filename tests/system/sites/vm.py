@@ -290,4 +290,5 @@ def ports(lab: OneMachine) -> None:
 
 PARTS = [check, access, ports, renew, timer, reinstall, restart, hugepages, restore, stop, follow, ipv6]
 PARTS += [networks, firewall]
+RELEASE_PARTS = [hugepages, stop, networks, firewall]
 NEEDS: dict[object, list[object]] = {}
