@@ -218,6 +218,28 @@ class Moves(unittest.TestCase):
             cloud.holder = holder
             self.assertEqual((run(cloud, "owner_check", more=more)[0], cloud.holder), (code, holder))
 
+    def test_both_checks_refuse_a_line_that_is_not_a_known_setting(self) -> None:
+        cloud = Cloud()
+        cloud.holder = OWN
+        for line, fault in [
+            ("elastic-ip = hush", ":5: unknown setting; use elastic_ip\n"),
+            ("elastic_ip: hush", ":5: expected NAME = VALUE"),
+            ("= hush", ":5: unknown setting; use interface or "),
+            (" \r\n  # elastic-ip = hush", ""),
+        ]:
+            for event in "standby_check", "owner_check":
+                code, said = run(cloud, event, more=line)
+                self.assertEqual(code, int(bool(fault)), said)
+                self.assertIn(fault, said)
+                self.assertNotIn("hush", said)
+
+    def test_a_misspelled_setting_hides_no_lost_address_and_stops_no_failover(self) -> None:
+        cloud, typo = Cloud(), "elastic-ip = eipalloc-1"
+        self.assertEqual(run(cloud, "owner_check", more=typo)[0], 3)
+        code, said = run(cloud, more=typo)
+        self.assertEqual((code, cloud.holder, cloud.others), (0, OWN, {}))
+        self.assertIn("unknown setting", said)
+
     def test_requests_are_signed_as_the_api_wants_it(self):
         loader = importlib.machinery.SourceFileLoader("hook", HOOK)
         hook = importlib.util.module_from_spec(importlib.util.spec_from_loader("hook", loader))
