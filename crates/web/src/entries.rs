@@ -1,5 +1,6 @@
 //! The routes that read and change the entries of the configuration's lists.
 
+use crate::changes;
 use crate::daemon::{Caller, ask};
 use crate::input::Input;
 use crate::limits::ENTRIES_MAX;
@@ -46,9 +47,7 @@ fn routes_of(list: &'static Section) -> [Route; 5] {
         if is_users { Route { role: route.role.min(TokenRole::Users), ..route } } else { route }
     };
     let changing = |route| {
-        let response = json!({ "anyOf": [named("Done"), named("SettingsPlan")] });
-        let dry_run = "Changes nothing, and returns the effects, such as the SAs that would end.";
-        let route = Route { response, ..route }.with_parameter("dry_run", "boolean", dry_run);
+        let route = changes::described(route);
         if !is_users {
             return route;
         }
@@ -169,7 +168,7 @@ impl<'a> Entry<'a> {
         Ok(ChangeSettings {
             note,
             settings: vec![Setting { name, rank: 0, text }],
-            plan: input.query["dry_run"] == true,
+
             spares_users: input.query["keep_connected"] == true,
             // The daemon refuses the change if the entry is no longer the one that was judged here.
             read_revision: Some(self.revision),
@@ -213,11 +212,11 @@ fn change_once(list: &Section, caller: &Caller, input: &Input) -> Result {
     }
     let request = entry.replacement(input)?;
     entry.check_preconditions(input)?;
-    if request.plan {
-        return Ok(Reply::ok(&ask!(caller, ChangeSettings(request) => SettingsPlan)?));
-    }
-    let status = if entry.text.is_some() { StatusCode::OK } else { StatusCode::CREATED };
-    Ok(Reply { status, ..Reply::ok(&ask!(caller, ChangeSettings(request) => Done)?) })
+
+    let result = changes::send(caller, input, request)?;
+    let is_created = entry.text.is_none() && !result.dry_run;
+    let status = if is_created { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(Reply { status, ..Reply::ok(&result) })
 }
 
 /// Answers the refresh of a declarative client such as Terraform, which could not tell from a

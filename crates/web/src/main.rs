@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod changes;
 mod commands;
 mod daemon;
 mod entries;

@@ -1,5 +1,6 @@
 //! Builds the OpenAPI description from the table of routes.
 
+use crate::changes;
 use crate::entries::{lists, schema_name};
 use crate::routes::{Handler, ROUTES, Route};
 use crate::schema::{self, COMPONENTS, MESSAGES, named};
@@ -18,7 +19,7 @@ const FAILURES: &[(&str, &str)] = &[
     ("409", "The cluster's state, such as a change on trial, does not allow the request."),
     ("412", "The entry does not fit `If-Match` or `If-None-Match`."),
     ("413", "The body is too large."),
-    ("422", "The resulting configuration has an error."),
+    ("422", "The resulting configuration has an error, or a hazard that needs `accept`."),
     ("429", "The client has too many requests, connections or streams."),
     ("500", "The response could not be produced."),
     ("503", "The member cannot carry out the request at the moment."),
@@ -27,6 +28,10 @@ const FAILURES: &[(&str, &str)] = &[
 
 pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let mut schemas: Map<_, _> = lists().map(|it| (schema_name(it), schema::entry(it))).collect();
+    let change_result = changes::schema();
+    add_messages(&change_result, &mut schemas);
+    schemas.insert(changes::SCHEMA_NAME.to_owned(), change_result);
+
     let mut paths = json!({});
     for route in ROUTES.iter() {
         paths[&route.path][route.method.as_str().to_lowercase()] = operation(route, &schemas);
@@ -109,7 +114,7 @@ fn responses(route: &Route) -> Value {
         }),
     };
     if route.method == Method::PUT {
-        all["201"] = response("The entry was created.", &named("Done"));
+        all["201"] = response("The entry was created.", &route.response);
     }
     if route.method == Method::GET && route.path.ends_with("{name}") {
         all["200"]["headers"]["ETag"] = json!({ "required": true, "schema": { "type": "string" } });

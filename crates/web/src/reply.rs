@@ -70,9 +70,12 @@ impl From<Failure> for Error {
             Some(Code::PermissionDenied) => StatusCode::FORBIDDEN,
             Some(Code::NotFound | Code::NoMatch) => StatusCode::NOT_FOUND,
             Some(Code::RevisionMismatch) => StatusCode::PRECONDITION_FAILED,
-            Some(Code::ConfigInvalid | Code::ConfigTooLarge | Code::ConfigRejected) => {
-                StatusCode::UNPROCESSABLE_ENTITY
-            }
+            Some(
+                Code::ConfigInvalid
+                | Code::ConfigTooLarge
+                | Code::ConfigRejected
+                | Code::ConsentNeeded,
+            ) => StatusCode::UNPROCESSABLE_ENTITY,
             Some(Code::Internal | Code::ReleaseMismatch) => StatusCode::INTERNAL_SERVER_ERROR,
             Some(
                 Code::AuditUnavailable

@@ -229,6 +229,99 @@ fn entry_with_the_longest_name_is_deleted_with_a_note_that_fits() {
     assert_eq!(send(daemon, &line, "", "").0, 200);
 }
 
+/// Returns the plan of a change with a hazard.
+fn hazardous() -> api::SettingsPlan {
+    let (code, severity) = (api::FindingCode::AddressesTaken, api::Severity::Hazard);
+    api::SettingsPlan {
+        changes: vec![api::SettingChange::default()],
+        findings: vec![api::Finding::new(code, severity, String::new(), "")],
+        is_judged: true,
+        ..Default::default()
+    }
+}
+
+/// Returns a daemon that has every entry, and finds a hazard in every change.
+fn judging() -> Arc<dyn Daemon> {
+    daemon(|request| {
+        let Request::ChangeSettings(change) = request else { return stored(&[("any.a", "")]) };
+        let plan = Some(Box::new(hazardous()));
+        if change.is_dry_run() {
+            Response::SettingsPlan(hazardous())
+        } else if change.consent.unwrap().refuses(&hazardous().findings[0]) {
+            Response::Failure(Failure { plan, ..Failure::of(FailureCode::ConsentNeeded, "", "") })
+        } else {
+            Response::Done(api::Done { operation: 8, text: "done".to_owned(), plan })
+        }
+    })
+}
+
+#[test]
+fn every_changing_route_reports_a_hazard_and_refuses_it_if_strict_and_not_accepted() {
+    for route in ROUTES.iter().filter(|it| it.is_conditional()) {
+        let line = format!("{} {}", route.method, route.path.replace("{name}", "a"));
+        let body = match line.strip_prefix("PUT /v1/config/") {
+            Some("targets/a") => r#"{"address": "192.0.2.1"}"#,
+            Some("pools/a") => r#"{"addresses": []}"#,
+            Some("services/a") => r#"{"targets": []}"#,
+            Some(_) => "{}",
+            None => "",
+        };
+        let change = |query: &str| send(judging(), &format!("{line}?{query}"), "", body);
+
+        for query in ["", "strict=false&accept=", "strict&accept=login_lost,addresses_taken"] {
+            let (status, result) = change(query);
+            assert_eq!(status, 200, "{line}?{query}: {result}");
+            assert_eq!(result["findings"][0]["code"], "addresses_taken");
+            assert_eq!(result["undo"], "holdfast config revert 8");
+        }
+
+        let (status, error) = change("strict=true&accept=login_lost");
+        assert_eq!((status, &error["code"]), (422, &json!("consent_needed")));
+        assert_eq!(error["plan"]["findings"][0]["severity"], "hazard");
+        assert!(error["next_action"].to_string().contains(" accept=addresses_taken,login_lost"));
+    }
+}
+
+#[test]
+fn change_and_dry_run_share_one_described_type_with_the_released_fields() {
+    let described = &DOCUMENT["components"]["schemas"]["ChangeResult"]["properties"];
+    let delete = |query| send(judging(), &format!("DELETE /v1/config/users/a?{query}"), "", "").1;
+
+    let mut expected = json!(hazardous());
+    expected["dry_run"] = true.into();
+    assert_eq!(delete("dry_run"), expected);
+
+    let result = delete("");
+    assert_eq!(
+        json!([result["dry_run"], result["operation"], result["text"]]),
+        json!([false, 8, "done"])
+    );
+    for (name, value) in result.as_object().unwrap() {
+        assert!(
+            described.get(name).is_some_and(|it| crate::input::fits(value, it)) || value.is_null(),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn older_daemon_gets_a_plain_change_but_never_a_strict_one() {
+    let put = |query| {
+        let older = daemon(move |request| match request {
+            Request::ChangeSettings(change) if change.plan => {
+                Response::SettingsPlan(api::SettingsPlan::default())
+            }
+            Request::ChangeSettings(_) => {
+                assert_eq!(query, "");
+                done()
+            }
+            _ => stored(&[]),
+        });
+        send(older, &format!("PUT /v1/config/users/a?{query}"), "", "{}").0
+    };
+    assert_eq!(["", "dry_run", "strict", "strict&dry_run"].map(put), [201, 200, 409, 409]);
+}
+
 #[test]
 fn comparison_reports_a_changed_secret_without_showing_one() {
     let compare = |plan| {

@@ -32,6 +32,15 @@ module "others" {
   secrets = { psk = sha256("${count.index} ${var.generation}") }
 }
 """
+SECOND = """
+module "second" {
+  source  = "./partner"
+  name    = "second"
+  options = { remote_id = "second.example", remote_ts = ["10.60.0.0/24"] }
+  secrets = { psk = sha256("second") }
+  accept  = [%s]
+}
+"""
 SCHEMATHESIS = """
 [parameters]
 "path.name" = { dictionary = "names", probability = 0.5 }
@@ -125,6 +134,17 @@ def opentofu(trial: Trial) -> None:
     peer = Client(lab.site.add_machine("acme", {"outside": "198.51.100.10"}), "lab", COMMON)
     peer.machine.run("ip address add 10.60.0.5/32 dev lo")
     log_in(lab, peer, KEY)
+
+    say("  A second partner with acme's network needs consent.")
+    second = WORK / "second.tf"
+    second.write_text(SECOND % "")
+    trial.tofu("apply -auto-approve -target=module.second", "addresses_taken", codes=(1,))
+    expect("second" not in trial.partners(), "the refused partner exists")
+    second.write_text(SECOND % '"addresses_taken", "login_lost"')
+    trial.tofu("apply -auto-approve -target=module.second")
+    expect("second" in trial.partners(), "the accepted partner is missing")
+    trial.tofu("destroy -auto-approve -target=module.second")
+    second.unlink()
 
     say("  An operator changes an option, changes a key and removes a connection.")
     before = trial.api.ask("GET config/connections")["entries"]

@@ -6,12 +6,13 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from typing import Any
 
 from configuration import revision
 from harness.failure import eventually, expect
 from harness.https import PORT, SOURCES, Api, join_management_network
 from harness.site import say
-from lab import PASSWORD, Lab
+from lab import PASSWORD, SERVICE, Lab
 
 PAGE = "api.md"
 KEY = "the partner key of no value, for a test"
@@ -89,6 +90,40 @@ def change_entries(lab: Lab, api: Api) -> None:
     api.ask(f"PUT {path}", entry, 409)
     # This command fails unless the change is still on trial.
     member.run("holdfast config confirm")
+
+
+def expect_hazard(lab: Lab, api: Api, path: str, entry: object, code: str, status: int) -> None:
+    """Checks that a PUT has exactly this hazard, which only a strict request must accept, and undoes the PUT."""
+
+    def expect_finding(plan: Any) -> None:
+        hazards = {it["code"] for it in plan["findings"] if it["severity"] == "hazard"}
+        expect(hazards == {code}, f"PUT {path} should have the hazard {code}: {plan}")
+
+    member = lab.members[1]
+    before, tag = revision(member), api.send(f"GET {path}").headers["ETag"]
+    expect_finding(api.ask(f"PUT {path}?dry_run=true", entry))
+    refusal = api.ask(f"PUT {path}?strict=true", entry, 422)
+    expect(refusal["code"] == "consent_needed" and revision(member) == before, str(refusal))
+    expect_finding(refusal["plan"])
+
+    for query in f"?strict=true&accept={code}", "":
+        result = api.ask(f"PUT {path}{query}", entry, status)
+        expect_finding(result)
+        member.run(result["undo"])
+        expect(api.send(f"GET {path}").headers["ETag"] == tag, f"`{result['undo']}` has not restored {path}")
+
+
+def cause_hazards(lab: Lab, api: Api) -> None:
+    second = ENTRIES["connections"] | {"remote_id": "second.example", "psk": KEY[::-1]}
+    expect_hazard(lab, api, "config/connections/second", second, "addresses_taken", 201)
+
+    group, password = {"groups": ["contractors"]}, {"password": PASSWORD}
+    restricted = {"auth": "eap", "pool": "people", "local_ts": [f"{SERVICE}/32"], "allow": ["shop"]}
+    api.ask("PUT config/connections/contractors?strict=true", restricted | group, 201)
+    api.ask("PUT config/users/dora?strict=true", password | group, 201)
+    expect_hazard(lab, api, "config/users/dora", password, "restriction_omitted", 200)
+    api.ask("DELETE config/users/dora?strict=true")
+    api.ask("DELETE config/connections/contractors?strict=true")
 
 
 def try_every_role(lab: Lab, api: Api) -> None:
@@ -196,6 +231,7 @@ def exceed_limits(lab: Lab, api: Api) -> None:
 def automate(lab: Lab) -> None:
     api = enable(lab)
     change_entries(lab, api)
+    cause_hazards(lab, api)
     try_every_role(lab, api)
     exceed_limits(lab, api)
     lab.manual.follow(PAGE, "Enable the API").run_quoted(lab.members[1], "holdfast token revoke ci")

@@ -28,9 +28,18 @@ variable "secrets" {
   sensitive   = true
 }
 
+variable "accept" {
+  description = "The codes of the hazards that a change may have, from docs/codes.md. Any other hazard fails the run."
+  type        = set(string)
+  default     = []
+  nullable    = false
+}
+
 locals {
   entry = jsonencode({ for key, value in merge(var.options, var.secrets) : key => value if value != null })
   path  = "/v1/config/connections"
+
+  strict_path = "${local.path}/{id}?strict=true&accept=${urlencode(join(",", var.accept))}"
 }
 
 # A plan hides the whole entry because of its secrets. This resource shows the other changes.
@@ -46,7 +55,9 @@ resource "restapi_object" "connection" {
 
   # A PUT can be repeated after a failover has left its outcome unknown.
   create_method = "PUT"
-  create_path   = "${local.path}/{id}"
+  create_path   = local.strict_path
+  update_path   = local.strict_path
+  destroy_path  = local.strict_path
 
   # The API never returns a secret, so the cluster does the comparison. A changed key or a deleted entry shows as a difference.
   read_method       = "POST"
