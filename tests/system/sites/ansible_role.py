@@ -88,6 +88,22 @@ def change(lab: Lab) -> None:
     lab.expect_restarts()
 
 
+def hazard(lab: Lab) -> None:
+    """A second partner with the first one's network is reported, and a strict run must accept that."""
+    before, key = lab.admin.file(FILE).read_text(), secrets.token_hex(24)
+    lab.secrets.append(key)
+    lab.admin.append(FILE, f'{BRANCH.replace("branch", "second")}\npsk = "{key}"')
+    play, shown = "site.yml --limit m1", "hazard addresses_taken: "
+    expect(shown in lab.play_without_effect("hazard-check", f"{play} --check"), "check mode hides the hazard")
+    strict = f"{play} -e holdfast_strict=true"
+    for name, mode in ("strict-check", "--check"), ("strict", ""):
+        lab.expect_refusal(name, f"{strict} {mode}", "add addresses_taken to holdfast_accept")
+    expect(shown in lab.play("accepted", f"{strict} -e holdfast_accept=addresses_taken"), "the run hides the hazard")
+    lab.members[2].run("holdfast config show | grep second@lab")
+    lab.admin.file(FILE).write_text(before)
+    lab.play("withdrawn", strict)
+
+
 def unhealthy(lab: Lab) -> None:
     """No member is upgraded while another member is unhealthy."""
     member = lab.members[2]
@@ -146,6 +162,7 @@ PARTS = [
     invalid_file,
     change_check,
     change,
+    hazard,
     unhealthy,
     upgrade,
     restart,
@@ -158,6 +175,7 @@ NEEDS = {
     invalid_file: [install],
     change_check: [invalid_file],
     change: [invalid_file],
+    hazard: [change],
     unhealthy: [install],
     upgrade: [install],
     restart: [upgrade],

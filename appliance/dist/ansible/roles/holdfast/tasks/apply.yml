@@ -17,8 +17,28 @@
         var: holdfast_plan
       changed_when: ansible_check_mode
 
+    - name: Show the change's hazards and warnings
+      ansible.builtin.debug:
+        msg: "{{ holdfast_finding.severity }} {{ holdfast_finding.code }}: {{ holdfast_finding.what }}"
+      loop: "{{ holdfast_plan.findings | default([]) | rejectattr('severity', 'eq', 'note') | list }}"
+      loop_control:
+        loop_var: holdfast_finding
+        label: "{{ holdfast_finding.code }}"
+
+    # The daemon decides when the file is applied. This task lets check mode fail too, and names the role's variable.
+    - name: Check that the change has the consent that it needs
+      vars:
+        holdfast_refused: >-
+          {{ holdfast_plan.findings | default([])
+             | selectattr('severity', 'in', ['hazard', 'outage'] if holdfast_strict | bool else ['outage'])
+             | map(attribute='code') | reject('in', holdfast_accepted) | unique | list }}
+      ansible.builtin.assert:
+        that: holdfast_refused | length == 0
+        fail_msg: Correct the file, or add {{ holdfast_refused | join(', ') }} to holdfast_accept.
+        quiet: true
+
     - name: Apply the file unless somebody else has changed the configuration
       ansible.builtin.command: >-
-        holdfast config apply {{ holdfast_staging.path }}/holdfast.toml --note "applied by Ansible"
+        holdfast config apply {{ holdfast_staging.path }}/holdfast.toml --note "applied by Ansible" {{ holdfast_consent }}
         --if-revision {{ holdfast_plan.base_revision if holdfast_if_revision == '' else holdfast_if_revision }}
       when: not ansible_check_mode

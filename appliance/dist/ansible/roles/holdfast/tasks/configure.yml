@@ -50,8 +50,14 @@
 
     - name: Reload the local options and the certificates
       ansible.builtin.shell:
-        cmd: holdfast config reload && rm /run/holdfast-ansible-reload
+        cmd: holdfast config reload {{ holdfast_consent }} && rm /run/holdfast-ansible-reload
         removes: /run/holdfast-ansible-reload
+      register: holdfast_reload
+
+    - name: Show the reload's hazards and warnings
+      ansible.builtin.debug:
+        var: holdfast_reload.stderr_lines
+      when: holdfast_reload.stderr | default('') != ''
   always:
     - name: Remove the private directory
       ansible.builtin.file:

@@ -20,3 +20,9 @@ holdfast_expected_sentences:
 holdfast_ignored_sentence: "{{ (holdfast_ignored_problems + ['(?!)']) | join('|') }}"
 # This pattern matches a [[shard]] entry in a member's file.
 holdfast_shard_entry: '^\s*(\[\[\s*shard\s*\]\]|shard\s*=\s*\[)'
+# `-e holdfast_accept=a,b` gives a string instead of a list.
+holdfast_accepted: "{{ ([holdfast_accept] | flatten | join(',')).split(',') | map('trim') | select | list }}"
+# This is empty by default, because earlier releases lack both flags.
+holdfast_consent: >-
+  {{ '--strict' if holdfast_strict | bool else '' }}
+  {% for code in holdfast_accepted %}--accept={{ code | quote }} {% endfor %}
