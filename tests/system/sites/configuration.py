@@ -41,6 +41,8 @@ def change(lab: Lab) -> None:
     expect(weight(member) == 1, "the change is still in force")
 
     reach_revision(member, 12)
+    member.run("holdfast config show >new.toml")
+    member.edit("new.toml", web1, f"{web1}weight = 2\n")
     steps = lab.manual.follow(PAGE, "Avoid overwriting another operator's change")
     steps.run(member, "holdfast config apply")
     steps.start(member, "holdfast config apply").finish(codes=(1,))

@@ -18,6 +18,7 @@ from harness.manual import Manual
 from harness.router import clear_states
 from harness.site import Site
 from network_changes import ENABLE_IPV6
+from onboarding import groups, partner
 
 PAGE = "lan.md"
 FIRST, FLOATING = "10.0.1.10", "10.0.1.100"
@@ -154,5 +155,5 @@ def measure(lab: Gateway) -> None:
     wait_for_owner(owner)
 
 
-PARTS = [doctor, probe_ipv6, grow, measure, failover, crash, grown_earlier]
+PARTS = [doctor, partner, groups, probe_ipv6, grow, measure, failover, crash, grown_earlier]
 NEEDS = {measure: [grow], failover: [grow], crash: [grow], grown_earlier: [grow]}

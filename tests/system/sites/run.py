@@ -69,7 +69,11 @@ PACKAGED = {"vm": "start.md", "lan": "lan.md", "cloud": "cloud.md", "zones": "cl
 NEEDS_DEBIAN = "needs a Debian host: run ./scripts/test systems 12 ./scripts/test sites"
 PAGES = {"api.md", "configure.md", "lan.md", "start.md", "upgrade.md"}
 RELEASE_PAGES = {"cloud.md", "operate.md", "routing.md"}
-FURTHER_SECTIONS = [("services.md", "Drain a target for maintenance")]
+# The tested sections of other pages, by the sites that run them.
+FURTHER_SECTIONS = {
+    "lifecycle": [("services.md", "Drain a target for maintenance")],
+    "lan": [("peers.md", "Add a branch"), ("access.md", "Groups")],
+}
 # The blocks of those pages that no site runs, by their first words, each with the reason.
 EXEMPT = {
     "holdfast sa rekey": "It lists alternatives, one of them with a made-up SPI.",
@@ -133,9 +137,9 @@ def run_site(name: str, manual: Manual, arguments: argparse.Namespace) -> bool:
             return False
 
 
-def check_coverage(manual: Manual, pages: set[str]) -> bool:
+def check_coverage(manual: Manual, pages: set[str], sites: list[str]) -> bool:
     sections = [it for it in manual.sections if it.page in pages]
-    sections += [manual.section(*it) for it in FURTHER_SECTIONS]
+    sections += [manual.section(*it) for site in sites for it in FURTHER_SECTIONS.get(site, [])]
     untested = manual.untested(sections, exempt=tuple(EXEMPT))
     for block in untested:
         say(f"FAILED: no site has run this block as it is written: {block}")
@@ -179,7 +183,7 @@ def run_all(manual: Manual, arguments: argparse.Namespace) -> bool:
     if failed:
         print("", *failed.values(), sep="\n\n")
         say(f"FAILED: {', '.join(failed)}")
-    return not failed and check_coverage(manual, pages - {*left_out.values()})
+    return not failed and check_coverage(manual, pages - {*left_out.values()}, names)
 
 
 def main() -> int:

@@ -96,6 +96,12 @@ class ManualTest(unittest.TestCase):
         self.assertRaises(Failure, self.steps.run, printing("bye"), "leave")
         self.assertRaises(Failure, self.steps.run_quoted, printing(""), "bye")
 
+    def test_a_hazard_fails_a_step_but_a_warning_does_not(self) -> None:
+        for hazard in "holdfast: warning: hazard login_lost: ann", '{"severity":"hazard"}':
+            self.assertRaises(Failure, self.steps.run, printing(f"{hazard}\nbye"), "leave")
+            self.assertRaises(Failure, self.steps.run_quoted, printing(hazard), "bye")
+        self.steps.run(printing("holdfast: warning: it can be guessed [password_weak]\nbye"), "leave")
+
     def test_blocks_must_run_in_the_order_of_the_page(self) -> None:
         self.steps.run(printing("bye"), "leave")
         self.assertRaises(Failure, self.steps.start, printing(""), "#")

@@ -3,6 +3,7 @@
 A *procedure* is the text under one heading. In it, a fenced block without a language holds commands.
 The output of these commands must contain a `text` block that follows them, and the quotation in a
 following "The output starts with `...`" or "contains `...`". In either, `...` stands for any text.
+No command of a procedure may report a hazard.
 """
 
 import re
@@ -16,6 +17,8 @@ from .site import Job, Machine, say
 
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
+# A hazard in a warning of the command line, or in a response of the HTTPS API.
+HAZARD = re.compile(r'warning: hazard \w+:|"severity": ?"(?:hazard|outage)"')
 QUOTED_OUTPUT = re.compile(r"(?:output|line)\s+(?:starts\s+with|contains)\s+`([^`]+)`")
 
 
@@ -75,6 +78,10 @@ def missing_line(shown: list[str], output: str) -> str | None:
     return None
 
 
+def expect_no_hazard(what: str, output: str) -> None:
+    expect(not HAZARD.search(output), f"{what}\nis a step of the manual, but has a hazard:\n{output}")
+
+
 def replaced(text: str, values: dict[str, str]) -> str:
     if not values:
         return text
@@ -93,6 +100,7 @@ class Step:
 
     def finish(self, codes: tuple[int, ...] = (0,), timeout_s: float = TIMEOUT_S) -> str:
         output = self.job.finish(codes, timeout_s)
+        expect_no_hazard(self.job.what, output)
         line = missing_line(self.shown, output)
         expect(line is None, f"{self.job.what}\ndid not print `{line}`, as the page says:\n{output}")
         self.block.has_passed |= self.is_as_written
@@ -138,6 +146,7 @@ class Procedure:
     def run_quoted(self, machine: Machine, command: str) -> str:
         say(f"    {machine.name}# {self.quote(command)}")
         output = machine.run(self.quote(command))
+        expect_no_hazard(command, output)
         self.manual.after_step()
         return output
 
