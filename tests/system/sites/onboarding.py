@@ -1,6 +1,7 @@
 """The procedures that give a partner and a group of users access to a gateway from `holdfast init`."""
 
 from gateway import FAR, HTTP, PASSWORD, Gateway, is_open
+from harness.advice import advice
 from harness.clients import start_web_server
 from harness.failure import eventually, expect
 from lab import CONFIG
@@ -24,6 +25,11 @@ def partner(lab: Gateway) -> None:
     second = lab.manual.section("peers.md", "Add a branch").blocks[0].commands.replace("branch", "second")
     refusal = vm.run(second, codes=(1,))
     expect("addresses_taken" in refusal, f"the refusal of the same network lacks its code:\n{refusal}")
+    vm.run(f"{second} --accept addresses_taken")
+    with advice(vm, "addresses_contested") as action:
+        action.run("holdfast config check", shows="10.78.0.0/16")
+        vm.run("holdfast connection remove second")
+
     vm.run("holdfast connection remove branch")
     branch.power_off()
 
