@@ -108,6 +108,9 @@ pub struct Import {
     /// The number of imported connections for which the source file leaves open which end is the
     /// gateway.
     pub guessed: usize,
+    /// The number of imported connections whose `local_id` must still be set to the original
+    /// gateway's IP address.
+    pub unidentified: usize,
     /// The program that an `ipsec.conf` was assumed to be for, if the file does not show this
     /// clearly.
     pub guessed_dialect: Option<Dialect>,
@@ -261,6 +264,11 @@ pub fn import(path: &Path, options: &ImportOptions) -> Result<Import, ImportErro
     let sections = plan::sections(&mut sources, &keys);
     let mut sections =
         sections.map_err(|limit| ImportError::TooLarge { path: path.to_owned(), limit })?;
+    // A peer that names no identity for the gateway accepts any.
+    let unidentified = match options.from_peer {
+        true => 0,
+        false => plan::identify_by_address(&mut sections, &options.local),
+    };
     route_based::complete(&mut sections, options, &mut files.left_out);
     let mut notes = all.remarks;
     notes.extend(
@@ -273,7 +281,9 @@ pub fn import(path: &Path, options: &ImportOptions) -> Result<Import, ImportErro
     } else if !options.from_peer {
         notes.extend(defaults::paragraph(&sources, all.dialect));
     }
-    Ok(result(&sources, &sections, &resources, path, guessed_dialect, notes, files.left_out))
+    let import =
+        result(&sources, &sections, &resources, path, guessed_dialect, notes, files.left_out);
+    Ok(Import { unidentified, ..import })
 }
 
 fn too_large(path: &Path, limit: usize, unit: &str) -> ImportError {
@@ -301,6 +311,7 @@ fn result(
         wider: usable.iter().filter(|section| !section.wider.is_empty()).count(),
         guessed: sources.iter().filter(|source| source.is_side_guessed).count(),
         guessed_dialect,
+        unidentified: 0,
         needs_ipv6: addresses.any(|address| address.contains(':')),
         connections: outcomes(sources, sections),
         left_out,

@@ -25,7 +25,8 @@ pub(crate) struct ImportArguments {
     #[arg(long)]
     from_peer: bool,
     /// Choose which side of an ipsec.conf is the gateway, if the file is ambiguous: left, right, or
-    /// an address or name of the gateway. May be repeated.
+    /// an address or name of the gateway. An address also becomes the identity of connections that
+    /// name none. May be repeated.
     #[arg(long, value_name = "SIDE|HOST")]
     local: Vec<String>,
     /// Interpret an ipsec.conf as this program does. By default, the program is detected from the
@@ -100,6 +101,10 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     if import.guessed > 0 {
         let connections = counted(import.guessed, "connection");
         notes.push(format!("for {connections} the file does not say whether this gateway is the left or the right side; see the comments in the output, and use --local"));
+    }
+    if import.unidentified > 0 {
+        let connections = counted(import.unidentified, "connection");
+        notes.push(format!("in {connections} the gateway's identity was its IP address, which the file does not give; use --local ADDRESS, or set local_id"));
     }
     notes.push(import.summary());
     notes

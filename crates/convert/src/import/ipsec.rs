@@ -174,6 +174,7 @@ impl Conn<'_> {
     }
 
     fn read(&self, source: &mut Source, resources: &mut Resources) {
+        let has_reqid = self.get("reqid").is_some_and(|it| !is_off(it));
         for (key, value) in self.settings {
             let (place, name) = options::of_conn(key);
             if self.dialect.lacks(place, name) {
@@ -183,7 +184,7 @@ impl Conn<'_> {
                 ));
             } else {
                 let is_local = key.starts_with(self.sides.local);
-                Setting { place, name, label: key, value, is_local }.report(source);
+                Setting { place, name, label: key, value, is_local, has_reqid }.report(source);
             }
         }
         source.dialect = Some(self.dialect);

@@ -740,3 +740,57 @@ fn config_import_warns_if_local_ts_covers_the_addresses_of_other_peers() {
     expect(&clients, &["# local_ts covers 10.9.0.0/24 (addresses from a [[pool]])"]);
     expect(&ipsec(PEOPLE), &["!# local_ts covers"]);
 }
+
+#[test]
+fn connection_without_a_local_identity_gets_the_given_address_or_a_warning() {
+    let (kept, warned) = ("local_id = \"198.51.100.7\"", "# the gateway's identity was its IP");
+    for (more, local, expected) in [
+        ("", "left", warned),
+        ("", "198.51.100.7", kept),
+        ("", "2001:db8::7 198.51.100.7", kept),
+        ("", "198.51.100.7 198.51.100.8", warned),
+        ("leftid=@moon", "198.51.100.7", "local_id = \"moon\""),
+    ] {
+        let text = conf(&format!("{SITE}; left=%defaultroute; right=203.0.113.9; {more}"));
+        let local = local.split(' ').map(str::to_owned).collect();
+        let options = ImportOptions { local, ..ImportOptions::default() };
+
+        let import = try_import(&[("ipsec.conf", &text)], &options).unwrap();
+        expect(&import, &[expected]);
+        assert_eq!(import.unidentified, usize::from(expected == warned));
+    }
+}
+
+#[test]
+fn refusal_of_all_proposals_names_the_unsupported_algorithm() {
+    for (line, algorithm) in [
+        ("ike=aes256-sha384-modp1536!", "modp1536"),
+        ("ike=aes128gcm128-aesxcbc-modp2048!", "aesxcbc"),
+        ("ike=aes256-sha256-x25519-ke1_kyber3!", "ke1_kyber3"),
+        ("ike=aes192-sha256-ecp256!", "aes192"),
+        ("esp=3des-sha256!", "3des"),
+    ] {
+        let import = ipsec(&format!("{SITE}; {line}"));
+        let reason = &import.connections[0].reasons[0].what;
+        assert!(reason.ends_with(&format!("because of {algorithm}")), "{reason}");
+    }
+}
+
+#[test]
+fn stray_text_in_an_imported_file_is_reported_at_its_own_line() {
+    let swanctl = "connections {\n a {\n }\n}\n".to_owned();
+    for (name, valid) in [("ipsec.conf", conf(SITE)), ("swanctl.conf", swanctl)] {
+        for stray in ["admin@vpn:~$ cat file", "root@vpn:/etc# cat file", "```", "Note: see below"]
+        {
+            let before = (format!("{stray}\n\n# comment\n{valid}"), 1);
+            let after = (format!("{valid}{stray}\n\n\n"), valid.lines().count() + 1);
+            for (text, line) in [before, after] {
+                let error = try_import(&[(name, &text)], &ImportOptions::default()).unwrap_err();
+                assert!(
+                    error.to_string().contains(&format!("{name}:{line}: ")),
+                    "{stray}: {error}"
+                );
+            }
+        }
+    }
+}

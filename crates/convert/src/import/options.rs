@@ -64,6 +64,9 @@ enum Effect {
     Translated,
     /// The option binds the connection to an interface or a mark, which makes it route-based.
     RouteBased,
+    /// The option can turn the kernel's IPsec policies off. With a `reqid`, that binds the connection
+    /// to a tunnel interface of FreeBSD, as pfSense and OPNsense do.
+    Policies,
     /// Leaving the strongSwan or libreswan option out of the import does not affect which peers are
     /// admitted, what they can reach or whether they can connect, beyond what [`super::defaults`]
     /// reports for all connections.
@@ -87,8 +90,6 @@ const MARKING: Effect = Widening(
     On,
     "Holdfast neither marks packets for a firewall nor restricts a tunnel to an interface",
 );
-const NO_POLICIES: Effect =
-    Widening(Off, "Holdfast forwards all traffic that matches the traffic selectors");
 const SCRIPT: Effect = Noted(On, "Holdfast does not run updown scripts");
 const COMPRESSION: Effect = Noted(On, "IPComp compression is not supported");
 const INACTIVITY: Effect = Noted(On, "Holdfast does not close idle Child SAs");
@@ -170,7 +171,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
     (Place::Conn, Both, REAUTHENTICATION, "reauth"),
     (Place::Conn, Both, Effect::RouteBased, "mark mark-in mark-out"),
     (Place::Conn, Libreswan, Effect::RouteBased, "vti-interface ipsec-interface"),
-    (Place::Conn, StrongSwan, NO_POLICIES, "installpolicy"),
+    (Place::Conn, StrongSwan, Effect::Policies, "installpolicy"),
     (Place::Conn, Libreswan, Widening(On, "Holdfast does not ask PAM whether a peer may connect"), "pam-authorize"),
     (Place::Conn, Libreswan, Widening(On, "Holdfast does not check identities against the DNS"), "dns-match-id"),
     (Place::Conn, Libreswan, Widening(On, "Holdfast does not redirect peers to another gateway; it accepts them \
@@ -260,7 +261,7 @@ const TABLE: &[(Place, Program, Effect, &str)] = &[
         Holdfast's [tunnel] section (see docs/options.md), which applies to all connections"), "copy_dscp"),
     (Place::Child, StrongSwan, Effect::RouteBased, "mark_in mark_out if_id_in if_id_out"),
     (Place::Child, StrongSwan, MARKING, "set_mark_in set_mark_out interface"),
-    (Place::Child, StrongSwan, NO_POLICIES, "policies"),
+    (Place::Child, StrongSwan, Effect::Policies, "policies"),
     (Place::Child, StrongSwan, KIND, "ah_proposals label sha256_96"),
 
     (Place::Authority, StrongSwan, Translated, "cacert file crl_uris ocsp_uris"),
@@ -341,11 +342,13 @@ pub(super) struct Setting<'a> {
     pub(super) value: &'a str,
     /// Whether the imported option describes the gateway's own end of the connection.
     pub(super) is_local: bool,
+    /// Whether the option's section also sets a `reqid`.
+    pub(super) has_reqid: bool,
 }
 
 impl<'a> Setting<'a> {
     pub(super) const fn new(place: Place, name: &'a str, value: &'a str) -> Self {
-        Self { place, name, label: name, value, is_local: false }
+        Self { place, name, label: name, value, is_local: false, has_reqid: false }
     }
 
     /// Records in the imported connection `source` what is lost by not importing this strongSwan or
@@ -367,6 +370,13 @@ impl<'a> Setting<'a> {
             }
             Some(Effect::RouteBased) if applies(On) => {
                 source.routing.get_or_insert_default().marker.get_or_insert_with(line);
+            }
+            Some(Effect::Policies) if applies(Off) && self.has_reqid => {
+                source.routing.get_or_insert_default().marker.get_or_insert_with(line);
+            }
+            Some(Effect::Policies) if applies(Off) => {
+                let text = "Holdfast forwards all traffic that matches the traffic selectors";
+                source.wider.push(format!("{}: {text}", line()));
             }
             Some(Restriction(text)) if !self.is_local => {
                 source.dropped.push(format!("{}: {text}", line()));

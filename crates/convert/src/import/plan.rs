@@ -104,6 +104,15 @@ impl Section {
         self.methods.1.has_certificate() && (self.cas.is_empty() || is_named)
     }
 
+    /// Returns whether the original gateway may have had `address` in this connection.
+    fn may_have_used(&self, address: IpAddr) -> bool {
+        let peers = &self.options.remote_addresses;
+        let is_own = self.local_addresses.is_empty() || self.local_addresses.contains(&address);
+        let fits = |peer: IpAddr| peer.is_ipv4() == address.is_ipv4();
+
+        is_own && (peers.is_empty() || peers.iter().any(|it| it.ip().is_none_or(fits)))
+    }
+
     fn text_bytes(&self) -> usize {
         let lists = [
             &self.local_ts,
@@ -202,6 +211,8 @@ impl Section {
 
 const AMBIGUOUS_KEY: &str = "psk: several keys match this peer equally well, and only the one that \
     the original gateway prefers was imported; if the peer uses another key, add it as previous_psk";
+const UNKNOWN_IDENTITY: &str = "the gateway's identity was its IP address, and the peer may refuse \
+    another one; set this connection's local_id to that address";
 const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
 
 /// Returns whether merging tunnels allows new traffic: whether the union of all local subnets and
@@ -296,6 +307,29 @@ pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Se
     Ok(sections)
 }
 
+/// Keeps the identity of the connections that name none, which was the gateway's IP address. They
+/// would otherwise get the identity in `[ike]`. `hosts` are the values of `--local`. Returns the
+/// number of connections for which they do not give the address.
+pub(super) fn identify_by_address(sections: &mut [Section], hosts: &[String]) -> usize {
+    let given: BTreeSet<IpAddr> = hosts.iter().filter_map(|it| it.parse().ok()).collect();
+
+    for section in sections.iter_mut().filter(|it| it.local_ids.is_empty()) {
+        // A certificate that was not found would have given the identity.
+        if section.methods.0.has_certificate() {
+            continue;
+        }
+
+        let mut possible = given.iter().filter(|it| section.may_have_used(**it));
+        match (possible.next(), possible.next()) {
+            (Some(address), None) => section.local_ids.push(address.to_string()),
+            _ => section.remarks.push(UNKNOWN_IDENTITY.to_owned()),
+        }
+    }
+
+    let usable = sections.iter().filter(|it| it.is_usable());
+    usable.filter(|it| it.remarks.iter().any(|remark| remark == UNKNOWN_IDENTITY)).count()
+}
+
 /// Adds the notes for the operator that depend on all generated `[[connection]]` sections.
 fn finish(sections: &mut [Section]) {
     let usable: Vec<&Section> = sections.iter().filter(|it| it.is_usable()).collect();
@@ -321,12 +355,6 @@ fn finish(sections: &mut [Section]) {
                 "peers are accepted at every common address, not only at {own}; set the \
                  connection's option common to restrict them"
             ));
-        }
-        if section.local_ids.is_empty() && !first_id.is_empty() {
-            section.remarks.push(
-                "the gateway's identity was its IP address; set this connection's local_id to it"
-                    .to_owned(),
-            );
         }
         if let Some(own) = section.local_ids.first().filter(|own| **own != first_id)
             && section.local_id().is_none()

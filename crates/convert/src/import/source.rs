@@ -501,7 +501,11 @@ impl Source {
     /// usable.
     pub(super) fn propose(&mut self, key: &str, list: &str, proposals: &Proposals) {
         if proposals.none_supported {
-            let what = format!("{key} = {list}: Holdfast supports none of these proposals");
+            let cause = match proposals.missing.as_slice() {
+                [] => String::new(),
+                missing => format!(", because of {}", missing.join(", ")),
+            };
+            let what = format!("{key} = {list}: Holdfast supports none of these proposals{cause}");
             self.reject(Obstacle::Algorithms, what);
         } else if !proposals.missing.is_empty() {
             self.remark(format!(

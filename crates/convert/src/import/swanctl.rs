@@ -10,7 +10,7 @@ use super::ranges::{self, Selector};
 use super::resources::{Pool, Resources};
 use super::source::{
     AuthMethod, DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Options,
-    Source, Uniqueness, is_on, items,
+    Source, Uniqueness, is_off, is_on, items,
 };
 use super::swanctl_syntax::Section;
 use holdfast_ike::{Identity, Start};
@@ -159,9 +159,11 @@ fn connection(name: &str, section: &Section, all: &mut Source) -> Source {
 /// Reports what is lost by not importing the options of a `swanctl.conf` section. `side` is `local`
 /// or `remote` for an authentication round.
 fn report(source: &mut Source, section: &Section, place: Place, side: &str) {
+    let has_reqid = section.get("reqid").is_some_and(|it| !is_off(it));
     for (name, value) in section.values() {
         let label = if side.is_empty() { name.to_owned() } else { format!("{side}: {name}") };
-        Setting { place, name, label: &label, value, is_local: side == "local" }.report(source);
+        Setting { place, name, label: &label, value, is_local: side == "local", has_reqid }
+            .report(source);
     }
 }
 

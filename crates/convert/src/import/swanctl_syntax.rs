@@ -139,9 +139,7 @@ fn statements(
 ) -> Result<(), ImportError> {
     loop {
         text.skip_space();
-        let name = text.take_while(|c| {
-            !is_blank(c) && !matches!(c, '\n' | '#' | '{' | '}' | ':' | ',' | '=' | '"')
-        });
+        let name = text.take_while(is_in_name);
         if name.is_empty() {
             return match text.peek() {
                 None if place.open == 0 => Ok(()),
@@ -164,23 +162,49 @@ fn statements(
             }
             continue;
         }
+        // The brace may follow on a later line, but stray text is reported where it begins.
+        let stray = text.syntax_error("expected = or { after the name");
         text.skip_space();
         match text.advance() {
             Some('=') => {
                 into.set(name, text.value("#}", "").map_err(|broken| place.fault(broken))?)
             }
-            Some(c @ ('{' | ':')) => section(text, name, c == ':', into, place, files)?,
-            _ => return Err(place.error(text, "expected = or { after the name")),
+            Some('{') => section(text, name, Vec::new(), into, place, files)?,
+            Some(':') => {
+                let references = references(text).ok_or_else(|| place.fault(stray))?;
+                section(text, name, references, into, place, files)?;
+            }
+            _ => return Err(place.fault(stray)),
         }
     }
 }
 
-/// Parses a `swanctl.conf` section, starting after its opening brace or after the colon that
-/// introduces its references.
+/// Reads the comma-separated names between a section's colon and its opening brace, and that brace.
+fn references(text: &mut Scanner<'_>) -> Option<Vec<String>> {
+    let mut names = Vec::new();
+    loop {
+        text.skip_space();
+        let name = text.take_while(is_in_name);
+        names.extend((!name.is_empty()).then(|| name.to_owned()));
+
+        text.skip_space();
+        match text.advance()? {
+            ',' => {}
+            '{' => return Some(names),
+            _ => return None,
+        }
+    }
+}
+
+fn is_in_name(c: char) -> bool {
+    !is_blank(c) && !matches!(c, '\n' | '#' | '{' | '}' | ':' | ',' | '=' | '"')
+}
+
+/// Parses a `swanctl.conf` section, starting after its opening brace.
 fn section(
     text: &mut Scanner<'_>,
     name: &str,
-    refers: bool,
+    references: Vec<String>,
     into: &mut Section,
     place: Place<'_>,
     files: &mut Files,
@@ -190,15 +214,7 @@ fn section(
     }
     // A repeated section extends the earlier one.
     let mut section = into.sections.get_mut(name).map(std::mem::take).unwrap_or_default();
-    if refers {
-        let names = text.take_while(|c| c != '{');
-        let lines = names.lines().map(|line| line.split('#').next().unwrap_or_default());
-        let names = lines.flat_map(|line| line.split(',')).map(str::trim);
-        section.references.extend(names.filter(|name| !name.is_empty()).map(str::to_owned));
-        if text.advance().is_none() {
-            return Err(place.error(text, "expected = or { after the name"));
-        }
-    }
+    section.references.extend(references);
     let (nested, open) = (place.nested.saturating_add(1), place.open.saturating_add(1));
     statements(text, &mut section, Place { nested, open, ..place }, files)?;
     if text.advance() != Some('}') {

@@ -7,6 +7,8 @@ use super::resources::Needed;
 use super::source::AuthMethod;
 use super::text::{bytes, shown};
 use holdfast_ike::Start;
+use holdfast_options::daemon::{bgp, ca, connection, credential, pool, radius, user};
+use holdfast_options::{Declaration, Section as List};
 use std::fmt::Write;
 use std::net::IpAddr;
 use std::path::Path;
@@ -75,7 +77,7 @@ pub(super) fn tables<'a>(
     needed: &Needed<'_>,
 ) {
     if let Some(bgp) = sections.clone().find_map(|section| section.routing.as_ref()?.bgp) {
-        let _infallible = writeln!(text, "\n[bgp]\nasn = {}", bgp.asn);
+        let _infallible = writeln!(text, "\n[{}]\n{} = {}", bgp::SECTION.name, bgp::ASN, bgp.asn);
     }
     resources(text, needed);
     for section in sections {
@@ -86,8 +88,8 @@ pub(super) fn tables<'a>(
 
 /// Appends the credentials, CAs, pools, users and RADIUS servers that the connections refer to.
 fn resources(text: &mut String, needed: &Needed<'_>) {
-    let mut table = |name: &str, values: &[(&str, Zeroizing<String>)]| {
-        let _infallible = writeln!(text, "\n[[{name}]]");
+    let mut table = |list: &List, values: &[(&Declaration, Zeroizing<String>)]| {
+        let _infallible = writeln!(text, "\n[[{}]]", list.name);
         for (key, value) in values {
             let _infallible = writeln!(text, "{key} = {}", **value);
         }
@@ -95,41 +97,50 @@ fn resources(text: &mut String, needed: &Needed<'_>) {
     let file = |path: &Path| quoted(&path.display().to_string());
     for own in &needed.own {
         table(
-            "credential",
+            credential::SECTION,
             &[
-                ("name", quoted(&own.name)),
-                ("certificate_file", file(&own.certificate)),
-                ("key_file", file(&own.key)),
+                (credential::NAME, quoted(&own.name)),
+                (credential::CERTIFICATE_FILE, file(&own.certificate)),
+                (credential::KEY_FILE, file(&own.key)),
             ],
         );
     }
     for ca in &needed.cas {
         let mut values =
-            vec![("name", quoted(&ca.name)), ("certificate_file", file(&ca.certificate))];
-        values.extend(ca.crl.as_ref().map(|crl| ("crl_file", file(crl))));
-        table("ca", &values);
+            vec![(ca::NAME, quoted(&ca.name)), (ca::CERTIFICATE_FILE, file(&ca.certificate))];
+        values.extend(ca.crl.as_ref().map(|crl| (ca::CRL_FILE, file(crl))));
+        table(ca::SECTION, &values);
     }
     for pool in &needed.pools {
         let dns: Vec<String> = pool.dns.iter().map(IpAddr::to_string).collect();
         let mut values = vec![
-            ("name", quoted(&pool.name)),
-            ("addresses", Zeroizing::new(list(&pool.addresses))),
+            (pool::NAME, quoted(&pool.name)),
+            (pool::ADDRESSES, Zeroizing::new(list(&pool.addresses))),
         ];
-        values.extend((!dns.is_empty()).then(|| ("dns", Zeroizing::new(list(&dns)))));
+        values.extend((!dns.is_empty()).then(|| (pool::DNS, Zeroizing::new(list(&dns)))));
         let reserved = pool.reserved();
-        values
-            .extend((!reserved.is_empty()).then(|| ("reserved", Zeroizing::new(list(&reserved)))));
-        table("pool", &values);
+        values.extend(
+            (!reserved.is_empty()).then(|| (pool::RESERVED, Zeroizing::new(list(&reserved)))),
+        );
+        table(pool::SECTION, &values);
     }
     for user in needed.users {
-        table("user", &[("name", quoted(&user.name)), ("password", quoted(&user.password))]);
+        table(
+            user::SECTION,
+            &[(user::NAME, quoted(&user.name)), (user::PASSWORD, quoted(&user.password))],
+        );
     }
     for server in needed.servers {
         let (name, address) = (quoted(&server.name), quoted(&server.address));
-        let mut values =
-            vec![("name", name), ("address", address), ("secret", quoted(&server.secret))];
-        values.extend(server.accounting.then(|| ("accounting", Zeroizing::new("true".to_owned()))));
-        table("radius", &values);
+        let mut values = vec![
+            (radius::NAME, name),
+            (radius::ADDRESS, address),
+            (radius::SECRET, quoted(&server.secret)),
+        ];
+        values.extend(
+            server.accounting.then(|| (radius::ACCOUNTING, Zeroizing::new("true".to_owned()))),
+        );
+        table(radius::SECTION, &values);
     }
 }
 
@@ -212,17 +223,21 @@ fn connection_section(text: &mut String, section: &Section) {
         let _infallible = writeln!(text, "# {}", shown(&comment));
     }
     let before = if section.is_usable() { "" } else { "# " };
-    let _infallible = writeln!(text, "{before}[[connection]]");
-    for (name, value) in values(section) {
+    let _infallible = writeln!(text, "{before}[[{}]]", connection::SECTION.name);
+    for (option, value) in values(section) {
+        // Scripts that were written against earlier releases look for the previous name of `cas`.
+        let is_cas = option.name == connection::CAS.name;
+        let name = if is_cas { option.stored_name() } else { option.name };
         let _infallible = writeln!(text, "{before}{name} = {}", *value);
     }
 }
 
 /// Returns the options of an imported `[[connection]]` section that differ from their defaults.
 /// Each value is on one line.
-fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
+fn values(section: &Section) -> Vec<(&'static Declaration, Zeroizing<String>)> {
     let options = &section.options;
-    let mut values = vec![("name", quoted(&String::from_utf8_lossy(&bytes(&section.name))))];
+    let mut values =
+        vec![(connection::NAME, quoted(&String::from_utf8_lossy(&bytes(&section.name))))];
     let mut add =
         |name, value: Option<String>| values.extend(value.map(|v| (name, Zeroizing::new(v))));
     let texts = |texts: &[String]| (!texts.is_empty()).then(|| list(texts));
@@ -236,58 +251,63 @@ fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
         AuthMethod::EapTls => "\"eap-tls\"",
         AuthMethod::Relay => "\"radius\"",
     };
-    add("auth", word(theirs != AuthMethod::Key, method(theirs)));
-    add("local_auth", word(ours != theirs && !ours.is_eap(), method(ours)));
-    // Scripts that were written against earlier releases look for this name of `cas`.
-    add("authorities", texts(&section.cas));
-    add("local_id", section.local_id().map(|id| quoted(id).to_string()));
-    add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));
-    add("groups", texts(&section.groups));
-    add("psk", section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
+    add(connection::AUTH, word(theirs != AuthMethod::Key, method(theirs)));
+    add(connection::LOCAL_AUTH, word(ours != theirs && !ours.is_eap(), method(ours)));
+    add(connection::CAS, texts(&section.cas));
+    add(connection::LOCAL_ID, section.local_id().map(|id| quoted(id).to_string()));
+    add(connection::REMOTE_ID, section.remote.as_ref().map(|id| quoted(id).to_string()));
+    add(connection::GROUPS, texts(&section.groups));
+    add(connection::PSK, section.psk.as_ref().map(|psk| key(psk.as_bytes()).to_string()));
     if let Some(ppk) = &section.options.ppk {
         // A text that begins with 0x would otherwise be decoded.
-        add("ppk", Some(format!("\"0x{}\"", *Zeroizing::new(hex::encode(ppk.key.as_bytes())))));
-        add("ppk_id", Some(quoted(&ppk.id).to_string()));
-        add("ppk_required", word(!ppk.is_required, "false"));
+        add(
+            connection::PPK,
+            Some(format!("\"0x{}\"", *Zeroizing::new(hex::encode(ppk.key.as_bytes())))),
+        );
+        add(connection::PPK_ID, Some(quoted(&ppk.id).to_string()));
+        add(connection::PPK_REQUIRED, word(!ppk.is_required, "false"));
     }
-    add("local_ts", texts(&section.local_ts));
-    add("remote_ts", texts(&section.remote_ts));
-    add("pool", section.pool.as_ref().map(|pool| quoted(pool).to_string()));
+    add(connection::LOCAL_TS, texts(&section.local_ts));
+    add(connection::REMOTE_TS, texts(&section.remote_ts));
+    add(connection::POOL, section.pool.as_ref().map(|pool| quoted(pool).to_string()));
     if let Some(routing) = &section.routing {
-        add("routing", Some(quoted(routing.bgp.map_or("static", |_| "bgp")).to_string()));
-        add("site", routing.site.as_ref().map(|site| quoted(site).to_string()));
+        add(connection::ROUTING, Some(quoted(routing.bgp.map_or("static", |_| "bgp")).to_string()));
+        add(connection::SITE, routing.site.as_ref().map(|site| quoted(site).to_string()));
         match section.links.as_slice() {
-            [only] => add("link", Some(quoted(only).to_string())),
-            links => add("link", texts(links)),
+            [only] => add(connection::LINK, Some(quoted(only).to_string())),
+            links => add(connection::LINK, texts(links)),
         }
-        add("remote_asn", number(routing.bgp.map(|bgp| bgp.remote_asn)));
-        add("announce", super::route_based::announcements(section).map(|all| list(&all)));
-        add("hold_time_s", number(routing.bgp.and_then(|bgp| bgp.hold_time_s)));
-        add("tunnel_mtu", number(routing.tunnel_mtu));
-        add("tcp_mss", number(routing.tcp_mss));
+        add(connection::REMOTE_ASN, number(routing.bgp.map(|bgp| bgp.remote_asn)));
+        add(connection::ANNOUNCE, super::route_based::announcements(section).map(|all| list(&all)));
+        add(connection::HOLD_TIME_S, number(routing.bgp.and_then(|bgp| bgp.hold_time_s)));
+        add(connection::TUNNEL_MTU, number(routing.tunnel_mtu));
+        add(connection::TCP_MSS, number(routing.tcp_mss));
     }
-    add("mode", word(options.transport, "\"transport\""));
-    add("per_worker", word(options.per_worker, "true"));
-    add("ike_proposals", texts(&options.ike));
-    add("esp_proposals", texts(&options.esp));
+    add(connection::MODE, word(options.transport, "\"transport\""));
+    add(connection::PER_WORKER, word(options.per_worker, "true"));
+    add(connection::IKE_PROPOSALS, texts(&options.ike));
+    add(connection::ESP_PROPOSALS, texts(&options.esp));
     let esn = options.esn.map(|esn| match esn {
         Esn::Never => "\"never\"",
         Esn::Allow => "\"allow\"",
         Esn::Require => "\"require\"",
     });
-    add("esn", esn.map(str::to_owned));
-    add("child_lifetime_s", number(options.child_lifetime_s));
-    add("child_lifetime_packets", number(options.child_lifetime_packets));
-    add("child_lifetime_bytes", number(options.child_lifetime_bytes));
-    add("ike_lifetime_s", number(options.ike_lifetime_s));
-    add("dpd_interval_s", number(options.liveness_s));
-    add("replay_window_packets", number(options.replay_window));
-    add("unique", word(options.is_never_unique, "\"never\""));
+    add(connection::ESN, esn.map(str::to_owned));
+    add(connection::CHILD_LIFETIME_S, number(options.child_lifetime_s));
+    add(connection::CHILD_LIFETIME_PACKETS, number(options.child_lifetime_packets));
+    add(connection::CHILD_LIFETIME_BYTES, number(options.child_lifetime_bytes));
+    add(connection::IKE_LIFETIME_S, number(options.ike_lifetime_s));
+    add(connection::DPD_INTERVAL_S, number(options.liveness_s));
+    add(connection::REPLAY_WINDOW_PACKETS, number(options.replay_window));
+    add(connection::UNIQUE, word(options.is_never_unique, "\"never\""));
     let addresses: Vec<String> = options.remote_addresses.iter().map(ToString::to_string).collect();
-    add("remote_addresses", texts(&addresses));
-    add("allowed_sources", texts(&section.allowed_sources));
-    add("start", word(options.start != Start::Never, &format!("\"{}\"", options.start.name())));
-    add("per_subnet_pair", word(options.per_subnet_pair, "true"));
+    add(connection::REMOTE_ADDRESSES, texts(&addresses));
+    add(connection::ALLOWED_SOURCES, texts(&section.allowed_sources));
+    add(
+        connection::START,
+        word(options.start != Start::Never, &format!("\"{}\"", options.start.name())),
+    );
+    add(connection::PER_SUBNET_PAIR, word(options.per_subnet_pair, "true"));
     values
 }
 

@@ -88,6 +88,8 @@ fn swanctl_connection_with_an_interface_or_a_mark_gets_static_routing_if_it_has_
         ("if_id_in = 7", "", "sun", ["routing = \"static\"", "WIDER remote_ts: "]),
         ("", "if_id_out = %unique", "sun", ["routing = \"static\"", "# if_id_out = %unique: "]),
         ("", "mark_in = 42", "sun", ["routing = \"static\"", "!site"]),
+        ("", "policies = no; reqid = 5001", "sun", ["routing = \"static\"", "!WIDER policies"]),
+        ("", "policies = no", "sun", ["!routing", "WIDER policies"]),
         ("if_id_in = 0", "", "sun", ["!routing", "[[connection]]"]),
         ("", "set_mark_in = 1", "sun", ["!routing", "WIDER set_mark_in"]),
         ("if_id_in = 7", "", "*.example.org", ["!routing", "WIDER if_id_in"]),
@@ -161,4 +163,19 @@ fn given_networks_restrict_a_site_or_a_policy_based_fallback_or_else_leave_nothi
         &mistyped,
         &["REFUSED 10.48.0.0/12: there is no route-based connection aws", "![[connection]]"],
     );
+}
+
+#[test]
+fn pfsense_tunnel_with_a_reqid_and_without_policies_is_route_based() {
+    let routed = ["routing = \"static\"", "remote_ts = [\"10.48.0.0/12\"]", "!WIDER installpolicy"];
+    for (options, expected) in [
+        ("installpolicy=no; reqid=1000", &routed[..]),
+        ("installpolicy=yes; reqid=1000", &["REFUSED 10.48.0.0/12"]),
+        ("installpolicy=no", &["REFUSED 10.48.0.0/12"]),
+    ] {
+        let subnets = "leftsubnet=10.6.0.1/30,0.0.0.0/0; rightsubnet=10.6.0.2,0.0.0.0/0";
+        let text = conf(&format!("conn a; {ANY}; right=203.0.113.1; {subnets}; {options}"));
+        let import = try_import(&[("ipsec.conf", &text)], &networks(&[], &["10.48.0.0/12"]));
+        expect(&import.unwrap(), expected);
+    }
 }
