@@ -20,8 +20,8 @@
 //!   `retryable` and `outcome_unknown`.
 //! * Every error suggests a fix.
 //! * Untrusted text, such as identities and names, cannot inject terminal escape sequences.
-//! * Secret keys appear only in the output of `config export` and `config import`, and in the files
-//!   of `client profile --with-key`. The private keys of certificates are written only to files.
+//! * Secret keys appear only in the output of `backup`, `config export` and `config import`, and in
+//!   the files of `client profile --with-key`. Only `backup` prints the private key of a certificate.
 
 mod answer;
 mod audit;

@@ -5,12 +5,13 @@
 //! a new one, which members of the previous cluster cannot disturb.
 
 mod envelope;
+pub(super) mod restoring;
 #[cfg(test)]
 mod tests;
 
 use super::answer::{Fault, config_error};
 use super::host_setup::sharing::HOOKS_DIRECTORY;
-use super::render::{escape, escape_lines};
+use super::render::{escape, escape_lines, rfc3339};
 use super::settings::{read_input, read_secret};
 use crate::common::durable;
 use crate::common::joining::machine::{Draft, directory, names_beside};
@@ -64,6 +65,31 @@ pub struct Backup {
     pub(super) resolvers: Vec<Ipv4Addr>,
     /// The files beside the configuration, by their relative paths.
     pub(super) files: BTreeMap<String, SavedFile>,
+    /// The backup's date, revision and release, which earlier releases neither write nor read.
+    pub(super) origin: Option<Origin>,
+}
+
+/// The facts that distinguish one backup of a gateway from another.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) unix_s: u64,
+    /// The revision of the cluster-wide configuration.
+    pub(super) revision: u64,
+    /// The release of the command that wrote the backup.
+    pub(super) release: String,
+}
+
+impl std::fmt::Display for Origin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { unix_s, revision, release } = self;
+        let date = rfc3339(unix_s.saturating_mul(1_000));
+        let date = date.as_deref().unwrap_or("an unknown time");
+
+        write!(
+            f,
+            "the backup has revision {revision}, and was written at {date} by release {release}"
+        )
+    }
 }
 
 impl std::fmt::Debug for Backup {
@@ -194,6 +220,19 @@ impl Backup {
         envelope::seal(&Zeroizing::new(serde_json::to_vec(self)?), passphrase)
     }
 
+    /// Returns the settings as an export, after comments that describe the rest of the backup.
+    pub(super) fn to_toml(&self) -> Zeroizing<String> {
+        let mut comments = Vec::from_iter(self.origin.iter().map(Origin::to_string));
+        comments.extend(self.files.keys().map(|it| format!("saved file, not shown here: {it}")));
+        if self.is_complete() {
+            comments.push("local sections of the member that wrote the backup:".to_owned());
+            comments.extend(self.local.to_string().lines().map(|it| format!("  {it}")));
+        }
+
+        let header: String = comments.iter().map(|it| format!("# {}\n", escape(it))).collect();
+        Zeroizing::new([header.as_str(), "\n", &shared::render_as_stored(&self.settings)].concat())
+    }
+
     /// Adds the files that belong to the configuration file `config`.
     pub(super) fn add_files(&mut self, config: &Path) -> Result<(), Fault> {
         let hooks = names_beside(&config.with_file_name(HOOKS_DIRECTORY).join(ADDRESS_HOOK));
@@ -237,11 +276,6 @@ impl Backup {
     /// Returns whether the file is from `holdfast backup`, so that nobody has edited it.
     pub(super) fn is_complete(&self) -> bool {
         !self.local.is_empty()
-    }
-
-    /// Returns the advice for restored settings of the address hook, which name the previous machine.
-    pub(super) fn hook_advice(&self) -> Option<String> {
-        self.files.contains_key(ADDRESS_HOOK).then(|| format!("{ADDRESS_HOOK} beside the configuration file has the previous machine's settings; adapt it to each machine"))
     }
 
     /// Returns the saved local options that the configuration file `text` lacks.

@@ -29,6 +29,7 @@ pub(super) use member::configuration;
 pub use remote_access::RemoteAccess;
 pub(super) use remote_access::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 
+use super::backup::restoring;
 use crate::common::pki::{self, PkiError, write_private};
 use crate::config::{Config, ConfigError, Prefix, Problem};
 use holdfast_dpdk_types::Device;
@@ -307,12 +308,12 @@ fn write_member_files(
 /// warnings.
 fn validate_member_files(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> {
     let mut warnings = Vec::new();
-    let describe = |problem: &Problem| {
-        let Problem { what, remedy, .. } = problem;
+    let describe = |member: &Member, problems: Vec<&Problem>| -> Vec<String> {
         // Remove the temporary directory from paths, because it no longer exists when the message
         // is read.
-        let what = what.replace(&format!("{}/", draft.display()), "");
-        if remedy.is_empty() { what } else { format!("{what}; {remedy}") }
+        let directory = format!("{}/", draft.display());
+        let lines = restoring::describe(&configuration(plan, member), problems);
+        lines.iter().map(|it| it.replace(&directory, "")).collect()
     };
     let count = plan.shards.unwrap_or(1);
     for (member, shard) in plan.members.iter().flat_map(|it| (0..count).map(move |n| (it, n))) {
@@ -325,13 +326,12 @@ fn validate_member_files(plan: &Plan, draft: &Path) -> Result<Vec<String>, Boots
             }
             // All members have the same warnings, except witnesses.
             Ok(config) if warnings.is_empty() => {
-                warnings =
-                    config.warnings.iter().map(|warning| describe(&warning.problem)).collect();
+                warnings = describe(member, config.warnings.iter().map(|it| &it.problem).collect());
                 warnings.extend(config.shard_notes());
             }
             Ok(_) => {}
             Err(ConfigError::Invalid { problems, .. }) => {
-                let lines: Vec<_> = problems.iter().map(describe).collect();
+                let lines = describe(member, problems.iter().collect());
                 return Err(BootstrapError::InvalidConfig(lines.join("\n")));
             }
             Err(ConfigError::Unreadable { path, source }) => return Err(file(&path)(source)),

@@ -199,7 +199,10 @@ enum Command {
     /// passwords, the gateway's CA and the hooks. Restore it on a new machine with the --from option
     /// of `holdfast init` or `holdfast cluster new`, or in a running cluster with
     /// `holdfast config apply`.
-    #[command(after_help = examples!["holdfast backup gateway.backup --passphrase-file passphrase.txt"])]
+    #[command(after_help = examples![
+        "holdfast backup gateway.backup --passphrase-file passphrase.txt",
+        "holdfast backup gateway.backup --passphrase-file passphrase.txt --print",
+    ])]
     Backup(backup::BackupArguments),
     /// Add this machine to a cluster, with a token from `holdfast cluster invite`.
     ///
@@ -383,7 +386,7 @@ impl Arguments {
             Command::Target(command) => target::run(shards, command, screen),
             Command::Cluster(command) => cluster::run(shards, selected, command, screen),
             Command::Init(arguments) => init::run(arguments),
-            Command::Backup(arguments) => backup::run(socket, &arguments),
+            Command::Backup(arguments) => backup::run(socket, &arguments, screen),
             Command::Join(arguments) => cluster::join::run(socket, &arguments, screen),
             Command::Handover(arguments) => switchover::run(socket, arguments),
             Command::Capture(arguments) => capture::run(socket, &arguments, screen),

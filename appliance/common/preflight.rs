@@ -69,11 +69,12 @@ pub fn check_member(path: &Path) -> Result<Checked<Config>, ConfigError> {
 }
 
 /// Returns the reasons why this machine could not run the member whose file would have this `text`.
+/// The faults of the configuration itself, with which a daemon starts, are not among them.
 pub(crate) fn machine_faults(path: &Path, text: &str, config: &Config) -> Vec<config::Problem> {
     let mut checks = Preflight::new(path, text, true);
     config.traffic.iter().for_each(|traffic| checks.ports(traffic));
     checks.machine(config);
-    let findings = checks.finish(config.warnings.clone(), ()).findings;
+    let findings = checks.finish(Vec::new(), ()).findings;
     findings.into_iter().filter(|it| it.is_fault).map(|it| it.problem).collect()
 }
 

@@ -46,7 +46,7 @@ MACHINE_PACKAGES=(ovmf openssh-client)
 RADIUS_PACKAGES=(freeradius freeradius-utils)
 ORACLE_PACKAGES=("${RADIUS_PACKAGES[@]}" eapoltest fdisk gpg gpg-agent gpgv tshark python3-scapy python3-cryptography python3-cryptography-vectors)
 TEST_PACKAGES=("${BED_PACKAGES[@]}" "${CHAOS_PACKAGES[@]}" "${ORACLE_PACKAGES[@]}"
-  "${LOAD_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" "${DNS_PACKAGES[@]}" systemd)
+  "${LOAD_PACKAGES[@]}" "${ROUTING_PACKAGES[@]}" "${DNS_PACKAGES[@]}" faketime systemd)
 
 # install_packages PACKAGE...: installs what is missing, starting no service.
 install_packages() {

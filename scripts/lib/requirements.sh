@@ -56,7 +56,7 @@ has_contents() {
     python3-scapy | python3-cryptography | python3-cryptography-vectors) /usr/bin/python3 -c "import $(tr - _ <<<"${1#python3-}")" ;;
     python3-venv) python3 -c 'import ensurepip' ;;
     clang | gcc | g++ | pkg-config | ethtool | tcpdump | charon-systemd | freeradius | tshark | fdisk | git | shellcheck | mypy | \
-      mmdebstrap | keepalived | valgrind) command -v "$1" ;;
+      faketime | mmdebstrap | keepalived | valgrind) command -v "$1" ;;
     iproute2) command -v ip ;;
     iputils-ping) command -v ping ;;
     nftables) command -v nft ;;

@@ -379,22 +379,30 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
 }
 
 #[test]
+fn cluster_new_restores_a_target_of_a_lost_member_as_an_ordinary_target() {
+    let (home, lab, _) = lab(WORDS);
+    let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
+    let (export, name) = (home.path().join("export.toml"), "name = \"web1\"");
+    let hosted = format!("{name}\ndelivery = \"marked\"\nmember = 1");
+    fs::write(&export, render(document.settings()).replace(name, &hosted)).unwrap();
+
+    let words = format!("--from {} {REPLACEMENT_ARGUMENTS}", export.display());
+    let ran = new_cluster(&home.path().join("second"), &words);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
+    assert!(ran.stderr.contains("web1 ran on the previous member 1"), "{}", ran.stderr);
+}
+
+#[test]
 fn cluster_new_from_an_export_rejects_missing_keys_and_conflicting_options() {
     let (home, lab, _) = lab(WORDS);
     let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
     let shown = home.path().join("shown.toml");
     let text = render(document.settings()).replace("psk_hex", "psk_digest");
-    let hosted = "name = \"web1\"\ndelivery = \"marked\"\nmember = 1";
-    fs::write(&shown, text.replace("name = \"web1\"", hosted)).unwrap();
+    fs::write(&shown, text).unwrap();
     let words = format!("--from {} {REPLACEMENT_ARGUMENTS}", shown.display());
     let ran = new_cluster(&home.path().join("second"), &words);
     assert_eq!(ran.exit, Exit::Usage);
-    for part in [
-        "connection.road contains only a digest (hash) of its key or password, not the secret itself",
-        "target.web1 runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
-    ] {
-        assert!(ran.stderr.contains(part), "{part}\n{}", ran.stderr);
-    }
+    assert!(ran.stderr.contains("connection.road contains only a digest"), "{}", ran.stderr);
     let both = new_cluster(&home.path().join("second"), &format!("{words} --common 10.0.0.1/8"));
     assert!(both.stderr.contains("cannot be used with '--common"), "{}", both.stderr);
     assert!(!home.path().join("second").exists());

@@ -1,16 +1,17 @@
-//! `holdfast backup`: writes the file from which a gateway can be rebuilt.
+//! `holdfast backup`: writes the file from which a gateway can be rebuilt, or prints one.
 
 use super::credential::ca_key;
 use super::{CONFIG_DEFAULT, init};
-use crate::cli::answer::{Answer, Fault, Outcome};
-use crate::cli::backup::{Backup, options_of, passphrase};
+use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::backup::{Backup, Origin, options_of, passphrase};
+use crate::cli::lists::Screen;
 use crate::cli::render::escape;
 use crate::cli::request::{member_addresses, status};
 use crate::cli::settings::{as_map, fetch};
 use crate::common::pki::{gateway_ca, write_private};
-use crate::config::Config;
 use crate::config::machine::Machine;
 use crate::config::shared::{Document, setting};
+use crate::config::{Config, now_unix_s};
 use clap::Args;
 use holdfast_api::{FailureCode, ProblemCode};
 use holdfast_cluster::SettingMap;
@@ -19,11 +20,19 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+/// The file names that mean standard output.
+const STANDARD_OUTPUT: [&str; 4] = ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
+
 #[derive(Debug, Args)]
 pub(super) struct BackupArguments {
-    /// The file to create. Only you can read it, and an existing file is not overwritten.
+    /// The file to create. Only you can read it, and an existing file is not overwritten. Use `-`
+    /// for standard output.
     file: PathBuf,
-    /// Encrypt the backup with the passphrase in this file. Use `-` for standard input.
+    /// Read the backup in FILE instead, and print its configuration as TOML, with all keys and
+    /// passwords. This needs no daemon.
+    #[arg(long, conflicts_with = "config")]
+    pub(super) print: bool,
+    /// Encrypt or decrypt the backup with the passphrase in this file. Use `-` for standard input.
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
     /// This member's configuration file. The keys and the hooks are beside it.
@@ -58,8 +67,41 @@ fn targets_with_agents(socket: &Path) -> Result<BTreeSet<String>, Fault> {
     Ok(connected.map(|it| it.name).chain(missed.map(|it| it.subject)).collect())
 }
 
-pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
-    let BackupArguments { file, passphrase_file, config } = arguments;
+/// Writes a command's whole output. A failed write is an error here, because a truncated backup
+/// must not pass for a good one.
+fn write_output(screen: &mut Screen<'_>, content: &[u8], notes: Vec<String>) -> Outcome {
+    screen.out.write_all(content).and_then(|()| screen.out.flush()).map_err(|error| {
+        let what = format_args!("cannot write the backup to standard output: {error}");
+        Fault::of(FailureCode::FileAccess, what, "discard the incomplete output, and try again")
+    })?;
+
+    Ok(Answer { text: String::new(), json: String::new(), notes, exit: Exit::Ok })
+}
+
+fn print(backup: &Backup, screen: &mut Screen<'_>) -> Outcome {
+    let text = backup.to_toml();
+    let notes = vec!["the output contains all keys and passwords".to_owned()];
+    if !screen.json {
+        return write_output(screen, text.as_bytes(), notes);
+    }
+
+    let files = Vec::from_iter(backup.files.keys());
+    let value = json!({ "origin": backup.origin, "files": files, "configuration": *text });
+    Ok(Answer { notes, ..Answer::new(String::new(), &value)? })
+}
+
+pub(super) fn run(socket: &Path, arguments: &BackupArguments, screen: &mut Screen<'_>) -> Outcome {
+    let BackupArguments { file, passphrase_file, config, .. } = arguments;
+    if arguments.print {
+        return print(&Backup::load(file, passphrase_file.as_deref())?, screen);
+    }
+
+    let is_output = STANDARD_OUTPUT.iter().any(|it| file == Path::new(it));
+    if is_output && screen.is_terminal {
+        let what = "standard output is a terminal, and a backup contains all keys and passwords";
+        return Err(Fault::usage(what, "redirect the output, or name a file"));
+    }
+
     let passphrase = passphrase(passphrase_file.as_deref())?;
     let settings = fetch(socket, true)?;
     let own = Document::load_own(config, 0).ok_or_else(|| {
@@ -85,6 +127,11 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
         local,
         machines: members.chain(past).collect(),
         resolvers: init::resolvers(),
+        origin: Some(Origin {
+            unix_s: now_unix_s(),
+            revision: settings.revision,
+            release: env!("HOLDFAST_VERSION").to_owned(),
+        }),
         ..Backup::default()
     };
     loaded.iter().for_each(|it| update_dns(&mut backup.settings, &it.machine));
@@ -107,6 +154,10 @@ pub(super) fn run(socket: &Path, arguments: &BackupArguments) -> Outcome {
     let content = backup.encode(passphrase.as_deref().map(String::as_str));
     let content =
         content.map_err(|error| Fault::failure(error, "check that 64 MiB of memory are free"))?;
+    if is_output {
+        return write_output(screen, &content, notes);
+    }
+
     write_private(file, &content).map_err(|error| {
         Fault::of(
             FailureCode::FileAccess,

@@ -140,11 +140,13 @@ pub(super) struct Desired {
 
 impl Desired {
     /// Returns the settings to apply, and notes on those that are not taken from the file.
-    fn read(&self, socket: &Path) -> Result<(SettingMap, Vec<String>), Fault> {
+    fn read(&self, socket: &Path) -> Result<(Backup, Vec<String>), Fault> {
         let mut file = Backup::load(&self.file, self.passphrase_file.as_deref())?;
         let notes =
             if self.force { Vec::new() } else { outdated::keep_present(socket, &mut file)? };
-        Ok((file.settings, notes))
+        let origin = file.origin.iter().map(|it| escape(&it.to_string()));
+        let notes = origin.chain(notes).collect();
+        Ok((file, notes))
     }
 }
 
@@ -171,7 +173,7 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
         ConfigCommand::Log => log(socket, width),
         ConfigCommand::Export { file, new_names } => export(socket, &file, new_names),
         ConfigCommand::Diff { desired } => {
-            let (desired, kept) = desired.read(socket)?;
+            let (Backup { settings: desired, .. }, kept) = desired.read(socket)?;
             let request = for_all(shards, &desired);
             shards.each(|_, socket| {
                 let plan = preview(socket, request.clone())?;
@@ -206,7 +208,8 @@ fn for_all(shards: &Shards, desired: &SettingMap) -> ChangeSettings {
 }
 
 fn apply(shards: &Shards, arguments: &ApplyArguments) -> Outcome {
-    let (desired, kept) = arguments.desired.read(&shards.first())?;
+    let (file, kept) = arguments.desired.read(&shards.first())?;
+    let desired = file.settings.clone();
     let request = for_all(shards, &desired);
     if !arguments.desired.force && arguments.if_revision.is_none() {
         outdated::refuse_own_file(&shards.first(), &arguments.desired.file, &request)?;
@@ -225,7 +228,17 @@ fn apply(shards: &Shards, arguments: &ApplyArguments) -> Outcome {
             first = Some(apply(socket, arguments.if_revision)?);
         }
     }
-    shards.each(|_, socket| first.take().map_or_else(|| apply(socket, None), Ok))
+    let mut answer =
+        shards.each(|_, socket| first.take().map_or_else(|| apply(socket, None), Ok))?;
+
+    if file.is_complete() && !arguments.desired.force && !shards.are_several() {
+        answer.notes.extend(super::credential::renew_restored(
+            &shards.first(),
+            file,
+            &arguments.trial,
+        ));
+    }
+    Ok(answer)
 }
 
 /// Restores a revision of the first shard, and copies the result to the other shards, whose

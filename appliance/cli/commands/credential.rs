@@ -3,6 +3,7 @@
 pub(super) mod ca_key;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
+use crate::cli::backup::Backup;
 use crate::cli::bootstrap::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 use crate::cli::commands::CONFIG_DEFAULT;
 use crate::cli::device_warnings;
@@ -20,6 +21,7 @@ use crate::config::shared::{Document, text_of};
 use clap::{Args, Subcommand};
 use holdfast_api::FailureCode;
 use holdfast_api::Setting;
+use holdfast_options::{daemon, stored};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use time::OffsetDateTime;
@@ -181,11 +183,23 @@ fn renew_if_due(socket: &Path, name: &str, config: &Path) -> Outcome {
     Ok(answer)
 }
 
-/// Renews an old certificate that a backup has brought back, and returns a note.
-pub(super) fn renew_restored(socket: &Path, config: &Path) -> Option<String> {
-    own_certificate(socket, "gateway").ok()?.filter(|(_, is_due)| *is_due)?;
-    Some(match renew(socket, "gateway", config, false, None) {
-        Ok(_) => "the restored certificate was renewed".to_owned(),
+/// Renews an old certificate that `backup` has brought back into a running cluster, and returns a
+/// note. If it were renewed beforehand, it would pass for newer than a certificate that replaced it.
+pub(super) fn renew_restored(
+    socket: &Path,
+    mut backup: Backup,
+    options: &ChangeOptions,
+) -> Option<String> {
+    let (running, _) = own_certificate(socket, "gateway").ok()?.filter(|(_, is_due)| *is_due)?;
+    let before = backup.settings.get(gateway_ca::SETTING)?.clone();
+    stored::find(text_of(&before), daemon::credential::CERTIFICATE)
+        .filter(|it| it.strings() == [running.as_str()])?;
+
+    let note = backup.renew_certificate(None)?;
+    let text = text_of(backup.settings.get(gateway_ca::SETTING)?).to_owned();
+    let request = single_setting(None, gateway_ca::SETTING.to_owned(), Some(text));
+    Some(match change(socket, request, options, "renew the restored certificate") {
+        Ok(_) => note,
         Err(fault) => format!(
             "the restored certificate needs renewal: {}; {}",
             fault.message, fault.next_action

@@ -15,6 +15,7 @@ use super::cluster::{PORT_DEFAULT, join::wait};
 use super::{CONFIG_DEFAULT, credential};
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::backup::Backup;
+use crate::cli::backup::restoring::describe;
 use crate::cli::bootstrap::{self, Member, Plan, RemoteAccess, Shared};
 use crate::cli::commands::cluster::floating::MovedBy;
 use crate::cli::host_setup::network::{HostNetwork, Uplink};
@@ -25,7 +26,7 @@ use crate::cli::settings::{find, seconds};
 use crate::common::joining::machine::{directory, has_data};
 use crate::common::pki::gateway_ca::{self, CERTIFICATE_DAYS, GatewayCredential};
 use crate::common::{preflight, systemctl};
-use crate::config::{Config, Prefix, Problem, Topic};
+use crate::config::{Config, Prefix, Topic};
 use clap::Args;
 use holdfast_api::FailureCode;
 use holdfast_netdev::Attachment;
@@ -93,6 +94,12 @@ impl InitArguments {
     fn public(&self) -> &str {
         self.public.as_deref().unwrap_or_default()
     }
+
+    /// Returns the addresses that a new pool must not contain.
+    fn used_addresses(&self, dns: &[Ipv4Addr], uplink: &Uplink) -> Vec<Ipv4Addr> {
+        let others = [self.floating.floating, uplink.router, self.public().parse().ok()];
+        dns.iter().copied().chain(others.into_iter().flatten()).collect()
+    }
 }
 
 /// Returns the DNS servers that a new gateway on this machine would give its clients.
@@ -133,8 +140,8 @@ pub(super) fn run(mut arguments: InitArguments) -> Outcome {
             .filter(|it| !it.is_empty())
             .map(|it| format!("these options of the previous machine are not restored: {it}")),
     );
-    let has_hook = gateway.restored.as_ref().is_some_and(Backup::has_address_hook);
-    let config = check(path, &gateway.with_files_inline(&text), has_hook, &host, &mut notes)?;
+    let restored = gateway.restored.as_ref();
+    let config = check(path, &gateway.with_files_inline(&text), restored, &host, &mut notes)?;
     TcpListener::bind(address).map_err(|error| {
         let what = format_args!("cannot listen on {address} for other members: {error}");
         Fault::failure(what, "choose another port with --cluster-port")
@@ -145,9 +152,6 @@ pub(super) fn run(mut arguments: InitArguments) -> Outcome {
     }
     if starts {
         start(&config.member.socket, arguments, &mut notes)?;
-        if gateway.restored.is_some() {
-            notes.extend(credential::renew_restored(&config.member.socket, path));
-        }
     }
     let Uplink { interface, address, network, router } = &gateway.uplink;
     let value = json!({
@@ -198,12 +202,17 @@ fn gateway(
         }
     }
     let root = Path::new("/");
-    let dns = choose::dns(&arguments.dns, root, notes)?;
-    let used = dns.iter().copied().chain(floating).chain(uplink.router);
-    let used: Vec<_> = used.chain(arguments.public().parse().ok()).collect();
+    let dns = match restored {
+        Some(_) => arguments.dns.clone(),
+        None => choose::dns(&arguments.dns, root, notes)?,
+    };
+    let pool = match arguments.pool {
+        Some(saved) if restored.is_some() => saved,
+        given => choose::pool(given, &uplink, host, &arguments.used_addresses(&dns, &uplink))?,
+    };
     Ok(RemoteAccess {
         public: arguments.public().to_owned(),
-        pool: choose::pool(arguments.pool, &uplink, host, &used)?,
+        pool,
         timing: choose::timing(root, moved_by != MovedBy::Arp),
         workers: crate::cli::host_setup::network::workers_for(&uplink.interface),
         credential: if restored.is_some() {
@@ -257,25 +266,34 @@ fn certificate(arguments: &InitArguments) -> Result<GatewayCredential, Fault> {
 fn check(
     path: &Path,
     text: &str,
-    brings_hook: bool,
+    restored: Option<&Backup>,
     host: &HostNetwork,
     notes: &mut Vec<String>,
 ) -> Result<Config, Fault> {
-    let line = |it: &Problem| format!("{}; {}", it.what, it.remedy);
     let refusal = |lines: Vec<String>| {
-        let next_action = "fix this, and run the command again; nothing was written";
+        let next_action = match restored {
+            Some(_) => {
+                "nothing was written; adapt this machine, move the pool with --pool, or restore the edited output of `holdfast backup FILE --print`"
+            }
+            None => "fix this, and run the command again; nothing was written",
+        };
         Fault::failure(escape_lines(&lines.join("\n")), next_action)
     };
     let config = Config::parse(text, directory(path))
-        .map_err(|problems| refusal(problems.iter().map(line).collect()))?;
+        .map_err(|problems| refusal(describe(text, &problems)))?;
     if has_data(&config.member.data_dir) {
         return Err(install::already_set_up(&config.member.data_dir));
     }
-    let mut faults: Vec<_> =
-        preflight::machine_faults(path, text, &config).iter().map(line).collect();
+
     // The summary already asks for the first user.
-    let warnings = config.warnings.iter().filter(|it| it.topic != Some(Topic::MissingUser));
-    notes.extend(warnings.map(|it| line(&it.problem)));
+    let findings = config.warnings.iter().filter(|it| it.topic != Some(Topic::MissingUser));
+    let (refused, noted): (Vec<_>, Vec<_>) =
+        findings.partition(|it| it.is_fault && restored.is_none());
+    notes.extend(describe(text, noted.iter().map(|it| &it.problem)));
+
+    let of_machine = preflight::machine_faults(path, text, &config);
+    let mut faults = describe(text, refused.iter().map(|it| &it.problem).chain(&of_machine));
+    let brings_hook = restored.is_some_and(Backup::has_address_hook);
     let cured = sharing::missing_hook(path).filter(|_| brings_hook).map(|it| it.check);
     for finding in sharing::examine(path, &config, None, host) {
         let line = format!("{}; {}", finding.what, finding.remedy);

@@ -48,6 +48,7 @@ impl Command {
     fn scope(&self) -> Scope {
         match self {
             Self::Counters(it) | Self::DropReasons(it) if it.names_a_file() => Scope::Local,
+            Self::Backup(it) if it.print => Scope::Local,
             Self::Events(it) if it.follow => Scope::One,
             Self::Cluster(
                 Cluster::New(_)

@@ -69,7 +69,17 @@ pub(crate) fn create(public: &str, now: OffsetDateTime) -> Result<GatewayCredent
 /// Returns `chain` with a new certificate for the same names and key, signed with the CA's key in
 /// `key_file`.
 pub(crate) fn renew(chain: &str, key_file: &Path, now: OffsetDateTime) -> Result<String, PkiError> {
-    let ca_key = KeyPair::from_pem(&files::read(key_file, ItemKind::Keys)?)?;
+    renew_with(chain, &files::read(key_file, ItemKind::Keys)?, key_file, now)
+}
+
+/// Works like [`renew`] with a `ca_key` that has already been read from `key_file`.
+pub(crate) fn renew_with(
+    chain: &str,
+    ca_key: &str,
+    key_file: &Path,
+    now: OffsetDateTime,
+) -> Result<String, PkiError> {
+    let ca_key = KeyPair::from_pem(ca_key)?;
     let foreign = || PkiError::Content {
         path: key_file.to_owned(),
         what: "the certificate in use is from another CA".to_owned(),

@@ -2,6 +2,8 @@
 //! `./scripts/test sites` adds systemd and a VPN client.
 #![allow(clippy::unwrap_used, reason = "a test's helper fails its test")]
 
+mod old_backup;
+
 use holdfast_testbed::namespace::Namespace;
 use std::io::{Read, Write};
 use std::net::UdpSocket;
@@ -223,7 +225,11 @@ fn encrypted_backup_restores_the_gateway_on_a_machine_in_another_network() {
     let password = shown.split_once("Password: ").unwrap().1.trim();
     old.run("install /bin/true /etc/holdfast/hooks.d/notify");
     let to = new.dir.path().display();
-    old.run(&format!("echo open sesame | holdfast backup {to}/saved --passphrase-file -"));
+    old.run(&format!("echo open sesame | holdfast backup - --passphrase-file - >{to}/saved"));
+    old.expect("holdfast backup - >/dev/full", 1, &["cannot write the backup"]);
+    old.expect("holdfast backup /dev/stdout | holdfast backup - --print", 0, &[password]);
+    assert!(old.converse("holdfast backup -", &[]).contains("is a terminal"));
+
     // The export of an earlier release names the machine's address.
     old.run(&format!("holdfast config export now; sed 's|^common = .*|common = \"10.0.1.10\"\\noutside_prefix = \"10.0.1.0/24\"|' now >{to}/export"));
     let chain = |it: &Machine| it.run("holdfast config show 2>/dev/null | grep '^certificate ='");
@@ -234,6 +240,12 @@ fn encrypted_backup_restores_the_gateway_on_a_machine_in_another_network() {
         "holdfast init --from export --dry-run",
         0,
         &["common = \"machine\"", "lacks gateway-ca.key"],
+    );
+    let print = "echo open sesame | holdfast backup saved --passphrase-file - --print";
+    new.expect(
+        print,
+        0,
+        &["revision 3, and was written at 20", env!("HOLDFAST_VERSION"), "notify"],
     );
     let restore = "holdfast init --from saved --passphrase-file -";
     new.expect("holdfast init --from saved", 1, &["is encrypted", "--passphrase-file"]);

@@ -120,15 +120,18 @@ pub(crate) struct NewArguments {
 /// Runs `holdfast cluster new`, which creates a directory with a new cluster's configuration and
 /// certificates, and prints the next steps.
 pub(super) fn run(arguments: &NewArguments) -> Outcome {
-    let plan = validator::plan(arguments)?;
-    let warnings = bootstrap::write(&plan, &arguments.folder).map_err(explain)?;
+    let mut plan = validator::plan(arguments)?;
+    let mut warnings = match &mut plan.shared {
+        Shared::Restored(backup) => backup.refresh(None),
+        Shared::First(_) | Shared::RemoteAccess(_) => Vec::new(),
+    };
+    warnings.extend(bootstrap::write(&plan, &arguments.folder).map_err(explain)?);
+
     let directory = &arguments.folder;
     let mut answer = Answer::new(next_steps(&plan, directory), &summary(&plan, directory))?;
     answer.notes.extend(warnings.iter().map(|warning| render::escape(warning)));
     answer.notes.extend(availability::warnings(&plan));
-    if let Shared::Restored(backup) = &plan.shared {
-        answer.notes.extend(backup.hook_advice());
-    }
+
     if let Shared::Restored(backup) = &plan.shared
         && backup.settings.contains_key(gateway_ca::SETTING)
         && !backup.settings.contains_key("addresses.inside")

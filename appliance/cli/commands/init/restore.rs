@@ -56,6 +56,7 @@ pub(super) fn prepare(
             "name an interface with an IPv4 address and a default route with --interface",
         )
     })?;
+    notes.extend(backup.refresh(Some(&arguments.config)));
     let credential = options_of(&backup.settings, gateway_ca::SETTING);
     let certified =
         credential.get("certificate").and_then(|it| gateway_ca::public_name(it.as_str()?));
@@ -70,9 +71,21 @@ pub(super) fn prepare(
     }
     arguments.public = Some(public.unwrap_or_else(|| uplink.address.to_string()));
     choose_address(&mut backup, arguments, &uplink, host, notes);
+
+    // Only the command line is checked. The gateway has already accepted the saved values.
+    let given_pool = arguments.pool;
+    choose::dns(&arguments.dns, Path::new("/"), &mut Vec::new())?;
     adapt_pools(&mut backup, arguments, uplink.address, notes)?;
+    if given_pool.is_some() {
+        choose::pool(
+            given_pool,
+            &uplink,
+            host,
+            &arguments.used_addresses(&arguments.dns, &uplink),
+        )?;
+    }
+
     adapt_local(&mut backup, notes);
-    notes.extend(backup.hook_advice());
     let has_moved = !backup.machines.is_empty()
         && !backup.machines.iter().any(|it| uplink.network.contains(*it));
     let leaves_cloud = address_option(&backup.settings, "moved_by").is_some_and(|it| it != "arp")

@@ -10,7 +10,7 @@ use crate::common::joining::machine::{Draft, Joiner, ask, directory, has_data, r
 use crate::common::joining::{JoinError, MemberOffer, OfferedMember};
 use crate::common::preflight;
 use crate::common::socket_access::find_group;
-use crate::config::{Config, MEMBERS_MAX, SOCKET_DEFAULT, Topic};
+use crate::config::{Config, MEMBERS_MAX, SOCKET_DEFAULT};
 use holdfast_options::daemon::later::MACHINE;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -151,8 +151,8 @@ impl MemberFile {
             ));
         }
         let mut faults = preflight::machine_faults(path, &text, &config);
-        let misfits = config.warnings.iter().filter(|it| it.topic == Some(Topic::MachineNetwork));
-        faults.extend(misfits.map(|it| it.problem.clone()));
+        let of_file = config.warnings.iter().filter(|it| it.is_fault);
+        faults.extend(of_file.map(|it| it.problem.clone()));
         if !faults.is_empty() {
             return Err(unusable(faults.iter()));
         }

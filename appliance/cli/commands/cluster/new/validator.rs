@@ -8,7 +8,6 @@ use crate::cli::bootstrap::{
 };
 use crate::config::shared::text_of;
 use crate::config::{MEMBERS_MAX, Prefix};
-use holdfast_options::daemon::target;
 use holdfast_options::stored;
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -82,16 +81,6 @@ impl<'a> Validator<'a> {
                     file.display()
                 );
                 self.problem(what, "use a file written by `holdfast config export`");
-            }
-            if name.starts_with("target.")
-                && stored::find(text_of(setting), target::MEMBER).is_some()
-            {
-                let what = format!(
-                    "--from {}: {name} runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
-                    file.display()
-                );
-                let remedy = "remove this target from the file; docs/targets.md explains how to add it to a new member";
-                self.problem(what, remedy);
             }
         }
         Some(backup)

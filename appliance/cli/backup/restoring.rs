@@ -1,0 +1,117 @@
+//! Makes an old backup fit for a new cluster, and says what still needs the operator's attention.
+//!
+//! A restore happens in an emergency, from a file that nobody can edit. It therefore refuses no
+//! setting with which a daemon starts.
+
+use super::{ADDRESS_HOOK, Backup, Origin, options_of};
+use crate::common::pki::{PkiError, gateway_ca};
+use crate::config::Problem;
+use crate::config::shared::{setting, shown_name};
+use holdfast_options::daemon::{credential, target};
+use std::collections::BTreeMap;
+use std::path::Path;
+use time::OffsetDateTime;
+use toml::de::DeTable;
+
+const PASSWORDS_IN_FILE: &str = "the configuration file has the users' passwords, and commands never \
+    update it; apply its later edits with `holdfast config reload`, which keeps removed users removed";
+
+impl Backup {
+    /// Adapts the settings that time or the loss of the members has outdated, and returns notes.
+    /// `config` is the new configuration file, if that is on this machine.
+    pub(in crate::cli) fn refresh(&mut self, config: Option<&Path>) -> Vec<String> {
+        let mut notes = Vec::from_iter(self.origin.iter().map(Origin::to_string));
+        notes.extend(self.renew_certificate(config));
+        notes.extend(self.detach_targets());
+
+        if self.files.contains_key(ADDRESS_HOOK) {
+            notes.push(format!("{ADDRESS_HOOK} beside the configuration file has the previous machine's settings; adapt it to each machine"));
+        }
+        if self.settings.count_prefix("user.") > 0 {
+            notes.push(PASSWORDS_IN_FILE.to_owned());
+        }
+        notes
+    }
+
+    /// Renews the gateway's certificate if that is due, and returns a note on the outcome.
+    pub(in crate::cli) fn renew_certificate(&mut self, config: Option<&Path>) -> Option<String> {
+        let rank = self.settings.get(gateway_ca::SETTING)?.rank();
+        let mut entry = options_of(&self.settings, gateway_ca::SETTING);
+        let chain = entry.get_mut(credential::CERTIFICATE.stored_name())?;
+
+        let note = match chain.as_str().and_then(|it| self.renewed(it, config)) {
+            Some(Ok(renewed)) => {
+                *chain = renewed.into();
+                Some("the gateway's certificate is renewed; clients need no change".to_owned())
+            }
+            Some(Err(error)) => Some(format!("cannot renew the gateway's certificate: {error}")),
+            None => None,
+        };
+
+        // This also wipes the copy of the private key.
+        self.settings.insert(gateway_ca::SETTING.to_owned(), setting(rank, entry));
+        note
+    }
+
+    /// Returns the successor of `chain`, unless none is due or the CA's key is nowhere to be read.
+    fn renewed(&self, chain: &str, config: Option<&Path>) -> Option<Result<String, PkiError>> {
+        let now = OffsetDateTime::now_utc();
+        if !gateway_ca::is_due(chain, now) {
+            return None;
+        }
+
+        let name = Path::new(gateway_ca::KEY_FILE);
+        let Some(saved) = self.files.get(gateway_ca::KEY_FILE) else {
+            return Some(gateway_ca::renew(chain, &config?.with_file_name(name), now));
+        };
+        let key = saved.content().ok()?;
+        Some(gateway_ca::renew_with(chain, std::str::from_utf8(&key).ok()?, name, now))
+    }
+
+    /// Makes ordinary targets of those that ran on a member's host, because the members are new.
+    /// Services may refer to such a target, so it is not removed.
+    fn detach_targets(&mut self) -> Vec<String> {
+        let (before, mut notes) = (self.settings.clone(), Vec::new());
+        for (name, stored) in before.with_prefix("target.") {
+            let mut entry = options_of(&before, name);
+            let Some(member) = entry.remove(target::MEMBER.stored_name()) else { continue };
+
+            self.settings.insert(name.clone(), setting(stored.rank(), entry));
+            let name = shown_name(name);
+            notes.push(format!("{name} ran on the previous member {member}, and is restored without the option member; docs/targets.md explains how to run it on a new member"));
+        }
+        notes
+    }
+}
+
+/// Describes problems in a generated configuration `text`. The operator has not seen its lines, so
+/// each description names the entry instead.
+pub(in crate::cli) fn describe<'a>(
+    text: &str,
+    problems: impl IntoIterator<Item = &'a Problem>,
+) -> Vec<String> {
+    let line_ends: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+    let line_of = |offset| line_ends.partition_point(|end| *end < offset) + 1;
+
+    let file = DeTable::parse(text).map(toml::Spanned::into_inner).unwrap_or_default();
+    let mut headers = BTreeMap::new();
+    for (section, content) in &file {
+        headers.insert(line_of(content.span().start), None);
+        for entry in content.get_ref().as_array().into_iter().flat_map(|it| it.iter()) {
+            let name = entry.get_ref().get("name").and_then(|it| it.get_ref().as_str());
+            let named = name.map(|name| (section.get_ref(), format!("{name:?}")));
+            headers.insert(line_of(entry.span().start), named);
+        }
+    }
+
+    let describe = |Problem { line, what, remedy, .. }: &Problem| {
+        let what = match headers.range(..=*line).next_back() {
+            Some((_, Some((list, name)))) if !what.contains(name) => {
+                format!("{list} {name}: {what}")
+            }
+            _ => what.clone(),
+        };
+        if remedy.is_empty() { what } else { format!("{what}; {remedy}") }
+    };
+    problems.into_iter().map(describe).collect()
+}
