@@ -187,10 +187,18 @@ impl Backup {
         let limit = if is_pipe { CONFIG_BYTES_MAX } else { BULK_BYTES_MAX };
         let bytes = match read_input(file, limit) {
             Err(fault) if is_pipe => return Err(fault),
+            Ok(bytes) if bytes.is_empty() => {
+                let what = escape(&format!("{}: the file is empty", file.display()));
+                return Err(Fault::of(
+                    FailureCode::FileInvalid,
+                    what,
+                    "check the command that wrote the file",
+                ));
+            }
             read => read.unwrap_or_default(),
         };
         let (text, _) = encoding::to_utf8(&bytes);
-        if text.trim_ascii_start().starts_with(b"{") {
+        if envelope::is_in(&text) {
             let passphrase = passphrase(passphrase_file)?;
             return Self::decode(&text, passphrase.as_deref().map(String::as_str)).map_err(|it| {
                 Fault::failure(escape(&format!("{}: {it}", file.display())), it.remedy())

@@ -76,6 +76,13 @@ impl From<serde_json::Error> for Error {
     }
 }
 
+/// Returns whether a file is meant as a backup, even if text such as a login banner precedes it.
+pub(super) fn is_in(bytes: &[u8]) -> bool {
+    let mut lines = bytes.split(|it| *it == b'\n').map(<[u8]>::trim_ascii_start);
+    bytes.trim_ascii_start().starts_with(b"{")
+        || lines.any(|it| it.starts_with(b"\"holdfast_backup\":"))
+}
+
 /// Returns the key, followed by the nonce.
 fn derive(
     passphrase: &str,

@@ -247,6 +247,9 @@ fn encrypted_backup_restores_the_gateway_on_a_machine_in_another_network() {
         0,
         &["revision 3, and was written at 20", env!("HOLDFAST_VERSION"), "notify"],
     );
+    new.expect("true | holdfast init --from -", 1, &["is empty"]);
+    let with_banner = "echo Welcome | cat - saved | holdfast init --from -";
+    new.expect(with_banner, 1, &["not a complete backup", "line 1"]);
     let restore = "holdfast init --from saved --passphrase-file -";
     new.expect("holdfast init --from saved", 1, &["is encrypted", "--passphrase-file"]);
     new.expect(&format!("echo open barley | {restore}"), 1, &["passphrase is wrong"]);

@@ -24,13 +24,14 @@ const FAULTS: &[&str] = &[
 ];
 
 /// Puts wrappers that set the clock ahead in front of the programs. The command `faketime` would
-/// leave the daemon running when the test kills it.
+/// leave the daemon running when the test kills it. A killed program leaves the library's files in
+/// `/dev/shm`, so that directory is the machine's own.
 const SET_CLOCK: &str = r#"
 library=$(faketime -m -f +0 printenv LD_PRELOAD)
 offset=$(printf %+d $(($(date -ud 2030-01-10 +%s) - $(date +%s))))
 for name in holdfast holdfastd; do
   clock="LD_PRELOAD='$library' FAKETIME=$offset FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_FORCE_MONOTONIC_FIX=0"
-  printf '#!/bin/sh\nexec env %s "%s" "$@"\n' "$clock" "$(command -v $name)" >wrapper
+  printf '#!/bin/sh\nmount -n --bind /run /dev/shm\nexec env %s "%s" "$@"\n' "$clock" "$(command -v $name)" >wrapper
   install wrapper bin/$name
 done"#;
 
