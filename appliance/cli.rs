@@ -29,7 +29,7 @@ mod backup;
 pub mod bootstrap;
 mod commands;
 mod completion;
-mod device_warnings;
+mod consent;
 mod help;
 pub mod host_setup;
 mod lists;

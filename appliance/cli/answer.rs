@@ -148,12 +148,18 @@ impl Fault {
             error["error"]["retryable"] = self.cause.retryable.into();
             error["error"]["outcome_unknown"] = self.cause.outcome_unknown.into();
         }
+        if let Some(plan) = &self.cause.plan {
+            error["error"]["plan"] = serde_json::json!(plan);
+        }
         format!("{error:#}")
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for warning in self.cause.plan.as_deref().into_iter().flat_map(super::consent::warnings) {
+            writeln!(f, "holdfast: {warning}")?;
+        }
         write!(f, "holdfast: {}", self.message)?;
         if self.next_action.is_empty() {
             return Ok(());

@@ -2,6 +2,7 @@
 //! and `user`.
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
+use crate::cli::consent::{self, ConsentOptions};
 use crate::cli::render::{duration, escape};
 use crate::cli::request::{DaemonClient, unexpected_response};
 use crate::common::plural::counted;
@@ -9,8 +10,9 @@ use crate::config::files::{self, SECRET_BYTES_MAX};
 use crate::config::shared;
 use clap::Args;
 use holdfast_api::{
-    ChangeSettings, Done, FailureCode, FindSettings, MovingPeers, RequestKind, ResponseKind,
-    Setting, SettingChangeKind, Settings, SettingsPlan, SettingsRequest, TunnelEffects,
+    ChangeSettings, CheckSettings, CheckedSettings, Done, FailureCode, FindSettings, MovingPeers,
+    RequestKind, ResponseKind, Setting, SettingChangeKind, Settings, SettingsPlan, SettingsRequest,
+    Severity, TunnelEffects,
 };
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;
@@ -41,6 +43,11 @@ pub(super) struct ChangeOptions {
     /// A comment to show with this change in `holdfast config log`.
     #[arg(long, value_name = "TEXT")]
     pub(super) note: Option<String>,
+    /// Show what the change would do, and change nothing.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    #[command(flatten)]
+    pub(super) consent: ConsentOptions,
 }
 
 /// Parses a duration such as `90`, `90s`, `5m` or `1h` into seconds.
@@ -326,33 +333,95 @@ pub(super) fn preview(socket: &Path, request: ChangeSettings) -> Result<Settings
     }
 }
 
-/// Applies a change to the cluster-wide configuration, and returns a description of its effects.
+/// Has the daemon check the running configuration, or find the connection of each local user.
+pub(super) fn check_running(socket: &Path, logins: bool) -> Result<CheckedSettings, Fault> {
+    match DaemonClient::connect_for_change(socket)?
+        .ask(RequestKind::CheckSettings(CheckSettings { logins }))
+    {
+        Ok(ResponseKind::CheckedSettings(checked)) => Ok(checked),
+        Ok(_) => Err(unexpected_response()),
+        Err(fault) if fault.exit == Exit::Usage => Err(unsupported("this check")),
+        Err(fault) => Err(fault),
+    }
+}
+
+/// Returns the error for a feature that a daemon of an earlier release lacks.
+pub(super) fn unsupported(feature: &str) -> Fault {
+    Fault::of(
+        FailureCode::ReleaseMismatch,
+        format_args!("nothing has changed: this release of holdfastd does not support {feature}"),
+        "upgrade and restart holdfastd on this member",
+    )
+}
+
+/// Applies or previews a change of the cluster-wide configuration, and describes its effects.
 pub(super) fn change(
     socket: &Path,
     request: ChangeSettings,
     trial: &ChangeOptions,
     note: &str,
 ) -> Outcome {
-    let plan = preview(socket, request.clone())?;
+    let mut request = ChangeSettings {
+        note: trial.note.clone().unwrap_or_else(|| note.to_owned()),
+        confirm_within_s: trial.confirm_within.unwrap_or(0),
+        consent: Some(trial.consent.to_api()),
+        plan: true,
+        applies_plan: !trial.dry_run,
+        ..request
+    };
+    request.intent.get_or_insert_default().is_edit = !request.whole && request.back_to.is_none();
+
+    let kind = RequestKind::ChangeSettings(request.clone());
+    let plan = match DaemonClient::connect_for_change(socket)?.ask(kind)? {
+        ResponseKind::Done(done) => return report_change(socket, &done, trial),
+        ResponseKind::SettingsPlan(plan) => plan,
+        _ => return Err(unexpected_response()),
+    };
     if request.if_revision.is_some() && plan.base_revision.is_none() {
-        return Err(Fault::of(
-            FailureCode::ReleaseMismatch,
-            "nothing has changed: this release of holdfastd does not support --if-revision",
-            "upgrade and restart holdfastd on this member",
-        ));
+        return Err(unsupported("--if-revision"));
     }
-    let changed = !plan.changes.is_empty();
-    let mut text = format_plan(&plan);
-    let (mut revision, mut outcome) = (plan.revision, String::new());
+    if trial.consent.strict && !plan.is_judged {
+        return Err(unsupported("strict changes"));
+    }
+    if trial.dry_run {
+        return report_dry_run(&plan, &trial.consent);
+    }
+
+    // A daemon of an earlier release has only previewed the change.
+    let done = match plan.changes.is_empty() {
+        true => Done { operation: plan.revision, ..Done::default() },
+        false => send_change(
+            socket,
+            RequestKind::ChangeSettings(ChangeSettings { plan: false, ..request }),
+        )?,
+    };
+    report_change(socket, &Done { plan: Some(Box::new(plan)), ..done }, trial)
+}
+
+/// Describes a plan that was not carried out. The exit code is the one that the change would have.
+pub(super) fn report_dry_run(plan: &SettingsPlan, options: &ConsentOptions) -> Outcome {
+    let given = options.to_api();
+    let (exit, outcome) = match plan.findings.iter().any(|it| given.refuses(it)) {
+        true => (
+            Exit::Failure,
+            "Dry run: the change would be refused, unless --accept names its hazards.",
+        ),
+        false => (Exit::Ok, "Dry run: nothing was changed."),
+    };
+
+    let value = json!({ "changed": false, "dry_run": true, "revision": plan.revision, "plan": plan, "outcome": outcome });
+    let answer = Answer::new(format!("{}\n{outcome}", format_plan(plan)), &value)?;
+    Ok(Answer { notes: consent::warnings(plan), exit, ..answer })
+}
+
+fn report_change(socket: &Path, done: &Done, trial: &ChangeOptions) -> Outcome {
+    let plan = done.plan.as_deref().ok_or_else(unexpected_response)?;
+    let (changed, revision) = (!plan.changes.is_empty(), done.operation);
+
+    let mut text = format_plan(plan);
     if changed {
-        let within_s = trial.confirm_within.unwrap_or(0);
-        let note = trial.note.clone().unwrap_or_else(|| note.to_owned());
-        let request = ChangeSettings { note, confirm_within_s: within_s, ..request };
-        let done = send_change(socket, RequestKind::ChangeSettings(request))?;
-        revision = done.operation;
         let _infallible = write!(text, "\n{}", escape(&done.text));
-        outcome = done.text;
-        if within_s > 0 {
+        if let Some(within_s) = trial.confirm_within {
             let within = duration(u64::from(within_s) * 1_000);
             let _infallible = write!(
                 text,
@@ -366,9 +435,11 @@ pub(super) fn change(
             "\nRevision {revision} is still on trial and will be rolled back automatically; this command has neither confirmed it nor extended its deadline. Run `holdfast config confirm` to keep it."
         );
     }
+
+    let outcome = if changed { done.text.as_str() } else { "" };
     let value =
         json!({ "changed": changed, "revision": revision, "plan": plan, "outcome": outcome });
-    Answer::new(text, &value)
+    Ok(Answer { notes: trial.consent.notes_after(done), ..Answer::new(text, &value)? })
 }
 
 /// Formats the preview of a configuration change, with one line per changed setting and per
@@ -399,6 +470,16 @@ pub(super) fn format_plan(plan: &SettingsPlan) -> String {
         };
         let _infallible =
             writeln!(text, "{sign} {}: {when}", escape(&shared::shown_name(&change.name)));
+    }
+    if let [login] = &plan.logins[..] {
+        let gets = match login.connections.join(" or ") {
+            none if none.is_empty() => "no connection".to_owned(),
+            names => format!("connection {names}"),
+        };
+        let _infallible = writeln!(text, "  user {} gets {}", escape(&login.user), escape(&gets));
+    }
+    for note in plan.findings.iter().filter(|it| it.severity == Severity::Note as i32) {
+        let _infallible = writeln!(text, "  {}", consent::describe(note));
     }
     for MovingPeers { from, to, ike_sas, identities } in &plan.moves {
         let (peers, from, to) = (counted(ike_sas, "peer"), escape(from), escape(to));

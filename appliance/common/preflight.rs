@@ -129,7 +129,12 @@ impl<'t> Preflight<'t> {
     fn fault(&self, [section, option]: Place, what: impl Into<String>, remedy: &str) {
         let section = config::spellings("", section).find_map(|name| self.table.get(name));
         let value = section.and_then(|section| section.get_ref().get(option)).or(section);
-        self.problems.fault(value.map_or(0, |value| value.span().start), what, remedy);
+        self.problems.fault(
+            config::Check::MachineUnfit,
+            value.map_or(0, |value| value.span().start),
+            what,
+            remedy,
+        );
     }
 
     /// Records that this machine lacks a resource that an option names. That is an error only on
@@ -197,7 +202,7 @@ impl<'t> Preflight<'t> {
         };
         for error in errors {
             let what = format!("the cluster cannot replicate this configuration: {}", error.what);
-            self.problems.fault(0, what, error.remedy);
+            self.problems.fault(config::Check::TooLarge, 0, what, error.remedy);
         }
     }
 
@@ -272,7 +277,7 @@ impl<'t> Preflight<'t> {
             self.cpus(["shard", "cpus"], &entry.cpus, workers);
         }
         if let Some(what) = cpu::fault().filter(|_| self.is_intended_host) {
-            self.problems.fault(0, what, cpu::REMEDY);
+            self.problems.fault(config::Check::MachineUnfit, 0, what, cpu::REMEDY);
         }
         if let Some(level) = traffic.dpdk.aead.filter(|level| !level.is_available()) {
             let what = format!(

@@ -37,6 +37,7 @@ mod reload;
 mod reporting;
 mod requests;
 mod resources;
+mod reviews;
 mod services;
 mod settings;
 mod stopwatch;
@@ -246,6 +247,7 @@ pub struct Controller {
     restart_cause: Option<ControllerError>,
     rollback: RollbackDetector,
     file_edits: FileEdits,
+    reviews: reviews::Reviews,
     changes: ChangeQueue<Arc<QueuedChange>>,
     certificates: CertificateReader,
     commits: CommitLatency,
@@ -301,6 +303,7 @@ impl Controller {
             rollback: RollbackDetector::default(),
             file_edits: FileEdits::default(),
             changes: ChangeQueue::new(),
+            reviews: reviews::Reviews::default(),
             certificates: CertificateReader::new(parts.transport.credentials().clone()),
             commits: CommitLatency::default(),
             api: tokens::ApiWatch::default(),
@@ -391,6 +394,7 @@ impl Controller {
             self.handle_inputs()?;
             self.handle_timeouts(was_due)?;
             self.advance_changes();
+            self.advance_reviews()?;
             self.advance_relay();
             self.parts.records.write_audit(|| self.parts.server.audit.poll());
             stopwatch.stop(LONG_TURN_TICKS * tick_ns);

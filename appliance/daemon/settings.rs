@@ -20,6 +20,8 @@
 mod api_certificate;
 mod applied_file;
 pub(super) mod new_shard;
+mod review;
+mod running;
 #[cfg(test)]
 mod tests;
 mod token_change;
@@ -28,12 +30,13 @@ mod translator;
 use crate::common::log;
 use crate::common::pki::Credentials;
 use crate::config::shared::{Document, Reader, changed_peers, needs_restart, shown_name, text_of};
-use crate::config::{Config, ConfigError, Problem, Topic, Warning};
+use crate::config::{Check, Config, ConfigError, Problem, Warning};
 use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::start::{open_store, shared_config};
 pub use api_certificate::CertificateOrder;
 use applied_file::AppliedFile;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
+use holdfast_api::{CheckSettings, Finding};
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::SecretBytes;
 use holdfast_member::{
@@ -42,12 +45,14 @@ use holdfast_member::{
 use holdfast_options::daemon::connection;
 use holdfast_options::stored;
 use holdfast_pki::Credential;
+pub use review::Review;
+pub use running::RunningCheck;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
-pub use translator::{ChangeBody, Job, QueuedChange, SecretRedactor, Translated};
+pub use translator::{ChangeBody, Job, QueuedChange, SecretRedactor, Submission, Translated};
 
 /// The number of tasks that may wait for the thread that parses the configuration: one for each dry
 /// run of a change that can be pending, and as many again for real changes and file reads.
@@ -82,6 +87,8 @@ pub enum Task {
     PrepareRollback(Arc<Settings>),
     /// Find the edits in the member's configuration file since it was last applied.
     FindFileEdits(Removals),
+    /// Find the edits that a reload would apply, for the dry run with this request ID.
+    PreviewFile(u64),
     /// A notice that the cluster has applied the edits found in this version of the member's
     /// configuration file.
     FileApplied(Version),
@@ -108,9 +115,22 @@ pub enum TaskResult {
     /// used.
     File(Result<Findings, String>),
     /// The problems found in the active configuration, for `status`.
-    Faults(Vec<Problem>),
+    Faults(Faults),
+    /// The edits that a reload would apply, for the dry run with this request ID.
+    FilePreview(u64, Result<Findings, String>),
+    /// The findings that the change with this request ID adds. They precede its [`Self::Read`].
+    Added(u64, Vec<Finding>),
     /// The EAP-TLS connections and the certificates of the active configuration.
     Tls(Vec<Connection>, Vec<Arc<Credential>>),
+}
+
+/// The findings about the active configuration that `holdfast status` reports.
+#[derive(Debug, Default)]
+pub struct Faults {
+    /// The faults, which degrade the status.
+    pub problems: Vec<Problem>,
+    /// The description of the first overlap between two partners' networks.
+    pub contested: Option<String>,
 }
 
 /// The operator's edits that were found in a cluster member's valid configuration file.
@@ -146,6 +166,8 @@ pub struct Version {
 /// The controller's handle to the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub struct SettingsReader {
+    /// The parser, or `None` on a witness.
+    reader: Option<Arc<Mutex<Reader>>>,
     tasks: Sender<Task>,
     results: Receiver<TaskResult>,
     /// The error results of configuration tasks that did not fit into the parser thread's queue.
@@ -223,13 +245,27 @@ impl SettingsReader {
             wake();
         };
         let (parser, file) = startup.split();
+        let reader = (!parser.started.is_witness()).then(|| Arc::clone(&parser.reader));
         let (file_tasks, file_received) = bounded(TASKS_MAX);
         let send_findings = send.clone();
         let thread = Builder::new().name("holdfast-file".into());
         thread.spawn(move || file.work(&file_received, &send_findings))?;
         let thread = Builder::new().name("holdfast-settings".into());
         thread.spawn(move || parser.work(&received, &file_tasks, &send))?;
-        Ok(Self { tasks, results, overruns: VecDeque::new(), prepared_rollback: 0, translator })
+        Ok(Self {
+            reader,
+            tasks,
+            results,
+            overruns: VecDeque::new(),
+            prepared_rollback: 0,
+            translator,
+        })
+    }
+
+    /// Returns the job that checks the running configuration.
+    #[must_use]
+    pub fn check(&self, request: CheckSettings, settings: Arc<Settings>) -> Job {
+        Job::Check(RunningCheck { request, settings, reader: self.reader.clone() })
     }
 
     /// Queues a task for the thread that parses and validates the configuration. Never blocks.
@@ -238,6 +274,7 @@ impl SettingsReader {
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
         self.overruns.extend(match task {
             Task::Read(purpose, ..) => Some(TaskResult::Read(purpose, Err(why))),
+            Task::PreviewFile(id) => Some(TaskResult::FilePreview(id, Err(why))),
             Task::FindFileEdits(_) => Some(TaskResult::File(Err(why))),
             // The next read of the file finds that its edits are in force, and records that then.
             Task::FileApplied(_) => None,
@@ -301,6 +338,7 @@ struct FileWatcher {
 enum FileTask {
     Follow(SettingMap),
     FindEdits(Removals),
+    Preview(u64),
     Applied(Version),
 }
 
@@ -329,8 +367,11 @@ fn lock(reader: &Mutex<Reader>) -> MutexGuard<'_, Reader> {
 
 impl Parser {
     fn work(mut self, tasks: &Receiver<Task>, file: &Sender<FileTask>, send: &impl Fn(TaskResult)) {
-        let found = faults(&self.started.warnings);
-        send(TaskResult::Faults(self.unshared.take().into_iter().chain(found).collect()));
+        let mut found = faults(&self.started.warnings);
+        found.problems.splice(..0, self.unshared.take());
+        send(TaskResult::Faults(found));
+        // The latest revision that this member could parse, even if parts of it wait for a restart.
+        let mut active = (self.started_settings.clone(), Arc::clone(&self.started));
         let mut used = Used { config: Arc::clone(&self.started), digests: None };
         // The digests of the revision at the start spare the first change from computing them all.
         if let Some((settings, traffic)) = self.in_force.take().zip(self.started.traffic.as_ref()) {
@@ -349,6 +390,10 @@ impl Parser {
                     pass_on(FileTask::FindEdits(allowed));
                     continue;
                 }
+                Task::PreviewFile(id) => {
+                    pass_on(FileTask::Preview(id));
+                    continue;
+                }
                 Task::FileApplied(version) => {
                     pass_on(FileTask::Applied(version));
                     continue;
@@ -362,6 +407,16 @@ impl Parser {
                 ReadingPurpose::InForce(_) => Ok(new),
                 _ => new_misfit(&used.config, &new).map_or(Ok(new), Err),
             });
+            match (purpose, &config) {
+                (ReadingPurpose::Plan { operator }, Ok(new)) => {
+                    let added = review::added((&active.0, &active.1), (&settings, new));
+                    send(TaskResult::Added(operator, added));
+                }
+                (ReadingPurpose::InForce(_), Ok(new)) => {
+                    active = (settings.clone(), Arc::clone(new))
+                }
+                _ => {}
+            }
             let mut outcome =
                 read(&self, &used.config, &settings, config).and_then(|(config, later)| {
                     let traffic = config.traffic.as_ref().ok_or(WITNESS)?;
@@ -420,6 +475,34 @@ impl Parser {
 }
 
 impl FileWatcher {
+    fn load(&self) -> Result<(Config, Document), String> {
+        let load = Config::load_shard(&self.path, self.started.shard)
+            .and_then(|config| Ok((config, Document::load(&self.path)?)));
+        load.map_err(|error| in_one_line(error.to_string().lines()))
+    }
+
+    /// Finds the file's edits, and records what a restart and the next reload need to know of it.
+    fn follow_edits(
+        &self,
+        applied: &mut AppliedFile,
+        allowed: &Removals,
+    ) -> Result<Findings, String> {
+        let file = self.load()?;
+        note(Document::save_own_sections(&self.path, &self.started.member.data_dir));
+        let at_next_start = lock(&self.reader).follow(&file.1);
+        // The file of a witness has no shared sections, which is not a request to remove them.
+        if self.started.is_witness() || file.0.is_witness() {
+            return Ok(Findings { at_next_start, ..Findings::default() });
+        }
+
+        let findings = find_file_edits(self, &file, applied, allowed)?;
+        if findings.edits.is_empty() {
+            let Version { settings, held } = &findings.version;
+            note(applied.mark_applied(settings, self.in_force.as_ref(), held));
+        }
+        Ok(Findings { at_next_start, ..findings })
+    }
+
     fn work(mut self, tasks: &Receiver<FileTask>, send: &impl Fn(TaskResult)) {
         let mut applied = AppliedFile::load(&self.started.member.data_dir, self.seed);
         for task in tasks {
@@ -432,7 +515,13 @@ impl FileWatcher {
                     self.in_force = Some(settings);
                 }
                 FileTask::FindEdits(allowed) => {
-                    send(TaskResult::File(find_file_edits(&self, &mut applied, &allowed)));
+                    send(TaskResult::File(self.follow_edits(&mut applied, &allowed)));
+                }
+                FileTask::Preview(id) => {
+                    let findings = self
+                        .load()
+                        .and_then(|file| find_file_edits(&self, &file, &applied, &Removals::All));
+                    send(TaskResult::FilePreview(id, findings));
                 }
                 FileTask::Applied(Version { settings, held }) => {
                     note(applied.mark_applied(&settings, self.in_force.as_ref(), &held));
@@ -444,31 +533,25 @@ impl FileWatcher {
 
 /// Returns an address outside the machine's network that a change would bring in.
 fn new_misfit(used: &Config, new: &Config) -> Option<String> {
-    let all = new.warnings.iter().filter(|it| it.topic == Some(Topic::MachineNetwork));
+    let all = new.warnings.iter().filter(|it| it.code == Check::MachineNetwork);
     all.map(|it| &it.problem.what)
         .find(|what| used.warnings.iter().all(|it| it.problem.what != **what))
         .cloned()
 }
 
 /// Returns the configuration problems that `holdfast status` reports.
-fn faults(findings: &[Warning]) -> Vec<Problem> {
-    findings.iter().filter(|it| it.is_in_status).map(|it| it.problem.clone()).collect()
+fn faults(findings: &[Warning]) -> Faults {
+    let problems = findings.iter().filter(|it| it.is_in_status).map(|it| it.problem.clone());
+    let contested = findings.iter().find(|it| it.code == Check::NetworkContested);
+    Faults { problems: problems.collect(), contested: contested.map(|it| it.problem.what.clone()) }
 }
 
 fn find_file_edits(
     startup: &FileWatcher,
-    applied: &mut AppliedFile,
+    (config, document): &(Config, Document),
+    applied: &AppliedFile,
     allowed: &Removals,
 ) -> Result<Findings, String> {
-    let load = Config::load_shard(&startup.path, startup.started.shard)
-        .and_then(|config| Ok((config, Document::load(&startup.path)?)));
-    let (config, document) = load.map_err(|error| in_one_line(error.to_string().lines()))?;
-    note(Document::save_own_sections(&startup.path, &startup.started.member.data_dir));
-    let at_next_start = lock(&startup.reader).follow(&document);
-    // The file of a witness has no shared sections, which is not a request to remove them.
-    if startup.started.is_witness() || config.is_witness() {
-        return Ok(Findings { at_next_start, ..Findings::default() });
-    }
     let (file, in_force) = (document.settings(), startup.in_force.as_ref());
     let (removals, held) =
         applied.removals(file, in_force).into_iter().partition(|name| match allowed {
@@ -486,9 +569,7 @@ fn find_file_edits(
     // New list entries are appended in the order of the edits.
     edits.sort_by_cached_key(|(name, _)| file.get(name).map(Setting::rank));
     let order_warning = in_force.and_then(|in_force| order_warning(file, in_force, &edits));
-    if edits.is_empty() {
-        note(applied.mark_applied(file, in_force, &held));
-    }
+
     let version = Version { settings: file.clone(), held };
     let held = &version.held;
     let held = (!held.is_empty()).then(|| in_one_line(held.iter().map(String::as_str)));
@@ -497,7 +578,15 @@ fn find_file_edits(
             .traffic
             .as_ref()
             .is_some_and(|it| it.outside.address == Some(it.addresses.common));
-    Ok(Findings { edits, removals, held, version, at_next_start, order_warning, ends_floating })
+    Ok(Findings {
+        edits,
+        removals,
+        held,
+        version,
+        at_next_start: Vec::new(),
+        order_warning,
+        ends_floating,
+    })
 }
 
 /// Returns a warning if, after `edits`, two connections with `groups` are not in the file's order.

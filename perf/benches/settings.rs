@@ -5,6 +5,9 @@
 //! [--members N]`. `--mapped` gives that many connections a `map_remote` prefix. The members do
 //! their work at the same time, so use `--members 1` on a machine with fewer than four cores.
 //!
+//! `--baseline DIRECTORY` compares the large configuration with the programs of another commit,
+//! instead of with a small configuration.
+//!
 //! Real daemons run on loopback addresses with ports that carry no traffic, so the benchmark
 //! needs no privileges. A change lasts from the start of the `holdfast` command until all
 //! members use the new revision.
@@ -15,7 +18,7 @@
 use holdfast_api::{Client, FindSettings, RequestKind, ResponseKind};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -35,15 +38,17 @@ const BUSY: &str = "the controller was busy for ";
 const LOGGED_MS: f64 = 0.2;
 
 struct Cluster {
+    programs: PathBuf,
     directory: tempfile::TempDir,
     daemons: Vec<Child>,
     revision: u64,
 }
 
 impl Cluster {
-    fn start(connections: u32, users: u32) -> Self {
+    fn start(programs: &Path, connections: u32, users: u32) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut cluster = Self { directory, daemons: Vec::new(), revision: 1 };
+        let mut cluster =
+            Self { programs: programs.to_owned(), directory, daemons: Vec::new(), revision: 1 };
         holdfast::common::pki::init(&cluster.path("pki"), "bench", &members())
             .expect("certificates");
         for member in members() {
@@ -52,7 +57,7 @@ impl Cluster {
             fs::write(&file, text).expect("a file");
             fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("a private file");
             let log = fs::File::create(cluster.path(&format!("log-{member}"))).expect("a log");
-            let mut daemon = Command::new(env!("CARGO_BIN_EXE_holdfastd"));
+            let mut daemon = Command::new(programs.join("holdfastd"));
             daemon.arg("--config").arg(file).stdin(Stdio::null()).stdout(Stdio::null());
             cluster.daemons.push(daemon.stderr(log).spawn().expect("a daemon"));
         }
@@ -92,7 +97,7 @@ impl Cluster {
         std::thread::sleep(PAUSE);
         let logged: Vec<usize> = self.logs().iter().map(String::len).collect();
         let start = Instant::now();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+        let mut command = Command::new(self.programs.join("holdfast"));
         command.current_dir(self.path("")).arg("--socket").arg(format!("socket-{member}"));
         let output = command.args(arguments.split(' ')).output().expect("the command runs");
         assert!(output.status.success(), "{arguments}: {output:?}");
@@ -148,8 +153,8 @@ fn configuration(member: u64, connections: u32, users: u32) -> String {
 /// Returns the median time to add a user to the configuration and the longest controller loop
 /// iteration meanwhile, then the same two values for adding a connection. The commands go to each
 /// member in turn.
-fn measure(connections: u32, users: u32) -> Vec<f64> {
-    let mut cluster = Cluster::start(connections, users);
+fn measure(programs: &Path, connections: u32, users: u32) -> Vec<f64> {
+    let mut cluster = Cluster::start(programs, connections, users);
     let commands: [fn(usize) -> String; 2] = [
         |n| format!("user add new{n} --password-file secret"),
         |n| {
@@ -176,17 +181,27 @@ fn members() -> Vec<u64> {
     (1..=option("--members", 3).into()).collect()
 }
 
+fn argument(name: &str) -> Option<String> {
+    std::env::args().skip_while(|argument| argument != name).nth(1)
+}
+
 fn option(name: &str, default: u32) -> u32 {
-    let value = std::env::args().skip_while(|argument| argument != name).nth(1);
-    value.map_or(default, |value| value.parse().expect("a number"))
+    argument(name).map_or(default, |value| value.parse().expect("a number"))
 }
 
 fn main() {
     let (connections, users) = (option("--connections", 10_000), option("--users", 50_000));
-    let (small, large) = (measure(10, 50), measure(connections, users));
-    println!(
-        "| ms | 10 connections, 50 users | {connections} connections, {users} users | ratio |"
-    );
+    let own = Path::new(env!("CARGO_BIN_EXE_holdfast")).with_file_name("");
+    let (title, base) = match argument("--baseline") {
+        Some(directory) => {
+            let programs = fs::canonicalize(directory).expect("the baseline's directory");
+            ("baseline", measure(&programs, connections, users))
+        }
+        None => ("10 connections, 50 users", measure(&own, 10, 50)),
+    };
+    let large = measure(&own, connections, users);
+
+    println!("| ms | {title} | {connections} connections, {users} users | ratio |");
     println!("|---|---|---|---|");
     let names = [
         "user add, end to end (median)",
@@ -194,7 +209,7 @@ fn main() {
         "connection add, end to end (median)",
         "connection add, longest turn of a controller",
     ];
-    for (name, (small, large)) in names.into_iter().zip(small.into_iter().zip(large)) {
-        println!("| {name} | {small:.1} | {large:.1} | {:.1} |", large / small);
+    for (name, (base, large)) in names.into_iter().zip(base.into_iter().zip(large)) {
+        println!("| {name} | {base:.1} | {large:.1} | {:.1} |", large / base);
     }
 }

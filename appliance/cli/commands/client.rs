@@ -6,7 +6,6 @@ use crate::cli::settings::{as_map, fetch, read_secret};
 use crate::common::pki::{write_private, write_public};
 use crate::common::programs::examples;
 use crate::config::Config;
-use crate::config::Topic;
 use crate::config::shared::{Document, config_of};
 use crate::convert::profiles::{
     Client, ClientSettings, Profile, ProfileOptions, Unusable, profile,
@@ -96,7 +95,11 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Outcome {
         on_demand: arguments.on_demand.then_some(arguments.trusted_wifi),
         user_certificate: bundle.map(|bytes| bytes.as_slice().into()),
     };
-    let written = generate(&settings, &name, client, &options)?;
+    let mut written = generate(&settings, &name, client, &options)?;
+    let has_users = config.is_none() && settings.count_prefix("user.") > 0;
+    if let Some(user) = options.user.as_deref().filter(|_| has_users) {
+        written.remarks.extend(super::user::other_connection(socket, user, &name));
+    }
     let kind = client.to_possible_value();
     let mut value = json!({
         "client": kind.as_ref().map(|kind| kind.get_name()),
@@ -159,10 +162,11 @@ pub(super) fn generate(
 /// Returns the faults that `config check` finds in a connection, for example that no peer can match
 /// it.
 fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
-    let topic = Some(Topic::Connection(name.to_owned()));
     let findings = config_of(settings).map(|config| config.warnings).unwrap_or_default();
-    let faults =
-        findings.into_iter().filter(|it| it.is_in_status && it.topic == topic).map(|it| it.problem);
+    let faults = findings
+        .into_iter()
+        .filter(|it| it.is_in_status && it.connection.as_deref() == Some(name))
+        .map(|it| it.problem);
     faults.map(|fault| format!("{}; {}", fault.what, fault.remedy)).collect()
 }
 

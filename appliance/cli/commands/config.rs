@@ -1,7 +1,6 @@
 //! `holdfast config`: checks, shows, compares and changes the cluster-wide configuration.
 
 mod check;
-mod crls;
 mod import;
 mod outdated;
 mod reload;
@@ -10,7 +9,7 @@ pub(super) use reload::unit_socket;
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::backup::Backup;
-use crate::cli::device_warnings;
+use crate::cli::consent;
 use crate::cli::render::{Column, Table, Width, dash, duration, escape, rfc3339};
 use crate::cli::settings::{
     ChangeOptions, as_map, change, fetch, fetch_any, find, format_plan, preview, send_change,
@@ -32,14 +31,14 @@ use zeroize::Zeroizing;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ConfigCommand {
-    /// Check a configuration file and report each problem with its line number.
+    /// Check the running configuration, or a file, and report each problem.
     ///
-    /// The command needs no running daemon and changes nothing. The exit code is 1 if the file has
-    /// an error, and 0 if it has only warnings.
-    #[command(after_help = examples!["holdfast config check /etc/holdfast/holdfast.toml"])]
+    /// The command changes nothing, and needs no running daemon to check a file. The exit code is 1 if
+    /// there is an error or a fault, and 0 if there are only warnings.
+    #[command(after_help = examples!["holdfast config check", "holdfast config check /etc/holdfast/holdfast.toml"])]
     Check {
-        /// The configuration file to check.
-        file: PathBuf,
+        /// A member's configuration file, or the output of `holdfast config show`.
+        file: Option<PathBuf>,
     },
     /// Print the cluster-wide configuration as TOML.
     ///
@@ -77,7 +76,7 @@ pub(super) enum ConfigCommand {
     /// The effect is the same as that of SIGHUP, but the command waits for the result. Edits to
     /// cluster-wide sections apply to all members.
     #[command(after_help = examples!["holdfast config reload"])]
-    Reload,
+    Reload(reload::ReloadArguments),
     /// Confirm a change that was made with --confirm-within, so that it is not rolled back.
     #[command(after_help = examples!["holdfast config confirm"])]
     Confirm,
@@ -167,7 +166,8 @@ pub(super) struct ApplyArguments {
 pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outcome {
     let socket = &shards.first();
     match command {
-        ConfigCommand::Check { file } => check::run(&file),
+        ConfigCommand::Check { file: Some(file) } => check::run(&file),
+        ConfigCommand::Check { file: None } => check::running(socket),
         ConfigCommand::Import(arguments) => import::run(&arguments),
         ConfigCommand::Show { new_names } => show(socket, new_names || width != Width::Any),
         ConfigCommand::Log => log(socket, width),
@@ -177,13 +177,13 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
             let request = for_all(shards, &desired);
             shards.each(|_, socket| {
                 let plan = preview(socket, request.clone())?;
-                let notes = [kept.clone(), warnings_for(socket, &desired)].concat();
+                let notes = [kept.clone(), consent::warnings(&plan)].concat();
                 let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
                 Ok(Answer { notes, exit, ..Answer::new(format_plan(&plan), &plan)? })
             })
         }
         ConfigCommand::Apply(arguments) => apply(shards, &arguments),
-        ConfigCommand::Reload => reload::run(socket),
+        ConfigCommand::Reload(arguments) => reload::run(socket, &arguments),
         ConfigCommand::Confirm => {
             let done = send_change(socket, RequestKind::ConfirmSettings(ConfirmSettings {}))?;
             Answer::new(escape(&done.text), &done)
@@ -192,10 +192,6 @@ pub(super) fn run(shards: &Shards, command: ConfigCommand, width: Width) -> Outc
             roll_back(shards, revision, force, &trial)
         }
     }
-}
-
-fn warnings_for(socket: &Path, desired: &SettingMap) -> Vec<String> {
-    [crls::warnings_for(socket, desired), device_warnings::for_applying(socket, desired)].concat()
 }
 
 /// Builds a request that gives every shard the `desired` configuration, with the same secrets.
@@ -215,9 +211,10 @@ fn apply(shards: &Shards, arguments: &ApplyArguments) -> Outcome {
         outdated::refuse_own_file(&shards.first(), &arguments.desired.file, &request)?;
     }
     let apply = |socket: &Path, if_revision| {
-        let notes = [kept.clone(), warnings_for(socket, &desired)].concat();
         let request = ChangeSettings { if_revision, ..request.clone() };
-        Ok(Answer { notes, ..change(socket, request, &arguments.trial, "apply")? })
+        let mut answer = change(socket, request, &arguments.trial, "apply")?;
+        answer.notes.extend_from_slice(&kept);
+        Ok(answer)
     };
     // Each shard numbers its revisions itself, so the first shard decides for all. If that shard
     // already has the file, the command is being repeated for the others.
@@ -270,13 +267,11 @@ fn roll_back(
         }
         let credentials =
             if force { None } else { outdated::credentials_since(socket, &before, revision)? };
-        let answer = change(socket, request, &trial, &note)?;
-        let mut notes = crls::warnings_since(socket, &as_map(&before));
+        let mut answer = change(socket, request, &trial, &note)?;
         if let Some(credentials) = credentials {
-            notes.extend(outdated::reinstall(socket, &credentials, &trial)?);
+            answer.notes.extend(outdated::reinstall(socket, &credentials, &trial)?);
         }
-        notes.extend(device_warnings::since(socket, &as_map(&before)));
-        first = Some(Answer { notes, ..answer });
+        first = Some(answer);
     }
     let copy = |to: &Path| change(to, whole(&as_map(&fetch(socket, true)?)), trial, &note);
     shards.each(|_, to| first.take().map_or_else(|| copy(to), Ok))

@@ -4,7 +4,6 @@ mod access;
 mod key;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
-use crate::cli::device_warnings;
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{Column, Table, Width, duration, escape, wrap_indented};
 use crate::cli::request::{DaemonClient, call, unexpected_response};
@@ -131,9 +130,7 @@ pub(super) fn run(shards: &Shards, command: ConnectionCommand, screen: &mut Scre
                 entry.insert("remote_id".to_owned(), id.clone().into());
             }
             set_others("connection", &mut entry, &arguments.others)?;
-            let has_devices = entry.contains_key("pool");
-            let add = || put(socket, read, "connection", &arguments.name, entry, &arguments.trial);
-            if has_devices { device_warnings::around(socket, add) } else { add() }
+            put(socket, read, "connection", &arguments.name, entry, &arguments.trial)
         }
     }
 }

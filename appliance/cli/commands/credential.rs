@@ -6,7 +6,6 @@ use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::backup::Backup;
 use crate::cli::bootstrap::{CERTIFICATE_FILE, PRIVATE_KEY_FILE};
 use crate::cli::commands::CONFIG_DEFAULT;
-use crate::cli::device_warnings;
 use crate::cli::render::escape;
 use crate::cli::request::cluster_status;
 use crate::cli::settings::{
@@ -123,7 +122,7 @@ fn replace(socket: &Path, arguments: &ReplaceArguments) -> Outcome {
     }
     let passphrase_file = arguments.passphrase_file.as_deref();
     let new = entry(name, &arguments.certificate_file, &arguments.key_file, passphrase_file)?;
-    device_warnings::around(socket, || put(socket, settings.revision, LIST, name, new, trial))
+    put(socket, settings.revision, LIST, name, new, trial)
 }
 
 /// Returns a `[[credential]]` with the content of these files. It is built as from a member's file,

@@ -5,7 +5,7 @@ use crate::cli::host_setup::network::HostNetwork;
 use crate::cli::host_setup::{self, Finding, Verdict, finding, passed, sharing};
 use crate::cli::render::escape_lines;
 use crate::cli::request::{self, call};
-use crate::cli::settings::{as_map, fetch};
+use crate::cli::settings::{as_map, check_running, fetch};
 use crate::cli::shards::configuration::differences;
 use crate::cli::shards::{Shards, configs, daemon_unit, grouped};
 use crate::common::{clock, cpu, systemctl};
@@ -44,6 +44,7 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
     } else {
         findings.extend(of_shards.map(|(_, finding)| finding));
     }
+    findings.extend(of_running_configuration(&shards.first(), &findings));
     match configs.first() {
         Some(it) if sharing::applies_to(it) => findings.extend(of_shared_interface(base, file, it)),
         other => findings.extend(other.and_then(|it| of_cluster_port(base, it))),
@@ -79,6 +80,28 @@ pub(super) fn run(base: &Path, shards: &Shards, selected: Option<u8>, file: &Pat
     let answer = Answer::new(escape_lines(&text), &value)?;
     let is_well = findings.iter().all(|it| it.verdict != Verdict::Fault);
     Ok(answer.degraded_unless(is_well))
+}
+
+/// Returns the findings of `holdfast config check` that are not among the `known` ones. A daemon that
+/// does not answer is reported by [`of_member`].
+fn of_running_configuration(socket: &Path, known: &[Finding]) -> Vec<Finding> {
+    const CHECK: &str = "running configuration";
+    let Ok(checked) = request::status(socket).and_then(|_| check_running(socket, false)) else {
+        return Vec::new();
+    };
+    if checked.findings.is_empty() {
+        return vec![passed(CHECK, format!("revision {} is sound", checked.revision))];
+    }
+
+    let new = checked
+        .findings
+        .iter()
+        .filter(|it| !known.iter().any(|other| other.what.contains(&it.what)));
+    new.map(|it| {
+        let verdict = if it.is_hazard() { Verdict::Fault } else { Verdict::Advice };
+        finding(CHECK, verdict, &it.what, &it.remedy)
+    })
+    .collect()
 }
 
 /// Checks for conflicts with the kernel. The file of a joined member lacks the connections and

@@ -26,7 +26,7 @@ use crate::cli::settings::{find, seconds};
 use crate::common::joining::machine::{directory, has_data};
 use crate::common::pki::gateway_ca::{self, CERTIFICATE_DAYS, GatewayCredential};
 use crate::common::{preflight, systemctl};
-use crate::config::{Config, Prefix, Topic};
+use crate::config::{Check, Config, Prefix};
 use clap::Args;
 use holdfast_api::FailureCode;
 use holdfast_netdev::Attachment;
@@ -286,7 +286,7 @@ fn check(
     }
 
     // The summary already asks for the first user.
-    let findings = config.warnings.iter().filter(|it| it.topic != Some(Topic::MissingUser));
+    let findings = config.warnings.iter().filter(|it| it.code != Check::UserMissing);
     let (refused, noted): (Vec<_>, Vec<_>) =
         findings.partition(|it| it.is_fault && restored.is_none());
     notes.extend(describe(text, noted.iter().map(|it| &it.problem)));

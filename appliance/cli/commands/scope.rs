@@ -99,7 +99,7 @@ impl Command {
                 | Cluster::Cancel
                 | Cluster::Finalize,
             )
-            | Self::Config(Config::Reload | Config::Confirm | Config::Log)
+            | Self::Config(Config::Reload(_) | Config::Confirm | Config::Log)
             | Self::Crl(_)
             | Self::Handover(_)
             | Self::Events(_)
@@ -210,7 +210,7 @@ impl Arguments {
         screen: &mut Screen<'_>,
         run_service: RunService,
     ) -> Outcome {
-        if matches!(self.command, Command::Config(Config::Reload)) {
+        if matches!(self.command, Command::Config(Config::Reload(_))) {
             self.socket = config::unit_socket(&self.socket).unwrap_or(self.socket);
         }
         let scope = self.command.scope();
@@ -261,7 +261,11 @@ impl Arguments {
                     skipped.push(fault);
                     Answer::new("There is nothing to do.".to_owned(), &json!({ "skipped": true }))
                 }
-                Err(fault) if shard == 0 && is_edit && fault.exit == Exit::Usage => {
+                Err(fault)
+                    if shard == 0
+                        && is_edit
+                        && (fault.exit == Exit::Usage || fault.cause.plan.is_some()) =>
+                {
                     let message = format!("no shard was changed: {}", fault.message);
                     return Err(Fault { message, ..fault });
                 }

@@ -4,24 +4,23 @@
 //! machine can see the command line.
 
 mod profile;
-mod weakness;
 
 use crate::cli::answer::{Answer, Fault, Outcome};
 use crate::cli::lists::{ListOptions, Screen};
 use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
-    ChangeOptions, change, entry_of, fetch, fetch_entry, find, generate_password, is_applied, put,
-    read_password, single_setting, text_of, to_toml,
+    ChangeOptions, change, check_running, entry_of, fetch, fetch_entry, find, generate_password,
+    is_applied, preview, put, read_password, single_setting, text_of, to_toml,
 };
 use crate::common::plural::counted;
 use crate::common::programs::examples;
-use crate::config::clients::BUILT_IN;
 use crate::config::{only_line, shared};
 use clap::{Args, Subcommand};
-use holdfast_api::{ChangeSettings, FailureCode, Settings};
+use holdfast_api::{ChangeSettings, FailureCode, Intent, Settings};
 use holdfast_cluster::SettingMap;
 use holdfast_eap::normal_name;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
@@ -30,7 +29,7 @@ const LIST: &str = "user";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
-    /// List the configured users.
+    /// List the configured users, with the connection that each gets at the next login.
     #[command(after_help = examples!["holdfast user list"])]
     List(ListOptions),
     /// Add a user who can log in to connections with `auth = "eap"`.
@@ -41,6 +40,10 @@ pub(super) enum UserCommand {
         /// Put the user into this group. Repeat the option for several groups.
         #[arg(long = "group", value_name = "NAME")]
         groups: Vec<String>,
+        /// The connection that the user is meant to get. The groups select the connection, and getting
+        /// another one is a hazard.
+        #[arg(long, value_name = "NAME")]
+        connection: Option<String>,
         #[command(flatten)]
         profile: profile::UserProfile,
     },
@@ -128,6 +131,8 @@ struct UserRow {
     name: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     groups: Vec<String>,
+    /// The connections that the user can get, or `None` if the daemon does not say.
+    connections: Option<Vec<String>>,
 }
 
 /// Runs a `holdfast user` subcommand.
@@ -146,7 +151,7 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
             let entry = with_groups(entry_of(&settings, LIST, &name)?, groups);
             put(socket, settings.revision, LIST, &name, entry, &trial)
         }
-        UserCommand::Add { user, groups, profile } => {
+        UserCommand::Add { user, groups, connection, profile } => {
             let (name, trial) = (user.name.clone(), user.trial.clone());
             let settings = find(socket, &[format!("{LIST}.{name}")])?;
             if let Some(name) = spelling(names(&settings), &name) {
@@ -155,20 +160,27 @@ pub(super) fn run(socket: &Path, command: UserCommand, screen: &mut Screen<'_>) 
                     "use `holdfast user passwd` to change the password, or `holdfast client profile` for another profile",
                 ));
             }
-            let profile = profile.prepare(socket, &name)?;
-            let password = user.password()?;
-            let entry = new_entry(&name, groups, &password);
-            let add = || put(socket, settings.revision, LIST, &name, entry, &trial);
-            let answer = match profile {
-                Some(profile) => profile.write_and(&password, add)?,
-                None => {
-                    let mut answer = add()?;
-                    let warnings = BUILT_IN.iter().filter_map(|it| it.name_warning(&name, true));
-                    answer
-                        .notes
-                        .extend(warnings.map(|it| format!("warning: {}", render::escape(&it))));
-                    answer
+            let setting = format!("{LIST}.{name}");
+            let request = |password: &str| {
+                let entry = to_toml(&new_entry(&name, groups.clone(), password));
+                let intent = Intent {
+                    connection: connection.clone().unwrap_or_default(),
+                    ..Intent::default()
+                };
+                ChangeSettings {
+                    intent: Some(intent),
+                    ..single_setting(Some(settings.revision), setting.clone(), Some(entry))
                 }
+            };
+
+            // The password does not select the connection, and is asked for last.
+            let plan = || preview(socket, request("not chosen yet"));
+            let profile = profile.prepare(socket, &name, connection.as_deref(), plan)?;
+            let password = user.password()?;
+            let add = || change(socket, request(&password), &trial, &setting);
+            let answer = match profile.filter(|_| !trial.dry_run) {
+                Some(profile) => profile.write_and(&password, add)?,
+                None => add()?,
             };
             user.report(answer, &password)
         }
@@ -258,27 +270,46 @@ impl UserArguments {
         })
     }
 
-    /// Adds a generated password, or the warning about a weak one, to the command's answer.
-    fn report(&self, mut answer: Answer, password: &str) -> Outcome {
-        if self.generate_password {
+    /// Adds a generated password to the command's answer.
+    fn report(&self, answer: Answer, password: &str) -> Outcome {
+        if self.generate_password && !self.trial.dry_run {
             let mut value: serde_json::Value =
                 serde_json::from_str(&answer.json).unwrap_or_default();
             value["password"] = password.into();
             let text = format!("{}\nPassword: {password}", answer.text);
             return Ok(Answer { notes: answer.notes, ..Answer::new(text, &value)? });
         }
-        if let Some(weakness) = weakness::of(password, &self.name) {
-            answer.notes.push(format!("warning: a password {weakness} can be guessed; replace it with `holdfast user passwd NAME --generate-password`"));
-        }
         Ok(answer)
     }
 }
 
+/// Returns the connections that each local user can get. A daemon of an earlier release names none.
+fn logins(socket: &Path) -> BTreeMap<String, Vec<String>> {
+    let logins = check_running(socket, true).map(|it| it.logins).unwrap_or_default();
+    logins.into_iter().map(|it| (it.user, it.connections)).collect()
+}
+
+/// Returns a warning if the local user `name` does not get `connection`.
+pub(super) fn other_connection(socket: &Path, name: &str, connection: &str) -> Option<String> {
+    let logins = logins(socket);
+    let actual = logins.get(&spelling(logins.keys().map(String::as_str), name)?)?;
+    let first = actual.first().filter(|_| actual.iter().all(|it| it != connection))?;
+    Some(format!(
+        "warning: with a password, user {name:?} gets connection {first:?} instead of {connection:?}, whichever profile the device has"
+    ))
+}
+
 fn list(socket: &Path, view: &ListOptions, width: Width) -> Outcome {
     let settings = fetch(socket, false)?;
+    let mut logins = logins(socket);
     let rows = settings.settings.iter().filter_map(|setting| {
         let name = setting.name.strip_prefix("user.")?.to_owned();
-        Some(UserRow { name, groups: groups_in(setting.text.as_deref().unwrap_or_default()) })
+        let connections = logins.remove(&name);
+        Some(UserRow {
+            name,
+            connections,
+            groups: groups_in(setting.text.as_deref().unwrap_or_default()),
+        })
     });
     let mut rows: Vec<UserRow> = rows.collect();
     let picked = view.pick_rows(&mut rows, "user");
@@ -296,6 +327,11 @@ fn table(rows: &[UserRow], width: Width) -> String {
         true => table.column(Column::Text("GROUPS"), |row| row.groups.join(", ")),
         false => table,
     };
+    let table = table.column(Column::Text("CONNECTION"), |row| match row.connections.as_deref() {
+        None => "unknown".to_owned(),
+        Some([]) => "none".to_owned(),
+        Some(names) => names.join(" or "),
+    });
     format!("{}\n{}.", table.render(), counted(rows.len(), "user"))
 }
 
@@ -310,7 +346,8 @@ mod tests {
         let text = with_groups(entry.clone(), groups.clone()).to_string();
         assert_eq!(groups_in(&text), groups);
         assert_eq!(with_groups(entry, Vec::new()).to_string(), "name = \"ann\"\n");
-        let shown = table(&[UserRow { name: "ann".to_owned(), groups }], Width::Any);
+        let shown =
+            table(&[UserRow { name: "ann".to_owned(), groups, connections: None }], Width::Any);
         assert!(shown.contains("GROUPS") && shown.contains("staff, Domain Admins"), "{shown}");
     }
 

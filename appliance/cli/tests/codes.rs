@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::common::reference_pages::{cell, check};
-use holdfast_api::{FailureCode, ProblemCode};
+use crate::config::Check;
+use holdfast_api::{FailureCode, FindingCode, ProblemCode};
 
 fn problem_row(code: &ProblemCode) -> String {
     // Neither a placeholder nor a pipe gives a command that can be copied from a table.
@@ -28,6 +29,10 @@ fn failure_row(code: &FailureCode) -> String {
 fn the_codes_reference_page_is_current() {
     let problems: String = ProblemCode::ALL.iter().map(problem_row).collect();
     let failures: String = FailureCode::ALL.iter().map(failure_row).collect();
+    let row = |name, description| format!("| `{name}` | {} |\n", cell(description));
+    let consequences: String =
+        FindingCode::ALL.iter().map(|it| row(it.name(), it.description())).collect();
+    let checks: String = Check::ALL.iter().map(|it| row(it.name(), it.description())).collect();
     let page = format!(
         "# Problem and failure codes
 
@@ -43,6 +48,20 @@ count the entries. A word in braces stands for a value.
 | Code | Message or meaning | Next action |
 |---|---|---|
 {problems}
+## Findings
+
+The plan of a configuration change has `findings`, each with a `code` and a `severity`: `note`, `warning`, `hazard` or
+`outage`. The last two [need consent](configure.md#hazards-and-strict-changes). These findings are consequences of the change:
+
+| Code | Meaning |
+|---|---|
+{consequences}
+`holdfast config check` reports the following as faults or warnings. A plan has those that the change adds, and a
+fault is a hazard.
+
+| Code | Meaning |
+|---|---|
+{checks}
 ## Failures
 
 If a command that has `--json` fails, the output's `error` has the fields `code`, `retryable` and `outcome_unknown`.

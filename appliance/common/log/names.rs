@@ -41,6 +41,7 @@ const NAMES: &[(&str, &str)] = &[
     ("daemon::controller::machine", "holdfast::controller"),
     ("daemon::controller::reload", "holdfast::controller::settings"),
     ("daemon::controller::reporting", "holdfast::controller::telling"),
+    ("daemon::controller::reviews", "holdfast::controller::settings"),
     ("daemon::controller::stopwatch", "holdfast::controller::stopwatch"),
     ("daemon::controller::virtual_mac", "holdfast::controller"),
     ("daemon::controller::workers", "holdfast::controller"),

@@ -2,11 +2,11 @@
 
 use crate::common::audit::{AuditRecord, AuditResult, Caller, Receipt, clipped};
 use crate::config::shared::shown_name;
-use holdfast_api::{Failure, Named, RequestKind, ResponseKind, SettingsRequest};
+use holdfast_api::{Failure, Named, RequestKind, ResponseKind, SettingsPlan, SettingsRequest};
 use holdfast_cluster::Settings;
 use holdfast_packet::Nanos;
 use serde_json::{Map, Value, json};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The maximum number of audit records that are kept while the journal is blocked.
 const RECORDS_MAX: usize = 4_096;
@@ -37,9 +37,6 @@ pub struct Changes(Vec<Map<String, Value>>);
 impl Changes {
     /// Lists the edits of a prepared request. This takes too long for the controller.
     pub(crate) fn of(request: &holdfast_member::SettingsRequest, before: &Settings) -> Self {
-        if request.is_plan {
-            return Self::default();
-        }
         let (mut parts, mut part, mut bytes) = (Vec::new(), Map::new(), 0);
         for (name, text) in request.edits() {
             let kind = match (before.active().get(name), text) {
@@ -115,6 +112,15 @@ impl AuditTrail {
         if let Some((_, AuditRecord { details, .. }, known)) = self.pending.get_mut(&id) {
             (details["note"], details["preview"]) = (clipped(note).into(), is_preview.into());
             *known = changes;
+        }
+    }
+
+    /// Adds the codes of a change's hazards to its audit record.
+    pub(crate) fn note_hazards(&mut self, id: u64, plan: &SettingsPlan) {
+        let codes: BTreeSet<_> =
+            plan.findings.iter().filter(|it| it.is_hazard()).map(|it| &it.code).collect();
+        if let Some((_, record, _)) = self.pending.get_mut(&id).filter(|_| !codes.is_empty()) {
+            record.details["hazards"] = json!(codes);
         }
     }
 

@@ -78,6 +78,7 @@ pub fn settings_request(
         let own_keys = digests.lines(own.map(|setting| (name, setting)));
         with_keys(text, &own_keys).or_else(|| with_keys(text, &all_keys))
     };
+    let is_plan = change.is_dry_run();
     let mut texts = Vec::with_capacity(change.settings.len());
     for api::Setting { name, rank, text } in change.settings {
         let text = text.map(|text| restore(&name, &text).ok_or(&name)).transpose();
@@ -103,7 +104,7 @@ pub fn settings_request(
         note: change.note,
         confirm_within_s: change.confirm_within_s,
         spares_users: change.spares_users,
-        is_plan: change.plan,
+        is_plan,
         author: String::new(),
         if_revision: change.if_revision,
     })

@@ -15,10 +15,11 @@ use crate::common::plural::counted;
 use crate::config::shared::{needs_restart, shown_name};
 use crate::daemon::api::audit::CONFIG_CHANGE;
 use crate::daemon::api::refusal;
-use crate::daemon::settings::{Findings, Names, Removals, Task, Version};
-use holdfast_api::{Done, Failure, FailureCode, FailureKind, Problem, ResponseKind};
+use crate::daemon::settings::{Faults, Findings, Job, Names, Removals, Review, Task, Version};
+use holdfast_api::{Consent, Done, Failure, FailureCode, FailureKind, Problem, ResponseKind};
 use holdfast_member::{Discarded, OperatorReply, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
+use std::sync::Arc;
 
 /// The request ID with which the daemon submits edits of its configuration file to the cluster. The
 /// control server numbers its requests from 1.
@@ -68,6 +69,8 @@ enum Stage {
 struct Waiter {
     request_id: u64,
     deadline: Nanos,
+    /// The hazards that the edits may have, or `None` from a client that does not show the plan.
+    consent: Option<Consent>,
     /// Whether the member began to read its configuration file after this reload request arrived.
     is_served: bool,
 }
@@ -103,11 +106,16 @@ pub(super) struct FileEdits {
     order_warning: Option<String>,
     /// The problems found in the active cluster-wide configuration.
     faults: Vec<Problem>,
+    /// The notice that two partners of the active configuration claim the same addresses.
+    pub(super) contested: Option<Problem>,
+    /// The consent of the last reload. It also applies to retries, for which nobody may be waiting.
+    consent: Option<Consent>,
 }
 
 impl FileEdits {
     /// Keeps the first problems of the active configuration for `status`, and counts the others.
-    pub(super) fn set_faults(&mut self, faults: Vec<crate::config::Problem>) {
+    pub(super) fn set_faults(&mut self, Faults { problems: faults, contested }: Faults) {
+        self.contested = contested.map(Problem::addresses_contested);
         let omitted = faults.len().saturating_sub(FAULTS_SHOWN);
         let shown = faults
             .into_iter()
@@ -126,11 +134,16 @@ impl FileEdits {
 }
 
 impl Controller {
-    /// Rereads the member's configuration file, for the operator's request `request_id` or, if that
-    /// is `None`, for SIGHUP.
-    pub(super) fn reload_file(&mut self, request_id: Option<u64>) {
+    /// Rereads the member's configuration file, for the operator's request with this ID and consent or,
+    /// if that is `None`, for SIGHUP.
+    pub(super) fn reload_file(&mut self, request: Option<(u64, Option<Consent>)>) {
         let deadline = clock::now().plus_ms(RELOAD_TIMEOUT_MS);
-        let waiter = request_id.map(|request_id| Waiter { request_id, deadline, is_served: false });
+        let waiter = request.map(|(request_id, consent)| Waiter {
+            request_id,
+            consent,
+            deadline,
+            is_served: false,
+        });
         self.file_edits.waiters.extend(waiter);
         self.file_edits.retry_delay_ms = 0;
         self.read_file(Some(Purpose::Reload));
@@ -178,6 +191,8 @@ impl Controller {
         edits.stage = Stage::Reading(purpose);
         let removals = if purpose == Purpose::Reload {
             edits.waiters.iter_mut().for_each(|waiter| waiter.is_served = true);
+            edits.consent =
+                edits.waiters.iter().filter_map(|it| it.consent.clone()).reduce(strictest);
             Removals::All
         } else {
             Removals::Only(edits.reloaded.clone().unwrap_or_default())
@@ -189,14 +204,7 @@ impl Controller {
     pub(super) fn handle_findings(&mut self, findings: Result<Findings, String>) {
         let Stage::Reading(purpose) = self.file_edits.stage else { return };
         self.file_edits.stage = Stage::Idle;
-        let records = self.parts.member.state().membership().records();
-        let has_standby = records.filter(|(_, it)| !it.witness).count() > 1;
-        let findings = findings.and_then(|findings| {
-if !(findings.ends_floating && has_standby) { return Ok(findings); }
-self.parts.storage.discard(Discarded::new("a file's settings", findings));
-Err("addresses.common is this machine's own address, as before the cluster grew; copy [addresses] from `holdfast config show`".to_owned())
-});
-        match findings {
+        match findings.and_then(|it| self.keep_floating(it)) {
             Ok(findings) => self.submit_edits(purpose, findings),
             Err(problem) => {
                 let problem = Problem::file_rejected(problem);
@@ -208,6 +216,38 @@ Err("addresses.common is this machine's own address, as before the cluster grew;
             }
         }
         self.read_file(None);
+    }
+
+    /// Refuses edits that would take the floating address from a cluster with a standby.
+    fn keep_floating(&mut self, findings: Findings) -> Result<Findings, String> {
+        let records = self.parts.member.state().membership().records();
+        let has_standby = records.filter(|(_, it)| !it.witness).count() > 1;
+        if !(findings.ends_floating && has_standby) {
+            return Ok(findings);
+        }
+
+        self.parts.storage.discard(Discarded::new("a file's settings", findings));
+        Err("addresses.common is this machine's own address, as before the cluster grew; copy [addresses] from `holdfast config show`".to_owned())
+    }
+
+    /// Asks for the plan of the file's edits, for the dry run with the request ID `id`.
+    pub(super) fn preview_file_edits(&mut self, id: u64, findings: Result<Findings, String>) {
+        let mut findings = match findings.and_then(|it| self.keep_floating(it)) {
+            Ok(findings) => findings,
+            Err(why) => {
+                let problem = Problem::file_rejected(why);
+                let answer =
+                    refusal(FailureCode::ReloadFailed, &problem.what, &problem.next_action);
+                return self.parts.server.answer(clock::now(), id, answer);
+            }
+        };
+        let edits = RequestedSettings::Some(std::mem::take(&mut findings.edits));
+        self.parts.storage.discard(Discarded::new("a file's settings", findings));
+
+        let request =
+            SettingsRequest { is_plan: true, ..SettingsRequest::new(edits, String::new()) };
+        let settings = Arc::clone(self.parts.member.state().settings());
+        self.translate(id, Job::Prepare(request, Box::default(), settings));
     }
 
     fn submit_edits(&mut self, purpose: Purpose, findings: Findings) {
@@ -249,21 +289,29 @@ Err("addresses.common is this machine's own address, as before the cluster grew;
         let record = AuditRecord::new(caller, CONFIG_CHANGE, serde_json::json!({ "note": note }));
         server.audit.begin(clock::now(), FILE_EDITS_REQUEST, record);
         let request = SettingsRequest::new(RequestedSettings::Some(edits), note);
-        self.change_settings_by_file(request, caller);
+        let consent = self.file_edits.consent.clone();
+        let review = Review {
+            shows_plan: consent.is_some(),
+            consent: consent.unwrap_or_default(),
+            ..Review::default()
+        };
+        let settings = Arc::clone(self.parts.member.state().settings());
+        let job = Job::Prepare(request, Box::new(review), settings);
+        self.translate(FILE_EDITS_REQUEST, Job::By(caller, Box::new(job)));
     }
 
     /// Handles the cluster's response to the submitted edits of the member's configuration file.
-    pub(super) fn handle_file_reply(&mut self, reply: &OperatorReply) {
+    pub(super) fn handle_file_reply(&mut self, reply: OperatorReply) {
         let Stage::Submitted(version) = std::mem::take(&mut self.file_edits.stage) else { return };
         match reply {
             OperatorReply::Done(done) => {
                 log::info!(event = "configuration", "{}", done.text);
                 self.parts.settings.submit(Task::FileApplied(version));
-                self.finish_reload(Ok(done.clone()));
+                self.finish_reload(Ok(done));
             }
             OperatorReply::Refused(refused) => {
                 self.parts.storage.discard(Discarded::new("a file's settings", version));
-                self.handle_file_refusal(refused);
+                self.handle_file_refusal(&refused);
             }
             _ => {}
         }
@@ -272,7 +320,15 @@ Err("addresses.common is this machine's own address, as before the cluster grew;
 
     fn handle_file_refusal(&mut self, refused: &Failure) {
         let problem = Problem::file_not_applied(&refused.message, &refused.next_action);
-        if refused.kind() == FailureKind::Usage {
+        if refused.known_code() == Some(FailureCode::ConsentNeeded) {
+            log::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
+            self.answer_waiters(ResponseKind::Failure(refused.clone()));
+            return self.finish_reload(Err(problem));
+        }
+        // Edits that do not fit the running configuration may fit a later revision.
+        if refused.kind() == FailureKind::Usage
+            && refused.known_code() != Some(FailureCode::ConfigInvalid)
+        {
             log::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
             return self.finish_reload(Err(problem));
         }
@@ -295,7 +351,7 @@ Err("addresses.common is this machine's own address, as before the cluster grew;
             } else {
                 FailureCode::ReloadFailed
             };
-            self.answer_waiters(&refusal(code, &problem.what, &problem.next_action));
+            self.answer_waiters(refusal(code, &problem.what, &problem.next_action));
         }
         self.file_edits.refusal = Some(problem);
     }
@@ -319,12 +375,18 @@ Err("addresses.common is this machine's own address, as before the cluster grew;
             }
             Err(problem) => refusal(FailureCode::ReloadFailed, &problem.what, &problem.next_action),
         };
-        self.answer_waiters(&answer);
+        self.answer_waiters(answer);
     }
 
-    fn answer_waiters(&mut self, answer: &ResponseKind) {
-        for waiter in self.file_edits.waiters.extract_if(.., |waiter| waiter.is_served) {
-            self.parts.server.answer(clock::now(), waiter.request_id, answer.clone());
+    fn answer_waiters(&mut self, answer: ResponseKind) {
+        let served: Vec<_> =
+            self.file_edits.waiters.extract_if(.., |waiter| waiter.is_served).collect();
+        if served.is_empty() {
+            return self.parts.storage.discard(Discarded::new("the result of a reload", answer));
+        }
+
+        for (waiter, answer) in served.iter().zip(std::iter::repeat_n(answer, served.len())) {
+            self.answer_with_plan(waiter.request_id, answer);
         }
     }
 
@@ -342,4 +404,10 @@ Err("addresses.common is this machine's own address, as before the cluster grew;
 
 fn restart_needed(sections: &[String]) -> Option<Problem> {
     (!sections.is_empty()).then(|| Problem::file_needs_restart(sections.join(" and ")))
+}
+
+/// Returns the consent that two operators have in common, whose reloads are served together.
+fn strictest(mut one: Consent, other: Consent) -> Consent {
+    one.accept.retain(|code| other.accept.contains(code));
+    Consent { strict: one.strict || other.strict, ..one }
 }

@@ -6,11 +6,12 @@ use crate::common::audit::AuditResult;
 use crate::common::clock;
 use crate::common::transport::Refusal;
 use crate::daemon::api::{Context, parse_capture, reply};
-use crate::daemon::settings::ChangeBody;
-use holdfast_api::{Failure, Problem, RequestKind, ResponseKind, Service};
+use crate::daemon::settings::{ChangeBody, Job, Task};
+use holdfast_api::{Failure, Problem, RequestKind, ResponseKind, Service, SettingsPlan};
 use holdfast_member::{Input, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The number of lines from which the preview of a configuration change is encoded on a background
 /// thread. The preview of a whole file can have more than a hundred thousand lines.
@@ -30,7 +31,17 @@ impl Controller {
                     self.parts.server.answer(clock::now(), id, answer);
                 }
                 RequestKind::ChangeSettings(change) => self.change_settings(id, change),
-                RequestKind::ReloadSettings(_) => self.reload_file(Some(id)),
+                RequestKind::ReloadSettings(_) => self.reload_file(Some((id, None))),
+                RequestKind::ReloadFile(request) if request.plan => {
+                    self.parts.settings.submit(Task::PreviewFile(id))
+                }
+                RequestKind::ReloadFile(request) => {
+                    self.reload_file(Some((id, Some(request.consent.unwrap_or_default()))))
+                }
+                RequestKind::CheckSettings(request) => {
+                    let settings = Arc::clone(self.parts.member.state().settings());
+                    self.translate(id, self.parts.settings.check(request, settings));
+                }
                 RequestKind::TakeCertificates(_) => self.reload_certificates(Some(id)),
                 RequestKind::Revoke(request) => self.revoke(id, request)?,
                 RequestKind::CaptureNext(_) => {
@@ -76,6 +87,7 @@ impl Controller {
             let _timed_out = waiting.try_send(answer);
             return;
         }
+        let Some(answer) = self.review_reply(id, answer) else { return };
         if let OperatorReply::Refused(failure) = &answer
             && (self.changes.retry(id, failure.known_code()) || self.find_field(id, failure))
         {
@@ -88,8 +100,7 @@ impl Controller {
         match &answer {
             OperatorReply::Done(it) => audit.finish(id, AuditResult::Ok, &it.text),
             OperatorReply::Refused(it) => audit.fail(id, it),
-            // The CLI previews every change, so a refused preview is a refused change. A token's
-            // preview is recorded, because it may be a wrong guess of a secret.
+            // A token's preview is recorded, because it may be a wrong guess of a secret.
             OperatorReply::Response(ResponseKind::SettingsPlan(_)) if !is_by_token => {
                 audit.cancel(id)
             }
@@ -97,21 +108,22 @@ impl Controller {
         }
         match answer {
             _ if id == SHUTDOWN_REQUEST => self.handle_shutdown_reply(&answer),
-            _ if id == FILE_EDITS_REQUEST => self.handle_file_reply(&answer),
+            _ if id == FILE_EDITS_REQUEST => self.handle_file_reply(answer),
             OperatorReply::Settings { reply, with_keys } => {
                 self.show_settings(id, reply, with_keys)
             }
-            OperatorReply::Response(ResponseKind::SettingsPlan(plan))
-                if plan.changes.len() + plan.ends.len() + plan.moves.len() + plan.effects.len()
-                    >= LARGE_PLAN_LINES =>
-            {
-                self.show_large_plan(id, plan);
+            OperatorReply::Response(plan @ ResponseKind::SettingsPlan(_)) => {
+                self.answer_with_plan(id, plan)
+            }
+            OperatorReply::Done(done) if done.plan.is_some() => {
+                self.answer_with_plan(id, ResponseKind::Done(done))
             }
             mut answer => {
                 if let OperatorReply::Status(status) = &mut answer {
                     status.problems.splice(..0, self.virtual_mac.problems());
                     self.report_links(status);
                     status.notices.extend(self.api_notices());
+                    status.notices.extend(self.file_edits.contested.clone());
                     status
                         .notices
                         .extend(self.resources.esp.is_silent().then(Problem::no_esp_received));
@@ -127,6 +139,23 @@ impl Controller {
                 let answer = reply(answer, &self.context(now));
                 self.parts.server.answer(now, id, answer);
             }
+        }
+    }
+
+    /// Sends a response that may contain a plan, which a background thread encodes if it is large.
+    pub(super) fn answer_with_plan(&mut self, id: u64, response: ResponseKind) {
+        let plan = match &response {
+            ResponseKind::SettingsPlan(plan) => Some(plan),
+            ResponseKind::Done(done) => done.plan.as_deref(),
+            _ => None,
+        };
+        let lines = |it: &SettingsPlan| {
+            it.changes.len() + it.ends.len() + it.moves.len() + it.effects.len()
+        };
+
+        match plan.map_or(0, lines) {
+            LARGE_PLAN_LINES.. => self.translate(id, Job::ShowPlan(Box::new(response))),
+            _ => self.parts.server.answer(clock::now(), id, response),
         }
     }
 

@@ -3,15 +3,13 @@
 use super::change_queue::Step;
 use super::reload::FILE_EDITS_REQUEST;
 use super::{Controller, ControllerError};
-use crate::common::audit::Caller;
+
 use crate::common::clock;
 use crate::daemon::api::{Access, refusal, unauthenticated};
 use crate::daemon::settings::{ChangeBody, Job, QueuedChange, TaskResult, Translated};
-use holdfast_api::{ChangeSettings, Failure, FailureCode, ResponseKind, SettingsPlan};
+use holdfast_api::{ChangeSettings, Failure, FailureCode, ResponseKind};
 use holdfast_member::limits::SETTINGS_INLINE_MAX;
-use holdfast_member::{
-    Discarded, Input, OperatorRequest, ReadingPurpose, SettingsReply, SettingsRequest,
-};
+use holdfast_member::{Discarded, Input, ReadingPurpose, SettingsReply};
 use std::sync::Arc;
 
 impl Controller {
@@ -25,14 +23,9 @@ impl Controller {
         let Some((id, translated)) = self.parts.settings.translator.poll() else { return Ok(()) };
         self.has_pending_work = true;
         let answer = match translated {
-            Translated::Change(Ok((change, summary))) => {
-                self.parts.server.audit.amend(id, &change.note, change.is_plan, summary);
-                if let Some(answer) = self.answer_token_preview(id, &change) {
-                    self.parts.server.answer(clock::now(), id, answer);
-                    return Ok(());
-                }
-                let request = OperatorRequest::ChangeSettings(Box::new(change));
-                return self.handle(Input::Operator { id, request });
+            Translated::Change(Ok(submission)) => {
+                self.begin_review(id, *submission);
+                return Ok(());
             }
             Translated::Change(Err(why)) => refusal(
                 FailureCode::ConfigInvalid,
@@ -60,6 +53,14 @@ impl Controller {
             TaskResult::Read(purpose, outcome) => (purpose, outcome),
             TaskResult::File(findings) => {
                 self.handle_findings(findings);
+                return Ok(());
+            }
+            TaskResult::FilePreview(id, findings) => {
+                self.preview_file_edits(id, findings);
+                return Ok(());
+            }
+            TaskResult::Added(id, findings) => {
+                self.reviews.add_findings(id, findings);
                 return Ok(());
             }
             TaskResult::Tls(connections, credentials) => {
@@ -97,7 +98,7 @@ impl Controller {
         let is_small = !change.whole
             && change.back_to.is_none()
             && change.settings.len() <= SETTINGS_INLINE_MAX;
-        if !(change.plan && is_small) {
+        if !(change.is_dry_run() && is_small) {
             return self.queue_change(id, ChangeBody::Decoded(change));
         }
         let settings = Arc::clone(self.parts.member.state().settings());
@@ -185,20 +186,6 @@ impl Controller {
         }
     }
 
-    /// Starts applying the edits in this member's configuration file to the cluster-wide
-    /// configuration.
-    pub(super) fn change_settings_by_file(
-        &mut self,
-        request: SettingsRequest,
-        caller: Option<Caller>,
-    ) {
-        let settings = Arc::clone(self.parts.member.state().settings());
-        self.translate(
-            FILE_EDITS_REQUEST,
-            Job::By(caller, Box::new(Job::Prepare(request, settings))),
-        );
-    }
-
     /// Passes the cluster-wide configuration that the member's state machine has returned on to the
     /// operator who asked for it.
     pub(super) fn show_settings(
@@ -209,12 +196,6 @@ impl Controller {
     ) {
         reply.at_next_start.extend_from_slice(&self.file_edits.at_next_start);
         self.translate(id, Job::Show { reply, with_keys });
-    }
-
-    /// Answers an operator with the preview of a configuration change that is so large that a
-    /// background thread must encode it.
-    pub(super) fn show_large_plan(&mut self, id: u64, plan: SettingsPlan) {
-        self.translate(id, Job::ShowPlan(plan));
     }
 
     pub(super) fn translate(&mut self, id: u64, job: Job) {

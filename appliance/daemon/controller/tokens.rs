@@ -51,7 +51,7 @@ impl Controller {
         id: u64,
         request: &SettingsRequest,
     ) -> Option<ResponseKind> {
-        let token = &self.parts.server.bearer_of_request(id).filter(|_| request.is_plan)?.name;
+        let token = &self.parts.server.bearer_of_request(id)?.name;
         let (settings, (name, text)) =
             (self.parts.member.state().settings(), request.edits().pop()?);
         let (stored, revision) =
@@ -69,6 +69,7 @@ impl Controller {
         Some(ResponseKind::SettingsPlan(SettingsPlan {
             revision,
             base_revision: Some(revision),
+            is_judged: true,
             ..SettingsPlan::default()
         }))
     }

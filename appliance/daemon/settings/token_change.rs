@@ -44,7 +44,7 @@ pub(super) fn check(
         }
     }
     // A change without effect is refused too, or the answer would confirm a guessed secret.
-    if let Some(revision) = settings.first_on_trial().filter(|_| !change.plan) {
+    if let Some(revision) = settings.first_on_trial().filter(|_| !change.is_dry_run()) {
         let message = format!("revision {revision} is on trial, and a token may not confirm it");
         let fix =
             "wait until its author runs `holdfast config confirm`, or until it is rolled back";

@@ -8,7 +8,7 @@
 //! Each socket has its own queue, and the thread gets one job at a time. Read-only clients
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
-use super::{CertificateOrder, token_change};
+use super::{CertificateOrder, Review, RunningCheck, token_change};
 use crate::common::audit::Caller;
 use crate::config::shared::{refuse_file_names, shown_name, to_released_spelling};
 use crate::daemon::api::audit::Changes;
@@ -43,7 +43,7 @@ pub struct QueuedChange {
 
 impl QueuedChange {
     const fn is_preview(&self) -> bool {
-        matches!(&self.body, ChangeBody::Decoded(it) if it.plan)
+        matches!(&self.body, ChangeBody::Decoded(it) if it.is_dry_run())
     }
 }
 
@@ -68,9 +68,10 @@ pub enum Job {
         /// Whether secrets are shown in clear text instead of as digests.
         with_keys: bool,
     },
-    /// A job that encodes the preview of a large configuration change as a response to the
-    /// operator.
-    ShowPlan(api::SettingsPlan),
+    /// Encodes a response that contains the plan of a large change.
+    ShowPlan(Box<api::ResponseKind>),
+    /// Checks the running configuration.
+    Check(RunningCheck),
     /// Parse an operator's configuration change, and replace each digest that stands for a secret
     /// by that secret from the given current settings.
     Change(api::ChangeSettings, Arc<Settings>),
@@ -79,7 +80,7 @@ pub enum Job {
     Attempt(Arc<QueuedChange>, Arc<Settings>),
     /// A job that computes the edits for a configuration change whose secrets are already in clear
     /// text.
-    Prepare(SettingsRequest, Arc<Settings>),
+    Prepare(SettingsRequest, Box<Review>, Arc<Settings>),
     /// Does a job that yields a configuration change, and looks up the name of the change's author.
     By(Option<Caller>, Box<Self>),
     /// Does [`Job::Attempt`] for the API token with this name, if a token may make the change.
@@ -88,6 +89,34 @@ pub enum Job {
     FindField(api::Failure, Arc<QueuedChange>, Arc<Settings>),
     /// Issues this member's certificate for the HTTPS API.
     Certify(CertificateOrder),
+}
+
+/// A configuration change that is ready for the member.
+#[derive(Debug)]
+pub struct Submission {
+    /// The request for the change's plan.
+    pub preview: SettingsRequest,
+    /// The request that makes the change, or `None` for a dry run.
+    pub change: Option<SettingsRequest>,
+    /// The summary for the audit log.
+    pub changes: Changes,
+    /// The client's consent, and the findings so far.
+    pub review: Review,
+}
+
+impl Submission {
+    fn new(request: SettingsRequest, review: Review, settings: &Settings) -> Box<Self> {
+        if request.is_plan {
+            let preview = request.prepared(settings);
+            return Box::new(Self { preview, change: None, changes: Changes::default(), review });
+        }
+
+        // The checks and the plan hold only for this revision. The next one could be a trial.
+        let change = request.pinned(settings);
+        let changes = Changes::of(&change, settings);
+        let preview = SettingsRequest { is_plan: true, ..change.clone() };
+        Box::new(Self { preview, change: Some(change), changes, review })
+    }
 }
 
 /// The result of hiding the secrets in a configuration that an operator is shown, or of restoring
@@ -99,7 +128,7 @@ pub enum Translated {
 
     /// The operator's configuration change with its secrets restored and its summary for the audit
     /// log, or the reason why the request is invalid.
-    Change(Result<(SettingsRequest, Changes), String>),
+    Change(Result<Box<Submission>, String>),
 
     /// The name of what the change would overwrite of someone else's change.
     Conflict(String),
@@ -206,12 +235,22 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             let size = shown.settings.len();
             (Translated::Shown(frame(api::ResponseKind::Settings(Box::new(shown)))), size)
         }
-        Job::ShowPlan(plan) => (Translated::Shown(frame(api::ResponseKind::SettingsPlan(plan))), 0),
+        Job::ShowPlan(response) => (Translated::Shown(frame(*response)), 0),
+        Job::Check(check) => {
+            let response = check.run().map(|it| frame(api::ResponseKind::CheckedSettings(it)));
+            (
+                response.map_or_else(Translated::Refused, Translated::Shown),
+                check.settings.active().len(),
+            )
+        }
         Job::Change(mut change, settings) => {
-            let size = change.settings.len();
+            let (size, review) = (change.settings.len(), Review::of(&change));
             let released = to_released_spelling(&mut change.settings);
             let params = released.and_then(|()| settings_request(change, &settings, keys));
-            (Translated::Change(params.and_then(|request| prepare(request, &settings))), size)
+            (
+                Translated::Change(params.and_then(|request| prepare(request, review, &settings))),
+                size,
+            )
         }
         Job::Attempt(queued, settings) => {
             let change = match &queued.body {
@@ -229,20 +268,12 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             if let Some(what) = overwritten(&change, &queued.base, &settings) {
                 return (Translated::Conflict(what), 0);
             }
-            match translate(Job::Change(change, Arc::clone(&settings)), keys) {
-                // The checks hold only for this revision. The next one could be a trial.
-                (Translated::Change(Ok((request, _))), size) if !request.is_plan => {
-                    let request = request.pinned(&settings);
-                    let changes = Changes::of(&request, &settings);
-                    (Translated::Change(Ok((request, changes))), size)
-                }
-                other => other,
-            }
+            translate(Job::Change(change, settings), keys)
         }
         Job::By(caller, job) => {
             let (mut result, size) = translate(*job, keys);
-            if let Translated::Change(Ok((request, _))) = &mut result
-                && !request.is_plan
+            if let Translated::Change(Ok(submission)) = &mut result
+                && let Some(request) = &mut submission.change
             {
                 request.author = caller.map(Caller::author).unwrap_or_default();
             }
@@ -253,7 +284,9 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
                 return (Translated::Refused(failure), 0);
             }
             let (mut result, size) = translate(Job::Attempt(queued, settings), keys);
-            if let Translated::Change(Ok((request, _))) = &mut result {
+            if let Translated::Change(Ok(submission)) = &mut result
+                && let Some(request) = &mut submission.change
+            {
                 request.author = format!("token {name}");
             }
             (result, size)
@@ -265,10 +298,8 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
             Ok(listener) => (Translated::Shown(frame(api::ResponseKind::Listener(listener))), 0),
             Err(failure) => (Translated::Refused(failure), 0),
         },
-        Job::Prepare(request, settings) => {
-            let request = request.prepared(&settings);
-            let changes = Changes::of(&request, &settings);
-            (Translated::Change(Ok((request, changes))), 0)
+        Job::Prepare(request, review, settings) => {
+            (Translated::Change(Ok(Submission::new(request, *review, &settings))), 0)
         }
     }
 }
@@ -280,7 +311,7 @@ fn overwritten(change: &api::ChangeSettings, base: &Settings, now: &Settings) ->
     let read = change.read_revision.filter(|read| *read < base.generation());
     let is_overtaken = base.generation() != now.generation();
     // The member checks an expected revision.
-    if change.plan || change.if_revision.is_some() || read.is_none() && !is_overtaken {
+    if change.is_dry_run() || change.if_revision.is_some() || read.is_none() && !is_overtaken {
         return None;
     }
     let everything = Some("the configuration".to_owned());
@@ -313,18 +344,18 @@ fn overwritten(change: &api::ChangeSettings, base: &Settings, now: &Settings) ->
 /// earlier release stored with a file name may stay as it is.
 fn prepare(
     request: SettingsRequest,
+    review: Review,
     settings: &Settings,
-) -> Result<(SettingsRequest, Changes), String> {
-    let request = request.prepared(settings);
-    for (name, text) in request.edits() {
+) -> Result<Box<Submission>, String> {
+    let submission = Submission::new(request, review, settings);
+    for (name, text) in submission.preview.edits() {
         let stored = settings.active().get(name).map(|it| it.text());
         if let Some(text) = text.filter(|_| text != stored) {
             refuse_file_names(text.as_bytes())
                 .map_err(|why| format!("{}: {why}", shown_name(name)))?;
         }
     }
-    let changes = Changes::of(&request, settings);
-    Ok((request, changes))
+    Ok(submission)
 }
 
 #[cfg(test)]
@@ -401,9 +432,12 @@ mod tests {
         let queued =
             QueuedChange { body: ChangeBody::Decoded(edit("user.bob")), base: Arc::clone(&base) };
         let job = Job::ByToken("ci".into(), Arc::new(queued), Arc::clone(state.settings()));
-        let Translated::Change(Ok((request, _))) = translate(job, &keys).0 else { panic!() };
+        let Translated::Change(Ok(submission)) = translate(job, &keys).0 else { panic!() };
         assert!(
-            matches!(request.change, holdfast_member::RequestedSettings::Prepared(_)),
+            matches!(
+                submission.change.unwrap().change,
+                holdfast_member::RequestedSettings::Prepared(_)
+            ),
             "it could pass a later trial"
         );
         assert!(!conflicts(api::ChangeSettings { whole: true, ..edit("user.ann") }));

@@ -8,6 +8,7 @@ use super::overlaps::Index;
 use super::protocols::name_of;
 use super::read::{At, Problems, Section, list, text};
 use super::services::{DEFAULT_SERVICE, service_id};
+use crate::Check;
 use entry::Entry;
 use holdfast_ipsec::{AccessRule, AddressRange, AllowList, ServiceId, TrafficSelector};
 use holdfast_member::{Connection, ServiceConfig};
@@ -147,6 +148,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
                 connection.name
             );
             problems.warn(
+                Check::DnsUnreachable,
                 *offset,
                 what,
                 "run the DNS server at another address, or make it a target",
@@ -162,11 +164,17 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let remedy = "combine networks into prefixes and ports into ranges";
             return problems.exceed(*offset, what, remedy);
         }
-        let warn = |what: String, remedy: &str| {
-            problems.warn(*offset, format!("connection {:?} {what}", connection.name), remedy);
+        let warn = |code, what: String, remedy: &str| {
+            problems.warn(
+                code,
+                *offset,
+                format!("connection {:?} {what}", connection.name),
+                remedy,
+            );
         };
         if !rules.is_empty() && rules.iter().all(AccessRule::denies) {
             warn(
+                Check::NothingReachable,
                 "has only deny entries in allow, so its peers can reach nothing".to_owned(),
                 "add what they may reach after those entries, such as \"0.0.0.0/0\" for all other IPv4 addresses",
             );
@@ -183,6 +191,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         });
         if let Some(rule) = unreachable.map(|rule| services.describe(rule)) {
             warn(
+                Check::RuleUnused,
                 format!(
                     "allows {rule}, which its peers cannot reach because it is outside local_ts"
                 ),
@@ -193,6 +202,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let verb = if rule.denies() { "denies" } else { "allows" };
             let rule = services.describe(&rule) + &ports_of(&rule);
             warn(
+                Check::RuleUnused,
                 format!(
                     "{verb} {rule} without effect, because earlier entries in allow match the same packets"
                 ),
@@ -202,6 +212,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         // Clients reach a server outside `local_ts` without the tunnel.
         if let Some(server) = denied_dns_servers(connection, &services).find(is_host_reachable) {
             warn(
+                Check::DnsUnreachable,
                 format!(
                     "gives its peers the DNS server {server}, which allow does not let them reach"
                 ),

@@ -14,7 +14,7 @@ pub(super) use files::embed_files;
 
 use super::read::{At, Problems, Section, list, text, word};
 use super::sections::{Origin, is_world_accessible};
-use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
+use super::{AUTHORITIES_MAX, CREDENTIALS_MAX, Check};
 use files::Content;
 use holdfast_eap::Offer;
 use holdfast_ike::{LocalAuth, RemoteAuth};
@@ -259,7 +259,7 @@ fn credential(
     let whose = format!("credential {name:?}");
     if now_unix_s < since {
         let what = format!("{whose}: the certificate is not valid yet");
-        problems.warn(certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
+        problems.warn(Check::CertificateEarly, certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
     }
     if expires_soon((since, until), now_unix_s) {
         warn_of_expiry(problems, certificate.offset, &whose, until, now_unix_s);
@@ -320,11 +320,12 @@ impl Authority {
         // it if that does not happen.
         if !self.has_crl_url && next_crl.is_some_and(|next| next < now_unix_s) {
             let what = format!("{whose}: its revocation list (CRL) is out of date");
-            problems.fault(self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
+            problems.fault(Check::CrlOutdated, self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
         }
         if !self.has_crl_url && store.has_expired_delta(index, now_unix_s) {
             let what = format!("{whose}: its delta CRL is out of date");
             problems.warn(
+                Check::CrlOutdated,
                 self.crl,
                 what,
                 "install a current delta CRL; until then, later revocations are unknown",
@@ -335,6 +336,7 @@ impl Authority {
                 "{whose}: the CRL of {issuer:?} announces delta CRLs, but crl_file has none, so revocations since that CRL are unknown"
             );
             problems.warn(
+                Check::CrlIncomplete,
                 self.crl,
                 what,
                 "set crl_url to the URL of the base CRL, or append the delta CRL to crl_file",
@@ -350,7 +352,12 @@ impl Authority {
             } else {
                 self.crl
             };
-            problems.fault(offset, format!("{whose}: {problem}"), problem.remedy());
+            problems.fault(
+                Check::CaUnusable,
+                offset,
+                format!("{whose}: {problem}"),
+                problem.remedy(),
+            );
         }
     }
 }
@@ -371,21 +378,26 @@ fn warn_if_world_readable(key: &Content, origin: Origin<'_>, problems: &Problems
     };
     if is_readable {
         let what = "the private key of this credential is readable by every user of this machine";
-        problems.warn(key.offset, what, remedy);
+        problems.warn(Check::SecretReadable, key.offset, what, remedy);
     }
 }
 
 fn warn_of_expiry(problems: &Problems<'_>, offset: usize, whose: &str, until: u64, now: u64) {
     if until < now {
         let what = format!("{whose}: the certificate has expired");
-        problems.fault(offset, what, "install a renewed certificate");
+        problems.fault(Check::CertificateExpired, offset, what, "install a renewed certificate");
     } else {
         let left = match until.saturating_sub(now) / DAY_S {
             0 => "less than a day".to_owned(),
             days => crate::plural::counted(days, "day"),
         };
         let what = format!("{whose}: the certificate expires in {left}");
-        problems.warn(offset, what, "install a renewed certificate before then");
+        problems.warn(
+            Check::CertificateExpiring,
+            offset,
+            what,
+            "install a renewed certificate before then",
+        );
     }
 }
 

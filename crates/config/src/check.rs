@@ -5,7 +5,7 @@ use super::mapped_ports::MAPPED_PORTS_MAX;
 use super::networks::is_router_of;
 use super::read::Problems;
 use super::sections::Offsets;
-use super::{Addresses, Config, MovedBy, Role, SERVICES_MAX, Traffic};
+use super::{Addresses, Check, Config, MovedBy, Role, SERVICES_MAX, Traffic};
 use holdfast_cluster::limits::CONNECTION_NAME_BYTES_MAX;
 use holdfast_ike::{RemoteAuth, Start};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
@@ -103,7 +103,7 @@ fn members(config: &Config, places: &Offsets, problems: &Problems<'_>) {
         let what = "the file lists two members, and a cluster of two has no automatic failover";
         let remedy = "unless the cluster has more members by now, add a third, which can be a \
             witness on a small machine";
-        problems.warn(offset, what, remedy);
+        problems.warn(Check::MemberList, offset, what, remedy);
     }
     if config
         .own_entry()
@@ -120,7 +120,7 @@ fn members(config: &Config, places: &Offsets, problems: &Problems<'_>) {
         let offset = places.members.first().copied().unwrap_or_default();
         let what = "every member in the file is a witness, and a witness cannot become the owner";
         let remedy = "in a new cluster, set role = \"full\" for at least one member";
-        problems.warn(offset, what, remedy);
+        problems.warn(Check::MemberList, offset, what, remedy);
     }
 }
 
@@ -310,7 +310,9 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             );
             let remedy = "add an address other than the common address to addresses.service";
             // Other clients can use such a pool, so a running cluster is not degraded by it.
-            problems.outside_status(|| problems.fault(*offset, what, remedy));
+            problems.outside_status(|| {
+                problems.fault(Check::ServiceUnreachable, *offset, what, remedy)
+            });
         }
     }
 }
@@ -362,7 +364,13 @@ fn check_initiator_options(
 fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
     let holdfast_ike::Connection { name, start, remote_auth, .. } = &connection.ike;
     let fault = |what: &str, remedy: &str| {
-        problems.connection_fault(name, offset, format!("connection {name:?} {what}"), remedy);
+        problems.connection_fault(
+            Check::ConnectionUnusable,
+            name,
+            offset,
+            format!("connection {name:?} {what}"),
+            remedy,
+        );
     };
     if name.len() > CONNECTION_NAME_BYTES_MAX {
         let what = format!("has a name of more than {CONNECTION_NAME_BYTES_MAX} bytes");
@@ -396,7 +404,12 @@ fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>)
             "connection {name:?} has remote_addresses but no remote_id: any certificate of its CAs is accepted as \
              this peer, from any address"
         );
-        problems.warn(offset, what, "set remote_id to the name in the peer's certificate");
+        problems.warn(
+            Check::IdentityOpen,
+            offset,
+            what,
+            "set remote_id to the name in the peer's certificate",
+        );
     }
 }
 
@@ -418,15 +431,20 @@ fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                  because no connection with the same remote_ts has a different metric"
             );
             let remedy = "give the primary and the backup connection the same remote_ts and different metrics, and the same map_remote if they have one";
-            problems.warn(*offset, what, remedy);
+            problems.warn(Check::OptionUnused, *offset, what, remedy);
         }
     }
 }
 
 /// Warns if connections differ in `ike_proposals`. IKE algorithms are negotiated before the peer is
-/// identified, so the gateway cannot know which connection's list applies.
+/// identified, so the gateway cannot know which connection's list applies, unless a connection says
+/// where its peers are.
 fn algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
-    let mut connections = config.connections.iter().zip(&places.connections);
+    let connections = config.connections.iter().zip(&places.connections);
+    let mut connections = connections.filter(|(it, _)| {
+        it.admission.allowed_sources.is_empty()
+            && it.remote_addresses.iter().all(|address| address.ip().is_none())
+    });
     let Some((first, _)) = connections.next() else { return };
     let has_more = |one: &Connection, other: &Connection| {
         one.ike_proposals.iter().any(|it| !other.ike_proposals.contains(it))
@@ -437,7 +455,8 @@ fn algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             "connections {:?} and {:?} differ in ike_proposals: the algorithms are negotiated before the peer is identified, so a peer may get algorithms that its connection forbids and be refused",
             first.name, other.name
         );
-        problems.warn(*offset, what, "give all connections the same ike_proposals");
+        let remedy = "set the partner's remote_addresses or allowed_sources, or give both connections the same ike_proposals";
+        problems.warn(Check::ProposalsDiffer, *offset, what, remedy);
     }
 }
 
@@ -457,7 +476,7 @@ fn weak_algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) 
                 words.join(", ")
             );
             let remedy = "remove these algorithms unless a peer supports nothing stronger";
-            problems.warn(*offset, what, remedy);
+            problems.warn(Check::AlgorithmWeak, *offset, what, remedy);
         }
     }
 }
@@ -548,7 +567,7 @@ fn check_targets_listen(
         if listen != own.address && own.second_address.into_iter().chain([own.address]).any(clashes)
         {
             let what = "targets.listen uses a port on which this member listens for other members";
-            problems.fault(places.agent_listen, what, "use another port");
+            problems.fault(Check::PortInUse, places.agent_listen, what, "use another port");
         }
     }
     if traffic.agent_listen_address.is_some()
@@ -570,7 +589,12 @@ fn member_targets(config: &Config, traffic: &Traffic, places: &Offsets, problems
                 "target {:?} has member = {}, but the file lists no member {}",
                 target.name, member.0, member.0
             );
-            problems.warn(*offset, what, "check the ID with `holdfast cluster status`");
+            problems.warn(
+                Check::MemberList,
+                *offset,
+                what,
+                "check the ID with `holdfast cluster status`",
+            );
         }
         if target.delivery != Delivery::Marked {
             let what = format!(

@@ -4,7 +4,7 @@
 use super::overlaps::{Index, overlapping};
 use super::read::Problems;
 use super::sections::Offsets;
-use super::{Config, Prefix, Traffic};
+use super::{Check, Config, Prefix, Traffic};
 use holdfast_ike::AddressPool;
 use holdfast_ipsec::AddressRange;
 use holdfast_member::{Connection, ServiceConfig};
@@ -169,10 +169,10 @@ impl LocalAddresses {
         let remedy = "remove that address from the pool, or a peer may be assigned it";
         if let Some((host, whose)) = leased.or_else(fixed) {
             let what = format!("pool {name:?} contains {host}, which is {whose}");
-            problems.fault(offset, what, remedy);
+            problems.fault(Check::PoolHasHost, offset, what, remedy);
         } else if let Some(dns) = dns.filter(|dns| pool.fixed.iter().all(|(_, it)| it != *dns)) {
             let what = format!("pool {name:?} contains {dns}, which is its own DNS server");
-            problems.fault(offset, what, remedy);
+            problems.fault(Check::PoolHasHost, offset, what, remedy);
         } else if let Some((side, network)) = addresses_of(pool)
             .filter_map(|range| self.overlapping_network(&range))
             .find(|(side, _)| *side == "outside" || pool.on_link.is_empty())
@@ -180,7 +180,7 @@ impl LocalAddresses {
             // Members answer ARP for peers only on the inside network, and only without shards.
             let what = format!("pool {name:?} has addresses of the {side} network {network}");
             let remedy = "this works only if no host on that network uses these addresses, and a route or a proxy ARP router sends their traffic to the inside address";
-            problems.warn(offset, what, remedy);
+            problems.warn(Check::LocalOverlap, offset, what, remedy);
         }
     }
 
@@ -243,15 +243,15 @@ impl LocalAddresses {
                 format!("connection {name:?}: remote_ts {range} contains {host}, which is {whose}");
             if is_certain(&range, whose) {
                 let remedy = "replies cannot reach a peer that uses addresses of this site: renumber one side, or correct remote_ts";
-                problems.connection_fault(name, offset, what, remedy);
+                problems.connection_fault(Check::RemoteHasHost, name, offset, what, remedy);
             } else if range.span() == 0 {
                 let remedy = "remove that address from remote_ts, unless the host with that address is the peer itself or is \
                  reached through the peer's tunnel";
-                problems.warn(offset, what, remedy);
+                problems.warn(Check::RemoteHasHost, offset, what, remedy);
             } else {
                 let remedy =
                     "a peer could claim that address: narrow remote_ts to the peer's networks";
-                problems.warn(offset, what, remedy);
+                problems.warn(Check::RemoteHasHost, offset, what, remedy);
             }
         } else if let Some((range, (side, network))) = ranges.find_map(|range| {
             // A single address outside is a neighbour that tunnels its own address.
@@ -264,7 +264,7 @@ impl LocalAddresses {
                 "connection {name:?}: remote_ts {range} overlaps the {side} network {network}"
             );
             let remedy = "this works only if no host on that network uses these addresses, and a route or a proxy ARP router sends their traffic to the inside address";
-            problems.warn(offset, what, remedy);
+            problems.warn(Check::LocalOverlap, offset, what, remedy);
         }
     }
 }
@@ -297,13 +297,13 @@ fn check_pool_overlaps(pools: &[(&AddressPool, usize)], problems: &Problems<'_>)
             );
             let remedy = "change the second pool so that it excludes those fixed or reserved addresses, or use one pool for \
                  both connections";
-            problems.fault(*offset, what, remedy);
+            problems.fault(Check::PoolsOverlap, *offset, what, remedy);
         } else if let Some((range, (other_range, other))) = overlaps.get(&index) {
             // All pools have one table of leases, so no address is leased twice.
             let what = describe(range.intersect(other_range).unwrap_or(*range), *other);
             let remedy = "these addresses belong to the pool with the narrower range, or to both if the ranges are equally \
                  wide; in earlier releases, peers of either pool could get them";
-            problems.warn(*offset, what, remedy);
+            problems.warn(Check::PoolsOverlap, *offset, what, remedy);
         }
     }
 }
@@ -331,7 +331,7 @@ fn check_local_ts(
             "connection {name:?}: local_ts and the peers' addresses have no IP version in common"
         );
         let remedy = "no Child SA can be negotiated: use IPv4 on both sides, or IPv6 on both sides";
-        to.connection_fault(name, offset, what, remedy);
+        to.connection_fault(Check::ConnectionUnusable, name, offset, what, remedy);
     } else if addresses.inside_gateway.is_none()
         && !connection.forwarding.forward_to_peers
         && !connection.inside_ts().iter().any(|selector| is_delivered(selector.addresses))
@@ -341,7 +341,7 @@ fn check_local_ts(
              neither a service nor an inside host"
         );
         let remedy = "add a service address to local_ts, or set inside_hosts or inside_gateway in [addresses]";
-        to.warn(offset, what, remedy);
+        to.warn(Check::NothingReachable, offset, what, remedy);
     }
 }
 

@@ -1,8 +1,12 @@
 //! Collects the problems of one configuration text, up to a limit, and converts byte offsets to
 //! lines and columns.
 
-use super::problem::{Problem, Topic, Warning};
+use super::Check;
+use super::problem::{Problem, Warning};
+use holdfast_options::daemon;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use toml::de::DeTable;
 
 /// The maximum number of configuration errors that are listed. A file with more is most likely the
 /// wrong file.
@@ -15,19 +19,34 @@ const WARNINGS_MAX: usize = 8_192;
 const MESSAGE_END_BYTES: usize = 500;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Finding {
+struct Finding<T> {
     offset: usize,
     what: String,
     remedy: String,
+    class: T,
+}
+
+/// The properties that faults and warnings have, and errors do not; see [`Warning`].
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Class {
+    code: Check,
     is_in_status: bool,
-    topic: Option<Topic>,
+    entry: Option<String>,
+    connection: Option<String>,
+}
+
+impl Class {
+    const fn new(code: Check, is_in_status: bool) -> Self {
+        Self { code, is_in_status, entry: None, connection: None }
+    }
 }
 
 /// A bounded list of the errors, faults or warnings found in a configuration file, with a count of
 /// those that did not fit.
-#[derive(Debug, Default)]
-struct List {
-    kept: RefCell<Vec<Finding>>,
+#[derive(Debug)]
+struct List<T> {
+    kept: RefCell<Vec<Finding<T>>>,
+    max: usize,
     omitted: Cell<usize>,
 }
 
@@ -35,57 +54,71 @@ struct List {
 #[derive(Debug)]
 pub struct Problems<'t> {
     text: &'t str,
-    exceeded: List,
-    errors: List,
-    faults: List,
-    warnings: List,
+    exceeded: List<()>,
+    errors: List<()>,
+    faults: List<Class>,
+    warnings: List<Class>,
     is_in_status: Cell<bool>,
 }
 
 impl<'t> Problems<'t> {
     /// Creates an empty collection for the errors and warnings about the configuration file `text`.
     pub fn of(text: &'t str) -> Self {
-        let [exceeded, errors, faults, warnings] = <[List; 4]>::default();
+        let [exceeded, errors] = [ERRORS_MAX; 2].map(List::new);
+        let [faults, warnings] = [WARNINGS_MAX; 2].map(List::new);
         Self { text, exceeded, errors, faults, warnings, is_in_status: Cell::new(true) }
     }
 
     /// Records a configuration error, with which a member does not start.
     pub(super) fn add(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.errors.push(ERRORS_MAX, offset, what, remedy, false, None);
+        self.errors.push(offset, what, remedy, ());
     }
 
     /// Records that a list in the configuration has too many entries. Reading stops there, so other
     /// errors are not reported.
     pub(super) fn exceed(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.exceeded.push(ERRORS_MAX, offset, what, remedy, false, None);
+        self.exceeded.push(offset, what, remedy, ());
     }
 
     /// Records a configuration warning: the value works but may not be what the operator intended.
-    pub(super) fn warn(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.warnings.push(WARNINGS_MAX, offset, what, remedy, false, None);
+    pub(super) fn warn(
+        &self,
+        code: Check,
+        offset: usize,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) {
+        self.warnings.push(offset, what, remedy, Class::new(code, false));
     }
 
     /// Records a fault: a value that is certainly a mistake. `config check` fails and `status`
     /// reports the fault, but a member still starts.
-    pub fn fault(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.faults.push(WARNINGS_MAX, offset, what, remedy, self.is_in_status.get(), None);
+    pub fn fault(
+        &self,
+        code: Check,
+        offset: usize,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) {
+        self.faults.push(offset, what, remedy, Class::new(code, self.is_in_status.get()));
     }
 
     /// Records a [fault](Self::fault) that also concerns the client profiles of a connection.
     pub(super) fn connection_fault(
         &self,
+        code: Check,
         name: &str,
         offset: usize,
         what: String,
         remedy: impl Into<String>,
     ) {
-        let topic = Some(Topic::Connection(name.to_owned()));
-        self.faults.push(WARNINGS_MAX, offset, what, remedy, self.is_in_status.get(), topic);
-    }
-
-    /// Records a warning that ends when a user is added.
-    pub(super) fn missing_user(&self, offset: usize, what: String, remedy: &str) {
-        self.warnings.push(WARNINGS_MAX, offset, what, remedy, false, Some(Topic::MissingUser));
+        let class = Class::new(code, self.is_in_status.get());
+        self.faults.push(
+            offset,
+            what,
+            remedy,
+            Class { connection: Some(name.to_owned()), ..class },
+        );
     }
 
     /// Records that an address does not fit this member's network. If that network is the machine's,
@@ -98,15 +131,38 @@ impl<'t> Problems<'t> {
         remedy: &str,
     ) {
         match places.is_network_of_machine {
-            true => self.faults.push(
-                WARNINGS_MAX,
-                offset,
-                what,
-                remedy,
-                true,
-                Some(Topic::MachineNetwork),
-            ),
+            true => self.faults.push(offset, what, remedy, Class::new(Check::MachineNetwork, true)),
             false => self.add(offset, what, remedy),
+        }
+    }
+
+    /// Attributes the faults and warnings so far to the list entries in which they lie. A replicated
+    /// configuration has no lines that an operator could look up.
+    pub(super) fn attribute_to_entries(&self, table: &DeTable<'_>) {
+        let (mut faults, mut warnings) =
+            (self.faults.kept.borrow_mut(), self.warnings.kept.borrow_mut());
+        if faults.is_empty() && warnings.is_empty() {
+            return;
+        }
+
+        let mut entries = BTreeMap::new();
+        for section in daemon::shared().filter(|it| it.is_list) {
+            let lists = crate::spellings("", section.name)
+                .filter_map(|it| table.get(it)?.get_ref().as_array());
+            entries.extend(lists.flat_map(|it| it.iter()).filter_map(|entry| {
+                let options = entry.get_ref().as_table()?;
+                let name = options.get("name")?.get_ref().as_str()?;
+                let end = options.values().map(|it| it.span().end).max()?;
+                Some((entry.span().start, (end, section, name)))
+            }));
+        }
+
+        for Finding { offset, class, .. } in faults.iter_mut().chain(warnings.iter_mut()) {
+            if let Some((_, (end, section, name))) = entries.range(..=*offset).next_back()
+                && *offset < *end
+            {
+                class.entry = Some(format!("{}.{name}", section.stored_name()));
+            }
         }
     }
 
@@ -132,69 +188,62 @@ impl<'t> Problems<'t> {
     /// Returns the errors or, if there are none, the faults and warnings, in file order.
     pub fn into_sorted(self) -> Result<Vec<Warning>, Vec<Problem>> {
         let errors = if self.is_over_limit() { self.exceeded } else { self.errors };
-        let errors = errors.into_warnings(self.text, true, "errors");
+        let errors = errors.into_placed(self.text, "errors", ());
         if !errors.is_empty() {
-            return Err(errors.into_iter().map(|error| error.problem).collect());
+            return Err(errors.into_iter().map(|(problem, ())| problem).collect());
         }
-        let mut all = self.faults.into_warnings(self.text, true, "faults");
-        all.extend(self.warnings.into_warnings(self.text, false, "warnings"));
+
+        let mut all = Vec::new();
+        for (list, kind, is_fault) in
+            [(self.faults, "faults", true), (self.warnings, "warnings", false)]
+        {
+            let placed = list.into_placed(self.text, kind, Class::new(Check::MoreFindings, false));
+            all.extend(placed.into_iter().map(|(problem, class)| {
+                let Class { code, is_in_status, entry, connection } = class;
+                Warning { problem, code, entry, is_fault, is_in_status, connection }
+            }));
+        }
         all.sort();
         Ok(all)
     }
 }
 
-impl List {
-    fn push(
-        &self,
-        max: usize,
-        offset: usize,
-        what: impl Into<String>,
-        remedy: impl Into<String>,
-        is_in_status: bool,
-        topic: Option<Topic>,
-    ) {
+impl<T: Ord> List<T> {
+    const fn new(max: usize) -> Self {
+        Self { kept: RefCell::new(Vec::new()), max, omitted: Cell::new(0) }
+    }
+
+    fn push(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>, class: T) {
         let mut kept = self.kept.borrow_mut();
-        if kept.len() < max {
+        if kept.len() < self.max {
             let (what, remedy) = (shortened(what.into()), shortened(remedy.into()));
-            kept.push(Finding { offset, what, remedy, is_in_status, topic });
+            kept.push(Finding { offset, what, remedy, class });
         } else {
             self.omitted.set(self.omitted.get().saturating_add(1));
         }
     }
 
-    /// Computes the line and column of all configuration errors or warnings in one pass over the
-    /// text.
-    fn into_warnings(self, text: &str, is_fault: bool, kind: &str) -> Vec<Warning> {
+    /// Computes the line and column of all findings in one pass over the text. The count of the omitted
+    /// findings gets the class `of_omitted`.
+    fn into_placed(self, text: &str, kind: &str, of_omitted: T) -> Vec<(Problem, T)> {
         let mut findings = self.kept.into_inner();
         findings.sort();
         if let (omitted @ 1.., Some(last)) = (self.omitted.get(), findings.last()) {
             let what = format!("further {kind} that are not listed here: {omitted}");
             let remedy = "fix the listed problems, then check the file again".to_owned();
-            findings.push(Finding {
-                offset: last.offset,
-                what,
-                remedy,
-                is_in_status: false,
-                topic: None,
-            });
+            findings.push(Finding { offset: last.offset, what, remedy, class: of_omitted });
         }
         let mut characters = text.char_indices().peekable();
         let (mut line, mut column) = (1_usize, 1_usize);
-        let placed =
-            findings.into_iter().map(|Finding { offset, what, remedy, is_in_status, topic }| {
-                while let Some((_, character)) = characters.next_if(|(at, _)| *at < offset) {
-                    (line, column) = match character {
-                        '\n' => (line.saturating_add(1), 1),
-                        _ => (line, column.saturating_add(1)),
-                    };
-                }
-                Warning {
-                    problem: Problem { line, column, what, remedy },
-                    is_fault,
-                    is_in_status,
-                    topic,
-                }
-            });
+        let placed = findings.into_iter().map(|Finding { offset, what, remedy, class }| {
+            while let Some((_, character)) = characters.next_if(|(at, _)| *at < offset) {
+                (line, column) = match character {
+                    '\n' => (line.saturating_add(1), 1),
+                    _ => (line, column.saturating_add(1)),
+                };
+            }
+            (Problem { line, column, what, remedy }, class)
+        });
         placed.collect()
     }
 }

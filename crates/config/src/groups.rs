@@ -3,6 +3,7 @@
 
 use super::Traffic;
 use super::read::{At, Problems, Section, list, text};
+use crate::Check;
 use holdfast_ike::{
     Admission, Groups, Identity, Overlap, OverlapKind, RemoteAuth, normal_group,
     overlaps_of_restricted,
@@ -113,7 +114,12 @@ fn check_restrictions(connections: &[Connection], places: &[usize], problems: &P
             }
             OverlapKind::Alternative => continue,
         };
-        problems.warn(*offset, format!("connection {:?}: {what}", own.name), remedy);
+        problems.warn(
+            Check::ConnectionsOverlap,
+            *offset,
+            format!("connection {:?}: {what}", own.name),
+            remedy,
+        );
     }
 }
 
@@ -132,6 +138,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
                 "remove groups, or set auth to a method with certificates or users",
             ),
             RemoteAuth::Eap(_) if has_groups && !has_member && config.radius.is_empty() => problems.warn(
+                Check::GroupEmpty,
                 *offset,
                 format!("connection {name:?}: nobody can log in, because no user is in any of its groups"),
                 "add one of these groups to a [[user]], or correct the connection's groups",
@@ -144,7 +151,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let what = format!(
                 "connection {name:?}: disconnect_at_expiry has no effect, because the gateway verifies no certificate of its peers"
             );
-            problems.warn(*offset, what, "remove disconnect_at_expiry");
+            problems.warn(Check::OptionUnused, *offset, what, "remove disconnect_at_expiry");
         }
     }
 }

@@ -5,6 +5,7 @@
 //! configuration.
 
 use super::read::Problems;
+use crate::Check;
 use holdfast_options::daemon::is_secret;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -32,6 +33,7 @@ pub(super) fn check_names(table: &DeTable<'_>, problems: &Problems<'_>) {
             if let Some(name) = value.get_ref().as_str().filter(|name| !names.insert(*name)) {
                 let what = format!("two [[{list}]] entries have the name {name:?}");
                 problems.fault(
+                    Check::NameRepeated,
                     value.span().start,
                     what,
                     "rename one of the entries, because otherwise only one is used",
@@ -49,12 +51,12 @@ fn check_value(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problem
             if !is_pem && text.trim().chars().any(char::is_control) {
                 let what = format!("{key}: contains a line break or another control character");
                 let remedy = "if you meant a backslash, write two backslashes or put the value in single quotes";
-                problems.fault(offset, what, remedy);
+                problems.fault(Check::ControlCharacter, offset, what, remedy);
             } else if let Some(meant) = unmapped_ipv4(text).filter(|_| !is_secret(key)) {
                 let what = format!(
                     "{key}: {text:?} is an IPv4-mapped IPv6 address, which never appears in a packet"
                 );
-                problems.fault(offset, what, format!("write {meant:?}"));
+                problems.fault(Check::MappedAddress, offset, what, format!("write {meant:?}"));
             }
         }
         DeValue::Array(items) => {

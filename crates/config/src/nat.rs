@@ -5,7 +5,7 @@ use super::pool::bounded_list;
 use super::prefix_maps::is_unicast;
 use super::read::{Problems, Section, parsed, text};
 use super::sections::{ADDRESS, Offsets};
-use super::{Addresses, Traffic};
+use super::{Addresses, Check, Traffic};
 use holdfast_ipsec::AddressRange;
 use holdfast_member::{Connection, Delivery, NatConfig, ServiceConfig, SourceNat};
 use holdfast_options::daemon::nat as options;
@@ -105,7 +105,7 @@ pub(super) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
                 "target {:?} is behind a router and has no health check, so it gets flows even while it is down",
                 target.name
             );
-            problems.warn(*offset, what, "set check, such as \"tcp:80\"");
+            problems.warn(Check::TargetUnchecked, *offset, what, "set check, such as \"tcp:80\"");
         }
         let serves_v6 = target.in_default_service && traffic.addresses.ipv6.is_some()
             || services().any(|it| it.addresses.iter().any(IpAddr::is_ipv6));
@@ -156,6 +156,11 @@ fn check_connection(own: &Addresses, connection: &Connection, offset: usize, to:
     }
     if !own.inside_hosts && own.inside_gateway.is_none() {
         let remedy = "set inside_hosts or inside_gateway in [addresses]; for targets, set delivery = \"nat\"";
-        to.warn(offset, about("has no effect, because peers can reach only services"), remedy);
+        to.warn(
+            Check::OptionUnused,
+            offset,
+            about("has no effect, because peers can reach only services"),
+            remedy,
+        );
     }
 }

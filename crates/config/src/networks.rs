@@ -3,7 +3,7 @@
 
 use super::read::Problems;
 use super::sections::Offsets;
-use super::{Addresses, MovedBy, Port, Prefix, Traffic};
+use super::{Addresses, Check, MovedBy, Port, Prefix, Traffic};
 use holdfast_member::Delivery;
 use std::net::Ipv4Addr;
 
@@ -108,7 +108,12 @@ fn moved_by_cloud(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
                 "target {:?} is reached by its MAC address, which a network that forwards by IP address ignores",
                 target.name
             );
-            problems.warn(*offset, what, "set delivery = \"nat\" or \"gue\"");
+            problems.warn(
+                Check::TargetUnreachable,
+                *offset,
+                what,
+                "set delivery = \"nat\" or \"gue\"",
+            );
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Traffic;
 use super::read::{At, Problems, Section, text};
+use crate::Check;
 use holdfast_eap::normal_name;
 use holdfast_ike::{
     Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, shadowed_connections,
@@ -36,6 +37,7 @@ pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identi
     let meanings = (Identity::parse_remote(&value), Identity::parse_previous_remote(&value));
     match &meanings {
         (None, _) => s.problems().warn(
+            Check::IdentityOpen,
             offset,
             "this remote_id matches any identity, so the connection admits every peer that authenticates; in \
              earlier releases it admitted nobody",
@@ -43,6 +45,7 @@ pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identi
         ),
         // A peer that logs in below level 15 can lose its access.
         (Some(identity), Some(previous)) if !identity.matches(previous) => s.problems().warn(
+            Check::LevelChangesLogin,
             offset,
             format!(
                 "remote_id {value:?} means the identity {identity} when the cluster is at feature level 15 or \
@@ -66,7 +69,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
     let users =
         LazyCell::new(|| BTreeSet::from_iter(config.users.keys().map(|it| normal_name(it))));
     for (connection, offset) in config.connections.iter().zip(places) {
-        let warn = |what: String, remedy: &str| problems.warn(*offset, what, remedy);
+        let warn = |code, what: String, remedy: &str| problems.warn(code, *offset, what, remedy);
         let name = &connection.name;
         let is_login = matches!(connection.remote_auth, RemoteAuth::Eap(_));
         if let Some((id, why)) =
@@ -75,7 +78,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let what = format!(
                 "connection {name:?}: remote_id {id:?} is not understood, so it is compared as a literal name"
             );
-            problems.connection_fault(name, *offset, what, why);
+            problems.connection_fault(Check::IdentityInvalid, name, *offset, what, why);
         }
         let is_keyed = connection.remote_auth == RemoteAuth::Psk;
         if is_login && config.users.is_empty() && config.radius.is_empty() {
@@ -83,7 +86,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
                 format!("connection {name:?}: nobody can log in, because no users are configured");
             let remedy =
                 "add a user with `holdfast user add`, or add a [[user]] or [[radius]] entry";
-            problems.missing_user(*offset, what, remedy);
+            problems.warn(Check::UserMissing, *offset, what, remedy);
         } else if is_login
             && config.radius.is_empty()
             && let Some(id) = &connection.remote_identity
@@ -93,7 +96,8 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let what = format!(
                 "connection {name:?}: nobody can log in, because remote_id {id} is not a user"
             );
-            problems.missing_user(
+            problems.warn(
+                Check::UserMissing,
                 *offset,
                 what,
                 "add that user with `holdfast user add`, or correct remote_id",
@@ -103,7 +107,11 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let what = format!(
                 "connection {name:?}: the gateway authenticates with a pre-shared key that all users know, so any user can impersonate the gateway"
             );
-            warn(what, "use a certificate: add a [[credential]] and remove local_auth");
+            warn(
+                Check::KeyShared,
+                what,
+                "use a certificate: add a [[credential]] and remove local_auth",
+            );
         }
         let is_certified = !is_keyed && !is_login;
         if let Some(id) = connection
@@ -114,13 +122,21 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let what = format!(
                 "connection {name:?}: remote_id {id} is a type of identity that certificates cannot contain"
             );
-            warn(what, "use a domain name, an email address, an IP address or the full subject DN");
+            warn(
+                Check::IdentityInvalid,
+                what,
+                "use a domain name, an email address, an IP address or the full subject DN",
+            );
         }
         if connection.remote_identity.is_none() && is_keyed {
             let what = format!(
                 "connection {name:?} has no remote_id, so anyone who knows its pre-shared key can claim the identity of any of its peers"
             );
-            warn(what, "give each peer its own connection, with its own remote_id and key");
+            warn(
+                Check::IdentityOpen,
+                what,
+                "give each peer its own connection, with its own remote_id and key",
+            );
         }
     }
 }
@@ -139,7 +155,7 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
              the same peers and takes precedence"
         );
         let remedy = "give one of the two connections its own remote_id, groups, key, CA or common address, or remove one";
-        problems.connection_fault(name, offset, what, remedy);
+        problems.connection_fault(Check::ConnectionShadowed, name, offset, what, remedy);
     }
     for Reassignment { connection, previous } in changed_by_level(connections, &config.users) {
         // A connection with source NAT, such as that of `holdfast init`, admits no peers below
@@ -154,7 +170,7 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
              file"
         );
         let remedy = "if the cluster is still below feature level 15, check that this is intended before you upgrade";
-        problems.warn(offset, what, remedy);
+        problems.warn(Check::LevelChangesLogin, offset, what, remedy);
     }
 }
 
@@ -208,7 +224,7 @@ fn check_eap_gateway_auth(connections: &[Connection], places: &[usize], problems
         );
         let remedy = "give both connections the same local_auth and key, or separate common addresses, or set \
                       remote_id to the IKE identity that these clients send";
-        problems.warn(*offset, what, remedy);
+        problems.warn(Check::ClientUnsupported, *offset, what, remedy);
     }
 }
 
@@ -220,11 +236,16 @@ pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: 
             matches!(identity, Identity::Fqdn(_) | Identity::Email(_) | Identity::Distinguished(_));
         if is_name && matches!(Identity::parse_remote(&text), None | Some(Identity::Pattern(_))) {
             let remedy = "the gateway must send one exact identity: use the name that peers expect";
-            problems.fault(offset, format!("local_id {text:?} is a wildcard"), remedy);
+            problems.fault(
+                Check::IdentityInvalid,
+                offset,
+                format!("local_id {text:?} is a wildcard"),
+                remedy,
+            );
         } else if let Some((id, why)) = unsupported_notation(identity, false) {
             let what =
                 format!("local_id {id:?} is not understood, so it is compared as a literal name");
-            problems.fault(offset, what, why);
+            problems.fault(Check::IdentityInvalid, offset, what, why);
         }
     }
 }
@@ -249,7 +270,7 @@ fn shared_keys(connections: &[Connection], places: &[usize], problems: &Problems
                 "connection {:?} has the same pre-shared key as connection {other:?}, so peers of that connection can claim its remote_id",
                 connection.name
             );
-            problems.warn(*offset, what, "give each peer its own key");
+            problems.warn(Check::KeyShared, *offset, what, "give each peer its own key");
         }
     }
 }

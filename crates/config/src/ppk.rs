@@ -5,6 +5,7 @@ use super::psk_formats::{from_base64, from_hex, unquoted};
 use super::read::{At, Section, flag, text};
 use super::sections::Origin;
 use super::users::optional_line;
+use crate::Check;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Ppk;
 use holdfast_member::Connection;
@@ -40,11 +41,21 @@ pub(super) fn read(s: &Section<'_, '_>, origin: Origin<'_>) -> Option<Ppk> {
     };
     if unquoted(&line).is_some() {
         let what = "the PPK is enclosed in quotes, which count as part of the key";
-        problems.warn(offset, what, "delete the quotes unless they are intended");
+        problems.warn(
+            Check::SecretFormat,
+            offset,
+            what,
+            "delete the quotes unless they are intended",
+        );
     }
     if key.len() < KEY_BYTES_ADVISED && !origin.is_proposed {
         let what = format!("the PPK is shorter than {KEY_BYTES_ADVISED} bytes");
-        problems.warn(offset, what, "create one with `echo 0x$(openssl rand -hex 32)`");
+        problems.warn(
+            Check::PpkShort,
+            offset,
+            what,
+            "create one with `echo 0x$(openssl rand -hex 32)`",
+        );
     }
     Some(Ppk { id: id?.value, key, is_required })
 }

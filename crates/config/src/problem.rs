@@ -1,5 +1,6 @@
 //! Configuration errors and warnings, with their positions in the file.
 
+use crate::Check;
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -29,24 +30,17 @@ impl fmt::Display for Problem {
 pub struct Warning {
     /// The description of the doubtful value and its position in the configuration file.
     pub problem: Problem,
+    /// The check that has found the value.
+    pub code: Check,
+    /// The name of the setting, such as `user.ann`, if reading that list entry has caused the finding.
+    pub entry: Option<String>,
     /// Whether the configuration value is certainly a mistake. If so, `holdfast config check`
     /// fails, but a member still starts.
     pub is_fault: bool,
     /// Whether `holdfast status` reports this warning while the configuration is in force.
     pub is_in_status: bool,
-    /// The subject, if a command selects warnings by it.
-    pub topic: Option<Topic>,
-}
-
-/// The subject of a [`Warning`].
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Topic {
-    /// The connection with this name cannot work as intended.
-    Connection(String),
-    /// Nobody can log in until a user is added.
-    MissingUser,
-    /// An address does not fit the network that the machine is in now.
-    MachineNetwork,
+    /// The name of the connection that cannot work because of this fault.
+    pub connection: Option<String>,
 }
 
 impl fmt::Display for Warning {

@@ -5,6 +5,7 @@ use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::psk_formats::{self, Interpretations};
 use super::read::{At, Section, text};
 use super::sections::{Origin, path_in};
+use crate::Check;
 use holdfast_options::Declaration;
 use holdfast_options::daemon::connection as options;
 use std::path::Path;
@@ -32,7 +33,7 @@ pub(super) fn keys(
             let remedy = "remove the key, or set auth or local_auth to \"psk\"";
             let what =
                 "this connection has a pre-shared key, but neither side authenticates with it";
-            s.problems().warn(s.offset(), what, remedy);
+            s.problems().warn(Check::OptionUnused, s.offset(), what, remedy);
         }
         return Some(Interpretations::default());
     }
@@ -82,7 +83,12 @@ fn read_key(
     }
     let At { value: (readings, name), offset } = direct.or(from_file).or(bytes)?;
     for warning in &readings.warnings {
-        s.problems().warn(offset, format!("{name} {}", warning.what), warning.remedy);
+        s.problems().warn(
+            Check::SecretFormat,
+            offset,
+            format!("{name} {}", warning.what),
+            warning.remedy,
+        );
     }
     if origin.is_world_accessible && !s.has(in_file) {
         let in_file = s.spelling(in_file);
@@ -91,7 +97,7 @@ fn read_key(
         );
         let what =
             "this file contains a pre-shared key and is readable by every user of this machine";
-        s.problems().warn(offset, what, remedy);
+        s.problems().warn(Check::SecretReadable, offset, what, remedy);
     }
     Some(readings)
 }

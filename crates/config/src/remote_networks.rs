@@ -2,6 +2,7 @@
 
 use super::overlaps::nested;
 use super::read::Problems;
+use crate::Check;
 use holdfast_ipsec::{AddressRange, RangeWidths, RankedRange};
 use holdfast_member::Connection;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,12 +34,28 @@ pub(super) fn check(connections: &[Connection], places: &[usize], problems: &Pro
             "the network {part} of connection {name:?} {relation} {whole} of connection {other:?}, so peers of \
              {other:?} cannot use addresses in the smaller network, even while {name:?} has no tunnel{note}"
         );
-        problems.warn(*offset, what, "if that is not intended, correct remote_ts or the pool");
+        let is_contested = is_partner(narrow)
+            && is_partner(wide)
+            && !narrow.shares_site_with(wide)
+            && !whole.first().is_unspecified();
+        let code = if is_contested { Check::NetworkContested } else { Check::NetworkNested };
+        problems.warn(
+            code,
+            *offset,
+            what,
+            "if that is not intended, correct remote_ts or the pool",
+        );
     }
     equal_networks(connections, &ranges, places, problems);
     if connections.iter().any(|it| it.is_route_based()) {
         equal_routes(connections, &ranges, places, problems);
     }
+}
+
+/// Returns whether a connection's remote networks belong to a site, and are not a range from which
+/// devices take their addresses.
+fn is_partner(connection: &Connection) -> bool {
+    connection.pool.is_none() && !connection.transport && !connection.is_for_devices()
 }
 
 /// Refuses a route-based connection's network in another site. Neither site would own the addresses,
@@ -146,7 +163,7 @@ fn equal_networks(
             );
             let remedy = "give each site its own remote_ts or a map_remote, or give a backup tunnel a higher \
                           metric; peers that each request their own address are not affected";
-            problems.warn(*offset, what, remedy);
+            problems.warn(Check::NetworkContested, *offset, what, remedy);
         }
         rivals.push(own);
     }

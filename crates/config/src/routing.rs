@@ -6,6 +6,7 @@ use super::prefix::{addresses, length_v4};
 use super::read::{At, Section, integer, list, one_or_more, parsed, text};
 use super::sections::{ADDRESS, ANY_ADDRESS, Offsets, Origin};
 use super::users;
+use crate::Check;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Link, Routing};
 use holdfast_ipsec::{AddressRange, TrafficSelector};
@@ -98,7 +99,7 @@ fn report_unused(s: &Section<'_, '_>, options: &[&Declaration], kinds: &str) {
     for &option in options.iter().filter(|option| s.has(option)) {
         let offset = s.place_of(option).unwrap_or_default();
         let what = format!("{option} has no effect without routing = {kinds}");
-        s.problems().fault(offset, what, "set routing, or remove the option");
+        s.problems().fault(Check::OptionUnused, offset, what, "set routing, or remove the option");
     }
 }
 
@@ -192,6 +193,7 @@ fn peering(s: &Section<'_, '_>, origin: Origin<'_>, local_ts: &[TrafficSelector]
         && !s.has(options::connection::ANNOUNCE)
     {
         s.problems().warn(
+            Check::Announcement,
             s.offset(),
             format!("this connection announces the default route {default} from local_ts, so the peer may send all its internet traffic here"),
             "list your networks in announce, or the default route if that is intended",

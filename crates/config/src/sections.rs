@@ -13,7 +13,8 @@ use super::pool::{POOLS_MAX, pool, proxied_networks};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
 use super::read::{At, Problems, Section, default_number, flag, integer, one_or_more, text};
 use super::{
-    Addresses, CONNECTIONS_MAX, Config, Ike, Log, LogFormat, Problem, Role, Takeover, Traffic,
+    Addresses, CONNECTIONS_MAX, Check, Config, Ike, Log, LogFormat, Problem, Role, Takeover,
+    Traffic,
 };
 use super::{access_rules, check, lints, nat, routing, services, shards, users};
 use addresses::addresses;
@@ -151,6 +152,7 @@ pub(super) fn parse_with(
         .unwrap_or_else(|| Machine::examine(table.get_ref(), origin.directory));
     let mut places = Offsets { is_proposed, is_replicated, machine, ..Offsets::default() };
     let mut config = whole(Section::whole(table.get_ref(), &problems), origin, &mut places);
+    problems.attribute_to_entries(table.get_ref());
     if let Some(config) = config.as_mut().filter(|_| !problems.is_over_limit()) {
         across_sections(config, &mut places, &problems);
         shards::select(config, &places, &problems);
@@ -385,7 +387,12 @@ pub(super) fn private_key(
     if std::fs::metadata(&path).is_ok_and(|file| is_world_accessible(&file)) {
         let what =
             format!("the private key {} is readable by every user of this machine", path.display());
-        s.problems().warn(offset, what, format!("run `chmod 600 {}`", path.display()));
+        s.problems().warn(
+            Check::SecretReadable,
+            offset,
+            what,
+            format!("run `chmod 600 {}`", path.display()),
+        );
     }
     Some(path)
 }

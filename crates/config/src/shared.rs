@@ -169,6 +169,27 @@ impl Document {
     /// # Errors
     /// Returns every problem in the text.
     pub fn parse_proposed(text: &str, directory: &Path) -> Result<SettingMap, Vec<Problem>> {
+        let (mut document, _) = Self::proposed(text, directory)?;
+        Ok(std::mem::take(&mut document.shared))
+    }
+
+    /// Checks a text that has cluster-wide sections and no local ones, such as the output of `holdfast
+    /// config show`. Returns `None` for any other text.
+    #[must_use]
+    pub fn check_cluster_wide(
+        text: &str,
+        directory: &Path,
+    ) -> Option<Result<Config, Vec<Problem>>> {
+        let table = text::tables(text, &crate::Problems::of(text))?;
+        let has = |name: &str| table.get_ref().contains_key(name);
+        let is_cluster_wide = shared_sections().any(has)
+            && !has(daemon::member::SECTION.name)
+            && !has(daemon::cluster::SECTION.name);
+
+        is_cluster_wide.then(|| Ok(Self::proposed(text, directory)?.1))
+    }
+
+    fn proposed(text: &str, directory: &Path) -> Result<(Self, Config), Vec<Problem>> {
         // The count limits come first, because splitting the text reads the files of every entry.
         sections::check_counts(text)?;
         let document = Self::parse(text, directory);
@@ -182,9 +203,9 @@ impl Document {
         };
         // Placeholders are appended, so that line numbers in the text stay correct.
         let whole = keys_for_digests(&[text, "\n", &rest].concat());
-        sections::parse(&whole, Origin { is_proposed: true, ..Origin::new(directory) })?;
-        let mut document = document.map_err(|problem| vec![problem])?;
-        Ok(std::mem::take(&mut document.shared))
+        let config =
+            sections::parse(&whole, Origin { is_proposed: true, ..Origin::new(directory) })?;
+        Ok((document.map_err(|problem| vec![problem])?, config))
     }
 
     /// Selects the shard whose configuration [`Self::config`] returns. The default is shard 0.

@@ -3,6 +3,7 @@
 
 use super::Traffic;
 use super::read::Problems;
+use crate::Check;
 use holdfast_eap::{Offer, UserNames};
 use holdfast_ike::{Identity, RemoteAuth};
 use holdfast_member::Connection;
@@ -51,7 +52,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         if let Some(id) = &connection.remote_identity {
             let subject = format!("connection {:?}: remote_id", connection.name);
             if let Some((what, remedy)) = with_domain(&subject, id) {
-                problems.warn(*offset, what, remedy);
+                problems.warn(Check::IdentityDomain, *offset, what, remedy);
             }
         }
         // One warning is enough for a pool, which may have thousands of names.
@@ -60,7 +61,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             let subject = format!("pool {:?}: the fixed address of", pool.name);
             let first = pool.fixed.iter().find_map(|(id, _)| with_domain(&subject, id));
             if let Some((what, remedy)) = first {
-                problems.warn(*offset, what, remedy);
+                problems.warn(Check::IdentityDomain, *offset, what, remedy);
             }
         }
     }

@@ -6,7 +6,7 @@ use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::groups::{self, UserGroups};
 use super::read::{At, Section, parsed, text};
 use super::sections::{Origin, path_in};
-use super::{RADIUS_MAX, USERS_MAX, Users};
+use super::{Check, RADIUS_MAX, USERS_MAX, Users};
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::Server;
 use holdfast_eap::{PasswordHash, normal_name};
@@ -43,7 +43,7 @@ pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<(Users
                 } else if let Some(other) = spellings.insert(normal_name(&name), name.clone()) {
                     let what = format!("the users {other:?} and {name:?} count as the same name");
                     let remedy = "remove or rename one of the users, because case and surrounding spaces are ignored";
-                    problems.fault(offset, what, remedy);
+                    problems.fault(Check::NameRepeated, offset, what, remedy);
                 }
             }
             None => is_whole = false,
@@ -173,17 +173,24 @@ pub(super) fn optional_line(
             let remedy = format!(
                 "run `chmod 600` on this file, or move the {as_text} to a separate file and set {in_file}"
             );
-            s.problems().warn(s.offset(), what, remedy);
+            s.problems().warn(Check::SecretReadable, s.offset(), what, remedy);
         }
         _ => {}
     }
-    if let Some(line) = from_file.as_ref().filter(|line| line.value.trim() != *line.value) {
+    let place = if from_file.is_some() { format!(" in {in_file}") } else { String::new() };
+    let line = direct.or(from_file);
+    if let Some(line) = line.as_ref().filter(|line| line.value.trim() != *line.value) {
         let what = format!(
-            "the {as_text} in {in_file} begins or ends with whitespace, which counts as part of the {as_text}"
+            "the {as_text}{place} begins or ends with whitespace, which counts as part of the {as_text}"
         );
-        s.problems().warn(line.offset, what, "delete the whitespace unless it is intended");
+        s.problems().warn(
+            Check::SecretFormat,
+            line.offset,
+            what,
+            "delete the whitespace unless it is intended",
+        );
     }
-    direct.or(from_file)
+    line
 }
 
 fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {

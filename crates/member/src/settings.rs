@@ -267,6 +267,14 @@ impl Keeper {
 }
 
 impl Member {
+    /// Returns whether the latest revision is still being parsed. Until then, a preview would compare a
+    /// change with an earlier revision.
+    #[must_use]
+    pub fn is_reading_settings(&self) -> bool {
+        let can_read = !self.cx.config.is_witness() && !self.cx.replica.state().is_locked();
+        can_read && self.settings.is_catching_up(&self.cx)
+    }
+
     /// Advances the requests that are forwarded to the owner, and frees replaced settings.
     pub(crate) fn advance_forwarded(&mut self, now: Nanos) {
         self.settings.expire_forwarded(&mut self.cx, now);

@@ -11,6 +11,7 @@ mod certbot;
 mod cpus;
 mod crls;
 mod descriptors;
+mod hazards;
 mod hooks;
 mod join;
 mod report;

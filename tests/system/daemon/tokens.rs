@@ -7,13 +7,19 @@ use holdfast_options::{Content, daemon};
 const STATUS: RequestKind = RequestKind::Status(StatusRequest {});
 
 /// A client of one member's socket for the HTTPS API.
-struct Web {
+pub(super) struct Web {
     socket: PathBuf,
     token: String,
 }
 
 impl Web {
-    fn new(cluster: &Cluster, member: u8, name: &str, role: &str, expires: &str) -> Self {
+    pub(super) fn new(
+        cluster: &Cluster,
+        member: u8,
+        name: &str,
+        role: &str,
+        expires: &str,
+    ) -> Self {
         let token =
             run(cluster, member, &["token", "create", name, "--role", role, "--expires", expires]);
         Self::at(cluster, member, token.trim())
@@ -30,7 +36,7 @@ impl Web {
         Client::connect(&self.socket, TIMEOUT).unwrap().call(request).unwrap()
     }
 
-    fn ask(&self, request: RequestKind) -> ResponseKind {
+    pub(super) fn ask(&self, request: RequestKind) -> ResponseKind {
         self.bare(request.with_token(&self.token, "192.0.2.9"))
     }
 
@@ -58,13 +64,13 @@ fn outcome(answer: &ResponseKind) -> String {
     format!("{} {}", it.code, it.field).trim().to_owned()
 }
 
-fn run(cluster: &Cluster, member: u8, words: &[&str]) -> String {
+pub(super) fn run(cluster: &Cluster, member: u8, words: &[&str]) -> String {
     let (code, output) = cluster.run_cli(member, words);
     assert_eq!(code, Some(0), "{words:?}: {output}");
     output
 }
 
-fn change(name: &str, options: &str) -> api::ChangeSettings {
+pub(super) fn change(name: &str, options: &str) -> api::ChangeSettings {
     let text = Some(format!("name = '{}'\n{options}\n", name.split_once('.').unwrap().1));
     api::ChangeSettings {
         settings: vec![api::Setting { name: name.into(), rank: 0, text }],

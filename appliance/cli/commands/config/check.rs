@@ -1,38 +1,66 @@
-//! `holdfast config check`: reports the problems in a configuration file.
+//! `holdfast config check`: reports the problems in a file or in the running configuration.
 
 use crate::cli::answer::{Answer, Exit, Outcome, config_error};
+use crate::cli::consent::describe;
 use crate::cli::render::{escape, escape_lines};
-use crate::cli::settings::{as_map, find};
+use crate::cli::settings::{as_map, check_running, find};
 use crate::common::plural::counted;
 use crate::common::preflight::{self, Checked};
-use crate::config::{Config, ConfigError, Problem, Topic, Warning};
-use serde_json::json;
+use crate::config::shared::Document;
+use crate::config::{Check, Config, ConfigError, Problem, Warning};
+use holdfast_api::Finding;
+use serde_json::{Value, json};
 use std::fmt::{Display, Write};
 use std::path::Path;
+use zeroize::Zeroizing;
 
 /// The maximum number of errors, and of warnings, that `config check` prints as text. `--json` has
 /// the rest.
 const FINDINGS_SHOWN: usize = 100;
 
+/// Reports the faults and warnings of the running configuration.
+pub(super) fn running(socket: &Path) -> Outcome {
+    let checked = check_running(socket, false)?;
+    let revision = checked.revision;
+    let (faults, warnings): (Vec<&Finding>, Vec<&Finding>) =
+        checked.findings.iter().partition(|it| it.is_hazard());
+
+    let mut text = String::new();
+    for finding in &checked.findings {
+        let kind = if finding.is_hazard() { "fault" } else { "warning" };
+        let _infallible =
+            writeln!(text, "{kind}: {} [{}]", describe(finding), escape(&finding.code));
+    }
+    let (exit, verdict) =
+        if faults.is_empty() { (Exit::Ok, "is sound") } else { (Exit::Failure, "has faults") };
+    let _infallible = write!(text, "Revision {revision}: the configuration {verdict}.");
+
+    let value = json!({ "revision": revision, "valid": faults.is_empty(), "problems": faults, "warnings": warnings });
+    Ok(Answer::new(text, &value)?.with_exit(exit))
+}
+
 /// Reports a configuration file's errors and warnings, and the checks that could not be run on this
 /// machine.
 pub(super) fn run(path: &Path) -> Outcome {
-    let Checked { config, mut findings, unchecked } = match check_all_shards(path) {
+    let checked = check_all_shards(path);
+    let cluster_wide = checked.is_err().then(|| check_cluster_wide(path)).flatten();
+    let is_of_member = cluster_wide.is_none();
+    let Checked { config, mut findings, unchecked } = match cluster_wide.unwrap_or(checked) {
         Ok(checked) => checked,
         Err(ConfigError::Invalid { problems, .. }) => {
-            let value = verdict(path, &problems, &[]);
+            let value = verdict(path, problems.iter().map(problem_json).collect(), Vec::new());
             return Ok(Answer::new(lines(path, &problems), &value)?.with_exit(Exit::Failure));
         }
         Err(error @ ConfigError::Unreadable { .. }) => return Err(config_error(&error)),
     };
-    let is_about_users = |it: &Warning| it.topic == Some(Topic::MissingUser);
-    if findings.iter().any(is_about_users) && has_users_only_in_cluster(&config) {
+    let is_about_users = |it: &Warning| it.code == Check::UserMissing;
+    if is_of_member && findings.iter().any(is_about_users) && has_users_only_in_cluster(&config) {
         findings.retain(|it| !is_about_users(it));
     }
     let (faults, warnings): (Vec<&Warning>, Vec<&Warning>) =
         findings.iter().partition(|finding| finding.is_fault);
-    let problems = |all: &[&Warning]| all.iter().map(|it| it.problem.clone()).collect::<Vec<_>>();
-    let mut value = verdict(path, &problems(&faults), &problems(&warnings));
+    let listed = |all: &[&Warning]| all.iter().copied().map(warning_json).collect();
+    let mut value = verdict(path, listed(&faults), listed(&warnings));
     let shown = [&faults, &warnings].into_iter().flat_map(|all| all.iter().take(FINDINGS_SHOWN));
     let mut shown: Vec<_> = shown.collect();
     shown.sort();
@@ -62,15 +90,33 @@ pub(super) fn run(path: &Path) -> Outcome {
         .traffic
         .as_ref()
         .map_or((0, 0), |traffic| (traffic.connections.len(), traffic.targets.len()));
+    let member = match is_of_member {
+        true => format!("Member {} of {}", config.member.id, config.cluster.members.len()),
+        false => "Cluster-wide sections only".to_owned(),
+    };
     let text = format!(
-        "{text}\n{}: the configuration is {sound}. Member {} of {}, {}, {}.",
+        "{text}\n{}: the configuration is {sound}. {member}, {}, {}.",
         path.display(),
-        config.member.id,
-        config.cluster.members.len(),
         counted(connections, "connection"),
         counted(targets, "target")
     );
     Answer::new(text.trim_start().to_owned(), &value)
+}
+
+/// Checks a file that has no local sections, and returns `None` for any other file.
+fn check_cluster_wide(path: &Path) -> Option<Result<Checked<Config>, ConfigError>> {
+    // A member cannot start with such a file, and a pipe cannot be read again.
+    if path == Path::new(crate::cli::commands::CONFIG_DEFAULT) || !path.is_file() {
+        return None;
+    }
+
+    let text = Zeroizing::new(crate::config::text::read(path).ok()?);
+    Some(match Document::check_cluster_wide(&text, path.parent()?)? {
+        Ok(config) => {
+            Ok(Checked { findings: config.warnings.clone(), config, unchecked: Vec::new() })
+        }
+        Err(problems) => Err(ConfigError::Invalid { path: path.to_owned(), problems }),
+    })
 }
 
 /// Checks the file as the daemon of each shard would read it.
@@ -99,17 +145,21 @@ fn lines(path: &Path, findings: &[impl Display]) -> String {
 
 /// Builds the JSON result of `config check`. The `warnings` field is omitted if there are no
 /// warnings.
-fn verdict(path: &Path, problems: &[Problem], warnings: &[Problem]) -> serde_json::Value {
-    let list = |all: &[Problem]| all.iter().map(problem_json).collect::<Vec<_>>();
-    let mut value =
-        json!({ "file": path, "valid": problems.is_empty(), "problems": list(problems) });
+fn verdict(path: &Path, problems: Vec<Value>, warnings: Vec<Value>) -> Value {
+    let mut value = json!({ "file": path, "valid": problems.is_empty(), "problems": problems });
     if !warnings.is_empty() {
-        value["warnings"] = list(warnings).into();
+        value["warnings"] = warnings.into();
     }
     value
 }
 
-fn problem_json(problem: &Problem) -> serde_json::Value {
+fn warning_json(warning: &Warning) -> Value {
+    let mut value = problem_json(&warning.problem);
+    value["code"] = warning.code.name().into();
+    value
+}
+
+fn problem_json(problem: &Problem) -> Value {
     let Problem { line, column, what, remedy } = problem;
     json!({ "line": line, "column": column, "what": what, "remedy": remedy })
 }

@@ -3,42 +3,68 @@
 
 use crate::cli::answer::{Answer, Exit, Fault, Outcome};
 use crate::cli::commands::CONFIG_DEFAULT;
-use crate::cli::device_warnings;
+use crate::cli::consent::ConsentOptions;
 use crate::cli::render::escape;
-use crate::cli::settings::{as_map, fetch_any, send_change};
+use crate::cli::request::{call, unexpected_response};
+use crate::cli::settings::{format_plan, report_dry_run, send_change, unsupported};
 use crate::config::{Config, SOCKET_DEFAULT};
-use holdfast_api::{ReloadSettings, RequestKind, TakeCertificates};
+use clap::Args;
+use holdfast_api::{ReloadFile, ReloadSettings, RequestKind, ResponseKind, TakeCertificates};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ReloadArguments {
+    /// Show what the file's edits would do, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    consent: ConsentOptions,
+}
+
 /// Makes the cluster member reread its configuration file and its certificates, and fails if the
 /// member refuses either.
-pub(super) fn run(socket: &Path) -> Outcome {
-    // A member that cannot show its configuration can still be reloaded.
-    let before = fetch_any(socket, false);
+pub(super) fn run(
+    socket: &Path,
+    ReloadArguments { dry_run, consent }: &ReloadArguments,
+) -> Outcome {
+    // Only a daemon that does not know a request answers with a usage error.
+    let is_unknown = |fault: &Fault| fault.exit == Exit::Usage;
+    let request =
+        RequestKind::ReloadFile(ReloadFile { plan: *dry_run, consent: Some(consent.to_api()) });
+    if *dry_run {
+        let ResponseKind::SettingsPlan(plan) = call(socket, request)? else {
+            return Err(unexpected_response());
+        };
+        return report_dry_run(&plan, consent);
+    }
+
     let certificates = send_change(socket, RequestKind::TakeCertificates(TakeCertificates {}));
-    let file = match send_change(socket, RequestKind::ReloadSettings(ReloadSettings {})) {
-        // Only a daemon that does not know the request answers with a usage error.
-        Err(fault) if fault.exit == Exit::Usage => return signal_earlier_release(fault),
+    let file = match send_change(socket, request) {
+        Err(fault) if is_unknown(&fault) && consent.strict => {
+            return Err(unsupported("strict changes"));
+        }
+        Err(fault) if is_unknown(&fault) => {
+            send_change(socket, RequestKind::ReloadSettings(ReloadSettings {}))
+        }
+        outcome => outcome,
+    };
+    let file = match file {
+        Err(fault) if is_unknown(&fault) => return signal_earlier_release(fault),
         outcome => outcome?,
     };
-    let notes = match before.map(|it| as_map(&it)) {
-        Ok(before) => {
-            [super::crls::warnings_since(socket, &before), device_warnings::since(socket, &before)]
-                .concat()
-        }
-        Err(fault) => super::crls::cannot_compare(&fault),
-    };
+
+    let notes = consent.notes_after(&file);
     let certificates = certificates.map_err(|fault| {
         let warnings: String = notes.iter().map(|note| format!("; {note}")).collect();
         let (file, reason) = (escape(&file.text), &fault.message);
         let message = format!("{file}, but the certificates were refused: {reason}{warnings}");
         Fault { message, ..fault }
     })?;
-    let text = format!("{}\n{}", escape(&file.text), escape(&certificates.text));
-    let value =
-        json!({ "revision": file.operation, "file": file.text, "certificates": certificates.text });
+    let plan = file.plan.as_deref().map(|it| format_plan(it) + "\n").unwrap_or_default();
+    let text = format!("{plan}{}\n{}", escape(&file.text), escape(&certificates.text));
+    let value = json!({ "revision": file.operation, "file": file.text, "certificates": certificates.text, "plan": file.plan });
     Ok(Answer { notes, ..Answer::new(text, &value)? })
 }
 

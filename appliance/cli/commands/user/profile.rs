@@ -7,6 +7,7 @@ use crate::cli::settings::{as_map, fetch};
 use crate::config::shared::text_of;
 use crate::convert::profiles::{Client, ProfileOptions};
 use clap::Args;
+use holdfast_api::SettingsPlan;
 use holdfast_cluster::SettingMap;
 use std::path::{Path, PathBuf};
 
@@ -15,9 +16,6 @@ pub(in crate::cli) struct UserProfile {
     /// Also write a profile for this kind of VPN client.
     #[arg(long, value_name = "CLIENT", value_enum)]
     profile: Option<Client>,
-    /// The connection for the profile, if several connections have `auth = "eap"`.
-    #[arg(long, value_name = "NAME", requires = "profile")]
-    connection: Option<String>,
     /// The profile's file. The default is named after the user, in the current directory.
     #[arg(long, value_name = "FILE", requires = "profile")]
     output: Option<PathBuf>,
@@ -47,14 +45,21 @@ pub(super) struct Prepared {
 
 impl UserProfile {
     /// Tries the profile if one is wanted, so that an unsuitable client fails before any question.
-    pub(super) fn prepare(self, socket: &Path, user: &str) -> Result<Option<Prepared>, Fault> {
+    pub(super) fn prepare(
+        self,
+        socket: &Path,
+        user: &str,
+        meant: Option<&str>,
+        plan: impl FnOnce() -> Result<SettingsPlan, Fault>,
+    ) -> Result<Option<Prepared>, Fault> {
         let Some(kind) = self.profile else { return Ok(None) };
         let settings = as_map(&fetch(socket, false)?);
         if settings.with_prefix("shards.").next().is_some() {
             let next_action = "omit --profile, and run `holdfast client profile` afterwards";
             return Err(Fault::failure("--profile does not work with shards", next_action));
         }
-        let connection = self.connection.map_or_else(|| only_connection(&settings), Ok)?;
+        let actual = plan()?.logins.pop().map(|it| it.connections).unwrap_or_default();
+        let connection = connection_for(&settings, actual, meant)?;
         let on_demand = self.on_demand.then_some(self.trusted_wifi);
         let options =
             ProfileOptions { user: Some(user.to_owned()), on_demand, ..ProfileOptions::default() };
@@ -78,8 +83,39 @@ impl Prepared {
             names.iter().fold(added.text, |text, it| format!("{text}\nWrote {}", escape(it)));
         let mut value: serde_json::Value = serde_json::from_str(&added.json).unwrap_or_default();
         value["files"] = names.into();
-        let notes = profile.remarks.iter().map(|it| escape(it)).collect();
+        let remarks = profile.remarks.iter().map(|it| escape(it));
+        let remarks =
+            remarks.filter(|it| !added.notes.iter().any(|note| note.contains(it))).collect();
+        let notes = [added.notes, remarks].concat();
         Ok(Answer { notes, ..Answer::new(text, &value)? })
+    }
+}
+
+/// Returns the connection for a profile. `actual` has the connections that the login can get, and is
+/// empty if the user cannot log in yet or the daemon does not say.
+fn connection_for(
+    settings: &SettingMap,
+    actual: Vec<String>,
+    meant: Option<&str>,
+) -> Result<String, Fault> {
+    // A name that does not exist is refused when the profile is generated.
+    let is_contradicted = |name: &&str| {
+        !actual.is_empty()
+            && actual.iter().all(|it| it != name)
+            && settings.contains_key(&format!("connection.{name}"))
+    };
+
+    match (meant.filter(|it| !is_contradicted(it)), &actual[..]) {
+        (Some(name), _) => Ok(name.to_owned()),
+        (None, []) => only_connection(settings),
+        (None, [first, rest @ ..]) if rest.is_empty() || meant.is_some() => Ok(first.clone()),
+        (None, several) => Err(Fault::usage(
+            escape(&format!(
+                "the user's connection depends on the device or its address: {}",
+                several.join(", ")
+            )),
+            "choose one with --connection",
+        )),
     }
 }
 

@@ -3,6 +3,7 @@
 //! The configuration does not say which clients connect, so a finding is only a warning if some
 //! client could work.
 
+use crate::Check;
 use crate::Traffic;
 use crate::clients::built_in_failures;
 use crate::read::Problems;
@@ -20,7 +21,7 @@ pub(crate) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
             for (what, remedy) in
                 built_in_failures(&connection.ike, &key_types(traffic, connection))
             {
-                problems.warn(*offset, what, remedy);
+                problems.warn(Check::ClientUnsupported, *offset, what, remedy);
             }
         }
     }
@@ -41,6 +42,7 @@ pub(crate) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
                 connection.name
             );
             problems.fault(
+                Check::CertificateName,
                 **offset,
                 what,
                 "add a [[credential]] for that name, or correct local_id",
@@ -54,7 +56,7 @@ pub(crate) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>
         .cloned()
         .chain(traffic.addresses.common_addresses().map(Identity::from))
         .collect();
-    let check = Check { traffic, own, problems };
+    let check = Checker { traffic, own, problems };
     let has_names = check.identities(**offset);
     check.chains(**offset);
     let for_devices = showing.iter().filter(|(it, _)| it.is_for_devices());
@@ -106,14 +108,14 @@ fn first_name(credential: &Credential) -> String {
     }
 }
 
-struct Check<'a, 't> {
+struct Checker<'a, 't> {
     traffic: &'a Traffic,
     /// The gateway's own IKE identities: the values of `local_id`, and the cluster VIPs.
     own: Vec<Identity>,
     problems: &'a Problems<'t>,
 }
 
-impl Check<'_, '_> {
+impl Checker<'_, '_> {
     fn credentials(&self) -> impl Iterator<Item = &Credential> {
         self.traffic.credentials.iter().map(Arc::as_ref)
     }
@@ -137,8 +139,8 @@ impl Check<'_, '_> {
             );
             let remedy = "use a certificate with the gateway's own name as a subjectAltName, and set local_id to that name";
             match has_names || self.credentials().any(has_server_name) {
-                true => self.problems.warn(offset, what, remedy),
-                false => self.problems.fault(offset, what, remedy),
+                true => self.problems.warn(Check::CertificateName, offset, what, remedy),
+                false => self.problems.fault(Check::CertificateName, offset, what, remedy),
             }
         }
         if !has_names && !has_wildcard {
@@ -149,7 +151,7 @@ impl Check<'_, '_> {
                 self.credentials().next().map(first_name).unwrap_or_default()
             );
             let remedy = "add the name in the certificate to local_id in [ike], or use a certificate for local_id";
-            self.problems.warn(offset, what, remedy);
+            self.problems.warn(Check::CertificateName, offset, what, remedy);
         }
         // Further identities may be meant for the connections with pre-shared keys.
         if has_names && self.traffic.connections.iter().all(shows_certificate) {
@@ -162,7 +164,7 @@ impl Check<'_, '_> {
                      name reject the gateway"
                 );
                 let remedy = "add a [[credential]] for that name, or remove the name from local_id";
-                self.problems.warn(offset, what, remedy);
+                self.problems.warn(Check::CertificateName, offset, what, remedy);
             }
         }
         has_names
@@ -191,7 +193,7 @@ impl Check<'_, '_> {
             );
             let remedy =
                 "append the issuer's certificate to certificate_file of the [[credential]]";
-            self.problems.warn(offset, what, remedy);
+            self.problems.warn(Check::CertificateChain, offset, what, remedy);
         }
     }
 
@@ -199,7 +201,12 @@ impl Check<'_, '_> {
     /// Android require.
     fn devices(&self, connection: &Connection, offset: usize, has_names: bool) {
         let warn = |what: &str, remedy: &str| {
-            self.problems.warn(offset, format!("connection {:?}: {what}", connection.name), remedy);
+            self.problems.warn(
+                Check::ClientUnsupported,
+                offset,
+                format!("connection {:?}: {what}", connection.name),
+                remedy,
+            );
         };
         // These are the certificates that such a client may be shown.
         let shown: Vec<_> =

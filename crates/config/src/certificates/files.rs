@@ -4,6 +4,7 @@
 //! Regardless of the input format, the configuration and the replicated log get plain PEM and no
 //! passphrase.
 
+use crate::Check;
 use crate::encoding::to_utf8;
 use crate::files::{
     CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded, read_secret,
@@ -140,7 +141,12 @@ pub(super) fn passphrase(s: &Section<'_, '_>, origin: Origin<'_>) -> Option<Zero
     is_given_twice(s, PASSPHRASE, PASSPHRASE_FILE);
     if let Some(At { offset, .. }) = direct.as_ref().filter(|_| origin.is_world_accessible) {
         let what = "this file contains a passphrase and is readable by every user of this machine";
-        s.problems().warn(*offset, what, "run `chmod 600` on this file, or use passphrase_file");
+        s.problems().warn(
+            Check::SecretReadable,
+            *offset,
+            what,
+            "run `chmod 600` on this file, or use passphrase_file",
+        );
     }
     direct.or(from_file).map(|it| it.value)
 }

@@ -1,6 +1,7 @@
 //! Checks route-based connections and BGP neighbours against the rest of the configuration.
 
 use super::prefixes;
+use crate::Check;
 use crate::Traffic;
 use crate::check::unique;
 use crate::read::Problems;
@@ -44,6 +45,7 @@ pub(crate) fn all(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
         match &routing.site {
             Some(site) => entry.check_site(connection, sites.entry(site).or_insert(connection)),
             None if connection.ecmp && !connection.trusts_routes() => entry.warn(
+                Check::OptionUnused,
                 "has ecmp, which has no effect without a site",
                 "give the tunnels that are to share flows the same site",
             ),
@@ -103,8 +105,13 @@ impl Entry<'_, '_> {
         self.problems.add(self.offset, format!("{} {:?} {what}", self.kind, self.name), remedy);
     }
 
-    fn warn(&self, what: &str, remedy: &str) {
-        self.problems.warn(self.offset, format!("{} {:?} {what}", self.kind, self.name), remedy);
+    fn warn(&self, code: Check, what: &str, remedy: &str) {
+        self.problems.warn(
+            code,
+            self.offset,
+            format!("{} {:?} {what}", self.kind, self.name),
+            remedy,
+        );
     }
 
     fn check_asn(&self, traffic: &Traffic, remote_asn: Option<u32>) {
@@ -135,11 +142,13 @@ impl Entry<'_, '_> {
             );
         } else if connection.site().is_some() {
             self.warn(
+                Check::RoutesShared,
                 "puts all its peers into one site, so each of them can take the others' prefixes and use their addresses",
                 "remove site, unless all these peers are routers of one partner; spokes that must reach each other need trust_routes instead",
             );
         } else if !connection.trusts_routes() {
             self.warn(
+                Check::RoutesShared,
                 "admits several BGP peers (spokes), and any of them can take the prefix of a spoke that is offline",
                 "give each partner that you do not trust its own connection and remote_ts, and set trust_routes = true for the others",
             );
@@ -160,6 +169,7 @@ impl Entry<'_, '_> {
         };
         if let Some(link) = connection.links().iter().map(|it| it.local).find(hides_hosts) {
             self.warn(
+                Check::LocalOverlap,
                 &format!(
                     "has the link {link}, so its peer cannot reach the inside hosts in that prefix"
                 ),
@@ -179,13 +189,21 @@ impl Entry<'_, '_> {
             let what = format!(
                 "announces {prefix}, but drops the traffic to its addresses outside local_ts"
             );
-            self.warn(&what, "add the prefix to local_ts, or correct announce");
+            self.warn(
+                Check::Announcement,
+                &what,
+                "add the prefix to local_ts, or correct announce",
+            );
         }
         let has_link =
             |is_v6| connection.links().iter().any(|it| it.local.addr().is_ipv6() == is_v6);
         if let Some(network) = connection.remote_ts.iter().find(|it| !has_link(it.is_v6())) {
             let what = format!("has no link address in the IP version of {}", network.addresses);
-            self.warn(&what, "add such an address to link, because BGP needs it as the next hop");
+            self.warn(
+                Check::Announcement,
+                &what,
+                "add such an address to link, because BGP needs it as the next hop",
+            );
         }
     }
 
@@ -207,6 +225,7 @@ impl Entry<'_, '_> {
                 let what =
                     format!("differs in {option} from connection {other:?} of the same site");
                 self.warn(
+                    Check::SiteInconsistent,
                     &what,
                     "use the same value, because a flow can use any tunnel of its site",
                 );

@@ -1,5 +1,6 @@
 //! Checks that named services agree with each other, with the targets and with `[addresses]`.
 
+use crate::Check;
 use crate::Traffic;
 use crate::check::unique;
 use crate::protocols::name_of;
@@ -48,7 +49,12 @@ pub(crate) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>)
     for (target, offset) in config.targets.iter().zip(&places.targets) {
         if !target.in_default_service && !listed.contains(&target.id) {
             let what = format!("target {:?} is in no service, so it gets no traffic", target.name);
-            problems.warn(*offset, what, "list it in a [[service]], or remove default_service");
+            problems.warn(
+                Check::TargetUnused,
+                *offset,
+                what,
+                "list it in a [[service]], or remove default_service",
+            );
         }
     }
 }

@@ -5,7 +5,7 @@ use super::{LocalShard, PORT_STEP, Shards, address_of, pools, socket_of};
 use crate::check::unique;
 use crate::read::Problems;
 use crate::sections::{Offsets, SOCKET_BYTES_MAX};
-use crate::{Config, Port, Traffic};
+use crate::{Check, Config, Port, Traffic};
 use holdfast_dpdk_types::Device;
 use holdfast_member::Delivery;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,8 @@ pub(crate) fn check(config: &Config, places: &Offsets, problems: &Problems<'_>) 
         .filter(|shard| !places.is_proposed && entries.iter().all(|it| it.number != *shard))
     {
         let (what, remedy) = missing_entry(shard);
-        problems.outside_status(|| problems.fault(places.shards, what, remedy));
+        problems
+            .outside_status(|| problems.fault(Check::ShardMismatch, places.shards, what, remedy));
     }
     if count > 1 {
         derived_sockets(config, places, problems);
@@ -287,7 +288,7 @@ fn peer_addresses(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) 
                 let what = format!(
                     "connections {other:?} and {name:?} accept peers from any address in different shards, but such peers reach only one shard"
                 );
-                problems.fault(*offset, what, "set remote_addresses, or set common to the outside address of the connection's shard");
+                problems.fault(Check::ShardMismatch, *offset, what, "set remote_addresses, or set common to the outside address of the connection's shard");
             }
         }
         for address in &connection.remote_addresses {

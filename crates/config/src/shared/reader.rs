@@ -76,11 +76,27 @@ impl Reader {
     }
 
     /// Parses the cluster-wide `settings` like [`Document::config`], but reuses unchanged entries
-    /// of the last result. Warnings that `holdfast status` does not show may be missing.
+    /// of the last result. The positions of the warnings have no meaning.
     ///
     /// # Errors
     /// Returns every problem.
     pub fn config(&mut self, settings: &SettingMap) -> Result<Arc<Config>, Vec<Problem>> {
+        match &self.last {
+            Some((last, config))
+                if settings.len() > FEW_SETTINGS && last.differences(settings).is_empty() =>
+            {
+                Ok(Arc::clone(config))
+            }
+            _ => self.config_now(settings),
+        }
+    }
+
+    /// Parses the `settings` like [`Self::config`], and checks the certificates against the present time
+    /// even if nothing has changed.
+    ///
+    /// # Errors
+    /// Returns every problem.
+    pub fn config_now(&mut self, settings: &SettingMap) -> Result<Arc<Config>, Vec<Problem>> {
         let config = match self.reusing_last(settings) {
             Some(config) => config,
             None => Arc::new(self.document.config(settings)?),
@@ -108,9 +124,7 @@ impl Reader {
     fn reusing_last(&self, settings: &SettingMap) -> Option<Arc<Config>> {
         let (before, known) = self.last.as_ref().filter(|_| settings.len() > FEW_SETTINGS)?;
         let changed = changed_peers(before, settings)?;
-        if changed.is_empty() {
-            return Some(Arc::clone(known));
-        }
+
         let has_faults = |config: &Config| config.warnings.iter().any(|it| it.is_in_status);
         let are_plain = |all| changed.iter().all(|name| is_plain_entry(all, name));
         let traffic = known.traffic.as_ref().filter(|traffic| {
@@ -139,7 +153,12 @@ impl Reader {
             is_complete = completed.is_some();
             check::across_sections(config, places, problems);
         });
-        config.ok().filter(|config| is_complete && !has_faults(config)).map(Arc::new)
+        let mut config = config.ok().filter(|config| is_complete && !has_faults(config))?;
+
+        let is_reused = |name: &String| is_peer(name) && !changed.contains(name);
+        let reused = known.warnings.iter().filter(|it| it.entry.as_ref().is_some_and(is_reused));
+        config.warnings.extend(reused.cloned());
+        Some(Arc::new(config))
     }
 }
 
@@ -230,7 +249,8 @@ fn add_connections(
     let ordered = ordered.map(|(_, name)| by_name.get(name).map(|it| Connection::clone(it)));
     new.connections = ordered.collect::<Option<_>>()?;
     crate::shards::restore_pools(new);
-    places.connections.resize(new.connections.len(), 0);
+    // Some checks tell connections apart, and find their order, by their offsets.
+    places.connections = (0..new.connections.len()).collect();
     let selectors: usize =
         new.connections.iter().map(|it| it.local_ts.len() + it.remote_ts.len()).sum();
     (new.connections.len() <= CONNECTIONS_MAX && selectors <= sections::SELECTORS_TOTAL_MAX)
@@ -282,6 +302,8 @@ mod tests {
     fn changing_one_user_or_connection_reuses_the_last_parse_and_equals_a_full_parse() {
         let (mut reader, mut settings) = reader();
         for (name, text) in [
+            ("user.a\tb", Some(user("a\tb", "first"))),
+            ("connection.same", Some(branch("same", 50).replace("branch 50", "branch 5"))),
             ("user.new", Some(user("new", "first"))),
             ("user.u7", Some(user("u7", "second"))),
             ("user.u8", None),
@@ -295,6 +317,12 @@ mod tests {
             assert_eq!(format!("{:?}", reused.traffic), format!("{:?}", full.traffic), "{name}");
             assert!(reused.expect_traffic().users == full.expect_traffic().users, "{name}");
             assert!(reused.expect_traffic().groups == full.expect_traffic().groups, "{name}");
+            let found = |config: &Config| {
+                BTreeSet::from_iter(
+                    config.warnings.iter().map(|it| (it.entry.clone(), it.problem.what.clone())),
+                )
+            };
+            assert_eq!(found(&reused), found(&full), "{name}");
             let (proposed, activated) = (reader.config(&settings), reader.config(&settings));
             assert!(Arc::ptr_eq(&proposed.unwrap(), &activated.unwrap()), "{name}");
         }

@@ -1,22 +1,24 @@
-//! Predicts which clients and which installed profiles a configuration change will break.
+//! Predicts which installed profiles a configuration change will break.
 
 use super::access::{method_of, presented, server, shown};
 use holdfast_cluster::SettingMap;
 use holdfast_config::Traffic;
-use holdfast_config::clients::{APPLE, WINDOWS, built_in_failures};
-use holdfast_config::shared::config_of;
+use holdfast_config::clients::{APPLE, WINDOWS};
+
 use holdfast_ike::{Connection, EspProposal, Identity, IkeProposal, LocalAuth};
 use holdfast_pki::{CertificateInfo, Name};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NEW_PROFILES: &str = "generate and install the profiles again";
 
-/// Returns a warning for each way in which devices will fail with the settings `after`, but did not
-/// with those `before`. Digests may replace secrets. Invalid settings are not reported here.
+/// The settings of a revision, and the configuration that was parsed from them.
+type Parsed<'a> = (&'a SettingMap, &'a Traffic);
+
+/// Returns a warning for each way in which the profiles from `before` will fail `after` a change.
 #[must_use]
-pub fn change_warnings(before: &SettingMap, after: &SettingMap) -> Vec<String> {
-    let found = [of_certificates(before, after), of_connections(before, after)];
-    found.iter().flatten().flatten().map(|it| format!("warning: {it}")).collect()
+pub fn change_warnings(before: Parsed<'_>, after: Parsed<'_>) -> Vec<String> {
+    let found = [of_certificates(before.0, after.0), of_connections(before, after)];
+    found.into_iter().flatten().flatten().collect()
 }
 
 fn of_certificates(before: &SettingMap, after: &SettingMap) -> Option<BTreeSet<String>> {
@@ -45,10 +47,9 @@ fn of_certificates(before: &SettingMap, after: &SettingMap) -> Option<BTreeSet<S
     Some(found)
 }
 
-fn of_connections(before: &SettingMap, after: &SettingMap) -> Option<BTreeSet<String>> {
-    after.with_prefix("pool.").next()?;
+fn of_connections(before: Parsed<'_>, after: Parsed<'_>) -> Option<BTreeSet<String>> {
     let (before, after) = (Gateway::of(before)?, Gateway::of(after)?);
-    let mut found = &after.failures() - &before.failures();
+    let mut found = BTreeSet::new();
     let previous: BTreeMap<_, _> = before.remote_access().map(|it| (&it.name, it)).collect();
     for new in after.remote_access() {
         let Some(old) = previous.get(&new.name) else { continue };
@@ -108,14 +109,13 @@ fn gains_networks(old: &Connection, new: &Connection) -> bool {
     })
 }
 
-struct Gateway {
-    config: Traffic,
+struct Gateway<'a> {
+    config: &'a Traffic,
     certificates: Vec<CertificateInfo>,
 }
 
-impl Gateway {
-    fn of(settings: &SettingMap) -> Option<Self> {
-        let config = config_of(settings).ok()?.traffic?;
+impl<'a> Gateway<'a> {
+    fn of((settings, config): Parsed<'a>) -> Option<Self> {
         Some(Self { config, certificates: shown(settings, &[]).ok()? })
     }
 
@@ -125,7 +125,7 @@ impl Gateway {
 
     /// Returns the gateway's identity in the connection's profiles.
     fn identity(&self, connection: &Connection) -> Option<Identity> {
-        Some(server(&self.config, connection, &self.certificates, None).ok()?.1)
+        Some(server(self.config, connection, &self.certificates, None).ok()?.1)
     }
 
     /// Returns whether a device may ask for `identity`. Certificates are compared separately.
@@ -143,15 +143,5 @@ impl Gateway {
             None if connection.local_auth == LocalAuth::Certificate => true,
             None => ike.local_id == *identity || ike.other_local_ids.contains(identity),
         }
-    }
-
-    fn failures(&self) -> BTreeSet<String> {
-        let all = self.remote_access().filter_map(|connection| {
-            let identity = self.identity(connection)?;
-            let own = presented(connection, &self.certificates, &identity);
-            let keys: Vec<_> = own.iter().map(CertificateInfo::key_type).collect();
-            Some(built_in_failures(connection, &keys))
-        });
-        all.flatten().map(|(what, remedy)| format!("{what}; {remedy}")).collect()
     }
 }

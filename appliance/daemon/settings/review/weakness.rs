@@ -1,6 +1,8 @@
 //! Recognizes the passwords that an attacker tries first. Guesses from many sources are only
 //! delayed, so such a password gets a warning.
 
+use zeroize::Zeroizing;
+
 const CHARS_ADVISED: usize = 10;
 /// The advised number of characters that follow no pattern. A few follow one by chance.
 const UNPREDICTABLE_CHARS_ADVISED: usize = 7;
@@ -20,11 +22,15 @@ pub(super) fn of(password: &str, user: &str) -> Option<String> {
     let names =
         user.split(|it: char| !it.is_alphanumeric()).filter(|it| it.len() >= NAME_BYTES_MIN);
     let words = WORDS.split(' ').chain(names);
-    let rest = words.fold(password.to_lowercase(), |rest, word| rest.replace(word, "*"));
-    let mut pairs: Vec<(char, char)> = rest.chars().zip(rest.chars().skip(1)).collect();
+    let rest = words
+        .fold(Zeroizing::new(password.to_lowercase()), |rest, word| rest.replace(word, "*").into());
+    let mut pairs = Zeroizing::new(Vec::with_capacity(rest.len()));
+    pairs.extend(rest.chars().zip(rest.chars().skip(1)));
     pairs.sort_unstable();
     pairs.dedup();
-    let is_step = |a, b| SEQUENCES.iter().any(|it| it.contains(&format!("{a}{b}")));
+    let is_step = |a: char, b: char| {
+        SEQUENCES.iter().any(|it| it.split_once(a).is_some_and(|it| it.1.starts_with(b)))
+    };
     pairs.retain(|&(a, b)| a != b && !is_step(a, b) && !is_step(b, a));
     (1 + pairs.len() < UNPREDICTABLE_CHARS_ADVISED).then(|| {
         "that is mostly the user's name, common words, sequences or repetitions".to_owned()

@@ -1,53 +1,24 @@
 //! Warnings about a configuration change that removes a CRL or installs an older one, which undoes
 //! certificate revocations.
 
-use crate::cli::answer::Fault;
-use crate::cli::render::escape;
-use crate::cli::settings::{as_map, fetch};
 use crate::config::shared::text_of;
+use holdfast_api::{Finding, FindingCode, Severity};
 use holdfast_cluster::SettingMap;
 use holdfast_pki::{CrlLoss, ItemKind, NewCrls, Trust, plain_pem};
 use std::collections::BTreeSet;
-use std::path::Path;
+
 use toml::Table;
-
-/// Returns warnings about CRLs that a completed configuration change has removed or replaced by
-/// older ones. `before` is the configuration before the change.
-///
-/// A reload and a rollback need this, because only the daemon knows their new configuration in
-/// advance.
-pub(super) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> {
-    if crls(before).next().is_none() && entries(before).all(|(_, it)| urls(&it).is_empty()) {
-        return Vec::new();
-    }
-    compare(socket, |now| warnings(before, now))
-}
-
-/// Returns warnings about CRLs that applying the configuration `desired` would remove or replace by
-/// older ones.
-pub(super) fn warnings_for(socket: &Path, desired: &SettingMap) -> Vec<String> {
-    compare(socket, |in_force| warnings(in_force, desired))
-}
-
-/// Fetches the cluster's configuration to compare its CRLs with those of a change. A failure is
-/// only a warning, because it must not stop the change.
-fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<String> {
-    match fetch(socket, false) {
-        Ok(in_force) => with(&as_map(&in_force)),
-        Err(fault) => cannot_compare(&fault),
-    }
-}
-
-/// Returns the warning for CRLs that cannot be compared because the configuration could not be
-/// fetched.
-pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
-    vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
-}
 
 /// Returns a warning for each CA whose CRL the new configuration `desired` removes or replaces by
 /// an older one, and for each CRL download URL that it removes. A CA that is itself removed causes
 /// no warning.
-fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
+pub(super) fn findings(in_force: &SettingMap, desired: &SettingMap) -> Vec<Finding> {
+    let finding = |severity, name: &str, what: &str| {
+        let what = format!("CA {name:?}: {what}");
+        Finding::new(FindingCode::CredentialRevived, severity, what, "")
+            .about([format!("ca.{name}")])
+    };
+
     let texts: Vec<String> = crls(desired).map(|(_, _, text)| text).collect();
     let new = NewCrls::new(&texts);
     let kept: BTreeSet<_> = entries(desired).flat_map(|(_, entry)| ca_keys(&entry)).collect();
@@ -62,18 +33,21 @@ fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
             // The CA is removed together with its CRL.
             CrlLoss::Removed => return None,
         };
-        Some(format!("warning: CA \"{}\": {what}", escape(name)))
-    });
+        Some(finding(Severity::Hazard, name, what))
+});
     let kept_urls: BTreeSet<_> = entries(desired).flat_map(|(_, entry)| urls(&entry)).collect();
-    let mut found: Vec<String> = found.collect();
+    let mut found: Vec<Finding> = found.collect();
     for (name, entry) in entries(in_force) {
         for url in urls(&entry).into_iter().filter(|url| !kept_urls.contains(url)) {
             if ca_keys(&entry).iter().any(|key| kept.contains(key)) {
-                found.push(format!(
-                    "warning: CA \"{}\": the URL {} is removed, so the revocations in its downloaded CRL no longer apply",
-                    escape(name),
-                    escape(&url)
-                ));
+                // Another URL may serve the same CRL.
+                let is_replaced =
+                    entries(desired).any(|(other, it)| other == name && !urls(&it).is_empty());
+                let severity = if is_replaced { Severity::Warning } else { Severity::Hazard };
+                let what = format!(
+                    "the URL {url} is removed, so the revocations in its downloaded CRL no longer apply"
+                );
+                found.push(finding(severity, name, &what));
             }
         }
     }
@@ -117,9 +91,14 @@ mod tests {
     use crate::config::shared::Document;
     use holdfast_ike::testing::certificates::{CA, OTHER_CA};
     use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
+    use std::path::Path;
+
+    fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
+        findings(in_force, desired).into_iter().map(|it| it.what).collect()
+    }
 
     #[test]
-    fn cli_warns_if_a_config_change_removes_a_crl_or_installs_an_older_one() {
+    fn plan_warns_if_a_config_change_removes_a_crl_or_installs_an_older_one() {
         let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
         let [first, fourth] = [1_u64, 4].map(|number| {
             let crl = rcgen::CertificateRevocationListParams {
@@ -148,7 +127,7 @@ mod tests {
             (&renamed, "the CRL is removed"),
         ] {
             let output = warnings(&fourth, desired).join("\n");
-            let expected = format!("warning: CA \"company\": {expected}");
+            let expected = format!("CA \"company\": {expected}");
             assert!(output.starts_with(&expected), "{output}");
         }
         for (in_force, desired) in [
@@ -164,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn cli_warns_if_a_config_change_removes_a_crl_url_and_keeps_its_ca() {
+    fn plan_warns_if_a_config_change_removes_a_crl_url_and_keeps_its_ca() {
         let settings = |urls: &str| {
             let text = format!("[[authority]]\nname = 'company'\ncertificate = {CA:?}\n{urls}\n");
             Document::parse(&text, Path::new("/")).unwrap().settings().clone()
@@ -172,7 +151,7 @@ mod tests {
         let [none, one, two] = ["", "crl_url = 'http://a'", "crl_url = ['http://a', 'http://b']"];
         for (in_force, desired, url) in [(one, none, "http://a"), (two, one, "http://b")] {
             let found = warnings(&settings(in_force), &settings(desired));
-            let expected = format!("warning: CA \"company\": the URL {url} is removed");
+            let expected = format!("CA \"company\": the URL {url} is removed");
             assert!(matches!(&found[..], [only] if only.starts_with(&expected)), "{found:?}");
         }
         assert_eq!(warnings(&settings(one), &settings(two)), [""; 0]);

@@ -1,0 +1,181 @@
+//! Takes every configuration change through its plan, whoever has requested it.
+//!
+//! ```text
+//!   Waiting --the member uses the latest revision--> Planning --consent--> Applying --> Done
+//!                                                       +--dry run--> the plan
+//!                                                       +--hazard without consent--> Failure
+//! ```
+
+use super::{Controller, ControllerError};
+use crate::common::{clock, log};
+use crate::daemon::api::{refuse_shards, unauthenticated};
+use crate::daemon::settings::{Review, Submission};
+use holdfast_api::{Done, Failure, FailureCode, Finding, ResponseKind, SettingsPlan};
+use holdfast_member::limits::PLANS_MAX;
+use holdfast_member::{Discarded, Input, OperatorReply, OperatorRequest, SettingsRequest};
+use std::collections::BTreeMap;
+
+/// The number of reviews from which dry runs are refused. The member keeps room for the plans of one
+/// command and one reload, so that dry runs cannot keep a withdrawal out.
+const DRY_RUNS_MAX: usize = PLANS_MAX - 2;
+
+/// The changes and dry runs that the member has not answered yet, by request ID.
+#[derive(Debug, Default)]
+pub(super) struct Reviews(BTreeMap<u64, (Review, Stage)>);
+
+#[derive(Debug)]
+enum Stage {
+    Waiting { preview: SettingsRequest, change: Option<SettingsRequest> },
+    Planning { change: Option<SettingsRequest> },
+    Approved { change: SettingsRequest, plan: Box<SettingsPlan> },
+    Applying { plan: Box<SettingsPlan> },
+}
+
+impl Reviews {
+    /// Keeps the parser thread's findings until the member has finished the plan.
+    pub(super) fn add_findings(&mut self, id: u64, findings: Vec<Finding>) {
+        if let Some((review, _)) = self.0.get_mut(&id) {
+            review.findings.extend(findings);
+        }
+    }
+
+    /// Returns the next request for the member.
+    fn poll(&mut self, can_plan: bool) -> Option<(u64, SettingsRequest)> {
+        let is_due = |stage: &Stage| match stage {
+            Stage::Waiting { .. } => can_plan,
+            Stage::Approved { .. } => true,
+            Stage::Planning { .. } | Stage::Applying { .. } => false,
+        };
+        let (id, (review, stage)) = self.0.extract_if(.., |_, (_, stage)| is_due(stage)).next()?;
+
+        let (request, next) = match stage {
+            Stage::Waiting { preview, change } => (preview, Stage::Planning { change }),
+            Stage::Approved { change, plan } => (change, Stage::Applying { plan }),
+            Stage::Planning { .. } | Stage::Applying { .. } => return None,
+        };
+        self.0.insert(id, (review, next));
+        Some((id, request))
+    }
+}
+
+impl Controller {
+    /// Starts the review of a change or a dry run.
+    pub(super) fn begin_review(&mut self, id: u64, submission: Submission) {
+        let Submission { preview, change, changes, review } = submission;
+        let is_dry_run = change.is_none();
+        self.parts.server.audit.amend(id, &preview.note, is_dry_run, changes);
+
+        if is_dry_run && let Some(answer) = self.answer_token_preview(id, &preview) {
+            return self.parts.server.answer(clock::now(), id, answer);
+        }
+
+        self.reviews.0.insert(id, (review, Stage::Waiting { preview, change }));
+        if is_dry_run && self.reviews.0.len() > DRY_RUNS_MAX {
+            let failure =
+                Failure::temporary("too many configuration changes are being previewed at once");
+            self.handle_reply(id, OperatorReply::Refused(failure));
+        }
+    }
+
+    /// Asks the member for one plan, or for one change whose plan is approved.
+    pub(super) fn advance_reviews(&mut self) -> Result<(), ControllerError> {
+        let can_plan = !self.parts.member.is_reading_settings();
+        let Some((id, request)) = self.reviews.poll(can_plan) else { return Ok(()) };
+
+        self.has_pending_work = true;
+        self.handle(Input::Operator {
+            id,
+            request: OperatorRequest::ChangeSettings(Box::new(request)),
+        })
+    }
+
+    /// Returns the answer for the client, or `None` if the member's reply lets the change go on.
+    pub(super) fn review_reply(&mut self, id: u64, reply: OperatorReply) -> Option<OperatorReply> {
+        let Some((review, stage)) = self.reviews.0.remove(&id) else { return Some(reply) };
+
+        match (stage, reply) {
+            (
+                Stage::Planning { change },
+                OperatorReply::Response(ResponseKind::SettingsPlan(plan)),
+            ) => self.judge_plan(id, review, change, plan),
+            (Stage::Applying { plan }, OperatorReply::Done(done)) => {
+                Some(OperatorReply::Done(with_plan(done, plan, &review)))
+            }
+            (stage, mut reply) => {
+                self.parts.storage.discard(Discarded::new("a configuration change", stage));
+                // A client that asks for no plan knows an error as the verdict of a member.
+                if let OperatorReply::Refused(failure) = &mut reply
+                    && failure.known_code() == Some(FailureCode::ConfigInvalid)
+                    && !review.shows_plan
+                {
+                    let (member, why) = (self.parts.config.member.id, &failure.message);
+                    let message = format!(
+                        "nothing has changed: member {member} cannot use the new configuration: {why}"
+                    );
+                    *failure = Failure::of(
+                        FailureCode::ConfigRejected,
+                        &message,
+                        "fix the configuration, then try again",
+                    );
+                }
+                Some(reply)
+            }
+        }
+    }
+
+    fn judge_plan(
+        &mut self,
+        id: u64,
+        mut review: Review,
+        change: Option<SettingsRequest>,
+        mut plan: SettingsPlan,
+    ) -> Option<OperatorReply> {
+        let state = self.parts.member.state();
+        review.complete(&mut plan, refuse_shards(state).is_err());
+        let Some(change) = change else {
+            return Some(OperatorReply::Response(ResponseKind::SettingsPlan(plan)));
+        };
+
+        self.parts.server.audit.note_hazards(id, &plan);
+        let refusal = match self.parts.server.bearer_of_request(id) {
+            Some(bearer) if !bearer.is_valid(state, clock::unix_ms() / 1_000) => {
+                Some(unauthenticated("the token expired or was revoked while the change waited"))
+            }
+            _ => review.refusal(&plan),
+        };
+        if let Some(failure) = refusal {
+            self.parts.storage.discard(Discarded::new("a configuration change", (change, plan)));
+            return Some(OperatorReply::Refused(failure));
+        }
+
+        // A command that is repeated without effect leaves no audit record.
+        if plan.changes.is_empty()
+            && review.shows_plan
+            && self.parts.server.bearer_of_request(id).is_none()
+        {
+            self.parts.server.audit.cancel(id);
+        }
+        self.reviews.0.insert(id, (review, Stage::Approved { change, plan: Box::new(plan) }));
+        self.has_pending_work = true;
+        None
+    }
+}
+
+/// Adds its plan to the answer to a change, and logs the hazards that nobody has accepted.
+fn with_plan(mut done: Done, plan: Box<SettingsPlan>, review: &Review) -> Done {
+    let is_open = |it: &&Finding| it.is_hazard() && !review.consent.accept.contains(&it.code);
+    let hazards = plan.findings.iter().filter(is_open);
+    let hazards: Vec<_> = hazards.map(|it| format!("hazard {}: {}", it.code, it.what)).collect();
+
+    let revision = done.operation;
+    for hazard in &hazards {
+        log::warn!(event = "configuration", "revision {revision} has the {hazard}");
+    }
+    if !hazards.is_empty() && !review.shows_plan {
+        let hazards = hazards.join("; ");
+        done.text += &format!(
+            "; warning: {hazards}; to undo the change, run `holdfast config revert {revision}`"
+        );
+    }
+    Done { plan: Some(plan), ..done }
+}

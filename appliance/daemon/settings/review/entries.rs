@@ -1,0 +1,155 @@
+//! Compares each edited user and connection with the entry that it replaces.
+
+use super::weakness;
+use crate::config::Traffic;
+use crate::config::clients::BUILT_IN;
+use crate::config::shared::text_of;
+use holdfast_api::{Finding, FindingCode, Severity};
+use holdfast_cluster::SettingMap;
+use holdfast_ike::normal_group;
+use holdfast_options::daemon::{connection, user};
+use holdfast_options::{Declaration, stored};
+use std::collections::BTreeSet;
+use zeroize::Zeroizing;
+
+/// The options without which a connection admits more peers, or lets them reach more.
+const RESTRICTIONS: [&Declaration; 8] = [
+    connection::ALLOW,
+    connection::ALLOWED_SOURCES,
+    connection::CAS,
+    connection::COMMON,
+    connection::DISCONNECT_AT_EXPIRY,
+    connection::GROUPS,
+    connection::PPK_REQUIRED,
+    connection::REMOTE_ID,
+];
+
+/// A list entry's name, and its texts before and after a change. A new entry had an empty text.
+struct Edit<'a> {
+    name: &'a str,
+    old: &'a str,
+    new: &'a str,
+}
+
+/// Returns the findings about the `changed` settings. `traffic` was parsed from `after`.
+pub(super) fn findings(
+    changed: &BTreeSet<&String>,
+    before: &SettingMap,
+    after: &SettingMap,
+    traffic: &Traffic,
+) -> Vec<Finding> {
+    let used: BTreeSet<&String> =
+        traffic.connections.iter().flat_map(|it| &it.admission.groups).collect();
+
+    let mut found = Vec::new();
+    for &setting in changed {
+        let Some(((list, name), new)) =
+            setting.split_once('.').zip(after.get(setting).map(text_of))
+        else {
+            continue;
+        };
+        let edit = Edit { name, old: before.get(setting).map_or("", text_of), new };
+
+        let own = match list {
+            _ if edit.old == new => continue,
+            "connection" => vec![edit.omitted_restrictions()],
+            "user" => vec![
+                edit.omitted_groups(&used),
+                edit.unused_groups(&used),
+                edit.weak_password(),
+                edit.unusable_name(),
+            ],
+            _ => continue,
+        };
+        found.extend(own.into_iter().flatten().map(|it| it.about([setting.clone()])));
+    }
+    found
+}
+
+impl Edit<'_> {
+    fn omits(&self, option: &Declaration) -> bool {
+        stored::find(self.old, option).is_some_and(|it| !it.is_false())
+            && stored::find(self.new, option).is_none()
+    }
+
+    fn omitted_restrictions(&self) -> Option<Finding> {
+        let omitted: Vec<_> =
+            RESTRICTIONS.iter().filter(|it| self.omits(it)).map(|it| it.name).collect();
+        if omitted.is_empty() {
+            return None;
+        }
+
+        let what =
+            format!("connection {:?} is no longer restricted by {}", self.name, omitted.join(", "));
+        let remedy =
+            "the new entry replaces the whole connection, so repeat the options that are to stay";
+        Some(Finding::new(FindingCode::RestrictionOmitted, Severity::Hazard, what, remedy))
+    }
+
+    fn omitted_groups(&self, used: &BTreeSet<&String>) -> Option<Finding> {
+        let lost = groups(self.old).into_iter().find(|it| used.contains(it))?;
+        if !self.omits(user::GROUPS) {
+            return None;
+        }
+
+        let what = format!(
+            "user {:?} leaves the group {lost:?}, which selects a connection, because the new entry omits groups",
+            self.name
+        );
+        let remedy = "repeat the user's groups, or set groups to an empty list";
+        Some(Finding::new(FindingCode::RestrictionOmitted, Severity::Hazard, what, remedy))
+    }
+
+    fn unused_groups(&self, used: &BTreeSet<&String>) -> Option<Finding> {
+        let (old, new) = (groups(self.old), groups(self.new));
+        let unused: Vec<_> = new.difference(&old).filter(|it| !used.contains(it)).collect();
+        if unused.is_empty() {
+            return None;
+        }
+
+        let names: Vec<_> = unused.iter().map(|it| format!("{it:?}")).collect();
+        let what = format!(
+            "user {:?} is put into the group {}, which no connection uses",
+            self.name,
+            names.join(" and ")
+        );
+        let remedy = match unused.iter().any(|it| it.contains(',')) {
+            true => "a comma is part of the name, so give each group separately",
+            false => "correct the name, or first add the group to a connection's groups",
+        };
+        Some(Finding::new(FindingCode::GroupUnused, Severity::Hazard, what, remedy))
+    }
+
+    fn weak_password(&self) -> Option<Finding> {
+        let new = password(self.new).filter(|new| Some(new) != password(self.old).as_ref())?;
+        let weakness = weakness::of(&new, self.name)?;
+
+        let what = format!("user {:?}: a password {weakness} can be guessed", self.name);
+        let remedy = "replace it with `holdfast user passwd NAME --generate-password`";
+        Some(Finding::new(FindingCode::PasswordWeak, Severity::Warning, what, remedy))
+    }
+
+    fn unusable_name(&self) -> Option<Finding> {
+        let warnings: Vec<_> =
+            BUILT_IN.iter().filter_map(|it| it.name_warning(self.name, true)).collect();
+        if warnings.is_empty() || !self.old.is_empty() {
+            return None;
+        }
+
+        Some(Finding::new(
+            FindingCode::UserNameUnusable,
+            Severity::Warning,
+            warnings.join("; "),
+            "",
+        ))
+    }
+}
+
+fn groups(entry: &str) -> BTreeSet<String> {
+    let names = stored::find(entry, user::GROUPS).map(|it| it.strings()).unwrap_or_default();
+    names.iter().map(|it| normal_group(it)).collect()
+}
+
+fn password(entry: &str) -> Option<Zeroizing<String>> {
+    Some(Zeroizing::new(stored::find(entry, user::PASSWORD)?.strings().pop()?.into_owned()))
+}

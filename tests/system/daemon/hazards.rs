@@ -1,0 +1,264 @@
+//! Tests that every way of changing the configuration gets the same plan, and needs the same consent.
+
+use super::tokens::{Web, change, run};
+use super::*;
+use holdfast_api::{ChangeSettings, Consent};
+use serde_json::{Value, json};
+
+const GLOBEX_KEY: &str = "the long key of globex";
+
+/// A way to add the connection `globex`.
+#[derive(Debug, Clone, Copy)]
+enum Way {
+    Command,
+    Apply,
+    Reload,
+    Socket,
+    Token,
+    Rollback,
+    Revert,
+}
+
+/// The options of the connection `globex`, and the code of the hazard that it causes.
+struct Partner {
+    id: &'static str,
+    network: &'static str,
+    code: &'static str,
+}
+
+const FAULTY: Partner =
+    Partner { id: "%globex", network: "10.61.0.0/16", code: "identity_invalid" };
+const HAZARDOUS: Partner =
+    Partner { id: "globex.example.org", network: "10.60.0.0/16", code: "addresses_taken" };
+
+/// A standby of a cluster that has the partner `acme`.
+struct Hub {
+    cluster: Cluster,
+    standby: u8,
+    web: Web,
+}
+
+impl Hub {
+    fn start(network: u8) -> Self {
+        let cluster = Cluster::started(network);
+        let standby = others(cluster.wait_for_owner(&[1, 2, 3]))[0];
+        cluster.wait_for_revision(1);
+        let web = Web::new(&cluster, standby, "ci", "admin", "1d");
+        let hub = Self { cluster, standby, web };
+
+        let key = hub.write("key", "the long key of acme");
+        let added = hub.run(&format!("connection add acme --remote-id acme.example.org --remote-ts 10.60.0.0/16 --psk-file {key} --strict"));
+        assert!(!added.contains("warning"), "{added}");
+        hub
+    }
+
+    fn write(&self, name: &str, text: &str) -> String {
+        fs::write(self.cluster.path(name), text).unwrap();
+        self.cluster.path(name).display().to_string()
+    }
+
+    fn run(&self, line: &str) -> String {
+        run(&self.cluster, self.standby, &Vec::from_iter(line.split_whitespace()))
+    }
+
+    fn json(&self, line: &str) -> Value {
+        self.cluster.run_json(self.standby, &Vec::from_iter(line.split_whitespace())).expect(line)
+    }
+
+    fn revision(&self) -> u64 {
+        self.json("config show")["revision"].as_u64().unwrap()
+    }
+
+    fn shown(&self) -> String {
+        fs::read_to_string(self.cluster.write_shown(self.standby)).unwrap()
+    }
+
+    /// Adds the partner, and returns the answer as JSON. The last revision must have removed it.
+    fn add(&self, way: Way, partner: &Partner, dry_run: bool, consent: Consent) -> Value {
+        let Partner { id, network, .. } = partner;
+        let options =
+            format!("remote_id = '{id}'\nremote_ts = ['{network}']\npsk = '{GLOBEX_KEY}'\n");
+        let entry = format!("\n[[connection]]\nname = 'globex'\n{options}");
+
+        let mut line = match way {
+            Way::Command => {
+                let key = self.write("key", GLOBEX_KEY);
+                format!(
+                    "connection add globex --remote-id {id} --remote-ts {network} --psk-file {key}"
+                )
+            }
+            Way::Apply => {
+                format!("config apply {}", self.write("new.toml", &(self.shown() + &entry)))
+            }
+            Way::Reload => {
+                self.write_own_file(&entry);
+                "config reload".to_owned()
+            }
+            Way::Rollback => "config rollback".to_owned(),
+            Way::Revert => format!("config revert {}", self.revision()),
+            Way::Socket | Way::Token => {
+                let change = ChangeSettings {
+                    plan: dry_run,
+                    consent: Some(consent),
+                    ..change("connection.globex", &options)
+                };
+                return self.request(way, RequestKind::ChangeSettings(change));
+            }
+        };
+        line.extend(dry_run.then_some(" --dry-run"));
+        line.extend(consent.strict.then_some(" --strict"));
+        line.extend(consent.accept.iter().map(|it| format!(" --accept {it}")));
+        self.json(&line)
+    }
+
+    fn request(&self, way: Way, request: RequestKind) -> Value {
+        let answer = match way {
+            Way::Token => self.web.ask(request),
+            _ => self.cluster.ask(self.standby, request).unwrap(),
+        };
+        match answer {
+            ResponseKind::Done(done) => json!(done),
+            ResponseKind::SettingsPlan(plan) => json!({ "plan": plan }),
+            ResponseKind::Failure(failure) => json!({ "error": failure }),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn write_own_file(&self, entry: &str) {
+        let text = self.cluster.configuration(self.standby, "pki") + entry;
+        fs::write(self.cluster.config(self.standby), text).unwrap();
+    }
+
+    fn remove(&self, way: Way) {
+        self.write_own_file("");
+        self.run(match way {
+            Way::Reload => "config reload --strict",
+            _ => "connection remove globex --strict",
+        });
+    }
+
+    fn has_notice(&self) -> bool {
+        self.json("status")["notices"].to_string().contains("addresses_contested")
+    }
+}
+
+fn hazards(plan: &Value) -> Vec<String> {
+    let findings = plan["findings"].as_array().unwrap_or_else(|| panic!("{plan}")).iter();
+    let hazards = findings.filter(|it| it["severity"] == "hazard");
+    hazards.map(|it| it["code"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn every_way_of_changing_the_configuration_gets_the_same_hazards_and_needs_the_same_consent() {
+    let hub = Hub::start(198);
+    let strict = |accept: &[String]| Consent { strict: true, accept: accept.to_vec() };
+
+    for partner in [&FAULTY, &HAZARDOUS] {
+        // All ways start from the same history.
+        hub.add(Way::Command, partner, false, Consent::default());
+        hub.remove(Way::Command);
+        let codes = hazards(&hub.add(Way::Command, partner, true, Consent::default())["plan"]);
+        assert!(codes.iter().any(|it| it == partner.code), "{codes:?}");
+
+        for way in [
+            Way::Command,
+            Way::Apply,
+            Way::Reload,
+            Way::Socket,
+            Way::Token,
+            Way::Rollback,
+            Way::Revert,
+        ] {
+            let before = hub.revision();
+            let previewed = hub.add(way, partner, true, Consent::default());
+            assert_eq!(hazards(&previewed["plan"]), codes, "{way:?}");
+
+            let refused = &hub.add(way, partner, false, strict(&codes[1..]))["error"];
+            assert_eq!(refused["code"], "consent_needed", "{way:?}");
+            assert_eq!(hazards(&refused["plan"]), codes, "{way:?}");
+            assert_eq!(hub.revision(), before, "{way:?}");
+
+            let accepted = hub.add(way, partner, false, strict(&codes));
+            assert_eq!(hazards(&accepted["plan"]), codes, "{way:?}");
+            assert_eq!(hub.revision(), before + 1, "{way:?}");
+            hub.remove(way);
+
+            // Only the new command is strict by itself.
+            let plain = hub.add(way, partner, false, Consent::default());
+            if matches!(way, Way::Revert) {
+                assert_eq!(plain["error"]["code"], "consent_needed");
+            } else {
+                assert_eq!(hazards(&plain["plan"]), codes, "{way:?}");
+                hub.remove(way);
+            }
+        }
+    }
+}
+
+#[test]
+fn hazard_stays_visible_after_a_failover_and_is_undone_as_its_warning_says() {
+    let mut hub = Hub::start(199);
+    let key = hub.write("key", GLOBEX_KEY);
+    let added = hub.run(&format!(
+        "connection add globex --remote-id globex --remote-ts 10.60.5.0/24 --psk-file {key}"
+    ));
+    assert!(added.contains("hazard addresses_taken") && added.contains("acme"), "{added}");
+    assert!(added.contains("`holdfast config revert 3`"), "{added}");
+
+    let owner = hub.cluster.wait_for_owner(&[1, 2, 3]);
+    hub.cluster.kill(owner);
+    hub.standby = hub.cluster.wait_for_owner(&others(owner));
+    hub.cluster.wait("the notice", || hub.has_notice().then_some(()));
+    assert!(hub.run("config check").contains("[network_contested]"));
+    let doctor =
+        hub.json(&format!("doctor --config {}", hub.cluster.config(hub.standby).display()));
+    assert!(doctor.to_string().contains("10.60.5.0/24"), "{doctor}");
+    let checked = hub.run(&format!("config check {}", hub.write("new.toml", &hub.shown())));
+    assert!(checked.contains("is sound") && checked.contains("10.60.5.0/24"), "{checked}");
+
+    let unrelated = hub.run("connection add globex --set tunnel_mtu=1300 --strict");
+    assert!(!unrelated.contains("warning"), "{unrelated}");
+    hub.run("config revert 4");
+    hub.run("config revert 3");
+    hub.cluster.wait("the notice to end", || (!hub.has_notice()).then_some(()));
+}
+
+#[test]
+fn user_gets_the_connection_of_the_groups_and_missing_or_omitting_them_is_a_hazard() {
+    let hub = Hub::start(197);
+    let connection = |name: &str, more: &str| {
+        format!(
+            "\n[[connection]]\nname = '{name}'\nauth = 'eap'\npsk = 'the key of the gateway'\n{more}\n"
+        )
+    };
+    let people = connection("people", "remote_ts = ['10.1.0.0/24']");
+    let contractors = connection(
+        "contractors",
+        "remote_ts = ['10.2.0.0/24']\ngroups = ['contractors']\nallow = ['198.51.100.100 tcp:443']",
+    );
+    hub.run(&format!(
+        "config apply {} --strict",
+        hub.write("new.toml", &(hub.shown() + &people + &contractors))
+    ));
+
+    for (arguments, expected) in [
+        ("carl --group contractors --connection contractors", &[][..]),
+        ("dora --connection contractors", &["wrong_connection"]),
+        ("erik --group contractor", &["group_unused"]),
+    ] {
+        let added = hub.json(&format!("user add {arguments} --generate-password"));
+        assert_eq!(hazards(&added["plan"]), expected, "{arguments}");
+    }
+    let users = &hub.json("user list")["users"];
+    assert_eq!(
+        [0, 1, 2].map(|it| users[it]["connections"].clone()),
+        [json!(["contractors"]), json!(["people"]), json!(["people"])]
+    );
+
+    let meant = hub.json("user groups carl --none --dry-run");
+    assert_eq!(hazards(&meant["plan"]), [""; 0]);
+    let put = RequestKind::ChangeSettings(change("user.carl", "password = '1'"));
+    let put = hub.request(Way::Token, put);
+    assert!(put["text"].as_str().unwrap().contains("hazard restriction_omitted"), "{put}");
+    assert!(put["plan"].to_string().contains("password_weak"), "{put}");
+}
