@@ -123,7 +123,7 @@ fn control(world: &mut World, settings: &SettingMap, task: Task) {
             reply.send(View { membership, settings: settings.clone(), is_owner }).expect("open");
         }
         Task::Request(request, reply) => {
-            let id = world.ask(OWNER, request);
+            let id = world.ask(OWNER, *request);
             world.run_for_ms(COMMIT_MS);
             if let Some(answer) = world.answer(OWNER, id) {
                 reply.send(answer).expect("open");
