@@ -13,7 +13,7 @@ use std::sync::Arc;
 const KEY: &str = "the key of all branches";
 const NETWORK: Range = Range::prefix([10, 1, 1, 0], 24);
 
-fn configuration(name: &str, remote: Range, has_pool: bool) -> Configuration {
+pub(crate) fn configuration(name: &str, remote: Range, has_pool: bool) -> Configuration {
     let connection = Connection {
         name: name.to_owned(),
         auth: Auth::Psk(KEY),

@@ -166,7 +166,7 @@ impl Draw {
     }
 
     /// Returns one or two different items, or none unless the chance of `percent` is met.
-    fn few<T: Clone + PartialEq>(&mut self, percent: u64, all: &[T]) -> Vec<T> {
+    pub(crate) fn few<T: Clone + PartialEq>(&mut self, percent: u64, all: &[T]) -> Vec<T> {
         let Some(first) = self.maybe(percent, all) else { return Vec::new() };
         let second = self.maybe(35, all).filter(|it| *it != first);
         [first].into_iter().chain(second).collect()

@@ -117,7 +117,8 @@ fn entries(config: &Configuration) -> Vec<Entry> {
     for connection in &config.connections {
         if connection.has_pool {
             // An entry that several connections repeat is one setting.
-            let options = format!("addresses = {}\n", list(&connection.remote_ts));
+            let options = format!("addresses = {}\n", list(&connection.remote_ts))
+                + &unless_empty("dns", &config.dns);
             all.push(("pool", pool_name(connection), options));
         }
         all.push(("connection", connection.name.clone(), options_of(connection)));

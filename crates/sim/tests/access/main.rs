@@ -24,6 +24,7 @@ mod draw;
 mod file;
 mod model;
 mod packets;
+mod plan;
 mod promises;
 mod routing;
 mod run;

@@ -103,6 +103,8 @@ pub(crate) struct Configuration {
     pub(crate) certificate_groups: Vec<(&'static str, &'static str)>,
     pub(crate) default_domain: Option<&'static str>,
     pub(crate) machine_networks: bool,
+    /// The DNS servers of every pool.
+    pub(crate) dns: Vec<Ipv4Addr>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -1,0 +1,429 @@
+//! The checker of invariant 11: a plan states every difference that its change makes, and no other.
+//!
+//! ```text
+//!   everyone logs in and sends --> preview --> apply --> everyone logs in and sends
+//!               '------------------ differences ---------------------'
+//! ```
+//!
+//! Each login and packet is also compared with the model, which then speaks for the connections that
+//! nobody gets at the moment.
+
+mod hub;
+mod severities;
+
+use crate::cluster::{Cluster, Probe};
+use crate::draw::Draw;
+use crate::file;
+use crate::model::Model;
+use crate::shell::Daemon;
+use crate::terms::{Auth, Configuration, Connection, Kind, Packet, Peer, Range, Selectors, Tunnel};
+use holdfast_api::{Finding, FindingCode, SettingsPlan};
+use holdfast_cluster::level::LEVEL;
+use holdfast_sim::world::BEYOND;
+use hub::{FLOWS, NETWORKS, PARTNERS, USERS, VISITORS};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
+
+const CHANGES: u64 = 120;
+const CHANGES_PER_SEED: u64 = 20;
+
+/// A login's connection, and whether each of the [`FLOWS`] passed. `None` stands for a refusal.
+type Visit = Option<(String, Vec<bool>)>;
+
+/// A configuration, and everyone's visits from both regions.
+struct Survey {
+    config: Configuration,
+    visits: BTreeMap<&'static str, [Visit; 2]>,
+}
+
+/// A difference between two surveys.
+#[derive(Debug)]
+struct Difference {
+    /// The codes and the subjects, of which a finding needs one each to state the difference.
+    codes: Vec<FindingCode>,
+    subjects: Vec<String>,
+    /// The words that the finding must contain.
+    words: String,
+    /// Whether the gateway can know that the difference will show.
+    is_certain: bool,
+    /// Whether the change itself says so, so that the plan need not.
+    is_named: bool,
+}
+
+impl Difference {
+    fn new(codes: &[FindingCode], subject: String, words: String) -> Self {
+        Self {
+            codes: codes.to_vec(),
+            subjects: vec![subject],
+            words,
+            is_certain: true,
+            is_named: false,
+        }
+    }
+
+    fn is_stated_by(&self, finding: &Finding, subject: &String) -> bool {
+        self.codes.iter().any(|it| it.name() == finding.code)
+            && self.subjects.contains(subject)
+            && finding.what.contains(&self.words)
+    }
+}
+
+/// One change, with what its plan said and what happened.
+struct Trial {
+    description: String,
+    findings: Vec<Finding>,
+    differences: Vec<Difference>,
+    /// The connections that have peers whom the test does not know.
+    open: BTreeSet<String>,
+}
+
+impl Trial {
+    fn check(&self, findings: &[Finding]) -> Result<(), String> {
+        let claims =
+            findings.iter().flat_map(|it| it.subjects.iter().map(move |subject| (it, subject)));
+        for difference in self.differences.iter().filter(|it| !it.is_named) {
+            let mut stating =
+                claims.clone().filter(|(it, subject)| difference.is_stated_by(it, subject));
+            if !stating.any(|(it, _)| !difference.is_certain || !it.is_uncertain) {
+                return Err(format!("the plan omits {difference:?}"));
+            }
+        }
+
+        for (finding, subject) in claims {
+            let mut shown = self.differences.iter().filter(|it| it.is_stated_by(finding, subject));
+            let is_true = match finding.is_uncertain {
+                true => shown.next().is_some() || self.open.contains(subject),
+                false => shown.any(|it| it.is_certain),
+            };
+            if !is_true {
+                return Err(format!("the plan is false about {subject}: {}", finding.what));
+            }
+        }
+        Ok(())
+    }
+}
+
+const fn model(config: &Configuration) -> Model<'_> {
+    Model { config, level: LEVEL }
+}
+
+fn subject_of(connection: &Connection) -> String {
+    format!("connection.{}", connection.name)
+}
+
+fn start(seed: u64, config: &Configuration) -> Cluster {
+    let daemon = Arc::new(Daemon::new());
+    daemon.write_files(file::settings(config));
+    let mut cluster = Cluster::start(seed, daemon, LEVEL, true, None).unwrap();
+    cluster
+        .wait("the first revision", |it| it.world.revision().is_some() && it.has_revision())
+        .unwrap();
+    cluster
+}
+
+/// Logs a peer in, and checks its connection against the model.
+fn log_in(cluster: &mut Cluster, model: Model<'_>, device: u8, peer: Peer) -> Option<Tunnel> {
+    let any = Selectors { local: vec![Range::ALL], remote: vec![Range::ALL] };
+    let session = cluster.log_in(device, &peer, &any, !PARTNERS.contains(&peer.name)).unwrap();
+    let expected = model.login(&peer).map(|it| &it.name);
+    assert_eq!(session.as_ref().map(|it| &it.connection), expected, "{peer:?}");
+
+    let session = session?;
+    let (connection, negotiated) = (session.connection, session.selectors.unwrap());
+    Some(Tunnel { device, peer, connection, negotiated, lease: None, routes: Vec::new() })
+}
+
+/// Returns the first packet of each of the [`FLOWS`] from a tunnel.
+fn flows(tunnel: &Tunnel) -> [Packet; FLOWS.len()] {
+    let own = tunnel.negotiated.remote[0];
+    let remote = own.nth(u32::from(own.size() > 1));
+    FLOWS.map(|(local, kind, local_port, _)| Packet {
+        remote,
+        remote_port: 50_000,
+        local,
+        local_port,
+        kind,
+    })
+}
+
+/// Lets a peer log in, send the [`FLOWS`], receive what it can of the [`NETWORKS`], and leave.
+fn visit(cluster: &mut Cluster, model: Model<'_>, peer: Peer) -> Visit {
+    let tunnels = [log_in(cluster, model, 0, peer)?];
+    let sent = flows(&tunnels[0]);
+    let to = |it: Range| Packet { remote: it.nth(9), local: BEYOND, kind: Kind::Udp, ..sent[0] };
+    let probes: Vec<Probe> =
+        [sent.map(|it| (Some(0), it)), NETWORKS.map(|it| (None, to(it)))].concat();
+
+    let mut passed = Vec::new();
+    for (probe, mut arrivals) in probes.iter().zip(cluster.send(&probes)) {
+        let expected = match probe.0 {
+            Some(_) => model.inbound(&tunnels, &tunnels[0], probe.1),
+            None => model.outbound(&tunnels, probe.1),
+        };
+        // The first packet to a neighbour is lost while the owner resolves its MAC address.
+        if arrivals.is_empty() && expected != [None] {
+            arrivals = cluster.send(&[*probe]).remove(0);
+        }
+        assert_eq!(expected, [arrivals.first().copied()], "{probe:?} with {tunnels:?}");
+        passed.extend(probe.0.map(|_| !arrivals.is_empty()));
+    }
+
+    cluster.log_out(0).unwrap();
+    Some((tunnels[0].connection.clone(), passed))
+}
+
+fn survey(cluster: &mut Cluster, config: Configuration) -> Survey {
+    let mut visits = BTreeMap::new();
+    for name in PARTNERS.into_iter().chain(USERS).chain(VISITORS) {
+        let from = |region| visit(cluster, model(&config), hub::peer(&config, name, region, 0)?);
+        visits.insert(name, [0, 1].map(from));
+    }
+    Survey { config, visits }
+}
+
+/// Returns the differences in someone's login from a region, and in the flows that it allows.
+fn login_differences(
+    [before, after]: [&Survey; 2],
+    name: &'static str,
+    region: usize,
+) -> Vec<Difference> {
+    let pairs = [0, 1]
+        .map(|region| [before, after].map(|it| it.visits[name][region].as_ref().map(|it| &it.0)));
+    let [from, to] = pairs[region];
+    let peers = [before, after].map(|it| hub::peer(&it.config, name, region, 0));
+    let ([Some(peer), Some(_)], true) = (peers, from != to) else { return Vec::new() };
+
+    // A partner is known by its connection, and so is a visitor who is not connected.
+    let is_own = |it: &&Connection| match from {
+        Some(from) => it.name == *from,
+        None => model(&before.config).selects(it, &peer, false),
+    };
+    let connections = before.config.connections.iter().filter(is_own).map(subject_of).collect();
+    let is_same_everywhere = |counts: &dyn Fn(Option<&String>) -> bool| {
+        pairs.iter().all(|it| *it == [from, to] || from.is_some() && !counts(it[0]))
+    };
+    let (subjects, is_certain) = if USERS.contains(&name) {
+        (vec![format!("user.{name}")], is_same_everywhere(&|other| other.is_some()))
+    } else if PARTNERS.contains(&name) {
+        (connections, is_same_everywhere(&|other| other == from))
+    } else if region == 0 && from.is_some() {
+        (vec![format!("peer.{name}")], true)
+    } else {
+        (connections, false)
+    };
+
+    let is_edited =
+        |to: &String| !before.config.connections.contains(model(&after.config).connection(to));
+    let difference = |codes: &[FindingCode], words| Difference {
+        codes: codes.to_vec(),
+        subjects: subjects.clone(),
+        words,
+        is_certain,
+        is_named: from.is_none() && !USERS.contains(&name) && to.is_some_and(is_edited),
+    };
+    match (&before.visits[name][region], &after.visits[name][region]) {
+        (_, None) => vec![difference(&[FindingCode::LoginLost], "refused".to_owned())],
+        (None, Some((to, _))) => {
+            vec![difference(
+                &[FindingCode::LoginMoves, FindingCode::AccessWidened],
+                format!("{to:?} at a login"),
+            )]
+        }
+        (Some((from, old)), Some((to, new))) => {
+            let mut all =
+                vec![difference(&[FindingCode::LoginMoves], format!("{to:?} instead of {from:?}"))];
+            if old.iter().zip(new).any(|(old, new)| *new && !old) {
+                all.push(difference(
+                    &[FindingCode::AccessWidened],
+                    format!("{to:?} allows more than {from:?}"),
+                ));
+            }
+            all
+        }
+    }
+}
+
+fn address_differences([before, after]: [Model<'_>; 2]) -> Vec<Difference> {
+    let partners =
+        [before, after].into_iter().flat_map(|it| &it.config.connections).filter(|it| !it.has_pool);
+    let mut all = Vec::new();
+    for address in partners.flat_map(|it| &it.remote_ts).map(|it| it.nth(9)) {
+        let (old, new) = (before.owners(address), after.owners(address));
+        let has = |all: &[&Connection], one: &Connection| all.iter().any(|it| it.name == one.name);
+        for taker in &new {
+            for holder in old.iter().filter(|it| !has(&old, taker) || !has(&new, it)) {
+                let codes = [FindingCode::AddressesTaken, FindingCode::AddressesMove];
+                all.push(Difference::new(
+                    &codes,
+                    subject_of(holder),
+                    format!("connection {:?}", taker.name),
+                ));
+            }
+            if NETWORKS[3].contains(address) && !before.is_behind_a_tunnel(address) {
+                let words = format!("{:?}", NETWORKS[3]);
+                all.push(Difference::new(
+                    &[FindingCode::InsideAddressesTaken],
+                    subject_of(taker),
+                    words,
+                ));
+            }
+        }
+    }
+    all
+}
+
+fn server_differences([before, after]: [Model<'_>; 2]) -> Vec<Difference> {
+    let reaches = |model: Model<'_>, name: &str, flow: usize| {
+        let connection = model.config.connections.iter().find(|it| it.name == name)?;
+        let tunnels = [Tunnel {
+            device: 0,
+            peer: hub::peer(model.config, PARTNERS[0], 0, 0)?,
+            connection: name.to_owned(),
+            negotiated: Selectors { local: vec![Range::ALL], remote: connection.remote_ts.clone() },
+            lease: None,
+            routes: Vec::new(),
+        }];
+        Some(model.inbound(&tunnels, &tunnels[0], flows(&tunnels[0])[flow]) != [None])
+    };
+
+    let mut all = Vec::new();
+    for connection in &after.config.connections {
+        for (flow, (_, _, port, words)) in FLOWS.into_iter().enumerate() {
+            let [old, new] = [before, after].map(|it| reaches(it, &connection.name, flow));
+            // A pool announces its DNS server to the peers of a new connection too.
+            let is_expected = if port == 53 {
+                connection.has_pool && old != Some(false)
+            } else {
+                old == Some(true)
+            };
+            if let Some(words) = words.filter(|_| is_expected && new == Some(false)) {
+                all.push(Difference::new(
+                    &[FindingCode::ServerUnreachable],
+                    subject_of(connection),
+                    words.to_owned(),
+                ));
+            }
+        }
+    }
+    all
+}
+
+/// Checks the connections that a plan lists for the added and edited users.
+fn check_logins(plan: &SettingsPlan, [before, after]: [&Survey; 2]) {
+    let edited = after.config.users.iter().filter(|it| !before.config.users.contains(it));
+    let got = |name| after.visits[name].iter().flatten().map(|it| &it.0).collect::<BTreeSet<_>>();
+    let expected: BTreeMap<_, _> = edited.map(|it| (it.name, got(it.name))).collect();
+
+    let planned = plan.logins.iter().map(|it| (&*it.user, it.connections.iter().collect()));
+    assert_eq!(planned.collect::<BTreeMap<_, _>>(), expected);
+}
+
+/// Previews a change while the [`VISITORS`] are connected.
+fn preview(
+    cluster: &mut Cluster,
+    [before, after]: [&Configuration; 2],
+) -> Result<SettingsPlan, String> {
+    let connect = |(device, name)| {
+        log_in(cluster, model(before), device, hub::peer(before, name, 0, device)?)
+    };
+    let connected: Vec<_> = (1..).zip(VISITORS).filter_map(connect).collect();
+
+    let plan = cluster.preview(&file::settings(after));
+    connected.iter().try_for_each(|it| cluster.log_out(it.device))?;
+    plan
+}
+
+fn run(seed: u64) -> Vec<Trial> {
+    let (mut draw, mut cluster) = (Draw::new(seed, true), start(seed, &hub::hub()));
+    let mut before = survey(&mut cluster, hub::hub());
+    let (mut trials, mut passwords) = (Vec::new(), BTreeSet::new());
+
+    for number in 0..CHANGES_PER_SEED {
+        let mut config = before.config.clone();
+        while config == before.config {
+            hub::change(&mut draw, &mut config, &format!("c{number}"));
+        }
+
+        let plan = preview(&mut cluster, [&before.config, &config]).unwrap();
+        cluster.apply(&file::settings(&config)).unwrap();
+        cluster.await_review();
+        let after = survey(&mut cluster, config);
+
+        let surveys = [&before, &after];
+        let models = surveys.map(|it| model(&it.config));
+        check_logins(&plan, surveys);
+        let mut differences = address_differences(models);
+        differences.extend(server_differences(models));
+        for name in before.visits.keys() {
+            differences.extend((0..2).flat_map(|region| login_differences(surveys, name, region)));
+        }
+
+        let [old, new] = surveys.map(|it| {
+            it.config.users.iter().map(|it| (it.name, it.password)).collect::<BTreeSet<_>>()
+        });
+        for (name, _) in new.difference(&old).filter(|it| passwords.contains(*it)) {
+            differences.push(Difference::new(
+                &[FindingCode::CredentialRevived],
+                format!("user.{name}"),
+                String::new(),
+            ));
+        }
+        passwords.extend(old);
+
+        let [old, new] = surveys.map(|it| file::text(&it.config));
+        let open =
+            before.config.connections.iter().filter(|it| it.has_pool && it.auth != Auth::Eap);
+        trials.push(Trial {
+            description: format!("seed {seed}, change {number}\n--- before\n{old}--- after\n{new}"),
+            findings: plan.findings,
+            differences,
+            open: open.map(subject_of).collect(),
+        });
+        before = after;
+    }
+    trials
+}
+
+static TRIALS: LazyLock<Vec<Trial>> = LazyLock::new(|| {
+    let first = crate::variable("HOLDFAST_FIRST_SEED").unwrap_or(1);
+    let changes = crate::variable("HOLDFAST_CONFIGURATIONS").unwrap_or(0).max(CHANGES);
+    (first..first + changes / CHANGES_PER_SEED).flat_map(run).collect()
+});
+
+#[test]
+fn plan_states_every_difference_that_a_change_makes_and_nothing_false() {
+    let faulty = TRIALS.iter().filter_map(|it| Some((it, it.check(&it.findings).err()?)));
+    let faulty: Vec<_> = faulty.collect();
+    for (Trial { findings, differences, description, .. }, fault) in
+        faulty.iter().take(crate::REPORTS_MAX)
+    {
+        println!("{fault}\n{findings:?}\n{differences:?}\n{description}");
+    }
+    assert!(faulty.is_empty(), "{} plans are wrong", faulty.len());
+}
+
+#[test]
+fn plan_checker_detects_each_kind_of_consequence_that_is_omitted_or_invented() {
+    for code in [
+        FindingCode::LoginMoves,
+        FindingCode::LoginLost,
+        FindingCode::AccessWidened,
+        FindingCode::AddressesTaken,
+        FindingCode::AddressesMove,
+        FindingCode::InsideAddressesTaken,
+        FindingCode::ServerUnreachable,
+        FindingCode::CredentialRevived,
+    ] {
+        let is_missed = |trial: &Trial| {
+            let others: Vec<_> =
+                trial.findings.iter().filter(|it| it.code != code.name()).cloned().collect();
+            trial.check(&trial.findings).is_ok() && trial.check(&others).is_err()
+        };
+        assert!(TRIALS.iter().any(is_missed), "no trial needs {code:?}");
+
+        let mut all = TRIALS.iter().flat_map(|it| &it.findings);
+        let invented = all.find(|it| it.code == code.name() && !it.is_uncertain).unwrap();
+        let harmless = TRIALS.iter().find(|it| it.differences.is_empty()).unwrap();
+        assert!(harmless.check(std::slice::from_ref(invented)).is_err(), "{invented:?}");
+    }
+}
