@@ -371,7 +371,8 @@ impl Member {
 fn ask_to_read(cx: &mut Context, purpose: ReadingPurpose, settings: SettingMap) {
     if let Some(mut basis) = Basis::of(cx) {
         if matches!(purpose, ReadingPurpose::Plan { .. }) {
-            basis.texts = [cx.replica.state().settings().active().clone(), settings.clone()];
+            basis.stored = Arc::clone(cx.replica.state().settings());
+            basis.previewed = settings.clone();
         }
         cx.out.push(Output::ReadSettings { purpose, settings, basis });
     }

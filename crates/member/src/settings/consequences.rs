@@ -73,8 +73,10 @@ impl Consequences {
         services: &[ServiceConfig],
     ) -> Self {
         let mut report = Report::default();
-        addresses::compare(&change, inside, &mut report);
-        servers::compare(&change, services, &mut report);
+        if !Arc::ptr_eq(&change.before, &change.after) {
+            addresses::compare(&change, inside, &mut report);
+            servers::compare(&change, inside, services, &mut report);
+        }
 
         let mut consequences = Self { change, report, gains: BTreeMap::new() };
         consequences.add_configured_logins(forecast);

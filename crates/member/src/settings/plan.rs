@@ -230,6 +230,7 @@ impl Plans {
         {
             plan.effects = preview.effects.take();
             plan.findings.extend(preview.consequences.findings());
+            plan.findings.append(&mut preview.revived);
             plan.logins = std::mem::take(&mut preview.logins);
             cx.out.push(Output::Discard(Discarded::new("a previewed configuration", preview)));
             let ends = ends.into_iter().map(|(connection, sum)| EndingSas { connection, ..sum });

@@ -14,6 +14,7 @@ use super::ReadingPurpose;
 use super::adaptation::{PreviousTerms, previous_terms};
 use super::consequences::{self, Change, Consequences};
 use super::effects::Effects;
+use super::revived::revived_credentials;
 use super::rules::{Index, Withdrawn};
 use super::shards::ShardCheck;
 use crate::Connection;
@@ -25,8 +26,8 @@ use crate::networks::measurements::Plan;
 use crate::networks::shards::Pins;
 use crate::networks::tables::ConnectionTables;
 use crate::succession::config_digests::{PeerDigests, connection_digests};
-use holdfast_api::UserLogin;
-use holdfast_cluster::SettingMap;
+use holdfast_api::{Finding, UserLogin};
+use holdfast_cluster::{SettingMap, Settings};
 use holdfast_datapath::{Prefix, ServiceMap};
 use holdfast_eap::PasswordHash;
 use holdfast_ike::{
@@ -133,8 +134,10 @@ pub struct Basis {
     groups: Arc<Groups>,
     addresses: Addresses,
     inside_networks: Vec<Prefix>,
-    /// The settings before and after a previewed change.
-    pub(super) texts: [SettingMap; 2],
+    /// The settings before a previewed change, with their history.
+    pub(super) stored: Arc<Settings>,
+    /// The settings after a previewed change.
+    pub(super) previewed: SettingMap,
     shard: Option<u8>,
     local_addresses: Option<holdfast_ike::LocalAddresses>,
     level: u32,
@@ -164,6 +167,7 @@ pub(super) struct Preview {
     pub(super) forecast: Forecast,
     pub(super) consequences: Consequences,
     pub(super) logins: Vec<UserLogin>,
+    pub(super) revived: Vec<Finding>,
     /// The previewed settings.
     pub(super) settings: SettingMap,
     /// The tables of the configurations before and after the change.
@@ -197,7 +201,8 @@ impl Basis {
             groups: Arc::clone(&traffic.ike.groups),
             addresses: traffic.addresses.clone(),
             inside_networks: traffic.inside_networks.clone(),
-            texts: Default::default(),
+            stored: Arc::default(),
+            previewed: SettingMap::new(),
             level: cx.level(),
             shard: cx.config.shard(),
             local_addresses: cx.local_addresses(),
@@ -227,15 +232,12 @@ impl Basis {
 
     fn preview(&self, shared: &mut SharedConfig) -> Preview {
         let withdrawn = Withdrawn::between(&self.in_use, shared);
-        let after = self.lookups(shared, &BTreeMap::new());
-        let lookups = [Arc::clone(&self.in_use), Arc::new(after)];
-        let effects =
-            Effects::between(Arc::clone(&lookups[0]), Arc::clone(&lookups[1]), &self.texts);
+        let texts = [self.stored.active().clone(), self.previewed.clone()];
+        let lookups = [Arc::clone(&self.in_use), self.previewed_lookups(shared)];
+        let effects = Effects::between(Arc::clone(&lookups[0]), Arc::clone(&lookups[1]), &texts);
 
-        let change = Change::new(lookups.clone(), &self.texts);
-        let entries = change.named.iter().filter_map(|name| daemon::split(name));
-        let users = entries.filter(|(section, _)| section.name == user::SECTION.name);
-        let users = users.map(|(_, name)| name.to_owned());
+        let change = Change::new(lookups.clone(), &texts);
+        let users = change.named.iter().filter_map(|name| user_in(name)).map(str::to_owned);
         let users: BTreeSet<_> = users.filter(|name| shared.users.contains_key(name)).collect();
 
         let commons: Vec<_> = self.addresses.commons().collect();
@@ -246,8 +248,21 @@ impl Basis {
         let forecast = Forecast::new(policies, users, commons);
         let consequences =
             Consequences::of(change, &forecast, &self.inside_networks, &shared.services);
-        let settings = self.texts[1].clone();
-        Preview { forecast, consequences, logins, settings, lookups, effects, withdrawn }
+        let revived = revived_credentials(&self.stored, &self.previewed);
+        let [_, settings] = texts;
+        Preview { forecast, consequences, logins, revived, settings, lookups, effects, withdrawn }
+    }
+
+    /// Returns the tables of a previewed configuration, apart from its users.
+    fn previewed_lookups(&self, shared: &SharedConfig) -> Arc<Lookups> {
+        let edited = self.stored.active().differences(&self.previewed);
+        let [old, new] = [&self.in_use.connections, &shared.connections]
+            .map(|all| all.iter().map(|it| &it.name));
+
+        match edited.iter().all(|name| user_in(name).is_some()) && old.eq(new) {
+            true => Arc::clone(&self.in_use),
+            false => Arc::new(self.lookups(shared, &BTreeMap::new())),
+        }
     }
 
     /// Returns the rules for logins in use and in `shared`, which loses its connections and users.
@@ -290,4 +305,10 @@ impl Basis {
             withdrawn: Withdrawn::between(&self.in_use, shared),
         }
     }
+}
+
+/// Returns the name of the user whose entry `setting` is.
+fn user_in(setting: &str) -> Option<&str> {
+    let (section, name) = daemon::split(setting)?;
+    (section.name == user::SECTION.name).then_some(name)
 }

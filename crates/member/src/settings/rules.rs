@@ -33,8 +33,13 @@ impl Withdrawn {
                 .is_some_and(|old| old.negotiable_ts() != new.negotiable_ts())
         };
         let selectors = after.connections.iter().filter(has_changed).map(|new| new.name.clone());
-        let users = before.users.iter();
-        let users = users.filter(|(name, password)| after.users.get(*name) != Some(*password));
+
+        // Both lists are sorted, and may have many thousands of users.
+        let mut kept = after.users.iter().peekable();
+        let users = before.users.iter().filter(|user| {
+            while kept.next_if(|(name, _)| *name < user.0).is_some() {}
+            kept.next_if_eq(user).is_none()
+        });
         let users = users.map(|(name, _)| name.clone());
         Self { selectors: selectors.collect(), users: users.collect() }
     }

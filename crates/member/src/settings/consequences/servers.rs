@@ -5,7 +5,7 @@ use super::report::{Consequence, Report};
 use super::{Change, subject_of};
 use crate::{Connection, Lookups, ServiceConfig};
 use holdfast_api::{FindingCode, Severity};
-use holdfast_datapath::ServiceDefinition;
+use holdfast_datapath::{Prefix, ServiceDefinition};
 use holdfast_ike::Identity;
 use holdfast_ipsec::{AccessRule, ServiceId, TrafficSelector};
 use holdfast_packet::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
@@ -33,7 +33,12 @@ enum Path {
     Unforwarded,
 }
 
-pub(super) fn compare(change: &Change, services: &[ServiceConfig], report: &mut Report) {
+pub(super) fn compare(
+    change: &Change,
+    inside: &[Prefix],
+    services: &[ServiceConfig],
+    report: &mut Report,
+) {
     let Change { before, after, .. } = change;
     let has_same_services = before.services.digest() == after.services.digest();
     // Most connections have the same selectors and rules.
@@ -41,7 +46,7 @@ pub(super) fn compare(change: &Change, services: &[ServiceConfig], report: &mut 
 
     for new in &after.connections {
         let old = before.connection(&new.name);
-        compare_dns(change, old, new, report);
+        compare_dns(change, inside, old, new, report);
 
         let Some(old) = old else { continue };
         if has_same_services && old.allow == new.allow && old.inside_ts() == new.inside_ts() {
@@ -104,10 +109,16 @@ fn reaches(reach: &Reach<'_>, service: &ServiceDefinition) -> bool {
     })
 }
 
-fn compare_dns(change: &Change, old: Option<&Connection>, new: &Connection, report: &mut Report) {
+fn compare_dns(
+    change: &Change,
+    inside: &[Prefix],
+    old: Option<&Connection>,
+    new: &Connection,
+    report: &mut Report,
+) {
     for &server in new.pool.iter().flat_map(|pool| &pool.dns) {
-        let before = old.and_then(|old| path_to(server, old, &change.before));
-        let Some(after) = path_to(server, new, &change.after) else { continue };
+        let before = old.and_then(|old| path_to(server, inside, old, &change.before));
+        let Some(after) = path_to(server, inside, new, &change.after) else { continue };
 
         let (cause, remedy) = match (before, after) {
             (Some(Path::Unselected | Path::Denied), _) => continue,
@@ -144,7 +155,12 @@ fn compare_dns(change: &Change, old: Option<&Connection>, new: &Connection, repo
 }
 
 /// Returns the path to a DNS server, or `None` if the connection's peers are not told to use it.
-fn path_to(server: IpAddr, connection: &Connection, lookups: &Lookups) -> Option<Path> {
+fn path_to(
+    server: IpAddr,
+    inside: &[Prefix],
+    connection: &Connection,
+    lookups: &Lookups,
+) -> Option<Path> {
     let has_version = connection.remote_ts.iter().any(|it| it.is_v6() == server.is_ipv6());
     connection.pool.as_ref().filter(|pool| has_version && pool.dns.contains(&server))?;
 
@@ -153,7 +169,9 @@ fn path_to(server: IpAddr, connection: &Connection, lookups: &Lookups) -> Option
         (Reach::of(lookups, connection), flow_to(host, PROTOCOL_UDP, CLIENT_PORT, PORT_DNS));
     let is_service = reach.service_of(&query).is_some();
     if !reach.selects(&query) {
-        let is_private = is_service || Identity::from(host).is_private_address();
+        let is_private = is_service
+            || inside.iter().any(|network| network.contains(host))
+            || Identity::from(host).is_private_address();
         return Some(if is_private { Path::Unselected } else { Path::Internet });
     }
 
