@@ -62,7 +62,7 @@ impl Hub {
     }
 
     fn json(&self, line: &str) -> Value {
-        self.cluster.run_json(self.standby, &Vec::from_iter(line.split_whitespace())).expect(line)
+        self.cluster.run_json(self.standby, &Vec::from_iter(line.split_whitespace())).unwrap()
     }
 
     fn revision(&self) -> u64 {
