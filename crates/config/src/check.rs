@@ -291,6 +291,8 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut named = config.services.iter().flat_map(|it| &it.addresses);
     let has_separate_address =
         own.has_separate_service_address() || named.any(|it| !own.is_first_common(*it));
+    // A gateway from `holdfast init` gets its targets before its first service.
+    let has_service = own.services().next().is_some() || !config.services.is_empty();
     let mut checked = BTreeSet::new();
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
         let Some(pool) = &connection.pool else { continue };
@@ -304,7 +306,7 @@ fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
             let what = format!("pool {:?} contains {taken}, which is used in {user}", pool.name);
             problems.add(*offset, what, "remove that address from the pool");
         }
-        if !has_separate_address && !config.targets.is_empty() {
+        if has_service && !has_separate_address && !config.targets.is_empty() {
             let what = format!(
                 "connection {name:?}: phones and Windows clients cannot reach any service, because they send packets for the common address outside the tunnel"
             );
