@@ -9,7 +9,7 @@ mod weakness;
 
 use crate::common::plural::counted;
 use crate::config::shared::shown_name;
-use crate::config::{Check, Config, Warning};
+use crate::config::{Check, Config, Traffic, Warning};
 use crate::convert::profiles::change_warnings;
 use holdfast_api::{
     ChangeSettings, Consent, Failure, FailureCode, Finding, FindingCode, Intent, SettingsPlan,
@@ -143,6 +143,7 @@ pub(super) fn added(before: Parsed<'_>, after: Parsed<'_>) -> Vec<Finding> {
         after.1.warnings.iter().filter(is_added).filter_map(finding_of).collect();
 
     found.extend(entries::findings(&changed, before.0, after.0, new));
+    found.extend(emptied_default_service(old, new));
     if changed.iter().any(|name| name.starts_with("authority.")) {
         found.extend(crls::findings(before.0, after.0));
     }
@@ -152,6 +153,22 @@ pub(super) fn added(before: Parsed<'_>, after: Parsed<'_>) -> Vec<Finding> {
         found.extend(change_warnings((before.0, old), (after.0, new)).into_iter().map(warning));
     }
     summarized(found, PLANNED_PER_CODE_MAX)
+}
+
+/// Reports that the last targets leave the default service, which is a side effect of listing them
+/// in a named service. Only the change is doubtful, so the checker does not warn of the result.
+fn emptied_default_service(old: &Traffic, new: &Traffic) -> Option<Finding> {
+    let is_served = |it: &Traffic| it.targets.iter().any(|target| target.in_default_service);
+    let address = new.addresses.services().next()?;
+    if !is_served(old) || is_served(new) || new.targets.is_empty() {
+        return None;
+    }
+
+    let what = format!(
+        "no target remains in the default service, so traffic to {address} that matches no named service is rejected"
+    );
+    let remedy = "if peers need that traffic, set default_service = true for a target";
+    Some(Finding::new(FindingCode::ServerUnreachable, Severity::Warning, what, remedy))
 }
 
 /// Converts a result of the checker, unless the daemon knows better than a file can.

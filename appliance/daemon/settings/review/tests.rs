@@ -124,3 +124,15 @@ fn connection_that_the_user_will_not_get_is_a_hazard() {
     });
     assert_eq!(found, [None, None, Some(true)]);
 }
+
+#[test]
+fn plan_warns_once_when_a_named_service_takes_the_last_target_of_the_default_service() {
+    let named = format!("{HUB}[[service]]\nname = 'web'\nports = [80]\ntargets = ['a']\n");
+    let kept = named.replace("name = 'a',", "name = 'a', default_service = true,");
+    let warns = |old, new| between(old, new).iter().any(|it| it.code == "server_unreachable");
+
+    assert_eq!(
+        [warns(HUB, &named), warns(HUB, &kept), warns(&named, &named)],
+        [true, false, false]
+    );
+}
